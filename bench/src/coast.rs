@@ -4,16 +4,16 @@
 //! the sea level is filled at once, so the cost grows with the coast, not the area.
 
 /// Side of the largest squares, a power of two.
-const SIDE: u32 = 8192;
+const SQUARE_SIDE: u32 = 8192;
 /// The largest possible height at the corners of the largest squares.
-const SWING: i64 = 1 << 40;
+const HEIGHT_MAX: i64 = 1 << 40;
 /// Each halving of the squares multiplies the displacement by this, in 16ths. Larger values give a rougher coast.
 const ROUGHNESS: i64 = 10;
 /// The sea level in 16ths of `HEIGHT_MAX`. Higher ground is land, so about two thirds are sea.
-const LEVEL: i64 = 3;
+const SEA_LEVEL: i64 = 3;
 
 /// A packed mask as in a P4 file: 1 is sea.
-struct Mask {
+struct PackedSeaMask {
     nx: u32,
     ny: u32,
     stride: usize,
@@ -23,32 +23,32 @@ struct Mask {
 /// The raster of a generated mask, each row padded to whole bytes.
 pub fn raster(nx: u32, ny: u32, seed: u64) -> Vec<u8> {
     let stride = nx.div_ceil(8) as usize;
-    let mut mask = Mask { nx, ny, stride, bytes: vec![0; stride * ny as usize] };
-    for y in (0..ny).step_by(SIDE as usize) {
-        for x in (0..nx).step_by(SIDE as usize) {
-            let corner = |x, y| displacement(seed, x, y, SWING);
-            let (x1, y1) = (x + SIDE, y + SIDE);
+    let mut mask = PackedSeaMask { nx, ny, stride, bytes: vec![0; stride * ny as usize] };
+    for y in (0..ny).step_by(SQUARE_SIDE as usize) {
+        for x in (0..nx).step_by(SQUARE_SIDE as usize) {
+            let corner = |x, y| displacement(seed, x, y, HEIGHT_MAX);
+            let (x1, y1) = (x + SQUARE_SIDE, y + SQUARE_SIDE);
             let corners = [corner(x, y), corner(x1, y), corner(x, y1), corner(x1, y1)];
-            mask.square(seed, (x, y), SIDE, corners, SWING * ROUGHNESS / 16);
+            mask.subdivide(seed, (x, y), SQUARE_SIDE, corners, HEIGHT_MAX * ROUGHNESS / 16);
         }
     }
     mask.bytes
 }
 
-impl Mask {
+impl PackedSeaMask {
     /// `swing` is the largest displacement of the middle of a side from the mean of its ends.
-    fn square(&mut self, seed: u64, (x, y): (u32, u32), side: u32, corners: [i64; 4], swing: i64) {
+    fn subdivide(&mut self, seed: u64, (x, y): (u32, u32), side: u32, corners: [i64; 4], swing: i64) {
         if x >= self.nx || y >= self.ny {
             return;
         }
         let [a, b, c, d] = corners;
-        let level = SWING * LEVEL / 16;
+        let level = HEIGHT_MAX * SEA_LEVEL / 16;
         // The sum of all displacements of this and the smaller squares.
         let reach = swing * 16 / (16 - ROUGHNESS);
         let (lowest, highest) = (a.min(b).min(c).min(d), a.max(b).max(c).max(d));
         if side == 1 || lowest - reach > level || highest + reach < level {
             if a < level {
-                self.fill(x, y, side);
+                self.fill_sea(x, y, side);
             }
             return;
         }
@@ -58,14 +58,14 @@ impl Mask {
         let (west, east) = (middle(a, c, x, y + half), middle(b, d, x + side, y + half));
         let centre = (a + b + c + d) / 4 + displacement(seed, x + half, y + half, swing);
         let swing = swing * ROUGHNESS / 16;
-        self.square(seed, (x, y), half, [a, north, west, centre], swing);
-        self.square(seed, (x + half, y), half, [north, b, centre, east], swing);
-        self.square(seed, (x, y + half), half, [west, centre, c, south], swing);
-        self.square(seed, (x + half, y + half), half, [centre, east, south, d], swing);
+        self.subdivide(seed, (x, y), half, [a, north, west, centre], swing);
+        self.subdivide(seed, (x + half, y), half, [north, b, centre, east], swing);
+        self.subdivide(seed, (x, y + half), half, [west, centre, c, south], swing);
+        self.subdivide(seed, (x + half, y + half), half, [centre, east, south, d], swing);
     }
 
     /// Makes a square sea, clipped to the grid.
-    fn fill(&mut self, x: u32, y: u32, side: u32) {
+    fn fill_sea(&mut self, x: u32, y: u32, side: u32) {
         let end = (x + side).min(self.nx);
         for row in y..(y + side).min(self.ny) {
             let row = &mut self.bytes[row as usize * self.stride..][..self.stride];
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_is_sea_and_the_same_seed_makes_the_same() {
+    fn generated_mask_is_partly_sea_and_reproducible() {
         let (nx, ny) = (30_001, 15_000);
         let mask = raster(nx, ny, 7);
         let sea: u64 = mask.iter().map(|byte| u64::from(byte.count_ones())).sum();

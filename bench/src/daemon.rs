@@ -1,6 +1,6 @@
 //! Starts daemons for a figure, and a cluster of them on this machine; they are killed when dropped.
 
-use crate::Setting;
+use crate::BenchSettings;
 use crate::error::BenchError;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -9,29 +9,28 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-pub struct Daemon {
+pub struct BenchDaemon {
     child: Child,
 }
 
-impl Daemon {
+impl BenchDaemon {
     /// Starts a daemon and waits until it logs `ready_text`. Returns it with the time that took.
-    pub fn start(command: &mut Command, sign: &str) -> Result<(Self, Duration), BenchError> {
-        let (began, program) = (Instant::now(), PathBuf::from(command.get_program()));
+    pub fn start(command: &mut Command, ready_text: &str) -> Result<(Self, Duration), BenchError> {
+        let (started_at, program) = (Instant::now(), PathBuf::from(command.get_program()));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(BenchError::io("start", &program))?;
         let Some(stderr) = child.stderr.take() else { return Err(BenchError::NotBuilt(program)) };
         let (this, mut lines) = (Self { child }, BufReader::new(stderr));
-        let mut said = String::new();
+        let mut log = String::new();
         loop {
-            let before = said.len();
-            let read =
-                lines.read_line(&mut said).map_err(BenchError::io("read what is said by", &program))?;
+            let before = log.len();
+            let read = lines.read_line(&mut log).map_err(BenchError::io("read what is said by", &program))?;
             if read == 0 {
                 let (program, how) = (program.display().to_string(), "did not begin".to_owned());
-                return Err(BenchError::Failed { program, how, words: said });
+                return Err(BenchError::Failed { program, how, words: log });
             }
-            if said.get(before..).is_some_and(|line| line.contains(sign)) {
-                let took = began.elapsed();
+            if log.get(before..).is_some_and(|line| line.contains(ready_text)) {
+                let took = started_at.elapsed();
                 // Drains the rest of its log.
                 std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
                 return Ok((this, took));
@@ -40,7 +39,7 @@ impl Daemon {
     }
 }
 
-impl Drop for Daemon {
+impl Drop for BenchDaemon {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -49,32 +48,37 @@ impl Drop for Daemon {
 
 /// A scheduler and nodes on this machine. The nodes have synthetic topologies, so that none binds its ranks:
 /// they share the real cores.
-pub struct Cluster {
-    nodes: Vec<Option<Daemon>>,
-    scheduler: Option<Daemon>,
+pub struct BenchCluster {
+    nodes: Vec<Option<BenchDaemon>>,
+    scheduler: Option<BenchDaemon>,
     bin: PathBuf,
     /// The cluster's files, below a short path, because socket paths are limited.
     dir: TempDir,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts a cluster of `nodes` nodes with `cores` cores each, and a lease of `lease_s` seconds.
-    pub fn start(setting: &Setting, nodes: usize, cores: u32, lease_s: u32) -> Result<Self, BenchError> {
-        Self::start_with(setting, (nodes, cores), lease_s, "")
+    pub fn start(
+        settings: &BenchSettings,
+        nodes: usize,
+        cores: u32,
+        lease_s: u32,
+    ) -> Result<Self, BenchError> {
+        Self::start_with(settings, (nodes, cores), lease_s, "")
     }
 
     /// Like [`Self::start`], with further tables in dc.toml.
     pub fn start_with(
-        setting: &Setting,
+        settings: &BenchSettings,
         (nodes, cores): (usize, u32),
         lease_s: u32,
         tables: &str,
     ) -> Result<Self, BenchError> {
         let dir = tempfile::Builder::new()
             .prefix("c")
-            .tempdir_in(&setting.dir)
-            .map_err(BenchError::io("make a directory in", &setting.dir))?;
-        let mut this = Self { nodes: Vec::new(), scheduler: None, bin: setting.bin.clone(), dir };
+            .tempdir_in(&settings.dir)
+            .map_err(BenchError::io("make a directory in", &settings.dir))?;
+        let mut this = Self { nodes: Vec::new(), scheduler: None, bin: settings.bin.clone(), dir };
         let text = format!(
             "[scheduler]\nstate = \"{0}/s\"\nlease = \"{lease_s}s\"\n[node]\nstate = \"{0}/%n\"\nspool = \"{0}/%n/j\"\n\
              topology = \"synthetic:core:{cores} pu:1\"\n{tables}",
@@ -92,7 +96,7 @@ impl Cluster {
     /// Starts the scheduler, killing a running one first.
     pub fn start_scheduler(&mut self) -> Result<(), BenchError> {
         self.scheduler = None;
-        self.scheduler = Some(Daemon::start(&mut self.command("dcsched")?, "listens at")?.0);
+        self.scheduler = Some(BenchDaemon::start(&mut self.command("dcsched")?, "listens at")?.0);
         Ok(())
     }
 
@@ -124,7 +128,7 @@ impl Cluster {
     pub fn start_node(&mut self, number: usize) -> Result<(), BenchError> {
         let mut command = self.command("dcd")?;
         command.args(["run", "--name", &format!("n{number}")]);
-        self.nodes[number] = Some(Daemon::start(&mut command, "registered")?.0);
+        self.nodes[number] = Some(BenchDaemon::start(&mut command, "registered")?.0);
         Ok(())
     }
 
@@ -173,7 +177,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for BenchCluster {
     fn drop(&mut self) {
         self.scheduler = None;
         for number in 0..self.nodes.len() {

@@ -9,15 +9,15 @@ use std::path::Path;
 const RAMFS_MAGIC: i64 = 0x8584_58f6;
 
 /// The name of the file system that holds `dir`, and whether it is durable (not in memory).
-pub fn kind(dir: &Path) -> Result<(String, bool), BenchError> {
+pub fn file_system_kind(dir: &Path) -> Result<(String, bool), BenchError> {
     let FsType(magic) =
         statfs(dir).map_err(BenchError::os("cannot look at the file system"))?.filesystem_type();
     let durable = magic != TMPFS_MAGIC.0 && magic != RAMFS_MAGIC;
-    Ok((name(dir).unwrap_or_else(|| format!("a file system of type {magic:#x}")), durable))
+    Ok((mount_description(dir).unwrap_or_else(|| format!("a file system of type {magic:#x}")), durable))
 }
 
 /// Type and device of a path's mount, as the kernel lists them.
-fn name(dir: &Path) -> Option<String> {
+fn mount_description(dir: &Path) -> Option<String> {
     let dir = fs::canonicalize(dir).ok()?;
     let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
     let best = mounts

@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 /// Starts the same program repeatedly.
-pub struct Spawner {
+pub struct BareSpawner {
     actions: PosixSpawnFileActions,
     attributes: PosixSpawnAttr,
     environment: Vec<CString>,
@@ -20,7 +20,7 @@ pub struct Spawner {
     arguments: Vec<CString>,
 }
 
-impl Spawner {
+impl BareSpawner {
     /// `arguments` includes the program's name as the first.
     pub fn new(program: &CStr, arguments: Vec<CString>) -> Result<Self, BenchError> {
         let environment = std::env::vars_os()
@@ -58,23 +58,23 @@ pub fn wait_for(pid: Pid) -> Result<WaitStatus, BenchError> {
     }
 }
 
-fn bin_true() -> Result<Spawner, BenchError> {
-    Spawner::new(c"/bin/true", vec![c"true".to_owned()])
+fn bin_true() -> Result<BareSpawner, BenchError> {
+    BareSpawner::new(c"/bin/true", vec![c"true".to_owned()])
 }
 
 /// Runs `/bin/true` `count` times, `concurrency` at a time, and returns how long that took.
-pub fn run(count: usize, lanes: usize) -> Result<Duration, BenchError> {
+pub fn run(count: usize, concurrency: usize) -> Result<Duration, BenchError> {
     let spawner = bin_true()?;
     let start = Instant::now();
     let (mut spawned, mut running) = (0, 0);
     while spawned < count || running > 0 {
-        while spawned < count && running < lanes {
+        while spawned < count && running < concurrency {
             spawner.spawn()?;
             spawned += 1;
             running += 1;
         }
         // A pid of -1 waits for any child.
-        has_ended_well(wait_for(Pid::from_raw(-1))?)?;
+        check_success(wait_for(Pid::from_raw(-1))?)?;
         running -= 1;
     }
     Ok(start.elapsed())
@@ -86,13 +86,13 @@ pub fn run_for(time: Duration) -> Result<Vec<Duration>, BenchError> {
     let (start, mut times) = (Instant::now(), Vec::new());
     while start.elapsed() < time {
         let begin = Instant::now();
-        has_ended_well(wait_for(spawner.spawn()?)?)?;
+        check_success(wait_for(spawner.spawn()?)?)?;
         times.push(begin.elapsed());
     }
     Ok(times)
 }
 
-fn has_ended_well(status: WaitStatus) -> Result<(), BenchError> {
+fn check_success(status: WaitStatus) -> Result<(), BenchError> {
     match status {
         WaitStatus::Exited(_, 0) => Ok(()),
         other => {

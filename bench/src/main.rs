@@ -21,7 +21,7 @@ mod usage;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use error::BenchError;
-use kernels::print::Way;
+use kernels::print::PrintMode;
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -30,15 +30,15 @@ use std::time::Duration;
 /// Measure dc beside a floor and its peers.
 #[derive(Parser, Debug)]
 #[command(name = "dc-bench", version, args_conflicts_with_subcommands = true)]
-struct Cli {
+struct BenchArgs {
     #[command(subcommand)]
-    kernel: Option<Kernel>,
+    kernel: Option<BenchKernel>,
     /// Only these figures [default: all]
     #[arg(value_enum, value_name = "FIGURE")]
-    only: Vec<Figure>,
+    only: Vec<BenchFigure>,
     /// Only these parts of the figure failover [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
-    part: Vec<figures::failover::Part>,
+    part: Vec<figures::failover::FailoverBenchPart>,
     /// Fewer repeats, for a first look: not for quoting
     #[arg(long)]
     quick: bool,
@@ -57,7 +57,7 @@ struct Cli {
 }
 
 #[derive(Subcommand, Debug)]
-enum Kernel {
+enum BenchKernel {
     /// As a kernel: sleep NS nanoseconds for each cell of DC_CELLS, or of CELLS
     Sleep {
         /// Nanoseconds a cell
@@ -83,7 +83,7 @@ enum Kernel {
     /// As a kernel: print lines as fast as they go, spin, or do nothing
     Print {
         /// What it does
-        way: Way,
+        way: PrintMode,
         /// Seconds, at most
         seconds: u64,
         /// Bytes, at most
@@ -108,7 +108,7 @@ enum Kernel {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum Figure {
+pub enum BenchFigure {
     /// Launches a second, beside a bare posix_spawn and wait loop
     Launch,
     /// The same with control groups for ranks, beside without
@@ -168,7 +168,7 @@ pub enum Figure {
 }
 
 /// Settings shared by all benchmarks.
-pub struct Setting {
+pub struct BenchSettings {
     /// The directory with dc's executables.
     pub bin: PathBuf,
     /// A directory for this run, on a disk.
@@ -179,7 +179,7 @@ pub struct Setting {
     pub quick: bool,
 }
 
-impl Setting {
+impl BenchSettings {
     /// The number of repeats: `full`, or 2 with `--quick`.
     pub fn repeats(&self, full: usize) -> usize {
         if self.quick { 2 } else { full }
@@ -192,20 +192,20 @@ impl Setting {
     }
 }
 
-fn beside_this_program() -> Result<PathBuf, BenchError> {
+fn executable_dir() -> Result<PathBuf, BenchError> {
     let this = std::env::current_exe().map_err(BenchError::io("find", Path::new("this program")))?;
     Ok(this.parent().unwrap_or(Path::new(".")).to_owned())
 }
 
-fn run(cli: Cli) -> Result<(), BenchError> {
-    let here = beside_this_program()?;
+fn run(cli: BenchArgs) -> Result<(), BenchError> {
+    let here = executable_dir()?;
     let parent = cli.dir.unwrap_or_else(|| here.clone());
-    let (disk, durable) = disk::kind(&parent)?;
+    let (disk, durable) = disk::file_system_kind(&parent)?;
     let dir = tempfile::Builder::new()
         .prefix("bench-")
         .tempdir_in(&parent)
         .map_err(BenchError::io("make a directory in", &parent))?;
-    let setting = Setting {
+    let settings = BenchSettings {
         bin: cli.bin.unwrap_or(here),
         dir: dir.path().to_owned(),
         mask: cli.mask,
@@ -218,41 +218,41 @@ fn run(cli: Cli) -> Result<(), BenchError> {
     let mut all = Map::new();
     all.insert("machine".to_owned(), json!(machine));
     all.insert("spool".to_owned(), json!({ "file_system": disk, "on_disk": durable }));
-    all.insert("quick".to_owned(), json!(setting.quick));
-    for figure in Figure::value_variants() {
+    all.insert("quick".to_owned(), json!(settings.quick));
+    for figure in BenchFigure::value_variants() {
         if !cli.only.is_empty() && !cli.only.contains(figure) {
             continue;
         }
         println!();
         let (name, value): (&str, Value) = match figure {
-            Figure::Launch => ("launch", figures::launch::measure(&setting)?),
-            Figure::Enforce => ("enforce", figures::enforce::measure(&setting)?),
-            Figure::Many => ("many", figures::many::measure(&setting)?),
-            Figure::Start => ("start", figures::start::measure(&setting)?),
-            Figure::Mpi => ("mpi", figures::mpi::measure(&setting)?),
-            Figure::Gang => ("gang", figures::gang::measure(&setting)?),
-            Figure::Gather => ("gather", figures::gather::measure(&setting)?),
-            Figure::Keep => ("keep", figures::keep::measure(&setting)?),
-            Figure::Split => ("split", figures::split::measure(&setting)?),
-            Figure::Learned => ("learned", figures::learned::measure(&setting)?),
-            Figure::Mask => ("mask", figures::mask::measure(&setting)?),
-            Figure::Tiles => ("tiles", figures::tiles::measure(&setting)?),
-            Figure::Next => ("next", figures::next::measure(&setting)?),
-            Figure::Items => ("items", figures::items::measure(&setting)?),
-            Figure::Web => ("web", figures::web::measure(&setting)?),
-            Figure::Kills => ("kills", figures::kills::measure(&setting)?),
-            Figure::Restart => ("restart", figures::restart::measure(&setting)?),
-            Figure::Flood => ("flood", figures::flood::measure(&setting)?),
-            Figure::Held => ("held", figures::held::measure(&setting)?),
-            Figure::Submit => ("submit", figures::submit::measure(&setting)?),
-            Figure::Executor => ("executor", figures::executor::measure(&setting)?),
-            Figure::Books => ("books", figures::books::measure(&setting)?),
-            Figure::Order => ("order", figures::order::measure(&setting)?),
-            Figure::Cluster => ("cluster", figures::cluster::measure(&setting)?),
-            Figure::Failover => ("failover", figures::failover::measure(&setting, &cli.part)?),
-            Figure::Slurm => ("slurm", figures::slurm::measure(&setting)?),
-            Figure::Commands => ("commands", figures::commands::measure(&setting)?),
-            Figure::Decide => ("decide", figures::decide::measure(&setting)?),
+            BenchFigure::Launch => ("launch", figures::launch::measure(&settings)?),
+            BenchFigure::Enforce => ("enforce", figures::enforce::measure(&settings)?),
+            BenchFigure::Many => ("many", figures::many::measure(&settings)?),
+            BenchFigure::Start => ("start", figures::start::measure(&settings)?),
+            BenchFigure::Mpi => ("mpi", figures::mpi::measure(&settings)?),
+            BenchFigure::Gang => ("gang", figures::gang::measure(&settings)?),
+            BenchFigure::Gather => ("gather", figures::gather::measure(&settings)?),
+            BenchFigure::Keep => ("keep", figures::keep::measure(&settings)?),
+            BenchFigure::Split => ("split", figures::split::measure(&settings)?),
+            BenchFigure::Learned => ("learned", figures::learned::measure(&settings)?),
+            BenchFigure::Mask => ("mask", figures::mask::measure(&settings)?),
+            BenchFigure::Tiles => ("tiles", figures::tiles::measure(&settings)?),
+            BenchFigure::Next => ("next", figures::next::measure(&settings)?),
+            BenchFigure::Items => ("items", figures::items::measure(&settings)?),
+            BenchFigure::Web => ("web", figures::web::measure(&settings)?),
+            BenchFigure::Kills => ("kills", figures::kills::measure(&settings)?),
+            BenchFigure::Restart => ("restart", figures::restart::measure(&settings)?),
+            BenchFigure::Flood => ("flood", figures::flood::measure(&settings)?),
+            BenchFigure::Held => ("held", figures::held::measure(&settings)?),
+            BenchFigure::Submit => ("submit", figures::submit::measure(&settings)?),
+            BenchFigure::Executor => ("executor", figures::executor::measure(&settings)?),
+            BenchFigure::Books => ("books", figures::books::measure(&settings)?),
+            BenchFigure::Order => ("order", figures::order::measure(&settings)?),
+            BenchFigure::Cluster => ("cluster", figures::cluster::measure(&settings)?),
+            BenchFigure::Failover => ("failover", figures::failover::measure(&settings, &cli.part)?),
+            BenchFigure::Slurm => ("slurm", figures::slurm::measure(&settings)?),
+            BenchFigure::Commands => ("commands", figures::commands::measure(&settings)?),
+            BenchFigure::Decide => ("decide", figures::decide::measure(&settings)?),
         };
         all.insert(name.to_owned(), value);
     }
@@ -265,19 +265,19 @@ fn run(cli: Cli) -> Result<(), BenchError> {
 
 fn main() -> ExitCode {
     let main_ns = clock::monotonic_ns();
-    let cli = Cli::parse();
+    let cli = BenchArgs::parse();
     match cli.kernel {
-        Some(Kernel::Sleep { ns, cells }) => return kernels::sleep::run(ns, cells),
-        Some(Kernel::Step { steps, interval, counts }) => {
+        Some(BenchKernel::Sleep { ns, cells }) => return kernels::sleep::run(ns, cells),
+        Some(BenchKernel::Step { steps, interval, counts }) => {
             return kernels::step::run(steps, interval, &counts);
         }
-        Some(Kernel::Note { pipe }) => return kernels::note::run(main_ns, &pipe),
-        Some(Kernel::Print { way, seconds, bytes }) => {
+        Some(BenchKernel::Note { pipe }) => return kernels::note::run(main_ns, &pipe),
+        Some(BenchKernel::Print { way, seconds, bytes }) => {
             return kernels::print::run(way, Duration::from_secs(seconds), bytes);
         }
-        Some(Kernel::Answer) => return ExitCode::from(u8::from(kernels::answer::run().is_err())),
-        Some(Kernel::Cut { mask, parts }) => return kernels::cut::run(&mask, parts),
-        Some(Kernel::Decisions { jobs, subtasks }) => return kernels::decisions::run(jobs, subtasks),
+        Some(BenchKernel::Answer) => return ExitCode::from(u8::from(kernels::answer::run().is_err())),
+        Some(BenchKernel::Cut { mask, parts }) => return kernels::cut::run(&mask, parts),
+        Some(BenchKernel::Decisions { jobs, subtasks }) => return kernels::decisions::run(jobs, subtasks),
         None => {}
     }
     match run(cli) {

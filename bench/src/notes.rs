@@ -3,7 +3,7 @@
 
 use crate::error::BenchError;
 use crate::kernels::note::{self, NOTE_BYTES};
-use crate::random::Random;
+use crate::random::XorShiftRng;
 use crate::{clock, machine};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -18,17 +18,17 @@ use std::time::Duration;
 
 /// The longest pause between a start and the kill, so that neither side is hit during its startup.
 const PAUSE_MAX_US: u64 = 6_000;
-const NOTE_MS_MAX: u16 = 60_000;
+const START_TIMEOUT_MS: u16 = 60_000;
 /// The longest time between the starts of two ranks of a job.
-const BEGIN_MS_MAX: u16 = 1000;
+const START_GAP_MS_MAX: u16 = 1000;
 
 /// The named pipe to which ranks write their start time and pid.
-pub struct Notes {
+pub struct RankStartPipe {
     pub path: PathBuf,
     pipe: File,
 }
 
-impl Notes {
+impl RankStartPipe {
     pub fn new(path: PathBuf) -> Result<Self, BenchError> {
         mkfifo(&path, Mode::S_IRWXU).map_err(BenchError::os("cannot make a named pipe"))?;
         // Opened for writing too: so opening does not block, and reading never finds the end.
@@ -39,8 +39,8 @@ impl Notes {
 
     /// Reads the next rank's start time and pid. Fails after a timeout.
     pub fn next(&mut self) -> Result<(u64, i32), BenchError> {
-        self.next_within(NOTE_MS_MAX)?.ok_or_else(|| {
-            let how = format!("has not started again in {} s", NOTE_MS_MAX / 1000);
+        self.next_within(START_TIMEOUT_MS)?.ok_or_else(|| {
+            let how = format!("has not started again in {} s", START_TIMEOUT_MS / 1000);
             BenchError::Failed { program: "a rank".into(), how, words: "none".into() }
         })
     }
@@ -65,28 +65,28 @@ impl Notes {
         let mut ranks = vec![self.next()?.1];
         // Where CPUs are hardware threads that share cores, fewer ranks run.
         while ranks.len() < machine::allowed_cpus() {
-            let Some((_, pid)) = self.next_within(BEGIN_MS_MAX)? else { break };
+            let Some((_, pid)) = self.next_within(START_GAP_MS_MAX)? else { break };
             ranks.push(pid);
         }
         Ok(ranks)
     }
 
     /// Kills such a job's ranks in turn; returns the ms from each kill to `main` of the next attempt.
-    pub fn kill_ranks(&mut self, kills: usize, random: &mut Random) -> Result<Vec<f64>, BenchError> {
+    pub fn kill_ranks(&mut self, kills: usize, random: &mut XorShiftRng) -> Result<Vec<f64>, BenchError> {
         let mut ranks = self.ranks()?;
         let mut times = Vec::new();
         for rank in (0..ranks.len()).cycle().take(kills) {
-            let killed_ns = kill_later(ranks[rank], random)?;
+            let killed_ns = kill_after_random_pause(ranks[rank], random)?;
             let (main_ns, pid) = self.next()?;
             ranks[rank] = pid;
-            times.push(ms(killed_ns, main_ns));
+            times.push(elapsed_ms(killed_ns, main_ns));
         }
         Ok(times)
     }
 }
 
 /// Kills a process after a random pause, and returns the time of the kill.
-pub fn kill_later(pid: i32, random: &mut Random) -> Result<u64, BenchError> {
+pub fn kill_after_random_pause(pid: i32, random: &mut XorShiftRng) -> Result<u64, BenchError> {
     std::thread::sleep(Duration::from_micros(random.below(PAUSE_MAX_US)));
     let now = clock::monotonic_ns();
     kill(Pid::from_raw(pid), Signal::SIGKILL).map_err(BenchError::os("kill"))?;
@@ -94,6 +94,6 @@ pub fn kill_later(pid: i32, random: &mut Random) -> Result<u64, BenchError> {
 }
 
 /// The time between two instants, in ms.
-pub fn ms(from_ns: u64, to_ns: u64) -> f64 {
+pub fn elapsed_ms(from_ns: u64, to_ns: u64) -> f64 {
     to_ns.saturating_sub(from_ns) as f64 / 1e6
 }

@@ -3,9 +3,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The generator's state, never 0.
-pub struct Random(u64);
+pub struct XorShiftRng(u64);
 
-impl Random {
+impl XorShiftRng {
     pub fn new(seed: u64) -> Self {
         Self(seed | 1)
     }

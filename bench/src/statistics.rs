@@ -4,9 +4,9 @@ use serde_json::{Value, json};
 
 /// Measurements, sorted.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Sample(Vec<f64>);
+pub struct SortedSample(Vec<f64>);
 
-impl Sample {
+impl SortedSample {
     pub fn new(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         Self(values)
@@ -50,18 +50,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians() {
-        assert_eq!(Sample::new(vec![3.0, 1.0, 2.0]).median(), 2.0);
-        assert_eq!(Sample::new(vec![4.0, 1.0, 2.0, 3.0]).median(), 2.5);
-        assert_eq!(Sample::new(vec![5.0]).shown(1), "5.0 (5.0 to 5.0)");
-        assert!(Sample::new(vec![]).median().is_nan());
+    fn median_of_odd_even_and_empty_samples() {
+        assert_eq!(SortedSample::new(vec![3.0, 1.0, 2.0]).median(), 2.0);
+        assert_eq!(SortedSample::new(vec![4.0, 1.0, 2.0, 3.0]).median(), 2.5);
+        assert_eq!(SortedSample::new(vec![5.0]).shown(1), "5.0 (5.0 to 5.0)");
+        assert!(SortedSample::new(vec![]).median().is_nan());
     }
 
     #[test]
-    fn percentiles() {
-        let hundred = Sample::new((1..=100).map(f64::from).collect());
+    fn percentile_uses_nearest_rank() {
+        let hundred = SortedSample::new((1..=100).map(f64::from).collect());
         assert_eq!([0.0, 50.0, 99.0, 100.0].map(|p| hundred.percentile(p)), [1.0, 50.0, 99.0, 100.0]);
-        assert_eq!(Sample::new(vec![5.0]).percentile(99.0), 5.0);
-        assert!(Sample::new(vec![]).percentile(99.0).is_nan());
+        assert_eq!(SortedSample::new(vec![5.0]).percentile(99.0), 5.0);
+        assert!(SortedSample::new(vec![]).percentile(99.0).is_nan());
     }
 }

@@ -3,9 +3,12 @@
 use crate::error::BenchError;
 use dc_model::JobUuid;
 use dc_model::cluster::client::TO_CLIENT;
-use dc_model::cluster::{FromClient, ToClient, Wants};
-use dc_model::job::{JobOptions, JobRecord, RunInputs, Subtasks};
-use dc_net::{Conn, Event, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket, dial_local};
+use dc_model::cluster::{FromClient, ResourceRequest, ToClient};
+use dc_model::job::{JobOptions, JobRecord, JobSubtasks, RunInputs};
+use dc_net::{
+    FrameRule, FrameRules, FrameSender, FrameSenderSet, LinkConn, LinkEvent, LinkSession, LinkSettings,
+    LocalSocketPolicy, StreamSocket, dial_local,
+};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -30,43 +33,55 @@ pub fn record(number: u64) -> JobRecord {
         limits: None,
         options: JobOptions::default(),
         domain: None,
-        subtasks: Subtasks::plain(1, 1, 1).unwrap_or_default(),
+        subtasks: JobSubtasks::uniform(1, 1, 1).unwrap_or_default(),
     }
 }
 
 /// A connection to a dcsched.
-pub struct Submitter {
-    conn: Conn,
-    began: Instant,
-    pub wants: Wants,
+pub struct BenchSubmitter {
+    conn: LinkConn,
+    started_at: Instant,
+    pub wants: ResourceRequest,
     pub record: fn(u64) -> JobRecord,
 }
 
-fn lost(error: impl std::fmt::Display) -> BenchError {
+fn connection_error(error: impl std::fmt::Display) -> BenchError {
     BenchError::Failed { program: "dcsched".into(), how: "is not there".into(), words: error.to_string() }
 }
 
-impl Submitter {
+impl BenchSubmitter {
     pub fn connect(socket: &Path) -> Result<Self, BenchError> {
-        let (stream, credentials) = dial_local(socket, &LocalPolicy::Everyone).map_err(lost)?;
-        let from = Parties::of(&[Party::Local]);
+        let (stream, credentials) =
+            dial_local(socket, &LocalSocketPolicy::Everyone).map_err(connection_error)?;
+        let from = FrameSenderSet::new(&[FrameSender::Local]);
         let rules: Vec<_> =
-            TO_CLIENT.iter().map(|kind| Rule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();
-        let settings = Settings {
+            TO_CLIENT.iter().map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();
+        let settings = LinkSettings {
             outbox_bytes_max: 16 << 20,
-            ..Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).map_err(lost)?))
+            ..LinkSettings::new(
+                dc_model::PROTOCOL_VERSIONS,
+                Arc::new(FrameRules::new(&rules).map_err(connection_error)?),
+            )
         };
-        let session = Session::local(credentials, settings, 0);
-        let wants = Wants { detached: true, inputs: RunInputs::default().encode(), ..Wants::default() };
-        let mut this =
-            Self { wants, record, conn: Conn::new(Socket::Unix(stream), session), began: Instant::now() };
+        let session = LinkSession::local(credentials, settings, 0);
+        let wants = ResourceRequest {
+            detached: true,
+            inputs: RunInputs::default().encode(),
+            ..ResourceRequest::default()
+        };
+        let mut this = Self {
+            wants,
+            record,
+            conn: LinkConn::new(StreamSocket::Unix(stream), session),
+            started_at: Instant::now(),
+        };
         while !this.conn.session().is_up() {
-            this.go_on()?;
+            this.poll_connection()?;
         }
         Ok(this)
     }
 
-    fn go_on(&mut self) -> Result<(), BenchError> {
+    fn poll_connection(&mut self) -> Result<(), BenchError> {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, self.conn.want_read());
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
@@ -74,27 +89,27 @@ impl Submitter {
         let ready = {
             let mut fds = [PollFd::new(self.conn.as_fd(), flags)];
             if poll(&mut fds, timeout).map_err(BenchError::os("poll"))? == 0 {
-                return Err(lost("it does not answer"));
+                return Err(connection_error("it does not answer"));
             }
             fds[0].revents().unwrap_or(PollFlags::empty())
         };
-        let now = self.began.elapsed().as_nanos() as u64;
+        let now = self.started_at.elapsed().as_nanos() as u64;
         if ready.contains(PollFlags::POLLOUT) {
-            self.conn.on_writable(now).map_err(lost)?;
+            self.conn.on_writable(now).map_err(connection_error)?;
         }
         if ready.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
-            self.conn.on_readable(now).map_err(lost)?;
+            self.conn.on_readable(now).map_err(connection_error)?;
         }
         Ok(())
     }
 
-    fn acknowledged(&mut self) -> Result<u64, BenchError> {
+    fn count_acknowledgements(&mut self) -> Result<u64, BenchError> {
         let mut count = 0;
-        while let Some(event) = self.conn.next_event().map_err(lost)? {
-            let Event::Frame { kind, body } = event else { continue };
-            match ToClient::decode(kind, body).map_err(lost)? {
+        while let Some(event) = self.conn.next_event().map_err(connection_error)? {
+            let LinkEvent::Frame { kind, body } = event else { continue };
+            match ToClient::decode(kind, body).map_err(connection_error)? {
                 ToClient::Accepted { .. } => count += 1,
-                other => return Err(lost(format!("{other:?}"))),
+                other => return Err(connection_error(format!("{other:?}"))),
             }
         }
         Ok(count)
@@ -114,16 +129,16 @@ impl Submitter {
                 let message = FromClient::Submit {
                     request: sent,
                     key: record.uuid.0,
-                    wants: Box::new(self.wants.clone()),
+                    resource_request: Box::new(self.wants.clone()),
                     record: dc_spool::job::encode(&record),
                 };
                 let body = message.body();
                 sent_at = Instant::now();
-                self.conn.send(message.kind(), &body).map_err(lost)?;
+                self.conn.send(message.kind(), &body).map_err(connection_error)?;
                 sent += 1;
             }
-            self.go_on()?;
-            let count = self.acknowledged()?;
+            self.poll_connection()?;
+            let count = self.count_acknowledgements()?;
             done += count;
             if count > 0 && at_once == 1 {
                 took.push(sent_at.elapsed());

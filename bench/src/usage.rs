@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Resource usage of one process so far.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
-pub struct Usage {
+pub struct ProcessUsage {
     /// Peak resident memory, in bytes.
     pub peak_bytes: u64,
     /// The process's own user and system time.
@@ -20,13 +20,13 @@ pub struct Usage {
 
 /// Usage of a run's own processes: dcrun, and the starters among its children.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
-pub struct Watched {
-    pub dcrun: Usage,
+pub struct DcrunUsage {
+    pub dcrun: ProcessUsage,
     /// The usage of all starters together, if there were several.
-    pub starter: Usage,
+    pub starter: ProcessUsage,
 }
 
-impl Watched {
+impl DcrunUsage {
     /// The sum of both peaks.
     pub fn peak_bytes(&self) -> u64 {
         self.dcrun.peak_bytes + self.starter.peak_bytes
@@ -35,33 +35,33 @@ impl Watched {
 
 /// Samples a run's usage periodically; the last sample counts.
 #[derive(Default, Debug)]
-pub struct Watch {
-    dcrun: Usage,
-    starters: BTreeMap<i32, Usage>,
+pub struct UsageSampler {
+    dcrun: ProcessUsage,
+    starters: BTreeMap<i32, ProcessUsage>,
 }
 
-impl Watch {
+impl UsageSampler {
     /// Takes a sample. The kernel keeps peaks, so only one after the last sample can be missed.
-    pub fn look(&mut self, dcrun: i32) {
-        see(dcrun, &mut self.dcrun);
+    pub fn sample(&mut self, dcrun: i32) {
+        update_usage(dcrun, &mut self.dcrun);
         for pid in starters_of(dcrun) {
-            see(pid, self.starters.entry(pid).or_default());
+            update_usage(pid, self.starters.entry(pid).or_default());
         }
     }
 
-    pub fn watched(&self) -> Watched {
-        let mut starter = Usage::default();
+    pub fn totals(&self) -> DcrunUsage {
+        let mut starter = ProcessUsage::default();
         for usage in self.starters.values() {
             starter.peak_bytes = starter.peak_bytes.max(usage.peak_bytes);
             starter.cpu += usage.cpu;
             starter.children_cpu += usage.children_cpu;
         }
-        Watched { dcrun: self.dcrun, starter }
+        DcrunUsage { dcrun: self.dcrun, starter }
     }
 }
 
-fn see(pid: i32, usage: &mut Usage) {
-    if let Some((cpu, children_cpu)) = times(pid) {
+fn update_usage(pid: i32, usage: &mut ProcessUsage) {
+    if let Some((cpu, children_cpu)) = cpu_times(pid) {
         (usage.cpu, usage.children_cpu) = (cpu, children_cpu);
     }
     // A zombie still has times, but no memory.
@@ -69,7 +69,7 @@ fn see(pid: i32, usage: &mut Usage) {
 }
 
 /// CPU times of a process, and of its reaped children.
-fn times(pid: i32) -> Option<(Duration, Duration)> {
+fn cpu_times(pid: i32) -> Option<(Duration, Duration)> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name may contain anything; the field after it is the third.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 2..)?.split(' ').collect();
@@ -104,12 +104,12 @@ fn starters_of(pid: i32) -> Vec<i32> {
 
 /// CPU time of this process and of its reaped children: the difference of two readings is exact.
 #[derive(Clone, Copy, Debug)]
-pub struct Clock {
+pub struct CpuTimeReading {
     own: Duration,
     children: Duration,
 }
 
-impl Clock {
+impl CpuTimeReading {
     pub fn now() -> Result<Self, BenchError> {
         let read = |who| getrusage(who).map(total).map_err(BenchError::os("getrusage"));
         Ok(Self { own: read(UsageWho::RUSAGE_SELF)?, children: read(UsageWho::RUSAGE_CHILDREN)? })
@@ -135,13 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_seen() {
-        let mut watch = Watch::default();
+    fn sampler_reads_own_process_usage() {
+        let mut watch = UsageSampler::default();
         let pid = std::process::id() as i32;
-        watch.look(pid);
-        let seen = watch.watched();
+        watch.sample(pid);
+        let seen = watch.totals();
         assert!(seen.dcrun.peak_bytes > 1 << 16, "{seen:?}");
-        assert_eq!(seen.starter, Usage::default());
-        assert!(times(pid).is_some() && hertz() >= 100);
+        assert_eq!(seen.starter, ProcessUsage::default());
+        assert!(cpu_times(pid).is_some() && hertz() >= 100);
     }
 }

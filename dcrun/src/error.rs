@@ -1,8 +1,8 @@
 //! Errors that end dcrun before a job runs, with their exit statuses.
 
-use crate::run::export::ExportError;
-use crate::run::launchers::LauncherError;
-use crate::run::prepare::SetupError;
+use crate::run::export::PlanExportError;
+use crate::run::launchers::LauncherOptionError;
+use crate::run::prepare::JobSetupError;
 use crate::run::request::RequestError;
 use dc_client::ClusterError;
 use dc_model::exit;
@@ -10,50 +10,50 @@ use std::ffi::OsStr;
 use thiserror::Error;
 
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum DcrunError {
     /// A syntax error in the command line, or a request for help or version.
     #[error(transparent)]
     Usage(#[from] clap::Error),
     /// An unsupported option of mpirun, mpiexec or srun.
     #[error(transparent)]
-    Launcher(#[from] LauncherError),
+    Launcher(#[from] LauncherOptionError),
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// The plan cannot be expressed in the requested export format.
     #[error(transparent)]
-    Export(#[from] ExportError),
+    Export(#[from] PlanExportError),
     /// The job cannot be set up.
     #[error(transparent)]
-    Setup(#[from] SetupError),
+    Setup(#[from] JobSetupError),
 }
 
-impl Error {
+impl DcrunError {
     #[must_use]
     pub fn status(&self) -> u8 {
         match self {
             Self::Usage(_) | Self::Launcher(_) | Self::Request(_) | Self::Export(_) => exit::DC_ERROR,
-            Self::Cluster(error) => error.status(),
+            Self::Cluster(error) => error.exit_status(),
             Self::Setup(error) => error.status(),
         }
     }
 }
 
 /// The variable that replaces the exit status of dc's own errors.
-pub const EXIT_ERROR: &str = "DC_EXIT_ERROR";
+pub const EXIT_ERROR_VAR: &str = "DC_EXIT_ERROR";
 
 /// Parses the value of [`EXIT_ERROR_VAR`], which must be a nonzero exit status.
 #[must_use]
-pub fn exit_error(value: &OsStr) -> Option<u8> {
+pub fn parse_exit_error(value: &OsStr) -> Option<u8> {
     value.to_str()?.parse().ok().filter(|status| *status > 0)
 }
 
 /// Returns dcrun's exit status, with 125 replaced by the value of [`EXIT_ERROR_VAR`].
 #[must_use]
-pub fn outward(status: u8) -> u8 {
+pub fn map_exit_status(status: u8) -> u8 {
     if status != exit::DC_ERROR {
         return status;
     }
-    std::env::var_os(EXIT_ERROR).and_then(|value| exit_error(&value)).unwrap_or(status)
+    std::env::var_os(EXIT_ERROR_VAR).and_then(|value| parse_exit_error(&value)).unwrap_or(status)
 }

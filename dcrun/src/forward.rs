@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 /// `dc_model::exit::DC_ERROR`, without linking that crate.
 const DC_ERROR: u8 = 125;
 
-pub fn to_dcrun(name: &str) -> ExitCode {
+pub fn exec_dcrun(name: &str) -> ExitCode {
     // Without /proc, dcrun is looked up as this program was.
     let own =
         std::env::current_exe().unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());

@@ -18,7 +18,7 @@ fn main() -> ExitCode {
     if let Some(status) = commands::run_by_name(name).or_else(|| slurm::run_by_name(name)) {
         return status;
     }
-    if args.next().is_some_and(|word| word == dc_starter::ROLE_WORD) {
+    if args.next().is_some_and(|word| word == dc_starter::STARTER_ROLE_ARG) {
         return dc_starter::main();
     }
     run::main(commands::visit::overlap)

@@ -6,24 +6,25 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 /// Signals that are forwarded to the ranks and end the job with status 128 + their number.
-const ENDING: [Signal; 4] = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU];
+const TERMINATING_SIGNALS: [Signal; 4] = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU];
 
 /// Signals that are only forwarded to the ranks.
-const PASSED: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
+const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
 
 /// Two presses of Ctrl-C within this time stop the job.
-const TOGETHER: Duration = Duration::from_secs(1);
+const DOUBLE_CTRL_C_WINDOW: Duration = Duration::from_secs(1);
 
 /// Signals, read from a signalfd.
 #[derive(Debug)]
-pub struct Signals(SignalFd, SigSet);
+pub struct SignalReceiver(SignalFd, SigSet);
 
-impl Signals {
+impl SignalReceiver {
     /// Blocks the signals and opens a signalfd for them. Must run before any thread is started, or that thread would
     /// still receive them. Ignored signals are not blocked, so they stay ignored, as under nohup(1).
-    pub fn take_over() -> nix::Result<Self> {
+    pub fn install() -> nix::Result<Self> {
         let ignored = dc_host::process::ignored_signals();
-        let wanted = ENDING.into_iter().chain(PASSED).chain([Signal::SIGINT, Signal::SIGTSTP]);
+        let wanted =
+            TERMINATING_SIGNALS.into_iter().chain(FORWARDED_SIGNALS).chain([Signal::SIGINT, Signal::SIGTSTP]);
         let set: SigSet = wanted.filter(|signal| !ignored.contains(*signal)).collect();
         set.thread_block()?;
         // With SIGXFSZ blocked, a write beyond `ulimit -f` fails with an error that can be reported.
@@ -32,7 +33,7 @@ impl Signals {
     }
 
     /// Unblocks the signals: they have their usual effect again, pending ones too.
-    pub fn give_back(self) -> nix::Result<()> {
+    pub fn unblock(self) -> nix::Result<()> {
         self.1.thread_unblock()
     }
 
@@ -44,8 +45,8 @@ impl Signals {
 
 /// Runs `wait` with the terminating and stop signals unblocked. For waits that may never end and leave nothing to clean
 /// up, such as opening a pipe or writing to an unread stderr.
-pub fn let_end<T>(wait: impl FnOnce() -> T) -> T {
-    let fatal: SigSet = ENDING.into_iter().chain([Signal::SIGINT, Signal::SIGTSTP]).collect();
+pub fn with_signals_unblocked<T>(wait: impl FnOnce() -> T) -> T {
+    let fatal: SigSet = TERMINATING_SIGNALS.into_iter().chain([Signal::SIGINT, Signal::SIGTSTP]).collect();
     let before = fatal.thread_swap_mask(nix::sys::signal::SigmaskHow::SIG_UNBLOCK);
     let done = wait();
     // Restoring a mask that was read cannot fail.
@@ -55,7 +56,7 @@ pub fn let_end<T>(wait: impl FnOnce() -> T) -> T {
 
 /// Blocks SIGTERM inside a job, for a command that may cancel its own job. The signal can arrive before the scheduler's
 /// reply, and callers such as submitit treat the command's death as a failure.
-pub fn outlive_own_stop() {
+pub fn block_sigterm_inside_job() {
     if std::env::var_os("DC_JOB_ID").is_some() {
         // Blocking a valid signal cannot fail.
         let _ = SigSet::from(Signal::SIGTERM).thread_block();
@@ -70,88 +71,88 @@ pub fn has_terminal() -> bool {
 
 /// Stops this process as Ctrl-Z does, and returns when it is continued. Where no shell could continue it, the
 /// kernel does not stop it and this returns at once.
-pub fn stop_self() {
+pub fn suspend_self() {
     let set = SigSet::from(Signal::SIGTSTP);
     let _ = nix::sys::signal::raise(Signal::SIGTSTP);
     let _ = set.thread_unblock();
     let _ = set.thread_block();
 }
 
-impl AsFd for Signals {
+impl AsFd for SignalReceiver {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-impl dc_client::Interrupt for Signals {
+impl dc_client::InterruptSource for SignalReceiver {
     /// Stopping and continuing do not end a wait: a node pauses its scripts while the scheduler is down.
     fn interrupted(&self) -> Option<u8> {
         loop {
             let signal = self.next()?;
             if signal == Signal::SIGTSTP as u8 {
-                stop_self();
+                suspend_self();
             } else if signal != Signal::SIGCONT as u8 {
                 return Some(signal);
             }
         }
     }
 
-    fn bell(&self) -> Option<BorrowedFd<'_>> {
+    fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
         Some(self.as_fd())
     }
 }
 
 /// The action that dcrun takes for a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wish {
-    Tell,
+pub enum SignalAction {
+    PrintStatus,
     /// Stop the job because of Ctrl-C.
     Interrupt,
     /// Stop the job because of this signal.
-    End(u8),
+    Terminate(u8),
     /// Request a checkpoint of all ranks, then stop the job as SIGTERM does.
-    SaveAndEnd,
+    CheckpointAndTerminate,
     KillNow,
     /// Forward this signal to the ranks.
-    Pass(u8),
+    Forward(u8),
     /// Suspend the ranks and dcrun until SIGCONT.
-    Hold,
+    Suspend,
     /// Suspend only dcrun.
-    HoldSelf,
+    SuspendSelf,
     /// Exit because of this signal and leave the job running.
-    Leave(u8),
-    Nothing,
+    Detach(u8),
+    Ignore,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Presses {
-    last_ns: Option<u64>,
+pub struct CtrlCCounter {
+    last_press_ns: Option<u64>,
     interrupted: bool,
 }
 
-impl Presses {
+impl CtrlCCounter {
     /// Returns the action for this signal. Without a terminal, the first SIGINT already stops the job.
-    pub fn on_signal(&mut self, signal: u8, now_ns: u64, has_terminal: bool) -> Wish {
+    pub fn on_signal(&mut self, signal: u8, now_ns: u64, has_terminal: bool) -> SignalAction {
         match Signal::try_from(i32::from(signal)) {
             Ok(Signal::SIGINT) => {}
-            Ok(Signal::SIGTSTP) => return Wish::Hold,
-            Ok(known) if PASSED.contains(&known) => return Wish::Pass(signal),
-            _ => return Wish::End(signal),
+            Ok(Signal::SIGTSTP) => return SignalAction::Suspend,
+            Ok(known) if FORWARDED_SIGNALS.contains(&known) => return SignalAction::Forward(signal),
+            _ => return SignalAction::Terminate(signal),
         }
         if self.interrupted {
-            return Wish::KillNow;
+            return SignalAction::KillNow;
         }
         if !has_terminal {
             self.interrupted = true;
-            return Wish::Interrupt;
+            return SignalAction::Interrupt;
         }
-        let last_ns = self.last_ns.replace(now_ns);
+        let last_ns = self.last_press_ns.replace(now_ns);
         match last_ns {
-            Some(last_ns) if now_ns.saturating_sub(last_ns) <= TOGETHER.as_nanos() as u64 => {
+            Some(last_ns) if now_ns.saturating_sub(last_ns) <= DOUBLE_CTRL_C_WINDOW.as_nanos() as u64 => {
                 self.interrupted = true;
-                Wish::Interrupt
+                SignalAction::Interrupt
             }
-            _ => Wish::Tell,
+            _ => SignalAction::PrintStatus,
         }
     }
 }
@@ -163,30 +164,30 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn one_tells_two_stop_three_kill() {
-        let mut presses = Presses::default();
+    fn ctrl_c_prints_status_then_stops_then_kills() {
+        let mut presses = CtrlCCounter::default();
         let mut press = |ms: u64| presses.on_signal(2, ms * MS, true);
-        assert_eq!(press(5000), Wish::Tell);
-        assert_eq!(press(6500), Wish::Tell, "too late for a second");
-        assert_eq!(press(7400), Wish::Interrupt);
-        assert_eq!(press(99_000), Wish::KillNow);
+        assert_eq!(press(5000), SignalAction::PrintStatus);
+        assert_eq!(press(6500), SignalAction::PrintStatus, "too late for a second");
+        assert_eq!(press(7400), SignalAction::Interrupt);
+        assert_eq!(press(99_000), SignalAction::KillNow);
     }
 
     #[test]
-    fn without_a_terminal_one_stops() {
-        let mut presses = Presses::default();
-        assert_eq!(presses.on_signal(2, 0, false), Wish::Interrupt);
-        assert_eq!(presses.on_signal(2, 99_000 * MS, false), Wish::KillNow);
+    fn single_sigint_stops_job_without_terminal() {
+        let mut presses = CtrlCCounter::default();
+        assert_eq!(presses.on_signal(2, 0, false), SignalAction::Interrupt);
+        assert_eq!(presses.on_signal(2, 99_000 * MS, false), SignalAction::KillNow);
     }
 
     #[test]
-    fn others_end_the_job_or_are_passed_on() {
-        let mut presses = Presses::default();
-        let mut wish = |signal| presses.on_signal(signal, 0, true);
-        assert_eq!(wish(15), Wish::End(15));
-        assert_eq!(wish(1), Wish::End(1));
-        assert_eq!(wish(10), Wish::Pass(10));
-        assert_eq!(wish(18), Wish::Pass(18));
-        assert_eq!(wish(20), Wish::Hold);
+    fn other_signals_terminate_or_are_forwarded() {
+        let mut presses = CtrlCCounter::default();
+        let mut action = |signal| presses.on_signal(signal, 0, true);
+        assert_eq!(action(15), SignalAction::Terminate(15));
+        assert_eq!(action(1), SignalAction::Terminate(1));
+        assert_eq!(action(10), SignalAction::Forward(10));
+        assert_eq!(action(18), SignalAction::Forward(18));
+        assert_eq!(action(20), SignalAction::Suspend);
     }
 }

@@ -3,11 +3,11 @@
 use tracing_subscriber::EnvFilter;
 
 /// The environment variable that holds the log filter, such as `debug`.
-pub const VARIABLE: &str = "DC_LOG";
+pub const LOG_FILTER_VAR: &str = "DC_LOG";
 
 /// Starts logging if DC_LOG is set. An invalid filter enables all messages.
-pub fn maybe_start() {
-    let Some(filter) = std::env::var_os(VARIABLE) else { return };
+pub fn init_from_env() {
+    let Some(filter) = std::env::var_os(LOG_FILTER_VAR) else { return };
     let filter = EnvFilter::try_new(filter.to_string_lossy()).unwrap_or_else(|_| EnvFilter::new("trace"));
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // A closed standard error must not end the job.

@@ -1,9 +1,9 @@
 //! `dcsched vouch`: runs the enrolment proxy on a login host, with that host's key.
 
-use crate::daemon::{Signals, Wish};
-use dc_config::{Config, Place, Surroundings, Users};
-use dc_net::{KeyPair, LocalPolicy, PeersFile};
-use dc_vouch::{Asking, Service};
+use crate::daemon::{DaemonSignals, SignalAction};
+use dc_config::{ServiceEndpoint, SiteConfig, SocketUsers, UserDirs};
+use dc_net::{KeyPair, LocalSocketPolicy, PeersFile};
+use dc_vouch::{EnrolmentProxy, OneShotSchedulerClient};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use thiserror::Error;
@@ -12,63 +12,64 @@ use tracing::info;
 /// Why the enrolment proxy cannot run, in one line.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
-pub struct Failed(String);
+pub struct EnrolmentProxyError(String);
 
-fn failed(error: impl std::fmt::Display) -> Failed {
-    Failed(error.to_string())
+fn to_proxy_error(error: impl std::fmt::Display) -> EnrolmentProxyError {
+    EnrolmentProxyError(error.to_string())
 }
 
-pub struct Server {
-    service: Service,
-    signals: Signals,
+pub struct EnrolmentProxyServer {
+    service: EnrolmentProxy,
+    signals: DaemonSignals,
 }
 
 /// Reads the configuration, and listens.
-pub fn open(named: Option<PathBuf>) -> Result<Server, Failed> {
-    let signals = Signals::take().map_err(failed)?;
-    let surroundings = Surroundings::of_environment();
+pub fn open(named: Option<PathBuf>) -> Result<EnrolmentProxyServer, EnrolmentProxyError> {
+    let signals = DaemonSignals::install().map_err(to_proxy_error)?;
+    let user_dirs = UserDirs::from_environment();
     let config = match named {
-        Some(path) => dc_config::read(&path, &surroundings),
-        None => dc_config::load(&surroundings),
+        Some(path) => dc_config::read_config_file(&path, &user_dirs),
+        None => dc_config::load(&user_dirs),
     };
-    let config = config.map_err(failed)?;
+    let config = config.map_err(to_proxy_error)?;
     let scheduler = scheduler(&config)?;
-    let service = Service::open(&config.submit.socket, LocalPolicy::Everyone, scheduler).map_err(Failed)?;
-    Ok(Server { service, signals })
+    let service = EnrolmentProxy::open(&config.submit.socket, LocalSocketPolicy::Everyone, scheduler)
+        .map_err(EnrolmentProxyError)?;
+    Ok(EnrolmentProxyServer { service, signals })
 }
 
 /// Builds the client for the scheduler. Fails at once on settings that cannot work.
-fn scheduler(config: &Config) -> Result<Asking, Failed> {
-    if config.scheduler.users == Users::Own {
-        return Err(failed(
+fn scheduler(config: &SiteConfig) -> Result<OneShotSchedulerClient, EnrolmentProxyError> {
+    if config.scheduler.users == SocketUsers::Own {
+        return Err(to_proxy_error(
             "dc.toml has a cluster of one user (users = \"own\" in [scheduler]), which needs no dcsched vouch",
         ));
     }
-    let places = config.scheduler.addresses.clone();
-    if !places.iter().all(|place| matches!(place, Place::Tcp(_))) {
-        return Err(failed(
+    let addresses = config.scheduler.addresses.clone();
+    if !addresses.iter().all(|place| matches!(place, ServiceEndpoint::Tcp(_))) {
+        return Err(to_proxy_error(
             "dc.toml does not say where the scheduler is reached from other hosts: listen in [scheduler]",
         ));
     }
     let (key, peers) = (config.submit.key.clone(), config.submit.peers.clone());
     let how = "; first run dcd keygen --submit, and follow its instructions";
-    KeyPair::read(&key).map_err(|error| Failed(format!("{error}{how}")))?;
-    PeersFile::open(&peers).map_err(|error| Failed(format!("{error}{how}")))?;
-    Ok(Asking { places, key, peers })
+    KeyPair::read(&key).map_err(|error| EnrolmentProxyError(format!("{error}{how}")))?;
+    PeersFile::open(&peers).map_err(|error| EnrolmentProxyError(format!("{error}{how}")))?;
+    Ok(OneShotSchedulerClient { addresses, key, peers })
 }
 
-impl Server {
+impl EnrolmentProxyServer {
     /// Serves requests until a signal ends the process.
-    pub fn run(mut self) -> Result<(), Failed> {
+    pub fn run(mut self) -> Result<(), EnrolmentProxyError> {
         info!("vouches for the users of this host at {}", self.service.path().display());
         loop {
-            while let Some(wish) = self.signals.next_wish() {
-                if matches!(wish, Wish::End) {
+            while let Some(signal_action) = self.signals.next_action() {
+                if matches!(signal_action, SignalAction::Shutdown) {
                     info!("ends");
                     return Ok(());
                 }
             }
-            self.service.turn(Some(self.signals.as_fd())).map_err(failed)?;
+            self.service.accept_once(Some(self.signals.as_fd())).map_err(to_proxy_error)?;
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Access control: the token, and the host names under which the server may be reached.
 
-use crate::server::Address;
+use crate::server::WebListenAddress;
 use axum::http::Uri;
 use axum::http::uri::Authority;
-use dc_cli::Failed;
+use dc_cli::CliError;
 use dc_model::shell::quoted;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -16,29 +16,30 @@ use subtle::ConstantTimeEq;
 const TOKEN_BYTES: usize = 32;
 
 /// The access token: 256 random bits, in hexadecimal.
-pub struct Token(String);
+pub struct WebAccessToken(String);
 
-impl Token {
+impl WebAccessToken {
     /// Reads the token from `file`, or generates a new one.
-    pub fn from(file: Option<&Path>) -> Result<Self, Failed> {
+    pub fn load_or_generate(file: Option<&Path>) -> Result<Self, CliError> {
         let mut bytes = [0; TOKEN_BYTES];
-        getrandom::fill(&mut bytes).map_err(|error| Failed::own(format!("cannot make a token: {error}")))?;
+        getrandom::fill(&mut bytes)
+            .map_err(|error| CliError::message(format!("cannot make a token: {error}")))?;
         let new: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let Some(path) = file else { return Ok(Self(new)) };
         let stored = match File::options().write(true).create_new(true).mode(0o600).open(path) {
             Ok(mut file) => writeln!(file, "{new}").map(|()| new),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => read_private(path),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => read_token_file(path),
             Err(error) => Err(error),
         };
-        stored.map(Self).map_err(|error| Failed::own(format!("--token-file {}: {error}", quoted(path))))
+        stored.map(Self).map_err(|error| CliError::message(format!("--token-file {}: {error}", quoted(path))))
     }
 
-    pub fn is(&self, given: &[u8]) -> bool {
+    pub fn matches(&self, given: &[u8]) -> bool {
         self.0.as_bytes().ct_eq(given).into()
     }
 }
 
-fn read_private(path: &Path) -> io::Result<String> {
+fn read_token_file(path: &Path) -> io::Result<String> {
     let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path)?;
     let metadata = file.metadata()?;
     if metadata.mode() & 0o077 != 0 || metadata.uid() != nix::unistd::geteuid().as_raw() {
@@ -57,79 +58,85 @@ fn read_private(path: &Path) -> io::Result<String> {
 
 /// The server's address in the browser, when it is behind a proxy.
 #[derive(Clone, Debug)]
-pub struct Url {
+pub struct ProxyUrl {
     /// Scheme, host and port, as browsers send them.
     origin: String,
     host: String,
     /// The base path, without a trailing slash. May be empty.
-    base: String,
+    base_path: String,
 }
 
-impl FromStr for Url {
+impl FromStr for ProxyUrl {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const WANTED: &str = "wanted http://HOST/PATH or https://HOST/PATH";
-        let uri: Uri = text.parse().map_err(|_| WANTED)?;
+        const FORMAT_HINT: &str = "wanted http://HOST/PATH or https://HOST/PATH";
+        let uri: Uri = text.parse().map_err(|_| FORMAT_HINT)?;
         let (Some(scheme @ ("http" | "https")), Some(host)) = (uri.scheme_str(), uri.host()) else {
-            return Err(WANTED);
+            return Err(FORMAT_HINT);
         };
         if text.contains(['?', '#', '@']) {
-            return Err(WANTED);
+            return Err(FORMAT_HINT);
         }
-        let (host, usual) = (host.to_ascii_lowercase(), if scheme == "http" { 80 } else { 443 });
-        let port =
-            uri.port_u16().filter(|port| *port != usual).map(|port| format!(":{port}")).unwrap_or_default();
+        let (host, default_port) = (host.to_ascii_lowercase(), if scheme == "http" { 80 } else { 443 });
+        let port = uri
+            .port_u16()
+            .filter(|port| *port != default_port)
+            .map(|port| format!(":{port}"))
+            .unwrap_or_default();
         Ok(Self {
             origin: format!("{scheme}://{host}{port}"),
             host,
-            base: uri.path().trim_end_matches('/').to_owned(),
+            base_path: uri.path().trim_end_matches('/').to_owned(),
         })
     }
 }
 
-pub struct Access {
+pub struct WebAccessPolicy {
     /// The token that requests must present; `None` in site mode.
-    pub token: Option<Token>,
-    pub url: Option<Url>,
-    pub address: Address,
+    pub token: Option<WebAccessToken>,
+    pub url: Option<ProxyUrl>,
+    pub address: WebListenAddress,
 }
 
-impl Access {
-    pub fn base(&self) -> &str {
-        self.url.as_ref().map_or("", |url| &url.base)
+impl WebAccessPolicy {
+    pub fn base_path(&self) -> &str {
+        self.url.as_ref().map_or("", |url| &url.base_path)
     }
 
     /// Whether a Host header is accepted. Any port is allowed, because a tunnel may use a different one.
     pub fn allows_host(&self, header: &str) -> bool {
-        self.is_direct(header)
-            || host_in(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
+        self.is_direct_host(header)
+            || host_from_header(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
     }
 
     pub fn allows_origin(&self, origin: &str, host_header: &str) -> bool {
         self.url.iter().any(|url| url.origin == origin)
-            || self.is_direct(host_header) && origin.strip_prefix("http://") == Some(host_header)
+            || self.is_direct_host(host_header) && origin.strip_prefix("http://") == Some(host_header)
     }
 
     /// Whether a Host header names this server in a way that no DNS server can take over.
-    fn is_direct(&self, header: &str) -> bool {
-        let is_own =
-            |ip: IpAddr| ip.is_loopback() || matches!(self.address, Address::Tcp(own) if own.ip() == ip);
-        host_in(header).is_some_and(|host| {
+    fn is_direct_host(&self, header: &str) -> bool {
+        let is_own = |ip: IpAddr| {
+            ip.is_loopback() || matches!(self.address, WebListenAddress::Tcp(own) if own.ip() == ip)
+        };
+        host_from_header(header).is_some_and(|host| {
             host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(is_own)
         })
     }
 
     /// Returns the link to the page, and the ssh tunnel command for reaching it from another computer.
-    pub fn directions(&self, user: &str, host: &str) -> (String, Option<String>) {
+    pub fn link_and_tunnel_hint(&self, user: &str, host: &str) -> (String, Option<String>) {
         /// The local port suggested for a tunnel to a Unix socket.
-        const PORT: u16 = 8642;
+        const TUNNEL_PORT: u16 = 8642;
         let token = self.token.as_ref().map(|token| format!("#token={}", token.0)).unwrap_or_default();
         let (authority, forward) = match (&self.url, &self.address) {
-            (Some(url), _) => return (format!("{}{}/{token}", url.origin, url.base), None),
-            (None, Address::Tcp(address)) => (address.to_string(), format!("{}:{address}", address.port())),
-            (None, Address::Unix(path)) => {
-                (format!("127.0.0.1:{PORT}"), format!("{PORT}:{}", path.display()))
+            (Some(url), _) => return (format!("{}{}/{token}", url.origin, url.base_path), None),
+            (None, WebListenAddress::Tcp(address)) => {
+                (address.to_string(), format!("{}:{address}", address.port()))
+            }
+            (None, WebListenAddress::Unix(path)) => {
+                (format!("127.0.0.1:{TUNNEL_PORT}"), format!("{TUNNEL_PORT}:{}", path.display()))
             }
         };
         let tunnel = format!("from another computer, first: ssh -N -L {} {user}@{host}", quoted(&forward));
@@ -137,7 +144,7 @@ impl Access {
     }
 }
 
-fn host_in(header: &str) -> Option<String> {
+fn host_from_header(header: &str) -> Option<String> {
     let authority = header.parse::<Authority>().ok().filter(|_| !header.contains('@'))?;
     Some(authority.host().to_ascii_lowercase())
 }

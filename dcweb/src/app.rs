@@ -1,13 +1,13 @@
 //! The server's shared state: what it shows and permits, and how a job key is resolved to a job.
 
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
-use crate::job::View;
-use crate::local::Locals;
-use crate::queue::{self, Queue};
-use crate::routes::events::Changes;
-use crate::rows::{Job, JobDetail, Stage};
-use crate::watch::Watches;
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
+use crate::job::WebJobView;
+use crate::local::LocalJobs;
+use crate::queue::{self, JobListCache};
+use crate::routes::events::StateChangeFeed;
+use crate::rows::{Job, JobDetail, JobStateGroup};
+use crate::watch::JobWatchers;
 use crate::{lock, now_unix_ms};
 use axum::http::StatusCode;
 use dc_model::cluster::FromClient;
@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
 /// How long a single job's details are cached.
-const AGE_MAX: Duration = Duration::from_millis(200);
-const RECENT_MAX: usize = 256;
+const DETAIL_CACHE_TTL: Duration = Duration::from_millis(200);
+const CACHED_DETAILS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -60,84 +60,84 @@ struct Rights {
     operate: bool,
 }
 
-pub struct App {
+pub struct WebApp {
     pub mode: Mode,
     /// In single-job mode, the key of that job.
-    pub only: Option<String>,
+    pub only_job_key: Option<String>,
     pub user: String,
     pub host: String,
     pub allows_submit: bool,
-    pub locals: Locals,
-    pub queue: Queue,
-    pub changes: Changes,
-    cluster: Option<Cluster>,
-    watches: Watches,
+    pub local_jobs: LocalJobs,
+    pub job_list: JobListCache,
+    pub event_feed: StateChangeFeed,
+    cluster: Option<WebSchedulerClient>,
+    watches: JobWatchers,
     /// The last fetched details of single cluster jobs. Also shown while the scheduler is unreachable.
-    recent: Mutex<HashMap<u64, (Option<Instant>, JobDetail)>>,
+    detail_cache: Mutex<HashMap<u64, (Option<Instant>, JobDetail)>>,
 }
 
-impl App {
+impl WebApp {
     pub fn new(
         mode: Mode,
-        only: Option<String>,
-        locals: Locals,
-        cluster: Option<Cluster>,
+        only_job_key: Option<String>,
+        local_jobs: LocalJobs,
+        cluster: Option<WebSchedulerClient>,
         allows_submit: bool,
     ) -> Self {
         Self {
             mode,
-            only,
+            only_job_key,
             user: dc_client::user_name(geteuid()),
             host: nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned(),
             allows_submit,
-            locals,
-            queue: Queue::default(),
-            changes: Changes::default(),
+            local_jobs,
+            job_list: JobListCache::default(),
+            event_feed: StateChangeFeed::default(),
             cluster,
-            watches: Watches::default(),
-            recent: Mutex::default(),
+            watches: JobWatchers::default(),
+            detail_cache: Mutex::default(),
         }
     }
 
     /// Returns the scheduler client for cluster-wide requests. Fails if the server shows only one job.
-    pub fn cluster(&self) -> Result<&Cluster> {
+    pub fn cluster(&self) -> Result<&WebSchedulerClient> {
         match &self.cluster {
-            _ if self.only.is_some() => {
-                Err(Error::unavailable("this dcweb shows one job: start one without arguments"))
+            _ if self.only_job_key.is_some() => {
+                Err(HttpError::unavailable("this dcweb shows one job: start one without arguments"))
             }
             Some(cluster) => Ok(cluster),
-            None => Err(Error::unavailable(
+            None => Err(HttpError::unavailable(
                 "no scheduler is configured: name one with --sched, DC_SCHED or dc.toml",
             )),
         }
     }
 
     /// Resolves a job key to the scheduler client and a job number. Returns `None` for a local job.
-    pub fn find(&self, key: &str) -> Result<Option<(&Cluster, u64)>> {
-        if self.only.as_ref().is_some_and(|only| only != key) {
-            return Err(Error::no_job(key));
+    pub fn resolve_key(&self, key: &str) -> Result<Option<(&WebSchedulerClient, u64)>> {
+        if self.only_job_key.as_ref().is_some_and(|only_job_key| only_job_key != key) {
+            return Err(HttpError::job_not_found(key));
         }
         Ok(self.cluster.as_ref().zip(key.parse().ok()))
     }
 
     pub fn info(&self) -> Info {
         let cluster = self.cluster().ok().map(|cluster| {
-            let name = cluster.ask(|connection| match connection.version() >= dc_model::VERSION_6 {
-                true => connection.setup(geteuid().as_raw()).map(|setup| setup.name),
+            let name = cluster.query(|connection| match connection.version() >= dc_model::VERSION_6 {
+                true => connection.cluster_setup(geteuid().as_raw()).map(|setup| setup.name),
                 false => connection.all_nodes(&()).map(|_| String::new()),
             });
-            let error = name.as_ref().err().map(Error::to_string);
+            let error = name.as_ref().err().map(HttpError::to_string);
             ClusterInfo { name: name.unwrap_or_default(), connected: error.is_none(), error }
         });
         let control = matches!(self.mode, Mode::User | Mode::Job);
-        let operate = control && self.cluster().is_ok_and(Cluster::is_operator);
+        let operate = control && self.cluster().is_ok_and(WebSchedulerClient::is_operator);
         Info {
             version: env!("CARGO_PKG_VERSION"),
             mode: self.mode,
             user: self.user.clone(),
             uid: geteuid().as_raw(),
             host: self.host.clone(),
-            job: self.only.clone(),
+            job: self.only_job_key.clone(),
             cluster,
             can: Rights { control, submit: self.allows_submit, operate },
             now_unix_ms: now_unix_ms(),
@@ -145,7 +145,7 @@ impl App {
     }
 
     /// Removes from a job the actions and views that this mode does not offer.
-    pub fn restricted(&self, job: Job) -> Job {
+    pub fn restrict_to_mode(&self, job: Job) -> Job {
         match self.mode {
             Mode::Site => Job { actions: Vec::new(), viewable: false, ..job },
             Mode::Export => Job { actions: Vec::new(), ..job },
@@ -153,30 +153,33 @@ impl App {
         }
     }
 
-    pub fn detail(&self, key: &str) -> Result<JobDetail> {
-        let detail = match self.find(key)? {
+    pub fn job_detail(&self, key: &str) -> Result<JobDetail> {
+        let detail = match self.resolve_key(key)? {
             Some((cluster, id)) => self.detail_in_cluster(cluster, id)?,
-            None => self.locals.detail(key)?,
+            None => self.local_jobs.detail(key)?,
         };
-        Ok(JobDetail { job: self.restricted(detail.job), ..detail })
+        Ok(JobDetail { job: self.restrict_to_mode(detail.job), ..detail })
     }
 
-    fn detail_in_cluster(&self, cluster: &Cluster, id: u64) -> Result<JobDetail> {
-        let mut recent = lock(&self.recent);
+    fn detail_in_cluster(&self, cluster: &WebSchedulerClient, id: u64) -> Result<JobDetail> {
+        let mut recent = lock(&self.detail_cache);
         if let Some((_, detail)) =
-            recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < AGE_MAX))
+            recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < DETAIL_CACHE_TTL))
         {
             return Ok(detail.clone());
         }
-        let job =
-            queue::current(cluster, &[id])?.remove(&id).ok_or_else(|| Error::no_job(&id.to_string()))?;
-        let explain =
-            || cluster.ask(|it| it.order(|request| FromClient::Explain { request, what: id.to_string() }));
+        let job = queue::fetch_current_jobs(cluster, &[id])?
+            .remove(&id)
+            .ok_or_else(|| HttpError::job_not_found(&id.to_string()))?;
+        let explain = || {
+            cluster
+                .query(|it| it.request_text(|request| FromClient::Explain { request, what: id.to_string() }))
+        };
         let explanation =
             if job.fields.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
         let command = self.watches.get(id).map(|view| lock(&view).command());
         let detail = JobDetail { job, explanation, command, ..JobDetail::default() };
-        if recent.len() >= RECENT_MAX {
+        if recent.len() >= CACHED_DETAILS_MAX {
             recent.clear();
         }
         recent.insert(id, (Some(Instant::now()), detail.clone()));
@@ -185,25 +188,25 @@ impl App {
 
     /// Like [`WebApp::job_detail`], but while the scheduler is unreachable returns the last known details with the
     /// error.
-    pub fn last_detail(&self, key: &str) -> Result<(JobDetail, Option<Error>)> {
-        match self.detail(key) {
+    pub fn detail_or_last_known(&self, key: &str) -> Result<(JobDetail, Option<HttpError>)> {
+        match self.job_detail(key) {
             Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
-                let last = key.parse().ok().and_then(|id| lock(&self.recent).get(&id).cloned());
+                let last = key.parse().ok().and_then(|id| lock(&self.detail_cache).get(&id).cloned());
                 let (_, detail) = last.ok_or_else(|| error.clone())?;
-                Ok((JobDetail { job: self.restricted(detail.job), ..detail }, Some(error)))
+                Ok((JobDetail { job: self.restrict_to_mode(detail.job), ..detail }, Some(error)))
             }
             other => Ok((other?, None)),
         }
     }
 
-    pub fn view(&self, key: &str) -> Result<Arc<Mutex<View>>> {
+    pub fn job_view(&self, key: &str) -> Result<Arc<Mutex<WebJobView>>> {
         if self.mode == Mode::Site {
-            return Err(Error::forbidden("a site's page shows no maps or output: start your own dcweb"));
+            return Err(HttpError::forbidden("a site's page shows no maps or output: start your own dcweb"));
         }
-        let Some((cluster, id)) = self.find(key)? else { return self.locals.view(key) };
-        let (JobDetail { job, .. }, error) = self.last_detail(key)?;
+        let Some((cluster, id)) = self.resolve_key(key)? else { return self.local_jobs.view(key) };
+        let (JobDetail { job, .. }, error) = self.detail_or_last_known(key)?;
         if !job.viewable {
-            return Err(Error::forbidden(format!(
+            return Err(HttpError::forbidden(format!(
                 "job {id} is {}'s: only its owner and operators may watch it",
                 job.fields.user
             )));
@@ -212,17 +215,19 @@ impl App {
             Some(error) => self.watches.get(id).ok_or(error),
             None => {
                 // Query again: the cached row may predate an end that a watcher has seen.
-                let is_active = |job: &Job| Stage::of(job.fields.state) != Stage::Ended;
-                let is_still =
-                    || queue::current(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active));
-                self.watches.view(cluster, id, || is_active(&job) && is_still())
+                let is_active =
+                    |job: &Job| JobStateGroup::from_state_word(job.fields.state) != JobStateGroup::Ended;
+                let is_still = || {
+                    queue::fetch_current_jobs(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active))
+                };
+                self.watches.get_or_start(cluster, id, || is_active(&job) && is_still())
             }
         }
     }
 
     /// Invalidates the caches after this server has changed a job, so that the next request asks the scheduler.
-    pub fn on_change(&self) {
-        self.queue.forget();
-        lock(&self.recent).values_mut().for_each(|(at, _)| *at = None);
+    pub fn invalidate_caches(&self) {
+        self.job_list.invalidate();
+        lock(&self.detail_cache).values_mut().for_each(|(at, _)| *at = None);
     }
 }

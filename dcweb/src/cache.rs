@@ -13,29 +13,33 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::OnceCell;
 
-const AGE_MAX: Duration = Duration::from_millis(400);
-const ANSWERS_MAX: usize = 256;
+const RESPONSE_TTL: Duration = Duration::from_millis(400);
+const CACHED_RESPONSES_MAX: usize = 256;
 
-type Answer = Arc<OnceCell<(Instant, Parts, Bytes)>>;
+type CachedResponse = Arc<OnceCell<(Instant, Parts, Bytes)>>;
 
 #[derive(Default)]
-pub struct Cache(Mutex<HashMap<Uri, Answer>>);
+pub struct ResponseCache(Mutex<HashMap<Uri, CachedResponse>>);
 
-impl Cache {
-    fn slot(&self, uri: &Uri) -> Answer {
+impl ResponseCache {
+    fn slot(&self, uri: &Uri) -> CachedResponse {
         let mut answers = lock(&self.0);
         answers.retain(|_, answer| match answer.get() {
-            Some((made, ..)) => made.elapsed() < AGE_MAX,
+            Some((made, ..)) => made.elapsed() < RESPONSE_TTL,
             None => Arc::strong_count(answer) > 1,
         });
-        if answers.len() >= ANSWERS_MAX {
+        if answers.len() >= CACHED_RESPONSES_MAX {
             return answers.get(uri).cloned().unwrap_or_default();
         }
         Arc::clone(answers.entry(uri.clone()).or_default())
     }
 }
 
-pub async fn cached(State(cache): State<Arc<Cache>>, request: Request, next: Next) -> Response {
+pub async fn cache_responses(
+    State(cache): State<Arc<ResponseCache>>,
+    request: Request,
+    next: Next,
+) -> Response {
     if request.method() != Method::GET {
         let response = next.run(request).await;
         // Clear the cache: the sender expects to see its change.

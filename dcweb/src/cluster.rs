@@ -1,8 +1,8 @@
 //! dcweb's connection to the scheduler, reopened when it is lost.
 
-use crate::error::{Error, Result};
+use crate::error::{HttpError, Result};
 use crate::lock;
-use dc_client::{ClusterError, Connection, Target};
+use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Uid, User, geteuid};
 use std::collections::HashMap;
@@ -11,34 +11,34 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// How long after a failed connect requests get the same error without a new try.
-const PAUSE: Duration = Duration::from_millis(300);
+const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 
-type Answer<T> = std::result::Result<T, ClusterError>;
+type SchedulerResult<T> = std::result::Result<T, ClusterError>;
 
 #[derive(Default)]
-struct Line {
-    connection: Option<Connection>,
-    failure: Option<(Instant, Error)>,
+struct SharedSchedulerConnection {
+    connection: Option<SchedulerConnection>,
+    last_failure: Option<(Instant, HttpError)>,
 }
 
-pub struct Cluster {
-    pub target: Arc<Target>,
+pub struct WebSchedulerClient {
+    pub target: Arc<SchedulerTarget>,
     is_site: bool,
     is_operator: AtomicBool,
-    line: Mutex<Line>,
-    users: Mutex<HashMap<u32, String>>,
+    shared: Mutex<SharedSchedulerConnection>,
+    user_name_cache: Mutex<HashMap<u32, String>>,
 }
 
-impl Cluster {
-    pub fn new(target: Target, is_site: bool) -> Self {
+impl WebSchedulerClient {
+    pub fn new(target: SchedulerTarget, is_site: bool) -> Self {
         let is_daemon = User::from_name("dc").ok().flatten().is_some_and(|user| user.uid == geteuid());
         let is_operator = AtomicBool::new(geteuid().is_root() || is_daemon);
         Self {
             target: Arc::new(target),
             is_site,
             is_operator,
-            line: Mutex::default(),
-            users: Mutex::default(),
+            shared: Mutex::default(),
+            user_name_cache: Mutex::default(),
         }
     }
 
@@ -50,20 +50,20 @@ impl Cluster {
 
     pub fn check_unprivileged(&self) -> Result<()> {
         // Connecting reveals the scheduler's user. If the scheduler is down, each later connection repeats the check.
-        let _ = self.dial();
+        let _ = self.connect();
         self.refuse_privileged_site()
     }
 
     fn refuse_privileged_site(&self) -> Result<()> {
         let message = "--site does not run as root or as the scheduler's user: give it an account of its own";
-        if self.is_site && self.is_operator() { Err(Error::unavailable(message)) } else { Ok(()) }
+        if self.is_site && self.is_operator() { Err(HttpError::unavailable(message)) } else { Ok(()) }
     }
 
     /// Opens a dedicated connection, for a request that must not be repeated or that takes long.
-    pub fn dial(&self) -> Result<Connection> {
+    pub fn connect(&self) -> Result<SchedulerConnection> {
         self.refuse_privileged_site()?;
-        let mut connection = Connection::dial(&self.target)?;
-        connection.check_release()?;
+        let mut connection = SchedulerConnection::connect(&self.target)?;
+        connection.require_batch_support()?;
         let is_own =
             || getsockopt(&connection, PeerCredentials).is_ok_and(|peer| peer.uid() == geteuid().as_raw());
         self.is_operator.fetch_or(connection.is_local() && is_own(), Ordering::Relaxed);
@@ -71,29 +71,35 @@ impl Cluster {
     }
 
     /// Runs a read-only query on the shared connection.
-    pub fn ask<T>(&self, question: impl Fn(&mut Connection) -> Answer<T>) -> Result<T> {
-        let mut line = lock(&self.line);
-        if let Some((_, error)) = line.failure.as_ref().filter(|(at, _)| at.elapsed() < PAUSE) {
+    pub fn query<T>(&self, question: impl Fn(&mut SchedulerConnection) -> SchedulerResult<T>) -> Result<T> {
+        let mut shared = lock(&self.shared);
+        if let Some((_, error)) =
+            shared.last_failure.as_ref().filter(|(at, _)| at.elapsed() < RECONNECT_DELAY)
+        {
             return Err(error.clone());
         }
-        let is_broken =
-            |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
+        let is_broken = |answer: &SchedulerResult<T>| {
+            answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }))
+        };
         // Reconnect if needed: the scheduler may have closed an old connection, or restarted.
-        let dialled = match line.connection.as_mut().map(&question) {
+        let dialled = match shared.connection.as_mut().map(&question) {
             Some(answer) if !is_broken(&answer) => return Ok(answer?),
             // The connection has already searched for a leader.
             Some(Err(error @ ClusterError::NoLeader { .. })) => Err(error.into()),
-            _ => self.dial(),
+            _ => self.connect(),
         };
-        line.connection = None;
+        shared.connection = None;
         let mut connection =
-            dialled.inspect_err(|error| line.failure = Some((Instant::now(), error.clone())))?;
+            dialled.inspect_err(|error| shared.last_failure = Some((Instant::now(), error.clone())))?;
         let answer = question(&mut connection);
-        line.connection = (!is_broken(&answer)).then_some(connection);
+        shared.connection = (!is_broken(&answer)).then_some(connection);
         Ok(answer?)
     }
 
     pub fn user_name(&self, uid: u32) -> String {
-        lock(&self.users).entry(uid).or_insert_with(|| dc_client::user_name(Uid::from_raw(uid))).clone()
+        lock(&self.user_name_cache)
+            .entry(uid)
+            .or_insert_with(|| dc_client::user_name(Uid::from_raw(uid)))
+            .clone()
     }
 }

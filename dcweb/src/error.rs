@@ -7,10 +7,10 @@ use dc_client::ClusterError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-pub type Result<T> = std::result::Result<T, Error>;
+pub type Result<T> = std::result::Result<T, HttpError>;
 
 #[derive(Clone, Debug)]
-pub struct Error {
+pub struct HttpError {
     pub status: StatusCode,
     pub message: String,
 }
@@ -26,12 +26,12 @@ struct Cause {
     message: String,
 }
 
-impl Error {
+impl HttpError {
     pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
         Self { status, message: message.into() }
     }
 
-    pub fn bad(message: impl Into<String>) -> Self {
+    pub fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
@@ -55,7 +55,7 @@ impl Error {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())
     }
 
-    pub fn no_job(key: &str) -> Self {
+    pub fn job_not_found(key: &str) -> Self {
         Self::not_found(format!(
             "there is no job {}: it never existed, or ended too long ago",
             key.escape_debug()
@@ -63,25 +63,25 @@ impl Error {
     }
 }
 
-impl std::fmt::Display for Error {
+impl std::fmt::Display for HttpError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for HttpError {}
 
-impl From<ClusterError> for Error {
+impl From<ClusterError> for HttpError {
     fn from(error: ClusterError) -> Self {
         match error {
             ClusterError::Refused { text, .. } => Self::refused(text),
-            ClusterError::Unsendable { .. } => Self::bad(error.to_string()),
+            ClusterError::Unsendable { .. } => Self::bad_request(error.to_string()),
             _ => Self::unavailable(error.to_string()),
         }
     }
 }
 
-impl IntoResponse for Error {
+impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         let code = match self.status.as_u16() {
             401 => "unauthorized",

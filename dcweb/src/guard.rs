@@ -1,8 +1,8 @@
 //! The middleware that checks every request, whatever its method and path: Host, Origin, token and body size.
 
-use crate::access::Access;
+use crate::access::WebAccessPolicy;
 use crate::assets;
-use crate::error::{Error, Result};
+use crate::error::{HttpError, Result};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
-const BODY_TIME_MAX: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-const HEADERS: [(&str, &str); 5] = [
+const SECURITY_HEADERS: [(&str, &str); 5] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob: data:; connect-src 'self'; \
@@ -26,54 +26,62 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-pub async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
-    let mut response = admit(&access, request, next).await.unwrap_or_else(IntoResponse::into_response);
+pub async fn guard_request(
+    State(access): State<Arc<WebAccessPolicy>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let mut response =
+        check_and_forward(&access, request, next).await.unwrap_or_else(IntoResponse::into_response);
     let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
-    for (name, value) in HEADERS.into_iter().chain(is_unauthorized.then_some(("www-authenticate", "Bearer")))
+    for (name, value) in
+        SECURITY_HEADERS.into_iter().chain(is_unauthorized.then_some(("www-authenticate", "Bearer")))
     {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
 }
 
-async fn admit(access: &Access, request: Request, next: Next) -> Result<Response> {
+async fn check_and_forward(access: &WebAccessPolicy, request: Request, next: Next) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let text = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or_default());
     let host = text("host").unwrap_or_default();
     if !access.allows_host(host) {
-        return Err(Error::forbidden(
+        return Err(HttpError::forbidden(
             "this Host is not served: use the link that dcweb printed, or name the proxy with --url",
         ));
     }
     if text("origin").is_some_and(|origin| !access.allows_origin(origin, host)) {
-        return Err(Error::forbidden("requests from another Origin are not served"));
+        return Err(HttpError::forbidden("requests from another Origin are not served"));
     }
     let whole = head.uri.path_and_query().map_or("/", |it| it.as_str());
-    let below = match whole.strip_prefix(access.base()) {
+    let below = match whole.strip_prefix(access.base_path()) {
         Some("") => return Ok(Redirect::temporary(&format!("{whole}/")).into_response()),
         Some(below) if below.starts_with('/') => below,
         _ => whole,
     };
-    let uri: axum::http::Uri = below.parse().map_err(|_| Error::bad("the path is invalid"))?;
+    let uri: axum::http::Uri = below.parse().map_err(|_| HttpError::bad_request("the path is invalid"))?;
     let is_reading = matches!(head.method, Method::GET | Method::HEAD);
-    if is_reading && let Some(file) = assets::response(uri.path()) {
+    if is_reading && let Some(file) = assets::asset_response(uri.path()) {
         return Ok(file);
     }
     if let Some(token) = &access.token {
         let given = text("x-dc-token").or_else(|| text("authorization")?.strip_prefix("Bearer "));
-        if !given.is_some_and(|given| token.is(given.as_bytes())) {
+        if !given.is_some_and(|given| token.matches(given.as_bytes())) {
             let message = "the token is missing or wrong: open the link that dcweb printed, or send Authorization: Bearer TOKEN";
-            return Err(Error::new(StatusCode::UNAUTHORIZED, message));
+            return Err(HttpError::new(StatusCode::UNAUTHORIZED, message));
         }
     } else if !is_reading {
-        return Err(Error::forbidden("this site's page is read-only: start your own dcweb to control jobs"));
+        return Err(HttpError::forbidden(
+            "this site's page is read-only: start your own dcweb to control jobs",
+        ));
     }
     head.uri = uri;
-    let body = tokio::time::timeout(BODY_TIME_MAX, to_bytes(body, BODY_BYTES_MAX))
+    let body = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_BYTES_MAX))
         .await
-        .map_err(|_| Error::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 10 s"))?
+        .map_err(|_| HttpError::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive within 10 s"))?
         .map_err(|_| {
-            Error::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is longer than 1 MiB, or incomplete")
+            HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, "the body is longer than 1 MiB, or incomplete")
         })?;
     Ok(with_json_error(next.run(Request::from_parts(head, Body::from(body))).await).await)
 }
@@ -88,9 +96,11 @@ async fn with_json_error(response: Response) -> Response {
     let (mut head, body) = response.into_parts();
     let text = to_bytes(body, 2 * BODY_BYTES_MAX).await.unwrap_or_default();
     let error = match head.status {
-        StatusCode::NOT_FOUND => Error::not_found("there is no such route: api/v1/openapi.json lists them"),
-        StatusCode::METHOD_NOT_ALLOWED => Error::new(head.status, "this route does not have this method"),
-        _ => Error::bad(
+        StatusCode::NOT_FOUND => {
+            HttpError::not_found("there is no such route: api/v1/openapi.json lists them")
+        }
+        StatusCode::METHOD_NOT_ALLOWED => HttpError::new(head.status, "this route does not have this method"),
+        _ => HttpError::bad_request(
             String::from_utf8_lossy(&text).chars().take(500).collect::<String>().replace('\n', " "),
         ),
     };

@@ -1,17 +1,17 @@
 //! The jobs of this machine, read from the user's job log and, while they run, from their journals.
 
-use crate::error::{Error, Result};
-use crate::job::View;
-use crate::rows::{Job, JobDetail, Stage};
+use crate::error::{HttpError, Result};
+use crate::job::WebJobView;
+use crate::rows::{Job, JobDetail, JobStateGroup};
 use crate::{lock, now_unix_ms};
 use dc_client::JobFields;
-use dc_client::history::{self, Past};
-use dc_client::report::State;
+use dc_client::history::{self, LoggedJob};
+use dc_client::report::JobRunState;
 use dc_model::shell::quoted;
-use dc_spool::journal::Tailer;
+use dc_spool::journal::JournalTailer;
 use dc_spool::layout;
-use dc_spool::lock::Lock;
-use dc_sys::files::Dir;
+use dc_spool::lock::JobLock;
+use dc_sys::files::OpenDir;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use std::collections::HashMap;
@@ -20,48 +20,49 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// The minimum time between two reads of a journal or the job log.
-const AGE_MIN: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long dcrun may take to log a job's end after removing its directory.
 const LOG_DELAY_MAX: Duration = Duration::from_secs(5);
 /// The maximum number of ended jobs whose journals stay open.
-const ENDED_MAX: usize = 16;
+const OPEN_ENDED_JOBS_MAX: usize = 16;
 
 /// A local job whose journal is open.
-struct Open {
-    dir: Dir,
-    tailer: Tailer,
-    view: Arc<Mutex<View>>,
-    read: Instant,
-    began_unix_ms: u64,
+struct OpenLocalJob {
+    dir: OpenDir,
+    tailer: JournalTailer,
+    view: Arc<Mutex<WebJobView>>,
+    last_read: Instant,
+    started_unix_ms: u64,
     /// When the job's directory was first found to be removed.
-    removed: Option<Instant>,
+    removed_at: Option<Instant>,
     detail: JobDetail,
 }
 
-impl Open {
+impl OpenLocalJob {
     fn new(path: &Path) -> std::result::Result<Self, Box<dyn std::error::Error>> {
-        let dir = Dir::open(path)?;
+        let dir = OpenDir::open(path)?;
         let record = dc_spool::job::load(&dir)?;
-        let is_running = Lock::is_held(&dir);
-        let (tailer, records) = Tailer::open(&dir, record.uuid)?;
-        let current: Vec<_> = record.current(&records).collect();
-        let mut view = View::of_directory(record);
+        let is_running = JobLock::is_held(&dir);
+        let (tailer, records) = JournalTailer::open(&dir, record.uuid)?;
+        let current: Vec<_> = record.current_journal(&records).collect();
+        let mut view = WebJobView::for_local_job(record);
         if !current.iter().all(|record| view.on_record(record)) {
             return Err("its journal contradicts itself".into());
         }
         // The lock file's modification time is the start of the run.
-        let began = std::fs::metadata(dir.path_of(layout::LOCK)).and_then(|it| it.modified()).ok();
-        let age = began.and_then(|began| began.elapsed().ok()).unwrap_or_default();
-        view.on_age_of_run(age);
-        let began_unix_ms = now_unix_ms().saturating_sub(age.as_millis() as u64);
+        let started_at = std::fs::metadata(dir.path_of(layout::LOCK_FILE)).and_then(|it| it.modified()).ok();
+        let age = started_at.and_then(|started_at| started_at.elapsed().ok()).unwrap_or_default();
+        view.set_run_age(age);
+        let started_unix_ms = now_unix_ms().saturating_sub(age.as_millis() as u64);
         let (view, detail) = (Arc::new(Mutex::new(view)), JobDetail::default());
-        let mut open = Self { dir, tailer, view, read: Instant::now(), began_unix_ms, removed: None, detail };
+        let mut open =
+            Self { dir, tailer, view, last_read: Instant::now(), started_unix_ms, removed_at: None, detail };
         open.update(is_running);
         Ok(open)
     }
 
     fn refresh(&mut self) {
-        if self.read.elapsed() < AGE_MIN {
+        if self.last_read.elapsed() < REFRESH_INTERVAL {
             return;
         }
         if self.tailer.is_outdated()
@@ -69,8 +70,8 @@ impl Open {
             && again.detail.job.fields.uuid == self.detail.job.fields.uuid
         {
             *self = again;
-        } else if Stage::of(self.detail.job.fields.state) != Stage::Ended {
-            self.update(Lock::is_held(&self.dir));
+        } else if JobStateGroup::from_state_word(self.detail.job.fields.state) != JobStateGroup::Ended {
+            self.update(JobLock::is_held(&self.dir));
         }
     }
 
@@ -83,42 +84,46 @@ impl Open {
         }
         view.on_batch_end();
         // A successful job removes its directory without writing its last records, and then logs its end.
-        let is_removed = view.status().is_none() && self.dir.open_file(layout::JOB).is_err();
+        let is_removed = view.status().is_none() && self.dir.open_file(layout::JOB_FILE).is_err();
         let has_succeeded = is_removed && is_logged_as_done(&self.detail.job.fields.uuid);
-        let is_open = is_removed && self.removed.get_or_insert_with(Instant::now).elapsed() < LOG_DELAY_MAX;
+        let is_open =
+            is_removed && self.removed_at.get_or_insert_with(Instant::now).elapsed() < LOG_DELAY_MAX;
         // The lock of a dcrun on another host is not visible here.
         let is_elsewhere =
-            !is_removed && view.status().is_none() && view.host().is_some_and(|host| !is_here(host));
+            !is_removed && view.status().is_none() && view.host().is_some_and(|host| !is_this_host(host));
         let is_running = !has_succeeded && (is_locked || is_open || is_elsewhere);
         view.is_followed = is_running;
         if !is_running {
-            view.on_run_over(has_succeeded);
+            view.on_run_ended(has_succeeded);
         }
         let detail = view.summary();
         let job = Job {
-            submitted_unix_ms: Some(self.began_unix_ms),
+            submitted_unix_ms: Some(self.started_unix_ms),
             actions: if is_locked { vec!["cancel", "signal"] } else { Vec::new() },
             viewable: true,
             ..own(detail.job.fields.uuid.clone(), detail.job)
         };
         self.detail = JobDetail { job, directory: Some(self.dir.path().display().to_string()), ..detail };
-        self.read = Instant::now();
+        self.last_read = Instant::now();
     }
 }
 
-fn is_here(host: &str) -> bool {
+fn is_this_host(host: &str) -> bool {
     let own = nix::unistd::gethostname().unwrap_or_default();
     own.to_string_lossy().split('.').next() == host.split('.').next()
 }
 
-fn read_log() -> Vec<Past> {
+fn read_job_log() -> Vec<LoggedJob> {
     let state = history::state_directory(|name| std::env::var_os(name));
-    let text = state.and_then(|state| std::fs::read(state.join(history::NAME)).ok()).unwrap_or_default();
-    history::add_up(&String::from_utf8_lossy(&text))
+    let text =
+        state.and_then(|state| std::fs::read(state.join(history::JOB_LOG_FILE)).ok()).unwrap_or_default();
+    history::parse_job_log(&String::from_utf8_lossy(&text))
 }
 
 fn is_logged_as_done(uuid: &str) -> bool {
-    read_log().iter().any(|past| past.uuid == uuid && past.standing.is_some_and(|it| it.state == State::Done))
+    read_job_log()
+        .iter()
+        .any(|past| past.uuid == uuid && past.progress.is_some_and(|it| it.state == JobRunState::Done))
 }
 
 /// Fills in the key, source and user of a local job's row.
@@ -129,28 +134,28 @@ fn own(uuid: String, job: Job) -> Job {
 }
 
 /// Builds the details of a job whose journal is not open, from the job log and, if it still exists, the job record.
-fn logged(past: &Past) -> JobDetail {
-    let record = Dir::open(&past.spool).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
+fn logged(past: &LoggedJob) -> JobDetail {
+    let record = OpenDir::open(&past.spool).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
     let record = record.filter(|record| record.uuid.to_string() == past.uuid);
     let program = || dc_client::job_name(Path::new(past.command.split(' ').next().unwrap_or_default()));
     let ms = |seconds: i64| u64::try_from(seconds).ok().map(|seconds| seconds.saturating_mul(1000));
-    let state = match past.standing.map(|standing| standing.state) {
-        Some(State::Done) => "completed",
-        Some(State::Failed) => "failed",
+    let state = match past.progress.map(|progress| progress.state) {
+        Some(JobRunState::Done) => "completed",
+        Some(JobRunState::Failed) => "failed",
         _ => "interrupted",
     };
     let fields = JobFields {
         name: record.as_ref().map_or_else(program, |record| record.name.clone()),
         state,
         status: (state == "completed").then_some(0),
-        subtasks: past.standing.map_or(0, |standing| standing.total as u32),
-        subtasks_done: past.standing.map_or(0, |standing| standing.done as u32),
-        ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.began_unix_s))),
+        subtasks: past.progress.map_or(0, |progress| progress.total as u32),
+        subtasks_done: past.progress.map_or(0, |progress| progress.done as u32),
+        ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.started_unix_s))),
         ..JobFields::default()
     };
     let job = Job {
         fields,
-        submitted_unix_ms: ms(past.began_unix_s),
+        submitted_unix_ms: ms(past.started_unix_s),
         viewable: record.is_some(),
         ..Job::default()
     };
@@ -162,122 +167,124 @@ fn logged(past: &Past) -> JobDetail {
 }
 
 #[derive(Default)]
-struct Known {
-    read: Option<Instant>,
+struct LocalJobCache {
+    last_read: Option<Instant>,
     /// The entries of the job log with their details, by uuid.
-    logged: HashMap<String, (Past, JobDetail)>,
-    open: HashMap<String, Open>,
+    logged: HashMap<String, (LoggedJob, JobDetail)>,
+    open: HashMap<String, OpenLocalJob>,
 }
 
-impl Known {
-    fn follow_log(&mut self) {
-        if self.read.is_some_and(|read| read.elapsed() < AGE_MIN) {
+impl LocalJobCache {
+    fn refresh_from_log(&mut self) {
+        if self.last_read.is_some_and(|last_read| last_read.elapsed() < REFRESH_INTERVAL) {
             return;
         }
         let host = nix::unistd::gethostname().unwrap_or_default();
         let mut before = std::mem::take(&mut self.logged);
-        for past in read_log() {
+        for past in read_job_log() {
             if past.id.is_some() || host != *past.host {
                 continue;
             }
-            let known = before.remove(&past.uuid).filter(|(known, _)| *known == past);
-            if known.is_none() && past.ended_unix_s.is_none() {
+            let cache = before.remove(&past.uuid).filter(|(cache, _)| *cache == past);
+            if cache.is_none() && past.ended_unix_s.is_none() {
                 let _ = self.open(&past);
             }
-            let detail = known.map_or_else(|| logged(&past), |(_, detail)| detail);
+            let detail = cache.map_or_else(|| logged(&past), |(_, detail)| detail);
             self.logged.insert(past.uuid.clone(), (past, detail));
         }
-        self.read = Some(Instant::now());
+        self.last_read = Some(Instant::now());
     }
 
-    fn open(&mut self, past: &Past) -> Result<()> {
+    fn open(&mut self, past: &LoggedJob) -> Result<()> {
         let gone = |why: &dyn std::fmt::Display| {
-            Error::not_found(format!("job {} has no files to show: {why}", past.uuid))
+            HttpError::not_found(format!("job {} has no files to show: {why}", past.uuid))
         };
-        let open = Open::new(&past.spool).map_err(|error| gone(&error))?;
+        let open = OpenLocalJob::new(&past.spool).map_err(|error| gone(&error))?;
         if open.detail.job.fields.uuid != past.uuid {
             return Err(gone(&"another job has its directory"));
         }
         let ended = self.open.iter().filter(|(_, open)| !lock(&open.view).is_followed);
-        let mut ended: Vec<_> = ended.map(|(uuid, open)| (lock(&open.view).asked, uuid.clone())).collect();
+        let mut ended: Vec<_> =
+            ended.map(|(uuid, open)| (lock(&open.view).last_requested, uuid.clone())).collect();
         ended.sort();
-        ended.iter().rev().skip(ENDED_MAX).for_each(|(_, uuid)| drop(self.open.remove(uuid)));
+        ended.iter().rev().skip(OPEN_ENDED_JOBS_MAX).for_each(|(_, uuid)| drop(self.open.remove(uuid)));
         self.open.insert(past.uuid.clone(), open);
         Ok(())
     }
 }
 
 #[derive(Default)]
-pub struct Locals {
+pub struct LocalJobs {
     has_log: bool,
-    known: Mutex<Known>,
+    cache: Mutex<LocalJobCache>,
 }
 
-impl Locals {
-    pub fn of_user() -> Self {
+impl LocalJobs {
+    pub fn from_job_log() -> Self {
         Self { has_log: true, ..Self::default() }
     }
 
     /// Opens only the job in this directory. Also returns the job's key.
-    pub fn only(path: &Path) -> Result<(Self, String)> {
-        let open = std::path::absolute(path).map_err(Into::into).and_then(|path| Open::new(&path)).map_err(
-            |error| {
+    pub fn from_directory(path: &Path) -> Result<(Self, String)> {
+        let open = std::path::absolute(path)
+            .map_err(Into::into)
+            .and_then(|path| OpenLocalJob::new(&path))
+            .map_err(|error| {
                 let hint = "a job's directory stays after a success only with dcrun --keep";
-                Error::not_found(format!("cannot show the job in {}: {error}; {hint}", quoted(path)))
-            },
-        )?;
+                HttpError::not_found(format!("cannot show the job in {}: {error}; {hint}", quoted(path)))
+            })?;
         let (locals, key) = (Self::default(), open.detail.job.key.clone());
-        lock(&locals.known).open.insert(key.clone(), open);
+        lock(&locals.cache).open.insert(key.clone(), open);
         Ok((locals, key))
     }
 
-    fn known(&self) -> std::sync::MutexGuard<'_, Known> {
-        let mut known = lock(&self.known);
+    fn cache(&self) -> std::sync::MutexGuard<'_, LocalJobCache> {
+        let mut cache = lock(&self.cache);
         if self.has_log {
-            known.follow_log();
+            cache.refresh_from_log();
         }
-        known
+        cache
     }
 
     pub fn list(&self) -> Vec<Job> {
-        let mut known = self.known();
-        known.open.values_mut().for_each(Open::refresh);
-        let closed = known.logged.iter().filter(|(uuid, _)| !known.open.contains_key(*uuid));
+        let mut cache = self.cache();
+        cache.open.values_mut().for_each(OpenLocalJob::refresh);
+        let closed = cache.logged.iter().filter(|(uuid, _)| !cache.open.contains_key(*uuid));
         let details =
-            closed.map(|(_, (_, detail))| detail).chain(known.open.values().map(|open| &open.detail));
+            closed.map(|(_, (_, detail))| detail).chain(cache.open.values().map(|open| &open.detail));
         details.map(|detail| detail.job.clone()).collect()
     }
 
-    fn with<T>(&self, key: &str, take: impl FnOnce(&Open) -> T) -> Result<T> {
-        let mut known = self.known();
-        if !known.open.contains_key(key) {
-            let (past, _) = known.logged.get(key).cloned().ok_or_else(|| Error::no_job(key))?;
-            known.open(&past)?;
+    fn with_open_job<T>(&self, key: &str, take: impl FnOnce(&OpenLocalJob) -> T) -> Result<T> {
+        let mut cache = self.cache();
+        if !cache.open.contains_key(key) {
+            let (past, _) = cache.logged.get(key).cloned().ok_or_else(|| HttpError::job_not_found(key))?;
+            cache.open(&past)?;
         }
-        let open = known.open.get_mut(key).ok_or_else(|| Error::no_job(key))?;
+        let open = cache.open.get_mut(key).ok_or_else(|| HttpError::job_not_found(key))?;
         open.refresh();
-        lock(&open.view).asked = Instant::now();
+        lock(&open.view).last_requested = Instant::now();
         Ok(take(open))
     }
 
     pub fn detail(&self, key: &str) -> Result<JobDetail> {
-        self.with(key, |open| open.detail.clone()).or_else(|error| {
-            let (_, detail) = self.known().logged.get(key).cloned().ok_or(error)?;
+        self.with_open_job(key, |open| open.detail.clone()).or_else(|error| {
+            let (_, detail) = self.cache().logged.get(key).cloned().ok_or(error)?;
             Ok(JobDetail { job: Job { viewable: false, ..detail.job }, ..detail })
         })
     }
 
-    pub fn view(&self, key: &str) -> Result<Arc<Mutex<View>>> {
-        self.with(key, |open| Arc::clone(&open.view))
+    pub fn view(&self, key: &str) -> Result<Arc<Mutex<WebJobView>>> {
+        self.with_open_job(key, |open| Arc::clone(&open.view))
     }
 
     /// Sends a signal to the job's dcrun.
     pub fn signal(&self, key: &str, signal: Signal) -> Result<()> {
         self.detail(key)?;
-        let pid = self.with(key, |open| Lock::holder(&open.dir)).ok().flatten();
-        let pid = pid.ok_or_else(|| Error::refused(format!("job {key} does not run on this host")))?;
+        let pid = self.with_open_job(key, |open| JobLock::holder(&open.dir)).ok().flatten();
+        let pid = pid.ok_or_else(|| HttpError::refused(format!("job {key} does not run on this host")))?;
         kill(Pid::from_raw(pid.cast_signed()), signal).map_err(|errno| {
-            Error::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc()))
+            HttpError::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc()))
         })
     }
 }

@@ -21,24 +21,24 @@ mod rows;
 mod server;
 mod watch;
 
-use access::{Access, Token, Url};
-use app::{App, Mode};
+use access::{ProxyUrl, WebAccessPolicy, WebAccessToken};
+use app::{Mode, WebApp};
 use clap::Parser;
-use cluster::Cluster;
-use dc_cli::Failed;
-use dc_client::{Named, Target};
+use cluster::WebSchedulerClient;
+use dc_cli::CliError;
+use dc_client::{SchedulerAddressSource, SchedulerTarget};
 use dc_model::exit;
-use local::Locals;
-use server::{Address, Listener};
+use local::LocalJobs;
+use server::{WebListenAddress, WebListener};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const NAME: &str = "dcweb";
+const COMMAND_NAME: &str = "dcweb";
 
 #[derive(Debug, Parser)]
-#[command(name = NAME, version, about = "Shows jobs on a web page, and serves a REST interface", after_help = "Page: dcweb(1).")]
-struct Cli {
+#[command(name = COMMAND_NAME, version, about = "Shows jobs on a web page, and serves a REST interface", after_help = "Page: dcweb(1).")]
+struct DcwebCli {
     /// Show only the job in this directory, without a scheduler
     #[arg(conflicts_with_all = ["job", "sched", "site", "allow_submit"])]
     dir: Option<PathBuf>,
@@ -47,10 +47,10 @@ struct Cli {
     job: Option<u64>,
     /// IP:PORT, or the path of a Unix socket; port 0 is any free port
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
-    listen: Address,
+    listen: WebListenAddress,
     /// The address in the browser behind a proxy: the allowed host, and the base path
     #[arg(long, value_name = "URL")]
-    url: Option<Url>,
+    url: Option<ProxyUrl>,
     /// Take the token from this file, which is made if it is missing
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -74,40 +74,41 @@ struct Cli {
 fn main() -> ExitCode {
     // dcrun starts this program with signals blocked.
     let _ = nix::sys::signal::SigSet::all().thread_unblock();
-    match dc_cli::parse(NAME, std::env::args_os()) {
-        Ok(cli) => dc_cli::end(NAME, &mut std::io::stdout(), run(cli).map(|()| exit::OK)),
+    match dc_cli::parse_args(COMMAND_NAME, std::env::args_os()) {
+        Ok(cli) => dc_cli::finish_command(COMMAND_NAME, &mut std::io::stdout(), run(cli).map(|()| exit::OK)),
         Err(status) => status,
     }
 }
 
-fn run(cli: Cli) -> Result<(), Failed> {
-    check_address(&cli)?;
-    let app = open(&cli)?;
+fn run(cli: DcwebCli) -> Result<(), CliError> {
+    check_listen_address(&cli)?;
+    let app = build_app(&cli)?;
     if let Some(file) = &cli.export {
-        return export::write(&app, file);
+        return export::export_job_page(&app, file);
     }
-    let token = (!cli.site).then(|| Token::from(cli.token_file.as_deref())).transpose()?;
-    let listener = Listener::bind(&cli.listen, cli.site)?;
-    let access = Access { token, url: cli.url.clone(), address: listener.address.clone() };
-    let (link, tunnel) = access.directions(&app.user, &app.host);
+    let token =
+        (!cli.site).then(|| WebAccessToken::load_or_generate(cli.token_file.as_deref())).transpose()?;
+    let listener = WebListener::bind(&cli.listen, cli.site)?;
+    let access = WebAccessPolicy { token, url: cli.url.clone(), address: listener.address.clone() };
+    let (link, tunnel) = access.link_and_tunnel_hint(&app.user, &app.host);
     let announce = || {
         if cli.for_dcrun {
             return writeln!(std::io::stderr(), "watch at {link}\n{}\n", tunnel.unwrap_or_default());
         }
-        tunnel.iter().for_each(|line| dc_cli::say(NAME, line));
+        tunnel.iter().for_each(|line| dc_cli::print_error_line(COMMAND_NAME, line));
         writeln!(std::io::stdout(), "{link}")
     };
     Ok(server::serve(listener, routes::router(app, access), cli.for_dcrun, announce)?)
 }
 
-fn check_address(cli: &Cli) -> Result<(), Failed> {
+fn check_listen_address(cli: &DcwebCli) -> Result<(), CliError> {
     match &cli.listen {
-        Address::Tcp(_) if cli.site => Err(Failed::own(
+        WebListenAddress::Tcp(_) if cli.site => Err(CliError::message(
             "--site has no token, so it needs a Unix socket that only the proxy can open: --listen PATH",
         )),
-        Address::Tcp(address) if !address.ip().is_loopback() => {
+        WebListenAddress::Tcp(address) if !address.ip().is_loopback() => {
             if cli.url.is_none() {
-                return Err(Failed::own(format!(
+                return Err(CliError::message(format!(
                     "--listen {address} is open to other hosts: name the proxy with --url, or keep the default and use ssh -L"
                 )));
             }
@@ -115,39 +116,42 @@ fn check_address(cli: &Cli) -> Result<(), Failed> {
                 "the way from the proxy to {address} is not encrypted, and other applications under the proxy's host name \
                  can read this page's token"
             );
-            dc_cli::say(NAME, &warning);
+            dc_cli::print_error_line(COMMAND_NAME, &warning);
             Ok(())
         }
         _ => Ok(()),
     }
 }
 
-fn open(cli: &Cli) -> Result<App, Failed> {
+fn build_app(cli: &DcwebCli) -> Result<WebApp, CliError> {
     if let Some(dir) = &cli.dir {
-        let (locals, key) = Locals::only(dir)?;
+        let (locals, key) = LocalJobs::from_directory(dir)?;
         let mode = if cli.export.is_some() { Mode::Export } else { Mode::Job };
-        return Ok(App::new(mode, Some(key), locals, None, false));
+        return Ok(WebApp::new(mode, Some(key), locals, None, false));
     }
-    let named = cli.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
-    let (surroundings, cwd) =
-        (dc_config::Surroundings::of_environment(), std::env::current_dir().unwrap_or_default());
-    let target = Target::find(named, &surroundings, |name| std::env::var_os(name), &cwd)?;
-    let cluster = target.map(|target| Cluster::new(target, cli.site));
+    let named = cli
+        .sched
+        .as_deref()
+        .map_or(SchedulerAddressSource::FromEnvOrConfig, SchedulerAddressSource::FromOption);
+    let (user_dirs, cwd) =
+        (dc_config::UserDirs::from_environment(), std::env::current_dir().unwrap_or_default());
+    let target = SchedulerTarget::find(named, &user_dirs, |name| std::env::var_os(name), &cwd)?;
+    let cluster = target.map(|target| WebSchedulerClient::new(target, cli.site));
     if cluster.is_none() && (cli.site || cli.allow_submit || cli.job.is_some()) {
-        return Err(Failed::own(
+        return Err(CliError::message(
             "--site, --job and --allow-submit need a scheduler: name one with --sched, DC_SCHED or dc.toml",
         ));
     }
     if cli.site {
-        cluster.iter().try_for_each(Cluster::check_unprivileged)?;
-        return Ok(App::new(Mode::Site, None, Locals::default(), cluster, false));
+        cluster.iter().try_for_each(WebSchedulerClient::check_unprivileged)?;
+        return Ok(WebApp::new(Mode::Site, None, LocalJobs::default(), cluster, false));
     }
     let Some(id) = cli.job else {
-        return Ok(App::new(Mode::User, None, Locals::of_user(), cluster, cli.allow_submit));
+        return Ok(WebApp::new(Mode::User, None, LocalJobs::from_job_log(), cluster, cli.allow_submit));
     };
-    let app = App::new(Mode::Job, Some(id.to_string()), Locals::default(), cluster, false);
+    let app = WebApp::new(Mode::Job, Some(id.to_string()), LocalJobs::default(), cluster, false);
     // Start watching at once: the timeline only covers the time since then.
-    app.view(&id.to_string())?;
+    app.job_view(&id.to_string())?;
     Ok(app)
 }
 

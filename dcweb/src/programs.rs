@@ -1,9 +1,9 @@
 //! Runs dc's other programs, without a shell: dcbatch to submit, and dcsched to make join tokens.
 
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
 use axum::http::StatusCode;
-use dc_config::Place;
+use dc_config::ServiceEndpoint;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use utoipa::ToSchema;
 
-const TIME_MAX: Duration = Duration::from_secs(70);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(70);
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -31,94 +31,105 @@ pub struct Submission {
     directory: Option<String>,
 }
 
-fn beside(name: &str) -> Result<Command> {
-    Ok(Command::new(std::env::current_exe().map_err(Error::internal)?.with_file_name(name)))
+fn sibling_program(name: &str) -> Result<Command> {
+    Ok(Command::new(std::env::current_exe().map_err(HttpError::internal)?.with_file_name(name)))
 }
 
 /// Submits a script through dcbatch, and returns the job's number. With a repeated `once` key, that is the earlier
 /// job's.
-pub fn submit(cluster: &Cluster, submission: Submission, once: Option<&str>) -> Result<u64> {
+pub fn submit_script(
+    cluster: &WebSchedulerClient,
+    submission: Submission,
+    once: Option<&str>,
+) -> Result<u64> {
     let Submission { script, options, arguments, directory } = submission;
     // With these options dcbatch would not print a new job's number, or only when the job has ended.
-    const UNFIT: [&str; 9] =
+    const FORBIDDEN_OPTIONS: [&str; 9] =
         ["--", "-W", "--wait", "--test-only", "-h", "--help", "-V", "--version", "--sched"];
     if let Some(option) =
-        options.iter().find(|word| UNFIT.contains(&word.split('=').next().unwrap_or_default()))
+        options.iter().find(|word| FORBIDDEN_OPTIONS.contains(&word.split('=').next().unwrap_or_default()))
     {
-        return Err(Error::bad(format!("the option {} cannot be used here", option.escape_debug())));
+        return Err(HttpError::bad_request(format!(
+            "the option {} cannot be used here",
+            option.escape_debug()
+        )));
     }
-    let mut command = beside("dcbatch")?;
+    let mut command = sibling_program("dcbatch")?;
     if let Some(directory) = directory {
         if !directory.starts_with('/') || !std::path::Path::new(&directory).is_dir() {
-            return Err(Error::bad(format!(
+            return Err(HttpError::bad_request(format!(
                 "{} is not the absolute path of a directory",
                 directory.escape_debug()
             )));
         }
         command.current_dir(&directory).env("PWD", directory);
     }
-    if cluster.target.is_named {
-        command.arg(format!("--sched={}", cluster.target.shown()));
+    if cluster.target.is_explicit {
+        command.arg(format!("--sched={}", cluster.target.display_address()));
     }
     command.arg("--parsable").args(once.map(|key| format!("--once={key}"))).args(options);
     if !arguments.is_empty() {
         command.args(["--", "/dev/stdin"]).args(arguments);
     }
     // Connect first, so that an unreachable scheduler is not reported as a bad request.
-    cluster.dial()?.close();
-    let printed = run(command, script)?;
-    printed.trim().parse().map_err(|_| Error::refused("dcbatch printed no job number: check the options"))
+    cluster.connect()?.close();
+    let printed = run_program(command, script)?;
+    printed.trim().parse().map_err(|_| HttpError::refused("dcbatch printed no job number: check the options"))
 }
 
 /// Returns the command with which a node joins the cluster.
-pub fn join_command(cluster: &Cluster) -> Result<String> {
-    let connection = cluster.dial()?;
+pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
+    let connection = cluster.connect()?;
     if !connection.is_local() || !cluster.is_operator() {
-        return Err(Error::forbidden(
+        return Err(HttpError::forbidden(
             "only the cluster's operator makes join tokens, on the scheduler's host",
         ));
     }
-    let mut command = beside("dcsched")?;
+    let mut command = sibling_program("dcsched")?;
     command.arg("token");
     // A scheduler that dc.toml does not name has its socket in its state directory.
     let mut configured =
-        dc_config::load(&dc_config::Surroundings::of_environment()).ok().map(|it| it.scheduler);
-    if let (true, Some(Place::Unix(socket))) = (cluster.target.is_named, cluster.target.places.first())
+        dc_config::load(&dc_config::UserDirs::from_environment()).ok().map(|it| it.scheduler);
+    if let (true, Some(ServiceEndpoint::Unix(socket))) =
+        (cluster.target.is_explicit, cluster.target.addresses.first())
         && configured.as_ref().is_none_or(|it| it.socket != *socket)
     {
         command.arg("--state").args(socket.parent());
         configured = None;
     }
     let address = match configured.map(|it| it.addresses) {
-        Some(places) if places.iter().all(|place| place.tcp().is_some()) => dc_config::joined(&places),
+        Some(places) if places.iter().all(|place| place.tcp().is_some()) => {
+            dc_config::format_endpoints(&places)
+        }
         _ => "HOST:PORT".to_owned(),
     };
-    Ok(format!("dcd join {} --scheduler {address}", run(command, String::new())?.trim()))
+    Ok(format!("dcd join {} --scheduler {address}", run_program(command, String::new())?.trim()))
 }
 
 /// Runs a program and returns its standard output. On failure, the error carries the program's own message.
-fn run(mut command: Command, input: String) -> Result<String> {
+fn run_program(mut command: Command, input: String) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| match error.kind() {
         ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong => {
-            Error::bad(format!("invalid arguments: {error}"))
+            HttpError::bad_request(format!("invalid arguments: {error}"))
         }
-        _ => Error::internal(format!("cannot run {name}: {error}; install it beside dcweb")),
+        _ => HttpError::internal(format!("cannot run {name}: {error}; install it beside dcweb")),
     })?;
     let (pid, stdin) = (Pid::from_raw(child.id().cast_signed()), child.stdin.take());
     let (sender, receiver) = std::sync::mpsc::channel();
     let ended = std::thread::scope(|scope| {
         scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(input.as_bytes())));
         scope.spawn(move || sender.send(child.wait_with_output()));
-        receiver.recv_timeout(TIME_MAX).inspect_err(|_| _ = kill(pid, Signal::SIGKILL))
+        receiver.recv_timeout(PROGRAM_TIMEOUT).inspect_err(|_| _ = kill(pid, Signal::SIGKILL))
     });
     let late =
         "no answer in time: a job may have been submitted; repeat the request with the same Idempotency-Key";
-    let output =
-        ended.map_err(|_| Error::new(StatusCode::SERVICE_UNAVAILABLE, late))?.map_err(Error::internal)?;
+    let output = ended
+        .map_err(|_| HttpError::new(StatusCode::SERVICE_UNAVAILABLE, late))?
+        .map_err(HttpError::internal)?;
     if !output.status.success() {
-        return Err(Error::refused(
+        return Err(HttpError::refused(
             String::from_utf8_lossy(&output.stderr).lines().collect::<Vec<_>>().join("; "),
         ));
     }

@@ -1,8 +1,8 @@
 //! The JSON types in which the REST interface lists jobs.
 
 use dc_client::JobFields;
-use dc_client::report::Report as Figures;
-use dc_model::job::Subtasks;
+use dc_client::report::JobRunReport as Figures;
+use dc_model::job::JobSubtasks;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -61,9 +61,9 @@ struct Slowest {
 }
 
 impl Report {
-    pub fn of(it: &Figures, subtasks: &Subtasks) -> Self {
+    pub fn from_figures(it: &Figures, subtasks: &JobSubtasks) -> Self {
         let slowest = it.slowest.as_ref().and_then(|slowest| {
-            let name = subtasks.get(slowest.subtask)?.shown(slowest.subtask);
+            let name = subtasks.get(slowest.subtask)?.display_name(slowest.subtask);
             Some(Slowest { subtask: slowest.subtask.0, name, ran_ns: slowest.ran_ns })
         });
         Self {
@@ -86,14 +86,14 @@ impl Report {
 
 /// A coarse group of job states. Jobs are listed in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Stage {
+pub enum JobStateGroup {
     Running,
     Waiting,
     Ended,
 }
 
-impl Stage {
-    pub fn of(state: &str) -> Self {
+impl JobStateGroup {
+    pub fn from_state_word(state: &str) -> Self {
         match state {
             "running" | "stopping" | "merging" => Self::Running,
             "waiting" => Self::Waiting,

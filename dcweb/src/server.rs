@@ -1,7 +1,7 @@
 //! The HTTP server's listening socket and connections, with their limits.
 
 use axum::Router;
-use dc_cli::Failed;
+use dc_cli::CliError;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -19,21 +19,21 @@ use tokio::time::timeout;
 
 /// The maximum number of open connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 512;
-const THREADS_MAX: usize = 32;
+const BLOCKING_THREADS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 32 << 10;
-const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection accepts requests. The client then has as long again to read the last response.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(120);
 /// How long the server outlives dcrun, so that an open page can fetch the job's final state.
-const LINGER: Duration = Duration::from_secs(3);
+const LINGER_AFTER_DCRUN: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
-pub enum Address {
+pub enum WebListenAddress {
     Tcp(SocketAddr),
     Unix(PathBuf),
 }
 
-impl std::str::FromStr for Address {
+impl std::str::FromStr for WebListenAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -45,34 +45,38 @@ impl std::str::FromStr for Address {
     }
 }
 
-enum Socket {
+enum WebListenSocket {
     Tcp(std::net::TcpListener),
     Unix(UnixListener),
 }
 
-pub struct Listener {
-    socket: Socket,
+pub struct WebListener {
+    socket: WebListenSocket,
     /// The bound address, with the port that the system chose.
-    pub address: Address,
+    pub address: WebListenAddress,
 }
 
-impl Listener {
+impl WebListener {
     /// Binds the listening socket. Only its owner can use a Unix socket, unless `is_for_group` is set.
-    pub fn bind(address: &Address, is_for_group: bool) -> Result<Self, Failed> {
+    pub fn bind(address: &WebListenAddress, is_for_group: bool) -> Result<Self, CliError> {
         let bound = match address {
-            Address::Tcp(at) => std::net::TcpListener::bind(at).and_then(|socket| {
+            WebListenAddress::Tcp(at) => std::net::TcpListener::bind(at).and_then(|socket| {
                 socket.set_nonblocking(true)?;
-                Ok(Self { address: Address::Tcp(socket.local_addr()?), socket: Socket::Tcp(socket) })
+                Ok(Self {
+                    address: WebListenAddress::Tcp(socket.local_addr()?),
+                    socket: WebListenSocket::Tcp(socket),
+                })
             }),
-            Address::Unix(path) => bind_unix(path, is_for_group)
-                .map(|socket| Self { socket: Socket::Unix(socket), address: address.clone() }),
+            WebListenAddress::Unix(path) => bind_unix(path, is_for_group)
+                .map(|socket| Self { socket: WebListenSocket::Unix(socket), address: address.clone() }),
         };
         let shown = match address {
-            Address::Tcp(at) => at.to_string(),
-            Address::Unix(path) => path.display().to_string(),
+            WebListenAddress::Tcp(at) => at.to_string(),
+            WebListenAddress::Unix(path) => path.display().to_string(),
         };
-        bound
-            .map_err(|error| Failed::own(format!("cannot listen at {shown}: {error}; give another --listen")))
+        bound.map_err(|error| {
+            CliError::message(format!("cannot listen at {shown}: {error}; give another --listen"))
+        })
     }
 }
 
@@ -91,14 +95,14 @@ fn bind_unix(path: &Path, is_for_group: bool) -> io::Result<UnixListener> {
 
 /// Serves until SIGINT or SIGTERM, or with `ends_with_input` until standard input is closed.
 pub fn serve(
-    listener: Listener,
+    listener: WebListener,
     router: Router,
     ends_with_input: bool,
     announce: impl FnOnce() -> io::Result<()>,
 ) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(THREADS_MAX)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()?;
     let end = Arc::new(Notify::new());
     let served = runtime.block_on(async {
@@ -110,34 +114,36 @@ pub fn serve(
             let end = Arc::clone(&end);
             std::thread::Builder::new().spawn(move || {
                 let _ = io::copy(&mut io::stdin(), &mut io::sink());
-                std::thread::sleep(LINGER);
+                std::thread::sleep(LINGER_AFTER_DCRUN);
                 end.notify_one();
             })?;
         }
         match listener.socket {
-            Socket::Tcp(socket) => {
+            WebListenSocket::Tcp(socket) => {
                 // Accepted connections inherit TCP_NODELAY.
                 nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::TcpNoDelay, &true)?;
-                tokio::spawn(accept(tokio::net::TcpListener::from_std(socket)?, router))
+                tokio::spawn(accept_connections(tokio::net::TcpListener::from_std(socket)?, router))
             }
-            Socket::Unix(socket) => tokio::spawn(accept(tokio::net::UnixListener::from_std(socket)?, router)),
+            WebListenSocket::Unix(socket) => {
+                tokio::spawn(accept_connections(tokio::net::UnixListener::from_std(socket)?, router))
+            }
         };
         announce()?;
         end.notified().await;
         Ok(())
     });
     runtime.shutdown_background();
-    if let Address::Unix(path) = &listener.address {
+    if let WebListenAddress::Unix(path) = &listener.address {
         let _ = fs::remove_file(path);
     }
     served
 }
 
-async fn accept(mut listener: impl axum::serve::Listener, router: Router) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn accept_connections(mut listener: impl axum::serve::Listener, router: Router) {
+    let connection_permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIME_MAX).max_buf_size(HEADER_BYTES_MAX);
-    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
+    http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
+    while let Ok(permit) = Arc::clone(&connection_permits).acquire_owned().await {
         let (stream, _) = listener.accept().await;
         let connection =
             http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(router.clone()));

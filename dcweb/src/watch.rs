@@ -1,50 +1,50 @@
 //! Watches cluster jobs, with one thread and one connection per job, however many viewers it has.
 
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
-use crate::job::View;
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
+use crate::job::WebJobView;
 use crate::lock;
-use dc_client::follow::{Follower, Update};
+use dc_client::follow::{JobSubscription, SubscriptionUpdate};
 use dc_model::SubtaskId;
-use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::client::JobRef;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 /// The maximum number of watched jobs. Beyond it, the least recently requested one is dropped.
-const JOBS_MAX: usize = 32;
+const WATCHED_JOBS_MAX: usize = 32;
 /// How long a job is still watched after the last request for it.
-const IDLE_MAX: Duration = Duration::from_secs(3600);
+const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The delay between reads, so that the scheduler's records arrive in batches.
-const PAUSE: Duration = Duration::from_millis(50);
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
-pub struct Watches(Mutex<HashMap<u64, Arc<Mutex<View>>>>);
+pub struct JobWatchers(Mutex<HashMap<u64, Arc<Mutex<WebJobView>>>>);
 
-impl Watches {
-    pub fn get(&self, id: u64) -> Option<Arc<Mutex<View>>> {
+impl JobWatchers {
+    pub fn get(&self, id: u64) -> Option<Arc<Mutex<WebJobView>>> {
         lock(&self.0).get(&id).cloned()
     }
 
     /// Returns a job's view, and starts watching the job if needed. `is_active` asks the scheduler whether an ended job
     /// runs again, after a requeue or a resume.
-    pub fn view(
+    pub fn get_or_start(
         &self,
-        cluster: &Cluster,
+        cluster: &WebSchedulerClient,
         id: u64,
         is_active: impl FnOnce() -> bool,
-    ) -> Result<Arc<Mutex<View>>> {
+    ) -> Result<Arc<Mutex<WebJobView>>> {
         let mut views = lock(&self.0);
         if let Some(shared) = views.get(&id) {
             let mut view = lock(shared);
-            view.asked = Instant::now();
+            view.last_requested = Instant::now();
             if view.is_followed || view.status().is_some() && !is_active() {
                 return Ok(Arc::clone(shared));
             }
         }
-        let view = start(cluster, id)?;
-        let oldest = views.iter().min_by_key(|(_, view)| lock(view).asked).map(|(id, _)| *id);
-        if let Some(oldest) = oldest.filter(|_| views.len() >= JOBS_MAX) {
+        let view = start_watching(cluster, id)?;
+        let oldest = views.iter().min_by_key(|(_, view)| lock(view).last_requested).map(|(id, _)| *id);
+        if let Some(oldest) = oldest.filter(|_| views.len() >= WATCHED_JOBS_MAX) {
             views.remove(&oldest);
         }
         views.insert(id, Arc::clone(&view));
@@ -52,64 +52,66 @@ impl Watches {
     }
 }
 
-fn start(cluster: &Cluster, id: u64) -> Result<Arc<Mutex<View>>> {
-    let mut connection = cluster.dial()?;
-    let attached = connection.watch(WhichJob::Id(id))?;
-    let record = attached.record().map_err(|error| connection.invalid(error))?;
+fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<WebJobView>>> {
+    let mut connection = cluster.connect()?;
+    let attached = connection.watch(JobRef::Id(id))?;
+    let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     let uuid = record.uuid;
-    let mut view =
-        View::of_cluster(record, id, &attached.wants).map_err(|error| connection.invalid(error))?;
+    let mut view = WebJobView::for_cluster_job(record, id, &attached.resource_request)
+        .map_err(|error| connection.invalid_answer(error))?;
     // The scheduler sends the past records before this answer, so the first view includes them.
     view.on_nodes(connection.all_nodes(&())?);
-    let mut follower = Follower::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
-    let is_followed = apply(&mut view, follower.turn());
+    let mut subscription = JobSubscription::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
+    let is_followed = apply_updates(&mut view, subscription.pump());
     view.on_batch_end();
     if view.is_any_running() {
-        let rows = cluster.ask(|connection| connection.subtasks(WhichJob::Id(id))).unwrap_or_default();
+        let rows = cluster.query(|connection| connection.list_subtasks(JobRef::Id(id))).unwrap_or_default();
         for (subtask, row) in (0..).map(SubtaskId).zip(rows) {
-            row.ran_ms.into_iter().for_each(|ran_ms| view.on_ran_for(subtask, ran_ms));
+            row.ran_ms.into_iter().for_each(|ran_ms| view.set_attempt_run_time(subtask, ran_ms));
         }
     }
     let view = Arc::new(Mutex::new(view));
     if is_followed {
         let weak = Arc::downgrade(&view);
-        std::thread::Builder::new().spawn(move || follow(follower, &weak)).map_err(Error::internal)?;
+        std::thread::Builder::new()
+            .spawn(move || watch_loop(subscription, &weak))
+            .map_err(HttpError::internal)?;
     }
     Ok(view)
 }
 
-fn follow(mut follower: Follower, view: &Weak<Mutex<View>>) {
+fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>) {
     loop {
-        std::thread::sleep(PAUSE);
-        follower.wait();
-        let updates = follower.turn();
-        follower.flush();
+        std::thread::sleep(BATCH_INTERVAL);
+        subscription.wait();
+        let updates = subscription.pump();
+        subscription.flush();
         let Some(view) = view.upgrade() else { break };
         let mut view = lock(&view);
-        let is_followed = apply(&mut view, updates);
+        let is_followed = apply_updates(&mut view, updates);
         view.on_batch_end();
-        if is_followed && !follower.is_connected() {
-            view.stale.get_or_insert_with(|| "the connection to the scheduler is lost".to_owned());
+        if is_followed && !subscription.is_connected() {
+            view.stale_reason.get_or_insert_with(|| "the connection to the scheduler is lost".to_owned());
         }
         if !is_followed {
             break;
         }
     }
-    follower.close();
+    subscription.close();
 }
 
 /// Applies updates to the view. Returns whether the job should still be followed.
-fn apply(view: &mut View, updates: Vec<Update>) -> bool {
-    view.is_followed = view.asked.elapsed() < IDLE_MAX;
+fn apply_updates(view: &mut WebJobView, updates: Vec<SubscriptionUpdate>) -> bool {
+    view.is_followed = view.last_requested.elapsed() < WATCH_IDLE_TIMEOUT;
     for update in updates {
         match update {
-            Update::Record(_, record) => view.is_followed &= view.on_record(&record),
-            Update::State(seq, state) => view.is_followed &= view.on_state(&state, seq),
-            Update::Progress(said) => view.on_progress(&said),
-            Update::Nodes(nodes) => view.on_nodes(nodes),
-            Update::Disconnected(why) => view.stale = Some(why),
-            Update::Reconnected { .. } => view.on_reconnected(),
-            Update::Ended(_) | Update::Failed(_) => view.is_followed = false,
+            SubscriptionUpdate::Record(_, record) => view.is_followed &= view.on_record(&record),
+            SubscriptionUpdate::State(seq, state) => view.is_followed &= view.on_snapshot(&state, seq),
+            SubscriptionUpdate::Progress(progress) => view.on_progress(&progress),
+            SubscriptionUpdate::Nodes(nodes) => view.on_nodes(nodes),
+            SubscriptionUpdate::Disconnected(why) => view.stale_reason = Some(why),
+            SubscriptionUpdate::Reconnected { .. } => view.on_reconnected(),
+            SubscriptionUpdate::Ended(_) | SubscriptionUpdate::Failed(_) => view.is_followed = false,
             _ => {}
         }
     }

@@ -1,20 +1,21 @@
 //! Test helpers that extract the hex dumps and tables of docs/formats/spool-format.md. Each follows an HTML comment that names
 //! it.
 
-const PAGE: &str = include_str!("../../docs/formats/spool-format.md");
+const FORMAT_DOC: &str = include_str!("../../docs/formats/spool-format.md");
 
 /// The bytes of the hex dump called `name`.
-pub(crate) fn drawn(name: &str) -> Vec<u8> {
+pub(crate) fn documented_bytes(name: &str) -> Vec<u8> {
     let marker = format!("<!-- {name} bytes, held to the code by a test -->");
-    let (_, after) = PAGE.split_once(&marker).unwrap_or_else(|| panic!("the page draws no {name}"));
+    let (_, after) = FORMAT_DOC.split_once(&marker).unwrap_or_else(|| panic!("the page draws no {name}"));
     let lines = after.lines().skip(2).take_while(|line| line.starts_with("    "));
     lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
 /// The rows of the table called `name`, without its header row.
-pub(crate) fn table(name: &str) -> Vec<Vec<String>> {
+pub(crate) fn documented_table(name: &str) -> Vec<Vec<String>> {
     let marker = format!("<!-- {name} table, held to the code by a test -->");
-    let (_, after) = PAGE.split_once(&marker).unwrap_or_else(|| panic!("the page has no table of {name}"));
+    let (_, after) =
+        FORMAT_DOC.split_once(&marker).unwrap_or_else(|| panic!("the page has no table of {name}"));
     let lines = after.lines().skip_while(|line| line.is_empty()).take_while(|line| line.starts_with('|'));
     let cells = |line: &str| line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect();
     let rows: Vec<Vec<String>> = lines.skip(2).map(cells).collect();
@@ -37,9 +38,9 @@ pub(crate) fn type_bytes(text: &str) -> usize {
 /// Asserts that the fields in an (offset, type, meaning) table are contiguous from `first` to `end`.
 pub(crate) fn assert_without_gaps(name: &str, first: usize, end: usize) {
     let mut at = first;
-    for row in table(name) {
-        let Ok(drawn) = row[0].parse::<usize>() else { continue };
-        assert_eq!(drawn, at, "{name}: {}", row[2]);
+    for row in documented_table(name) {
+        let Ok(documented_bytes) = row[0].parse::<usize>() else { continue };
+        assert_eq!(documented_bytes, at, "{name}: {}", row[2]);
         at += type_bytes(&row[1]);
     }
     assert_eq!(at, end, "{name} ends there");

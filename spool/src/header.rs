@@ -16,8 +16,8 @@
 //!  …  header CRC      u32  CRC-32C of all of the header before it
 //! ```
 
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{Attempt, JobUuid, Step, SubtaskId};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::{Attempt, JobUuid, KernelStep, SubtaskId};
 use thiserror::Error;
 
 /// Bytes of a header without fields specific to its kind.
@@ -25,11 +25,11 @@ pub const HEADER_BYTES: usize = 64;
 
 pub const HEADER_BYTES_MAX: usize = 4096;
 
-pub const VERSION_AT: usize = 8;
+pub const VERSION_OFFSET: usize = 8;
 
 /// The kinds of record files.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum FileKind {
+pub enum RecordFileKind {
     Job,
     /// A segment of the journal.
     Journal,
@@ -44,7 +44,7 @@ pub enum FileKind {
     Snapshot,
 }
 
-impl FileKind {
+impl RecordFileKind {
     /// The kinds found in a job's directory.
     pub const ALL: [Self; 4] = [Self::Job, Self::Journal, Self::Checkpoint, Self::Result];
 
@@ -72,7 +72,7 @@ impl FileKind {
     }
 
     #[must_use]
-    pub const fn text(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Job => "job record",
             Self::Journal => "journal segment",
@@ -90,8 +90,8 @@ impl FileKind {
 pub enum HeaderError {
     #[error("it ends within its header")]
     Short,
-    #[error("it is not a {} of dc", .0.text())]
-    Magic(FileKind),
+    #[error("it is not a {} of dc", .0.description())]
+    Magic(RecordFileKind),
     /// The file has a format version that this dc does not know.
     #[error(
         "it says that a newer dc wrote it (format {found}; this dc reads up to {known}): use that dc, or a newer one"
@@ -126,7 +126,7 @@ pub enum HeaderError {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct RecordFileHeader {
     /// The job that the file belongs to.
     pub job: JobUuid,
     /// The subtask; 0 where there is none.
@@ -134,22 +134,22 @@ pub struct Header {
     /// The attempt that wrote the file; 0 where there is none.
     pub attempt: Attempt,
     /// The kernel's step; the epoch of a journal segment; else 0.
-    pub step: Step,
+    pub step: KernelStep,
     /// Length of what follows the header, in bytes.
     pub payload_bytes: u64,
     pub payload_crc: u32,
 }
 
-impl Header {
+impl RecordFileHeader {
     /// Encodes the header; `extension` holds the fields specific to the kind.
     ///
     /// # Panics
     /// When `extension` is not a multiple of 8 bytes, or makes the header longer than [`HEADER_BYTES_MAX`].
     #[must_use]
-    pub fn encode(&self, kind: FileKind, more: &[u8]) -> Vec<u8> {
-        let len = HEADER_BYTES + more.len();
+    pub fn encode(&self, kind: RecordFileKind, extension: &[u8]) -> Vec<u8> {
+        let len = HEADER_BYTES + extension.len();
         assert!(len.is_multiple_of(8) && len <= HEADER_BYTES_MAX, "a header of {len} bytes");
-        let mut w = Writer { bytes: Vec::with_capacity(len) };
+        let mut w = ByteWriter { bytes: Vec::with_capacity(len) };
         w.raw(&kind.magic());
         w.u16(kind.version());
         w.u16(len as u16);
@@ -160,7 +160,7 @@ impl Header {
         w.u64(self.step);
         w.u64(self.payload_bytes);
         w.u32(self.payload_crc);
-        w.raw(more);
+        w.raw(extension);
         w.u32(crc32c::crc32c(&w.bytes));
         w.bytes
     }
@@ -170,8 +170,8 @@ impl Header {
     ///
     /// # Errors
     /// As [`RecordFileHeader::decode`], as far as these bytes show.
-    pub fn len_bytes(kind: FileKind, start: &[u8]) -> Result<usize, HeaderError> {
-        let r = &mut Reader::new(start);
+    pub fn len_bytes(kind: RecordFileKind, start: &[u8]) -> Result<usize, HeaderError> {
+        let r = &mut ByteReader::new(start);
         let short = |_| HeaderError::Short;
         if r.array::<8>().map_err(short)? != kind.magic() {
             return Err(HeaderError::Magic(kind));
@@ -193,22 +193,22 @@ impl Header {
     ///
     /// # Errors
     /// When the file is of another kind or a newer version, or is damaged.
-    pub fn decode(kind: FileKind, file: &[u8]) -> Result<(Self, &[u8], &[u8]), HeaderError> {
+    pub fn decode(kind: RecordFileKind, file: &[u8]) -> Result<(Self, &[u8], &[u8]), HeaderError> {
         let len = Self::len_bytes(kind, file)?;
         let (header, rest) = file.split_at_checked(len).ok_or(HeaderError::Short)?;
         let (checked, crc) = header.split_at_checked(len - 4).ok_or(HeaderError::Short)?;
         if crc != crc32c::crc32c(checked).to_le_bytes() {
             return Err(HeaderError::Damaged);
         }
-        let (header, more) = Self::fields(checked).map_err(|_| HeaderError::Damaged)?;
-        Ok((header, more, rest))
+        let (header, extension) = Self::decode_fields(checked).map_err(|_| HeaderError::Damaged)?;
+        Ok((header, extension, rest))
     }
 
-    fn fields(checked: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
-        let r = &mut Reader::new(checked);
+    fn decode_fields(checked: &[u8]) -> Result<(Self, &[u8]), DecodeError> {
+        let r = &mut ByteReader::new(checked);
         r.raw(12)?;
         if r.u32()? != 0 {
-            return Err(DecodeError::Impossible("reserved field"));
+            return Err(DecodeError::Invalid("reserved field"));
         }
         let header = Self {
             job: JobUuid(r.array()?),
@@ -222,7 +222,7 @@ impl Header {
     }
 
     /// Checks a payload's length and CRC against the header.
-    pub fn check(&self, payload: &[u8]) -> Result<(), HeaderError> {
+    pub fn check_payload(&self, payload: &[u8]) -> Result<(), HeaderError> {
         let found = payload.len() as u64;
         if found != self.payload_bytes {
             return Err(HeaderError::Length { expected: self.payload_bytes, found });

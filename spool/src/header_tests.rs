@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn header() -> Header {
-    Header {
+fn header() -> RecordFileHeader {
+    RecordFileHeader {
         job: JobUuid(*b"0123456789abcdef"),
         subtask: SubtaskId(7),
         attempt: Attempt(2),
@@ -15,7 +15,7 @@ fn header() -> Header {
 
 #[test]
 fn golden_bytes() {
-    let bytes = header().encode(FileKind::Checkpoint, b"");
+    let bytes = header().encode(RecordFileKind::Checkpoint, b"");
     let mut expected = b"\x89dcCKP\x1a\n\x01\x00\x40\x00\x00\x00\x00\x000123456789abcdef".to_vec();
     expected.extend_from_slice(&[7, 0, 0, 0, 2, 0, 0, 0, 8, 7, 6, 5, 4, 3, 2, 1, 5, 0, 0, 0, 0, 0, 0, 0]);
     expected.extend_from_slice(&[0x4c, 0xbb, 0x71, 0x9a]);
@@ -24,70 +24,74 @@ fn golden_bytes() {
 }
 
 #[test]
-fn reads_what_it_writes_and_what_follows() {
-    for kind in FileKind::ALL {
+fn header_round_trips_with_payload() {
+    for kind in RecordFileKind::ALL {
         for more in [&b""[..], b"12345678"] {
             let mut file = header().encode(kind, more);
             file.extend_from_slice(b"hello");
-            let (found, own, rest) = Header::decode(kind, &file).unwrap();
+            let (found, own, rest) = RecordFileHeader::decode(kind, &file).unwrap();
             assert_eq!((found, own, rest), (header(), more, &b"hello"[..]));
-            found.check(rest).unwrap();
-            assert_eq!(found.check(b"hellO"), Err(HeaderError::Payload));
-            assert_eq!(found.check(b"hell"), Err(HeaderError::Length { expected: 5, found: 4 }));
+            found.check_payload(rest).unwrap();
+            assert_eq!(found.check_payload(b"hellO"), Err(HeaderError::Payload));
+            assert_eq!(found.check_payload(b"hell"), Err(HeaderError::Length { expected: 5, found: 4 }));
         }
     }
 }
 
 #[test]
-fn every_flip_and_cut_is_refused() {
-    let file = header().encode(FileKind::Result, b"12345678");
+fn every_bit_flip_and_truncation_is_rejected() {
+    let file = header().encode(RecordFileKind::Result, b"12345678");
     for bit in 0..file.len() * 8 {
         let mut bad = file.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
-        assert!(Header::decode(FileKind::Result, &bad).is_err(), "bit {bit}");
+        assert!(RecordFileHeader::decode(RecordFileKind::Result, &bad).is_err(), "bit {bit}");
     }
     for cut in 0..file.len() {
-        assert!(Header::decode(FileKind::Result, &file[..cut]).is_err(), "cut at {cut}");
+        assert!(RecordFileHeader::decode(RecordFileKind::Result, &file[..cut]).is_err(), "cut at {cut}");
     }
-    assert_eq!(Header::decode(FileKind::Job, &file), Err(HeaderError::Magic(FileKind::Job)));
+    assert_eq!(
+        RecordFileHeader::decode(RecordFileKind::Job, &file),
+        Err(HeaderError::Magic(RecordFileKind::Job))
+    );
 }
 
 #[test]
-fn a_newer_version_is_said_to_be_newer_whatever_its_crc() {
-    let mut file = header().encode(FileKind::Job, b"");
-    file[VERSION_AT] = 2;
-    let error = Header::decode(FileKind::Job, &file).unwrap_err();
+fn newer_version_is_reported_regardless_of_crc() {
+    let mut file = header().encode(RecordFileKind::Job, b"");
+    file[VERSION_OFFSET] = 2;
+    let error = RecordFileHeader::decode(RecordFileKind::Job, &file).unwrap_err();
     assert_eq!(error, HeaderError::Newer { found: 2, known: 1 });
     assert!(error.to_string().contains("a newer dc wrote it (format 2; this dc reads up to 1)"));
 }
 
 #[test]
-fn a_foreign_job_is_named() {
+fn header_of_another_job_is_rejected() {
     let other = JobUuid([9; 16]);
     assert_eq!(header().check_job(header().job), Ok(()));
     assert!(matches!(header().check_job(other), Err(HeaderError::Foreign { .. })));
 }
 
 #[test]
-fn the_page_lists_the_kinds() {
-    let rows: Vec<_> = crate::drawn_tests::table("magic").into_iter().map(|row| row.join(" ")).collect();
-    let known = FileKind::ALL.map(|kind| {
+fn format_doc_lists_the_file_kinds() {
+    let rows: Vec<_> =
+        crate::drawn_tests::documented_table("magic").into_iter().map(|row| row.join(" ")).collect();
+    let known = RecordFileKind::ALL.map(|kind| {
         let magic: Vec<_> = kind.magic().iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{} `{}` {}", kind.text(), magic.join(" "), kind.version())
+        format!("{} `{}` {}", kind.description(), magic.join(" "), kind.version())
     });
     assert_eq!(rows, known);
 }
 
 #[test]
-fn the_page_draws_the_header() {
+fn format_doc_matches_the_header_layout() {
     crate::drawn_tests::assert_without_gaps("header", 0, 60);
-    let bytes = header().encode(FileKind::Job, b"12345678");
-    for row in crate::drawn_tests::table("header") {
+    let bytes = header().encode(RecordFileKind::Job, b"12345678");
+    for row in crate::drawn_tests::documented_table("header") {
         let at = row[0].parse().unwrap_or(68);
         let field = |len: usize| &bytes[at..at + len];
         match row[2].as_str() {
-            "magic" => assert_eq!(field(8), FileKind::Job.magic()),
-            "version" => assert_eq!((at, field(2)), (VERSION_AT, &[1, 0][..])),
+            "magic" => assert_eq!(field(8), RecordFileKind::Job.magic()),
+            "version" => assert_eq!((at, field(2)), (VERSION_OFFSET, &[1, 0][..])),
             "zero" => assert_eq!(field(4), [0; 4]),
             "uuid of the job" => assert_eq!(field(16), header().job.0),
             "subtask" => assert_eq!(field(4), header().subtask.0.to_le_bytes()),

@@ -1,10 +1,10 @@
 //! The job record file: everything that a resume needs, written when the job starts.
 
-use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
+use crate::header::{HEADER_BYTES, HeaderError, RecordFileHeader, RecordFileKind};
 use crate::layout;
-use dc_model::job::{JobRecord, Lists};
+use dc_model::job::{JobRecord, RecordDecodeDepth};
 use dc_model::{Attempt, SubtaskId};
-use dc_sys::files::{Dir, FileError, NewFile, shown};
+use dc_sys::files::{AtomicFile, FileError, OpenDir, escaped};
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -13,9 +13,9 @@ pub const JOB_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a job record cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum JobError {
+pub enum JobRecordError {
     /// There is no job record.
-    #[error("{} holds no job: it has no file `{}`", shown(.dir), layout::JOB)]
+    #[error("{} holds no job: it has no file `{}`", escaped(.dir), layout::JOB_FILE)]
     NoJob {
         /// The directory that was searched.
         dir: PathBuf,
@@ -23,11 +23,11 @@ pub enum JobError {
     /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("the job record {} cannot be used: {error}", shown(.path))]
+    #[error("the job record {} cannot be used: {error}", escaped(.path))]
     Refused { path: PathBuf, error: HeaderError },
     /// The directory is one node's share of a cluster job.
-    #[error("{} is a node's part of a cluster job, and cannot be resumed here: submit the job again", shown(.dir))]
-    OfNode { dir: PathBuf },
+    #[error("{} is a node's part of a cluster job, and cannot be resumed here: submit the job again", escaped(.dir))]
+    NodeDirectory { dir: PathBuf },
     /// The record would be too long to be read back.
     #[error(
         "the job's arguments, environment and subtasks take {bytes} bytes; a job record may have {JOB_BYTES_MAX}"
@@ -40,20 +40,20 @@ pub enum JobError {
 ///
 /// # Errors
 /// When a job record already exists, the record is too long, or writing fails.
-pub fn create_unsynced(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
-    Ok(write(dir, job)?.commit_noreplace_unsynced(layout::JOB)?)
+pub fn create_unsynced(dir: &OpenDir, job: &JobRecord) -> Result<(), JobRecordError> {
+    Ok(write(dir, job)?.commit_noreplace_unsynced(layout::JOB_FILE)?)
 }
 
 /// Replaces the job record, durably and in one step.
-pub(crate) fn replace(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
-    Ok(write(dir, job)?.commit(layout::JOB)?)
+pub(crate) fn replace(dir: &OpenDir, job: &JobRecord) -> Result<(), JobRecordError> {
+    Ok(write(dir, job)?.commit(layout::JOB_FILE)?)
 }
 
-fn write(dir: &Dir, job: &JobRecord) -> Result<NewFile, JobError> {
+fn write(dir: &OpenDir, job: &JobRecord) -> Result<AtomicFile, JobRecordError> {
     let bytes = encode(job);
     let len = bytes.len() as u64;
     if len > JOB_BYTES_MAX {
-        return Err(JobError::TooLong { bytes: len });
+        return Err(JobRecordError::TooLong { bytes: len });
     }
     let mut file = dir.new_file(layout::FILE_MODE)?;
     file.append(&bytes)?;
@@ -64,20 +64,22 @@ fn write(dir: &Dir, job: &JobRecord) -> Result<NewFile, JobError> {
 ///
 /// # Errors
 /// When the record is missing, damaged or of a newer version.
-pub fn load(dir: &Dir) -> Result<JobRecord, JobError> {
-    let bytes = match dir.read(layout::JOB, JOB_BYTES_MAX) {
-        Err(error) if error.is_not_found() => return Err(JobError::NoJob { dir: dir.path().to_owned() }),
+pub fn load(dir: &OpenDir) -> Result<JobRecord, JobRecordError> {
+    let bytes = match dir.read(layout::JOB_FILE, JOB_BYTES_MAX) {
+        Err(error) if error.is_not_found() => {
+            return Err(JobRecordError::NoJob { dir: dir.path().to_owned() });
+        }
         other => other?,
     };
-    decode(&bytes).map_err(|error| JobError::Refused { path: dir.path_of(layout::JOB), error })
+    decode(&bytes).map_err(|error| JobRecordError::Refused { path: dir.path_of(layout::JOB_FILE), error })
 }
 
 /// Encodes a job record as a complete file.
 #[must_use]
 pub fn encode(job: &JobRecord) -> Vec<u8> {
-    let mut bytes = job.encode_behind(HEADER_BYTES);
+    let mut bytes = job.encode_with_headroom(HEADER_BYTES);
     let (head, payload) = bytes.split_at_mut(HEADER_BYTES);
-    let header = Header {
+    let header = RecordFileHeader {
         job: job.uuid,
         subtask: SubtaskId(0),
         attempt: Attempt(0),
@@ -85,7 +87,7 @@ pub fn encode(job: &JobRecord) -> Vec<u8> {
         payload_bytes: payload.len() as u64,
         payload_crc: crc32c::crc32c(payload),
     };
-    head.copy_from_slice(&header.encode(FileKind::Job, &[]));
+    head.copy_from_slice(&header.encode(RecordFileKind::Job, &[]));
     bytes
 }
 
@@ -94,18 +96,18 @@ pub fn encode(job: &JobRecord) -> Vec<u8> {
 /// # Errors
 /// When the file is damaged, of another kind, or of a newer version.
 pub fn decode(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
-    decode_as(bytes, Lists::All)
+    decode_as(bytes, RecordDecodeDepth::All)
 }
 
 /// Decodes a job record, but of its long lists only the subtasks' costs and resource needs.
 pub fn decode_needs(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
-    decode_as(bytes, Lists::Needs)
+    decode_as(bytes, RecordDecodeDepth::Resources)
 }
 
 /// Reads only the job's name from an encoded record.
 #[must_use]
-pub fn name_of(bytes: &[u8]) -> Option<String> {
-    JobRecord::name_in(bytes.get(HEADER_BYTES..)?)
+pub fn decode_name(bytes: &[u8]) -> Option<String> {
+    JobRecord::peek_name(bytes.get(HEADER_BYTES..)?)
 }
 
 /// Re-encodes a job record with another name. Returns `None` if `bytes` is not a job record.
@@ -118,13 +120,13 @@ pub fn renamed(bytes: &[u8], name: &str) -> Option<Vec<u8>> {
 /// Re-encodes a job record without its long lists, which are not decoded. Returns `None` if `bytes` is not a job
 /// record.
 #[must_use]
-pub fn shorten(bytes: &[u8]) -> Option<Vec<u8>> {
-    decode_as(bytes, Lists::Costs).ok().map(|record| encode(&record))
+pub fn strip_lists(bytes: &[u8]) -> Option<Vec<u8>> {
+    decode_as(bytes, RecordDecodeDepth::Costs).ok().map(|record| encode(&record))
 }
 
-fn decode_as(bytes: &[u8], lists: Lists) -> Result<JobRecord, HeaderError> {
-    let (header, _, payload) = Header::decode(FileKind::Job, bytes)?;
-    header.check(payload)?;
+fn decode_as(bytes: &[u8], lists: RecordDecodeDepth) -> Result<JobRecord, HeaderError> {
+    let (header, _, payload) = RecordFileHeader::decode(RecordFileKind::Job, bytes)?;
+    header.check_payload(payload)?;
     JobRecord::decode(header.job, payload, lists).map_err(HeaderError::Content)
 }
 

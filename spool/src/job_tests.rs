@@ -2,20 +2,20 @@
 
 use super::*;
 use dc_model::job::{
-    ContentHash, DomainIdentity, DomainKind, FailurePolicy, FileIdentity, Found, InputFrom, JobOptions,
-    MergeKind, MergeTarget, OutputTo, SECTIONS, StreamOptions, Subtasks, Warning,
+    ContentHash, DomainIdentity, DomainKind, FailurePolicy, FileIdentity, JobOptions, JobSubtasks, MergeKind,
+    MergeTarget, OriginalStdin, OutputTarget, SECTIONS, StdinOption, StreamOptions, TimeLimitWarning,
 };
-use dc_model::{Bind, Block, CpuSet, JobUuid, Limit, Limits, RestartOn, Subtask};
+use dc_model::{CpuBind, CpuSet, GridBlock, JobUuid, ProcessLimits, ResourceLimit, RestartCauseSet, Subtask};
 
 fn payload_of(job: &JobRecord) -> Vec<u8> {
-    job.encode_behind(0)
+    job.encode_with_headroom(0)
 }
 
 fn file(path: &str) -> FileIdentity {
     FileIdentity { path: path.into(), len_bytes: 9, hash: ContentHash(0x0102_0304 << 96 | 0xff) }
 }
 
-pub(crate) fn small() -> JobRecord {
+pub(crate) fn small_record() -> JobRecord {
     JobRecord {
         uuid: JobUuid(*b"0123456789abcdef"),
         name: "k".to_owned(),
@@ -27,56 +27,56 @@ pub(crate) fn small() -> JobRecord {
         limits: None,
         options: JobOptions { ranks: 4, ..JobOptions::default() },
         domain: None,
-        subtasks: Subtasks::plain(4, 1, 1).unwrap(),
+        subtasks: JobSubtasks::uniform(4, 1, 1).unwrap(),
     }
 }
 
-pub(crate) fn full() -> JobRecord {
+pub(crate) fn full_record() -> JobRecord {
     let named = Subtask {
         name: Some("north".into()),
         cells: u64::MAX,
         cores: 3,
         mem_bytes: 5 << 40,
-        block: Some(Block { x0: 1, y0: 2, x1: 3, y1: 4 }),
+        block: Some(GridBlock { x0: 1, y0: 2, x1: 3, y1: 4 }),
         args: [&b"--x\xff"[..], b""].into_iter().collect(),
     };
     let subtasks =
-        vec![Subtask::plain(0, 1), Subtask::plain(0, 1), named.clone(), named, Subtask::plain(7, 2)];
+        vec![Subtask::unnamed(0, 1), Subtask::unnamed(0, 1), named.clone(), named, Subtask::unnamed(7, 2)];
     JobRecord {
         programs: vec![file("/m.py")],
         argv: vec![b"./k".to_vec(), b"\xff\n".to_vec()],
         env: vec![b"PATH=/bin".to_vec(), b"=odd".to_vec(), b"X=\xfe".to_vec()],
         options: JobOptions {
             mpi: Some(dc_model::MpiFamily::Mpich),
-            bind: Some(Bind::Fixed(vec![CpuSet::from_iter([0, 70]), CpuSet::from_iter([3])])),
+            bind: Some(CpuBind::Fixed(vec![CpuSet::from_iter([0, 70]), CpuSet::from_iter([3])])),
             bind_verbose: true,
-            distribution: dc_model::Distribution::Cyclic,
+            distribution: dc_model::RankDistribution::Cyclic,
             oversubscribe: true,
             label: true,
             keep: true,
             time_limit_ms: Some(u64::MAX),
-            resources: dc_model::Counts::parse("gpu:2,fpga").unwrap(),
+            resources: dc_model::GresCounts::parse("gpu:2,fpga").unwrap(),
             merges: vec![
                 MergeTarget::concat("/a"),
                 MergeTarget { fill: Some("-1e20".to_owned()), ..MergeTarget::new(MergeKind::Grid, "/b.npy") },
             ],
             streams: StreamOptions {
-                stdout: Some(OutputTo::File(b"out.%t\xff".to_vec())),
-                stderr: Some(OutputTo::Nowhere),
-                stdin: InputFrom::Own(3),
-                found: Found::File { path: "/in".into(), offset: 7 },
+                stdout: Some(OutputTarget::File(b"out.%t\xff".to_vec())),
+                stderr: Some(OutputTarget::Nowhere),
+                stdin: StdinOption::Own(3),
+                original_stdin: OriginalStdin::File { path: "/in".into(), offset: 7 },
                 unbuffered: true,
                 result_stdout: true,
             },
             failure: FailurePolicy {
                 keep_going: true,
-                restart_on: RestartOn::NONE,
-                warning: Some(Warning { signal: 10, leaders_only: true, before_ms: 60_000 }),
+                restart_on: RestartCauseSet::NONE,
+                warning: Some(TimeLimitWarning { signal: 10, leaders_only: true, before_ms: 60_000 }),
                 subtask_time_s: Some(90),
-                growth: dc_model::job::Growth { mem_permille: 1500, time_permille: 1000 },
+                growth: dc_model::job::RetryGrowth { mem_permille: 1500, time_permille: 1000 },
                 ..FailurePolicy::default()
             },
-            ..small().options
+            ..small_record().options
         },
         domain: Some(DomainIdentity {
             file: file("/m.nc"),
@@ -84,28 +84,31 @@ pub(crate) fn full() -> JobRecord {
             ny: 720,
             kind: DomainKind::Weights,
             selection: "depth:>0".to_owned(),
-            blocks: Some(dc_model::job::Blocks {
+            blocks: Some(dc_model::job::DomainBlocks {
                 tile: Some((3, 2)),
                 versions: vec![dc_model::job::BlockVersion { hash: 7, since_seq: 9 }; subtasks.len()],
             }),
         }),
-        limits: Some(Limits { umask: 0o22, list: vec![Limit { resource: 7, soft: 1, hard: 2 }] }),
-        subtasks: Subtasks::from_list(subtasks).unwrap(),
-        ..small()
+        limits: Some(ProcessLimits {
+            umask: 0o22,
+            rlimits: vec![ResourceLimit { resource: 7, soft: 1, hard: 2 }],
+        }),
+        subtasks: JobSubtasks::from_list(subtasks).unwrap(),
+        ..small_record()
     }
 }
 
 /// A small record with this source of standard input.
-fn with_streams(stdin: InputFrom, found: Found) -> JobRecord {
-    let streams = StreamOptions { stdin, found, unbuffered: true, ..StreamOptions::default() };
-    JobRecord { options: JobOptions { streams, ..small().options }, ..small() }
+fn with_streams(stdin: StdinOption, original_stdin: OriginalStdin) -> JobRecord {
+    let streams = StreamOptions { stdin, original_stdin, unbuffered: true, ..StreamOptions::default() };
+    JobRecord { options: JobOptions { streams, ..small_record().options }, ..small_record() }
 }
 
 #[test]
-fn all_inputs_are_read_back() {
-    let file = InputFrom::File(b"in.%T".to_vec());
-    for stdin in [InputFrom::Default, InputFrom::Nowhere, InputFrom::OwnForAll, file] {
-        for found in [Found::Nothing, Found::Stream] {
+fn every_stdin_source_round_trips() {
+    let file = StdinOption::File(b"in.%T".to_vec());
+    for stdin in [StdinOption::Default, StdinOption::Nowhere, StdinOption::OwnForAll, file] {
+        for found in [OriginalStdin::Nothing, OriginalStdin::Stream] {
             let job = with_streams(stdin.clone(), found);
             assert_eq!(decode(&encode(&job)).unwrap(), job);
         }
@@ -113,33 +116,37 @@ fn all_inputs_are_read_back() {
 }
 
 #[test]
-fn it_is_read_back_as_it_was_written() {
+fn job_record_round_trips() {
     let tmp = tempfile::tempdir().unwrap();
-    for (nth, job) in [small(), full()].into_iter().enumerate() {
-        let dir = Dir::create_new(&tmp.path().join(nth.to_string()), 0o700).unwrap();
-        assert_eq!(load(&dir), Err(JobError::NoJob { dir: dir.path().to_owned() }));
+    for (nth, job) in [small_record(), full_record()].into_iter().enumerate() {
+        let dir = OpenDir::create_new(&tmp.path().join(nth.to_string()), 0o700).unwrap();
+        assert_eq!(load(&dir), Err(JobRecordError::NoJob { dir: dir.path().to_owned() }));
         create_unsynced(&dir, &job).unwrap();
         assert_eq!(load(&dir).unwrap(), job);
         let again = create_unsynced(&dir, &job).unwrap_err();
-        assert!(matches!(again, JobError::File(error) if error.is_exists()));
+        assert!(matches!(again, JobRecordError::File(error) if error.is_already_exists()));
     }
 }
 
 #[test]
 fn golden_bytes() {
-    assert_eq!(encode(&small()), crate::drawn_tests::drawn("job"), "the format has changed");
+    assert_eq!(
+        encode(&small_record()),
+        crate::drawn_tests::documented_bytes("job"),
+        "the format has changed"
+    );
 }
 
 #[test]
-fn the_page_lists_the_sections() {
-    let rows = crate::drawn_tests::table("section");
+fn format_doc_lists_the_sections() {
+    let rows = crate::drawn_tests::documented_table("section");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
     assert_eq!(listed, *SECTIONS);
 }
 
 #[test]
-fn every_cut_and_every_flip_is_refused() {
-    let whole = encode(&full());
+fn every_truncation_and_bit_flip_is_rejected() {
+    let whole = encode(&full_record());
     for cut in 0..whole.len() {
         assert!(decode(&whole[..cut]).is_err(), "cut at {cut}");
         let zeroed = [&whole[..cut], &vec![0; whole.len() - cut][..]].concat();
@@ -154,74 +161,75 @@ fn every_cut_and_every_flip_is_refused() {
 }
 
 /// A payload under a valid header, to test the checks of the content alone.
-fn with_payload(payload: &[u8]) -> Result<JobRecord, HeaderError> {
-    let header = Header {
-        job: small().uuid,
+fn decode_payload(payload: &[u8]) -> Result<JobRecord, HeaderError> {
+    let header = RecordFileHeader {
+        job: small_record().uuid,
         subtask: SubtaskId(0),
         attempt: Attempt(0),
         step: 0,
         payload_bytes: payload.len() as u64,
         payload_crc: crc32c::crc32c(payload),
     };
-    decode(&[&header.encode(FileKind::Job, &[])[..], payload].concat())
+    decode(&[&header.encode(RecordFileKind::Job, &[])[..], payload].concat())
 }
 
 #[test]
-fn a_wrong_content_under_right_checksums_neither_panics_nor_grows() {
-    let payload = payload_of(&full());
-    let needed = payload_of(&JobRecord { programs: Vec::new(), ..full() }).len();
+fn corrupt_payload_with_valid_crc_neither_panics_nor_grows() {
+    let payload = payload_of(&full_record());
+    let needed = payload_of(&JobRecord { programs: Vec::new(), ..full_record() }).len();
     for at in 0..payload.len() {
         for value in [0, 1, 0x7f, 0x80, 0xff, payload[at] ^ 1] {
             let mut bad = payload.clone();
             bad[at] = value;
-            if let Ok(job) = with_payload(&bad) {
+            if let Ok(job) = decode_payload(&bad) {
                 let again = payload_of(&job);
                 // The highest bit of a tag marks a section that readers may skip.
                 let is_optional = value & 0x80 != 0 || at >= needed;
-                let is_passed_over = is_optional && again.len() < bad.len();
-                assert!(is_passed_over || again == bad, "one way of writing it, byte {at}");
+                let is_skipped = is_optional && again.len() < bad.len();
+                assert!(is_skipped || again == bad, "one way of writing it, byte {at}");
             }
         }
         // Cut between optional sections, a shorter record is valid.
-        if let Ok(job) = with_payload(&payload[..at]) {
+        if let Ok(job) = decode_payload(&payload[..at]) {
             assert_eq!(payload_of(&job), payload[..at], "cut at {at}");
         }
     }
 }
 
 #[test]
-fn a_section_of_a_later_day_is_passed_over_only_if_it_says_so() {
-    let payload = payload_of(&small());
+fn unknown_section_is_skipped_only_if_optional() {
+    let payload = payload_of(&small_record());
     let section = |tag: u16| [&payload[..], &tag.to_le_bytes(), &[0, 0, 1, 0, 0, 0, 42]].concat();
-    assert_eq!(with_payload(&section(0xfffe)).unwrap(), small());
-    let error = with_payload(&section(10)).unwrap_err();
+    assert_eq!(decode_payload(&section(0xfffe)).unwrap(), small_record());
+    let error = decode_payload(&section(10)).unwrap_err();
     assert_eq!(error.to_string(), "its content has an unknown section");
     // A section that occurs twice, or is missing.
-    assert!(with_payload(&section(9)).is_err());
-    assert!(with_payload(&[]).is_err());
+    assert!(decode_payload(&section(9)).is_err());
+    assert!(decode_payload(&[]).is_err());
 }
 
 #[test]
-fn a_newer_record_is_said_to_be_newer() {
+fn newer_record_version_is_reported() {
     let tmp = tempfile::tempdir().unwrap();
-    let mut bytes = encode(&small());
+    let mut bytes = encode(&small_record());
     bytes[8] = 7;
     std::fs::write(tmp.path().join("job"), bytes).unwrap();
-    let error = load(&Dir::open(tmp.path()).unwrap()).unwrap_err().to_string();
+    let error = load(&OpenDir::open(tmp.path()).unwrap()).unwrap_err().to_string();
     assert!(error.contains("a newer dc wrote it (format 7; this dc reads up to 1)"), "{error}");
 }
 
 #[test]
-fn plain_subtasks_cost_next_to_nothing() {
-    let few = encode(&small()).len();
-    let many = encode(&JobRecord { subtasks: Subtasks::plain(100_000, 1, 1).unwrap(), ..small() }).len();
+fn plain_subtasks_do_not_enlarge_the_record() {
+    let few = encode(&small_record()).len();
+    let many =
+        encode(&JobRecord { subtasks: JobSubtasks::uniform(100_000, 1, 1).unwrap(), ..small_record() }).len();
     assert_eq!(few, many);
     assert!(many < 400, "{many} bytes");
 }
 
 /// A record with newer merge kinds stores all its targets, in order, in a separate section.
 #[test]
-fn outputs_of_every_kind() {
+fn every_merge_kind_round_trips() {
     let target = |kind, path: &str| MergeTarget::new(kind, path);
     let merges = vec![
         target(MergeKind::GridRaw, "/r.raw"),
@@ -237,63 +245,64 @@ fn outputs_of_every_kind() {
         target(MergeKind::GridNetCdf, "/n.nc"),
         MergeTarget { variable: Some("sst".to_owned()), ..target(MergeKind::GridNetCdf, "/m.nc") },
     ];
-    let with = |merges| JobRecord { options: JobOptions { merges, ..small().options }, ..small() };
+    let with =
+        |merges| JobRecord { options: JobOptions { merges, ..small_record().options }, ..small_record() };
     let payload = payload_of(&with(merges.clone()));
-    assert_eq!(with_payload(&payload).unwrap().options.merges, merges);
+    assert_eq!(decode_payload(&payload).unwrap().options.merges, merges);
     for at in 0..payload.len() {
         let mut bad = payload.clone();
         bad[at] ^= 1;
-        if let Ok(job) = with_payload(&bad) {
+        if let Ok(job) = decode_payload(&bad) {
             assert_eq!(payload_of(&job), bad, "one way of writing it, byte {at}");
         }
     }
     // The merge kinds of the first format version stay in their original section.
     let first = payload_of(&with(vec![target(MergeKind::Grid, "/g.npy")]));
-    assert_eq!(first.len(), payload_of(&small()).len() + 1 + 4 + "/g.npy".len() + 1);
+    assert_eq!(first.len(), payload_of(&small_record()).len() + 1 + 4 + "/g.npy".len() + 1);
 }
 
 /// A merge kind of a later release is rejected, not mistaken for another.
 #[test]
-fn an_unknown_kind_of_merge() {
+fn unknown_merge_kind_is_rejected() {
     let merges = vec![MergeTarget::new(MergeKind::Max, "/j.npy")];
-    let job = JobRecord { options: JobOptions { merges, ..small().options }, ..small() };
+    let job = JobRecord { options: JobOptions { merges, ..small_record().options }, ..small_record() };
     let mut payload = payload_of(&job);
     let path = payload.windows(6).rposition(|bytes| bytes == b"/j.npy").unwrap();
     assert_eq!(std::mem::replace(&mut payload[path - 5], 13), 10);
-    assert!(with_payload(&payload).unwrap_err().to_string().contains("unknown kind of merge"));
+    assert!(decode_payload(&payload).unwrap_err().to_string().contains("unknown kind of merge"));
 }
 
 /// Parameter names are in a section that earlier releases skip.
 #[test]
 fn names_of_parameters_add_a_section_at_the_end() {
-    let plain = payload_of(&small());
+    let plain = payload_of(&small_record());
     let parameters = vec![b"eta".to_vec(), b"H\xf6he (m)".to_vec()];
-    let with = JobRecord { subtasks: small().subtasks.with_parameters(parameters), ..small() };
+    let with = JobRecord { subtasks: small_record().subtasks.with_parameters(parameters), ..small_record() };
     let payload = payload_of(&with);
     let section = b"\x02\x80\0\0\x17\0\0\0\x02\0\0\0\x03\0\0\0eta\x08\0\0\0H\xf6he (m)";
     assert_eq!(payload, [&plain[..], section].concat());
-    assert_eq!(with_payload(&payload).unwrap(), with);
+    assert_eq!(decode_payload(&payload).unwrap(), with);
     assert_eq!(with.without_lists().subtasks.parameters(), with.subtasks.parameters());
 }
 
 #[test]
-fn costs_are_left_and_lists_are_not() {
-    let whole = full();
-    let short = decode(&shorten(&encode(&whole)).unwrap()).unwrap();
-    assert!(short.is_short() && short.env.is_empty() && short.limits.is_none());
+fn stripped_record_keeps_costs_and_drops_lists() {
+    let whole = full_record();
+    let short = decode(&strip_lists(&encode(&whole)).unwrap()).unwrap();
+    assert!(short.is_abridged() && short.env.is_empty() && short.limits.is_none());
     assert_eq!((short.uuid, &short.name, &short.options), (whole.uuid, &whole.name, &whole.options));
     let costs =
         |record: &JobRecord| record.subtasks.iter().map(|it| (it.cells, it.cores)).collect::<Vec<_>>();
     assert_eq!(costs(&short), costs(&whole));
     assert!(short.subtasks.iter().all(|it| it.args.is_empty() && it.name.is_none() && it.block.is_none()));
     assert_eq!(short, whole.without_lists());
-    assert_eq!(shorten(&encode(&short)), Some(encode(&short)));
+    assert_eq!(strip_lists(&encode(&short)), Some(encode(&short)));
     let needs = |record: &JobRecord| {
         record.subtasks.iter().map(|it| (it.cells, it.cores, it.mem_bytes)).collect::<Vec<_>>()
     };
     let read = decode_needs(&encode(&whole)).unwrap();
     assert_eq!((needs(&read), &read.options), (needs(&whole), &whole.options));
-    let node = whole.of_node();
+    let node = whole.abridged_for_node();
     assert_eq!((node.subtasks.len(), decode(&encode(&node)).unwrap()), (whole.subtasks.len(), node));
-    assert_eq!(shorten(b"nothing"), None);
+    assert_eq!(strip_lists(b"nothing"), None);
 }

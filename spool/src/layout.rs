@@ -5,20 +5,20 @@ use dc_model::{Attempt, Restart, SubtaskId};
 use std::ffi::OsStr;
 
 /// The job record; a job exists as long as this file does.
-pub const JOB: &str = "job";
+pub const JOB_FILE: &str = "job";
 /// Locked by the dcrun that owns the job.
-pub const LOCK: &str = "lock";
+pub const LOCK_FILE: &str = "lock";
 /// The directory of checkpoints, with one directory per subtask.
-pub const CKPT: &str = "ckpt";
+pub const CHECKPOINT_DIR: &str = "ckpt";
 /// Among a subtask's copies on another node: the list of checkpoints that are not pruned.
-pub const HELD: &str = "held";
-pub const RESULT: &str = "result";
+pub const HELD_LIST_FILE: &str = "held";
+pub const RESULT_DIR: &str = "result";
 /// A copy of a domain that came from a pipe, for ranks and resumes to read.
-pub const DOMAIN: &str = "domain";
+pub const DOMAIN_FILE: &str = "domain";
 /// The directory of the copies of the files of `--bcast`.
-pub const BCAST: &str = "bcast";
+pub const BCAST_DIR: &str = "bcast";
 /// Symlinks through which a script finds the Slurm commands where dc is not installed.
-pub const COMMANDS: &str = "slurm-commands";
+pub const SLURM_COMMANDS_DIR: &str = "slurm-commands";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
 /// Mode of every file of a job.
@@ -34,7 +34,7 @@ pub fn journal(epoch: u32) -> String {
 #[must_use]
 pub fn parse_journal(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
-    let epoch = number(text.strip_prefix("journal.")?)?;
+    let epoch = parse_digits(text.strip_prefix("journal.")?)?;
     (epoch > 0 && journal(epoch) == text).then_some(epoch)
 }
 
@@ -48,7 +48,7 @@ pub fn answers(segment: u32) -> String {
 #[must_use]
 pub fn parse_answers(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
-    number(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
+    parse_digits(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
 }
 
 /// Directory of a subtask's checkpoints, in [`CHECKPOINT_DIR`]: `00000007`.
@@ -61,7 +61,7 @@ pub fn subtask_dir(subtask: SubtaskId) -> String {
 #[must_use]
 pub fn parse_subtask_dir(name: &OsStr) -> Option<SubtaskId> {
     let text = name.to_str()?;
-    let subtask = SubtaskId(number(text)?);
+    let subtask = SubtaskId(parse_digits(text)?);
     (subtask_dir(subtask) == text).then_some(subtask)
 }
 
@@ -76,7 +76,7 @@ pub fn checkpoint(at: Restart) -> String {
 pub fn parse_checkpoint(name: &OsStr) -> Option<Restart> {
     let text = name.to_str()?;
     let (attempt, step) = text.strip_prefix('a')?.strip_suffix(".ckpt")?.split_once("-s")?;
-    let at = Restart { attempt: Attempt(number(attempt)?), step: number(step)? };
+    let at = Restart { attempt: Attempt(parse_digits(attempt)?), step: parse_digits(step)? };
     (checkpoint(at) == text).then_some(at)
 }
 
@@ -91,12 +91,12 @@ pub fn result(subtask: SubtaskId, attempt: Attempt) -> String {
 pub fn parse_result(name: &OsStr) -> Option<(SubtaskId, Attempt)> {
     let text = name.to_str()?;
     let (subtask, attempt) = text.strip_suffix(".result")?.split_once("-a")?;
-    let (subtask, attempt) = (SubtaskId(number(subtask)?), Attempt(number(attempt)?));
+    let (subtask, attempt) = (SubtaskId(parse_digits(subtask)?), Attempt(parse_digits(attempt)?));
     (result(subtask, attempt) == text).then_some((subtask, attempt))
 }
 
 /// Parses digits only: no sign, no space, no overflow.
-fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
+fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())?
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn names_are_as_drawn() {
+    fn file_names_have_the_documented_form() {
         assert_eq!(journal(1), "journal.000001");
         assert_eq!(subtask_dir(SubtaskId(7)), "00000007");
         let at = Restart { attempt: Attempt(2), step: 120 };
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_one_way_of_writing_it_is_read() {
+    fn non_canonical_names_are_rejected() {
         for bad in [
             "journal.1",
             "journal.000000",
@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_name_is_read_back(a in any::<u32>(), b in any::<u32>(), step in any::<u64>()) {
+        fn every_file_name_round_trips(a in any::<u32>(), b in any::<u32>(), step in any::<u64>()) {
             let at = Restart { attempt: Attempt(b), step };
             prop_assert_eq!(parse_checkpoint(OsStr::new(&checkpoint(at))), Some(at));
             let (subtask, attempt) = (SubtaskId(a), Attempt(b));

@@ -20,4 +20,4 @@ pub mod record_file;
 pub mod result;
 pub mod spool;
 
-pub use spool::{Removed, Resumed, Spool, SpoolError};
+pub use spool::{ResumedSpool, Spool, SpoolError, SpoolRemoval};

@@ -1,7 +1,7 @@
 //! The lock of a job: one dcrun owns it at a time. The system releases it when that process ends in any way.
 
 use crate::layout;
-use dc_sys::files::{Dir, FileError, Kind, Locked, Op, Reason, shown};
+use dc_sys::files::{DirEntryKind, FileError, FileErrorCause, FileOp, LockedFile, OpenDir, escaped};
 use nix::errno::Errno;
 use std::fs::File;
 use std::io::Read;
@@ -14,8 +14,8 @@ const RECORD_BYTES_MAX: u64 = 128;
 
 /// Why the lock was not taken.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum LockError {
-    #[error("{} is in use{}: wait for it to end, or stop it", shown(.dir), by(*.pid))]
+pub enum JobLockError {
+    #[error("{} is in use{}: wait for it to end, or stop it", escaped(.dir), owner_suffix(*.pid))]
     Held {
         dir: PathBuf,
         /// The owner's pid, from the lock file; the owner may be on another host.
@@ -26,30 +26,30 @@ pub enum LockError {
     File(#[from] FileError),
 }
 
-fn by(pid: Option<u32>) -> String {
+fn owner_suffix(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" by the dcrun with process number {pid}"))
 }
 
 /// The lock of a job; released when dropped, or when the process ends. Not inherited across exec.
 #[derive(Debug)]
-pub struct Lock {
-    _file: Locked,
+pub struct JobLock {
+    _file: LockedFile,
 }
 
-impl Lock {
+impl JobLock {
     /// Takes the lock of the job in `dir`, or reports its owner; never waits.
-    pub fn take(dir: &Dir) -> Result<Self, LockError> {
-        Self::take_as(dir, &std::process::id().to_string())
+    pub fn acquire(dir: &OpenDir) -> Result<Self, JobLockError> {
+        Self::acquire_with_record(dir, &std::process::id().to_string())
     }
 
     /// Like [`JobLock::acquire`], and writes the owner's record to the file: one line, with the pid first.
-    pub fn take_as(dir: &Dir, record: &str) -> Result<Self, LockError> {
-        let path = dir.path_of(layout::LOCK);
-        let failed = |errno| FileError::os(Op::Lock, &path, errno);
-        let opened = dir.disk().open_lock(dir.as_fd(), layout::LOCK.as_ref(), layout::FILE_MODE);
+    pub fn acquire_with_record(dir: &OpenDir, record: &str) -> Result<Self, JobLockError> {
+        let path = dir.path_of(layout::LOCK_FILE);
+        let failed = |errno| FileError::os(FileOp::Lock, &path, errno);
+        let opened = dir.disk().open_lock(dir.as_fd(), layout::LOCK_FILE.as_ref(), layout::FILE_MODE);
         let file = opened.map_err(failed)?;
-        if dir.kind(layout::LOCK)? != Some(Kind::File) {
-            return Err(FileError { op: Op::Lock, path, reason: Reason::NotRegular }.into());
+        if dir.kind(layout::LOCK_FILE)? != Some(DirEntryKind::File) {
+            return Err(FileError { op: FileOp::Lock, path, reason: FileErrorCause::NotRegular }.into());
         }
         match dir.disk().lock(file) {
             Ok(file) => {
@@ -61,7 +61,7 @@ impl Lock {
                 Ok(Self { _file: file })
             }
             Err((file, Errno::EWOULDBLOCK)) => {
-                Err(LockError::Held { dir: dir.path().to_owned(), pid: read_pid(file) })
+                Err(JobLockError::Held { dir: dir.path().to_owned(), pid: read_pid(file) })
             }
             Err((_, errno)) => Err(failed(errno).into()),
         }
@@ -70,20 +70,20 @@ impl Lock {
     /// Whether /proc/locks shows the lock as held. Takes no lock, so that checking never locks a dcrun out. A holder on
     /// another host or in another pid namespace is not seen.
     #[must_use]
-    pub fn is_held(dir: &Dir) -> bool {
-        !holders(dir).is_empty()
+    pub fn is_held(dir: &OpenDir) -> bool {
+        !holder_pids(dir).is_empty()
     }
 
     /// The pid of the local process that holds the lock, if the lock file and /proc/locks agree on it.
     #[must_use]
-    pub fn holder(dir: &Dir) -> Option<u32> {
-        let pid = read_pid(dir.open_file(layout::LOCK).ok()?.into_fd().into())?;
-        (pid > 0 && holders(dir).contains(&pid.to_string())).then_some(pid)
+    pub fn holder(dir: &OpenDir) -> Option<u32> {
+        let pid = read_pid(dir.open_file(layout::LOCK_FILE).ok()?.into_fd().into())?;
+        (pid > 0 && holder_pids(dir).contains(&pid.to_string())).then_some(pid)
     }
 }
 
-fn holders(dir: &Dir) -> Vec<String> {
-    let Ok(inode) = dir.open_file(layout::LOCK).map(|file| file.inode()) else { return Vec::new() };
+fn holder_pids(dir: &OpenDir) -> Vec<String> {
+    let Ok(inode) = dir.open_file(layout::LOCK_FILE).map(|file| file.inode()) else { return Vec::new() };
     let locks = std::fs::read_to_string(Path::new("/proc/locks")).unwrap_or_default();
     let lines = locks.lines().filter(|line| locks_inode(line, inode));
     lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect()
@@ -114,44 +114,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_owner_at_a_time_and_the_other_is_told_who() {
+    fn lock_is_exclusive_and_reports_its_owner() {
         let tmp = tempfile::tempdir().unwrap();
-        let dir = Dir::open(tmp.path()).unwrap();
-        assert!(!Lock::is_held(&dir));
-        let lock = Lock::take(&dir).unwrap();
-        assert!(Lock::is_held(&dir));
+        let dir = OpenDir::open(tmp.path()).unwrap();
+        assert!(!JobLock::is_held(&dir));
+        let lock = JobLock::acquire(&dir).unwrap();
+        assert!(JobLock::is_held(&dir));
         let pid = std::process::id();
-        assert_eq!(Lock::holder(&dir), Some(pid));
-        let error = Lock::take(&dir).unwrap_err();
-        assert_eq!(error, LockError::Held { dir: tmp.path().to_owned(), pid: Some(pid) });
+        assert_eq!(JobLock::holder(&dir), Some(pid));
+        let error = JobLock::acquire(&dir).unwrap_err();
+        assert_eq!(error, JobLockError::Held { dir: tmp.path().to_owned(), pid: Some(pid) });
         assert!(error.to_string().ends_with(&format!(
             "is in use by the dcrun with process number {pid}: wait for it to end, or stop it"
         )));
         drop(lock);
-        assert!(!Lock::is_held(&dir));
-        drop(Lock::take(&dir).unwrap());
+        assert!(!JobLock::is_held(&dir));
+        drop(JobLock::acquire(&dir).unwrap());
         std::fs::write(tmp.path().join("lock"), "rubbish").unwrap();
-        let _lock = Lock::take(&dir).unwrap();
+        let _lock = JobLock::acquire(&dir).unwrap();
         assert_eq!(std::fs::read_to_string(tmp.path().join("lock")).unwrap(), format!("{pid}\n"));
     }
 
     #[test]
-    fn what_is_no_file_of_ours_is_not_locked() {
+    fn lock_rejects_symlink_and_fifo() {
         let tmp = tempfile::tempdir().unwrap();
-        let dir = Dir::open(tmp.path()).unwrap();
+        let dir = OpenDir::open(tmp.path()).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", tmp.path().join("lock")).unwrap();
         assert!(
-            matches!(Lock::take(&dir), Err(LockError::File(error)) if error.errno() == Some(Errno::ELOOP))
+            matches!(JobLock::acquire(&dir), Err(JobLockError::File(error)) if error.errno() == Some(Errno::ELOOP))
         );
         std::fs::remove_file(tmp.path().join("lock")).unwrap();
         nix::unistd::mkfifo(&tmp.path().join("lock"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         assert!(
-            matches!(Lock::take(&dir), Err(LockError::File(error)) if error.reason == Reason::NotRegular)
+            matches!(JobLock::acquire(&dir), Err(JobLockError::File(error)) if error.reason == FileErrorCause::NotRegular)
         );
     }
 
     #[test]
-    fn lines_of_the_kernels_list() {
+    fn proc_locks_lines_are_matched_by_inode() {
         let line = "3: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF";
         assert!(locks_inode(line, 5678));
         assert!(!locks_inode(line, 678));

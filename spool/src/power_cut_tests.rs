@@ -1,14 +1,14 @@
 //! Simulates a power cut before every disk change in a job's life. Afterwards acknowledged data must be present, other
 //! data complete or absent, and nothing wrong. `DC_SEED=n` selects other disk states, `DC_STATES=n` more of them.
 
-use crate::checkpoint::{Checkpoints, Region};
-use crate::job::tests::small as sample;
+use crate::checkpoint::{CheckpointStore, Region};
+use crate::job::tests::small_record as sample;
 use crate::journal::samples;
-use crate::result::{Dtype, Layout, Results};
+use crate::result::{Dtype, Layout, ResultStore};
 use crate::spool::{Spool, SpoolError};
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, SubtaskId};
-use dc_sys::fakes::PowerCut;
+use dc_sys::fakes::PowerCutDisk;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ const MEMORY_BYTES: usize = 1500;
 
 /// What was acknowledged before the power failed.
 #[derive(Clone, Copy, Default, Debug)]
-struct Acknowledged {
+struct AcknowledgedWrites {
     job: bool,
     records: usize,
     checkpoint: Option<u64>,
@@ -25,7 +25,7 @@ struct Acknowledged {
     is_removing: bool,
 }
 
-fn number(name: &str, otherwise: u64) -> u64 {
+fn env_number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(otherwise)
 }
 
@@ -33,17 +33,17 @@ fn memory(step: u64) -> Vec<u8> {
     (0..MEMORY_BYTES).map(|i| (i as u64 * (step + 1)) as u8).collect()
 }
 
-fn at(step: u64) -> Restart {
+fn restart_at(step: u64) -> Restart {
     Restart { attempt: Attempt(1), step }
 }
 
 /// Runs a job through two epochs, until an operation fails.
-fn live(
-    disk: &Arc<PowerCut>,
+fn run_job_lifecycle(
+    disk: &Arc<PowerCutDisk>,
     path: &Path,
     job: &JobRecord,
     records: &[(u64, Record)],
-    acked: &mut Acknowledged,
+    acked: &mut AcknowledgedWrites,
 ) -> Option<()> {
     let (first, second) = records.split_at(records.len() / 2);
     let (spool, mut writer) = Spool::create_on(disk.clone(), path, job).ok()?;
@@ -52,16 +52,16 @@ fn live(
         writer.append(batch).ok()?;
         acked.records = writer.sync().ok()? as usize;
     }
-    let checkpoints = Checkpoints::open(spool.dir(), job.uuid).ok()?;
+    let checkpoints = CheckpointStore::open(spool.dir(), job.uuid).ok()?;
     for step in 1..=4 {
-        checkpoints.write(SUBTASK, at(step), &[Region { id: 1, data: &memory(step) }]).ok()?;
+        checkpoints.write(SUBTASK, restart_at(step), &[Region { id: 1, data: &memory(step) }]).ok()?;
         acked.checkpoint = Some(step);
         checkpoints.prune(SUBTASK, 2, false).ok()?;
     }
     drop((writer, spool));
     let resumed = Spool::resume_on(disk.clone(), path).ok()?;
     let mut writer = resumed.spool.next_epoch(&resumed.replay).ok()?;
-    let results = Results::open(resumed.spool.dir(), job.uuid).ok()?;
+    let results = ResultStore::open(resumed.spool.dir(), job.uuid).ok()?;
     let mut result = results.writer(SUBTASK, Attempt(1), Dtype::U1, Layout::Bytes, 1).ok()?;
     result.append(&memory(9)).ok()?;
     result.finish().ok()?;
@@ -76,7 +76,7 @@ fn live(
 }
 
 /// Checks the state after the power has come back.
-fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowledged) {
+fn check_after_power_cut(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: AcknowledgedWrites) {
     let resumed = match Spool::resume(path) {
         Ok(resumed) => resumed,
         Err(error) if acked.is_removing => {
@@ -89,7 +89,7 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
             // The job record may be durable before the rest: then resuming fails and says that there is no
             // job.
             let is_none =
-                matches!(error, SpoolError::Nowhere(_) | SpoolError::Job(_) | SpoolError::Journal { .. });
+                matches!(error, SpoolError::NotFound(_) | SpoolError::Job(_) | SpoolError::Journal { .. });
             assert!(is_none, "{error}");
             return;
         }
@@ -104,7 +104,7 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
     let next = writer.next_seq();
     writer.append(&[(next, Record::Merging)]).unwrap();
     writer.sync().unwrap();
-    let checkpoints = Checkpoints::open(resumed.spool.dir(), job.uuid).unwrap();
+    let checkpoints = CheckpointStore::open(resumed.spool.dir(), job.uuid).unwrap();
     for restart in checkpoints.list(SUBTASK).unwrap() {
         let checkpoint = checkpoints.open_verified(SUBTASK, restart).unwrap();
         let mut bytes = Vec::new();
@@ -112,10 +112,10 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
         assert_eq!(bytes, memory(restart.step));
     }
     let newest = checkpoints.newest_valid(SUBTASK, None, Attempt(2)).unwrap();
-    assert!(newest.passed_over.is_empty(), "{newest:?}");
+    assert!(newest.skipped.is_empty(), "{newest:?}");
     let step = newest.from.map(|found| found.restart.step);
     assert!(step >= acked.checkpoint, "{step:?}");
-    let results = Results::open(resumed.spool.dir(), job.uuid).unwrap();
+    let results = ResultStore::open(resumed.spool.dir(), job.uuid).unwrap();
     let meta = results.meta(SUBTASK, Attempt(1)).unwrap();
     assert!(meta.is_some() || !acked.result);
     if meta.is_some() {
@@ -129,23 +129,23 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
 }
 
 #[test]
-fn what_was_acknowledged_outlives_the_power() {
-    let (seed, each) = (number("DC_SEED", 1), number("DC_STATES", 20));
+fn acknowledged_writes_survive_a_power_cut() {
+    let (seed, each) = (env_number("DC_SEED", 1), env_number("DC_STATES", 20));
     println!("repeat with DC_SEED={seed} DC_STATES={each}");
     let (job, records) = (sample(), (1..).zip(samples::records()).collect::<Vec<_>>());
     let mut random = seed;
     let (mut states, mut cuts, mut whole) = (0u64, 0, 0);
     for last in 0.. {
         assert!(last < 1000, "the calls end");
-        let root = dc_test_support::dir_in_memory();
-        let disk = Arc::new(PowerCut::before(last, root.path()).unwrap());
-        let mut acked = Acknowledged::default();
-        let ended = live(&disk, &root.path().join("job"), &job, &records, &mut acked);
+        let root = dc_test_support::tempdir_in_memory();
+        let disk = Arc::new(PowerCutDisk::cut_before(last, root.path()).unwrap());
+        let mut acked = AcknowledgedWrites::default();
+        let ended = run_job_lifecycle(&disk, &root.path().join("job"), &job, &records, &mut acked);
         cuts += 1;
         for nth in 0..each {
-            let image = dc_test_support::dir_in_memory();
+            let image = dc_test_support::tempdir_in_memory();
             // First none of the undecided changes, then all of them, then a choice by the seed.
-            disk.lay_out(image.path(), || match nth {
+            disk.write_image(image.path(), || match nth {
                 0 => false,
                 1 => true,
                 _ => {
@@ -155,7 +155,7 @@ fn what_was_acknowledged_outlives_the_power() {
             })
             .unwrap();
             let path = image.path().join("job");
-            let checked = std::panic::catch_unwind(|| check(&path, &job, &records, acked));
+            let checked = std::panic::catch_unwind(|| check_after_power_cut(&path, &job, &records, acked));
             if let Err(panic) = checked {
                 eprintln!(
                     "cut before change {last}, state {nth}: DC_SEED={seed} DC_STATES={each}; {acked:?}"
@@ -163,7 +163,7 @@ fn what_was_acknowledged_outlives_the_power() {
                 std::panic::resume_unwind(panic);
             }
             states += 1;
-            if disk.in_doubt() == 0 {
+            if disk.unsynced_changes() == 0 {
                 break;
             }
         }

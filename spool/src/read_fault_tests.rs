@@ -1,16 +1,16 @@
 //! Makes each read call of each spool operation fail in turn, once and permanently. Each operation must return the
 //! right data or an error, change nothing on disk, and never remove a good checkpoint because it could not be read.
 
-use crate::checkpoint::{Checkpoints, Region, RegionMut};
-use crate::job::tests::small as sample;
+use crate::checkpoint::{CheckpointStore, Region, RegionMut};
+use crate::job::tests::small_record as sample;
 use crate::journal::samples;
 use crate::layout;
-use crate::result::{Dtype, Layout, Results};
+use crate::result::{Dtype, Layout, ResultStore};
 use crate::spool::Spool;
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, SubtaskId};
-use dc_sys::fakes::{FailingDisk, Fault};
-use dc_sys::files::Dir;
+use dc_sys::fakes::{DiskFault, FailingDisk};
+use dc_sys::files::OpenDir;
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -18,18 +18,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const SUBTASK: SubtaskId = SubtaskId(0);
-const EIO: Fault = Fault::Error(Errno::EIO);
-const FAULTS: [Fault; 5] =
-    [EIO, Fault::Error(Errno::EMFILE), Fault::Error(Errno::ENOMEM), Fault::Short, Fault::End];
+const EIO: DiskFault = DiskFault::Error(Errno::EIO);
+const FAULTS: [DiskFault; 5] = [
+    EIO,
+    DiskFault::Error(Errno::EMFILE),
+    DiskFault::Error(Errno::ENOMEM),
+    DiskFault::ShortIo,
+    DiskFault::EarlyEof,
+];
 
 /// A job with two epochs, five checkpoints, of which the second newest is damaged, and a result.
-struct Sample {
+struct SampleSpool {
     root: tempfile::TempDir,
     job: JobRecord,
     records: Vec<(u64, Record)>,
 }
 
-fn at(step: u64) -> Restart {
+fn restart_at(step: u64) -> Restart {
     Restart { attempt: Attempt(1), step }
 }
 
@@ -37,10 +42,10 @@ fn memory(step: u64) -> Vec<u8> {
     vec![step as u8; 1000]
 }
 
-impl Sample {
+impl SampleSpool {
     fn new() -> Self {
         // In memory if possible: a job is created anew for each fault.
-        let root = dc_test_support::dir_in_memory();
+        let root = dc_test_support::tempdir_in_memory();
         let path = root.path().join("job");
         let job = sample();
         let records: Vec<_> = (1..).zip(samples::records()).collect();
@@ -55,11 +60,11 @@ impl Sample {
             writer.append(batch).unwrap();
             writer.sync().unwrap();
         }
-        let checkpoints = Checkpoints::open(resumed.spool.dir(), job.uuid).unwrap();
+        let checkpoints = CheckpointStore::open(resumed.spool.dir(), job.uuid).unwrap();
         for step in 1..=5 {
-            checkpoints.write(SUBTASK, at(step), &[Region { id: 1, data: &memory(step) }]).unwrap();
+            checkpoints.write(SUBTASK, restart_at(step), &[Region { id: 1, data: &memory(step) }]).unwrap();
         }
-        let results = Results::open(resumed.spool.dir(), job.uuid).unwrap();
+        let results = ResultStore::open(resumed.spool.dir(), job.uuid).unwrap();
         let mut result = results.writer(SUBTASK, Attempt(1), Dtype::U1, Layout::Bytes, 1).unwrap();
         result.append(b"the result").unwrap();
         result.finish().unwrap();
@@ -76,8 +81,8 @@ impl Sample {
     }
 
     fn checkpoint(&self, step: u64) -> PathBuf {
-        let dir = self.path().join(layout::CKPT).join(layout::subtask_dir(SUBTASK));
-        dir.join(layout::checkpoint(at(step)))
+        let dir = self.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK));
+        dir.join(layout::checkpoint(restart_at(step)))
     }
 
     /// The contents of all files except the lock file, which names its last holder.
@@ -87,7 +92,7 @@ impl Sample {
                 let path = entry.unwrap().path();
                 if path.is_dir() {
                     walk(&path, all);
-                } else if !path.ends_with(layout::LOCK) {
+                } else if !path.ends_with(layout::LOCK_FILE) {
                     all.insert(path.clone(), std::fs::read(&path).unwrap());
                 }
             }
@@ -102,41 +107,44 @@ impl Sample {
 /// wrong result. `is_read_only`: nothing on disk changes, so one sample serves all runs.
 fn with_every_fault(
     what: &str,
-    faults: &[Fault],
-    is_kept: bool,
-    act: impl Fn(&Sample, Arc<FailingDisk>) -> bool,
+    faults: &[DiskFault],
+    is_read_only: bool,
+    act: impl Fn(&SampleSpool, Arc<FailingDisk>) -> bool,
 ) {
-    let mut sample = Sample::new();
+    let mut sample = SampleSpool::new();
     let before = sample.files();
-    let (mut met, mut failed) = (0, 0);
+    let (mut faults_hit, mut failed) = (0, 0);
     for fault in faults {
         for persistent in [false, true] {
             for n in 0.. {
                 assert!(n < 1000, "the calls end");
-                let disk = Arc::new(FailingDisk::reading(n, *fault, persistent));
-                let is_well = act(&sample, Arc::clone(&disk));
-                if is_kept {
+                let disk = Arc::new(FailingDisk::failing_reads(n, *fault, persistent));
+                let succeeded = act(&sample, Arc::clone(&disk));
+                if is_read_only {
                     assert_eq!(sample.files(), before, "{what}: call {n}, {fault:?}");
                 } else {
-                    sample = Sample::new();
+                    sample = SampleSpool::new();
                 }
                 if disk.calls().len() <= n {
-                    assert!(is_well, "{what}: without a fault");
+                    assert!(succeeded, "{what}: without a fault");
                     break;
                 }
-                met += 1;
-                failed += u32::from(!is_well);
-                assert!(is_well || *fault != Fault::Short, "{what}: call {n}: a short read is gone on with");
+                faults_hit += 1;
+                failed += u32::from(!succeeded);
+                assert!(
+                    succeeded || *fault != DiskFault::ShortIo,
+                    "{what}: call {n}: a short read is gone on with"
+                );
             }
         }
     }
-    println!("trust: reads made to fail, {what}: {met} calls");
-    println!("{what}: {failed} of {met} ended with an error, all others with the right data");
-    assert!(met > 0 && failed > 0, "{what}: {met} faults were met, {failed} told");
+    println!("trust: reads made to fail, {what}: {faults_hit} calls");
+    println!("{what}: {failed} of {faults_hit} ended with an error, all others with the right data");
+    assert!(faults_hit > 0 && failed > 0, "{what}: {faults_hit} faults were met, {failed} told");
 }
 
 #[test]
-fn a_job_is_resumed_as_it_was_or_not_at_all() {
+fn resume_returns_the_exact_job_or_fails() {
     with_every_fault("resume", &FAULTS, true, |sample, disk| match Spool::resume_on(disk, &sample.path()) {
         Ok(resumed) => {
             assert_eq!(resumed.job, sample.job);
@@ -148,27 +156,27 @@ fn a_job_is_resumed_as_it_was_or_not_at_all() {
 }
 
 #[test]
-fn the_next_epoch_loses_no_record_and_no_checkpoint() {
+fn next_epoch_loses_no_record_or_checkpoint() {
     with_every_fault("next epoch", &FAULTS, false, |sample, disk| {
         let good: Vec<_> = (1..=5).map(|step| std::fs::read(sample.checkpoint(step)).unwrap()).collect();
-        let is_well = Spool::resume_on(disk, &sample.path())
+        let succeeded = Spool::resume_on(disk, &sample.path())
             .is_ok_and(|resumed| resumed.spool.next_epoch(&resumed.replay).is_ok());
         let again = Spool::resume(&sample.path()).unwrap();
         assert_eq!(again.replay.records, sample.records);
         for (step, good) in (1..=5).zip(good) {
             assert_eq!(std::fs::read(sample.checkpoint(step)).unwrap(), good);
         }
-        is_well
+        succeeded
     });
 }
 
 #[test]
-fn a_checkpoint_is_chosen_that_is_valid_and_none_is_touched() {
-    let faults = [&FAULTS[..], &[Fault::Flipped]].concat();
+fn choosing_returns_only_valid_checkpoints_and_changes_none() {
+    let faults = [&FAULTS[..], &[DiskFault::BitFlip]].concat();
     with_every_fault("choose", &faults, true, |sample, disk| {
         let choose = || {
-            let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            let checkpoints = Checkpoints::open(&spool, sample.job.uuid).ok()?;
+            let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+            let checkpoints = CheckpointStore::open(&spool, sample.job.uuid).ok()?;
             checkpoints.newest_valid(SUBTASK, None, Attempt(2)).ok()
         };
         let Some(choice) = choose() else { return false };
@@ -178,53 +186,57 @@ fn a_checkpoint_is_chosen_that_is_valid_and_none_is_touched() {
         assert!(found.is_sorted_by(|newer, older| newer > older), "{found:?}");
         let newest = found.first().copied().unwrap_or(0);
         let newer = [5, 4, 3, 2, 1].iter().filter(|step| **step > newest).count();
-        assert!(choice.passed_over.len() >= newer.min(1), "what is passed over is told: {choice:?}");
+        assert!(choice.skipped.len() >= newer.min(1), "what is passed over is told: {choice:?}");
         found == [5, 3]
     });
 }
 
 #[test]
-fn a_checkpoint_is_restored_as_it_was_written_or_not_at_all() {
-    let faults = [&FAULTS[..], &[Fault::Flipped]].concat();
+fn restore_returns_the_exact_checkpoint_or_fails() {
+    let faults = [&FAULTS[..], &[DiskFault::BitFlip]].concat();
     with_every_fault("restore", &faults, true, |sample, disk| {
         let mut data = vec![0; 1000];
         let restore = || {
-            let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            let checkpoint =
-                Checkpoints::open(&spool, sample.job.uuid).ok()?.open_verified(SUBTASK, at(5)).ok()?;
+            let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+            let checkpoint = CheckpointStore::open(&spool, sample.job.uuid)
+                .ok()?
+                .open_verified(SUBTASK, restart_at(5))
+                .ok()?;
             checkpoint.restore(&mut [RegionMut { id: 1, data: &mut data }]).ok()
         };
-        let is_well = restore().is_some();
-        assert!(!is_well || data == memory(5));
-        is_well
+        let succeeded = restore().is_some();
+        assert!(!succeeded || data == memory(5));
+        succeeded
     });
 }
 
 #[test]
-fn the_newest_good_checkpoints_outlive_every_prune() {
-    let faults = [&FAULTS[..], &[Fault::Flipped]].concat();
+fn prune_keeps_the_newest_valid_checkpoints() {
+    let faults = [&FAULTS[..], &[DiskFault::BitFlip]].concat();
     for (keep, good) in [(1, &[5][..]), (2, &[5, 3])] {
         with_every_fault(&format!("prune to {keep}"), &faults, false, |sample, disk| {
             let prune = || {
-                let spool = Dir::open_on(disk, &sample.path()).ok()?;
-                Checkpoints::open(&spool, sample.job.uuid).ok()?.prune(SUBTASK, keep, true).ok()
+                let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+                CheckpointStore::open(&spool, sample.job.uuid).ok()?.prune(SUBTASK, keep, true).ok()
             };
             let pruned = prune();
             for step in good {
                 assert!(sample.checkpoint(*step).exists(), "step {step} was removed: {pruned:?}");
             }
-            pruned.is_some_and(|pruned| pruned.kept == good.iter().map(|step| at(*step)).collect::<Vec<_>>())
+            pruned.is_some_and(|pruned| {
+                pruned.kept == good.iter().map(|step| restart_at(*step)).collect::<Vec<_>>()
+            })
         });
     }
 }
 
 #[test]
-fn a_result_is_read_as_it_was_written_or_not_at_all() {
-    let faults = [&FAULTS[..], &[Fault::Flipped]].concat();
+fn result_read_returns_the_exact_data_or_fails() {
+    let faults = [&FAULTS[..], &[DiskFault::BitFlip]].concat();
     with_every_fault("result", &faults, true, |sample, disk| {
         let read = || {
-            let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            let results = Results::open(&spool, sample.job.uuid).ok()?;
+            let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+            let results = ResultStore::open(&spool, sample.job.uuid).ok()?;
             // "No result" is an answer too, and would be a wrong one.
             let meta = results.meta(SUBTASK, Attempt(1)).ok()?;
             assert_eq!(meta.map(|meta| meta.len), Some(10));
@@ -239,9 +251,9 @@ fn a_result_is_read_as_it_was_written_or_not_at_all() {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_removed_for_it() {
+fn read_fault_never_causes_removal_of_foreign_files() {
     with_every_fault("remove", &FAULTS, false, |sample, disk| {
-        let others = sample.path().join(layout::RESULT).join("mine");
+        let others = sample.path().join(layout::RESULT_DIR).join("mine");
         std::fs::write(&others, "mine").unwrap();
         let removed =
             Spool::resume_on(disk, &sample.path()).ok().and_then(|resumed| resumed.spool.remove().ok());
@@ -251,12 +263,12 @@ fn what_cannot_be_read_is_not_removed_for_it() {
 }
 
 #[test]
-fn a_new_job_is_there_or_nothing_is() {
+fn job_creation_is_all_or_nothing() {
     let job = sample();
     with_every_fault("create", &FAULTS, false, |sample, disk| {
         let path = sample.root.path().join("new");
         let created = Spool::create_on(disk, &path, &job).is_ok();
-        let there = path.join(layout::JOB).exists();
+        let there = path.join(layout::JOB_FILE).exists();
         assert_eq!(there, created);
         assert!(!created || Spool::resume(&path).unwrap().job == job);
         created
@@ -265,39 +277,45 @@ fn a_new_job_is_there_or_nothing_is() {
 
 /// A single failing read loses no work: it is retried before a checkpoint is skipped.
 #[test]
-fn a_passing_error_sends_nobody_back() {
-    let sample = Sample::new();
-    let (mut met, mut listed) = (0, 0);
+fn transient_read_error_does_not_skip_a_checkpoint() {
+    let sample = SampleSpool::new();
+    let (mut faults_hit, mut listed) = (0, 0);
     for fault in FAULTS {
         for n in 0.. {
-            let disk = Arc::new(FailingDisk::reading(n, fault, false));
+            let disk = Arc::new(FailingDisk::failing_reads(n, fault, false));
             let choose = || {
-                let spool = Dir::open_on(disk.clone(), &sample.path()).ok()?;
-                Checkpoints::open(&spool, sample.job.uuid).ok()?.newest_valid(SUBTASK, None, Attempt(2)).ok()
+                let spool = OpenDir::open_on(disk.clone(), &sample.path()).ok()?;
+                CheckpointStore::open(&spool, sample.job.uuid)
+                    .ok()?
+                    .newest_valid(SUBTASK, None, Attempt(2))
+                    .ok()
             };
             // If the directory cannot be listed there is an error, and the caller retries.
             let choice = choose();
             if disk.calls().len() <= n {
                 break;
             }
-            met += 1;
+            faults_hit += 1;
             listed += u32::from(choice.is_some());
             let from = choice.map(|choice| choice.from.map(|found| found.restart));
-            assert!(from.is_none_or(|from| from == Some(at(5))), "{fault:?} at {n}: {from:?}");
+            assert!(from.is_none_or(|from| from == Some(restart_at(5))), "{fault:?} at {n}: {from:?}");
         }
     }
-    assert!(listed > met / 2, "{listed} of {met}");
+    assert!(listed > faults_hit / 2, "{listed} of {faults_hit}");
     println!("trust: reads made to fail once, the newest checkpoint chosen all the same: {listed} calls");
 }
 
 /// Checkpoint sets, here of one subtask, are chosen and pruned by the same rules as single checkpoints.
 #[test]
-fn a_set_is_chosen_that_is_valid_and_the_newest_outlive_every_prune() {
-    let faults = [&FAULTS[..], &[Fault::Flipped]].concat();
+fn checkpoint_sets_survive_read_faults() {
+    let faults = [&FAULTS[..], &[DiskFault::BitFlip]].concat();
     with_every_fault("choose a set", &faults, true, |sample, disk| {
         let choose = || {
-            let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            Checkpoints::open(&spool, sample.job.uuid).ok()?.newest_sets(&[SUBTASK], None, Attempt(2)).ok()
+            let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+            CheckpointStore::open(&spool, sample.job.uuid)
+                .ok()?
+                .newest_sets(&[SUBTASK], None, Attempt(2))
+                .ok()
         };
         let Some(choice) = choose() else { return false };
         let found: Vec<u64> = choice.sets.iter().map(|(restart, _)| restart.step).collect();
@@ -306,8 +324,8 @@ fn a_set_is_chosen_that_is_valid_and_the_newest_outlive_every_prune() {
     });
     with_every_fault("prune sets", &faults, false, |sample, disk| {
         let prune = || {
-            let spool = Dir::open_on(disk, &sample.path()).ok()?;
-            Checkpoints::open(&spool, sample.job.uuid).ok()?.prune_sets(&[SUBTASK], 2, &[]).ok()
+            let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
+            CheckpointStore::open(&spool, sample.job.uuid).ok()?.prune_sets(&[SUBTASK], 2, &[]).ok()
         };
         let removed = prune();
         assert!(sample.checkpoint(5).exists() && sample.checkpoint(3).exists(), "{removed:?}");

@@ -1,28 +1,28 @@
 //! Reads a record file (checkpoint or result). Checks the length against the header and the payload against the CRC,
 //! one chunk in memory at a time.
 
-use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
-use dc_sys::files::{Dir, FileError, Linux, ReadFile, shown};
+use crate::header::{HEADER_BYTES, HeaderError, RecordFileHeader, RecordFileKind};
+use dc_sys::files::{FileError, OpenDir, ReadOnlyFile, RealDisk, escaped};
 use nix::errno::Errno;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
 /// Bytes read or written at once: enough to keep a disk busy, little enough to stay in a core's cache.
-pub(crate) const PIECE_BYTES: usize = 256 << 10;
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 /// Why a record file cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum RecordError {
+pub enum RecordFileError {
     /// The file could not be read.
     #[error("{0}")]
     File(#[from] FileError),
     /// The file is damaged, or is not the expected one.
-    #[error("{} {} cannot be used: {why}", .kind.text(), shown(.path))]
-    Refused { kind: FileKind, path: PathBuf, why: HeaderError },
+    #[error("{} {} cannot be used: {why}", .kind.description(), escaped(.path))]
+    Refused { kind: RecordFileKind, path: PathBuf, why: HeaderError },
 }
 
-impl RecordError {
+impl RecordFileError {
     /// Whether there is no such file.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
@@ -31,7 +31,7 @@ impl RecordError {
 
     /// Whether a retry would fail too: the file is missing or invalid, or the disk cannot read it.
     #[must_use]
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         match self {
             Self::File(error) => error.is_not_found() || error.errno() == Some(Errno::EIO),
             Self::Refused { .. } => true,
@@ -42,12 +42,12 @@ impl RecordError {
 /// An open record file with a valid header and the right length. The payload is not verified on opening.
 #[derive(Debug)]
 pub struct RecordFile {
-    file: ReadFile,
+    file: ReadOnlyFile,
     path: PathBuf,
-    kind: FileKind,
-    header: Header,
-    more: Vec<u8>,
-    payload_at: u64,
+    kind: RecordFileKind,
+    header: RecordFileHeader,
+    header_extension: Vec<u8>,
+    payload_offset: u64,
 }
 
 impl RecordFile {
@@ -55,54 +55,60 @@ impl RecordFile {
     ///
     /// # Errors
     /// When the file cannot be read, its header is invalid, or its length differs from the header's.
-    pub fn open(dir: &Dir, name: &str, kind: FileKind) -> Result<Self, RecordError> {
-        Self::of(dir.open_file(name)?, dir.path_of(name), kind)
+    pub fn open(dir: &OpenDir, name: &str, kind: RecordFileKind) -> Result<Self, RecordFileError> {
+        Self::from_file(dir.open_file(name)?, dir.path_of(name), kind)
     }
 
     /// Reads the header of an open file.
-    pub(crate) fn of(file: ReadFile, path: PathBuf, kind: FileKind) -> Result<Self, RecordError> {
-        let refused = |why| RecordError::Refused { kind, path: path.clone(), why };
+    pub(crate) fn from_file(
+        file: ReadOnlyFile,
+        path: PathBuf,
+        kind: RecordFileKind,
+    ) -> Result<Self, RecordFileError> {
+        let refused = |why| RecordFileError::Refused { kind, path: path.clone(), why };
         let file_bytes = file.len_bytes();
         if file_bytes < HEADER_BYTES as u64 {
             return Err(refused(HeaderError::Short));
         }
         let mut bytes = vec![0; HEADER_BYTES];
         file.read_exact_at(&mut bytes, 0)?;
-        let header_bytes = Header::len_bytes(kind, &bytes).map_err(refused)?;
+        let header_bytes = RecordFileHeader::len_bytes(kind, &bytes).map_err(refused)?;
         if file_bytes < header_bytes as u64 {
             return Err(refused(HeaderError::Short));
         }
         bytes.resize(header_bytes, 0);
-        if let Some(more) = bytes.get_mut(HEADER_BYTES..) {
-            file.read_exact_at(more, HEADER_BYTES as u64)?;
+        if let Some(header_extension) = bytes.get_mut(HEADER_BYTES..) {
+            file.read_exact_at(header_extension, HEADER_BYTES as u64)?;
         }
-        let (header, more, _) = Header::decode(kind, &bytes).map_err(refused)?;
-        let (more, payload_at) = (more.to_vec(), header_bytes as u64);
-        let found = file_bytes.saturating_sub(payload_at);
+        let (header, header_extension, _) = RecordFileHeader::decode(kind, &bytes).map_err(refused)?;
+        let (header_extension, payload_offset) = (header_extension.to_vec(), header_bytes as u64);
+        let found = file_bytes.saturating_sub(payload_offset);
         if found != header.payload_bytes {
             return Err(refused(HeaderError::Length { expected: header.payload_bytes, found }));
         }
-        Ok(Self { file, path, kind, header, more, payload_at })
+        Ok(Self { file, path, kind, header, header_extension, payload_offset })
     }
 
     /// Opens a path; symbolic links are followed except in its last component.
-    pub fn open_path(path: &Path, kind: FileKind) -> Result<Self, RecordError> {
-        let (dir, name) = Dir::parent_on(Arc::new(Linux), path)?;
+    pub fn open_path(path: &Path, kind: RecordFileKind) -> Result<Self, RecordFileError> {
+        let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), path)?;
         match name.to_str() {
             Some(name) => Self::open(&dir, name, kind),
-            None => Err(RecordError::Refused { kind, path: path.to_owned(), why: HeaderError::Misplaced }),
+            None => {
+                Err(RecordFileError::Refused { kind, path: path.to_owned(), why: HeaderError::Misplaced })
+            }
         }
     }
 
     #[must_use]
-    pub fn header(&self) -> &Header {
+    pub fn header(&self) -> &RecordFileHeader {
         &self.header
     }
 
     /// The header fields specific to the kind.
     #[must_use]
-    pub fn more(&self) -> &[u8] {
-        &self.more
+    pub fn header_extension(&self) -> &[u8] {
+        &self.header_extension
     }
 
     #[must_use]
@@ -111,43 +117,45 @@ impl RecordFile {
     }
 
     #[must_use]
-    pub fn payload_at(&self) -> u64 {
-        self.payload_at
+    pub fn payload_offset(&self) -> u64 {
+        self.payload_offset
     }
 
     /// Builds the error that rejects this file for the given reason.
-    pub(crate) fn refused(&self, why: HeaderError) -> RecordError {
-        RecordError::Refused { kind: self.kind, path: self.path.clone(), why }
+    pub(crate) fn rejection(&self, why: HeaderError) -> RecordFileError {
+        RecordFileError::Refused { kind: self.kind, path: self.path.clone(), why }
     }
 
     /// Fills `out` from the payload, starting at offset `at`.
     ///
     /// # Errors
     /// When the disk fails, or the file has become shorter.
-    pub fn read(&self, at: u64, out: &mut [u8]) -> Result<(), RecordError> {
+    pub fn read(&self, at: u64, out: &mut [u8]) -> Result<(), RecordFileError> {
         let end = at.checked_add(out.len() as u64).filter(|end| *end <= self.header.payload_bytes);
         if end.is_none() {
-            return Err(self.refused(HeaderError::Length { expected: self.header.payload_bytes, found: at }));
+            return Err(
+                self.rejection(HeaderError::Length { expected: self.header.payload_bytes, found: at })
+            );
         }
-        Ok(self.file.read_exact_at(out, self.payload_at + at)?)
+        Ok(self.file.read_exact_at(out, self.payload_offset + at)?)
     }
 
     /// Reads the whole payload once and checks its CRC.
-    pub fn verify(&self) -> Result<(), RecordError> {
-        let mut piece = vec![0; PIECE_BYTES];
+    pub fn verify(&self) -> Result<(), RecordFileError> {
+        let mut chunk = vec![0; CHUNK_BYTES];
         let (mut at, mut crc) = (0, 0);
         while at < self.header.payload_bytes {
             let left = self.header.payload_bytes - at;
-            let len = usize::try_from(left).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
-            self.read(at, &mut piece[..len])?;
-            crc = crc32c::crc32c_append(crc, &piece[..len]);
+            let len = usize::try_from(left).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+            self.read(at, &mut chunk[..len])?;
+            crc = crc32c::crc32c_append(crc, &chunk[..len]);
             at += len as u64;
         }
         self.check_crc(crc)
     }
 
     /// Compares the CRC of a payload that was read with the header's.
-    pub(crate) fn check_crc(&self, crc: u32) -> Result<(), RecordError> {
-        if crc == self.header.payload_crc { Ok(()) } else { Err(self.refused(HeaderError::Payload)) }
+    pub(crate) fn check_crc(&self, crc: u32) -> Result<(), RecordFileError> {
+        if crc == self.header.payload_crc { Ok(()) } else { Err(self.rejection(HeaderError::Payload)) }
     }
 }

@@ -1,24 +1,24 @@
 //! Slurm's commands on dc beside a real Slurm, on the same site. `commands.sh` takes the measurements.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, table};
-use dc_integration::site::Site;
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
+use dc_integration::site::BatchSite;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(900);
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    setting.dcrun()?;
-    let bin = setting.bin.canonicalize().map_err(BenchError::io("find", &setting.bin))?;
-    dc_integration::commands::use_built(&bin);
-    let (steps, jobs) = if setting.quick { (20, 200) } else { (200, 10_000) };
-    let script = format!("set -- {} {steps} {jobs}\n{}", setting.repeats(15), include_str!("commands.sh"));
-    let on = |site: Site| site.sh(&script).start().finish_within(DEADLINE).ends_with(0).out;
-    let Some(slurm) = Site::slurm("Slurm's commands").map(on) else { return Ok(Value::Null) };
-    let Some(dc) = Site::dc("Slurm's commands on dc").map(on) else { return Ok(Value::Null) };
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    settings.dcrun()?;
+    let bin = settings.bin.canonicalize().map_err(BenchError::io("find", &settings.bin))?;
+    dc_integration::commands::use_prebuilt(&bin);
+    let (steps, jobs) = if settings.quick { (20, 200) } else { (200, 10_000) };
+    let script = format!("set -- {} {steps} {jobs}\n{}", settings.repeats(15), include_str!("commands.sh"));
+    let on = |site: BatchSite| site.sh(&script).start().finish_within(DEADLINE).assert_status(0).stdout;
+    let Some(slurm) = BatchSite::start_slurm("Slurm's commands").map(on) else { return Ok(Value::Null) };
+    let Some(dc) = BatchSite::start_dc("Slurm's commands on dc").map(on) else { return Ok(Value::Null) };
 
     println!("Slurm's commands, on a login host and three nodes on this machine");
     let titles = [
@@ -29,19 +29,20 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     let (mut rows, mut all) = (Vec::new(), Map::new());
     let mut ratios = Vec::new();
     for (name, title) in &titles {
-        let [dc, slurm] = [&dc, &slurm].map(|said| median_ms(said, name));
+        let [dc, slurm] = [&dc, &slurm].map(|output| median_ms(output, name));
         rows.push(vec![title.clone(), format!("{dc:.1}"), format!("{slurm:.1}")]);
         all.insert((*name).to_owned(), json!({ "dc_ms": dc, "slurm_ms": slurm }));
         ratios.push(dc / slurm);
     }
     table::print(&["ms", "dc", "Slurm"], &rows);
     let aims = ["start, dc / Slurm", "steps, dc / Slurm", "squeue, dc / Slurm"].into_iter().zip(ratios);
-    let targets: Vec<_> = aims.map(|(what, ratio)| Target::at_most(what, 1.0).judge(ratio, 2)).collect();
+    let targets: Vec<_> =
+        aims.map(|(what, ratio)| BenchTarget::at_most(what, 1.0).check_and_print(ratio, 2)).collect();
     all.insert("targets".to_owned(), json!(targets));
     Ok(Value::Object(all))
 }
 
-fn median_ms(said: &str, name: &str) -> f64 {
-    let values = said.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    Sample::new(values.collect()).median() / 1e3
+fn median_ms(output: &str, name: &str) -> f64 {
+    let values = output.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+    SortedSample::new(values.collect()).median() / 1e3
 }

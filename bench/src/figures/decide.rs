@@ -3,19 +3,19 @@
 
 use crate::error::BenchError;
 use crate::kernels::decisions::{CORES, NODES};
-use crate::target::Target;
-use crate::{Setting, table};
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
 use serde_json::{Value, json};
 use std::process::Command;
 
 /// Number of jobs, and subtasks of each.
-const SHAPES: [(&str, u64, u64); 2] = [("one job", 1, 1_000_000), ("10,000 jobs", 10_000, 100)];
+const JOB_SHAPES: [(&str, u64, u64); 2] = [("one job", 1, 1_000_000), ("10,000 jobs", 10_000, 100)];
 
-const STEP: Target = Target::at_most("a decision, p99, CPU ms", 10.0);
-const LONGEST: Target = Target::at_most("the longest one, CPU ms", 100.0);
-const SUBTASK: Target = Target::at_most("a subtask, CPU us", 10.0);
-const SNAPSHOT: Target = Target::at_most("the loop's share of a snapshot, CPU ms", 100.0);
-const MEMORY: Target = Target::at_most("memory, with all that has ended, MiB", 200.0);
+const DECISION_P99_TARGET: BenchTarget = BenchTarget::at_most("a decision, p99, CPU ms", 10.0);
+const DECISION_MAX_TARGET: BenchTarget = BenchTarget::at_most("the longest one, CPU ms", 100.0);
+const SUBTASK_CPU_TARGET: BenchTarget = BenchTarget::at_most("a subtask, CPU us", 10.0);
+const SNAPSHOT_TARGET: BenchTarget = BenchTarget::at_most("the loop's share of a snapshot, CPU ms", 100.0);
+const MEMORY_TARGET: BenchTarget = BenchTarget::at_most("memory, with all that has ended, MiB", 200.0);
 
 const STAGES: [(&str, &str); 3] = [
     ("submitted", "a job is taken"),
@@ -24,7 +24,7 @@ const STAGES: [(&str, &str); 3] = [
 ];
 
 /// Runs the measurement in a process of its own.
-fn decide(jobs: u64, subtasks: u64) -> Result<Value, BenchError> {
+fn run_decisions_process(jobs: u64, subtasks: u64) -> Result<Value, BenchError> {
     let this = std::env::current_exe().map_err(BenchError::io("find", "this program".as_ref()))?;
     let mut command = Command::new(&this);
     command.args(["decisions", &jobs.to_string(), &subtasks.to_string()]);
@@ -36,13 +36,13 @@ fn decide(jobs: u64, subtasks: u64) -> Result<Value, BenchError> {
     })
 }
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let mut all = serde_json::Map::new();
-    for (name, jobs, subtasks) in SHAPES {
-        let subtasks = if setting.quick { subtasks.div_ceil(10) } else { subtasks };
+    for (name, jobs, subtasks) in JOB_SHAPES {
+        let subtasks = if settings.quick { subtasks.div_ceil(10) } else { subtasks };
         println!("{name} with {} subtasks on {NODES} nodes of {CORES} cores:", jobs * subtasks);
-        let mut told = decide(jobs, subtasks)?;
-        let number = |stage: &str, key: &str| told[stage][key].as_f64().unwrap_or(f64::NAN);
+        let mut results = run_decisions_process(jobs, subtasks)?;
+        let number = |stage: &str, key: &str| results[stage][key].as_f64().unwrap_or(f64::NAN);
         let row = |(stage, what): (&str, &str)| {
             let times = ["p50_ms", "p99_ms", "p999_ms", "max_ms"].map(|key| number(stage, key));
             let mut row = vec![what.to_owned(), format!("{:.1}", number(stage, "us"))];
@@ -52,17 +52,17 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         };
         let heading = ["", "CPU us each", "a decision: p50 ms", "p99", "p99.9", "most", "MiB then"];
         table::print(&heading, &STAGES.map(row));
-        let snapshot_ms = [0, 1].map(|at| told["snapshot_ms"][at].as_f64().unwrap_or(f64::NAN));
+        let snapshot_ms = [0, 1].map(|at| results["snapshot_ms"][at].as_f64().unwrap_or(f64::NAN));
         let most = |key: &str| STAGES.map(|(stage, _)| number(stage, key)).into_iter().fold(0.0, f64::max);
         let targets = [
-            STEP.judge(most("p99_ms"), 2),
-            LONGEST.judge(most("max_ms"), 1),
-            SNAPSHOT.judge(snapshot_ms.into_iter().fold(0.0, f64::max), 1),
-            SUBTASK.judge(number("ran", "us"), 1),
-            MEMORY.judge(most("mib"), 0),
+            DECISION_P99_TARGET.check_and_print(most("p99_ms"), 2),
+            DECISION_MAX_TARGET.check_and_print(most("max_ms"), 1),
+            SNAPSHOT_TARGET.check_and_print(snapshot_ms.into_iter().fold(0.0, f64::max), 1),
+            SUBTASK_CPU_TARGET.check_and_print(number("ran", "us"), 1),
+            MEMORY_TARGET.check_and_print(most("mib"), 0),
         ];
-        told["targets"] = json!(targets);
-        all.insert(name.to_owned(), told);
+        results["targets"] = json!(targets);
+        all.insert(name.to_owned(), results);
     }
     Ok(Value::Object(all))
 }

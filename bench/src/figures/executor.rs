@@ -2,9 +2,9 @@
 //! `PATH`; peers that it lacks are skipped.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, table};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
 use serde_json::{Map, Value, json};
 use std::path::Path;
 use std::process::Command;
@@ -22,25 +22,25 @@ const ROWS: [(&str, &str); 8] = [
 ];
 
 /// Each target is for the time of the first named row over that of the second.
-const TARGETS: [(Target, &str, &str); 5] = [
-    (Target::at_least("rate of submit / ProcessPoolExecutor's", 5.0), "submit pool", "submit dc"),
-    (Target::at_least("rate of submit / Dask's", 1.0), "submit dask", "submit dc"),
-    (Target::at_least("rate of submit / Ray's", 1.0), "submit ray", "submit dc"),
-    (Target::at_least("rate of map / Pool.map's", 1.0), "map Pool", "map dc"),
-    (Target::at_most("time with numpy / ProcessPoolExecutor's", 2.0), "numpy dc", "numpy pool"),
+const TARGETS: [(BenchTarget, &str, &str); 5] = [
+    (BenchTarget::at_least("rate of submit / ProcessPoolExecutor's", 5.0), "submit pool", "submit dc"),
+    (BenchTarget::at_least("rate of submit / Dask's", 1.0), "submit dask", "submit dc"),
+    (BenchTarget::at_least("rate of submit / Ray's", 1.0), "submit ray", "submit dc"),
+    (BenchTarget::at_least("rate of map / Pool.map's", 1.0), "map Pool", "map dc"),
+    (BenchTarget::at_most("time with numpy / ProcessPoolExecutor's", 2.0), "numpy dc", "numpy pool"),
 ];
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    setting.dcrun()?;
-    let bin = setting.bin.canonicalize().map_err(BenchError::io("find", &setting.bin))?;
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    settings.dcrun()?;
+    let bin = settings.bin.canonicalize().map_err(BenchError::io("find", &settings.bin))?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut path = bin.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
     let done = Command::new(dc_integration::fixtures::python_with("numpy, cloudpickle"))
         .arg(root.join("bench/src/figures/executor.py"))
-        .args([setting.repeats(5), if setting.quick { 10_000 } else { 50_000 }].map(|n| n.to_string()))
-        .current_dir(&setting.dir)
+        .args([settings.repeats(5), if settings.quick { 10_000 } else { 50_000 }].map(|n| n.to_string()))
+        .current_dir(&settings.dir)
         .env("PATH", path)
         .env("PYTHONPATH", root.join("python"))
         .env_remove("PYTHONDONTWRITEBYTECODE")
@@ -51,11 +51,11 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         let (program, how) = ("executor.py".to_owned(), "has failed".to_owned());
         return Err(BenchError::Failed { program, how, words });
     }
-    let said = String::from_utf8_lossy(&done.stdout);
+    let output = String::from_utf8_lossy(&done.stdout);
     let micros = |name: &str, index: usize| {
-        let lines = said.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let lines = output.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let seconds = lines.filter_map(|line| line.split(' ').nth(index)?.parse::<f64>().ok());
-        Sample::new(seconds.map(|seconds| seconds * 1e6).collect()).median()
+        SortedSample::new(seconds.map(|seconds| seconds * 1e6).collect()).median()
     };
 
     println!("Python functions on two workers");
@@ -72,6 +72,9 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     table::print(&["", "µs", "CPU µs"], &rows);
     let ratios = TARGETS.iter().map(|(target, over, under)| (target, micros(over, 0) / micros(under, 0)));
     let measured = ratios.filter(|(_, ratio)| !ratio.is_nan());
-    all.insert("targets".to_owned(), measured.map(|(target, ratio)| target.judge(ratio, 2)).collect());
+    all.insert(
+        "targets".to_owned(),
+        measured.map(|(target, ratio)| target.check_and_print(ratio, 2)).collect(),
+    );
     Ok(Value::Object(all))
 }

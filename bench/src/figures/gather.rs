@@ -1,16 +1,16 @@
 //! dcgather beside one MPI_Gatherv in C that verifies checksums, and results by MPI beside results that come directly.
 //! Both gathers are compared twice: from files to files, and their transfers alone, from memory to memory.
 
-use super::mpi::{compile, dcrun, numbers};
-use crate::daemon::Cluster;
+use super::mpi::{compile, dcrun, run_and_parse_numbers};
+use crate::daemon::BenchCluster;
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, table};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_spool::layout;
-use dc_spool::result::{Dtype, Layout, Results};
-use dc_sys::files::Dir;
+use dc_spool::result::{Dtype, Layout, ResultStore};
+use dc_sys::files::OpenDir;
 use serde_json::{Map, Value, json};
 use std::error::Error;
 use std::path::Path;
@@ -18,10 +18,10 @@ use std::process::{Command, Stdio};
 use std::{fs, io};
 
 /// The result size of each of the two processes.
-const BYTES: usize = 128 << 20;
+const RESULT_BYTES: usize = 128 << 20;
 const JOB: JobUuid = JobUuid([1; 16]);
 /// Forces MPI to use TCP, although both nodes are on this machine.
-const BY_TCP: [(&str, &str); 5] = [
+const FORCE_TCP_ENV: [(&str, &str); 5] = [
     ("UCX_TLS", "tcp,self"),
     ("UCX_NET_DEVICES", "lo"),
     ("OMPI_MCA_pml", "ob1"),
@@ -29,45 +29,47 @@ const BY_TCP: [(&str, &str); 5] = [
     ("OMPI_MCA_btl_tcp_if_include", "lo"),
 ];
 
-const ONE_NODE: [Target; 2] = [
-    Target::at_least("on one node with files, of the rate of MPI_Gatherv with checksums", 0.85),
-    Target::at_least("on one node in memory, of the rate of MPI_Gatherv with checksums", 0.85),
+const ONE_NODE_TARGETS: [BenchTarget; 2] = [
+    BenchTarget::at_least("on one node with files, of the rate of MPI_Gatherv with checksums", 0.85),
+    BenchTarget::at_least("on one node in memory, of the rate of MPI_Gatherv with checksums", 0.85),
 ];
-const TWO_NODES: [Target; 2] = [
-    Target::at_least("on two nodes with files, of the rate of MPI_Gatherv with checksums", 0.85),
-    Target::at_least("on two nodes in memory, of the rate of MPI_Gatherv with checksums", 0.85),
+const TWO_NODE_TARGETS: [BenchTarget; 2] = [
+    BenchTarget::at_least("on two nodes with files, of the rate of MPI_Gatherv with checksums", 0.85),
+    BenchTarget::at_least("on two nodes in memory, of the rate of MPI_Gatherv with checksums", 0.85),
 ];
-const SMALL: Target = Target::at_most("10,000 small results by MPI, of the time of direct", 1.0);
-const LARGE: Target = Target::at_most("the least that auto calls large by MPI, of the time of direct", 1.0);
+const SMALL_RESULTS_TARGET: BenchTarget =
+    BenchTarget::at_most("10,000 small results by MPI, of the time of direct", 1.0);
+const LARGE_RESULTS_TARGET: BenchTarget =
+    BenchTarget::at_most("the least that auto calls large by MPI, of the time of direct", 1.0);
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let dir = setting.dir.join("gather");
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let dir = settings.dir.join("gather");
     make_results(&dir).map_err(io::Error::other).map_err(BenchError::io("write results in", &dir))?;
-    let cluster = Cluster::start(setting, 2, 1, 60)?;
+    let cluster = BenchCluster::start(settings, 2, 1, 60)?;
     let on_two = |options: &[&str]| {
         let mut command = cluster.command("dcrun")?;
-        command.arg("-q").args(options).envs(BY_TCP).stdin(Stdio::null());
+        command.arg("-q").args(options).envs(FORCE_TCP_ENV).stdin(Stdio::null());
         Ok(command)
     };
     let mut all = Map::new();
     for mpi in ["mpich", "openmpi"] {
-        let dcgather = setting.bin.join(format!("dcgather-{mpi}"));
+        let dcgather = settings.bin.join(format!("dcgather-{mpi}"));
         if !dcgather.is_file() {
             println!("{} is not there: make gather builds it", dcgather.display());
             continue;
         }
-        let transfer = setting.bin.join(format!("transfer-{mpi}"));
-        let programs = [&*dcgather, &transfer, &compile(&format!("mpicc.{mpi}"), "gatherv", "", setting)?];
-        println!("{mpi}, two processes of {} MiB each:", BYTES >> 20);
-        let one = rates(setting, &dir, programs, ONE_NODE, || dcrun(setting))?;
-        let two = rates(setting, &dir, programs, TWO_NODES, || on_two(&["-N", "2", "--mpi=native"]))?;
+        let transfer = settings.bin.join(format!("transfer-{mpi}"));
+        let programs = [&*dcgather, &transfer, &compile(&format!("mpicc.{mpi}"), "gatherv", "", settings)?];
+        println!("{mpi}, two processes of {} MiB each:", RESULT_BYTES >> 20);
+        let one = rates(settings, &dir, programs, ONE_NODE_TARGETS, || dcrun(settings))?;
+        let two = rates(settings, &dir, programs, TWO_NODE_TARGETS, || on_two(&["-N", "2", "--mpi=native"]))?;
         let with_it = || {
             let mut command = on_two(&[])?;
             command.env("DC_GATHER", &dcgather);
             Ok(command)
         };
-        let small = both_ways(setting, 10_000, 100, SMALL, with_it)?;
-        let large = both_ways(setting, 2, BYTES, LARGE, with_it)?;
+        let small = compare_mpi_and_direct(settings, 10_000, 100, SMALL_RESULTS_TARGET, with_it)?;
+        let large = compare_mpi_and_direct(settings, 2, RESULT_BYTES, LARGE_RESULTS_TARGET, with_it)?;
         all.insert(
             mpi.to_owned(),
             json!({ "one_node": one, "two_nodes": two, "small": small, "large": large }),
@@ -78,14 +80,14 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
 
 /// The time until all results are in dcrun's directory, the MPI's start included. The results are computed once: their
 /// merge fails, and the job is resumed for each run.
-fn both_ways(
-    setting: &Setting,
+fn compare_mpi_and_direct(
+    settings: &BenchSettings,
     results: usize,
     bytes: usize,
-    target: Target,
+    target: BenchTarget,
     dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
-    let events = setting.dir.join("events");
+    let events = settings.dir.join("events");
     // Returns the job id and the `gathered` event.
     let run = |options: &str| {
         let mut command = dcrun()?;
@@ -100,7 +102,7 @@ fn both_ways(
         "-N 2 -n {results} --gather=direct --result=stdout --merge=exec:false head -c {bytes} /dev/zero"
     ))?;
     let mut seconds = [const { Vec::new() }; 2];
-    for _ in 0..setting.repeats(5) {
+    for _ in 0..settings.repeats(5) {
         for (how, seconds) in ["direct", "mpi"].into_iter().zip(&mut seconds) {
             let gathered;
             (id, gathered) = run(&format!("--resume {id} --gather={how}"))?;
@@ -111,25 +113,25 @@ fn both_ways(
             seconds.push(took_ns / 1e9);
         }
     }
-    let [direct, by_mpi] = seconds.map(Sample::new);
+    let [direct, by_mpi] = seconds.map(SortedSample::new);
     table::print(
         &[&format!("{results} results of {bytes} bytes from two nodes"), "s, median (range)"],
         &[vec!["direct".to_owned(), direct.shown(2)], vec!["by MPI".to_owned(), by_mpi.shown(2)]],
     );
-    let targets = [target.judge(by_mpi.median() / direct.median(), 2)];
+    let targets = [target.check_and_print(by_mpi.median() / direct.median(), 2)];
     Ok(json!({ "targets": targets, "direct_s": direct.to_json(), "mpi_s": by_mpi.to_json() }))
 }
 
 /// A node's directory with a result for each process, the list of these, and a plain file of that size.
 fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
-    let (bytes, mut wanted) = (vec![7; BYTES], String::new());
+    let (bytes, mut wanted) = (vec![7; RESULT_BYTES], String::new());
     for rank in 0..2 {
         let spool = dir.join(format!("{rank}/{JOB}"));
-        fs::create_dir_all(spool.join(layout::RESULT))?;
-        let results = Results::open(&Dir::open(&spool)?, JOB)?;
+        fs::create_dir_all(spool.join(layout::RESULT_DIR))?;
+        let results = ResultStore::open(&OpenDir::open(&spool)?, JOB)?;
         let mut writer = results.writer(SubtaskId(rank), Attempt(1), Dtype::U1, Layout::Bytes, 1)?;
         writer.append(&bytes)?;
-        wanted += &format!("{rank} 1 {BYTES} {}\n", writer.meta().crc);
+        wanted += &format!("{rank} 1 {RESULT_BYTES} {}\n", writer.meta().crc);
         writer.finish()?;
     }
     fs::write(dir.join("plain"), bytes)?;
@@ -138,29 +140,31 @@ fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
 
 /// Measures transfer rates. Each program reports its own time, excluding its launch.
 fn rates(
-    setting: &Setting,
+    settings: &BenchSettings,
     dir: &Path,
     [dcgather, transfer, gatherv]: [&Path; 3],
-    [with_files, in_memory]: [Target; 2],
+    [with_files, in_memory]: [BenchTarget; 2],
     dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
-    let into = dir.join(layout::RESULT);
+    let into = dir.join(layout::RESULT_DIR);
     let run = |program: &Path, script: &str| {
         fs::create_dir(&into).map_err(BenchError::io("make", &into))?;
-        let said = numbers(dcrun()?.args(["-n", "2", "sh", "-c", script]).arg(program).current_dir(dir));
+        let output = run_and_parse_numbers(
+            dcrun()?.args(["-n", "2", "sh", "-c", script]).arg(program).current_dir(dir),
+        );
         fs::remove_dir_all(&into).map_err(BenchError::io("remove", &into))?;
-        said
+        output
     };
     let mut rates = [const { Vec::new() }; 4];
-    for _ in 0..setting.repeats(3) {
+    for _ in 0..settings.repeats(3) {
         let own = run(dcgather, &format!("DC_SPOOL=$DC_RANK/own exec \"$0\" . {JOB}"))?;
-        let alone = run(transfer, &format!("exec \"$0\" {BYTES}"))?;
-        let peer = run(gatherv, &format!("exec \"$0\" {BYTES} plain {}/all", layout::RESULT))?;
+        let alone = run(transfer, &format!("exec \"$0\" {RESULT_BYTES}"))?;
+        let peer = run(gatherv, &format!("exec \"$0\" {RESULT_BYTES} plain {}/all", layout::RESULT_DIR))?;
         for (rates, seconds) in rates.iter_mut().zip(own.last().into_iter().chain(&alone).chain(&peer)) {
-            rates.push(2.0 * BYTES as f64 / seconds / 1e9);
+            rates.push(2.0 * RESULT_BYTES as f64 / seconds / 1e9);
         }
     }
-    let [own, alone, files, memory] = rates.map(Sample::new);
+    let [own, alone, files, memory] = rates.map(SortedSample::new);
     let rows = [
         ("dcgather, files to files", &own),
         ("MPI_Gatherv and checksums, files to a file", &files),
@@ -172,8 +176,8 @@ fn rates(
         &rows.map(|(name, rates)| vec![name.to_owned(), rates.shown(2)]),
     );
     let targets = [
-        with_files.judge(own.median() / files.median(), 2),
-        in_memory.judge(alone.median() / memory.median(), 2),
+        with_files.check_and_print(own.median() / files.median(), 2),
+        in_memory.check_and_print(alone.median() / memory.median(), 2),
     ];
     Ok(json!({
         "targets": targets,

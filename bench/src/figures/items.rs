@@ -2,9 +2,9 @@
 //! for a million and for ten million items.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, machine, runner, table};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, machine, runner, table};
 use dc_items::frame;
 use serde_json::{Value, json};
 use std::fs;
@@ -12,24 +12,25 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const FEW: u64 = 1_000_000;
-const MANY: u64 = 10_000_000;
+const FEW_ITEMS: u64 = 1_000_000;
+const MANY_ITEMS: u64 = 10_000_000;
 const ROUNDS: usize = 5;
 const AWK: [&str; 2] = ["awk", "{ print sqrt($1) }"];
 const DEADLINE: Duration = Duration::from_secs(300);
 
-const RATE: Target = Target::at_least("million items a second with a compiled worker", 1.0);
-const LOGGED_RATE: Target = Target::at_least("million items a second with the log", 0.5);
-const OF_AWK: Target = Target::at_least("rate through dcrun of awk's own", 0.5);
-const MEMORY: Target = Target::at_most("memory for ten million items of that for a million", 1.25);
+const RATE_TARGET: BenchTarget = BenchTarget::at_least("million items a second with a compiled worker", 1.0);
+const LOGGED_RATE_TARGET: BenchTarget = BenchTarget::at_least("million items a second with the log", 0.5);
+const AWK_RATIO_TARGET: BenchTarget = BenchTarget::at_least("rate through dcrun of awk's own", 0.5);
+const MEMORY_GROWTH_TARGET: BenchTarget =
+    BenchTarget::at_most("memory for ten million items of that for a million", 1.25);
 
-fn write(
-    setting: &Setting,
+fn write_items_file(
+    settings: &BenchSettings,
     name: &str,
     count: u64,
     put: fn(&mut Vec<u8>, u64),
 ) -> Result<PathBuf, BenchError> {
-    let (path, mut bytes) = (setting.dir.join(name), Vec::new());
+    let (path, mut bytes) = (settings.dir.join(name), Vec::new());
     (0..count).for_each(|item| put(&mut bytes, item));
     fs::write(&path, bytes).map_err(BenchError::io("write", &path))?;
     Ok(path)
@@ -39,16 +40,20 @@ fn put_line(out: &mut Vec<u8>, item: u64) {
     out.extend(format!("{item}\n").bytes());
 }
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let dcrun = setting.dcrun()?;
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let dcrun = settings.dcrun()?;
     let this = std::env::current_exe().map_err(BenchError::io("find", Path::new("this program")))?;
-    let frames =
-        write(setting, "frames", MANY, |out, it| frame::put(out, frame::ITEM, it, &it.to_le_bytes()))?;
-    let (few, many) = (write(setting, "few", FEW, put_line)?, write(setting, "many", MANY, put_line)?);
+    let frames = write_items_file(settings, "frames", MANY_ITEMS, |out, it| {
+        frame::write_frame(out, frame::ITEM, it, &it.to_le_bytes())
+    })?;
+    let (few, many) = (
+        write_items_file(settings, "few", FEW_ITEMS, put_line)?,
+        write_items_file(settings, "many", MANY_ITEMS, put_line)?,
+    );
     let by_dcrun = |items: &Path| {
         let mut command = Command::new(&dcrun);
         command.args(["-q", "--bind", "thread", "--items"]).arg(items);
-        command.env("XDG_STATE_HOME", &setting.dir).current_dir(&setting.dir);
+        command.env("XDG_STATE_HOME", &settings.dir).current_dir(&settings.dir);
         command
     };
     let alone = |items: &Path| {
@@ -57,13 +62,14 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         command
     };
     let rate = |command: &mut Command| {
-        runner::took(command, DEADLINE).map(|it| MANY as f64 / it.as_secs_f64() / 1e6)
+        runner::took(command, DEADLINE).map(|it| MANY_ITEMS as f64 / it.as_secs_f64() / 1e6)
     };
     let memory = |items: &Path| {
-        runner::watched(by_dcrun(items).args(AWK), DEADLINE).map(|(_, it)| it.dcrun.peak_bytes as f64 / 1e6)
+        runner::took_with_usage(by_dcrun(items).args(AWK), DEADLINE)
+            .map(|(_, it)| it.dcrun.peak_bytes as f64 / 1e6)
     };
     let mut samples: [Vec<f64>; 7] = Default::default();
-    for _ in 0..setting.repeats(ROUNDS) {
+    for _ in 0..settings.repeats(ROUNDS) {
         let round = [
             rate(alone(&frames).arg(&this).arg("answer"))?,
             rate(by_dcrun(&frames).arg("--frames").arg(&this).arg("answer"))?,
@@ -75,9 +81,9 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         ];
         samples.iter_mut().zip(round).for_each(|(sample, value)| sample.push(value));
     }
-    let [worker, framed, logged, awk, lines, few_mb, many_mb] = samples.map(Sample::new);
+    let [worker, framed, logged, awk, lines, few_mb, many_mb] = samples.map(SortedSample::new);
     println!("Ten million items on {} CPUs, with dcrun's start:", machine::allowed_cpus());
-    let row = |name: &str, rate: &Sample, alone: &Sample| {
+    let row = |name: &str, rate: &SortedSample, alone: &SortedSample| {
         vec![name.to_owned(), rate.shown(2), format!("{:.2}", rate.median() / alone.median())]
     };
     table::print(
@@ -96,10 +102,10 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         many_mb.shown(1)
     );
     let targets = [
-        RATE.judge(framed.median(), 2),
-        LOGGED_RATE.judge(logged.median(), 2),
-        OF_AWK.judge(lines.median() / awk.median(), 2),
-        MEMORY.judge(many_mb.median() / few_mb.median(), 2),
+        RATE_TARGET.check_and_print(framed.median(), 2),
+        LOGGED_RATE_TARGET.check_and_print(logged.median(), 2),
+        AWK_RATIO_TARGET.check_and_print(lines.median() / awk.median(), 2),
+        MEMORY_GROWTH_TARGET.check_and_print(many_mb.median() / few_mb.median(), 2),
     ];
     Ok(json!({
         "targets": targets,

@@ -2,10 +2,10 @@
 //! and the steps computed twice are counted. The kernel counts its steps itself.
 
 use crate::error::BenchError;
-use crate::random::Random;
+use crate::random::XorShiftRng;
 use crate::runner;
-use crate::target::Target;
-use crate::{Setting, table};
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -19,42 +19,43 @@ use std::time::Duration;
 const KILLS: u64 = 20;
 const SUBTASKS: u64 = 32;
 const STEPS: u64 = 500;
-const INTERVAL: u64 = 50;
-const TARGET: Target = Target::at_most("steps computed twice a kill", INTERVAL as f64);
+const CHECKPOINT_INTERVAL: u64 = 50;
+const REPEATED_STEPS_TARGET: BenchTarget =
+    BenchTarget::at_most("steps computed twice a kill", CHECKPOINT_INTERVAL as f64);
 const DEADLINE: Duration = Duration::from_secs(120);
 /// The longest pause between two kills; half of it on average.
 const PAUSE_MAX_MS: u64 = 500;
 
-struct Files {
+struct KillRunFiles {
     events: PathBuf,
     merged: PathBuf,
     counts: PathBuf,
 }
 
-impl Files {
-    fn new(setting: &Setting, name: &str) -> Result<Self, BenchError> {
-        let dir = setting.dir.join(name);
+impl KillRunFiles {
+    fn new(settings: &BenchSettings, name: &str) -> Result<Self, BenchError> {
+        let dir = settings.dir.join(name);
         let counts = dir.join("counts");
         fs::create_dir_all(&counts).map_err(BenchError::io("make", &counts))?;
         Ok(Self { events: dir.join("events.jsonl"), merged: dir.join("merged"), counts })
     }
 
-    fn command(&self, setting: &Setting) -> Result<Command, BenchError> {
+    fn command(&self, settings: &BenchSettings) -> Result<Command, BenchError> {
         let this = std::env::current_exe().map_err(BenchError::io("find", "this program".as_ref()))?;
         let mut json = std::ffi::OsString::from("--json=");
         json.push(&self.events);
         let mut merge = std::ffi::OsString::from("concat:");
         merge.push(&self.merged);
-        let mut command = Command::new(setting.dcrun()?);
+        let mut command = Command::new(settings.dcrun()?);
         command
             .args(["-q", "-n", &SUBTASKS.to_string(), "--restarts", &KILLS.to_string()])
             .arg(json)
             .arg("--merge")
             .arg(merge)
             .arg(this)
-            .args(["step", &STEPS.to_string(), &INTERVAL.to_string()])
+            .args(["step", &STEPS.to_string(), &CHECKPOINT_INTERVAL.to_string()])
             .arg(&self.counts)
-            .env("XDG_STATE_HOME", &setting.dir);
+            .env("XDG_STATE_HOME", &settings.dir);
         Ok(command)
     }
 
@@ -91,7 +92,7 @@ fn is_kernel(pid: i32, counts: &Path) -> bool {
 }
 
 /// Kills ranks at random until there were enough kills, or the run has ended.
-fn kill_ranks(files: &Files, mut random: Random, over: &AtomicBool) -> u64 {
+fn kill_ranks(files: &KillRunFiles, mut random: XorShiftRng, over: &AtomicBool) -> u64 {
     let mut kills = 0;
     while kills < KILLS {
         std::thread::sleep(Duration::from_millis(random.below(PAUSE_MAX_MS)));
@@ -106,17 +107,18 @@ fn kill_ranks(files: &Files, mut random: Random, over: &AtomicBool) -> u64 {
     kills
 }
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let seed = Random::fresh_seed();
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let seed = XorShiftRng::fresh_seed();
     println!(
-        "{KILLS} random SIGKILLs (seed {seed}) in {SUBTASKS} subtasks of {STEPS} steps, a checkpoint every {INTERVAL}:"
+        "{KILLS} random SIGKILLs (seed {seed}) in {SUBTASKS} subtasks of {STEPS} steps, a checkpoint every {CHECKPOINT_INTERVAL}:"
     );
-    let (calm, killed) = (Files::new(setting, "undisturbed")?, Files::new(setting, "killed")?);
-    let calm_s = runner::took(&mut calm.command(setting)?, DEADLINE)?.as_secs_f64();
+    let (calm, killed) =
+        (KillRunFiles::new(settings, "undisturbed")?, KillRunFiles::new(settings, "killed")?);
+    let calm_s = runner::took(&mut calm.command(settings)?, DEADLINE)?.as_secs_f64();
     let over = AtomicBool::new(false);
     let (took, kills) = std::thread::scope(|scope| {
-        let killer = scope.spawn(|| kill_ranks(&killed, Random::new(seed), &over));
-        let took = killed.command(setting).and_then(|mut command| runner::took(&mut command, DEADLINE));
+        let killer = scope.spawn(|| kill_ranks(&killed, XorShiftRng::new(seed), &over));
+        let took = killed.command(settings).and_then(|mut command| runner::took(&mut command, DEADLINE));
         over.store(true, Ordering::Relaxed);
         (took, killer.join().unwrap_or(0))
     });
@@ -137,7 +139,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
             row("killed", killed_s, kills, twice, if same { "the same" } else { "DIFFERENT" }),
         ],
     );
-    let target = TARGET.judge(per_kill, 1);
+    let target = REPEATED_STEPS_TARGET.check_and_print(per_kill, 1);
     Ok(json!({
         "targets": [target],
         "seed": seed,
@@ -145,7 +147,7 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         "same_bytes": same,
         "steps_twice": twice,
         "steps_twice_a_kill": per_kill,
-        "checkpoint_interval_steps": INTERVAL,
+        "checkpoint_interval_steps": CHECKPOINT_INTERVAL,
         "undisturbed_s": calm_s,
         "killed_s": killed_s,
     }))

@@ -1,12 +1,12 @@
 //! The first and the third run with `--split learned`, beside a run on the true weights, for a kernel whose polar cells
 //! are five times as expensive; and what `--mpi-time` adds to a call.
 
-use super::mpi::{DEADLINE, compile, dcrun, numbers};
+use super::mpi::{DEADLINE, compile, dcrun, run_and_parse_numbers};
 use super::split::read_mask;
 use super::start::find;
 use crate::error::BenchError;
-use crate::target::Target;
-use crate::{Setting, runner, table};
+use crate::target::BenchTarget;
+use crate::{BenchSettings, runner, table};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
@@ -15,22 +15,26 @@ const MPICC: &str = "mpicc.openmpi";
 /// The time of each rank in an ideal split.
 const IDEAL_NS: u64 = 4_000_000_000;
 
-const THIRD: Target = Target::at_most("the third run, of the time on the true weights", 1.05);
-const PREDICTED: Target = Target::at_most("error of its prediction, %", 10.0);
-const OVERHEAD: Target = Target::at_most("--mpi-time with a call every 20 µs, % of the time", 1.0);
+const THIRD_RUN_TARGET: BenchTarget =
+    BenchTarget::at_most("the third run, of the time on the true weights", 1.05);
+const PREDICTION_ERROR_TARGET: BenchTarget = BenchTarget::at_most("error of its prediction, %", 10.0);
+const MPI_TIME_OVERHEAD_TARGET: BenchTarget =
+    BenchTarget::at_most("--mpi-time with a call every 20 µs, % of the time", 1.0);
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let plain = series(setting, ("cc", ""), 64)?;
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let plain = measure_run_series(settings, ("cc", ""), 64)?;
     if find(MPICC).is_none() {
         println!("an MPI job: {MPICC} is not installed");
         return Ok(json!({ "plain": plain }));
     }
-    Ok(json!({ "plain": plain, "mpi": series(setting, (MPICC, "-DMPI"), 16)?, "calls": calls(setting)? }))
+    Ok(
+        json!({ "plain": plain, "mpi": measure_run_series(settings, (MPICC, "-DMPI"), 16)?, "calls": measure_call_overhead(settings)? }),
+    )
 }
 
 /// Writes the cost of each cell as a PGM; returns its sum.
-fn true_weights(setting: &Setting, file: &Path) -> Result<u64, BenchError> {
-    let mask = read_mask(setting)?;
+fn write_true_weights(settings: &BenchSettings, file: &Path) -> Result<u64, BenchError> {
+    let mask = read_mask(settings)?;
     let (nx, ny) = (mask.nx(), mask.ny());
     let weight = |x, y| u8::from(mask.is_effective(x, y)) * if 6 * y < ny || 6 * y >= 5 * ny { 5 } else { 1 };
     let weights: Vec<u8> = (0..ny).flat_map(|y| (0..nx).map(move |x| weight(x, y))).collect();
@@ -39,15 +43,19 @@ fn true_weights(setting: &Setting, file: &Path) -> Result<u64, BenchError> {
     Ok(weights.into_iter().map(u64::from).sum())
 }
 
-fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Result<Value, BenchError> {
-    let program = compile(compiler, "uneven", flag, setting)?;
-    let (weights, events) = (setting.dir.join("true.pgm"), setting.dir.join("events"));
-    let cell_ns = IDEAL_NS * ranks / true_weights(setting, &weights)?;
+fn measure_run_series(
+    settings: &BenchSettings,
+    (compiler, flag): (&str, &str),
+    ranks: u64,
+) -> Result<Value, BenchError> {
+    let program = compile(compiler, "uneven", flag, settings)?;
+    let (weights, events) = (settings.dir.join("true.pgm"), settings.dir.join("events"));
+    let cell_ns = IDEAL_NS * ranks / write_true_weights(settings, &weights)?;
     let run = |domain: &Path, split: &str| {
-        let mut command = Command::new(setting.dcrun()?);
+        let mut command = Command::new(settings.dcrun()?);
         command
             .args(["-q", "--local", "--oversubscribe", "--mpi-time", "-i", "none"])
-            .env("XDG_STATE_HOME", &setting.dir);
+            .env("XDG_STATE_HOME", &settings.dir);
         command
             .args(["-n", &ranks.to_string(), "--split", split])
             .arg(format!("--json={}", events.display()));
@@ -61,7 +69,7 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
         let number = |name: &str| report[name].as_f64().unwrap_or(f64::NAN);
         Ok::<_, BenchError>([number("wall_ns") / 1e9, number("predicted_ns") / 1e9, number("balance_time")])
     };
-    let mask = &setting.mask;
+    let mask = &settings.mask;
     let runs = [
         run(mask, "learned")?,
         run(mask, "learned")?,
@@ -79,20 +87,23 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
     let rows: Vec<_> =
         ["first run", "second run", "third run", "true weights"].into_iter().zip(runs).map(row).collect();
     table::print(&["", "s", "of true weights", "balance in time"], &rows);
-    let targets = [THIRD.judge(third / best, 3), PREDICTED.judge(100.0 * (predicted / third - 1.0).abs(), 1)];
+    let targets = [
+        THIRD_RUN_TARGET.check_and_print(third / best, 3),
+        PREDICTION_ERROR_TARGET.check_and_print(100.0 * (predicted / third - 1.0).abs(), 1),
+    ];
     Ok(json!({ "targets": targets, "first_s": first, "third_s": third, "true_weights_s": best }))
 }
 
 /// Measures the overhead of `--mpi-time` as CPU time in a loop of calls, because 1 % is below the noise between two
 /// whole runs.
-fn calls(setting: &Setting) -> Result<Value, BenchError> {
-    let program = compile(MPICC, "calls", "", setting)?;
+fn measure_call_overhead(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let program = compile(MPICC, "calls", "", settings)?;
     let call_ns = |options: &[&str]| {
-        let said = numbers(dcrun(setting)?.args(options).arg(&program))?;
-        Ok::<_, BenchError>(said.first().copied().unwrap_or(f64::NAN))
+        let output = run_and_parse_numbers(dcrun(settings)?.args(options).arg(&program))?;
+        Ok::<_, BenchError>(output.first().copied().unwrap_or(f64::NAN))
     };
     let (bare, timed) = (call_ns(&[])?, call_ns(&["--mpi-time"])?);
     println!("MPI_Barrier on one rank: {bare:.0} ns, with --mpi-time {timed:.0} ns");
-    let target = OVERHEAD.judge(100.0 * (timed - bare) / 20_000.0, 2);
+    let target = MPI_TIME_OVERHEAD_TARGET.check_and_print(100.0 * (timed - bare) / 20_000.0, 2);
     Ok(json!({ "targets": [target], "bare_ns": bare, "timed_ns": timed }))
 }

@@ -2,58 +2,65 @@
 //! own process pool.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, machine, runner, table};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, machine, runner, table};
 use serde_json::{Value, json};
 use std::process::Command;
 use std::time::Duration;
 
 const SUBTASKS: &str = "200";
 const ROUNDS: usize = 7;
-const TARGET: Target = Target::at_most("time with dc_next of the pool's", 2.0);
+const POOL_RATIO_TARGET: BenchTarget = BenchTarget::at_most("time with dc_next of the pool's", 2.0);
 const DEADLINE: Duration = Duration::from_secs(300);
 
-const EACH: &str = "import numpy, os\nprint(numpy.sqrt(int(os.environ['DC_SUBTASK'])))";
-const STAYS: &str = "import numpy, dcspool\nwhile dcspool.next():\n    print(numpy.sqrt(dcspool.subtask()))";
-const POOL: &str = "import concurrent.futures as futures, sys
+const PROCESS_PER_SUBTASK_SCRIPT: &str = "import numpy, os\nprint(numpy.sqrt(int(os.environ['DC_SUBTASK'])))";
+const PERSISTENT_WORKER_SCRIPT: &str =
+    "import numpy, dcspool\nwhile dcspool.next():\n    print(numpy.sqrt(dcspool.subtask()))";
+const PROCESS_POOL_SCRIPT: &str = "import concurrent.futures, sys
 def task(n):
     import numpy
     return float(numpy.sqrt(n))
 with futures.ProcessPoolExecutor(int(sys.argv[2])) as pool:
     print(*pool.map(task, range(int(sys.argv[1]))), sep='\\n')";
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let has_numpy =
         |python: &&str| runner::took(Command::new(python).args(["-c", "import numpy"]), DEADLINE).is_ok();
     let python = ["python3", "/usr/bin/python3"].into_iter().find(has_numpy).unwrap_or("python3");
-    let (dcrun, cpus) = (setting.dcrun()?, machine::allowed_cpus().to_string());
+    let (dcrun, cpus) = (settings.dcrun()?, machine::allowed_cpus().to_string());
     println!("{SUBTASKS} Python subtasks that import numpy, on {cpus} CPUs:");
     let by_dcrun = |kernel: &str| {
         let mut command = Command::new(&dcrun);
         command.args(["-q", "-n", SUBTASKS, "--bind", "thread", python, "-c", kernel]);
-        command.env("XDG_STATE_HOME", &setting.dir).env("DC_LIB", dcrun.with_file_name("libdcspool.so"));
+        command.env("XDG_STATE_HOME", &settings.dir).env("DC_LIB", dcrun.with_file_name("libdcspool.so"));
         command.env("PYTHONPATH", concat!(env!("CARGO_MANIFEST_DIR"), "/../python"));
-        command.env("PYTHONPYCACHEPREFIX", &setting.dir);
+        command.env("PYTHONPYCACHEPREFIX", &settings.dir);
         runner::took(&mut command, DEADLINE).map(|took| took.as_secs_f64())
     };
-    let (mut stays, mut pool) = (Vec::new(), Vec::new());
+    let (mut persistent, mut pool) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        stays.push(by_dcrun(STAYS)?);
+        persistent.push(by_dcrun(PERSISTENT_WORKER_SCRIPT)?);
         let mut command = Command::new(python);
-        command.args(["-c", POOL, SUBTASKS, &cpus]).env("PYTHONPYCACHEPREFIX", &setting.dir);
+        command.args(["-c", PROCESS_POOL_SCRIPT, SUBTASKS, &cpus]).env("PYTHONPYCACHEPREFIX", &settings.dir);
         pool.push(runner::took(command.env("OMP_NUM_THREADS", "1"), DEADLINE)?.as_secs_f64());
     }
-    let (each, stays, pool) = (by_dcrun(EACH)?, Sample::new(stays).median(), Sample::new(pool).median());
+    let (each, persistent, pool) = (
+        by_dcrun(PROCESS_PER_SUBTASK_SCRIPT)?,
+        SortedSample::new(persistent).median(),
+        SortedSample::new(pool).median(),
+    );
     let row =
         |name: &str, took: f64| vec![name.to_owned(), format!("{took:.3}"), format!("{:.2}", took / pool)];
     table::print(
         &["", "s", "of the pool's"],
         &[
             row("ProcessPoolExecutor", pool),
-            row("dcrun, with dc_next", stays),
+            row("dcrun, with dc_next", persistent),
             row("dcrun, a process each", each),
         ],
     );
-    Ok(json!({ "targets": [TARGET.judge(stays / pool, 2)], "pool_s": pool, "next_s": stays, "each_s": each }))
+    Ok(
+        json!({ "targets": [POOL_RATIO_TARGET.check_and_print(persistent / pool, 2)], "pool_s": pool, "next_s": persistent, "each_s": each }),
+    )
 }

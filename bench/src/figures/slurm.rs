@@ -1,10 +1,10 @@
 //! dc beside Slurm's own ways, on a real Slurm of four nodes on this machine. `slurm.sh` takes the measurements.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, table};
-use dc_integration::slurm::{By, Slurm};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
+use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
@@ -23,17 +23,20 @@ const ROWS: [(&str, &str, bool); 9] = [
     ("pmix", "shallow by srun --mpi=pmix", false),
 ];
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    setting.dcrun()?;
-    let bin = setting.bin.canonicalize().map_err(BenchError::io("find", &setting.bin))?;
-    dc_integration::commands::use_built(&bin);
-    let Some(slurm) = Slurm::start("dc beside Slurm", By::Parents, 4, "") else { return Ok(Value::Null) };
-    slurm.script("measure", include_str!("slurm.sh"));
-    let sizes = if setting.quick { "200 20 2" } else { "10000 200 5" };
-    let said = slurm.sh(&format!("./measure all {sizes}")).start().finish_within(DEADLINE).ends_with(0).out;
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    settings.dcrun()?;
+    let bin = settings.bin.canonicalize().map_err(BenchError::io("find", &settings.bin))?;
+    dc_integration::commands::use_prebuilt(&bin);
+    let Some(slurm) = SlurmCluster::start("dc beside Slurm", SlurmProctrack::Parents, 4, "") else {
+        return Ok(Value::Null);
+    };
+    slurm.write_script("measure", include_str!("slurm.sh"));
+    let sizes = if settings.quick { "200 20 2" } else { "10000 200 5" };
+    let output =
+        slurm.sh(&format!("./measure all {sizes}")).start().finish_within(DEADLINE).assert_status(0).stdout;
     let column = |name: &str, index: usize| {
-        let lines = said.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        Sample::new(lines.filter_map(|line| line.split(' ').nth(index)?.parse().ok()).collect())
+        let lines = output.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        SortedSample::new(lines.filter_map(|line| line.split(' ').nth(index)?.parse().ok()).collect())
     };
     let each = |name: &str| column(name, 1).median() / column(name, 0).median();
 
@@ -54,9 +57,12 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
     }
     table::print(&["", "seconds", "measured", "their RPCs"], &rows);
     let targets = [
-        Target::at_most("RPCs of slurmctld for dcrun", 15.0).judge(column("dcrun", 2).max(), 0),
-        Target::at_most("first rank / srun -N4 true", 2.0).judge(each("first") / each("srun"), 2),
-        Target::at_least("rate of dcbatch's array / Slurm's", 10.0).judge(each("array") / each("dcbatch"), 1),
+        BenchTarget::at_most("RPCs of slurmctld for dcrun", 15.0)
+            .check_and_print(column("dcrun", 2).max(), 0),
+        BenchTarget::at_most("first rank / srun -N4 true", 2.0)
+            .check_and_print(each("first") / each("srun"), 2),
+        BenchTarget::at_least("rate of dcbatch's array / Slurm's", 10.0)
+            .check_and_print(each("array") / each("dcbatch"), 1),
     ];
     all.insert("targets".to_owned(), json!(targets));
     Ok(Value::Object(all))

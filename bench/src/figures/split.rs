@@ -1,30 +1,30 @@
 //! Balance of the split of the 0.25 degree mask, and its time. Each split is first verified.
 
 use crate::error::BenchError;
-use crate::statistics::Sample;
-use crate::target::Target;
-use crate::{Setting, table};
+use crate::statistics::SortedSample;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
 use dc_domain::Domain;
-use dcsched_core::partition::{Piece, split};
+use dcsched_core::partition::{DomainBlock, split};
 use serde_json::{Value, json};
 use std::time::Instant;
 
 /// Number of blocks, and the promised balance (most expensive block divided by the mean).
-const SPLITS: [(u32, Target); 2] = [
-    (64, Target::at_most("max/mean of 64 blocks", 1.008)),
-    (256, Target::at_most("max/mean of 256 blocks", 1.02)),
+const SPLITS: [(u32, BenchTarget); 2] = [
+    (64, BenchTarget::at_most("max/mean of 64 blocks", 1.008)),
+    (256, BenchTarget::at_most("max/mean of 256 blocks", 1.02)),
 ];
-const TIME: Target = Target::at_most("the slower one, ms (median)", 100.0);
+const SPLIT_TIME_TARGET: BenchTarget = BenchTarget::at_most("the slower one, ms (median)", 100.0);
 
-pub fn read_mask(setting: &Setting) -> Result<Domain, BenchError> {
-    let bytes = std::fs::read(&setting.mask).map_err(BenchError::io("read", &setting.mask))?;
+pub fn read_mask(settings: &BenchSettings) -> Result<Domain, BenchError> {
+    let bytes = std::fs::read(&settings.mask).map_err(BenchError::io("read", &settings.mask))?;
     Domain::read(&bytes)
-        .map_err(|error| BenchError::Mask { path: setting.mask.clone(), why: error.to_string() })
+        .map_err(|error| BenchError::Mask { path: settings.mask.clone(), why: error.to_string() })
 }
 
 /// Checks that the blocks do not overlap and contain every effective cell.
-fn check(domain: &Domain, pieces: &[Piece]) -> Result<(), BenchError> {
-    let mut seen = vec![false; domain.block().area() as usize];
+fn check_blocks(domain: &Domain, pieces: &[DomainBlock]) -> Result<(), BenchError> {
+    let mut seen = vec![false; domain.full_block().area() as usize];
     let mut cells = 0;
     for piece in pieces {
         let b = piece.block;
@@ -43,27 +43,27 @@ fn check(domain: &Domain, pieces: &[Piece]) -> Result<(), BenchError> {
         }
         cells += here;
     }
-    if cells == domain.effective() {
+    if cells == domain.effective_cells() {
         return Ok(());
     }
-    Err(BenchError::Split(format!("{cells} of {} cells are in blocks", domain.effective())))
+    Err(BenchError::Split(format!("{cells} of {} cells are in blocks", domain.effective_cells())))
 }
 
-pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
-    let domain = read_mask(setting)?;
-    println!("split of {} ({} x {}):", setting.mask.display(), domain.nx(), domain.ny());
+pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
+    let domain = read_mask(settings)?;
+    println!("split of {} ({} x {}):", settings.mask.display(), domain.nx(), domain.ny());
     let (mut rows, mut values, mut seen, mut slowest_ms) = (Vec::new(), Vec::new(), Vec::new(), 0.0f64);
     for (parts, promised) in SPLITS {
         let pieces = split(&domain, parts);
-        check(&domain, &pieces)?;
+        check_blocks(&domain, &pieces)?;
         let dearest = pieces.iter().map(|piece| piece.cells).max().unwrap_or(0);
-        let balance = dearest as f64 * pieces.len() as f64 / domain.effective() as f64;
-        let times = (0..setting.repeats(9)).map(|_| {
+        let balance = dearest as f64 * pieces.len() as f64 / domain.effective_cells() as f64;
+        let times = (0..settings.repeats(9)).map(|_| {
             let start = Instant::now();
             std::hint::black_box(split(std::hint::black_box(&domain), parts));
             start.elapsed().as_secs_f64() * 1e3
         });
-        let times = Sample::new(times.collect());
+        let times = SortedSample::new(times.collect());
         rows.push(vec![
             format!("{parts} blocks: {} made", pieces.len()),
             format!("{balance:.4}"),
@@ -76,7 +76,8 @@ pub fn measure(setting: &Setting) -> Result<Value, BenchError> {
         values.push(json!({ "parts": parts, "blocks": blocks, "balance": balance, "split_ms": ms }));
     }
     table::print(&["", "max/mean", "ms"], &rows);
-    let mut targets: Vec<Value> = seen.iter().map(|(target, balance)| target.judge(*balance, 4)).collect();
-    targets.push(TIME.judge(slowest_ms, 1));
+    let mut targets: Vec<Value> =
+        seen.iter().map(|(target, balance)| target.check_and_print(*balance, 4)).collect();
+    targets.push(SPLIT_TIME_TARGET.check_and_print(slowest_ms, 1));
     Ok(json!({ "targets": targets, "splits": values }))
 }

@@ -1,14 +1,17 @@
 //! The core of the cluster's scheduler with simulated nodes and no disk: measures the cost of its decisions,
 //! in a process of its own, so that its memory can be measured.
 
-use crate::statistics::Sample;
-use dc_model::cluster::Wants;
-use dc_model::cluster::node::Incarnation;
+use crate::statistics::SortedSample;
+use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::node::NodeIncarnation;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId, Topology};
-use dcsched::daemon::HugePages;
-use dcsched_core::cluster::{Action, Cluster, Config, Event, JobId, NodeId, Registration, Submission, Told};
-use dcsched_core::job::{JobSpec, Need};
+use dcsched::daemon::HugePageCollapser;
+use dcsched_core::cluster::{
+    Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
+    NodeRegistration,
+};
+use dcsched_core::job::{JobSpec, SubtaskNeed};
 use nix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -20,7 +23,7 @@ pub const NODES: u32 = 1000;
 pub const CORES: u32 = 128;
 
 /// Reports handled between two syncs of the journal.
-const REPORTS_A_SYNC: u64 = 16;
+const REPORTS_PER_SYNC: u64 = 16;
 /// The run time reported for each subtask, in ns.
 const RAN_NS: u64 = 1_000_000_000;
 
@@ -43,16 +46,17 @@ fn record(subtasks: u64) -> Arc<[u8]> {
     bytes.into()
 }
 
-fn spec_of(_: &Wants, record: &[u8]) -> Option<JobSpec> {
+fn spec_of(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
     let subtasks = u64::from_le_bytes(record.get(..8)?.try_into().ok()?);
-    let need = |n: u64| Need { cells: 1000 + n.wrapping_mul(2_654_435_761) % 9000, cores: 1, mem_bytes: 0 };
+    let need =
+        |n: u64| SubtaskNeed { cells: 1000 + n.wrapping_mul(2_654_435_761) % 9000, cores: 1, mem_bytes: 0 };
     let ranks = subtasks.min(u64::from(NODES * CORES)) as u32;
     let none = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
     let plain = JobSpec::plain((0..subtasks).map(need).collect(), ranks);
-    Some(JobSpec { topology: none, releases: true, ..plain })
+    Some(JobSpec { topology: none, releases_cores: true, ..plain })
 }
 
-struct World {
+struct DecisionBench {
     core: Cluster,
     now_ns: u64,
     seq: u64,
@@ -61,17 +65,17 @@ struct World {
     uuids: BTreeMap<JobId, JobUuid>,
     ended: u64,
     records: u64,
-    out: Vec<Action>,
+    actions: Vec<ClusterAction>,
     steps_ms: Vec<f32>,
     /// Huge pages are used as in the daemon.
-    huge_pages: HugePages,
+    huge_pages: HugePageCollapser,
 }
 
-impl World {
+impl DecisionBench {
     fn new() -> Self {
-        let config = Config { client_lost_ns: u64::MAX, ..Config::default() };
+        let config = ClusterConfig { client_lost_ns: u64::MAX, ..ClusterConfig::default() };
         Self {
-            core: Cluster::new(config).with_specs(spec_of),
+            core: Cluster::new(config).with_spec_decoder(spec_of),
             now_ns: 0,
             seq: 0,
             wants_sync: false,
@@ -79,25 +83,25 @@ impl World {
             uuids: BTreeMap::new(),
             ended: 0,
             records: 0,
-            out: Vec::new(),
+            actions: Vec::new(),
             steps_ms: Vec::new(),
-            huge_pages: HugePages::from_here(),
+            huge_pages: HugePageCollapser::from_current_heap_end(),
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: ClusterEvent) {
         let start = cpu_ns();
-        self.core.step(self.now_ns, event, &mut self.out);
+        self.core.step(self.now_ns, event, &mut self.actions);
         self.steps_ms.push((cpu_ns() - start) as f32 / 1e6);
-        for action in self.out.drain(..) {
+        for action in self.actions.drain(..) {
             match action {
-                Action::Append { seq, .. } => (self.seq, self.records) = (seq, self.records + 1),
-                Action::Sync => self.wants_sync = true,
-                Action::Accepted { job, uuid, .. } => drop(self.uuids.insert(job, uuid)),
-                Action::Launch { node, job, subtask, attempt, .. } => {
+                ClusterAction::Append { seq, .. } => (self.seq, self.records) = (seq, self.records + 1),
+                ClusterAction::Sync => self.wants_sync = true,
+                ClusterAction::Accepted { job, uuid, .. } => drop(self.uuids.insert(job, uuid)),
+                ClusterAction::Launch { node, job, subtask, attempt, .. } => {
                     self.running.push((node, job, subtask, attempt));
                 }
-                Action::Ended { .. } => self.ended += 1,
+                ClusterAction::Ended { .. } => self.ended += 1,
                 _ => {}
             }
         }
@@ -105,19 +109,19 @@ impl World {
 
     /// Simulates the journal's sync: everything decided becomes durable, as long as a sync is requested.
     fn sync(&mut self) {
-        self.huge_pages.follow();
+        self.huge_pages.collapse_new_pages();
         while std::mem::take(&mut self.wants_sync) {
             let seq = self.seq;
-            self.step(Event::Durable { seq });
+            self.step(ClusterEvent::Durable { seq });
         }
     }
 
     /// Statistics of the steps since the last call; `count` is the number of items they handled.
-    fn told(&mut self, count: u64) -> Value {
+    fn take_statistics(&mut self, count: u64) -> Value {
         let mib = resident_mib();
         let steps: Vec<f64> = std::mem::take(&mut self.steps_ms).into_iter().map(f64::from).collect();
         let us = steps.iter().sum::<f64>() * 1000.0 / count as f64;
-        let steps = Sample::new(steps);
+        let steps = SortedSample::new(steps);
         let [p50, p99, p999] = [50.0, 99.0, 99.9].map(|percent| steps.percentile(percent));
         json!({ "us": us, "p50_ms": p50, "p99_ms": p99, "p999_ms": p999, "max_ms": steps.max(), "mib": mib })
     }
@@ -125,7 +129,7 @@ impl World {
     /// CPU time of a snapshot in the scheduler's main loop.
     fn snapshot_ms(&self) -> f64 {
         let start = cpu_ns();
-        let state = self.core.state();
+        let state = self.core.snapshot();
         let ms = (cpu_ns() - start) as f64 / 1e6;
         drop(state);
         ms
@@ -133,13 +137,16 @@ impl World {
 
     fn submit(&mut self, jobs: u64, subtasks: u64) {
         for number in 1..=jobs {
-            let (wants, record) = (Wants { detached: true, ..Wants::default() }, record(subtasks));
+            let (resource_request, record) =
+                (ResourceRequest { detached: true, ..ResourceRequest::default() }, record(subtasks));
             let mut uuid = [0; 16];
             uuid[..8].copy_from_slice(&number.to_be_bytes());
-            let Some(told) = spec_of(&wants, &record).map(Told::of) else { continue };
-            let (uuid, key, wants) = (JobUuid(uuid), uuid, Box::new(wants));
-            let job = Box::new(Submission { uuid, key, uid: 1, wants, record, told });
-            self.step(Event::Submit { request: number, job });
+            let Some(decoded) = spec_of(&resource_request, &record).map(DecodedSubmission::from_spec) else {
+                continue;
+            };
+            let (uuid, key, resource_request) = (JobUuid(uuid), uuid, Box::new(resource_request));
+            let job = Box::new(JobSubmission { uuid, key, uid: 1, resource_request, record, decoded });
+            self.step(ClusterEvent::Submit { request: number, job });
             if number % 100 == 0 {
                 self.sync();
             }
@@ -149,16 +156,16 @@ impl World {
 
     fn register(&mut self) {
         for number in 1..=NODES {
-            self.step(Event::Registered(Box::new(Registration {
+            self.step(ClusterEvent::Registered(Box::new(NodeRegistration {
                 name: format!("n{number}"),
-                incarnation: Incarnation { boot: [1; 16], start: 1, home: [1; 16] },
-                up_ns: 0,
+                incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
+                uptime_ns: 0,
                 topology: Topology::uniform(CORES, 16, 64),
                 speed_permille: 0,
                 memory_max_bytes: 0,
                 devices: Vec::new(),
             })));
-            self.step(Event::Settled { node: number });
+            self.step(ClusterEvent::ListingComplete { node: number });
             if number % 10 == 0 {
                 self.sync();
             }
@@ -182,14 +189,14 @@ impl World {
                 checkpoint: None,
                 progress_cells: 0,
                 result: None,
-                memory_short: false,
+                oom_seen: false,
                 usage: Default::default(),
             });
             let Some(job) = self.uuids.get(&job).copied() else { continue };
             done += 1;
             self.now_ns += RAN_NS / u64::from(NODES * CORES);
-            self.step(Event::Report { node, job, starter: 1, seq: done, report });
-            if done.is_multiple_of(REPORTS_A_SYNC) || self.running.is_empty() {
+            self.step(ClusterEvent::StarterReport { node, job, starter: 1, seq: done, report });
+            if done.is_multiple_of(REPORTS_PER_SYNC) || self.running.is_empty() {
                 self.sync();
             }
         }
@@ -198,17 +205,17 @@ impl World {
 }
 
 pub fn run(jobs: u64, subtasks: u64) -> ExitCode {
-    let mut world = World::new();
+    let mut world = DecisionBench::new();
     let mib_before = resident_mib();
-    world.step(Event::Begin);
+    world.step(ClusterEvent::Start);
     world.submit(jobs, subtasks);
-    let submitted = world.told(jobs);
+    let submitted = world.take_statistics(jobs);
     let queued_ms = world.snapshot_ms();
     world.register();
-    let registered = world.told(u64::from(NODES));
+    let registered = world.take_statistics(u64::from(NODES));
     let running_ms = world.snapshot_ms();
     let done = world.run();
-    let ran = world.told(done);
+    let ran = world.take_statistics(done);
     if (done, world.ended) != (jobs * subtasks, jobs) {
         eprintln!("dc-bench decisions: {done} subtasks and {} jobs have ended", world.ended);
         return ExitCode::FAILURE;

@@ -35,7 +35,7 @@ mod tests {
     use crate::clock;
 
     #[test]
-    fn a_note_is_read_as_it_was_written() {
+    fn start_note_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let mut note = [0; NOTE_BYTES];
         let now = clock::monotonic_ns();

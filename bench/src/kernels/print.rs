@@ -11,7 +11,7 @@ const LINE: &[u8; 64] = b"step 0123456789 residual 1.2345678901e-05 time 0.01234
 const WRITE_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub enum Way {
+pub enum PrintMode {
     /// Prints.
     Lines,
     /// Computes.
@@ -21,16 +21,16 @@ pub enum Way {
 }
 
 /// Runs for this time, or until `bytes_max` bytes are printed.
-pub fn run(way: Way, time: Duration, bytes_max: u64) -> ExitCode {
+pub fn run(way: PrintMode, time: Duration, bytes_max: u64) -> ExitCode {
     let start = Instant::now();
     match way {
-        Way::Nothing => {}
-        Way::Spin => {
+        PrintMode::Nothing => {}
+        PrintMode::Spin => {
             while start.elapsed() < time {
                 std::hint::spin_loop();
             }
         }
-        Way::Lines => {
+        PrintMode::Lines => {
             let lines = LINE.repeat(WRITE_BYTES / LINE.len());
             let mut printed = 0;
             let Ok(stdout) = std::io::stdout().as_fd().try_clone_to_owned() else { return ExitCode::FAILURE };

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 /// Sleeps `ns` for each cell; the number of cells is the argument, else DC_CELLS.
 pub fn run(ns: u64, cells: Option<u64>) -> ExitCode {
-    let told = || std::env::var("DC_CELLS").ok()?.parse().ok();
-    match cells.or_else(told).and_then(|cells| cells.checked_mul(ns)) {
+    let from_env = || std::env::var("DC_CELLS").ok()?.parse().ok();
+    match cells.or_else(from_env).and_then(|cells| cells.checked_mul(ns)) {
         Some(total_ns) => {
             std::thread::sleep(Duration::from_nanos(total_ns));
             ExitCode::SUCCESS

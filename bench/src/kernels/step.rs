@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// How long a step takes.
-const STEP: Duration = Duration::from_millis(1);
+const STEP_DURATION: Duration = Duration::from_millis(1);
 
 /// Runs `steps` steps with a checkpoint every `interval`; the files with the counts are in `counts`.
 pub fn run(steps: u64, interval: u64, counts: &Path) -> ExitCode {
@@ -33,7 +33,7 @@ fn try_run(steps: u64, interval: u64, counts: &Path) -> Result<(), Box<dyn Error
     let mut state = (u64::from(subtask.0) + 1).to_le_bytes();
     let first = kernel.restore(&mut [RegionMut { id: 1, data: &mut state }])?.unwrap_or(0);
     for step in first + 1..=steps {
-        std::thread::sleep(STEP);
+        std::thread::sleep(STEP_DURATION);
         let mixed = (u64::from_le_bytes(state) ^ step).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         state = (mixed ^ mixed >> 29).to_le_bytes();
         count.write_all(b".")?;

@@ -7,7 +7,7 @@ pub mod times;
 
 use clap::Parser;
 use dc_model::exit;
-use dc_model::shown::plain;
+use dc_model::shown::escape_controls;
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt;
@@ -15,42 +15,42 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 #[derive(Debug)]
-pub enum Failed {
+pub enum CliError {
     /// Writing to standard output failed. `?` turns a bare [`io::Error`] into this.
     Output(io::Error),
     /// Any other error, with a message for the user. The exit status is [`exit::DC_ERROR`].
-    Own(Box<dyn Error + Send + Sync>),
+    Other(Box<dyn Error + Send + Sync>),
     /// An error with this exit status and a one-line message.
-    Status(u8, String),
+    WithStatus(u8, String),
 }
 
-impl Failed {
+impl CliError {
     #[must_use]
-    pub fn own(text: impl Into<String>) -> Self {
-        Self::Own(text.into().into())
+    pub fn message(text: impl Into<String>) -> Self {
+        Self::Other(text.into().into())
     }
 }
 
-impl<E: Error + Send + Sync + 'static> From<E> for Failed {
+impl<E: Error + Send + Sync + 'static> From<E> for CliError {
     fn from(error: E) -> Self {
         let error: Box<dyn Error + Send + Sync> = Box::new(error);
-        error.downcast::<io::Error>().map_or_else(Self::Own, |error| Self::Output(*error))
+        error.downcast::<io::Error>().map_or_else(Self::Other, |error| Self::Output(*error))
     }
 }
 
-impl fmt::Display for Failed {
+impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Output(error) => write!(f, "cannot write to standard output: {error}"),
-            Self::Own(error) => write!(f, "{error}"),
-            Self::Status(_, line) => f.write_str(line),
+            Self::Other(error) => write!(f, "{error}"),
+            Self::WithStatus(_, line) => f.write_str(line),
         }
     }
 }
 
 /// Parses the arguments, or returns the exit code. Help and version go to standard output; errors go to standard error,
 /// with dc's own status.
-pub fn parse<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
+pub fn parse_args<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|error| {
         if !error.use_stderr() {
             let _ = error.print();
@@ -63,37 +63,37 @@ pub fn parse<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) ->
             let what = lines.next().unwrap_or_default();
             let tip = lines
                 .find_map(|line| line.trim().strip_prefix("tip: ").filter(|tip| !tip.starts_with("to pass")));
-            say(name, &format!("{what}; {}", tip.unwrap_or("--help lists the options")));
+            print_error_line(name, &format!("{what}; {}", tip.unwrap_or("--help lists the options")));
         } else {
-            lines.for_each(|line| say(name, line));
+            lines.for_each(|line| print_error_line(name, line));
         }
         ExitCode::from(exit::DC_ERROR)
     })
 }
 
 /// Finishes a command: flushes `out`, reports the error if there is one, and returns the exit code.
-pub fn end(name: &str, out: &mut impl Write, ended: Result<u8, Failed>) -> ExitCode {
-    let flushed = out.flush().map_err(Failed::Output);
+pub fn finish_command(name: &str, out: &mut impl Write, ended: Result<u8, CliError>) -> ExitCode {
+    let flushed = out.flush().map_err(CliError::Output);
     let failed = match ended.and_then(|status| flushed.map(|()| status)) {
         Ok(status) => return ExitCode::from(status),
         Err(failed) => failed,
     };
     let status = match &failed {
         // If the reader closed the pipe, the command ends without a message.
-        Failed::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+        CliError::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             return ExitCode::from(exit::BROKEN_PIPE);
         }
-        Failed::Output(_) | Failed::Own(_) => exit::DC_ERROR,
-        Failed::Status(status, _) => *status,
+        CliError::Output(_) | CliError::Other(_) => exit::DC_ERROR,
+        CliError::WithStatus(status, _) => *status,
     };
     // A configuration file can have several mistakes, one per line.
-    failed.to_string().lines().for_each(|line| say(name, line));
+    failed.to_string().lines().for_each(|line| print_error_line(name, line));
     ExitCode::from(status)
 }
 
 /// Prints one line to standard error, prefixed with the command's name. A write error is ignored.
-pub fn say(name: &str, line: &str) {
-    let _ = writeln!(io::stderr(), "{name}: {}", plain(line));
+pub fn print_error_line(name: &str, line: &str) {
+    let _ = writeln!(io::stderr(), "{name}: {}", escape_controls(line));
 }
 
 #[cfg(test)]
@@ -101,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_of_the_output_is_told_from_others() {
+    fn output_errors_are_distinguished_from_other_errors() {
         let bare = || io::Error::from(io::ErrorKind::BrokenPipe);
-        assert!(matches!(Failed::from(bare()), Failed::Output(_)));
-        assert!(matches!(Failed::from("x".parse::<u8>().unwrap_err()), Failed::Own(_)));
-        let status = |ended| format!("{:?}", end("test", &mut Vec::new(), ended));
-        assert_eq!(status(Err(Failed::Output(bare()))), format!("{:?}", ExitCode::from(exit::BROKEN_PIPE)));
-        assert_eq!(status(Err(Failed::own("x"))), format!("{:?}", ExitCode::from(exit::DC_ERROR)));
-        assert_eq!(status(Err(Failed::Status(7, "x".to_owned()))), format!("{:?}", ExitCode::from(7)));
+        assert!(matches!(CliError::from(bare()), CliError::Output(_)));
+        assert!(matches!(CliError::from("x".parse::<u8>().unwrap_err()), CliError::Other(_)));
+        let status = |ended| format!("{:?}", finish_command("test", &mut Vec::new(), ended));
+        assert_eq!(status(Err(CliError::Output(bare()))), format!("{:?}", ExitCode::from(exit::BROKEN_PIPE)));
+        assert_eq!(status(Err(CliError::message("x"))), format!("{:?}", ExitCode::from(exit::DC_ERROR)));
+        assert_eq!(status(Err(CliError::WithStatus(7, "x".to_owned()))), format!("{:?}", ExitCode::from(7)));
         assert_eq!(status(Ok(3)), format!("{:?}", ExitCode::from(3)));
     }
 }

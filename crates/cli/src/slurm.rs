@@ -1,26 +1,26 @@
 //! Distinguishes a real Slurm from dc's emulation of its variables and commands.
 
-use dc_model::slurm::OWN_JOB;
+use dc_model::slurm::DC_JOB_ID_VARIABLE;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const JOB: &str = "SLURM_JOB_ID";
+const JOB_ID_VARIABLE: &str = "SLURM_JOB_ID";
 
 /// Whether Slurm's variables describe a dc job.
 #[must_use]
 pub fn is_in_dc_job() -> bool {
-    env::var_os(OWN_JOB).is_some_and(|id| Some(id) == env::var_os(JOB))
+    env::var_os(DC_JOB_ID_VARIABLE).is_some_and(|id| Some(id) == env::var_os(JOB_ID_VARIABLE))
 }
 
 #[must_use]
-pub fn is_in_real_job() -> bool {
-    env::var_os(JOB).is_some() && !is_in_dc_job()
+pub fn is_in_real_slurm_job() -> bool {
+    env::var_os(JOB_ID_VARIABLE).is_some() && !is_in_dc_job()
 }
 
 /// Finds the first command of this name on PATH that is not dc's.
 #[must_use]
-pub fn find(name: &str) -> Option<PathBuf> {
+pub fn find_real_command(name: &str) -> Option<PathBuf> {
     let is_real = |file: &PathBuf| file.canonicalize().is_ok_and(|it| it.is_file() && !it.ends_with("dcrun"));
     let path = env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     env::split_paths(&path).map(|directory| directory.join(name)).find(is_real)
@@ -28,6 +28,6 @@ pub fn find(name: &str) -> Option<PathBuf> {
 
 /// Prepares the command that [`find_real_command`] returns. If there is none, running it fails like a missing program.
 #[must_use]
-pub fn command(name: &str) -> Command {
-    Command::new(find(name).unwrap_or_else(|| Path::new("/nonexistent").join(name)))
+pub fn real_command(name: &str) -> Command {
+    Command::new(find_real_command(name).unwrap_or_else(|| Path::new("/nonexistent").join(name)))
 }

@@ -1,9 +1,9 @@
 //! Renders rows as a table that fits the terminal, or is as wide as needed without one. Text from other users is
 //! escaped.
 
-use crate::columns::Column;
+use crate::columns::TableColumn;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width};
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 
 /// The width of the terminal at standard output, in characters.
 fn terminal_width() -> Option<u16> {
@@ -12,11 +12,16 @@ fn terminal_width() -> Option<u16> {
 
 /// Renders a table. Every line ends with a newline.
 #[must_use]
-pub fn draw<R>(columns: &[&Column<R>], rows: &[R], has_header: bool) -> String {
-    draw_in(columns, rows, has_header, terminal_width())
+pub fn render_table<R>(columns: &[&TableColumn<R>], rows: &[R], has_header: bool) -> String {
+    render_with_width(columns, rows, has_header, terminal_width())
 }
 
-fn draw_in<R>(columns: &[&Column<R>], rows: &[R], has_header: bool, width: Option<u16>) -> String {
+fn render_with_width<R>(
+    columns: &[&TableColumn<R>],
+    rows: &[R],
+    has_header: bool,
+    width: Option<u16>,
+) -> String {
     if rows.is_empty() && !has_header {
         return String::new();
     }
@@ -30,7 +35,9 @@ fn draw_in<R>(columns: &[&Column<R>], rows: &[R], has_header: bool, width: Optio
         table.set_header(columns.iter().map(|column| column.name.to_uppercase()).collect::<Vec<_>>());
     }
     for row in rows {
-        table.add_row(columns.iter().map(|column| cell(&(column.text)(row))).collect::<Vec<_>>());
+        table.add_row(
+            columns.iter().map(|column| escape_cell(&(column.format_cell)(row))).collect::<Vec<_>>(),
+        );
     }
     for (column, drawn) in columns.iter().zip(table.column_iter_mut()) {
         drawn.set_padding((0, 2));
@@ -47,24 +54,26 @@ fn draw_in<R>(columns: &[&Column<R>], rows: &[R], has_header: bool, width: Optio
 }
 
 /// Empty cells become a hyphen, so that scripts can count words.
-fn cell(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { shown(text).to_string() }
+fn escape_cell(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { escaped(text).to_string() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const COLUMNS: [Column<(&str, u32)>; 2] =
-        [Column::word("name", |row| row.0.to_owned()), Column::number("cores", |row| row.1.to_string())];
+    const COLUMNS: [TableColumn<(&str, u32)>; 2] = [
+        TableColumn::left_aligned("name", |row| row.0.to_owned()),
+        TableColumn::numeric("cores", |row| row.1.to_string()),
+    ];
 
     fn drawn(rows: &[(&'static str, u32)], has_header: bool, width: Option<u16>) -> String {
         let columns: Vec<_> = COLUMNS.iter().collect();
-        draw_in(&columns, rows, has_header, width)
+        render_with_width(&columns, rows, has_header, width)
     }
 
     #[test]
-    fn numbers_stand_at_the_right_and_nothing_moves_a_terminal() {
+    fn table_right_aligns_numbers_and_escapes_control_codes() {
         let rows = [("n1", 8), ("\u{1b}[2J", 128), ("", 1)];
         assert_eq!(
             drawn(&rows, true, None),

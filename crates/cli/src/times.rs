@@ -4,15 +4,15 @@ use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
 /// The time at which the scheduler was queried, and the local time zone.
 #[derive(Clone, Debug)]
-pub struct Now {
+pub struct ListingTime {
     at: Timestamp,
     zone: TimeZone,
 }
 
-impl Now {
+impl ListingTime {
     /// Returns the current time in the local time zone.
     #[must_use]
-    pub fn here() -> Self {
+    pub fn now_local() -> Self {
         Self { at: Timestamp::now(), zone: TimeZone::system() }
     }
 
@@ -34,13 +34,13 @@ impl Now {
     /// Formats the clock time `ms` ago, without the date if it is today.
     #[must_use]
     pub fn clock_ago(&self, ms: Option<u64>) -> String {
-        self.clock(self.ago(ms))
+        self.format_clock(self.ago(ms))
     }
 
     /// Formats the clock time `ms` from now.
     #[must_use]
     pub fn clock_ahead(&self, ms: Option<u64>) -> String {
-        self.clock(self.ahead(ms))
+        self.format_clock(self.ahead(ms))
     }
 
     /// Formats the time `ms` ago as RFC 3339.
@@ -55,7 +55,7 @@ impl Now {
         self.ahead(ms).map(|at| at.to_string())
     }
 
-    fn clock(&self, at: Option<Timestamp>) -> String {
+    fn format_clock(&self, at: Option<Timestamp>) -> String {
         let Some(at) = at else { return String::new() };
         let (at, now) = (at.to_zoned(self.zone.clone()), self.at.to_zoned(self.zone.clone()));
         let format = if at.date() == now.date() { "%H:%M:%S" } else { "%Y-%m-%dT%H:%M" };
@@ -65,16 +65,16 @@ impl Now {
     /// Formats a Unix time as a clock time, without the date if it is today.
     #[must_use]
     pub fn clock_at(&self, unix_s: i64) -> String {
-        self.clock(Timestamp::from_second(unix_s).ok())
+        self.format_clock(Timestamp::from_second(unix_s).ok())
     }
 
     #[must_use]
-    pub fn long(&self) -> String {
+    pub fn format_date_time(&self) -> String {
         self.at.to_zoned(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
 }
 
-pub fn span(ms: Option<u64>) -> String {
+pub fn format_duration(ms: Option<u64>) -> String {
     let Some(s) = ms.map(|ms| ms / 1000) else { return String::new() };
     let (days, hours, minutes, seconds) = (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60);
     match (days, hours) {
@@ -85,7 +85,7 @@ pub fn span(ms: Option<u64>) -> String {
 }
 
 /// Formats a memory size such as `62.7G`, in the binary units that `--mem` takes.
-pub fn memory(bytes: u64) -> String {
+pub fn format_memory(bytes: u64) -> String {
     let units = ["K", "M", "G", "T", "P"];
     let (mut value, mut unit) = (bytes as f64 / 1024.0, 0);
     while value >= 1000.0 && unit + 1 < units.len() {
@@ -96,8 +96,8 @@ pub fn memory(bytes: u64) -> String {
 }
 
 /// Converts hundredths or thousandths to a decimal number.
-pub fn decimal(value: u32, parts: u32) -> f64 {
-    f64::from(value) / f64::from(parts)
+pub fn fixed_point_to_f64(value: u32, denominator: u32) -> f64 {
+    f64::from(value) / f64::from(denominator)
 }
 
 #[cfg(test)]
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_times_are_local_and_name_another_day() {
+    fn clock_times_are_local_and_dated_unless_today() {
         let zone = TimeZone::posix("CET-1").unwrap();
-        let now = Now { at: "2026-03-01T22:59:00.5Z".parse().unwrap(), zone };
+        let now = ListingTime { at: "2026-03-01T22:59:00.5Z".parse().unwrap(), zone };
         assert_eq!(now.clock_ahead(Some(0)), "23:59:00");
         assert_eq!(now.clock_ago(Some(3_600_000)), "22:59:00");
         assert_eq!(now.clock_ahead(Some(60_000)), "2026-03-02T00:00");
@@ -117,12 +117,15 @@ mod tests {
     }
 
     #[test]
-    fn spans_and_memory() {
-        let said = |s: u64| span(Some(s * 1000));
-        assert_eq!((said(5), said(61), said(3600)), ("0:05".into(), "1:01".into(), "1:00:00".into()));
-        assert_eq!((said(90_061), span(None)), ("1-01:01:01".into(), String::new()));
+    fn durations_and_memory_sizes_are_formatted() {
+        let formatted = |s: u64| format_duration(Some(s * 1000));
         assert_eq!(
-            (memory(0), memory(1 << 30), memory(1023 << 30)),
+            (formatted(5), formatted(61), formatted(3600)),
+            ("0:05".into(), "1:01".into(), "1:00:00".into())
+        );
+        assert_eq!((formatted(90_061), format_duration(None)), ("1-01:01:01".into(), String::new()));
+        assert_eq!(
+            (format_memory(0), format_memory(1 << 30), format_memory(1023 << 30)),
             ("0.0K".into(), "1.0G".into(), "1.0T".into())
         );
     }

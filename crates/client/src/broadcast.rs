@@ -1,10 +1,10 @@
 //! Sends a file to a job's nodes before the job is submitted. The job's record identifies the file by its content.
 
-use crate::nodes::Reach;
+use crate::nodes::NodeConnector;
 use dc_model::cluster::data::NodeAddress;
-use dc_model::cluster::{NodeRow, NodeState, NodeWants};
-use dc_node_client::push::{BroadcastError, Content, broadcast, content};
-use dc_sys::files::{FileError, Op};
+use dc_model::cluster::{NodeRequest, NodeRow, NodeState};
+use dc_node_client::push::{BroadcastError, FileContentId, broadcast, content};
+use dc_sys::files::{FileError, FileOp};
 use std::path::Path;
 
 /// Returns the content hash by which a job's record identifies the file.
@@ -17,14 +17,14 @@ pub fn hash(path: &Path) -> Result<[u8; 32], FileError> {
 ///
 /// # Errors
 /// Fails if the file cannot be read, or no node takes it.
-pub fn send(
+pub fn send_to_nodes(
     path: &Path,
     hash: [u8; 32],
     rows: &[NodeRow],
-    wants: &NodeWants,
-    reach: &dyn Reach,
+    node_request: &NodeRequest,
+    connector: &dyn NodeConnector,
 ) -> Result<Vec<(String, String)>, BroadcastError> {
-    let is_there =
+    let is_reachable =
         |row: &NodeRow| !row.address.is_empty() && !matches!(row.state, NodeState::Suspect | NodeState::Lost);
     let address = |row: &NodeRow| NodeAddress {
         name: row.name.clone(),
@@ -32,8 +32,9 @@ pub fn send(
         fingerprint: row.fingerprint.clone(),
     };
     let nodes: Vec<_> =
-        rows.iter().filter(|row| is_there(row) && wants.allows(&row.name)).map(address).collect();
-    let dial = |node: &NodeAddress| reach.at(rows.iter().find(|row| row.name == node.name)?).ok();
-    let bytes = std::fs::metadata(path).map_err(|error| FileError::io(Op::Open, path, error))?.len();
-    broadcast(path, Content { hash, bytes }, &nodes, dial)
+        rows.iter().filter(|row| is_reachable(row) && node_request.allows(&row.name)).map(address).collect();
+    let dial =
+        |node: &NodeAddress| connector.resolve_address(rows.iter().find(|row| row.name == node.name)?).ok();
+    let bytes = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.len();
+    broadcast(path, FileContentId { hash, bytes }, &nodes, dial)
 }

@@ -1,47 +1,51 @@
 //! Queries for job details, node cores and the cluster's setup.
 
-use crate::{ClusterError, Connection};
+use crate::{ClusterError, SchedulerConnection};
 use dc_model::cluster::cores::NodeCores;
-use dc_model::cluster::detail::{Detail, Selection, Setup};
-use dc_model::cluster::{FromClient, Inquiry, ToClient};
+use dc_model::cluster::detail::{ClusterInfo, JobDetail, JobDetailFilter};
+use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
 
-impl Connection {
-    fn inquire(&mut self, inquiry: Inquiry) -> Result<ToClient, ClusterError> {
+impl SchedulerConnection {
+    fn inquire(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release without Slurm's commands: it must be upgraded first";
-            return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text: text.to_owned() });
+            return Err(ClusterError::Refused {
+                exit_status: dc_model::exit::DC_ERROR,
+                text: text.to_owned(),
+            });
         }
-        self.ask(|request| FromClient::Inquire { request, inquiry }, &())
+        self.round_trip(|request| FromClient::Query { request, query }, &())
     }
 
     /// Fetches the details of the selected jobs, ordered by job number.
-    pub fn details(&mut self, mut selection: Selection) -> Result<Vec<Detail>, ClusterError> {
+    pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
         loop {
-            let ToClient::Details { jobs, next, .. } = self.inquire(Inquiry::Details(selection.clone()))?
+            let ToClient::Details { jobs, next, .. } =
+                self.inquire(SchedulerQuery::Details(selection.clone()))?
             else {
-                return self.unexpected();
+                return self.unexpected_answer();
             };
             all.extend(jobs);
-            if next <= selection.from {
+            if next <= selection.first_id {
                 return Ok(all);
             }
-            selection.from = next;
+            selection.first_id = next;
         }
     }
 
-    pub fn cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
-        match self.inquire(Inquiry::Cores { node })? {
+    pub fn node_cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
+        match self.inquire(SchedulerQuery::Cores { node })? {
             ToClient::Cores { cores, .. } => Ok(cores),
-            _ => self.unexpected(),
+            _ => self.unexpected_answer(),
         }
     }
 
     /// Fetches the cluster's setup, as this user sees it.
-    pub fn setup(&mut self, uid: u32) -> Result<Setup, ClusterError> {
-        match self.inquire(Inquiry::Setup { uid })? {
-            ToClient::Setup { setup, .. } => Ok(setup),
-            _ => self.unexpected(),
+    pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
+        match self.inquire(SchedulerQuery::ClusterInfo { uid })? {
+            ToClient::ClusterInfo { setup, .. } => Ok(setup),
+            _ => self.unexpected_answer(),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! The environment that all ranks share: dcrun's own, without the variables that describe the ranks of an outer job.
 //! This file has the only list of those variables.
 
-use dc_model::job::OPENMP;
-use dc_model::slurm::OWN_JOB;
+use dc_model::job::OPENMP_VARIABLES;
+use dc_model::slurm::DC_JOB_ID_VARIABLE;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// Variables that describe a rank of an outer job or its bootstrap; `*` marks a prefix. An inner MPI that found them
 /// would take itself for that rank.
-const STRIPPED: &[&str] = &[
+const OUTER_RANK_VARIABLES: &[&str] = &[
     // Slurm: the task and the step, but not the job.
     "SLURM_PROCID",
     "SLURM_LOCALID",
@@ -122,7 +122,7 @@ const STRIPPED: &[&str] = &[
 /// Settings that a launcher makes for its ranks, under names that a user may also set. They are removed only if the
 /// first variable of the pair shows that this is a rank of that launcher. An Open MPI that finds them looks for a
 /// foreign daemon and fails.
-const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
+const LAUNCHER_RANK_SETTINGS: &[(&str, &[&str])] = &[
     (
         "OMPI_COMM_WORLD_RANK",
         &[
@@ -149,11 +149,11 @@ const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
 
 /// Variables that describe a script's job. Its steps and the ranks of its dcruns inherit them; a script that it submits
 /// does not.
-const OF_SCRIPT: &[&str] = &[
+const SCRIPT_JOB_VARIABLES: &[&str] = &[
     "DC_ARRAY_*",
     "DC_JOB_NODELIST",
-    dc_model::slurm::NO_KILL,
-    OWN_JOB,
+    dc_model::slurm::NO_KILL_VARIABLE,
+    DC_JOB_ID_VARIABLE,
     "SLURMD_NODENAME",
     "SLURM_ARRAY_*",
     "SLURM_CLUSTER_NAME",
@@ -176,58 +176,61 @@ const OF_SCRIPT: &[&str] = &[
 ];
 
 /// Exceptions from [`OUTER_RANK_VARIABLES`]: settings that a user makes.
-const KEPT: &[&str] = &["PMIX_MCA_*"];
+const PRESERVED_USER_SETTINGS: &[&str] = &["PMIX_MCA_*"];
 
 /// The environment for the ranks of a new job.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Environment {
+pub struct InheritedEnvironment {
     /// The variables, in their original order.
     pub vars: Vec<(OsString, OsString)>,
     /// An OpenMP variable that the user has set. If there is one, dc sets none.
-    pub openmp: Option<&'static str>,
+    pub user_openmp_variable: Option<&'static str>,
     /// The names of the removed variables.
-    pub stripped: Vec<String>,
+    pub removed_names: Vec<String>,
 }
 
 /// Removes the variables that describe the rank of an outer job.
 #[must_use]
-pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
+pub fn strip_outer_rank_variables(
+    vars: impl IntoIterator<Item = (OsString, OsString)>,
+) -> InheritedEnvironment {
     let mut vars: Vec<_> = vars.into_iter().collect();
     let has = |name: &str, vars: &[(OsString, OsString)]| vars.iter().any(|(n, _)| n == name);
-    let is_in_script = has(OWN_JOB, &vars) && has("SLURM_PROCID", &vars) && !has("DC_COMPAT_ENV", &vars);
+    let is_in_script =
+        has(DC_JOB_ID_VARIABLE, &vars) && has("SLURM_PROCID", &vars) && !has("DC_COMPAT_ENV", &vars);
     let is_in_rank = has("DC_RANK", &vars) && has("DC_CPUS", &vars) && !is_in_script;
     // If all three OpenMP variables are set, they come from an outer dcrun.
-    if is_in_rank && OPENMP.iter().all(|name| has(name, &vars)) {
-        vars.retain(|(name, _)| !OPENMP.iter().any(|own| name == own));
+    if is_in_rank && OPENMP_VARIABLES.iter().all(|name| has(name, &vars)) {
+        vars.retain(|(name, _)| !OPENMP_VARIABLES.iter().any(|own| name == own));
     }
     let of_launchers: Vec<&[&str]> =
-        STRIPPED_IN_RANK.iter().filter(|(rank, _)| has(rank, &vars)).map(|(_, names)| *names).collect();
-    let mut stripped = Vec::new();
+        LAUNCHER_RANK_SETTINGS.iter().filter(|(rank, _)| has(rank, &vars)).map(|(_, names)| *names).collect();
+    let mut removed_names = Vec::new();
     vars.retain(|(name, _)| {
-        let stays = (!is_any(name, STRIPPED) || is_any(name, KEPT))
-            && !of_launchers.iter().any(|names| is_any(name, names));
+        let stays = (!matches_any(name, OUTER_RANK_VARIABLES) || matches_any(name, PRESERVED_USER_SETTINGS))
+            && !of_launchers.iter().any(|names| matches_any(name, names));
         if !stays {
-            stripped.push(dc_sys::files::shown(&name).to_string());
+            removed_names.push(dc_sys::files::escaped(&name).to_string());
         }
         stays
     });
-    let openmp = OPENMP.into_iter().find(|name| has(name, &vars));
-    Environment { vars, openmp, stripped }
+    let user_openmp_variable = OPENMP_VARIABLES.into_iter().find(|name| has(name, &vars));
+    InheritedEnvironment { vars, user_openmp_variable, removed_names }
 }
 
 #[must_use]
-pub fn is_of_script(name: &OsStr) -> bool {
-    is_any(name, OF_SCRIPT)
+pub fn is_script_job_variable(name: &OsStr) -> bool {
+    matches_any(name, SCRIPT_JOB_VARIABLES)
 }
 
-fn is_any(name: &OsStr, table: &[&str]) -> bool {
+fn matches_any(name: &OsStr, table: &[&str]) -> bool {
     let name = name.as_bytes();
     // Fast path: most names start with a letter that no table entry starts with.
     if !matches!(name.first(), Some(b'A' | b'D' | b'F' | b'H' | b'I' | b'J' | b'M' | b'O' | b'P' | b'S')) {
         return false;
     }
     table.iter().any(|entry| match entry.strip_suffix('*') {
-        Some(begin) => name.starts_with(begin.as_bytes()),
+        Some(prefix) => name.starts_with(prefix.as_bytes()),
         None => name == entry.as_bytes(),
     })
 }

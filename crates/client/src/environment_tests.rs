@@ -2,12 +2,12 @@ use super::*;
 
 fn left(names: &[&str]) -> Vec<String> {
     let vars = names.iter().map(|name| (OsString::from(name), OsString::from("1")));
-    strip(vars).vars.into_iter().map(|(name, _)| name.into_string().unwrap()).collect()
+    strip_outer_rank_variables(vars).vars.into_iter().map(|(name, _)| name.into_string().unwrap()).collect()
 }
 
 #[test]
-fn every_entry_is_left_out() {
-    for entry in STRIPPED {
+fn every_outer_rank_variable_is_removed() {
+    for entry in OUTER_RANK_VARIABLES {
         let name = entry.replace('*', "X");
         assert_eq!(left(&["HOME", &name]), ["HOME"], "{entry}");
         assert!(entry.starts_with(['A', 'D', 'F', 'H', 'I', 'J', 'M', 'O', 'P', 'S']), "{entry}");
@@ -15,7 +15,7 @@ fn every_entry_is_left_out() {
 }
 
 #[test]
-fn what_belongs_to_the_job_or_the_user_stays() {
+fn job_and_user_variables_are_preserved() {
     let stay = [
         "PATH",
         "SLURM_JOB_ID",
@@ -42,18 +42,18 @@ fn what_belongs_to_the_job_or_the_user_stays() {
 }
 
 #[test]
-fn openmp_of_an_outer_rank_is_not_the_users() {
+fn openmp_variables_of_outer_rank_are_removed() {
     let all = ["OMP_NUM_THREADS", "OMP_PLACES", "OMP_PROC_BIND"];
     assert_eq!(left(&all), all);
     assert_eq!(left(&["DC_RANK", "DC_CPUS", all[0], all[1], all[2], "OMP_STACKSIZE"]), ["OMP_STACKSIZE"]);
     assert_eq!(left(&["DC_RANK", "DC_CPUS", all[0]]), [all[0]], "one alone is the user's");
     let vars = [(OsString::from(all[1]), OsString::new())];
-    assert_eq!(strip(vars).openmp, Some(all[1]));
+    assert_eq!(strip_outer_rank_variables(vars).user_openmp_variable, Some(all[1]));
 }
 
 /// Recorded environments of launchers and batch systems. Each variable is marked `+` if it stays and `-` if it is
 /// removed.
-const RECORDED: &[(&str, &str)] = &[
+const RECORDED_ENVIRONMENTS: &[(&str, &str)] = &[
     ("flux", include_str!("../tests/environments/flux.env")),
     ("mpich", include_str!("../tests/environments/mpich.env")),
     ("openmpi", include_str!("../tests/environments/openmpi.env")),
@@ -64,16 +64,16 @@ const RECORDED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn of_recorded_environments_the_right_part_is_left() {
-    for (name, text) in RECORDED {
+fn recorded_environments_are_stripped_as_marked() {
+    for (name, text) in RECORDED_ENVIRONMENTS {
         let lines = || text.lines().filter(|line| !line.starts_with('#'));
         let vars = lines().map(|line| line[2..].split_once('=').unwrap());
         let vars: Vec<_> = vars.map(|(name, value)| (OsString::from(name), OsString::from(value))).collect();
         let stay = lines().filter_map(|line| line.strip_prefix("+ ")).map(str::to_owned);
-        let found = strip(vars);
+        let found = strip_outer_rank_variables(vars);
         let left = found.vars.iter().map(|(n, v)| format!("{}={}", n.to_string_lossy(), v.to_string_lossy()));
         assert_eq!(left.collect::<Vec<_>>(), stay.collect::<Vec<_>>(), "{name}");
         let gone = lines().filter_map(|line| line.strip_prefix("- ")?.split('=').next());
-        assert_eq!(found.stripped, gone.collect::<Vec<_>>(), "{name}");
+        assert_eq!(found.removed_names, gone.collect::<Vec<_>>(), "{name}");
     }
 }

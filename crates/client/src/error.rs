@@ -1,9 +1,9 @@
 //! Errors of requests to a scheduler. Each message is one line, and says what to do about it.
 
-use dc_config::{BadPlace, ConfigError};
+use dc_config::{ConfigError, InvalidEndpoint};
 use dc_model::codec::DecodeError;
 use dc_model::{exit, size};
-use dc_net::{GuardError, KeyError, LinkError, LocalError, PeersError, SendError};
+use dc_net::{FrameSendError, KeyFileError, LinkError, LocalSocketError, PeersFileError, UntrustedFileError};
 use std::io;
 use thiserror::Error;
 
@@ -16,29 +16,29 @@ pub enum ClusterError {
         what: &'static str,
         given: String,
         /// Why the address is invalid.
-        why: BadPlace,
+        why: InvalidEndpoint,
     },
     /// `DC_ALLOCATION` is not a job number.
     #[error("DC_ALLOCATION={}: not a batch job's number; unset it to use the whole cluster", given.escape_debug())]
     Allocation { given: String },
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("{source}{}", hint(no_key(.source)))]
+    #[error("{source}{}", enrolment_hint(is_key_missing(.source)))]
     Key {
         #[from]
-        source: KeyError,
+        source: KeyFileError,
     },
-    #[error("{source}{}", hint(no_peers(.source)))]
+    #[error("{source}{}", enrolment_hint(is_peers_file_missing(.source)))]
     Peers {
         #[from]
-        source: PeersError,
+        source: PeersFileError,
     },
     /// This user's key cannot be created or enrolled.
     #[error("this user has no key, which nodes on other hosts require: {0}")]
     Enrol(String),
     /// The Unix socket of a scheduler on this host cannot be used.
     #[error("the scheduler: {0}")]
-    Local(#[from] LocalError),
+    Local(#[from] LocalSocketError),
     /// The scheduler's host is unknown or unreachable.
     #[error("the scheduler at {place}: {source}")]
     Dial { place: String, source: io::Error },
@@ -50,9 +50,9 @@ pub enum ClusterError {
     Ended { place: String, text: String },
     /// The scheduler did not answer in time.
     #[error("the scheduler at {place} does not answer")]
-    Silent { place: String },
+    NoAnswer { place: String },
     /// None of several schedulers answered as the leader. `why` is the most informative failure.
-    #[error("no scheduler leads, after {} s: {why}", dc_leader::PATIENCE.as_secs())]
+    #[error("no scheduler leads, after {} s: {why}", dc_leader::LEADER_SEARCH_TIMEOUT.as_secs())]
     NoLeader { why: String },
     /// The scheduler on this host is not the leader, as `here` says, and this client cannot use TLS to reach the
     /// others.
@@ -60,18 +60,18 @@ pub enum ClusterError {
     LeadsElsewhere { here: String, source: Box<ClusterError> },
     /// A request was sent but not answered, and is not safe to repeat.
     #[error("{0}; the outcome is unknown: check whether the request took effect before repeating it")]
-    Unknown(Box<ClusterError>),
+    OutcomeUnknown(Box<ClusterError>),
     #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
     TooOld { place: String },
     #[error(
         "the scheduler at {place} must be upgraded for --constraint, --qos, --reservation, --licenses and several queues"
     )]
-    NoPolicy { place: String },
+    PolicyUnsupported { place: String },
     #[error("the scheduler at {place} must be upgraded for this form of --dependency")]
-    NoDependency { place: String },
+    DependencyUnsupported { place: String },
     /// A message could not be sent.
     #[error("cannot send the request to the scheduler at {place}: {source}")]
-    Send { place: String, source: SendError },
+    Send { place: String, source: FrameSendError },
     /// A request contains a value that no scheduler accepts.
     #[error(
         "not sent to the scheduler at {place}: the request {source}; give shorter names and texts, or fewer of them"
@@ -83,14 +83,14 @@ pub enum ClusterError {
     },
     /// An invalid message from the scheduler.
     #[error("the scheduler at {place} sent a message that {source}")]
-    Foreign {
+    InvalidMessage {
         place: String,
         /// Why the message could not be decoded.
         source: DecodeError,
     },
     /// The scheduler refused the request.
     #[error("{text}")]
-    Refused { status: u8, text: String },
+    Refused { exit_status: u8, text: String },
     /// The hosts of `--hostfile` cannot be used.
     #[error("{0}")]
     Hosts(String),
@@ -98,12 +98,12 @@ pub enum ClusterError {
     #[error(
         "the job's subtasks, arguments and environment take {}, and no scheduler takes more than {}: submit the list in \
          parts, or have the kernel read long arguments from a file by its DC_SUBTASK",
-        size::shown(*bytes as u64), size::shown(*max as u64)
+        size::format_size(*bytes as u64), size::format_size(*max as u64)
     )]
-    TooLong { bytes: usize, max: usize },
+    JobTooLarge { bytes: usize, max: usize },
     /// The scheduler's records of the job contradict each other.
     #[error("the scheduler at {place} sent an inconsistent job history, at decision {seq}")]
-    Contradiction { place: String, seq: u64 },
+    InconsistentHistory { place: String, seq: u64 },
     /// A signal arrived before the job was sent.
     #[error("signal {0}: the job was not submitted")]
     Signal(u8),
@@ -116,23 +116,23 @@ pub enum ClusterError {
 }
 
 /// Whether the key file is missing, perhaps with its directory.
-fn no_key(error: &KeyError) -> bool {
+fn is_key_missing(error: &KeyFileError) -> bool {
     match error {
-        KeyError::Missing(_) => true,
-        KeyError::Guard(GuardError::File(file)) => file.is_not_found(),
+        KeyFileError::Missing(_) => true,
+        KeyFileError::Guard(UntrustedFileError::File(file)) => file.is_not_found(),
         _ => false,
     }
 }
 
-fn no_peers(error: &PeersError) -> bool {
+fn is_peers_file_missing(error: &PeersFileError) -> bool {
     match error {
-        PeersError::Missing(_) => true,
-        PeersError::Guard(GuardError::File(file)) => file.is_not_found(),
+        PeersFileError::Missing(_) => true,
+        PeersFileError::Guard(UntrustedFileError::File(file)) => file.is_not_found(),
         _ => false,
     }
 }
 
-fn hint(is_missing: bool) -> &'static str {
+fn enrolment_hint(is_missing: bool) -> &'static str {
     if is_missing {
         "; a host without the scheduler needs a token (dcsched token --role client, then dcd join --client), or the service \
          that vouches for its users (dcsched vouch)"
@@ -144,35 +144,35 @@ fn hint(is_missing: bool) -> &'static str {
 impl ClusterError {
     /// Whether no process listens at the scheduler's socket.
     #[must_use]
-    pub fn is_absent(&self) -> bool {
-        matches!(self, Self::Local(LocalError::Nobody(_)))
+    pub fn is_scheduler_absent(&self) -> bool {
+        matches!(self, Self::Local(LocalSocketError::NotListening(_)))
     }
 
     /// Whether the scheduler accepted the connection but did not answer in time.
     #[must_use]
-    pub fn is_silence(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         match self {
             Self::Link { source, .. } => {
                 matches!(source, LinkError::HandshakeTimeout | LinkError::Idle(_) | LinkError::Stalled(_))
             }
-            Self::Unknown(error) => error.is_silence(),
-            other => matches!(other, Self::Silent { .. }),
+            Self::OutcomeUnknown(error) => error.is_timeout(),
+            other => matches!(other, Self::NoAnswer { .. }),
         }
     }
 
     /// Whether this client lacks its key or its peers file.
-    pub(super) fn is_without_files(&self) -> bool {
+    pub(super) fn is_missing_credentials(&self) -> bool {
         match self {
-            Self::Key { source } => no_key(source),
-            Self::Peers { source } => no_peers(source),
+            Self::Key { source } => is_key_missing(source),
+            Self::Peers { source } => is_peers_file_missing(source),
             _ => false,
         }
     }
 
     #[must_use]
-    pub fn status(&self) -> u8 {
+    pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Refused { status, .. } => *status,
+            Self::Refused { exit_status, .. } => *exit_status,
             Self::Signal(signal) | Self::SignalAfterSending(signal) => {
                 exit::SIGNAL_BASE.saturating_add(*signal)
             }
@@ -188,11 +188,11 @@ impl ClusterError {
             Self::Link { source, .. } => source.is_transient(),
             Self::LeadsElsewhere { source, .. } => source.is_transient(),
             Self::Dial { .. }
-            | Self::Send { source: SendError::NotUp, .. }
+            | Self::Send { source: FrameSendError::NotUp, .. }
             | Self::Ended { .. }
-            | Self::Silent { .. }
+            | Self::NoAnswer { .. }
             | Self::NoLeader { .. }
-            | Self::Unknown(_) => true,
+            | Self::OutcomeUnknown(_) => true,
             _ => false,
         }
     }

@@ -1,26 +1,26 @@
 //! Copies a job's results into a directory on this host, from the nodes that made them or from nodes that hold copies.
 
-use crate::nodes::Reach;
+use crate::nodes::NodeConnector;
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_node_client::client::NodeAt;
-use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
-use dc_spool::result::Results;
-use dc_sys::files::Dir;
+use dc_node_client::client::NodeDialTarget;
+use dc_node_client::fetch::{FetchRetryTimeout, ResultFetchOutcome, ResultToFetch, fetch_results};
+use dc_spool::result::ResultStore;
+use dc_sys::files::OpenDir;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long an unresponsive node is tried before checking whether it is lost.
-const ROUND: Duration = Duration::from_secs(1);
+const NODE_TRY_DURATION: Duration = Duration::from_secs(1);
 /// How long to keep asking for a result that no node delivers, although no node is lost.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The nodes as last reported by the scheduler. Clones share the list, so it can be updated during a fetch.
 #[derive(Clone, Default, Debug)]
-pub struct NodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
+pub struct SharedNodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
 
-impl NodeList {
+impl SharedNodeList {
     pub fn set<'a>(&self, rows: impl Iterator<Item = &'a NodeRow>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
             rows.map(|row| (row.number, row.clone())).collect();
@@ -34,7 +34,7 @@ impl NodeList {
 
 /// A committed result, and where it was made.
 #[derive(Clone, Copy, Debug)]
-pub struct Located {
+pub struct LocatedResult {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub meta: ResultMeta,
@@ -43,82 +43,94 @@ pub struct Located {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FetchError {
+pub enum ResultDownloadError {
     /// These results must be computed again, for the given reason. Results already fetched are kept.
     Lost(Vec<SubtaskId>, String),
     Failed(String),
 }
 
-pub struct Fetch {
+pub struct ResultFetcher {
     pub job: JobUuid,
-    pub reach: Arc<dyn Reach>,
-    pub nodes: NodeList,
+    pub connector: Arc<dyn NodeConnector>,
+    pub nodes: SharedNodeList,
     /// Whether undeliverable results were already recomputed once. A second time would not help.
     pub has_recomputed: bool,
 }
 
 /// A result that is still to be fetched.
-struct Missing {
-    result: Located,
+struct MissingResult {
+    result: LocatedResult,
     /// The nodes that may have the result: the one that made it if known, otherwise all. The first is asked next.
-    at: Vec<u32>,
-    why: String,
+    candidate_nodes: Vec<u32>,
+    last_error: String,
 }
 
-impl Missing {
-    fn wanted(&self) -> Wanted {
-        let Located { subtask, attempt, meta, .. } = self.result;
-        Wanted { node: self.at.first().copied().unwrap_or(u32::MAX), subtask, attempt, meta }
+impl MissingResult {
+    fn to_request(&self) -> ResultToFetch {
+        let LocatedResult { subtask, attempt, meta, .. } = self.result;
+        ResultToFetch {
+            node: self.candidate_nodes.first().copied().unwrap_or(u32::MAX),
+            subtask,
+            attempt,
+            meta,
+        }
     }
 
     fn node_name<'a>(&self, nodes: &'a BTreeMap<u32, NodeRow>) -> &'a str {
-        self.at.first().and_then(|node| nodes.get(node)).map_or("a node", |row| &row.name)
+        self.candidate_nodes.first().and_then(|node| nodes.get(node)).map_or("a node", |row| &row.name)
     }
 }
 
-impl Fetch {
+impl ResultFetcher {
     /// Copies these results into a job's directory, and verifies them. Blocks until done.
-    pub fn results(
+    pub fn fetch_into(
         &self,
-        wanted: &[Located],
-        dir: &Dir,
+        wanted: &[LocatedResult],
+        dir: &OpenDir,
         is_stopped: impl Fn() -> bool,
-    ) -> Result<(), FetchError> {
-        let results = Results::open(dir, self.job).map_err(|error| FetchError::Failed(error.to_string()))?;
-        let (began, all) = (Instant::now(), self.nodes.get().into_keys().collect::<Vec<_>>());
-        let missing = |result: &Located| {
-            let at = result.node.map_or_else(|| all.clone(), |node| vec![node]);
-            (result.subtask, Missing { result: *result, at, why: "its node is unknown".to_owned() })
+    ) -> Result<(), ResultDownloadError> {
+        let results = ResultStore::open(dir, self.job)
+            .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
+        let (started_at, all) = (Instant::now(), self.nodes.get().into_keys().collect::<Vec<_>>());
+        let missing = |result: &LocatedResult| {
+            let candidate_nodes = result.node.map_or_else(|| all.clone(), |node| vec![node]);
+            (
+                result.subtask,
+                MissingResult {
+                    result: *result,
+                    candidate_nodes,
+                    last_error: "its node is unknown".to_owned(),
+                },
+            )
         };
         let mut missing: BTreeMap<_, _> = wanted.iter().map(missing).collect();
         let mut has_searched = false;
         loop {
             let (nodes, mut lost) = (self.nodes.get(), BTreeMap::new());
-            let wanted: Vec<Wanted> = missing.values().map(Missing::wanted).collect();
-            let at = self.addresses(&nodes, &wanted, &mut missing);
-            let fetched =
-                fetch_results(
-                    self.job,
-                    &wanted,
-                    &at,
-                    &results,
-                    Patience(ROUND),
-                    |one, outcome| match outcome {
-                        Outcome::Fetched => drop(missing.remove(&one.subtask)),
-                        Outcome::Lost(why) => drop(lost.insert(one.subtask, why)),
-                    },
-                );
-            fetched.map_err(|error| FetchError::Failed(error.to_string()))?;
+            let wanted: Vec<ResultToFetch> = missing.values().map(MissingResult::to_request).collect();
+            let candidate_nodes = self.addresses(&nodes, &wanted, &mut missing);
+            let fetched = fetch_results(
+                self.job,
+                &wanted,
+                &candidate_nodes,
+                &results,
+                FetchRetryTimeout(NODE_TRY_DURATION),
+                |one, outcome| match outcome {
+                    ResultFetchOutcome::Fetched => drop(missing.remove(&one.subtask)),
+                    ResultFetchOutcome::Lost(why) => drop(lost.insert(one.subtask, why)),
+                },
+            );
+            fetched.map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
             if missing.is_empty() {
                 return Ok(());
             }
             for (subtask, why) in lost {
                 if let Some(one) = missing.get_mut(&subtask) {
-                    one.why = format!("{}: {why}", one.node_name(&nodes));
-                    one.at.rotate_left(1);
+                    one.last_error = format!("{}: {why}", one.node_name(&nodes));
+                    one.candidate_nodes.rotate_left(1);
                 }
             }
-            let is_overdue = began.elapsed() >= PATIENCE;
+            let is_overdue = started_at.elapsed() >= FETCH_TIMEOUT;
             // Search for copies at the first failure, and again before abandoning a result.
             if !std::mem::replace(&mut has_searched, true)
                 || self.check_lost(&missing, is_overdue, false).is_err()
@@ -129,37 +141,37 @@ impl Fetch {
                 }
             }
             self.check_lost(&missing, is_overdue, is_stopped())?;
-            std::thread::park_timeout(ROUND / 4);
+            std::thread::park_timeout(NODE_TRY_DURATION / 4);
         }
     }
 
     /// Asks the nodes in turn for copies of the missing results. A node's partner is normally the next one by name.
     fn fetch_copies(
         &self,
-        missing: &mut BTreeMap<SubtaskId, Missing>,
-        results: &Results,
+        missing: &mut BTreeMap<SubtaskId, MissingResult>,
+        results: &ResultStore,
         is_stopped: impl Fn() -> bool,
-    ) -> Result<(), FetchError> {
+    ) -> Result<(), ResultDownloadError> {
         let nodes = self.nodes.get();
         let first = missing.values().next().map_or("", |one| one.node_name(&nodes));
         let mut ring: Vec<&NodeRow> = nodes.values().filter(|row| row.state != NodeState::Lost).collect();
         ring.sort_by_key(|row| (*row.name <= *first, &row.name));
         for row in ring.into_iter().take_while(|_| !is_stopped()) {
             let of_others = missing.values().filter(|one| one.result.node != Some(row.number));
-            let wanted: Vec<Wanted> =
-                of_others.map(|one| Wanted { node: row.number, ..one.wanted() }).collect();
+            let wanted: Vec<ResultToFetch> =
+                of_others.map(|one| ResultToFetch { node: row.number, ..one.to_request() }).collect();
             if wanted.is_empty() {
                 continue;
             }
-            let Ok(at) = self.reach.at(row) else { continue };
+            let Ok(at) = self.connector.resolve_address(row) else { continue };
             let at = BTreeMap::from([(row.number, at)]);
-            let on_outcome = |one: Wanted, outcome| {
-                if outcome == Outcome::Fetched {
+            let on_outcome = |one: ResultToFetch, outcome| {
+                if outcome == ResultFetchOutcome::Fetched {
                     missing.remove(&one.subtask);
                 }
             };
-            fetch_results(self.job, &wanted, &at, results, Patience(ROUND), on_outcome)
-                .map_err(|error| FetchError::Failed(error.to_string()))?;
+            fetch_results(self.job, &wanted, &at, results, FetchRetryTimeout(NODE_TRY_DURATION), on_outcome)
+                .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
         }
         Ok(())
     }
@@ -168,17 +180,17 @@ impl Fetch {
     fn addresses(
         &self,
         nodes: &BTreeMap<u32, NodeRow>,
-        wanted: &[Wanted],
-        missing: &mut BTreeMap<SubtaskId, Missing>,
-    ) -> BTreeMap<u32, NodeAt> {
+        wanted: &[ResultToFetch],
+        missing: &mut BTreeMap<SubtaskId, MissingResult>,
+    ) -> BTreeMap<u32, NodeDialTarget> {
         let mut found = BTreeMap::new();
         for one in wanted {
             let Some(row) = nodes.get(&one.node).filter(|_| !found.contains_key(&one.node)) else { continue };
-            match self.reach.at(row) {
+            match self.connector.resolve_address(row) {
                 Ok(at) => drop(found.insert(one.node, at)),
                 Err(why) => {
                     if let Some(one) = missing.get_mut(&one.subtask) {
-                        one.why = format!("{}: {why}", row.name);
+                        one.last_error = format!("{}: {why}", row.name);
                     }
                 }
             }
@@ -189,24 +201,28 @@ impl Fetch {
     /// Fails if results must be recomputed: at once for lost nodes, otherwise when overdue and only once.
     fn check_lost(
         &self,
-        missing: &BTreeMap<SubtaskId, Missing>,
+        missing: &BTreeMap<SubtaskId, MissingResult>,
         is_overdue: bool,
         is_stopped: bool,
-    ) -> Result<(), FetchError> {
+    ) -> Result<(), ResultDownloadError> {
         let nodes = self.nodes.get();
         let is_lost = |node: &u32| nodes.get(node).is_none_or(|row| row.state == NodeState::Lost);
-        let of_lost: Vec<&Missing> = missing.values().filter(|one| one.at.iter().all(is_lost)).collect();
+        let of_lost: Vec<&MissingResult> =
+            missing.values().filter(|one| one.candidate_nodes.iter().all(is_lost)).collect();
         if let Some(first) = of_lost.first() {
             let why = format!("{} is lost", first.node_name(&nodes));
-            return Err(FetchError::Lost(of_lost.iter().map(|one| one.result.subtask).collect(), why));
+            return Err(ResultDownloadError::Lost(
+                of_lost.iter().map(|one| one.result.subtask).collect(),
+                why,
+            ));
         }
         match missing.first_key_value() {
             Some((_, first)) if is_overdue && !self.has_recomputed => {
-                Err(FetchError::Lost(missing.keys().copied().collect(), first.why.clone()))
+                Err(ResultDownloadError::Lost(missing.keys().copied().collect(), first.last_error.clone()))
             }
-            Some((subtask, first)) if is_overdue || is_stopped => Err(FetchError::Failed(format!(
+            Some((subtask, first)) if is_overdue || is_stopped => Err(ResultDownloadError::Failed(format!(
                 "the result of subtask {subtask} cannot be fetched: {}",
-                first.why
+                first.last_error
             ))),
             _ => Ok(()),
         }

@@ -31,7 +31,7 @@ pub struct JobFields {
 
 impl JobFields {
     #[must_use]
-    pub fn of(row: &JobRow, user: String, [queue, account]: [String; 2]) -> Self {
+    pub fn from_row(row: &JobRow, user: String, [queue, account]: [String; 2]) -> Self {
         Self {
             id: Some(row.id),
             uuid: row.uuid.to_string(),
@@ -40,7 +40,7 @@ impl JobFields {
             user,
             queue,
             account,
-            state: JobState::of(row).word(),
+            state: JobState::from_row(row).word(),
             reason: row.reason.clone(),
             status: row.status,
             ranks: row.ranks,

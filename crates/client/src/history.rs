@@ -1,7 +1,7 @@
 //! The log of the jobs that a user has run on this machine. dcrun writes it; this module reads it into a list, oldest
 //! first.
 
-use crate::report::{Standing, State};
+use crate::report::{JobRunProgress, JobRunState};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -9,7 +9,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 /// The job log's file name in the state directory.
-pub const NAME: &str = "jobs";
+pub const JOB_LOG_FILE: &str = "jobs";
 
 /// Returns the directory for dc's persistent files, if the environment defines one.
 #[must_use]
@@ -24,12 +24,12 @@ pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf
 /// A path in the job log: text if it is valid UTF-8, otherwise bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum PathText {
+pub enum JobLogPath {
     Text(String),
     Bytes(Vec<u8>),
 }
 
-impl From<&Path> for PathText {
+impl From<&Path> for JobLogPath {
     fn from(path: &Path) -> Self {
         match path.to_str() {
             Some(text) => Self::Text(text.to_owned()),
@@ -38,11 +38,11 @@ impl From<&Path> for PathText {
     }
 }
 
-impl From<PathText> for PathBuf {
-    fn from(text: PathText) -> Self {
+impl From<JobLogPath> for PathBuf {
+    fn from(text: JobLogPath) -> Self {
         match text {
-            PathText::Text(text) => text.into(),
-            PathText::Bytes(bytes) => OsString::from_vec(bytes).into(),
+            JobLogPath::Text(text) => text.into(),
+            JobLogPath::Bytes(bytes) => OsString::from_vec(bytes).into(),
         }
     }
 }
@@ -50,14 +50,14 @@ impl From<PathText> for PathBuf {
 /// A line of the job log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub enum Line {
+pub enum JobLogLine {
     /// A run of a job has started.
     Began {
         uuid: String,
         unix_s: i64,
         host: String,
-        spool: PathText,
-        cwd: PathText,
+        spool: JobLogPath,
+        cwd: JobLogPath,
         command: String,
         /// The job's number, if a scheduler holds its state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,7 +69,7 @@ pub enum Line {
     Ended {
         uuid: String,
         unix_s: i64,
-        state: State,
+        state: JobRunState,
         done: u64,
         failed: u64,
         subtasks: u64,
@@ -81,10 +81,10 @@ pub enum Line {
 
 /// A job as the job log describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Past {
+pub struct LoggedJob {
     pub uuid: String,
     /// When the job's last run started, in seconds since 1970.
-    pub began_unix_s: i64,
+    pub started_unix_s: i64,
     /// When the last run ended, if its end was logged.
     pub ended_unix_s: Option<i64>,
     /// The host of the last run.
@@ -95,7 +95,7 @@ pub struct Past {
     /// The job's command, quoted for a shell.
     pub command: String,
     /// The job's state at the end of the last run, or its current state.
-    pub standing: Option<Standing>,
+    pub progress: Option<JobRunProgress>,
     /// Whether the job's directory exists.
     pub has_files: bool,
     /// The job's number, if a scheduler holds its state and its directory has no journal.
@@ -103,45 +103,45 @@ pub struct Past {
     /// The pid of the dcrun that follows a scheduler's job.
     pub pid: Option<u32>,
     /// Whether the scheduler has kept work from which the job can resume.
-    is_kept: bool,
+    has_resumable_work: bool,
 }
 
-impl Past {
+impl LoggedJob {
     fn can_resume(&self) -> bool {
-        let state = self.standing.map(|standing| standing.state);
-        let has_work = if self.id.is_some() { self.is_kept } else { self.has_files };
-        has_work && !matches!(state, Some(State::Done | State::Running))
+        let state = self.progress.map(|progress| progress.state);
+        let has_work = if self.id.is_some() { self.has_resumable_work } else { self.has_files };
+        has_work && !matches!(state, Some(JobRunState::Done | JobRunState::Running))
     }
 }
 
 /// Parses the job log into jobs, ordered by the start of their last run. Unknown lines are skipped: they come from an
 /// older or newer dc, or from a torn write.
 #[must_use]
-pub fn add_up(lines: &str) -> Vec<Past> {
-    let mut jobs: HashMap<String, (usize, Past)> = HashMap::new();
+pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
+    let mut jobs: HashMap<String, (usize, LoggedJob)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
-            Ok(Line::Began { uuid, unix_s, host, spool, cwd, command, id, pid }) => {
-                let past = Past {
+            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, id, pid }) => {
+                let past = LoggedJob {
                     uuid: uuid.clone(),
-                    began_unix_s: unix_s,
+                    started_unix_s: unix_s,
                     ended_unix_s: None,
                     host,
                     spool: spool.into(),
                     cwd: cwd.into(),
                     command,
-                    standing: None,
+                    progress: None,
                     has_files: false,
                     id,
                     pid,
-                    is_kept: false,
+                    has_resumable_work: false,
                 };
                 jobs.insert(uuid, (at, past));
             }
-            Ok(Line::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept }) => {
+            Ok(JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept }) => {
                 if let Some((_, past)) = jobs.get_mut(&uuid) {
-                    (past.ended_unix_s, past.is_kept) = (Some(unix_s), is_kept);
-                    past.standing = Some(Standing { state, done, failed, total: subtasks });
+                    (past.ended_unix_s, past.has_resumable_work) = (Some(unix_s), is_kept);
+                    past.progress = Some(JobRunProgress { state, done, failed, total: subtasks });
                 }
             }
             Err(_) => {}
@@ -154,13 +154,13 @@ pub fn add_up(lines: &str) -> Vec<Past> {
 
 /// The latest job that was started in this directory and can be resumed.
 #[must_use]
-pub fn to_resume<'a>(jobs: &'a [Past], cwd: &Path) -> Option<&'a Past> {
+pub fn latest_resumable<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
     jobs.iter().rev().find(|past| past.cwd == cwd && past.can_resume())
 }
 
 /// The latest job that was started in this directory and has files to report from.
 #[must_use]
-pub fn to_report<'a>(jobs: &'a [Past], cwd: &Path) -> Option<&'a Past> {
+pub fn latest_reportable<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
     jobs.iter().rev().find(|past| past.cwd == cwd && past.has_files && past.id.is_none())
 }
 
@@ -168,14 +168,14 @@ pub fn to_report<'a>(jobs: &'a [Past], cwd: &Path) -> Option<&'a Past> {
 mod tests {
     use super::*;
 
-    fn line(line: &Line) -> String {
+    fn line(line: &JobLogLine) -> String {
         serde_json::to_string(line).unwrap() + "\n"
     }
 
-    fn began(uuid: &str, unix_s: i64, cwd: &[u8]) -> String {
+    fn started_line(uuid: &str, unix_s: i64, cwd: &[u8]) -> String {
         let cwd = Path::new(std::ffi::OsStr::from_bytes(cwd)).into();
         let (host, command) = ("h".to_owned(), "./k 'a b'".to_owned());
-        line(&Line::Began {
+        line(&JobLogLine::Began {
             id: None,
             pid: None,
             uuid: uuid.to_owned(),
@@ -187,8 +187,8 @@ mod tests {
         })
     }
 
-    fn ended(uuid: &str, state: State) -> String {
-        line(&Line::Ended {
+    fn ended(uuid: &str, state: JobRunState) -> String {
+        line(&JobLogLine::Ended {
             is_kept: false,
             uuid: uuid.to_owned(),
             unix_s: 9,
@@ -200,35 +200,35 @@ mod tests {
     }
 
     #[test]
-    fn runs_of_a_job_are_one_row_and_strange_lines_none() {
+    fn job_log_merges_runs_and_skips_unknown_lines() {
         let log = [
-            began("a", 1, b"/x"),
-            began("b", 2, b"/\xff"),
-            ended("a", State::Interrupted),
+            started_line("a", 1, b"/x"),
+            started_line("b", 2, b"/\xff"),
+            ended("a", JobRunState::Interrupted),
             "{\"event\":\"began\",\"uu".to_owned() + "\n",
-            ended("unknown", State::Done),
-            began("a", 3, b"/x"),
+            ended("unknown", JobRunState::Done),
+            started_line("a", 3, b"/x"),
         ];
-        let jobs = add_up(&log.concat());
-        let rows: Vec<_> = jobs.iter().map(|job| (&*job.uuid, job.began_unix_s, job.standing)).collect();
+        let jobs = parse_job_log(&log.concat());
+        let rows: Vec<_> = jobs.iter().map(|job| (&*job.uuid, job.started_unix_s, job.progress)).collect();
         assert_eq!(rows, [("b", 2, None), ("a", 3, None)]);
         assert_eq!(jobs[0].cwd.as_os_str().as_bytes(), b"/\xff");
     }
 
     #[test]
-    fn the_latest_of_this_directory_that_has_something_left_is_resumed() {
+    fn resume_picks_latest_unfinished_job_of_directory() {
         let log = [
-            began("lost", 1, b"/x"),
-            began("stopped", 2, b"/x"),
-            ended("stopped", State::Interrupted),
-            began("done", 3, b"/x"),
-            ended("done", State::Done),
-            began("elsewhere", 4, b"/y"),
+            started_line("lost", 1, b"/x"),
+            started_line("stopped", 2, b"/x"),
+            ended("stopped", JobRunState::Interrupted),
+            started_line("done", 3, b"/x"),
+            ended("done", JobRunState::Done),
+            started_line("elsewhere", 4, b"/y"),
         ];
-        let mut jobs = add_up(&log.concat());
-        assert_eq!(to_resume(&jobs, Path::new("/x")), None, "no directory is there");
+        let mut jobs = parse_job_log(&log.concat());
+        assert_eq!(latest_resumable(&jobs, Path::new("/x")), None, "no directory is there");
         jobs.iter_mut().for_each(|job| job.has_files = true);
-        assert_eq!(to_resume(&jobs, Path::new("/x")).unwrap().uuid, "stopped");
-        assert_eq!(to_report(&jobs, Path::new("/x")).unwrap().uuid, "done");
+        assert_eq!(latest_resumable(&jobs, Path::new("/x")).unwrap().uuid, "stopped");
+        assert_eq!(latest_reportable(&jobs, Path::new("/x")).unwrap().uuid, "done");
     }
 }

@@ -1,7 +1,9 @@
 //! Builds job records. Every command that creates a job uses this builder.
 
-use dc_model::job::{DomainIdentity, FileIdentity, JobOptions, JobRecord, RunInputs, Source, Subtasks};
-use dc_model::{JobUuid, Limits};
+use dc_model::job::{
+    DomainIdentity, FileIdentity, JobOptions, JobRecord, JobSubtasks, RunInputs, StdinSource,
+};
+use dc_model::{JobUuid, ProcessLimits};
 use nix::unistd::{Uid, User, getuid};
 use std::ffi::OsString;
 use std::io;
@@ -27,7 +29,7 @@ impl JobBuilder {
             limits: None,
             options: JobOptions::default(),
             domain: None,
-            subtasks: Subtasks::plain(1, 1, 1).unwrap_or_default(),
+            subtasks: JobSubtasks::uniform(1, 1, 1).unwrap_or_default(),
         })
     }
 
@@ -43,7 +45,7 @@ impl JobBuilder {
 
     /// Sets the variables and limits that ranks start with. See [`crate::environment::strip_outer_rank_variables`] for
     /// inherited variables.
-    pub fn process(self, vars: &[(OsString, OsString)], limits: Limits) -> Self {
+    pub fn environment_and_limits(self, vars: &[(OsString, OsString)], limits: ProcessLimits) -> Self {
         let env = vars.iter().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         Self(JobRecord { env: env.collect(), limits: Some(limits), ..self.0 })
     }
@@ -53,7 +55,7 @@ impl JobBuilder {
     }
 
     /// Sets the subtasks, and the domain that they were cut from.
-    pub fn work(self, subtasks: Subtasks, domain: Option<DomainIdentity>) -> Self {
+    pub fn subtasks_and_domain(self, subtasks: JobSubtasks, domain: Option<DomainIdentity>) -> Self {
         Self(JobRecord { subtasks, domain, ..self.0 })
     }
 
@@ -72,9 +74,9 @@ pub fn new_uuid() -> io::Result<JobUuid> {
 
 /// Returns the inputs of a run by this user, with this standard input.
 #[must_use]
-pub fn run_inputs(record: &JobRecord, stdin: Source) -> RunInputs {
+pub fn run_inputs(record: &JobRecord, stdin: StdinSource) -> RunInputs {
     // Looking up the user's name may be slow, and few jobs need it.
-    let user = if record.names_user(&stdin) { user_name(getuid()).into_bytes() } else { Vec::new() };
+    let user = if record.needs_user_name(&stdin) { user_name(getuid()).into_bytes() } else { Vec::new() };
     RunInputs { user, stdin, ..RunInputs::default() }
 }
 
@@ -100,12 +102,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_safe() {
+    fn job_names_are_sanitized() {
         let names =
             ["/a/ocean", "/a/my kernel\n", "/a/-.x", "/", "/a/ä"].map(|path| job_name(Path::new(path)));
         assert_eq!(names, ["ocean", "my_kernel_", "x", "job", "_"]);
         for name in names {
-            assert!(dc_lists::is_name(name.as_bytes()), "{name}");
+            assert!(dc_lists::is_valid_name(name.as_bytes()), "{name}");
         }
         assert_eq!(job_name(Path::new(&"k".repeat(100))).len(), 64);
     }

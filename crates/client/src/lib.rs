@@ -38,12 +38,12 @@ mod state;
 mod submit;
 mod target;
 
-pub use connection::Connection;
-pub use enrol::enrol_for;
+pub use connection::SchedulerConnection;
+pub use enrol::enrol_for_nodes;
 pub use error::ClusterError;
 pub use fields::JobFields;
 pub use job::{JobBuilder, job_name, new_uuid, run_inputs, user_name};
-pub use request::{Interrupt, PATIENCE, PATIENCE_BEFORE};
+pub use request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};
 pub use state::{JobState, SubtaskState};
-pub use submit::{Accepted, Submission};
-pub use target::{ALLOCATION_VARIABLE, Named, Target};
+pub use submit::{AcceptedSubmission, PreparedSubmission};
+pub use target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};

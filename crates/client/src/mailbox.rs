@@ -8,21 +8,21 @@ use std::time::Duration;
 
 /// The longest time that a reader may stay in poll without checking the queue. If the wake-up call fails (a system call
 /// filter, a fault), messages then arrive late instead of never.
-pub const LOOK_AGAIN: Duration = Duration::from_secs(1);
+pub const MAILBOX_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A queue whose readiness can be polled. Clones share the queue.
 #[derive(Debug)]
-pub struct Mailbox<T>(Arc<Inner<T>>);
+pub struct Mailbox<T>(Arc<MailboxShared<T>>);
 
 #[derive(Debug)]
-struct Inner<T> {
+struct MailboxShared<T> {
     queue: Mutex<Vec<T>>,
     event: EventFd,
 }
 
 #[must_use]
-pub fn look_again() -> PollTimeout {
-    PollTimeout::try_from(LOOK_AGAIN).unwrap_or(PollTimeout::ZERO)
+pub fn mailbox_poll_timeout() -> PollTimeout {
+    PollTimeout::try_from(MAILBOX_RECHECK_INTERVAL).unwrap_or(PollTimeout::ZERO)
 }
 
 impl<T> Clone for Mailbox<T> {
@@ -34,7 +34,7 @@ impl<T> Clone for Mailbox<T> {
 impl<T> Mailbox<T> {
     pub fn new() -> std::io::Result<Self> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        Ok(Self(Arc::new(Inner { queue: Mutex::new(Vec::new()), event })))
+        Ok(Self(Arc::new(MailboxShared { queue: Mutex::new(Vec::new()), event })))
     }
 
     /// Appends an item, and wakes the reader if the queue was empty.
@@ -73,23 +73,23 @@ mod tests {
     use super::*;
     use nix::poll::{PollFd, PollFlags, poll};
 
-    fn ready(mailbox: &Mailbox<u32>) -> bool {
+    fn is_readable(mailbox: &Mailbox<u32>) -> bool {
         let mut fds = [PollFd::new(mailbox.as_fd(), PollFlags::POLLIN)];
         poll(&mut fds, PollTimeout::ZERO).unwrap() == 1
     }
 
     #[test]
-    fn ready_as_long_as_something_is_in_it() {
+    fn mailbox_is_readable_while_not_empty() {
         let mailbox = Mailbox::new().unwrap();
-        assert!(!ready(&mailbox));
+        assert!(!is_readable(&mailbox));
         mailbox.clone().push(1);
         mailbox.push(2);
-        assert!(ready(&mailbox));
+        assert!(is_readable(&mailbox));
         let mut got = vec![0];
         mailbox.drain(&mut got);
         assert_eq!(got, [0, 1, 2]);
-        assert!(!ready(&mailbox));
+        assert!(!is_readable(&mailbox));
         mailbox.push(3);
-        assert!(ready(&mailbox));
+        assert!(is_readable(&mailbox));
     }
 }

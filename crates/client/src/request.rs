@@ -1,7 +1,7 @@
 //! Blocking requests to the scheduler, and their retry after a lost connection.
 
-use crate::{ClusterError, Connection, Target};
-use dc_model::cluster::members::Order;
+use crate::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_model::cluster::members::FailoverRequest;
 use dc_model::cluster::{FromClient, ToClient, cron};
 use dc_model::codec::DecodeError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -9,83 +9,85 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 /// The longest wait for an answer. A scheduler that has just started may be waiting for its disk.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The delay between two tries to reach the scheduler.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The maximum number of new leaders to which a request is repeated.
-const REPEATS_MAX: u32 = 3;
+const REQUEST_REPEATS_MAX: u32 = 3;
 
 /// How long a request is retried after its answer was lost.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to retry before anything is submitted. This is short, so that the user soon learns that no scheduler
 /// answers; a restarting one answers within it.
-pub const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
+pub const PRE_SUBMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A source of signals that can end the wait for an answer.
-pub trait Interrupt {
+pub trait InterruptSource {
     /// Returns the signal that has arrived, if any.
     fn interrupted(&self) -> Option<u8>;
 
     /// Returns a descriptor that becomes readable when a signal arrives.
-    fn bell(&self) -> Option<BorrowedFd<'_>>;
+    fn wake_fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
 /// Never interrupts: for callers that leave signals their default effect.
-impl Interrupt for () {
+impl InterruptSource for () {
     fn interrupted(&self) -> Option<u8> {
         None
     }
 
-    fn bell(&self) -> Option<BorrowedFd<'_>> {
+    fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
         None
     }
 }
 
-impl Connection {
+impl SchedulerConnection {
     /// Sends a request with a new id, and waits for its answer. Other messages are buffered.
     ///
     /// # Errors
     /// Fails if there is no answer, the request is refused, or a signal ends the wait.
-    pub(crate) fn ask(
+    pub(crate) fn round_trip(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
-        signals: &impl Interrupt,
+        signals: &impl InterruptSource,
     ) -> Result<ToClient, ClusterError> {
-        self.exchange(question, signals, |connection, request| connection.answer(request, signals))
+        self.send_with_retry(question, signals, |connection, request| {
+            connection.wait_for_answer(request, signals)
+        })
     }
 
     /// Sends a request with a new id; `read` collects its answers. If the scheduler is lost meanwhile, a request that
     /// is safe to repeat goes to the next leader, or waits for [`SchedulerTarget::outage_wait`].
-    pub(crate) fn exchange<T>(
+    pub(crate) fn send_with_retry<T>(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
-        signals: &impl Interrupt,
+        signals: &impl InterruptSource,
         read: impl Fn(&mut Self, u64) -> Result<T, ClusterError>,
     ) -> Result<T, ClusterError> {
-        let (request, mut repeats) = (self.next_request(), 0);
+        let (request, mut repeats) = (self.next_request_id(), 0);
         let question = question(request);
         loop {
-            let sent = self.name_own_job(&question).and_then(|()| self.send(&question));
+            let sent = self.send_own_job(&question).and_then(|()| self.send(&question));
             let answer = sent.and_then(|()| read(self, request));
-            match (answer, self.redials.clone()) {
+            match (answer, self.reconnect_target.clone()) {
                 (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
-                    return Err(ClusterError::Unknown(Box::new(error)));
+                    return Err(ClusterError::OutcomeUnknown(Box::new(error)));
                 }
                 // There is no other scheduler, and this one has timed out.
-                (Err(error @ ClusterError::Silent { .. }), Some(target)) if !target.has_several() => {
+                (Err(error @ ClusterError::NoAnswer { .. }), Some(target)) if !target.has_failover() => {
                     return Err(error);
                 }
                 (Err(error), Some(target))
-                    if error.is_transient() && !self.is_following && repeats < REPEATS_MAX =>
+                    if error.is_transient() && !self.is_subscribed && repeats < REQUEST_REPEATS_MAX =>
                 {
-                    self.redial(&target, signals)?;
+                    self.reconnect(&target, signals)?;
                     repeats += 1;
                 }
                 (answer, _) => {
-                    self.is_following |= answer.is_ok()
+                    self.is_subscribed |= answer.is_ok()
                         && matches!(question, FromClient::Attach { .. } | FromClient::Watch { .. });
                     return answer;
                 }
@@ -95,42 +97,48 @@ impl Connection {
 
     /// Tells the scheduler which job this process runs in, before a request that may stop that job or whose answer
     /// depends on its task.
-    fn name_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
-        use FromClient::{Cancel, CancelTasks, Change, InJob, ListHeld};
-        let is_needed =
-            matches!(question, Cancel { .. } | CancelTasks { .. } | Change { .. } | ListHeld { .. });
+    fn send_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
+        use FromClient::{Cancel, CancelTasks, Change, InJob, ListAllocationNodes};
+        let is_needed = matches!(
+            question,
+            Cancel { .. } | CancelTasks { .. } | Change { .. } | ListAllocationNodes { .. }
+        );
         let own_job = self.own_job.filter(|_| is_needed && self.version() >= dc_model::VERSION_7);
         own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
     }
 
     /// Returns the error for an answer of the wrong kind.
-    pub(crate) fn unexpected<T>(&self) -> Result<T, ClusterError> {
-        Err(self.invalid(DecodeError::Unknown("answer")))
+    pub(crate) fn unexpected_answer<T>(&self) -> Result<T, ClusterError> {
+        Err(self.invalid_answer(DecodeError::Unknown("answer")))
     }
 
     /// Returns the error for a part of an answer that cannot be decoded.
     #[must_use]
-    pub fn invalid(&self, source: DecodeError) -> ClusterError {
-        ClusterError::Foreign { place: self.place().to_owned(), source }
+    pub fn invalid_answer(&self, source: DecodeError) -> ClusterError {
+        ClusterError::InvalidMessage { place: self.place().to_owned(), source }
     }
 
     /// Waits for the next answer to the request with this id.
-    pub(crate) fn answer(
+    pub(crate) fn wait_for_answer(
         &mut self,
         request: u64,
-        signals: &impl Interrupt,
+        signals: &impl InterruptSource,
     ) -> Result<ToClient, ClusterError> {
-        let mut began = Instant::now();
+        let mut started_at = Instant::now();
         let mut messages = Vec::new();
         loop {
             self.await_answer();
-            let turned = self.turn(&mut messages);
-            if let Some(at) = messages.iter().position(|message| number(message) == Some(request)) {
+            let turned = self.pump(&mut messages);
+            if let Some(at) =
+                messages.iter().position(|message| answered_request_id(message) == Some(request))
+            {
                 self.on_answered();
                 let answer = messages.remove(at);
-                (self.early, self.early_loss) = (messages, turned.err());
+                (self.buffered_messages, self.buffered_loss) = (messages, turned.err());
                 return match answer {
-                    ToClient::Refused { status, text, .. } => Err(ClusterError::Refused { status, text }),
+                    ToClient::Refused { status: exit_status, text, .. } => {
+                        Err(ClusterError::Refused { exit_status, text })
+                    }
                     answer => Ok(answer),
                 };
             }
@@ -138,15 +146,15 @@ impl Connection {
             if let Some(signal) = signals.interrupted() {
                 return Err(ClusterError::Signal(signal));
             }
-            if self.flags().contains(PollFlags::POLLOUT) {
+            if self.poll_flags().contains(PollFlags::POLLOUT) {
                 // Restart the timeout while a long request is still being sent.
-                began = Instant::now();
+                started_at = Instant::now();
             }
-            if began.elapsed() >= ANSWER_MAX {
-                return Err(ClusterError::Silent { place: self.place().to_owned() });
+            if started_at.elapsed() >= ANSWER_TIMEOUT {
+                return Err(ClusterError::NoAnswer { place: self.place().to_owned() });
             }
-            let mut fds = vec![PollFd::new(self.as_fd(), self.flags())];
-            fds.extend(signals.bell().map(|bell| PollFd::new(bell, PollFlags::POLLIN)));
+            let mut fds = vec![PollFd::new(self.as_fd(), self.poll_flags())];
+            fds.extend(signals.wake_fd().map(|wake_fd| PollFd::new(wake_fd, PollFlags::POLLIN)));
             // Errors such as EINTR are ignored: the loop checks what has arrived.
             let _ = poll(&mut fds, PollTimeout::try_from(self.timeout()).unwrap_or(PollTimeout::MAX));
         }
@@ -154,21 +162,22 @@ impl Connection {
 
     /// Retries a request until it is answered, on this connection or a new one, since a restarting scheduler is back
     /// soon.
-    pub fn until_answered<T>(
+    pub fn retry_until_answered<T>(
         mut connection: Option<Self>,
-        target: &Target,
-        patience: Duration,
-        signals: &impl Interrupt,
+        target: &SchedulerTarget,
+        retry_timeout: Duration,
+        signals: &impl InterruptSource,
         ask: impl Fn(&mut Self) -> Result<T, ClusterError>,
     ) -> Result<(Self, T), ClusterError> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut first = None;
-        let patience = if target.is_in_job && !target.is_private { Duration::MAX } else { patience };
+        let retry_timeout =
+            if target.is_in_job && !target.is_private { Duration::MAX } else { retry_timeout };
         loop {
-            let dialled = connection.take().map_or_else(|| Self::dial_unless(target, signals), Ok);
+            let dialled = connection.take().map_or_else(|| Self::connect_interruptible(target, signals), Ok);
             match dialled.and_then(|mut connection| ask(&mut connection).map(|answer| (connection, answer))) {
                 Ok(all) => return Ok(all),
-                Err(error) if error.is_transient() && began.elapsed() < patience => {
+                Err(error) if error.is_transient() && started_at.elapsed() < retry_timeout => {
                     first = first.or(Some(error))
                 }
                 Err(error @ ClusterError::NoLeader { .. }) => return Err(error),
@@ -178,7 +187,7 @@ impl Connection {
             if let Some(signal) = signals.interrupted() {
                 return Err(ClusterError::Signal(signal));
             }
-            std::thread::park_timeout(PAUSE);
+            std::thread::park_timeout(RETRY_DELAY);
         }
     }
 }
@@ -191,42 +200,42 @@ fn is_repeatable(question: &FromClient) -> bool {
         It::Attach { .. }
             | It::Watch { .. }
             | It::ListNodes { .. }
-            | It::ListHeld { .. }
+            | It::ListAllocationNodes { .. }
             | It::ListJobs { .. }
             | It::ListSubtasks { .. }
-            | It::Inquire { .. }
+            | It::Query { .. }
             | It::Explain { .. }
-            | It::Books { .. }
-            | It::Cron { ask: cron::Ask::Show { .. } | cron::Ask::Runs { .. }, .. }
+            | It::Accounting { .. }
+            | It::Cron { action: cron::CronRequest::Show { .. } | cron::CronRequest::NextRuns { .. }, .. }
             | It::Stop { .. }
             | It::Cancel { .. }
             | It::CancelTasks { .. }
             | It::Drain { .. }
             | It::Reload { .. }
-            | It::Failover { order: Order::List, .. }
+            | It::Failover { order: FailoverRequest::List, .. }
             | It::Enrol(_)
     )
 }
 
 /// Returns the id of the request that a message answers.
-pub(crate) fn number(message: &ToClient) -> Option<u64> {
+pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
     match message {
         ToClient::Accepted { request, .. }
         | ToClient::Refused { request, .. }
         | ToClient::Attached { request, .. }
         | ToClient::Nodes { request, .. }
         | ToClient::Labels { request, .. }
-        | ToClient::Standing { request, .. }
+        | ToClient::QueueStatus { request, .. }
         | ToClient::Site { request, .. }
         | ToClient::Alarms { request, .. }
         | ToClient::Details { request, .. }
         | ToClient::Members { request, .. }
         | ToClient::Cores { request, .. }
-        | ToClient::Setup { request, .. }
+        | ToClient::ClusterInfo { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }
-        | ToClient::Entries { request, .. }
-        | ToClient::Sums { request, .. }
+        | ToClient::AccountingEntries { request, .. }
+        | ToClient::AccountingTotals { request, .. }
         | ToClient::NextRuns { request, .. }
         | ToClient::Cancelled { request, .. }
         | ToClient::Text { request, .. }

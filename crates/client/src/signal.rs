@@ -2,13 +2,13 @@
 
 use nix::sys::signal::Signal;
 
-const SIGNAL_MAX: u8 = 64;
+const SIGNAL_NUMBER_MAX: u8 = 64;
 
 /// Parses a signal number, or a signal name with or without SIG.
 #[must_use]
-pub fn parse(text: &str) -> Option<u8> {
+pub fn parse_signal(text: &str) -> Option<u8> {
     if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {
-        return text.parse().ok().filter(|number| (1..=SIGNAL_MAX).contains(number));
+        return text.parse().ok().filter(|number| (1..=SIGNAL_NUMBER_MAX).contains(number));
     }
     let upper = text.to_ascii_uppercase();
     let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
@@ -17,10 +17,10 @@ pub fn parse(text: &str) -> Option<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse;
+    use super::parse_signal;
 
     #[test]
-    fn names_and_numbers() {
+    fn signals_parse_by_name_or_number() {
         for (text, wanted) in [
             ("USR1", Some(10)),
             ("sigterm", Some(15)),
@@ -33,7 +33,7 @@ mod tests {
             ("+9", None),
             ("USR3", None),
         ] {
-            assert_eq!(parse(text), wanted, "{text:?}");
+            assert_eq!(parse_signal(text), wanted, "{text:?}");
         }
     }
 }

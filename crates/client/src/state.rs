@@ -1,6 +1,6 @@
 //! The states of jobs and subtasks in the scheduler's lists.
 
-use dc_model::EndState;
+use dc_model::JobEndState;
 use dc_model::cluster::{JobRow, SubtaskRow};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -9,7 +9,7 @@ pub enum JobState {
     Running,
     Stopping,
     Merging,
-    Ended(EndState),
+    Ended(JobEndState),
 }
 
 impl JobState {
@@ -17,15 +17,15 @@ impl JobState {
     pub fn all() -> impl Iterator<Item = Self> {
         [Self::Waiting, Self::Running, Self::Stopping, Self::Merging]
             .into_iter()
-            .chain(EndState::ALL.map(Self::Ended))
+            .chain(JobEndState::ALL.map(Self::Ended))
     }
 
     /// Reads the state of a listed job. Schedulers before version 6 call every end "ended", and later ones may use
     /// unknown names; then the exit status decides.
     #[must_use]
-    pub fn of(row: &JobRow) -> Self {
+    pub fn from_row(row: &JobRow) -> Self {
         let by_status =
-            || row.status.map_or(Self::Running, |status| Self::Ended(EndState::of_status(status)));
+            || row.status.map_or(Self::Running, |status| Self::Ended(JobEndState::from_exit_status(status)));
         Self::all().find(|state| state.word() == row.state).unwrap_or_else(by_status)
     }
 
@@ -37,7 +37,7 @@ impl JobState {
             Self::Running => "running",
             Self::Stopping => "stopping",
             Self::Merging => "merging",
-            Self::Ended(end) => end.word(),
+            Self::Ended(end) => end.as_str(),
         }
     }
 }
@@ -60,7 +60,7 @@ impl SubtaskState {
 
     /// Reads the state of a listed subtask. Returns `None` for a state name of a later release.
     #[must_use]
-    pub fn of(row: &SubtaskRow) -> Option<Self> {
+    pub fn from_row(row: &SubtaskRow) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.word() == row.state)
     }
 
@@ -81,11 +81,11 @@ impl SubtaskState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dcsched_core::job::Phase;
+    use dcsched_core::job::SubtaskPhase;
 
     #[test]
-    fn every_word_of_the_scheduler_is_a_state() {
-        let mut words: Vec<_> = Phase::ALL.map(Phase::shown).into();
+    fn every_scheduler_phase_maps_to_a_subtask_state() {
+        let mut words: Vec<_> = SubtaskPhase::ALL.map(SubtaskPhase::display_name).into();
         words.dedup();
         assert_eq!(words, SubtaskState::ALL.map(SubtaskState::word));
     }

@@ -1,7 +1,9 @@
 //! Chooses the scheduler: from `--sched`, else from `DC_SCHED`, else from dc.toml.
 
 use crate::ClusterError;
-use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings, are_several};
+use dc_config::{
+    HostPort, RelaySetting, SCHEDULER_VARIABLE, ServiceEndpoint, SiteConfig, UserDirs, are_several_schedulers,
+};
 use dc_sys::files::TMP_PREFIX;
 use dc_vouch::VOUCH_VARIABLE;
 use std::ffi::OsString;
@@ -13,32 +15,32 @@ pub const ALLOCATION_VARIABLE: &str = "DC_ALLOCATION";
 
 /// Where the scheduler's address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Named<'a> {
-    Option(&'a str),
+pub enum SchedulerAddressSource<'a> {
+    FromOption(&'a str),
     /// No option was given: `DC_SCHED` and dc.toml decide.
-    Elsewhere,
+    FromEnvOrConfig,
 }
 
 /// The scheduler to use, and how to reach it.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct SchedulerTarget {
     /// The possible addresses of one scheduler, or those of several; never empty.
-    pub places: Vec<Place>,
+    pub addresses: Vec<ServiceEndpoint>,
     /// This client's key file, for TLS.
     pub key: PathBuf,
     /// The peers file, for TLS.
     pub peers: PathBuf,
     /// The socket of the enrolment proxy, which enrols the users of a login host.
-    pub vouches: PathBuf,
+    pub enrolment_socket: PathBuf,
     /// The timeout for connecting.
-    pub timeout: Duration,
+    pub connect_timeout: Duration,
     /// If set, how long to keep connecting to a scheduler that is down. Also applies when it is lost during a request
     /// that is safe to repeat.
     pub outage_wait: Option<Duration>,
     /// The relay for nodes that cannot be reached directly.
     pub relay: Option<HostPort>,
     /// Whether an option or a variable chose the scheduler, rather than dc.toml.
-    pub is_named: bool,
+    pub is_explicit: bool,
     /// Whether dcrun started the scheduler, which is therefore temporary.
     pub is_private: bool,
     /// Whether this process runs in a batch script. If so, it waits for an absent scheduler without a limit.
@@ -52,75 +54,77 @@ pub struct Target {
 }
 
 /// The job that this process runs in, on a node whose dcd enrols the job's user.
-struct InJob {
+struct NodeJobContext {
     id: u64,
     directory: PathBuf,
-    schedulers: Vec<Place>,
+    schedulers: Vec<ServiceEndpoint>,
     socket: PathBuf,
 }
 
-impl InJob {
+impl NodeJobContext {
     fn find(var: impl Fn(&str) -> Option<OsString>) -> Option<Self> {
         let vouch = var(VOUCH_VARIABLE)?;
         let (scheduler, socket) = vouch.to_str()?.split_once(' ')?;
         Some(Self {
             id: var("DC_JOB_ID")?.to_str()?.parse().ok()?,
             directory: var("DC_SPOOL")?.into(),
-            schedulers: Place::parse_list(scheduler, Path::new("/")).ok()?,
+            schedulers: ServiceEndpoint::parse_list(scheduler, Path::new("/")).ok()?,
             socket: socket.into(),
         })
     }
 
-    fn apply(self, target: &mut Target, named: Named<'_>) {
+    fn apply(self, target: &mut SchedulerTarget, named: SchedulerAddressSource<'_>) {
         // The socket that dcbatch used may not exist on this host.
-        let is_absent = |place: &Place| matches!(place, Place::Unix(path) if !path.exists());
+        let is_absent =
+            |place: &ServiceEndpoint| matches!(place, ServiceEndpoint::Unix(path) if !path.exists());
         // dcbatch may also have recorded only the scheduler that was the leader then.
-        let may_have_moved = named == Named::Elsewhere && are_several(&self.schedulers);
-        if target.allocation.is_some() && (may_have_moved || target.places.iter().all(is_absent)) {
+        let may_have_moved =
+            named == SchedulerAddressSource::FromEnvOrConfig && are_several_schedulers(&self.schedulers);
+        if target.allocation.is_some() && (may_have_moved || target.addresses.iter().all(is_absent)) {
             let others: Vec<_> =
-                self.schedulers.into_iter().filter(|it| !target.places.contains(it)).collect();
-            target.places.extend(others);
+                self.schedulers.into_iter().filter(|it| !target.addresses.contains(it)).collect();
+            target.addresses.extend(others);
         }
         if !target.key.exists() || !target.peers.exists() {
             // With this prefix the files are removed with the job.
             let file = |name| self.directory.join(format!("{TMP_PREFIX}{name}-{}", self.id));
             (target.key, target.peers) = (file("key"), file("peers"));
-            (target.vouches, target.key_of_job) = (self.socket, Some(self.id));
+            (target.enrolment_socket, target.key_of_job) = (self.socket, Some(self.id));
         }
     }
 }
 
-impl Target {
+impl SchedulerTarget {
     /// Finds the scheduler to use. Returns `None` if none is configured.
     pub fn find(
-        named: Named<'_>,
-        surroundings: &Surroundings,
+        named: SchedulerAddressSource<'_>,
+        user_dirs: &UserDirs,
         var: impl Fn(&str) -> Option<OsString>,
         cwd: &Path,
     ) -> Result<Option<Self>, ClusterError> {
-        let at = |what, given: &str| {
-            let places = Place::parse_list(given, cwd).map_err(|why| ClusterError::Address {
-                what,
-                given: given.to_owned(),
-                why,
-            })?;
-            // Load dc.toml anyway: it may name the key, and an invalid file is always an error.
-            let config = dc_config::load(surroundings)?;
-            Ok(Some(Self::of(config, Some(places))))
-        };
-        let job = InJob::find(&var);
+        let at =
+            |what, given: &str| {
+                let places = ServiceEndpoint::parse_list(given, cwd)
+                    .map_err(|why| ClusterError::Address { what, given: given.to_owned(), why })?;
+                // Load dc.toml anyway: it may name the key, and an invalid file is always an error.
+                let config = dc_config::load(user_dirs)?;
+                Ok(Some(Self::from_config(config, Some(places))))
+            };
+        let job = NodeJobContext::find(&var);
         let found: Result<Option<Self>, ClusterError> = match named {
-            Named::Option(given) => at("--sched", given),
-            Named::Elsewhere => match var(SCHEDULER_VARIABLE).filter(|value| !value.is_empty()) {
+            SchedulerAddressSource::FromOption(given) => at("--sched", given),
+            SchedulerAddressSource::FromEnvOrConfig => match var(SCHEDULER_VARIABLE)
+                .filter(|value| !value.is_empty())
+            {
                 Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
                 None => {
-                    let config =
-                        dc_config::find(surroundings)?.map(|file| dc_config::read(&file, surroundings));
-                    let of_node = |job: &InJob| {
-                        Self::of(Config::default_for(surroundings), Some(job.schedulers.clone()))
+                    let config = dc_config::find_config_file(user_dirs)?
+                        .map(|file| dc_config::read_config_file(&file, user_dirs));
+                    let of_node = |job: &NodeJobContext| {
+                        Self::from_config(SiteConfig::default_for(user_dirs), Some(job.schedulers.clone()))
                     };
                     Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
-                        Some(config) => Some(Self::of(config, None)),
+                        Some(config) => Some(Self::from_config(config, None)),
                         None => job.as_ref().map(of_node),
                     })
                 }
@@ -143,22 +147,22 @@ impl Target {
         Ok(Some(target))
     }
 
-    fn of(config: Config, named: Option<Vec<Place>>) -> Self {
-        let is_named = named.is_some();
+    fn from_config(config: SiteConfig, named: Option<Vec<ServiceEndpoint>>) -> Self {
+        let is_explicit = named.is_some();
         let client = config.client;
         let relay = match config.streams.relay {
-            Relay::At(at) => Some(at),
-            Relay::None => None,
+            RelaySetting::At(at) => Some(at),
+            RelaySetting::None => None,
         };
         Self {
-            places: named.unwrap_or(client.schedulers),
+            addresses: named.unwrap_or(client.schedulers),
             key: client.key,
             peers: client.peers,
-            vouches: config.submit.socket,
-            timeout: client.connect_timeout,
+            enrolment_socket: config.submit.socket,
+            connect_timeout: client.connect_timeout,
             outage_wait: None,
             relay,
-            is_named,
+            is_explicit,
             is_private: false,
             is_in_job: false,
             own_job: None,
@@ -169,17 +173,17 @@ impl Target {
 
     /// Whether there are several schedulers, of which one leads.
     #[must_use]
-    pub fn has_several(&self) -> bool {
-        are_several(&self.places)
+    pub fn has_failover(&self) -> bool {
+        are_several_schedulers(&self.addresses)
     }
 
     /// Formats the scheduler's address in the syntax of `--sched`.
     #[must_use]
-    pub fn shown(&self) -> String {
-        dc_config::joined(if self.has_several() {
-            &self.places
+    pub fn display_address(&self) -> String {
+        dc_config::format_endpoints(if self.has_failover() {
+            &self.addresses
         } else {
-            self.places.get(..1).unwrap_or_default()
+            self.addresses.get(..1).unwrap_or_default()
         })
     }
 }

@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 
 /// Returns a package's direct dependencies according to Cargo.lock, including those of its tests.
-fn needs<'a>(lock: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+fn direct_dependencies<'a>(lock: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let head = format!("name = \"{name}\"\n");
     let packages = lock.split("[[package]]\n").filter(move |package| package.starts_with(&head));
     packages.flat_map(str::lines).filter_map(|line| line.strip_prefix(" \"")?.split(['"', ' ']).next())
 }
 
 #[test]
-fn neither_the_node_daemon_nor_hwloc_is_linked() {
+fn client_links_neither_node_daemon_nor_hwloc() {
     let lock = include_str!("../../../Cargo.lock");
     let (mut all, mut open) = (BTreeSet::new(), vec!["dc-client"]);
     while let Some(name) = open.pop() {
-        open.extend(needs(lock, name).filter(|needed| all.insert(*needed)));
+        open.extend(direct_dependencies(lock, name).filter(|needed| all.insert(*needed)));
     }
     assert!(all.contains("rustls"), "indirect dependencies are followed: {all:?}");
     for name in ["dcd", "dc-host", "hwloc2", "dcsched"] {

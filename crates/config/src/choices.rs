@@ -1,35 +1,35 @@
 //! Configuration values with a fixed set of keywords or forms.
 
 use crate::place::HostPort;
-use dc_model::lease::OnLeaseEnd;
-use dc_net::Name;
+use dc_model::lease::LeaseExpiryAction;
+use dc_net::PeerName;
 
 /// A configuration value with a fixed set of keywords.
-pub trait Choice: Copy + PartialEq + std::fmt::Debug + 'static {
+pub trait KeywordValue: Copy + PartialEq + std::fmt::Debug + 'static {
     /// All keywords with their values, in the order in which messages list them.
     const ALL: &'static [(&'static str, Self)];
 }
 
 /// Which users of the scheduler's host may connect to its socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Users {
+pub enum SocketUsers {
     /// The scheduler's own user, and root.
     Own,
     Everyone,
 }
 
-impl Choice for Users {
+impl KeywordValue for SocketUsers {
     const ALL: &'static [(&'static str, Self)] = &[("own", Self::Own), ("everyone", Self::Everyone)];
 }
 
-impl Choice for OnLeaseEnd {
+impl KeywordValue for LeaseExpiryAction {
     const ALL: &'static [(&'static str, Self)] =
         &[("pause", Self::Pause), ("run", Self::Run), ("kill", Self::Kill)];
 }
 
 /// How all processes that a rank has started are found and killed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kill {
+pub enum KillSetting {
     /// The best method that the host supports.
     Auto,
     /// With cgroup v2.
@@ -40,7 +40,7 @@ pub enum Kill {
     Subreaper,
 }
 
-impl Choice for Kill {
+impl KeywordValue for KillSetting {
     const ALL: &'static [(&'static str, Self)] = &[
         ("auto", Self::Auto),
         ("cgroup2", Self::Cgroup2),
@@ -49,37 +49,37 @@ impl Choice for Kill {
     ];
 }
 
-impl Choice for dc_model::wire::Enforced {
-    const ALL: &'static [(&'static str, Self)] = &Self::WORDS;
+impl KeywordValue for dc_model::wire::EnforcedLimits {
+    const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
 }
 
 /// Where checkpoints and results are kept; this decides whether a lost node's subtasks can resume elsewhere.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keep {
+pub enum CheckpointStorage {
     /// Only on the node: a lost node's subtasks start again from the beginning.
     Local,
     /// In a directory shared by all nodes.
     Shared,
     /// On the node, with a copy on its partner.
-    Partner,
+    PartnerSetting,
 }
 
-impl Choice for Keep {
+impl KeywordValue for CheckpointStorage {
     const ALL: &'static [(&'static str, Self)] =
-        &[("local", Self::Local), ("shared", Self::Shared), ("partner", Self::Partner)];
+        &[("local", Self::Local), ("shared", Self::Shared), ("partner", Self::PartnerSetting)];
 }
 
 /// The node that keeps copies of a node's checkpoints.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Partner {
+pub enum PartnerSetting {
     Auto,
     None,
-    Named(Name),
+    Named(PeerName),
 }
 
 /// The source of a node's topology.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Topology {
+pub enum TopologySetting {
     /// The host's real topology.
     Auto,
     /// A description in hwloc's synthetic form: bindings are planned and recorded, and not applied.
@@ -88,7 +88,7 @@ pub enum Topology {
 
 /// How streams are transferred if a client cannot reach a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Relay {
+pub enum RelaySetting {
     /// No relay: an unreachable node is an error.
     None,
     /// Through a relay at this address.

@@ -1,16 +1,16 @@
 //! The settings of a dc.toml, with defaults filled in.
 
-use crate::choices::{Keep, Partner, Relay, Users};
+use crate::choices::{CheckpointStorage, PartnerSetting, RelaySetting, SocketUsers};
 use crate::error::quoted;
-use crate::key::AnyKey;
+use crate::key::AnyConfigKey;
 use crate::keys;
-use crate::node::{NODES_MAX, Part};
-use crate::order::Order;
-use crate::place::{HostPort, Place};
-use crate::reader::Reader;
-use crate::{ConfigError, Mistake, Surroundings};
+use crate::node::{NODES_MAX, NodeTable};
+use crate::order::PolicySettings;
+use crate::place::{HostPort, ServiceEndpoint};
+use crate::reader::ConfigReader;
+use crate::{ConfigError, ConfigProblem, UserDirs};
 use dc_model::hostlist;
-use dc_net::Name;
+use dc_net::PeerName;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -19,59 +19,59 @@ use std::time::Duration;
 
 /// A key with its effective value.
 #[derive(Clone)]
-pub struct Entry {
-    pub key: &'static dyn AnyKey,
+pub struct EffectiveSetting {
+    pub key: &'static dyn AnyConfigKey,
     /// The value, in the syntax of the file.
     pub value: String,
     /// The line that sets the key; `None` for a default.
     pub line: Option<usize>,
 }
 
-impl Entry {
+impl EffectiveSetting {
     #[must_use]
     pub fn name(&self) -> String {
         format!("{}.{}", self.key.table(), self.key.name())
     }
 }
 
-impl PartialEq for Entry {
+impl PartialEq for EffectiveSetting {
     fn eq(&self, other: &Self) -> bool {
         self.name() == other.name() && self.value == other.value
     }
 }
 
-impl fmt::Debug for Entry {
+impl fmt::Debug for EffectiveSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} = {}", self.name(), self.value)
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Cluster {
+pub struct ClusterSettings {
     pub name: String,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Scheduler {
+pub struct SchedulerSettings {
     /// The address at which the scheduler accepts TLS connections, if any.
     pub listen: Option<HostPort>,
     /// Addresses for nodes, and for clients on other hosts: one for each scheduler; never empty.
-    pub addresses: Vec<Place>,
+    pub addresses: Vec<ServiceEndpoint>,
     pub socket: PathBuf,
     /// Who may connect to `socket`.
-    pub users: Users,
+    pub users: SocketUsers,
     pub state: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
     /// The scheduler's file of join tokens.
     pub tokens: PathBuf,
     /// The accounting database.
-    pub books: PathBuf,
+    pub accounting_db: PathBuf,
     /// Where the scheduler serves metrics and its health over HTTP.
-    pub metrics: Option<Place>,
+    pub metrics: Option<ServiceEndpoint>,
     /// How long a node may run ranks without contact to the scheduler.
     pub lease: Duration,
-    pub on_lease_end: dc_model::lease::OnLeaseEnd,
+    pub on_lease_end: dc_model::lease::LeaseExpiryAction,
     /// How long ranks may outlive their lease.
     pub outage_max: Duration,
     /// How long the scheduler waits for a client that lost its connection.
@@ -105,24 +105,24 @@ pub struct Scheduler {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Checkpoints {
-    pub keep: Keep,
+pub struct CheckpointSettings {
+    pub keep: CheckpointStorage,
     /// The directory shared by all nodes; set if `keep` is [`CheckpointStorage::Shared`].
     pub shared_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Streams {
+pub struct StreamSettings {
     /// The most output of one job that a node buffers, in bytes.
     pub buffer_bytes: u64,
     /// How streams are transferred if a client cannot reach a node.
-    pub relay: Relay,
+    pub relay: RelaySetting,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Client {
+pub struct ClientSettings {
     /// Possible addresses of the scheduler; never empty.
-    pub schedulers: Vec<Place>,
+    pub schedulers: Vec<ServiceEndpoint>,
     /// The key file, for TLS.
     pub key: PathBuf,
     /// The peers file, for TLS.
@@ -133,87 +133,87 @@ pub struct Client {
 
 /// Files of a submit host's enrolment proxy (`vouch`). No key of dc.toml sets them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Submit {
+pub struct SubmitHostPaths {
     pub key: PathBuf,
     pub peers: PathBuf,
     pub socket: PathBuf,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Config {
+pub struct SiteConfig {
     /// The path of the dc.toml; `None` if there is none.
     pub file: Option<PathBuf>,
     /// Whether the file names a scheduler, so that a client uses the cluster.
     pub has_scheduler: bool,
-    pub cluster: Cluster,
-    pub scheduler: Scheduler,
-    pub failover: Option<crate::Failover>,
-    pub providers: Vec<crate::Provider>,
-    pub order: Order,
-    pub checkpoints: Checkpoints,
-    pub streams: Streams,
+    pub cluster: ClusterSettings,
+    pub scheduler: SchedulerSettings,
+    pub failover: Option<crate::FailoverSettings>,
+    pub providers: Vec<crate::ProviderSettings>,
+    pub policy: PolicySettings,
+    pub checkpoints: CheckpointSettings,
+    pub streams: StreamSettings,
     /// The alarm settings; `None` if alarms are off.
-    pub alarms: Option<crate::Alarms>,
-    pub backup: Option<crate::Destination>,
-    pub client: Client,
+    pub alarms: Option<crate::AlarmSettings>,
+    pub backup: Option<crate::BackupDestination>,
+    pub client: ClientSettings,
     /// Files of a submit host's service.
-    pub submit: Submit,
+    pub submit: SubmitHostPaths,
     /// All keys except those of nodes, with their effective values.
-    pub entries: Vec<Entry>,
-    pub(crate) node: Part,
-    pub(crate) nodes: BTreeMap<Name, Arc<Part>>,
-    pub(crate) base: PathBuf,
+    pub entries: Vec<EffectiveSetting>,
+    pub(crate) node: NodeTable,
+    pub(crate) nodes: BTreeMap<PeerName, Arc<NodeTable>>,
+    pub(crate) state_base: PathBuf,
     pub(crate) is_system: bool,
 }
 
-impl Config {
+impl SiteConfig {
     /// The settings without a file.
     #[must_use]
-    pub fn default_for(surroundings: &Surroundings) -> Self {
+    pub fn default_for(user_dirs: &UserDirs) -> Self {
         let mut mistakes = Vec::new();
-        Self::of(Reader::empty(), None, surroundings, &mut mistakes)
+        Self::from_reader(ConfigReader::empty(), None, user_dirs, &mut mistakes)
     }
 
     /// Parses a file's content. `path` is used for messages and defaults; relative paths are resolved against
     /// its directory.
-    pub fn parse(path: &Path, bytes: &[u8], surroundings: &Surroundings) -> Result<Self, ConfigError> {
+    pub fn parse(path: &Path, bytes: &[u8], user_dirs: &UserDirs) -> Result<Self, ConfigError> {
         let failed = |mistakes| ConfigError::Mistakes { path: path.to_owned(), mistakes };
         if bytes.len() as u64 > crate::FILE_BYTES_MAX {
             return Err(ConfigError::TooLarge { path: path.to_owned(), bytes_max: crate::FILE_BYTES_MAX });
         }
-        let text =
-            std::str::from_utf8(bytes).map_err(|error| failed(vec![not_text(bytes, error.valid_up_to())]))?;
+        let text = std::str::from_utf8(bytes)
+            .map_err(|error| failed(vec![invalid_utf8_problem(bytes, error.valid_up_to())]))?;
         let base = path.parent().unwrap_or(Path::new("/"));
-        let reader = Reader::new(text, base).map_err(failed)?;
+        let reader = ConfigReader::new(text, base).map_err(failed)?;
         let mut mistakes = Vec::new();
-        let config = Self::of(reader, Some(path), surroundings, &mut mistakes);
+        let config = Self::from_reader(reader, Some(path), user_dirs, &mut mistakes);
         if mistakes.is_empty() { Ok(config) } else { Err(failed(mistakes)) }
     }
 
-    fn of(
-        mut reader: Reader<'_>,
+    fn from_reader(
+        mut reader: ConfigReader<'_>,
         file: Option<&Path>,
-        surroundings: &Surroundings,
-        mistakes: &mut Vec<Mistake>,
+        user_dirs: &UserDirs,
+        mistakes: &mut Vec<ConfigProblem>,
     ) -> Self {
-        let (base, is_system) = surroundings.state_base(file);
+        let (state_base, is_system) = user_dirs.state_base(file);
         let has_scheduler = reader.has("scheduler");
         let cluster = cluster(&mut reader);
-        let scheduler = scheduler(&mut reader, &base, is_system);
+        let scheduler = scheduler(&mut reader, &state_base, is_system);
         let failover = crate::failover::read(&mut reader, &scheduler);
-        let order = Order::read(&mut reader);
+        let policy = PolicySettings::read(&mut reader);
         let node = node(&mut reader);
         let nodes = nodes(&mut reader);
         let providers = crate::provider::read(&mut reader, &scheduler);
         let checkpoints = checkpoints(&mut reader);
         let streams = streams(&mut reader);
         let alarms = crate::operation::alarms(&mut reader);
-        let backup = crate::operation::destination(&mut reader);
-        let home = surroundings.state_home.clone().map_or(base.clone(), |home| home.join("dc"));
+        let backup = crate::operation::read_backup_destination(&mut reader);
+        let home = user_dirs.state_home.clone().map_or(state_base.clone(), |home| home.join("dc"));
         let (client, names_scheduler) = client(&mut reader, &scheduler, &home);
-        let submit = Submit {
-            key: base.join("submit/key"),
-            peers: base.join("submit/peers"),
+        let submit = SubmitHostPaths {
+            key: state_base.join("submit/key"),
+            peers: state_base.join("submit/peers"),
             socket: scheduler.socket.with_file_name("submit"),
         };
         let entries = std::mem::take(&mut reader.entries);
@@ -225,7 +225,7 @@ impl Config {
             scheduler,
             failover,
             providers,
-            order,
+            policy,
             checkpoints,
             streams,
             alarms,
@@ -235,41 +235,41 @@ impl Config {
             entries,
             node,
             nodes,
-            base,
+            state_base,
             is_system,
         }
     }
 }
 
-fn not_text(bytes: &[u8], at: usize) -> Mistake {
+fn invalid_utf8_problem(bytes: &[u8], at: usize) -> ConfigProblem {
     let before = String::from_utf8_lossy(bytes.get(..at).unwrap_or_default());
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
     let line = before.matches('\n').count() + 1;
-    Mistake { line, column, what: "this is not UTF-8 text".to_owned() }
+    ConfigProblem { line, column, message: "this is not UTF-8 text".to_owned() }
 }
 
-fn cluster(reader: &mut Reader<'_>) -> Cluster {
+fn cluster(reader: &mut ConfigReader<'_>) -> ClusterSettings {
     let mut section = reader.section("cluster");
     let name = section.value_or(&keys::CLUSTER_NAME, "dc".to_owned());
     section.finish();
-    Cluster { name }
+    ClusterSettings { name }
 }
 
-fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler {
+fn scheduler(reader: &mut ConfigReader<'_>, base: &Path, is_system: bool) -> SchedulerSettings {
     let mut section = reader.section("scheduler");
     let state = section.path(&keys::STATE, base.join("scheduler"));
     let default = if is_system { PathBuf::from("/run/dc/socket") } else { state.join("socket") };
     let socket = section.path(&keys::SOCKET, default);
     let listen = section.value(&keys::LISTEN);
-    let listen_at = section.last();
+    let listen_at = section.last_offset();
     let default = match &listen {
-        None => Place::Unix(socket.clone()),
-        Some(listen) => Place::Tcp(listen.clone()),
+        None => ServiceEndpoint::Unix(socket.clone()),
+        Some(listen) => ServiceEndpoint::Tcp(listen.clone()),
     };
-    let is_said = section.has(&keys::ADDRESS);
+    let is_configured = section.has(&keys::ADDRESS);
     let addresses = section.value_or(&keys::ADDRESS, vec![default]);
-    if let Some(listen) = listen.as_ref().filter(|listen| listen.is_any() && !is_said) {
-        section.mistake(
+    if let Some(listen) = listen.as_ref().filter(|listen| listen.is_wildcard() && !is_configured) {
+        section.add_problem(
             listen_at,
             format!(
                 "scheduler.listen is a wildcard address: also set `address = \"HOST:{}\"`, which other \
@@ -279,12 +279,12 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
         );
     }
     let ms = Duration::from_millis;
-    let found = Scheduler {
+    let found = SchedulerSettings {
         users: section.value(&keys::USERS),
         key: section.path(&keys::KEY, state.join("key")),
         peers: section.path(&keys::PEERS, state.join("peers")),
         tokens: section.path(&keys::TOKENS, state.join("tokens")),
-        books: section.path(&keys::BOOKS, state.join("books.sqlite")),
+        accounting_db: section.path(&keys::ACCOUNTING_DB, state.join("books.sqlite")),
         metrics: section.value(&keys::METRICS),
         mail_server: section.value(&keys::MAIL_SERVER),
         mail_command: section.value(&keys::MAIL_COMMAND),
@@ -312,32 +312,33 @@ fn scheduler(reader: &mut Reader<'_>, base: &Path, is_system: bool) -> Scheduler
     found
 }
 
-fn node(reader: &mut Reader<'_>) -> Part {
+fn node(reader: &mut ConfigReader<'_>) -> NodeTable {
     let mut section = reader.section("node");
-    let part = Part::read(&mut section);
-    if let Some(Partner::Named(name)) = &part.partner {
+    let table = NodeTable::read(&mut section);
+    if let Some(PartnerSetting::Named(name)) = &table.partner {
         let what = format!("node.partner: {name} cannot be every node's partner: set it in [[nodes]]");
-        section.mistake(section.last(), what);
+        section.add_problem(section.last_offset(), what);
     }
     section.finish();
-    for (key, value) in part.written() {
-        reader.entries.push(Entry { key, value, line: None });
+    for (key, value) in table.set_values() {
+        reader.entries.push(EffectiveSetting { key, value, line: None });
     }
-    part
+    table
 }
 
-fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
+fn nodes(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
     let mut nodes = BTreeMap::new();
     let mut left = NODES_MAX;
     for (at, table) in reader.list("nodes") {
         let mut section = reader.list_section("nodes", at, table);
         let listed = section.text(keys::NODES_NAME);
-        let name_at = section.last();
-        let part = Arc::new(Part::read(&mut section));
-        let partner_at = section.last();
+        let name_at = section.last_offset();
+        let part = Arc::new(NodeTable::read(&mut section));
+        let partner_at = section.last_offset();
         let Some(listed) = listed else {
-            if name_at == section.at() {
-                section.mistake(at, "this node has no name: set `name = \"…\"` below [[nodes]]".to_owned());
+            if name_at == section.offset() {
+                section
+                    .add_problem(at, "this node has no name: set `name = \"…\"` below [[nodes]]".to_owned());
             }
             section.finish();
             continue;
@@ -349,24 +350,31 @@ fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
                 names
             }
             Err(hostlist::HostListError::TooMany(_)) => {
-                section.mistake(name_at, format!("nodes.name: more than {NODES_MAX} nodes are named in all"));
+                section.add_problem(
+                    name_at,
+                    format!("nodes.name: more than {NODES_MAX} nodes are named in all"),
+                );
                 Vec::new()
             }
             Err(error) => {
-                section.mistake(name_at, format!("nodes.name: {}: {error}", quoted(&listed)));
+                section.add_problem(name_at, format!("nodes.name: {}: {error}", quoted(&listed)));
                 Vec::new()
             }
         };
         for text in names {
-            let Ok(name) = Name::parse(&text) else {
-                section.mistake(name_at, format!("nodes.name: {} is {}", quoted(&text), dc_net::BadName));
+            let Ok(name) = PeerName::parse(&text) else {
+                section.add_problem(
+                    name_at,
+                    format!("nodes.name: {} is {}", quoted(&text), dc_net::InvalidPeerName),
+                );
                 break;
             };
-            if part.partner == Some(Partner::Named(name.clone())) {
-                section.mistake(partner_at, format!("nodes.partner: {name} cannot be its own partner"));
+            if part.partner == Some(PartnerSetting::Named(name.clone())) {
+                section.add_problem(partner_at, format!("nodes.partner: {name} cannot be its own partner"));
             }
             if nodes.insert(name, Arc::clone(&part)).is_some() {
-                section.mistake(name_at, format!("nodes.name: {text} is in two [[nodes]] tables: keep one"));
+                section
+                    .add_problem(name_at, format!("nodes.name: {text} is in two [[nodes]] tables: keep one"));
                 break;
             }
         }
@@ -375,23 +383,23 @@ fn nodes(reader: &mut Reader<'_>) -> BTreeMap<Name, Arc<Part>> {
     nodes
 }
 
-fn checkpoints(reader: &mut Reader<'_>) -> Checkpoints {
+fn checkpoints(reader: &mut ConfigReader<'_>) -> CheckpointSettings {
     let mut section = reader.section("checkpoints");
     let keep = section.value(&keys::CHECKPOINTS_KEEP);
-    let keep_at = section.last();
+    let keep_at = section.last_offset();
     let shared_dir = section.value(&keys::SHARED_DIR);
-    if keep == Keep::Shared && shared_dir.is_none() {
+    if keep == CheckpointStorage::Shared && shared_dir.is_none() {
         let what =
             "checkpoints.keep is \"shared\": set `shared_dir = \"…\"` too, a directory that all nodes see";
-        section.mistake(keep_at, what.to_owned());
+        section.add_problem(keep_at, what.to_owned());
     }
     section.finish();
-    Checkpoints { keep, shared_dir }
+    CheckpointSettings { keep, shared_dir }
 }
 
-fn streams(reader: &mut Reader<'_>) -> Streams {
+fn streams(reader: &mut ConfigReader<'_>) -> StreamSettings {
     let mut section = reader.section("streams");
-    let streams = Streams {
+    let streams = StreamSettings {
         buffer_bytes: section.value(&keys::STREAM_BUFFER),
         relay: section.value(&keys::STREAM_RELAY),
     };
@@ -400,15 +408,19 @@ fn streams(reader: &mut Reader<'_>) -> Streams {
 }
 
 /// Reads the client's table; also returns whether it names a scheduler.
-fn client(reader: &mut Reader<'_>, scheduler: &Scheduler, home: &Path) -> (Client, bool) {
+fn client(
+    reader: &mut ConfigReader<'_>,
+    scheduler: &SchedulerSettings,
+    home: &Path,
+) -> (ClientSettings, bool) {
     let mut section = reader.section("client");
     let said = section.value(&keys::CLIENT_SCHEDULER);
-    let socket = Place::Unix(scheduler.socket.clone());
+    let socket = ServiceEndpoint::Unix(scheduler.socket.clone());
     let mut schedulers = vec![socket.clone()];
     schedulers.extend(scheduler.addresses.iter().filter(|place| **place != socket).cloned());
     let names_scheduler = !said.is_empty();
     let dir = home.join("client");
-    let client = Client {
+    let client = ClientSettings {
         schedulers: if names_scheduler { said } else { schedulers },
         key: section.path(&keys::CLIENT_KEY, dir.join("key")),
         peers: section.path(&keys::CLIENT_PEERS, dir.join("peers")),

@@ -1,34 +1,35 @@
 //! The difference between two versions of the file: changes that a running daemon applies, and changes that
 //! need a restart.
 
-use crate::config::{Config, Entry};
-use crate::node::Part;
+use crate::config::{EffectiveSetting, SiteConfig};
+use crate::node::NodeTable;
 use std::collections::BTreeMap;
 
 /// The most nodes that are listed one by one.
-const NODES_TOLD_MAX: usize = 100;
+const NODES_LISTED_MAX: usize = 100;
 
 /// The names of keys that changed, such as `scheduler.lease` and `nodes.n1.memory`, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Diff {
+pub struct ConfigDiff {
     /// Keys whose changes take effect at once.
     pub live: Vec<String>,
     /// Keys whose changes take effect after a restart of the daemon.
-    pub restart: Vec<String>,
+    pub needs_restart: Vec<String>,
 }
 
-impl Diff {
+impl ConfigDiff {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.live.is_empty() && self.restart.is_empty()
+        self.live.is_empty() && self.needs_restart.is_empty()
     }
 
     /// Compares effective values; for a daemon that uses only some of the keys, such as
     /// [`crate::NodeConfigSettings::entries`].
     #[must_use]
-    pub fn of(old: &[Entry], new: &[Entry]) -> Self {
-        let mut diff = Self::default();
-        let mut all: BTreeMap<String, (Option<&Entry>, Option<&Entry>)> = BTreeMap::new();
+    pub fn between(old: &[EffectiveSetting], new: &[EffectiveSetting]) -> Self {
+        let mut diff_configs = Self::default();
+        let mut all: BTreeMap<String, (Option<&EffectiveSetting>, Option<&EffectiveSetting>)> =
+            BTreeMap::new();
         for entry in old {
             all.entry(entry.name()).or_default().0 = Some(entry);
         }
@@ -41,47 +42,47 @@ impl Diff {
                 (old, new) => old.or(new),
             };
             if let Some(entry) = changed {
-                diff.put(entry.key.is_live(), name);
+                diff_configs.add_key(entry.key.is_reloadable(), name);
             }
         }
-        diff
+        diff_configs
     }
 
-    fn put(&mut self, is_live: bool, name: String) {
-        if is_live { self.live.push(name) } else { self.restart.push(name) }
+    fn add_key(&mut self, is_live: bool, name: String) {
+        if is_live { self.live.push(name) } else { self.needs_restart.push(name) }
     }
 }
 
 /// Compares two files. Keys of `[node]` are reported as such, keys of `[[nodes]]` with the node's name.
 #[must_use]
-pub fn diff(old: &Config, new: &Config) -> Diff {
-    let mut diff = Diff::of(&old.entries, &new.entries);
-    let empty = Part::default();
+pub fn diff_configs(old: &SiteConfig, new: &SiteConfig) -> ConfigDiff {
+    let mut diff_configs = ConfigDiff::between(&old.entries, &new.entries);
+    let empty = NodeTable::default();
     let mut names: Vec<_> = old.nodes.keys().chain(new.nodes.keys()).collect();
     names.sort();
     names.dedup();
-    let mut told = 0;
+    let mut listed = 0;
     for name in names {
-        let part = |config: &Config| config.nodes.get(name).cloned();
+        let part = |config: &SiteConfig| config.nodes.get(name).cloned();
         let (old, new) = (part(old), part(new));
         let (old, new) = (old.as_deref().unwrap_or(&empty), new.as_deref().unwrap_or(&empty));
         if old == new {
             continue;
         }
-        told += 1;
-        if told > NODES_TOLD_MAX {
+        listed += 1;
+        if listed > NODES_LISTED_MAX {
             break;
         }
-        let written = |part: &Part| {
-            part.written()
+        let written = |part: &NodeTable| {
+            part.set_values()
                 .into_iter()
-                .map(|(key, value)| Entry { key, value, line: None })
+                .map(|(key, value)| EffectiveSetting { key, value, line: None })
                 .collect::<Vec<_>>()
         };
-        let one = Diff::of(&written(old), &written(new));
+        let one = ConfigDiff::between(&written(old), &written(new));
         let named = |key: &String| key.replacen("node.", &format!("nodes.{name}."), 1);
-        diff.live.extend(one.live.iter().map(named));
-        diff.restart.extend(one.restart.iter().map(named));
+        diff_configs.live.extend(one.live.iter().map(named));
+        diff_configs.needs_restart.extend(one.needs_restart.iter().map(named));
     }
-    diff
+    diff_configs
 }

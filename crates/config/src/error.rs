@@ -1,56 +1,56 @@
 //! Errors in a dc.toml: one line each, with position and remedy.
 
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::fmt;
 use std::path::PathBuf;
 use thiserror::Error;
 
 /// The most problems that are reported for a file.
-const TOLD_MAX: usize = 20;
+const PROBLEMS_REPORTED_MAX: usize = 20;
 
 /// A problem in a dc.toml, and its position.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Mistake {
+pub struct ConfigProblem {
     /// The line, counted from 1.
     pub line: usize,
     /// The column in characters, counted from 1.
     pub column: usize,
     /// A message that describes the problem and its remedy.
-    pub what: String,
+    pub message: String,
 }
 
 /// Why the configuration cannot be loaded.
 #[derive(Debug, Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("{}: {source}", shown(.path))]
+    #[error("{}: {source}", escaped(.path))]
     Read { path: PathBuf, source: std::io::Error },
-    #[error("{} is longer than {bytes_max} bytes, the limit for a dc.toml", shown(.path))]
+    #[error("{} is longer than {bytes_max} bytes, the limit for a dc.toml", escaped(.path))]
     TooLarge {
         path: PathBuf,
         /// The limit, in bytes.
         bytes_max: u64,
     },
     /// Another user could have written the file.
-    #[error("{} {why}: this file is not trusted; to use it anyway, name it in {}", shown(.path), crate::CONFIG_VARIABLE)]
-    Foreign { path: PathBuf, why: String },
+    #[error("{} {why}: this file is not trusted; to use it anyway, name it in {}", escaped(.path), crate::CONFIG_VARIABLE)]
+    Untrusted { path: PathBuf, why: String },
     /// The file has problems; each is reported on its own line.
     #[error("{}", told(.path, .mistakes))]
     Mistakes {
         path: PathBuf,
         /// In the order of the file; never empty.
-        mistakes: Vec<Mistake>,
+        mistakes: Vec<ConfigProblem>,
     },
     /// A required setting is missing.
     #[error("{0}")]
     Missing(String),
 }
 
-fn told(path: &std::path::Path, mistakes: &[Mistake]) -> String {
-    let line = |m: &Mistake| format!("{}:{}:{}: {}", shown(path), m.line, m.column, m.what);
-    let mut lines: Vec<String> = mistakes.iter().take(TOLD_MAX).map(line).collect();
-    if mistakes.len() > TOLD_MAX {
-        lines.push(format!("{}: and {} more", shown(path), mistakes.len() - TOLD_MAX));
+fn told(path: &std::path::Path, mistakes: &[ConfigProblem]) -> String {
+    let line = |m: &ConfigProblem| format!("{}:{}:{}: {}", escaped(path), m.line, m.column, m.message);
+    let mut lines: Vec<String> = mistakes.iter().take(PROBLEMS_REPORTED_MAX).map(line).collect();
+    if mistakes.len() > PROBLEMS_REPORTED_MAX {
+        lines.push(format!("{}: and {} more", escaped(path), mistakes.len() - PROBLEMS_REPORTED_MAX));
     }
     lines.join("\n")
 }
@@ -59,5 +59,5 @@ fn told(path: &std::path::Path, mistakes: &[Mistake]) -> String {
 pub(crate) fn quoted(text: &str) -> impl fmt::Display {
     let cut: String = text.chars().take(60).collect();
     let more = if cut.len() < text.len() { "…" } else { "" };
-    format!("`{}{more}`", shown(&cut))
+    format!("`{}{more}`", escaped(&cut))
 }

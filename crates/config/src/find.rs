@@ -1,6 +1,6 @@
 //! Finds and reads dc.toml. The only I/O of this crate.
 
-use crate::{Config, ConfigError, Surroundings};
+use crate::{ConfigError, SiteConfig, UserDirs};
 use nix::sys::stat::SFlag;
 use nix::unistd::geteuid;
 use std::fs::{self, File};
@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 /// The variable that names the file; if it is set, no other place is searched.
 pub const CONFIG_VARIABLE: &str = "DC_CONFIG";
 
-pub const SYSTEM_FILE: &str = "/etc/dc/dc.toml";
+pub const SYSTEM_CONFIG_FILE: &str = "/etc/dc/dc.toml";
 
 /// The longest file that is read, in bytes.
 pub const FILE_BYTES_MAX: u64 = 4 << 20;
 
-const NAME: &str = "dc.toml";
+const CONFIG_FILE_NAME: &str = "dc.toml";
 
 /// Returns the first existing file of `$DC_CONFIG`, `./dc.toml`, `$XDG_CONFIG_HOME/dc/dc.toml`, `/etc/dc/dc.toml`.
 /// `None` if there is none: use [`SiteConfig::default_for`].
@@ -26,14 +26,14 @@ const NAME: &str = "dc.toml";
 ///
 /// # Errors
 /// When a file exists but cannot be examined, or is not trustworthy.
-pub fn find(surroundings: &Surroundings) -> Result<Option<PathBuf>, ConfigError> {
-    if let Some(path) = &surroundings.named {
+pub fn find_config_file(user_dirs: &UserDirs) -> Result<Option<PathBuf>, ConfigError> {
+    if let Some(path) = &user_dirs.config_override {
         // A missing file is reported when it is read.
         return Ok(Some(path.clone()));
     }
-    let of_user = surroundings.config_home.as_ref().map(|home| home.join("dc").join(NAME));
-    let here = Some(PathBuf::from(NAME)).filter(|path| !is_passed_over(path));
-    for path in [here, of_user, Some(PathBuf::from(SYSTEM_FILE))].into_iter().flatten() {
+    let of_user = user_dirs.config_home.as_ref().map(|home| home.join("dc").join(CONFIG_FILE_NAME));
+    let here = Some(PathBuf::from(CONFIG_FILE_NAME)).filter(|path| !skip_if_untrusted(path));
+    for path in [here, of_user, Some(PathBuf::from(SYSTEM_CONFIG_FILE))].into_iter().flatten() {
         match fs::metadata(&path) {
             Ok(metadata) => {
                 check_owner(&path, metadata.uid(), metadata.mode())?;
@@ -43,7 +43,8 @@ pub fn find(surroundings: &Surroundings) -> Result<Option<PathBuf>, ConfigError>
             // A directory of another user may be inaccessible, and is skipped; the system's file must be
             // readable for everybody.
             Err(error)
-                if error.kind() == io::ErrorKind::PermissionDenied && path != Path::new(SYSTEM_FILE) => {}
+                if error.kind() == io::ErrorKind::PermissionDenied
+                    && path != Path::new(SYSTEM_CONFIG_FILE) => {}
             Err(source) => return Err(ConfigError::Read { path, source }),
         }
     }
@@ -56,7 +57,7 @@ fn is_absent(error: &io::Error) -> bool {
 
 /// Whether the file in the working directory is ignored because another user could have written it; prints a
 /// warning. For a symbolic link both the link and its target are checked.
-fn is_passed_over(path: &Path) -> bool {
+fn skip_if_untrusted(path: &Path) -> bool {
     let me = geteuid().as_raw();
     let checks = [fs::symlink_metadata(path), fs::metadata(path)].into_iter().flatten().map(|metadata| {
         let is_own = metadata.uid() == me;
@@ -65,7 +66,7 @@ fn is_passed_over(path: &Path) -> bool {
     let Some(error) = checks.filter_map(Result::err).next() else { return false };
     let program = std::env::args_os().next().map(PathBuf::from);
     let name = program.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
-    dc_cli::say(&name, &format!("{error}; going on without it"));
+    dc_cli::print_error_line(&name, &format!("{error}; going on without it"));
     true
 }
 
@@ -78,14 +79,14 @@ fn check_owner(path: &Path, owner: u32, mode: u32) -> Result<(), ConfigError> {
     } else {
         return Ok(());
     };
-    Err(ConfigError::Foreign { path: path.to_owned(), why })
+    Err(ConfigError::Untrusted { path: path.to_owned(), why })
 }
 
 /// Finds and reads the file; returns the defaults if there is none.
-pub fn load(surroundings: &Surroundings) -> Result<Config, ConfigError> {
-    match find(surroundings)? {
-        Some(path) => read(&path, surroundings),
-        None => Ok(Config::default_for(surroundings)),
+pub fn load(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
+    match find_config_file(user_dirs)? {
+        Some(path) => read_config_file(&path, user_dirs),
+        None => Ok(SiteConfig::default_for(user_dirs)),
     }
 }
 
@@ -93,7 +94,7 @@ pub fn load(surroundings: &Surroundings) -> Result<Config, ConfigError> {
 ///
 /// # Errors
 /// If the file cannot be read, is too long, or is invalid.
-pub fn read(path: &Path, surroundings: &Surroundings) -> Result<Config, ConfigError> {
+pub fn read_config_file(path: &Path, user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
     let failed = |source| ConfigError::Read { path: path.to_owned(), source };
     // Checked before opening, because opening a pipe waits for a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
@@ -104,5 +105,5 @@ pub fn read(path: &Path, surroundings: &Surroundings) -> Result<Config, ConfigEr
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     // Made absolute, because relative names depend on the current working directory.
     let whole = std::path::absolute(path).map_err(failed)?;
-    Config::parse(&whole, &bytes, surroundings)
+    SiteConfig::parse(&whole, &bytes, user_dirs)
 }

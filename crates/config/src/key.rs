@@ -1,34 +1,34 @@
 //! The definition of a key in the file: table, name and kind, default, and whether a reload may change it.
 
-use crate::kinds::Kind;
+use crate::kinds::ValueKind;
 
 #[derive(Debug)]
-pub struct Key<K: Kind> {
+pub struct ConfigKey<K: ValueKind> {
     /// The key's table, such as `scheduler`; `node` for keys of `[node]` and `[[nodes]]`.
     pub table: &'static str,
     pub name: &'static str,
     pub kind: K,
     /// The default value; unused if `derived_default` is set.
-    pub initial: K::Value,
+    pub default_value: K::Value,
     /// A description of the default, if it is derived from other settings.
-    pub follows: Option<&'static str>,
+    pub derived_default: Option<&'static str>,
     /// Whether a running daemon applies a new value.
-    pub is_live: bool,
+    pub is_reloadable: bool,
 }
 
 /// A key of any kind: for the manual page, for messages, and for the tests that compare them.
-pub trait AnyKey: Sync {
+pub trait AnyConfigKey: Sync {
     fn table(&self) -> &'static str;
     fn name(&self) -> &'static str;
     /// The accepted values, in words, with their range.
-    fn says(&self) -> String;
+    fn describe(&self) -> String;
     /// The default, in the syntax of the file or in words.
     fn default(&self) -> String;
     /// Whether a running daemon applies a new value.
-    fn is_live(&self) -> bool;
+    fn is_reloadable(&self) -> bool;
 }
 
-impl<K: Kind + Sync> AnyKey for Key<K>
+impl<K: ValueKind + Sync> AnyConfigKey for ConfigKey<K>
 where
     K::Value: Sync,
 {
@@ -40,15 +40,15 @@ where
         self.name
     }
 
-    fn says(&self) -> String {
-        self.kind.says()
+    fn describe(&self) -> String {
+        self.kind.describe()
     }
 
     fn default(&self) -> String {
-        self.follows.map_or_else(|| self.kind.show(&self.initial), str::to_owned)
+        self.derived_default.map_or_else(|| self.kind.format(&self.default_value), str::to_owned)
     }
 
-    fn is_live(&self) -> bool {
-        self.is_live
+    fn is_reloadable(&self) -> bool {
+        self.is_reloadable
     }
 }

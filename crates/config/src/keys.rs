@@ -1,26 +1,29 @@
 //! The complete list of keys in dc.toml. A test checks that dc.toml(5) describes exactly these.
 
-use crate::choices::{Keep, Kill, Partner, Relay, Topology, Users};
-use crate::failover;
-use crate::key::{AnyKey, Key};
-use crate::kinds::{
-    AllOrSize, Count, Cpus, Factor, File, Kind, Listen, LocalPlace, NameOf, NodeFile, OneOf, PartnerOf,
-    RelayOf, Resources, SchedulerPlace, ServerAddress, Size, Time, Told, TopologyOf,
+use crate::choices::{
+    CheckpointStorage, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
 };
-use crate::operation::{RemoteDir, ShellLine};
+use crate::failover;
+use crate::key::{AnyConfigKey, ConfigKey};
+use crate::kinds::{
+    AdvertisedAddressKind, AllOrSizeKind, ByteSizeKind, CountKind, CpuListKind, DurationKind, KeywordKind,
+    ListenAddressKind, LocalEndpointKind, NameKind, NodePathKind, PartnerKind, PathKind, RelayKind,
+    ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind, TopologyKind, ValueKind,
+};
+use crate::operation::{RemoteDirKind, ShellCommandKind};
 use crate::order::keys as order;
-use crate::provider::{Arguments, ProviderKind};
-use dc_model::Counts;
-use dc_model::lease::OnLeaseEnd;
-use dc_model::wire::Enforced;
+use crate::provider::{LongOptionsKind, ProviderKind};
+use dc_model::GresCounts;
+use dc_model::lease::LeaseExpiryAction;
+use dc_model::wire::EnforcedLimits;
 use std::marker::PhantomData;
 
-pub use order::LISTED;
+pub use order::REPEATED_TABLE_KEYS;
 
-pub(crate) const S: u64 = 1000;
-const M: u64 = 60 * S;
-const H: u64 = 60 * M;
-pub(crate) const D: u64 = 24 * H;
+pub(crate) const SECOND_MS: u64 = 1000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
@@ -28,235 +31,332 @@ const TIB: u64 = 1 << 40;
 const SUBMIT_BYTES_MAX_MAX: u64 = dc_model::cluster::SUBMIT_BYTES_MAX as u64;
 
 /// A key with a default; a reload applies changes.
-pub(crate) const fn live<K: Kind>(
+pub(crate) const fn reloadable_key<K: ValueKind>(
     table: &'static str,
     name: &'static str,
     kind: K,
-    initial: K::Value,
-) -> Key<K> {
-    Key { table, name, kind, initial, follows: None, is_live: true }
+    default_value: K::Value,
+) -> ConfigKey<K> {
+    ConfigKey { table, name, kind, default_value, derived_default: None, is_reloadable: true }
 }
 
 /// A key with a default; changes need a restart.
-pub(crate) const fn fixed<K: Kind>(
+pub(crate) const fn restart_key<K: ValueKind>(
     table: &'static str,
     name: &'static str,
     kind: K,
-    initial: K::Value,
-) -> Key<K> {
-    Key { table, name, kind, initial, follows: None, is_live: false }
+    default_value: K::Value,
+) -> ConfigKey<K> {
+    ConfigKey { table, name, kind, default_value, derived_default: None, is_reloadable: false }
 }
 
 /// A path with a derived default; changes need a restart.
-pub(crate) const fn path(table: &'static str, name: &'static str, follows: &'static str) -> Key<File> {
-    Key { table, name, kind: File, initial: None, follows: Some(follows), is_live: false }
+pub(crate) const fn path_key(
+    table: &'static str,
+    name: &'static str,
+    derived_default: &'static str,
+) -> ConfigKey<PathKind> {
+    ConfigKey {
+        table,
+        name,
+        kind: PathKind,
+        default_value: None,
+        derived_default: Some(derived_default),
+        is_reloadable: false,
+    }
 }
 
 /// Like [`path_key`], but a reload applies changes.
-const fn live_path(table: &'static str, name: &'static str, follows: &'static str) -> Key<File> {
-    Key { table, name, kind: File, initial: None, follows: Some(follows), is_live: true }
+const fn reloadable_path_key(
+    table: &'static str,
+    name: &'static str,
+    derived_default: &'static str,
+) -> ConfigKey<PathKind> {
+    ConfigKey {
+        table,
+        name,
+        kind: PathKind,
+        default_value: None,
+        derived_default: Some(derived_default),
+        is_reloadable: true,
+    }
 }
 
 /// Like [`path_key`], for a node.
-const fn node_path(name: &'static str, follows: &'static str) -> Key<NodeFile> {
-    Key { table: "node", name, kind: NodeFile, initial: None, follows: Some(follows), is_live: false }
+const fn node_path_key(name: &'static str, derived_default: &'static str) -> ConfigKey<NodePathKind> {
+    ConfigKey {
+        table: "node",
+        name,
+        kind: NodePathKind,
+        default_value: None,
+        derived_default: Some(derived_default),
+        is_reloadable: false,
+    }
 }
 
 /// A program that a node runs; a reload applies changes.
-const fn hook(name: &'static str) -> Key<NodeFile> {
-    Key { table: "node", name, kind: NodeFile, initial: None, follows: Some("none"), is_live: true }
+const fn hook_key(name: &'static str) -> ConfigKey<NodePathKind> {
+    ConfigKey {
+        table: "node",
+        name,
+        kind: NodePathKind,
+        default_value: None,
+        derived_default: Some("none"),
+        is_reloadable: true,
+    }
 }
 
-const fn words<T: crate::choices::Choice>() -> OneOf<T> {
-    OneOf(PhantomData)
+const fn keywords<T: crate::choices::KeywordValue>() -> KeywordKind<T> {
+    KeywordKind(PhantomData)
 }
 
-pub static CLUSTER_NAME: Key<NameOf> = Key {
+pub static CLUSTER_NAME: ConfigKey<NameKind> = ConfigKey {
     table: "cluster",
     name: "name",
-    kind: NameOf::ANY,
-    initial: String::new(),
-    follows: Some("\"dc\""),
-    is_live: false,
+    kind: NameKind::ANY,
+    default_value: String::new(),
+    derived_default: Some("\"dc\""),
+    is_reloadable: false,
 };
 
-pub static LISTEN: Key<Listen> = Key {
+pub static LISTEN: ConfigKey<ListenAddressKind> = ConfigKey {
     table: "scheduler",
     name: "listen",
-    kind: Listen,
-    initial: None,
-    follows: Some("none, and only processes of the same host can connect"),
-    is_live: false,
+    kind: ListenAddressKind,
+    default_value: None,
+    derived_default: Some("none, and only processes of the same host can connect"),
+    is_reloadable: false,
 };
-pub static ADDRESS: Key<SchedulerPlace> = Key {
+pub static ADDRESS: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "scheduler",
     name: "address",
-    kind: SchedulerPlace,
-    initial: Vec::new(),
-    follows: Some("what listen says, where its HOST is not *; without listen the socket"),
-    is_live: true,
+    kind: SchedulerEndpointsKind,
+    default_value: Vec::new(),
+    derived_default: Some("what listen says, where its HOST is not *; without listen the socket"),
+    is_reloadable: true,
 };
-pub static SOCKET: Key<File> = path("scheduler", "socket", "STATE/socket; the system's is /run/dc/socket");
-pub static USERS: Key<OneOf<Users>> = fixed("scheduler", "users", words(), Users::Own);
-pub static STATE: Key<File> = path("scheduler", "state", "BASE/scheduler");
-pub static KEY: Key<File> = path("scheduler", "key", "STATE/key");
-pub static PEERS: Key<File> = path("scheduler", "peers", "STATE/peers");
-pub static TOKENS: Key<File> = path("scheduler", "tokens", "STATE/tokens");
-pub static BOOKS: Key<File> = path("scheduler", "books", "STATE/books.sqlite");
-pub static METRICS: Key<LocalPlace> = Key {
+pub static SOCKET: ConfigKey<PathKind> =
+    path_key("scheduler", "socket", "STATE/socket; the system's is /run/dc/socket");
+pub static USERS: ConfigKey<KeywordKind<SocketUsers>> =
+    restart_key("scheduler", "users", keywords(), SocketUsers::Own);
+pub static STATE: ConfigKey<PathKind> = path_key("scheduler", "state", "BASE/scheduler");
+pub static KEY: ConfigKey<PathKind> = path_key("scheduler", "key", "STATE/key");
+pub static PEERS: ConfigKey<PathKind> = path_key("scheduler", "peers", "STATE/peers");
+pub static TOKENS: ConfigKey<PathKind> = path_key("scheduler", "tokens", "STATE/tokens");
+pub static ACCOUNTING_DB: ConfigKey<PathKind> = path_key("scheduler", "books", "STATE/books.sqlite");
+pub static METRICS: ConfigKey<LocalEndpointKind> = ConfigKey {
     table: "scheduler",
     name: "metrics",
-    kind: LocalPlace,
-    initial: None,
-    follows: Some("none"),
-    is_live: false,
+    kind: LocalEndpointKind,
+    default_value: None,
+    derived_default: Some("none"),
+    is_reloadable: false,
 };
-pub static MAIL_SERVER: Key<ServerAddress> = optional("scheduler", "mail_server", ServerAddress);
-pub static MAIL_COMMAND: Key<File> = live_path("scheduler", "mail_command", "none");
-pub static JOB_TMP_DIR: Key<File> = live_path("scheduler", "job_tmp_dir", "/tmp");
-pub static LEASE: Key<Time> = live("scheduler", "lease", Time { min_ms: S, max_ms: H }, M);
-pub static ON_LEASE_END: Key<OneOf<OnLeaseEnd>> =
-    live("scheduler", "on_lease_end", words(), OnLeaseEnd::Pause);
-pub static OUTAGE_MAX: Key<Time> = live("scheduler", "outage_max", Time { min_ms: S, max_ms: 365 * D }, D);
-pub static CLIENT_LOST: Key<Time> = live("scheduler", "client_lost", Time { min_ms: 0, max_ms: D }, M);
-pub static GRACE_MAX: Key<Time> = live("scheduler", "grace_max", Time { min_ms: 0, max_ms: D }, 30 * S);
-pub static JOBS_MAX: Key<Count> = live("scheduler", "jobs_max", Count { min: 1, max: 10_000_000 }, 200_000);
-pub static SUBTASKS_MAX: Key<Count> =
-    live("scheduler", "subtasks_max", Count { min: 1, max: 1_000_000_000 }, 10_000_000);
-pub static SUBMIT_BYTES_MAX: Key<Size> = live(
+pub static MAIL_SERVER: ConfigKey<ServerAddressKind> =
+    optional_key("scheduler", "mail_server", ServerAddressKind);
+pub static MAIL_COMMAND: ConfigKey<PathKind> = reloadable_path_key("scheduler", "mail_command", "none");
+pub static JOB_TMP_DIR: ConfigKey<PathKind> = reloadable_path_key("scheduler", "job_tmp_dir", "/tmp");
+pub static LEASE: ConfigKey<DurationKind> =
+    reloadable_key("scheduler", "lease", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, MINUTE_MS);
+pub static ON_LEASE_END: ConfigKey<KeywordKind<LeaseExpiryAction>> =
+    reloadable_key("scheduler", "on_lease_end", keywords(), LeaseExpiryAction::Pause);
+pub static OUTAGE_MAX: ConfigKey<DurationKind> = reloadable_key(
+    "scheduler",
+    "outage_max",
+    DurationKind { min_ms: SECOND_MS, max_ms: 365 * DAY_MS },
+    DAY_MS,
+);
+pub static CLIENT_LOST: ConfigKey<DurationKind> =
+    reloadable_key("scheduler", "client_lost", DurationKind { min_ms: 0, max_ms: DAY_MS }, MINUTE_MS);
+pub static GRACE_MAX: ConfigKey<DurationKind> =
+    reloadable_key("scheduler", "grace_max", DurationKind { min_ms: 0, max_ms: DAY_MS }, 30 * SECOND_MS);
+pub static JOBS_MAX: ConfigKey<CountKind> =
+    reloadable_key("scheduler", "jobs_max", CountKind { min: 1, max: 10_000_000 }, 200_000);
+pub static SUBTASKS_MAX: ConfigKey<CountKind> =
+    reloadable_key("scheduler", "subtasks_max", CountKind { min: 1, max: 1_000_000_000 }, 10_000_000);
+pub static SUBMIT_BYTES_MAX: ConfigKey<ByteSizeKind> = reloadable_key(
     "scheduler",
     "submit_bytes_max",
-    Size { min_bytes: 64 * KIB, max_bytes: SUBMIT_BYTES_MAX_MAX },
+    ByteSizeKind { min_bytes: 64 * KIB, max_bytes: SUBMIT_BYTES_MAX_MAX },
     64 * MIB,
 );
-pub static CONNECTIONS_MAX: Key<Count> =
-    live("scheduler", "connections_max", Count { min: 16, max: 1_000_000 }, 16_384);
-pub static CONNECTIONS_FROM_ONE_MAX: Key<Count> =
-    live("scheduler", "connections_from_one_max", Count { min: 1, max: 1_000_000 }, 1024);
-pub static ENDED_JOBS_MAX: Key<Count> =
-    live("scheduler", "ended_jobs_max", Count { min: 0, max: 10_000_000 }, 10_000);
-pub static ENDED_JOBS_BYTES_MAX: Key<Size> =
-    live("scheduler", "ended_jobs_bytes_max", Size { min_bytes: MIB, max_bytes: 2 * GIB }, 64 * MIB);
-pub static ENDED_JOBS_KEEP: Key<Time> =
-    live("scheduler", "ended_jobs_keep", Time { min_ms: 0, max_ms: 3650 * D }, 7 * D);
-pub static MIN_JOB_AGE: Key<Time> =
-    live("scheduler", "min_job_age", Time { min_ms: S, max_ms: 3650 * D }, 5 * M);
+pub static CONNECTIONS_MAX: ConfigKey<CountKind> =
+    reloadable_key("scheduler", "connections_max", CountKind { min: 16, max: 1_000_000 }, 16_384);
+pub static CONNECTIONS_FROM_ONE_MAX: ConfigKey<CountKind> =
+    reloadable_key("scheduler", "connections_from_one_max", CountKind { min: 1, max: 1_000_000 }, 1024);
+pub static ENDED_JOBS_MAX: ConfigKey<CountKind> =
+    reloadable_key("scheduler", "ended_jobs_max", CountKind { min: 0, max: 10_000_000 }, 10_000);
+pub static ENDED_JOBS_BYTES_MAX: ConfigKey<ByteSizeKind> = reloadable_key(
+    "scheduler",
+    "ended_jobs_bytes_max",
+    ByteSizeKind { min_bytes: MIB, max_bytes: 2 * GIB },
+    64 * MIB,
+);
+pub static ENDED_JOBS_KEEP: ConfigKey<DurationKind> = reloadable_key(
+    "scheduler",
+    "ended_jobs_keep",
+    DurationKind { min_ms: 0, max_ms: 3650 * DAY_MS },
+    7 * DAY_MS,
+);
+pub static MIN_JOB_AGE: ConfigKey<DurationKind> = reloadable_key(
+    "scheduler",
+    "min_job_age",
+    DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS },
+    5 * MINUTE_MS,
+);
 
-pub static NODE_SCHEDULER: Key<SchedulerPlace> = Key {
+pub static NODE_SCHEDULER: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "node",
     name: "scheduler",
-    kind: SchedulerPlace,
-    initial: Vec::new(),
-    follows: Some("address of [scheduler]"),
-    is_live: false,
+    kind: SchedulerEndpointsKind,
+    default_value: Vec::new(),
+    derived_default: Some("address of [scheduler]"),
+    is_reloadable: false,
 };
-pub static NODE_LISTEN: Key<Listen> = Key {
+pub static NODE_LISTEN: ConfigKey<ListenAddressKind> = ConfigKey {
     table: "node",
     name: "listen",
-    kind: Listen,
-    initial: None,
-    follows: Some("\"*:0\""),
-    is_live: false,
+    kind: ListenAddressKind,
+    default_value: None,
+    derived_default: Some("\"*:0\""),
+    is_reloadable: false,
 };
-pub static NODE_ADDRESS: Key<Told> = Key {
+pub static NODE_ADDRESS: ConfigKey<AdvertisedAddressKind> = ConfigKey {
     table: "node",
     name: "address",
-    kind: Told,
-    initial: String::new(),
-    follows: Some("the HOST of listen, or \"%h\" where that is *"),
-    is_live: false,
+    kind: AdvertisedAddressKind,
+    default_value: String::new(),
+    derived_default: Some("the HOST of listen, or \"%h\" where that is *"),
+    is_reloadable: false,
 };
-pub static NODE_STATE: Key<NodeFile> = node_path("state", "BASE/node-%n; the system's is BASE/node");
-pub static NODE_SPOOL: Key<NodeFile> = node_path("spool", "STATE/jobs");
-pub static NODE_KEY: Key<NodeFile> = node_path("key", "STATE/key");
-pub static NODE_PEERS: Key<NodeFile> = node_path("peers", "STATE/peers");
-pub static NODE_TOPOLOGY: Key<TopologyOf> = fixed("node", "topology", TopologyOf, Topology::Auto);
-pub static NODE_CPUS: Key<Cpus> = fixed("node", "cpus", Cpus, None);
-pub static NODE_MEMORY: Key<AllOrSize> =
-    live("node", "memory", AllOrSize(Size { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }), None);
-pub static NODE_RESOURCES: Key<Resources> = fixed("node", "resources", Resources, Counts::NONE);
+pub static NODE_STATE: ConfigKey<NodePathKind> =
+    node_path_key("state", "BASE/node-%n; the system's is BASE/node");
+pub static NODE_SPOOL: ConfigKey<NodePathKind> = node_path_key("spool", "STATE/jobs");
+pub static NODE_KEY: ConfigKey<NodePathKind> = node_path_key("key", "STATE/key");
+pub static NODE_PEERS: ConfigKey<NodePathKind> = node_path_key("peers", "STATE/peers");
+pub static NODE_TOPOLOGY: ConfigKey<TopologyKind> =
+    restart_key("node", "topology", TopologyKind, TopologySetting::Auto);
+pub static NODE_CPUS: ConfigKey<CpuListKind> = restart_key("node", "cpus", CpuListKind, None);
+pub static NODE_MEMORY: ConfigKey<AllOrSizeKind> = reloadable_key(
+    "node",
+    "memory",
+    AllOrSizeKind(ByteSizeKind { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }),
+    None,
+);
+pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
+    restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
 /// dcrun's `--mem` is a limit only on request: jobs written for release 0.1.0 may use more.
-pub static NODE_ENFORCE: Key<OneOf<Enforced>> = fixed("node", "enforce", words(), Enforced::BATCH);
-pub static NODE_SPEED: Key<Factor> = live("node", "speed", Factor, 0);
-pub static NODE_KILL: Key<OneOf<Kill>> = fixed("node", "kill", words(), Kill::Auto);
-pub static NODE_EXEC: Key<NodeFile> = node_path("exec", "none: all jobs belong to dcd's user");
-pub static NODE_PARTNER: Key<PartnerOf> = live("node", "partner", PartnerOf, Partner::Auto);
-pub static NODE_RETRY_MAX: Key<Time> =
-    live("node", "retry_max", Time { min_ms: 100, max_ms: 10 * M }, 10 * S);
-pub static NODE_PROLOG: Key<NodeFile> = hook("prolog");
-pub static NODE_EPILOG: Key<NodeFile> = hook("epilog");
-pub static NODE_HEALTH: Key<NodeFile> = hook("health");
-pub static NODE_HEALTH_INTERVAL: Key<Time> =
-    live("node", "health_interval", Time { min_ms: 100, max_ms: D }, 5 * M);
-pub static NODE_HOOK_TIMEOUT: Key<Time> = live("node", "hook_timeout", Time { min_ms: 100, max_ms: H }, M);
+pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
+    restart_key("node", "enforce", keywords(), EnforcedLimits::BATCH);
+pub static NODE_SPEED: ConfigKey<SpeedFactorKind> = reloadable_key("node", "speed", SpeedFactorKind, 0);
+pub static NODE_KILL: ConfigKey<KeywordKind<KillSetting>> =
+    restart_key("node", "kill", keywords(), KillSetting::Auto);
+pub static NODE_EXEC: ConfigKey<NodePathKind> = node_path_key("exec", "none: all jobs belong to dcd's user");
+pub static NODE_PARTNER: ConfigKey<PartnerKind> =
+    reloadable_key("node", "partner", PartnerKind, PartnerSetting::Auto);
+pub static NODE_RETRY_MAX: ConfigKey<DurationKind> =
+    reloadable_key("node", "retry_max", DurationKind { min_ms: 100, max_ms: 10 * MINUTE_MS }, 10 * SECOND_MS);
+pub static NODE_PROLOG: ConfigKey<NodePathKind> = hook_key("prolog");
+pub static NODE_EPILOG: ConfigKey<NodePathKind> = hook_key("epilog");
+pub static NODE_HEALTH: ConfigKey<NodePathKind> = hook_key("health");
+pub static NODE_HEALTH_INTERVAL: ConfigKey<DurationKind> =
+    reloadable_key("node", "health_interval", DurationKind { min_ms: 100, max_ms: DAY_MS }, 5 * MINUTE_MS);
+pub static NODE_HOOK_TIMEOUT: ConfigKey<DurationKind> =
+    reloadable_key("node", "hook_timeout", DurationKind { min_ms: 100, max_ms: HOUR_MS }, MINUTE_MS);
 
-pub static CHECKPOINTS_KEEP: Key<OneOf<Keep>> = live("checkpoints", "keep", words(), Keep::Partner);
-pub static SHARED_DIR: Key<File> = live_path("checkpoints", "shared_dir", "none");
+pub static CHECKPOINTS_KEEP: ConfigKey<KeywordKind<CheckpointStorage>> =
+    reloadable_key("checkpoints", "keep", keywords(), CheckpointStorage::PartnerSetting);
+pub static SHARED_DIR: ConfigKey<PathKind> = reloadable_path_key("checkpoints", "shared_dir", "none");
 
-pub static STREAM_BUFFER: Key<Size> =
-    live("streams", "buffer", Size { min_bytes: 64 * KIB, max_bytes: GIB }, 4 * MIB);
-pub static STREAM_RELAY: Key<RelayOf> = live("streams", "relay", RelayOf, Relay::None);
+pub static STREAM_BUFFER: ConfigKey<ByteSizeKind> =
+    reloadable_key("streams", "buffer", ByteSizeKind { min_bytes: 64 * KIB, max_bytes: GIB }, 4 * MIB);
+pub static STREAM_RELAY: ConfigKey<RelayKind> =
+    reloadable_key("streams", "relay", RelayKind, RelaySetting::None);
 
 /// A key that may be missing; a reload applies changes.
-const fn optional<T, K: Kind<Value = Option<T>>>(table: &'static str, name: &'static str, kind: K) -> Key<K> {
-    Key { table, name, kind, initial: None, follows: Some("none"), is_live: true }
+const fn optional_key<T, K: ValueKind<Value = Option<T>>>(
+    table: &'static str,
+    name: &'static str,
+    kind: K,
+) -> ConfigKey<K> {
+    ConfigKey { table, name, kind, default_value: None, derived_default: Some("none"), is_reloadable: true }
 }
 
-pub static ALARM_COMMAND: Key<ShellLine> = optional("alarms", "command", ShellLine);
-pub static ALARM_HOLD: Key<Time> = live("alarms", "hold", Time { min_ms: 0, max_ms: D }, M);
-pub static ALARM_DISK_PERCENT: Key<Count> = live("alarms", "disk_percent", Count { min: 10, max: 100 }, 90);
-pub static ALARM_STANDBY_LAG: Key<Time> =
-    live("alarms", "standby_lag", Time { min_ms: S, max_ms: D }, 30 * S);
-pub static ALARM_BACKUP_AGE: Key<Time> =
-    live("alarms", "backup_age", Time { min_ms: 0, max_ms: 365 * D }, 3 * H);
-pub static ALARM_IDLE_WAIT: Key<Time> =
-    live("alarms", "idle_wait", Time { min_ms: 0, max_ms: 365 * D }, 15 * M);
+pub static ALARM_COMMAND: ConfigKey<ShellCommandKind> = optional_key("alarms", "command", ShellCommandKind);
+pub static ALARM_HOLD: ConfigKey<DurationKind> =
+    reloadable_key("alarms", "hold", DurationKind { min_ms: 0, max_ms: DAY_MS }, MINUTE_MS);
+pub static ALARM_DISK_PERCENT: ConfigKey<CountKind> =
+    reloadable_key("alarms", "disk_percent", CountKind { min: 10, max: 100 }, 90);
+pub static ALARM_STANDBY_LAG: ConfigKey<DurationKind> = reloadable_key(
+    "alarms",
+    "standby_lag",
+    DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS },
+    30 * SECOND_MS,
+);
+pub static ALARM_BACKUP_AGE: ConfigKey<DurationKind> =
+    reloadable_key("alarms", "backup_age", DurationKind { min_ms: 0, max_ms: 365 * DAY_MS }, 3 * HOUR_MS);
+pub static ALARM_IDLE_WAIT: ConfigKey<DurationKind> =
+    reloadable_key("alarms", "idle_wait", DurationKind { min_ms: 0, max_ms: 365 * DAY_MS }, 15 * MINUTE_MS);
 
-pub static BACKUP_SSH: Key<RemoteDir> = optional("backup", "ssh", RemoteDir);
-pub static BACKUP_COMMAND: Key<ShellLine> = optional("backup", "command", ShellLine);
+pub static BACKUP_SSH: ConfigKey<RemoteDirKind> = optional_key("backup", "ssh", RemoteDirKind);
+pub static BACKUP_COMMAND: ConfigKey<ShellCommandKind> = optional_key("backup", "command", ShellCommandKind);
 
-pub static CLIENT_SCHEDULER: Key<SchedulerPlace> = Key {
+pub static CLIENT_SCHEDULER: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "client",
     name: "scheduler",
-    kind: SchedulerPlace,
-    initial: Vec::new(),
-    follows: Some("socket of [scheduler], and if there is no such socket, address of [scheduler]"),
-    is_live: true,
+    kind: SchedulerEndpointsKind,
+    default_value: Vec::new(),
+    derived_default: Some("socket of [scheduler], and if there is no such socket, address of [scheduler]"),
+    is_reloadable: true,
 };
-pub static CLIENT_KEY: Key<File> = live_path("client", "key", "$XDG_STATE_HOME/dc/client/key");
-pub static CLIENT_PEERS: Key<File> = live_path("client", "peers", "$XDG_STATE_HOME/dc/client/peers");
-pub static CLIENT_CONNECT_TIMEOUT: Key<Time> =
-    live("client", "connect_timeout", Time { min_ms: 100, max_ms: H }, 10 * S);
+pub static CLIENT_KEY: ConfigKey<PathKind> =
+    reloadable_path_key("client", "key", "$XDG_STATE_HOME/dc/client/key");
+pub static CLIENT_PEERS: ConfigKey<PathKind> =
+    reloadable_path_key("client", "peers", "$XDG_STATE_HOME/dc/client/peers");
+pub static CLIENT_CONNECT_TIMEOUT: ConfigKey<DurationKind> = reloadable_key(
+    "client",
+    "connect_timeout",
+    DurationKind { min_ms: 100, max_ms: HOUR_MS },
+    10 * SECOND_MS,
+);
 
-pub static PROVIDER_KIND: Key<OneOf<ProviderKind>> = fixed("provider", "kind", words(), ProviderKind::Slurm);
-pub static PROVIDER_NAME: Key<NameOf> = Key {
+pub static PROVIDER_KIND: ConfigKey<KeywordKind<ProviderKind>> =
+    restart_key("provider", "kind", keywords(), ProviderKind::Slurm);
+pub static PROVIDER_NAME: ConfigKey<NameKind> = ConfigKey {
     table: "provider",
     name: "name",
     // The rest of a node's name is for the numbers of job and node.
-    kind: NameOf(32),
-    initial: String::new(),
-    follows: Some("\"slurm\""),
-    is_live: false,
+    kind: NameKind(32),
+    default_value: String::new(),
+    derived_default: Some("\"slurm\""),
+    is_reloadable: false,
 };
-pub static PROVIDER_CORES: Key<Count> = fixed("provider", "cores", Count { min: 1, max: 4096 }, 1);
-pub static PROVIDER_MEMORY: Key<Size> =
-    fixed("provider", "memory", Size { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }, GIB);
-pub static PROVIDER_TIME: Key<Time> = fixed("provider", "time", Time { min_ms: M, max_ms: 365 * D }, H);
-pub static PROVIDER_OPTIONS: Key<Arguments> = fixed("provider", "options", Arguments, Vec::new());
-pub static PROVIDER_NODES_PER_JOB: Key<Count> =
-    fixed("provider", "nodes_per_job", Count { min: 1, max: 1024 }, 1);
-pub static PROVIDER_NODES_MAX: Key<Count> = fixed("provider", "nodes_max", Count { min: 1, max: 1024 }, 4);
-pub static PROVIDER_PENDING_MAX: Key<Count> =
-    fixed("provider", "pending_max", Count { min: 1, max: 1024 }, 1);
-pub static PROVIDER_WAIT: Key<Time> = fixed("provider", "wait", Time { min_ms: 0, max_ms: D }, 10 * S);
-pub static PROVIDER_IDLE: Key<Time> = fixed("provider", "idle", Time { min_ms: S, max_ms: D }, 5 * M);
-pub static PROVIDER_POLL: Key<Time> = fixed("provider", "poll", Time { min_ms: S, max_ms: H }, 30 * S);
+pub static PROVIDER_CORES: ConfigKey<CountKind> =
+    restart_key("provider", "cores", CountKind { min: 1, max: 4096 }, 1);
+pub static PROVIDER_MEMORY: ConfigKey<ByteSizeKind> =
+    restart_key("provider", "memory", ByteSizeKind { min_bytes: 16 * MIB, max_bytes: 1024 * TIB }, GIB);
+pub static PROVIDER_TIME: ConfigKey<DurationKind> =
+    restart_key("provider", "time", DurationKind { min_ms: MINUTE_MS, max_ms: 365 * DAY_MS }, HOUR_MS);
+pub static PROVIDER_OPTIONS: ConfigKey<LongOptionsKind> =
+    restart_key("provider", "options", LongOptionsKind, Vec::new());
+pub static PROVIDER_NODES_PER_JOB: ConfigKey<CountKind> =
+    restart_key("provider", "nodes_per_job", CountKind { min: 1, max: 1024 }, 1);
+pub static PROVIDER_NODES_MAX: ConfigKey<CountKind> =
+    restart_key("provider", "nodes_max", CountKind { min: 1, max: 1024 }, 4);
+pub static PROVIDER_PENDING_MAX: ConfigKey<CountKind> =
+    restart_key("provider", "pending_max", CountKind { min: 1, max: 1024 }, 1);
+pub static PROVIDER_WAIT: ConfigKey<DurationKind> =
+    restart_key("provider", "wait", DurationKind { min_ms: 0, max_ms: DAY_MS }, 10 * SECOND_MS);
+pub static PROVIDER_IDLE: ConfigKey<DurationKind> =
+    restart_key("provider", "idle", DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS }, 5 * MINUTE_MS);
+pub static PROVIDER_POLL: ConfigKey<DurationKind> =
+    restart_key("provider", "poll", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, 30 * SECOND_MS);
 
 /// The name in `[[nodes]]`: one name, or several as a host list. Not in [`ALL`], because it has no default.
 pub const NODES_NAME: &str = "name";
 
 /// All keys, by table, in the order of the manual page.
-pub static ALL: &[&dyn AnyKey] = &[
+pub static ALL: &[&dyn AnyConfigKey] = &[
     &CLUSTER_NAME,
     &LISTEN,
     &ADDRESS,
@@ -266,7 +366,7 @@ pub static ALL: &[&dyn AnyKey] = &[
     &KEY,
     &PEERS,
     &TOKENS,
-    &BOOKS,
+    &ACCOUNTING_DB,
     &METRICS,
     &MAIL_SERVER,
     &MAIL_COMMAND,
@@ -383,9 +483,10 @@ pub const TABLES: [&str; 19] = [
 ];
 
 /// The keys of a table.
-pub(crate) fn of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {
+pub(crate) fn keys_of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {
     let of = if table == "nodes" { "node" } else { table };
     let name = (table == "nodes").then_some(NODES_NAME);
-    name.into_iter()
-        .chain(ALL.iter().chain(LISTED).filter(move |key| key.table() == of).map(|key| key.name()))
+    name.into_iter().chain(
+        ALL.iter().chain(REPEATED_TABLE_KEYS).filter(move |key| key.table() == of).map(|key| key.name()),
+    )
 }

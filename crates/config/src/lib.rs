@@ -29,18 +29,27 @@ mod reader;
 mod show;
 mod surroundings;
 
-pub use choices::{Keep, Kill, Partner, Relay, Topology, Users};
-pub use config::{Checkpoints, Client, Cluster, Config, Entry, Scheduler, Streams, Submit};
-pub use diff::{Diff, diff};
-pub use error::{ConfigError, Mistake};
-pub use failover::{CompactionPolicy, Failover};
-pub use find::{CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_FILE, find, load, read};
-pub use key::{AnyKey, Key};
-pub use node::{Hooks, NODES_MAX, Node};
-pub use operation::{Alarms, Destination};
-pub use place::{BadPlace, HostPort, Place, SCHEDULER_VARIABLE, are_several, joined};
-pub use provider::Provider;
-pub use surroundings::Surroundings;
+pub use choices::{
+    CheckpointStorage, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
+};
+pub use config::{
+    CheckpointSettings, ClientSettings, ClusterSettings, EffectiveSetting, SchedulerSettings, SiteConfig,
+    StreamSettings, SubmitHostPaths,
+};
+pub use diff::{ConfigDiff, diff_configs};
+pub use error::{ConfigError, ConfigProblem};
+pub use failover::{CompactionPolicy, FailoverSettings};
+pub use find::{
+    CONFIG_VARIABLE, FILE_BYTES_MAX, SYSTEM_CONFIG_FILE, find_config_file, load, read_config_file,
+};
+pub use key::{AnyConfigKey, ConfigKey};
+pub use node::{NODES_MAX, NodeConfigSettings, NodeHookSettings};
+pub use operation::{AlarmSettings, BackupDestination};
+pub use place::{
+    HostPort, InvalidEndpoint, SCHEDULER_VARIABLE, ServiceEndpoint, are_several_schedulers, format_endpoints,
+};
+pub use provider::ProviderSettings;
+pub use surroundings::UserDirs;
 
 #[cfg(test)]
 mod tests;

@@ -1,18 +1,20 @@
 //! Suggests the known word that was probably meant.
 
 /// Longer words are not treated as typing errors.
-const LEN_MAX: usize = 40;
+const WORD_LEN_MAX: usize = 40;
 
 /// The most similar known word, if at most a third of its letters are changed, left out, added or swapped.
-pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    if word.chars().count() > LEN_MAX {
+pub(crate) fn closest_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    if word.chars().count() > WORD_LEN_MAX {
         return None;
     }
     let lower = word.to_lowercase().replace('-', "_");
     known
         .into_iter()
         .map(|other| (strsim::osa_distance(&lower, other), other))
-        .filter(|(far, other)| *far <= (other.len().max(lower.len()) / 3).max(1) && *far < other.len())
+        .filter(|(distance, other)| {
+            *distance <= (other.len().max(lower.len()) / 3).max(1) && *distance < other.len()
+        })
         .min()
         .map(|(_, other)| other)
 }
@@ -22,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_seen_and_other_words_are_not() {
+    fn typos_get_suggestion_and_other_words_do_not() {
         let known = ["lease", "listen", "state", "jobs_max", "connections_max"];
         for (word, meant) in [
             ("leese", Some("lease")),
@@ -35,8 +37,8 @@ mod tests {
             ("x", None),
             ("", None),
         ] {
-            assert_eq!(nearest(word, known), meant, "{word}");
+            assert_eq!(closest_match(word, known), meant, "{word}");
         }
-        assert_eq!(nearest(&"lease".repeat(1000), known), None);
+        assert_eq!(closest_match(&"lease".repeat(1000), known), None);
     }
 }

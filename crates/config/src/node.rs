@@ -1,18 +1,18 @@
 //! The settings of one node: from its own table of `[[nodes]]`, else from `[node]`, else the defaults.
 
-use crate::choices::{Kill, Partner, Topology};
-use crate::config::Entry;
-use crate::key::AnyKey;
+use crate::choices::{KillSetting, PartnerSetting, TopologySetting};
+use crate::config::EffectiveSetting;
+use crate::key::AnyConfigKey;
 use crate::keys;
-use crate::kinds::{Kind, Told};
+use crate::kinds::{AdvertisedAddressKind, ValueKind};
 use crate::order::keys::NODE_FEATURES;
-use crate::pattern::filled;
-use crate::place::{HostPort, Place};
-use crate::reader::Section;
-use crate::{Config, ConfigError, Key};
-use dc_model::wire::Enforced;
-use dc_model::{Counts, CpuSet};
-use dc_net::Name;
+use crate::pattern::expand_pattern;
+use crate::place::{HostPort, ServiceEndpoint};
+use crate::reader::ConfigSection;
+use crate::{ConfigError, ConfigKey, SiteConfig};
+use dc_model::wire::EnforcedLimits;
+use dc_model::{CpuSet, GresCounts};
+use dc_net::PeerName;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,24 +24,24 @@ const ANY_PORT: u16 = 0;
 
 /// The node keys set in one table, without defaults.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Part {
-    scheduler: Option<Vec<Place>>,
+pub(crate) struct NodeTable {
+    scheduler: Option<Vec<ServiceEndpoint>>,
     listen: Option<Option<HostPort>>,
     address: Option<String>,
     state: Option<Option<PathBuf>>,
     spool: Option<Option<PathBuf>>,
     key: Option<Option<PathBuf>>,
     peers: Option<Option<PathBuf>>,
-    topology: Option<Topology>,
+    topology: Option<TopologySetting>,
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
-    resources: Option<Counts>,
+    resources: Option<GresCounts>,
     features: Option<Vec<String>>,
-    enforce: Option<Enforced>,
+    enforce: Option<EnforcedLimits>,
     speed: Option<u32>,
-    kill: Option<crate::Kill>,
+    kill: Option<crate::KillSetting>,
     exec: Option<Option<PathBuf>>,
-    pub(crate) partner: Option<Partner>,
+    pub(crate) partner: Option<PartnerSetting>,
     retry_max: Option<u64>,
     prolog: Option<Option<PathBuf>>,
     epilog: Option<Option<PathBuf>>,
@@ -50,9 +50,9 @@ pub(crate) struct Part {
     hook_timeout: Option<u64>,
 }
 
-impl Part {
+impl NodeTable {
     /// Reads all keys of a node from a table.
-    pub(crate) fn read(section: &mut Section<'_, '_>) -> Self {
+    pub(crate) fn read(section: &mut ConfigSection<'_, '_>) -> Self {
         Self {
             scheduler: section.take(&keys::NODE_SCHEDULER),
             listen: section.take(&keys::NODE_LISTEN),
@@ -82,15 +82,15 @@ impl Part {
     }
 
     /// The keys that are set, with their values in the syntax of the file.
-    pub(crate) fn written(&self) -> Vec<(&'static dyn AnyKey, String)> {
-        fn one<K: Kind>(
-            out: &mut Vec<(&'static dyn AnyKey, String)>,
-            key: &'static Key<K>,
+    pub(crate) fn set_values(&self) -> Vec<(&'static dyn AnyConfigKey, String)> {
+        fn one<K: ValueKind>(
+            out: &mut Vec<(&'static dyn AnyConfigKey, String)>,
+            key: &'static ConfigKey<K>,
             value: Option<&K::Value>,
         ) where
-            Key<K>: AnyKey,
+            ConfigKey<K>: AnyConfigKey,
         {
-            out.extend(value.map(|value| (key as &'static dyn AnyKey, key.kind.show(value))));
+            out.extend(value.map(|value| (key as &'static dyn AnyConfigKey, key.kind.format(value))));
         }
         let mut out = Vec::new();
         one(&mut out, &keys::NODE_SCHEDULER, self.scheduler.as_ref());
@@ -122,7 +122,7 @@ impl Part {
 
 /// The operator's programs that a node runs before a job, after it, and at intervals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Hooks {
+pub struct NodeHookSettings {
     pub prolog: Option<PathBuf>,
     pub epilog: Option<PathBuf>,
     pub health: Option<PathBuf>,
@@ -131,130 +131,136 @@ pub struct Hooks {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Node {
+pub struct NodeConfigSettings {
     /// The node's name in the cluster.
-    pub name: Name,
+    pub name: PeerName,
     /// The addresses of the schedulers; never empty.
-    pub schedulers: Vec<Place>,
+    pub schedulers: Vec<ServiceEndpoint>,
     /// The address of the node's peer port; port 0 means any free one.
     pub listen: HostPort,
     /// The host name at which others reach the node.
-    pub told_host: String,
+    pub advertised_host: String,
     /// The port at which others reach the node, if it differs from the listening port.
-    pub told_port: Option<u16>,
+    pub advertised_port: Option<u16>,
     pub state: PathBuf,
     /// The parent directory of the node's job directories.
     pub spool: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
     /// The source of the node's topology.
-    pub topology: Topology,
+    pub topology: TopologySetting,
     /// The CPUs that jobs may use; `None`: all that the process may use.
     pub cpus: Option<CpuSet>,
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
-    pub resources: Counts,
+    pub resources: GresCounts,
     pub features: Vec<String>,
-    pub enforce: Enforced,
+    pub enforce: EnforcedLimits,
     /// The node's speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
-    pub kill: Kill,
+    pub kill: KillSetting,
     /// The dc-exec program with which a dcd that runs as a separate user starts jobs as their users; `None`:
     /// everything runs as one user.
     pub exec: Option<PathBuf>,
     /// The node that keeps copies of this node's checkpoints.
-    pub partner: Partner,
+    pub partner: PartnerSetting,
     /// The longest pause between two attempts to reach the scheduler.
     pub retry_max: Duration,
-    pub hooks: Hooks,
+    pub hooks: NodeHookSettings,
     /// All keys of the node, with their values in the syntax of the file, for a daemon's [`crate::diff_configs`].
-    pub entries: Vec<Entry>,
+    pub entries: Vec<EffectiveSetting>,
 }
 
-impl Config {
+impl SiteConfig {
     /// The settings of a node with this name, on a host with this name. The node need not be listed in
     /// `[[nodes]]`.
-    pub fn node(&self, name: &Name, host: &str) -> Result<Node, ConfigError> {
+    pub fn node(&self, name: &PeerName, host: &str) -> Result<NodeConfigSettings, ConfigError> {
         let (own, all) = (self.nodes.get(name).map(AsRef::as_ref), &self.node);
-        let empty = Part::default();
+        let empty = NodeTable::default();
         let own = own.unwrap_or(&empty);
         macro_rules! said {
             ($field:ident) => {
                 own.$field.clone().or_else(|| all.$field.clone())
             };
         }
-        let fill = |path: PathBuf| PathBuf::from(filled(&path.to_string_lossy(), name.as_str(), host));
+        let fill =
+            |path: PathBuf| PathBuf::from(expand_pattern(&path.to_string_lossy(), name.as_str(), host));
         let path = |said: Option<PathBuf>, or: PathBuf| said.map_or(or, fill);
         let state = path(said!(state).flatten(), {
-            if self.is_system { self.base.join("node") } else { self.base.join(format!("node-{name}")) }
+            if self.is_system {
+                self.state_base.join("node")
+            } else {
+                self.state_base.join(format!("node-{name}"))
+            }
         });
         let any = HostPort { host: "*".to_owned(), port: ANY_PORT };
         let listen = said!(listen).flatten().unwrap_or(any);
-        let bound = if listen.is_any() { host } else { &listen.host };
-        let told = said!(address).map(|text| filled(&text, name.as_str(), host));
-        let told = match told {
-            Some(text) => Told::split(&text).ok_or_else(|| {
+        let bound = if listen.is_wildcard() { host } else { &listen.host };
+        let advertised = said!(address).map(|text| expand_pattern(&text, name.as_str(), host));
+        let advertised = match advertised {
+            Some(text) => AdvertisedAddressKind::split(&text).ok_or_else(|| {
                 ConfigError::Missing(format!(
                     "node.address becomes {text} for node {name}, which is not an address"
                 ))
             })?,
             None => (bound.to_owned(), None),
         };
-        let node = Node {
+        let node = NodeConfigSettings {
             schedulers: said!(scheduler).unwrap_or_else(|| self.scheduler.addresses.clone()),
-            told_host: told.0,
-            told_port: told.1,
+            advertised_host: advertised.0,
+            advertised_port: advertised.1,
             spool: path(said!(spool).flatten(), state.join("jobs")),
             key: path(said!(key).flatten(), state.join("key")),
             peers: path(said!(peers).flatten(), state.join("peers")),
-            topology: said!(topology).unwrap_or_else(|| keys::NODE_TOPOLOGY.initial.clone()),
+            topology: said!(topology).unwrap_or_else(|| keys::NODE_TOPOLOGY.default_value.clone()),
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
             features: said!(features).unwrap_or_default(),
-            enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.initial),
-            speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.initial),
-            kill: said!(kill).unwrap_or(keys::NODE_KILL.initial),
+            enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.default_value),
+            speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.default_value),
+            kill: said!(kill).unwrap_or(keys::NODE_KILL.default_value),
             exec: said!(exec).flatten().map(fill),
-            partner: said!(partner).unwrap_or_else(|| keys::NODE_PARTNER.initial.clone()),
-            retry_max: Duration::from_millis(said!(retry_max).unwrap_or(keys::NODE_RETRY_MAX.initial)),
-            hooks: Hooks {
+            partner: said!(partner).unwrap_or_else(|| keys::NODE_PARTNER.default_value.clone()),
+            retry_max: Duration::from_millis(said!(retry_max).unwrap_or(keys::NODE_RETRY_MAX.default_value)),
+            hooks: NodeHookSettings {
                 prolog: said!(prolog).flatten().map(fill),
                 epilog: said!(epilog).flatten().map(fill),
                 health: said!(health).flatten().map(fill),
-                health_interval_ms: said!(health_interval).unwrap_or(keys::NODE_HEALTH_INTERVAL.initial),
-                timeout_ms: said!(hook_timeout).unwrap_or(keys::NODE_HOOK_TIMEOUT.initial),
+                health_interval_ms: said!(health_interval)
+                    .unwrap_or(keys::NODE_HEALTH_INTERVAL.default_value),
+                timeout_ms: said!(hook_timeout).unwrap_or(keys::NODE_HOOK_TIMEOUT.default_value),
             },
             name: name.clone(),
             listen,
             state,
             entries: Vec::new(),
         };
-        Ok(Node { entries: entries(&node), ..node })
+        Ok(NodeConfigSettings { entries: entries(&node), ..node })
     }
 
     /// The features in `[node]`, and the nodes that have their own.
-    pub fn features(&self) -> (&[String], impl Iterator<Item = (&Name, &[String])>) {
-        let own = self.nodes.iter().filter_map(|(name, part)| Some((name, part.features.as_deref()?)));
+    pub fn features(&self) -> (&[String], impl Iterator<Item = (&PeerName, &[String])>) {
+        let own = self.nodes.iter().filter_map(|(name, table)| Some((name, table.features.as_deref()?)));
         (self.node.features.as_deref().unwrap_or_default(), own)
     }
 
     /// The names in `[[nodes]]`, in order.
-    pub fn node_names(&self) -> impl Iterator<Item = &Name> {
+    pub fn node_names(&self) -> impl Iterator<Item = &PeerName> {
         self.nodes.keys()
     }
 }
 
 /// All keys of a node with their effective values.
-fn entries(node: &Node) -> Vec<Entry> {
-    let told = match node.told_port {
-        Some(port) => HostPort { host: node.told_host.clone(), port }.to_string(),
-        None => node.told_host.clone(),
+fn entries(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
+    let advertised = match node.advertised_port {
+        Some(port) => HostPort { host: node.advertised_host.clone(), port }.to_string(),
+        None => node.advertised_host.clone(),
     };
-    let part = Part {
+    let table = NodeTable {
         scheduler: Some(node.schedulers.clone()),
         listen: Some(Some(node.listen.clone())),
-        address: Some(told),
+        address: Some(advertised),
         state: Some(Some(node.state.clone())),
         spool: Some(Some(node.spool.clone())),
         key: Some(Some(node.key.clone())),
@@ -276,5 +282,5 @@ fn entries(node: &Node) -> Vec<Entry> {
         health_interval: Some(node.hooks.health_interval_ms),
         hook_timeout: Some(node.hooks.timeout_ms),
     };
-    part.written().into_iter().map(|(key, value)| Entry { key, value, line: None }).collect()
+    table.set_values().into_iter().map(|(key, value)| EffectiveSetting { key, value, line: None }).collect()
 }

@@ -1,15 +1,15 @@
 //! The `[alarms]` and `[backup]` tables: when the operator is alerted, and where backups go.
 
 use crate::keys;
-use crate::kinds::{Kind, not, text, written};
-use crate::reader::Reader;
+use crate::kinds::{ValueKind, invalid_value_error, text, toml_string};
+use crate::reader::ConfigReader;
 use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
 /// The `[alarms]` table; see dc.toml(5).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Alarms {
+pub struct AlarmSettings {
     pub command: String,
     pub hold: Duration,
     pub disk_percent: u64,
@@ -22,22 +22,22 @@ pub struct Alarms {
 
 /// Where `dcsched backup --send` sends the archive.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Destination {
+pub enum BackupDestination {
     Ssh { host: String, dir: String },
     Command(String),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct ShellLine;
+pub struct ShellCommandKind;
 
-impl Kind for ShellLine {
+impl ValueKind for ShellCommandKind {
     type Value = Option<String>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a command line for /bin/sh".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<String>, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<String>, String> {
         let line = text(self, value)?;
         if line.trim().is_empty() {
             Err("the command is empty".to_owned())
@@ -46,23 +46,23 @@ impl Kind for ShellLine {
         }
     }
 
-    fn show(&self, value: &Option<String>) -> String {
-        value.as_deref().map_or_else(String::new, written)
+    fn format(&self, value: &Option<String>) -> String {
+        value.as_deref().map_or_else(String::new, toml_string)
     }
 }
 
 /// A host for ssh, and a directory there.
 #[derive(Clone, Copy, Debug)]
-pub struct RemoteDir;
+pub struct RemoteDirKind;
 
-impl Kind for RemoteDir {
+impl ValueKind for RemoteDirKind {
     type Value = Option<(String, String)>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"HOST:DIRECTORY\" or \"USER@HOST:DIRECTORY\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Self::Value, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Self::Value, String> {
         let found = text(self, value)?;
         let is_host = |host: &str| {
             host.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
@@ -75,20 +75,20 @@ impl Kind for RemoteDir {
             Some((host, dir)) if is_host(host) && !dir.is_empty() && !dir.starts_with("//") => {
                 Ok(Some((host.to_owned(), dir.to_owned())))
             }
-            _ => Err(not(self, found)),
+            _ => Err(invalid_value_error(self, found)),
         }
     }
 
-    fn show(&self, value: &Self::Value) -> String {
-        value.as_ref().map_or_else(String::new, |(host, dir)| written(&format!("{host}:{dir}")))
+    fn format(&self, value: &Self::Value) -> String {
+        value.as_ref().map_or_else(String::new, |(host, dir)| toml_string(&format!("{host}:{dir}")))
     }
 }
 
 /// Reads `[alarms]`; `None` if it has no command.
-pub(crate) fn alarms(reader: &mut Reader<'_>) -> Option<Alarms> {
+pub(crate) fn alarms(reader: &mut ConfigReader<'_>) -> Option<AlarmSettings> {
     let mut section = reader.section("alarms");
     let command = section.value(&keys::ALARM_COMMAND);
-    let alarms = Alarms {
+    let alarms = AlarmSettings {
         command: String::new(),
         hold: Duration::from_millis(section.value(&keys::ALARM_HOLD)),
         disk_percent: section.value(&keys::ALARM_DISK_PERCENT),
@@ -97,15 +97,15 @@ pub(crate) fn alarms(reader: &mut Reader<'_>) -> Option<Alarms> {
         idle_wait: Duration::from_millis(section.value(&keys::ALARM_IDLE_WAIT)),
     };
     section.finish();
-    command.map(|command| Alarms { command, ..alarms })
+    command.map(|command| AlarmSettings { command, ..alarms })
 }
 
-pub(crate) fn destination(reader: &mut Reader<'_>) -> Option<Destination> {
+pub(crate) fn read_backup_destination(reader: &mut ConfigReader<'_>) -> Option<BackupDestination> {
     let mut section = reader.section("backup");
-    let ssh = section.value(&keys::BACKUP_SSH).map(|(host, dir)| Destination::Ssh { host, dir });
-    let command = section.value(&keys::BACKUP_COMMAND).map(Destination::Command);
+    let ssh = section.value(&keys::BACKUP_SSH).map(|(host, dir)| BackupDestination::Ssh { host, dir });
+    let command = section.value(&keys::BACKUP_COMMAND).map(BackupDestination::Command);
     if ssh.is_some() && command.is_some() {
-        section.mistake(section.last(), "[backup] has both ssh and command: keep one".to_owned());
+        section.add_problem(section.last_offset(), "[backup] has both ssh and command: keep one".to_owned());
     }
     section.finish();
     ssh.or(command)

@@ -1,7 +1,7 @@
 //! Expands placeholders in node settings: `%n` is the node's name, `%h` its host's name, and `%%` a `%`.
 
 /// Whether the text has only valid `%` sequences.
-pub(crate) fn is_good(text: &str) -> bool {
+pub(crate) fn is_valid_pattern(text: &str) -> bool {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if c == '%' && !matches!(chars.next(), Some('n' | 'h' | '%')) {
@@ -12,7 +12,7 @@ pub(crate) fn is_good(text: &str) -> bool {
 }
 
 /// Replaces the placeholders with one node's names.
-pub(crate) fn filled(text: &str, name: &str, host: &str) -> String {
+pub(crate) fn expand_pattern(text: &str, name: &str, host: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -34,8 +34,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_filled_in() {
-        assert_eq!(filled("/a/%n/%h%%x", "n1", "host"), "/a/n1/host%x");
-        assert!(is_good("%n%h%%") && is_good("") && !is_good("%") && !is_good("%x") && !is_good("a%%%"));
+    fn node_and_host_placeholders_are_expanded() {
+        assert_eq!(expand_pattern("/a/%n/%h%%x", "n1", "host"), "/a/n1/host%x");
+        assert!(
+            is_valid_pattern("%n%h%%")
+                && is_valid_pattern("")
+                && !is_valid_pattern("%")
+                && !is_valid_pattern("%x")
+                && !is_valid_pattern("a%%%")
+        );
     }
 }

@@ -15,7 +15,7 @@ const HOST_BYTES_MAX: usize = 253;
 /// Text that is not a valid address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("not an address: wanted HOST:PORT, [IPV6]:PORT, or the path of a socket that begins with / or ./")]
-pub struct BadPlace;
+pub struct InvalidEndpoint;
 
 /// A host and a port. The host `*` means all addresses of this host.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -27,16 +27,16 @@ pub struct HostPort {
 
 impl HostPort {
     /// Reads `host:port`, `1.2.3.4:port`, `[::1]:port` or `*:port`.
-    pub fn parse(text: &str) -> Result<Self, BadPlace> {
-        let (host, port) = text.rsplit_once(':').ok_or(BadPlace)?;
+    pub fn parse(text: &str) -> Result<Self, InvalidEndpoint> {
+        let (host, port) = text.rsplit_once(':').ok_or(InvalidEndpoint)?;
         let is_number = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
-        let port = port.parse().ok().filter(|_| is_number).ok_or(BadPlace)?;
-        Ok(Self { host: read_host(host)?, port })
+        let port = port.parse().ok().filter(|_| is_number).ok_or(InvalidEndpoint)?;
+        Ok(Self { host: parse_host(host)?, port })
     }
 
     /// Whether this is a wildcard address, which cannot be connected to.
     #[must_use]
-    pub fn is_any(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         self.host == "*" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
     }
 
@@ -54,16 +54,16 @@ impl HostPort {
 
 /// Parses a host without a port: a name, an IPv4 address, `*`, or an IPv6 address in brackets, which are
 /// removed.
-pub(crate) fn read_host(text: &str) -> Result<String, BadPlace> {
+pub(crate) fn parse_host(text: &str) -> Result<String, InvalidEndpoint> {
     if let Some(inner) = text.strip_prefix('[') {
         let address: Ipv6Addr =
-            inner.strip_suffix(']').and_then(|inner| inner.parse().ok()).ok_or(BadPlace)?;
+            inner.strip_suffix(']').and_then(|inner| inner.parse().ok()).ok_or(InvalidEndpoint)?;
         return Ok(address.to_string());
     }
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let is_name = text.bytes().all(plain) && !text.starts_with(['-', '.']) && !text.is_empty();
     if text != "*" && (!is_name || text.len() > HOST_BYTES_MAX) {
-        return Err(BadPlace);
+        return Err(InvalidEndpoint);
     }
     Ok(text.to_owned())
 }
@@ -78,30 +78,30 @@ impl fmt::Display for HostPort {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Place {
+pub enum ServiceEndpoint {
     /// On another host, with TLS.
     Tcp(HostPort),
     /// On this host, at a Unix socket.
     Unix(PathBuf),
 }
 
-impl Place {
+impl ServiceEndpoint {
     /// Parses an address, or a path that begins with `/` or `./`; the latter is resolved against `base`.
-    pub fn parse(text: &str, base: &Path) -> Result<Self, BadPlace> {
+    pub fn parse(text: &str, base: &Path) -> Result<Self, InvalidEndpoint> {
         if text.contains('\0') {
-            return Err(BadPlace);
+            return Err(InvalidEndpoint);
         }
         if text.starts_with('/') || text.starts_with("./") || text.starts_with("../") {
             return Ok(Self::Unix(base.join(text.strip_prefix("./").unwrap_or(text))));
         }
         match HostPort::parse(text)? {
-            place if place.is_any() || place.port == 0 => Err(BadPlace),
-            place => Ok(Self::Tcp(place)),
+            endpoint if endpoint.is_wildcard() || endpoint.port == 0 => Err(InvalidEndpoint),
+            endpoint => Ok(Self::Tcp(endpoint)),
         }
     }
 
     /// Parses one endpoint, or several separated by commas. A single path may contain commas too.
-    pub fn parse_list(text: &str, base: &Path) -> Result<Vec<Self>, BadPlace> {
+    pub fn parse_list(text: &str, base: &Path) -> Result<Vec<Self>, InvalidEndpoint> {
         let each: Result<Vec<_>, _> = text.split(',').map(|one| Self::parse(one, base)).collect();
         each.or_else(|_| Ok(vec![Self::parse(text, base)?]))
     }
@@ -115,22 +115,22 @@ impl Place {
 
 /// Whether these endpoints belong to several schedulers. One socket plus one address count as a single scheduler.
 #[must_use]
-pub fn are_several(places: &[Place]) -> bool {
-    let addresses = places.iter().filter_map(Place::tcp).count();
+pub fn are_several_schedulers(places: &[ServiceEndpoint]) -> bool {
+    let addresses = places.iter().filter_map(ServiceEndpoint::tcp).count();
     addresses > 1 || places.len() - addresses > 1
 }
 
 /// Formats endpoints in the syntax of [`ServiceEndpoint::parse_list`].
 #[must_use]
-pub fn joined(places: &[Place]) -> String {
-    places.iter().map(Place::to_string).collect::<Vec<_>>().join(",")
+pub fn format_endpoints(places: &[ServiceEndpoint]) -> String {
+    places.iter().map(ServiceEndpoint::to_string).collect::<Vec<_>>().join(",")
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ServiceEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp(place) => place.fmt(f),
-            Self::Unix(path) => dc_sys::files::shown(path).fmt(f),
+            Self::Tcp(endpoint) => endpoint.fmt(f),
+            Self::Unix(path) => dc_sys::files::escaped(path).fmt(f),
         }
     }
 }
@@ -141,7 +141,9 @@ mod tests {
 
     #[test]
     fn places() {
-        let at = |text: &str| Place::parse(text, Path::new("/base")).map(|place| place.to_string());
+        let at = |text: &str| {
+            ServiceEndpoint::parse(text, Path::new("/base")).map(|endpoint| endpoint.to_string())
+        };
         for (text, shown) in [
             ("head:4444", "head:4444"),
             ("10.0.0.1:1", "10.0.0.1:1"),
@@ -167,25 +169,32 @@ mod tests {
             "-a:1",
             "/a\0b",
         ] {
-            assert_eq!(at(bad), Err(BadPlace), "{bad}");
+            assert_eq!(at(bad), Err(InvalidEndpoint), "{bad}");
         }
     }
 
     #[test]
-    fn lists_of_places() {
+    fn endpoint_lists_are_parsed() {
         let of = |text: &str| {
-            Place::parse_list(text, Path::new("/b")).map(|it| (it.len(), are_several(&it), joined(&it)))
+            ServiceEndpoint::parse_list(text, Path::new("/b"))
+                .map(|it| (it.len(), are_several_schedulers(&it), format_endpoints(&it)))
         };
         assert_eq!(of("a:1,[::1]:2,./s"), Ok((3, true, "a:1,[::1]:2,/b/s".to_owned())));
         assert_eq!(of("/s,a:1"), Ok((2, false, "/s,a:1".to_owned())));
         assert_eq!(of("/a,b/socket"), Ok((1, false, "/a,b/socket".to_owned())));
-        assert_eq!([of("a:1,"), of("a:1,b"), of(",")], [Err(BadPlace), Err(BadPlace), Err(BadPlace)]);
+        assert_eq!(
+            [of("a:1,"), of("a:1,b"), of(",")],
+            [Err(InvalidEndpoint), Err(InvalidEndpoint), Err(InvalidEndpoint)]
+        );
     }
 
     #[test]
-    fn places_to_listen_at() {
-        let of = |text: &str| HostPort::parse(text).map(|place| place.addresses().len());
+    fn wildcard_listens_on_both_address_families() {
+        let of = |text: &str| HostPort::parse(text).map(|endpoint| endpoint.addresses().len());
         assert_eq!([of("*:1"), of("127.0.0.1:0"), of("[::]:5"), of("head:5")], [Ok(2), Ok(1), Ok(1), Ok(0)]);
-        assert!(HostPort::parse("[::]:5").unwrap().is_any() && !HostPort::parse("head:5").unwrap().is_any());
+        assert!(
+            HostPort::parse("[::]:5").unwrap().is_wildcard()
+                && !HostPort::parse("head:5").unwrap().is_wildcard()
+        );
     }
 }

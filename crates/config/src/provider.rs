@@ -1,10 +1,10 @@
 //! `[[provider]]`: where the scheduler gets nodes on demand.
 
-use crate::choices::Choice;
+use crate::choices::KeywordValue;
 use crate::error::quoted;
-use crate::kinds::{Kind, other_type, text, written};
-use crate::reader::Reader;
-use crate::{Entry, Place, Scheduler, Users, keys};
+use crate::kinds::{ValueKind, text, toml_string, wrong_type_error};
+use crate::reader::ConfigReader;
+use crate::{EffectiveSetting, SchedulerSettings, ServiceEndpoint, SocketUsers, keys};
 use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
@@ -14,7 +14,7 @@ const PROVIDERS_MAX: usize = 8;
 
 /// A `[[provider]]` table; see dc.toml(5).
 #[derive(Clone, PartialEq, Debug)]
-pub struct Provider {
+pub struct ProviderSettings {
     pub name: String,
     pub cores: u32,
     pub memory_bytes: u64,
@@ -26,7 +26,7 @@ pub struct Provider {
     pub wait: Duration,
     pub idle: Duration,
     pub poll: Duration,
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<EffectiveSetting>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,23 +34,23 @@ pub enum ProviderKind {
     Slurm,
 }
 
-impl Choice for ProviderKind {
+impl KeywordValue for ProviderKind {
     const ALL: &'static [(&'static str, Self)] = &[("slurm", Self::Slurm)];
 }
 
 /// Options of a command, each one argument. Any other word would be taken for the batch script.
 #[derive(Clone, Copy, Debug)]
-pub struct Arguments;
+pub struct LongOptionsKind;
 
-impl Kind for Arguments {
+impl ValueKind for LongOptionsKind {
     type Value = Vec<String>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a list of options such as \"--partition=short\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Vec<String>, String> {
-        let DeValue::Array(list) = value else { return Err(other_type(self, value)) };
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Vec<String>, String> {
+        let DeValue::Array(list) = value else { return Err(wrong_type_error(self, value)) };
         let options = list.iter().map(|item| match text(self, item.get_ref())? {
             option if option.len() > 2 && option.starts_with("--") => Ok(option.to_owned()),
             other => Err(format!("{} is not a long option: write \"--name=value\"", quoted(other))),
@@ -58,18 +58,18 @@ impl Kind for Arguments {
         options.collect()
     }
 
-    fn show(&self, value: &Vec<String>) -> String {
-        format!("[{}]", value.iter().map(|option| written(option)).collect::<Vec<_>>().join(", "))
+    fn format(&self, value: &Vec<String>) -> String {
+        format!("[{}]", value.iter().map(|option| toml_string(option)).collect::<Vec<_>>().join(", "))
     }
 }
 
-pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Vec<Provider> {
-    let mut providers: Vec<Provider> = Vec::new();
+pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Vec<ProviderSettings> {
+    let mut providers: Vec<ProviderSettings> = Vec::new();
     for (at, table) in reader.list("provider").into_iter().take(PROVIDERS_MAX + 1) {
         let first_entry = reader.entries.len();
         let mut section = reader.list_section("provider", at, table);
         let ProviderKind::Slurm = section.value(&keys::PROVIDER_KIND);
-        let provider = Provider {
+        let provider = ProviderSettings {
             name: section.value_or(&keys::PROVIDER_NAME, "slurm".to_owned()),
             cores: section.value(&keys::PROVIDER_CORES) as u32,
             memory_bytes: section.value(&keys::PROVIDER_MEMORY),
@@ -84,24 +84,28 @@ pub(crate) fn read(reader: &mut Reader<'_>, scheduler: &Scheduler) -> Vec<Provid
             entries: Vec::new(),
         };
         section.finish();
-        if let Err(what) = check(&provider.name, &providers, scheduler) {
-            reader.mistake(at, what);
+        if let Err(what) = check_provider(&provider.name, &providers, scheduler) {
+            reader.add_problem(at, what);
         }
-        providers.push(Provider { entries: reader.entries.split_off(first_entry), ..provider });
+        providers.push(ProviderSettings { entries: reader.entries.split_off(first_entry), ..provider });
     }
     providers
 }
 
-fn check(name: &str, before: &[Provider], scheduler: &Scheduler) -> Result<(), String> {
+fn check_provider(
+    name: &str,
+    before: &[ProviderSettings],
+    scheduler: &SchedulerSettings,
+) -> Result<(), String> {
     Err(if before.len() == PROVIDERS_MAX {
         format!("there are more than {PROVIDERS_MAX} providers")
     } else if before.iter().any(|other| other.name == name) {
         format!("there is a provider {name} already: give this one another `name`")
-    } else if scheduler.users != Users::Own {
+    } else if scheduler.users != SocketUsers::Own {
         "a provider's nodes run all jobs as the scheduler's user: it needs users = \"own\" in [scheduler]"
             .to_owned()
     } else if scheduler.listen.is_none()
-        || !scheduler.addresses.iter().all(|it| matches!(it, Place::Tcp(at) if at.port > 0))
+        || !scheduler.addresses.iter().all(|it| matches!(it, ServiceEndpoint::Tcp(at) if at.port > 0))
     {
         "a provider's nodes must reach the scheduler: set `listen = \"HOST:PORT\"` in [scheduler]".to_owned()
     } else {

@@ -1,12 +1,12 @@
 //! Reads a parsed file key by key: collects problems with their positions, and reports keys that were not read as
 //! unknown.
 
-use crate::config::Entry;
-use crate::error::{Mistake, quoted};
-use crate::key::Key;
+use crate::config::EffectiveSetting;
+use crate::error::{ConfigProblem, quoted};
+use crate::key::ConfigKey;
 use crate::keys;
-use crate::kinds::{File, Kind};
-use crate::near::nearest;
+use crate::kinds::{PathKind, ValueKind};
+use crate::near::closest_match;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,67 +14,67 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// The most problems that are collected.
-const MISTAKES_MAX: usize = 200;
+const PROBLEMS_MAX: usize = 200;
 
-type Values<'i> = BTreeMap<String, (Range<usize>, Spanned<DeValue<'i>>)>;
+type TableValues<'i> = BTreeMap<String, (Range<usize>, Spanned<DeValue<'i>>)>;
 
 /// Reads the tables of a parsed dc.toml, and collects its problems.
-pub(crate) struct Reader<'a> {
+pub(crate) struct ConfigReader<'a> {
     text: &'a str,
     base: &'a Path,
-    tables: Values<'a>,
-    mistakes: Vec<Mistake>,
-    pub(crate) entries: Vec<Entry>,
+    tables: TableValues<'a>,
+    mistakes: Vec<ConfigProblem>,
+    pub(crate) entries: Vec<EffectiveSetting>,
 }
 
-pub(crate) struct Section<'r, 'a> {
-    reader: &'r mut Reader<'a>,
+pub(crate) struct ConfigSection<'r, 'a> {
+    reader: &'r mut ConfigReader<'a>,
     /// The table's name in messages, such as `[scheduler]`.
     title: String,
     table: &'static str,
-    values: Values<'a>,
-    at: usize,
+    values: TableValues<'a>,
+    offset: usize,
     /// The position of the value that was read last.
-    last: Option<usize>,
+    last_offset: Option<usize>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ConfigReader<'a> {
     /// Parses a text. Syntax errors are collected; if there are any, nothing else is checked.
-    pub(crate) fn new(text: &'a str, base: &'a Path) -> Result<Self, Vec<Mistake>> {
+    pub(crate) fn new(text: &'a str, base: &'a Path) -> Result<Self, Vec<ConfigProblem>> {
         let mut reader =
-            Self { text, base, tables: Values::new(), mistakes: Vec::new(), entries: Vec::new() };
+            Self { text, base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() };
         let (root, errors) = DeTable::parse_recoverable(text);
-        for error in errors.iter().take(MISTAKES_MAX) {
+        for error in errors.iter().take(PROBLEMS_MAX) {
             let at = error.span().map_or(text.len(), |span| span.start);
             let what = match error.message() {
                 "duplicate key" => "this key or table appears twice: keep one".to_owned(),
                 message => message.lines().collect::<Vec<_>>().join(", "),
             };
-            reader.mistake(at, what);
+            reader.add_problem(at, what);
         }
         if !reader.mistakes.is_empty() {
             return Err(reader.finish());
         }
         reader.tables = values(root.into_inner());
-        reader.known_tables();
+        reader.report_unknown_tables();
         Ok(reader)
     }
 
     pub(crate) fn empty() -> Self {
         let base = Path::new("/");
-        Self { text: "", base, tables: Values::new(), mistakes: Vec::new(), entries: Vec::new() }
+        Self { text: "", base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() }
     }
 
     /// Records a problem at a byte offset.
-    pub(crate) fn mistake(&mut self, at: usize, what: String) {
-        if self.mistakes.len() < MISTAKES_MAX {
-            let (line, column) = self.place(at);
-            self.mistakes.push(Mistake { line, column, what });
+    pub(crate) fn add_problem(&mut self, at: usize, message: String) {
+        if self.mistakes.len() < PROBLEMS_MAX {
+            let (line, column) = self.line_and_column(at);
+            self.mistakes.push(ConfigProblem { line, column, message });
         }
     }
 
     /// Returns all problems, in the order of the file.
-    pub(crate) fn finish(self) -> Vec<Mistake> {
+    pub(crate) fn finish(self) -> Vec<ConfigProblem> {
         let mut mistakes = self.mistakes;
         mistakes.sort();
         mistakes.dedup();
@@ -82,14 +82,14 @@ impl<'a> Reader<'a> {
     }
 
     /// Line and column of an offset, in characters from 1.
-    fn place(&self, at: usize) -> (usize, usize) {
+    fn line_and_column(&self, at: usize) -> (usize, usize) {
         let before = self.text.get(..at).unwrap_or(self.text);
         let begin = before.rfind('\n').map_or(0, |end| end + 1);
         (before.matches('\n').count() + 1, before[begin..].chars().count() + 1)
     }
 
     /// Reports unknown tables and keys at the top level of the file.
-    fn known_tables(&mut self) {
+    fn report_unknown_tables(&mut self) {
         let unknown: Vec<_> = self
             .tables
             .iter()
@@ -98,13 +98,13 @@ impl<'a> Reader<'a> {
             .collect();
         for (name, at) in unknown {
             let home = keys::ALL.iter().find(|key| key.name() == name).map(|key| key.table());
-            let near = nearest(&name, keys::TABLES).map(|table| format!("did you mean [{table}]?"));
-            let what = match (near, home) {
+            let near = closest_match(&name, keys::TABLES).map(|table| format!("did you mean [{table}]?"));
+            let message = match (near, home) {
                 (_, Some(table)) => format!("it belongs below [{table}]"),
                 (Some(near), None) => near,
                 (None, None) => format!("known are {}", list(keys::TABLES.into_iter())),
             };
-            self.mistake(at, format!("unknown table {}: {what}", quoted(&name)));
+            self.add_problem(at, format!("unknown table {}: {message}", quoted(&name)));
             self.tables.remove(&name);
         }
     }
@@ -115,22 +115,22 @@ impl<'a> Reader<'a> {
     }
 
     /// A table; empty if the file does not have it.
-    pub(crate) fn section(&mut self, table: &'static str) -> Section<'_, 'a> {
+    pub(crate) fn section(&mut self, table: &'static str) -> ConfigSection<'_, 'a> {
         let found = self.tables.remove(table);
-        let at = found.as_ref().map_or(0, |(key, _)| key.start);
+        let offset = found.as_ref().map_or(0, |(key, _)| key.start);
         let values = match found.map(|(_, value)| value.into_inner()) {
-            None => Values::new(),
+            None => TableValues::new(),
             Some(DeValue::Table(table)) => values(table),
             Some(DeValue::Array(_)) => {
-                self.mistake(at, format!("there is one {table}: write [{table}], once"));
-                Values::new()
+                self.add_problem(offset, format!("there is one {table}: write [{table}], once"));
+                TableValues::new()
             }
             Some(_) => {
-                self.mistake(at, format!("{table} is a table: write [{table}], and its keys below"));
-                Values::new()
+                self.add_problem(offset, format!("{table} is a table: write [{table}], and its keys below"));
+                TableValues::new()
             }
         };
-        Section { reader: self, title: format!("[{table}]"), table, values, at, last: None }
+        ConfigSection { reader: self, title: format!("[{table}]"), table, values, offset, last_offset: None }
     }
 
     /// The tables of a list such as `[[nodes]]`, each with its position.
@@ -138,7 +138,7 @@ impl<'a> Reader<'a> {
         let Some((key, value)) = self.tables.remove(name) else { return Vec::new() };
         let wrong = format!("{name} is a list of tables: write [[{name}]], once for each");
         let DeValue::Array(list) = value.into_inner() else {
-            self.mistake(key.start, wrong);
+            self.add_problem(key.start, wrong);
             return Vec::new();
         };
         let mut tables = Vec::new();
@@ -146,7 +146,7 @@ impl<'a> Reader<'a> {
             let at = item.span().start;
             match item.into_inner() {
                 DeValue::Table(table) => tables.push((at, table)),
-                _ => self.mistake(at, wrong.clone()),
+                _ => self.add_problem(at, wrong.clone()),
             }
         }
         tables
@@ -156,91 +156,92 @@ impl<'a> Reader<'a> {
     pub(crate) fn list_section(
         &mut self,
         name: &'static str,
-        at: usize,
+        offset: usize,
         table: DeTable<'a>,
-    ) -> Section<'_, 'a> {
-        Section {
+    ) -> ConfigSection<'_, 'a> {
+        ConfigSection {
             reader: self,
             title: format!("[[{name}]]"),
             table: name,
             values: values(table),
-            at,
-            last: None,
+            offset,
+            last_offset: None,
         }
     }
 }
 
-impl Section<'_, '_> {
-    pub(crate) fn at(&self) -> usize {
-        self.at
+impl ConfigSection<'_, '_> {
+    pub(crate) fn offset(&self) -> usize {
+        self.offset
     }
 
     /// Whether a key is present and was not read yet.
-    pub(crate) fn has<K: Kind>(&self, key: &Key<K>) -> bool {
+    pub(crate) fn has<K: ValueKind>(&self, key: &ConfigKey<K>) -> bool {
         self.values.contains_key(key.name)
     }
 
     /// The position of the value that was read last; that of the table if the key was missing.
-    pub(crate) fn last(&self) -> usize {
-        self.last.unwrap_or(self.at)
+    pub(crate) fn last_offset(&self) -> usize {
+        self.last_offset.unwrap_or(self.offset)
     }
 
-    pub(crate) fn mistake(&mut self, at: usize, what: String) {
-        self.reader.mistake(at, what);
+    pub(crate) fn add_problem(&mut self, at: usize, message: String) {
+        self.reader.add_problem(at, message);
     }
 
     /// A key's value, if it is present and valid.
-    pub(crate) fn take<K: Kind>(&mut self, key: &Key<K>) -> Option<K::Value> {
-        self.last = None;
+    pub(crate) fn take<K: ValueKind>(&mut self, key: &ConfigKey<K>) -> Option<K::Value> {
+        self.last_offset = None;
         let (_, value) = self.values.remove(key.name)?;
         let at = value.span().start;
-        self.last = Some(at);
-        match key.kind.read(value.get_ref(), self.reader.base) {
+        self.last_offset = Some(at);
+        match key.kind.parse(value.get_ref(), self.reader.base) {
             Ok(value) => Some(value),
             Err(why) => {
                 let table = if self.table == "nodes" { "nodes" } else { key.table };
-                self.reader.mistake(at, format!("{table}.{}: {why}", key.name));
+                self.reader.add_problem(at, format!("{table}.{}: {why}", key.name));
                 None
             }
         }
     }
 
     /// A key's value or its default; recorded as an entry.
-    pub(crate) fn value<K: Kind>(&mut self, key: &'static Key<K>) -> K::Value
+    pub(crate) fn value<K: ValueKind>(&mut self, key: &'static ConfigKey<K>) -> K::Value
     where
-        Key<K>: crate::AnyKey,
+        ConfigKey<K>: crate::AnyConfigKey,
     {
-        let initial = key.initial.clone();
+        let initial = key.default_value.clone();
         self.value_or(key, initial)
     }
 
     /// A key's value, or else `default`; recorded as an entry.
-    pub(crate) fn value_or<K: Kind>(&mut self, key: &'static Key<K>, default: K::Value) -> K::Value
+    pub(crate) fn value_or<K: ValueKind>(&mut self, key: &'static ConfigKey<K>, default: K::Value) -> K::Value
     where
-        Key<K>: crate::AnyKey,
+        ConfigKey<K>: crate::AnyConfigKey,
     {
         let value = self.take(key).unwrap_or(default);
-        let line = self.last.map(|at| self.reader.place(at).0);
-        let shown = key.kind.show(&value);
-        self.reader.entries.push(Entry { key, value: shown, line });
+        let line = self.last_offset.map(|at| self.reader.line_and_column(at).0);
+        let shown = key.kind.format(&value);
+        self.reader.entries.push(EffectiveSetting { key, value: shown, line });
         value
     }
 
     /// A path, or else `default`; recorded as an entry.
-    pub(crate) fn path(&mut self, key: &'static Key<File>, default: PathBuf) -> PathBuf {
+    pub(crate) fn path(&mut self, key: &'static ConfigKey<PathKind>, default: PathBuf) -> PathBuf {
         self.value_or(key, Some(default.clone())).unwrap_or(default)
     }
 
     /// Reads a string whose key is not in the list of keys.
     pub(crate) fn text(&mut self, name: &str) -> Option<String> {
-        self.last = None;
+        self.last_offset = None;
         let (_, value) = self.values.remove(name)?;
         let at = value.span().start;
-        self.last = Some(at);
+        self.last_offset = Some(at);
         match value.get_ref().as_str() {
             Some(text) => Some(text.to_owned()),
             None => {
-                self.reader.mistake(at, format!("{}.{name}: wanted a text with quotation marks", self.table));
+                self.reader
+                    .add_problem(at, format!("{}.{name}: wanted a text with quotation marks", self.table));
                 None
             }
         }
@@ -249,20 +250,21 @@ impl Section<'_, '_> {
     /// Reports all keys that were not read as unknown.
     pub(crate) fn finish(self) {
         for (name, (key, _)) in &self.values {
-            let known = keys::of_table(self.table);
+            let known = keys::keys_of_table(self.table);
             let elsewhere =
                 keys::ALL.iter().find(|other| other.name() == name && other.table() != self.table);
-            let what = match (nearest(name, known.clone()), elsewhere) {
+            let message = match (closest_match(name, known.clone()), elsewhere) {
                 (Some(near), _) => format!("did you mean `{near}`?"),
                 (None, Some(other)) => format!("it belongs below [{}]", other.table()),
                 (None, None) => format!("known are {}", list(known)),
             };
-            self.reader.mistake(key.start, format!("unknown key {} in {}: {what}", quoted(name), self.title));
+            self.reader
+                .add_problem(key.start, format!("unknown key {} in {}: {message}", quoted(name), self.title));
         }
     }
 }
 
-fn values<'i>(table: DeTable<'i>) -> Values<'i> {
+fn values<'i>(table: DeTable<'i>) -> TableValues<'i> {
     table.into_iter().map(|(key, value)| (key.get_ref().to_string(), (key.span(), value))).collect()
 }
 

@@ -1,18 +1,18 @@
 //! Formats the effective settings in the syntax of dc.toml, to show what a daemon would use.
 
-use crate::{Config, Entry, Node};
+use crate::{EffectiveSetting, NodeConfigSettings, SiteConfig};
 use std::fmt::Write as _;
 
 /// The most nodes that are listed.
 const NODES_SHOWN_MAX: usize = 20;
 
-impl Config {
+impl SiteConfig {
     /// All keys with their effective values and the origin of each, as a TOML file. If `node` is given, with
     /// that node's settings.
     #[must_use]
-    pub fn written(&self, node: Option<&Node>) -> String {
+    pub fn to_toml(&self, node: Option<&NodeConfigSettings>) -> String {
         let mut out = String::new();
-        let of_node = |entry: &&Entry| entry.key.table() == "node";
+        let of_node = |entry: &&EffectiveSetting| entry.key.table() == "node";
         let others = self.entries.iter().filter(|entry| !of_node(entry));
         let nodes = match node {
             Some(node) => node.entries.iter().collect::<Vec<_>>(),
@@ -41,7 +41,7 @@ impl Config {
                 provider.entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)),
             );
         }
-        for (table, entries) in self.order.tables.iter().filter(|_| node.is_none()) {
+        for (table, entries) in self.policy.tables.iter().filter(|_| node.is_none()) {
             let _ = writeln!(out, "\n[[{table}]]");
             out.extend(entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)));
         }

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 
 /// The directories of this user's files.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Surroundings {
+pub struct UserDirs {
     /// `$XDG_STATE_HOME`, else `~/.local/state`; `None` without a home directory.
     pub state_home: Option<PathBuf>,
     /// `$XDG_CONFIG_HOME`, else `~/.config`; `None` without a home directory.
     pub config_home: Option<PathBuf>,
-    pub named: Option<PathBuf>,
+    pub config_override: Option<PathBuf>,
 }
 
-impl Surroundings {
+impl UserDirs {
     /// Reads the variables. Relative paths count as not set, as the XDG specification demands.
     #[must_use]
-    pub fn of(var: impl Fn(&str) -> Option<OsString>) -> Self {
+    pub fn from_variables(var: impl Fn(&str) -> Option<OsString>) -> Self {
         let set = |name: &str| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let absolute = |name: &str| set(name).filter(|path| path.is_absolute());
         let home = absolute("HOME");
@@ -26,19 +26,19 @@ impl Surroundings {
         Self {
             state_home: or_home("XDG_STATE_HOME", ".local/state"),
             config_home: or_home("XDG_CONFIG_HOME", ".config"),
-            named: set(crate::CONFIG_VARIABLE),
+            config_override: set(crate::CONFIG_VARIABLE),
         }
     }
 
     #[must_use]
-    pub fn of_environment() -> Self {
-        Self::of(|name| std::env::var_os(name))
+    pub fn from_environment() -> Self {
+        Self::from_variables(|name| std::env::var_os(name))
     }
 
     /// The base directory of default paths, and whether it is the system's. The system's is used with the system's file
     /// or without a home directory; otherwise the user's.
     pub(crate) fn state_base(&self, file: Option<&Path>) -> (PathBuf, bool) {
-        let is_system = file == Some(Path::new(crate::SYSTEM_FILE));
+        let is_system = file == Some(Path::new(crate::SYSTEM_CONFIG_FILE));
         match &self.state_home {
             Some(home) if !is_system => (home.join("dc"), false),
             _ => (PathBuf::from("/var/lib/dc"), true),

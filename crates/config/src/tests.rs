@@ -2,37 +2,37 @@
 //! the file, `---`, and the messages; DC_REWRITE=1 rewrites them.
 
 use crate::*;
-use dc_net::Name;
+use dc_net::PeerName;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-fn surroundings() -> Surroundings {
-    Surroundings::of(|name| (name == "HOME").then(|| "/home/ann".into()))
+fn user_dirs() -> UserDirs {
+    UserDirs::from_variables(|name| (name == "HOME").then(|| "/home/ann".into()))
 }
 
-fn parse_at(path: &str, text: &str) -> Result<Config, ConfigError> {
-    Config::parse(Path::new(path), text.as_bytes(), &surroundings())
+fn parse_at(path: &str, text: &str) -> Result<SiteConfig, ConfigError> {
+    SiteConfig::parse(Path::new(path), text.as_bytes(), &user_dirs())
 }
 
-fn parse(text: &str) -> Config {
+fn parse(text: &str) -> SiteConfig {
     parse_at("/p/dc.toml", text).unwrap_or_else(|error| panic!("{error}"))
 }
 
-fn name(text: &str) -> Name {
-    Name::parse(text).unwrap()
+fn name(text: &str) -> PeerName {
+    PeerName::parse(text).unwrap()
 }
 
 #[test]
 fn the_scheduler_may_have_several_addresses() {
     let parse = |list: &str| {
         let text = format!("[scheduler]\nsocket = \"/s\"\naddress = {list}\n");
-        Config::parse(Path::new("/p/dc.toml"), text.as_bytes(), &Surroundings::default())
+        SiteConfig::parse(Path::new("/p/dc.toml"), text.as_bytes(), &UserDirs::default())
     };
     let config = parse(r#"["a:1", "b:2"]"#).unwrap();
-    let node = config.node(&dc_net::Name::parse("n").unwrap(), "host").unwrap();
+    let node = config.node(&dc_net::PeerName::parse("n").unwrap(), "host").unwrap();
     assert_eq!(
-        [&node.schedulers, &config.client.schedulers].map(|it| crate::joined(it)),
+        [&node.schedulers, &config.client.schedulers].map(|it| crate::format_endpoints(it)),
         ["a:1,b:2", "/s,a:1,b:2"]
     );
     let entry = config.entries.iter().find(|entry| entry.name() == "scheduler.address").unwrap();
@@ -48,7 +48,7 @@ fn the_scheduler_may_have_several_addresses() {
 }
 
 #[test]
-fn mistakes_are_told_word_by_word() {
+fn config_errors_match_golden_messages() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mistakes.txt");
     let golden = std::fs::read_to_string(&path).unwrap();
     let (head, cases) = golden.split_once("=== ").unwrap();
@@ -71,34 +71,37 @@ fn mistakes_are_told_word_by_word() {
 }
 
 #[test]
-fn without_a_file_all_has_a_default() {
-    let config = Config::default_for(&surroundings());
+fn every_setting_has_default_without_file() {
+    let config = SiteConfig::default_for(&user_dirs());
     assert!(!config.has_scheduler && config.file.is_none());
     assert_eq!(config.scheduler.state, Path::new("/home/ann/.local/state/dc/scheduler"));
     assert_eq!(config.scheduler.socket, Path::new("/home/ann/.local/state/dc/scheduler/socket"));
     assert_eq!(config.scheduler.lease, Duration::from_secs(60));
     assert_eq!(config.client.key, Path::new("/home/ann/.local/state/dc/client/key"));
-    assert_eq!(config.client.schedulers, [Place::Unix(config.scheduler.socket.clone())]);
+    assert_eq!(config.client.schedulers, [ServiceEndpoint::Unix(config.scheduler.socket.clone())]);
     let node = config.node(&name("n1"), "host").unwrap();
     assert_eq!(node.state, Path::new("/home/ann/.local/state/dc/node-n1"));
     assert_eq!(node.spool, Path::new("/home/ann/.local/state/dc/node-n1/jobs"));
-    assert_eq!((node.schedulers, node.told_host), (config.client.schedulers.clone(), "host".to_owned()));
+    assert_eq!(
+        (node.schedulers, node.advertised_host),
+        (config.client.schedulers.clone(), "host".to_owned())
+    );
     assert!(config.entries.iter().all(|entry| entry.line.is_none()));
     // Defaults also exist for a process without a home directory.
-    let homeless = Config::default_for(&Surroundings::default());
-    assert_eq!(homeless.scheduler.socket, Path::new("/run/dc/socket"));
+    let without_home = SiteConfig::default_for(&UserDirs::default());
+    assert_eq!(without_home.scheduler.socket, Path::new("/run/dc/socket"));
 }
 
 #[test]
-fn the_systems_file_has_the_systems_directories() {
-    let config = parse_at(SYSTEM_FILE, "[scheduler]\n").unwrap();
+fn system_file_uses_system_directories() {
+    let config = parse_at(SYSTEM_CONFIG_FILE, "[scheduler]\n").unwrap();
     assert_eq!(config.scheduler.state, Path::new("/var/lib/dc/scheduler"));
     assert_eq!(config.scheduler.socket, Path::new("/run/dc/socket"));
     assert_eq!(config.node(&name("n1"), "h").unwrap().state, Path::new("/var/lib/dc/node"));
     assert_eq!(config.client.key, Path::new("/home/ann/.local/state/dc/client/key"), "each user's own");
 }
 
-const FULL: &str = r#"
+const FULL_CONFIG: &str = r#"
 [cluster]
 name = "ocean"
 [scheduler]
@@ -138,39 +141,42 @@ connect_timeout = "3s"
 "#;
 
 #[test]
-fn a_full_file() {
-    let config = parse(FULL);
+fn full_config_file_is_parsed() {
+    let config = parse(FULL_CONFIG);
     assert!(config.has_scheduler);
     assert_eq!(config.scheduler.state, Path::new("/p/sched"));
     assert_eq!(config.scheduler.peers, Path::new("/p/sched/peers"));
     assert_eq!(config.scheduler.lease, Duration::from_millis(1500));
     assert_eq!((config.scheduler.jobs_max, config.scheduler.submit_bytes_max), (1000, 1 << 20));
-    assert_eq!(config.scheduler.users, Users::Everyone);
+    assert_eq!(config.scheduler.users, SocketUsers::Everyone);
     assert_eq!(config.client.schedulers.len(), 2);
     assert_eq!(config.checkpoints.shared_dir, Some(PathBuf::from("/shared/ck")));
     let n1 = config.node(&name("n1"), "host1").unwrap();
-    assert_eq!((n1.speed_permille, n1.memory_bytes, &n1.partner), (2500, None, &Partner::Named(name("n3"))));
-    assert_eq!((n1.told_host.as_str(), n1.told_port), ("n1.cluster", None));
+    assert_eq!(
+        (n1.speed_permille, n1.memory_bytes, &n1.partner),
+        (2500, None, &PartnerSetting::Named(name("n3")))
+    );
+    assert_eq!((n1.advertised_host.as_str(), n1.advertised_port), ("n1.cluster", None));
     assert_eq!(n1.state, Path::new("/scratch/dc/n1"));
     assert_eq!(n1.key, Path::new("/scratch/dc/n1/key"));
     assert_eq!(n1.cpus.as_ref().map(ToString::to_string).as_deref(), Some("0-3"));
-    assert_eq!(crate::joined(&n1.schedulers), "head:7700");
+    assert_eq!(crate::format_endpoints(&n1.schedulers), "head:7700");
     let n3 = config.node(&name("n3"), "host3").unwrap();
-    assert_eq!(n3.topology, Topology::Synthetic("pack:2 core:4 pu:1".to_owned()));
-    assert_eq!((n3.told_host.as_str(), n3.told_port), ("fd00::3", Some(9)));
-    assert_eq!(n3.schedulers, [Place::Unix("/p/s".into())]);
-    assert_eq!((n3.kill, n3.memory_bytes), (Kill::Cgroup2, Some(8 << 30)));
+    assert_eq!(n3.topology, TopologySetting::Synthetic("pack:2 core:4 pu:1".to_owned()));
+    assert_eq!((n3.advertised_host.as_str(), n3.advertised_port), ("fd00::3", Some(9)));
+    assert_eq!(n3.schedulers, [ServiceEndpoint::Unix("/p/s".into())]);
+    assert_eq!((n3.kill, n3.memory_bytes), (KillSetting::Cgroup2, Some(8 << 30)));
     // A node that is not listed in the file has the defaults.
     let other = config.node(&name("x"), "hx").unwrap();
-    assert_eq!((other.speed_permille, other.told_host.as_str()), (0, "x.cluster"));
-    assert_eq!(config.node_names().map(Name::as_str).collect::<Vec<_>>(), ["n1", "n2", "n3"]);
+    assert_eq!((other.speed_permille, other.advertised_host.as_str()), (0, "x.cluster"));
+    assert_eq!(config.node_names().map(PeerName::as_str).collect::<Vec<_>>(), ["n1", "n2", "n3"]);
 }
 
 /// The printed settings are a file with the same meaning.
 #[test]
-fn what_is_shown_can_be_read() {
-    let config = parse(FULL);
-    let text = config.written(None);
+fn printed_config_parses_to_same_settings() {
+    let config = parse(FULL_CONFIG);
+    let text = config.to_toml(None);
     let again = parse(&text);
     assert_eq!(again.entries, config.entries);
     assert_eq!((&again.scheduler, &again.streams), (&config.scheduler, &config.streams));
@@ -182,14 +188,14 @@ fn what_is_shown_can_be_read() {
     assert!(text.contains("client_lost = \"1m\" # default\n"), "{text}");
     // For a node: its effective settings, from whichever table.
     let node = config.node(&name("n1"), "h").unwrap();
-    let text = config.written(Some(&node));
+    let text = config.to_toml(Some(&node));
     assert!(text.contains("[[nodes]]\nname = \"n1\"\n") && text.contains("speed = 2.5\n"), "{text}");
     assert_eq!(parse(&text).node(&name("n1"), "h").unwrap().entries, node.entries);
 }
 
 #[test]
 fn every_key_is_read_and_its_default_accepted() {
-    for key in keys::ALL.iter().chain(keys::LISTED) {
+    for key in keys::ALL.iter().chain(keys::REPEATED_TABLE_KEYS) {
         let default = key.default();
         let (table, name) = (key.table(), key.name());
         let is_list = ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
@@ -228,43 +234,43 @@ fn every_key_is_read_and_its_default_accepted() {
 }
 
 #[test]
-fn a_reload_says_what_it_may_change() {
-    let old = parse(FULL);
-    assert!(diff(&old, &parse(FULL)).is_empty());
-    let new = FULL
+fn diff_separates_reloadable_and_restart_keys() {
+    let old = parse(FULL_CONFIG);
+    assert!(diff_configs(&old, &parse(FULL_CONFIG)).is_empty());
+    let new = FULL_CONFIG
         .replace("lease = \"1500ms\"", "lease = \"2s\"\nclient_lost=\"60s\"")
         .replace("users = \"everyone\"", "users = \"own\"")
         .replace("speed = 2.5", "speed = 2.0")
         .replace("cpus = \"0-3\"", "cpus = \"0-7\"")
         .replace("kill = \"cgroup2\"", "memory = \"1G\"");
     let new = parse(&new);
-    let changed = diff(&old, &new);
+    let changed = diff_configs(&old, &new);
     assert_eq!(changed.live, ["scheduler.lease", "nodes.n1.speed", "nodes.n2.speed", "nodes.n3.memory"]);
-    assert_eq!(changed.restart, ["node.cpus", "scheduler.users", "nodes.n3.kill"]);
+    assert_eq!(changed.needs_restart, ["node.cpus", "scheduler.users", "nodes.n3.kill"]);
     // The settings as seen by one node.
-    let node = |config: &Config| config.node(&name("n3"), "h").unwrap().entries;
-    let seen = Diff::of(&node(&old), &node(&new));
+    let node = |config: &SiteConfig| config.node(&name("n3"), "h").unwrap().entries;
+    let seen = ConfigDiff::between(&node(&old), &node(&new));
     assert_eq!(
-        (seen.live, seen.restart),
+        (seen.live, seen.needs_restart),
         (vec!["node.memory".to_owned()], vec!["node.cpus".into(), "node.kill".into()])
     );
 }
 
 #[test]
-fn the_file_is_looked_for_in_order() {
+fn config_file_search_order() {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("home");
-    let of = |named: Option<&Path>| Surroundings {
+    let of = |named: Option<&Path>| UserDirs {
         config_home: Some(home.clone()),
         state_home: None,
-        named: named.map(Path::to_owned),
+        config_override: named.map(Path::to_owned),
     };
     let file = home.join("dc/dc.toml");
     std::fs::create_dir_all(file.parent().unwrap()).unwrap();
-    let none = find(&of(None)).unwrap();
-    assert!(none.is_none() || none.as_deref() == Some(Path::new(SYSTEM_FILE)), "{none:?}");
+    let none = find_config_file(&of(None)).unwrap();
+    assert!(none.is_none() || none.as_deref() == Some(Path::new(SYSTEM_CONFIG_FILE)), "{none:?}");
     std::fs::write(&file, "[scheduler]\nlease = \"9s\"\n").unwrap();
-    assert_eq!(find(&of(None)).unwrap(), Some(file.clone()));
+    assert_eq!(find_config_file(&of(None)).unwrap(), Some(file.clone()));
     assert_eq!(load(&of(None)).unwrap().scheduler.lease, Duration::from_secs(9));
     // If a file is named explicitly, no other is used, even if it is missing.
     let missing = dir.path().join("missing");
@@ -275,20 +281,20 @@ fn the_file_is_looked_for_in_order() {
     let mut mode = std::fs::metadata(&file).unwrap().permissions();
     std::os::unix::fs::PermissionsExt::set_mode(&mut mode, 0o666);
     std::fs::set_permissions(&file, mode).unwrap();
-    assert!(find(&of(None)).unwrap_err().to_string().contains("chmod o-w"));
+    assert!(find_config_file(&of(None)).unwrap_err().to_string().contains("chmod o-w"));
 }
 
 #[test]
-fn long_files_are_not_read() {
+fn oversized_file_is_rejected_and_errors_are_capped() {
     let long = vec![b'#'; FILE_BYTES_MAX as usize + 1];
-    let error = Config::parse(Path::new("/p"), &long, &surroundings()).unwrap_err();
+    let error = SiteConfig::parse(Path::new("/p"), &long, &user_dirs()).unwrap_err();
     assert!(matches!(error, ConfigError::TooLarge { .. }));
     // Only the first of many problems are reported, with the number of the others.
     let many = parse_at(
         "/p",
         &format!("[scheduler]\n{}", (0..1000).map(|i| format!("x{i} = 1\n")).collect::<String>()),
     );
-    let told = many.unwrap_err().to_string();
-    assert_eq!(told.lines().count(), 21);
-    assert!(told.contains("and 180 more"), "{told}");
+    let message = many.unwrap_err().to_string();
+    assert_eq!(message.lines().count(), 21);
+    assert!(message.contains("and 180 more"), "{message}");
 }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_config::{AnyKey, keys};
+use dc_config::{AnyConfigKey, keys};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -32,7 +32,7 @@ fn items(page: &str) -> BTreeMap<(String, String), (bool, String)> {
 }
 
 #[test]
-fn every_key_is_in_the_page_as_it_is() {
+fn man_page_documents_every_config_key() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../man/dc.toml.5");
     let page = std::fs::read_to_string(page).unwrap();
     let mut items = items(&page);
@@ -41,26 +41,26 @@ fn every_key_is_in_the_page_as_it_is() {
     if name.is_none() {
         wrong.push("nodes.name is not there".to_owned());
     }
-    for key in keys::ALL.iter().chain(keys::LISTED) {
-        wrong.extend(lacks(*key, items.remove(&(key.table().to_owned(), key.name().to_owned()))));
+    for key in keys::ALL.iter().chain(keys::REPEATED_TABLE_KEYS) {
+        wrong.extend(documentation_gap(*key, items.remove(&(key.table().to_owned(), key.name().to_owned()))));
     }
     wrong
         .extend(items.keys().map(|(table, key)| format!("{table}.{key} is in the page and not in the code")));
     assert!(wrong.is_empty(), "man/dc.toml.5:\n{}", wrong.join("\n"));
 }
 
-fn lacks(key: &dyn AnyKey, item: Option<(bool, String)>) -> Option<String> {
+fn documentation_gap(key: &dyn AnyConfigKey, item: Option<(bool, String)>) -> Option<String> {
     let name = format!("{}.{}", key.table(), key.name());
     let Some((is_marked, text)) = item else { return Some(format!("{name} is not there")) };
-    if is_marked == key.is_live() {
+    if is_marked == key.is_reloadable() {
         return Some(format!("{name} is marked `Pq restart`: {is_marked}"));
     }
-    let wanted = [format!("Takes {}.", key.says()), format!("Default: {}.", key.default())];
+    let wanted = [format!("Takes {}.", key.describe()), format!("Default: {}.", key.default())];
     wanted.into_iter().find(|wanted| !text.contains(wanted)).map(|wanted| format!("{name} lacks: {wanted}"))
 }
 
 #[test]
-fn the_example_of_the_page_is_right() {
+fn man_page_examples_are_valid_configs() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../man/dc.toml.5");
     let page = std::fs::read_to_string(page).unwrap();
     let examples: Vec<&str> = page
@@ -70,8 +70,8 @@ fn the_example_of_the_page_is_right() {
         .collect();
     assert!(examples.len() >= 2);
     for text in examples {
-        let of = dc_config::Surroundings::default();
-        if let Err(error) = dc_config::Config::parse(Path::new("/etc/dc/dc.toml"), text.as_bytes(), &of) {
+        let of = dc_config::UserDirs::default();
+        if let Err(error) = dc_config::SiteConfig::parse(Path::new("/etc/dc/dc.toml"), text.as_bytes(), &of) {
             panic!("{error} in\n{text}");
         }
     }

@@ -6,7 +6,7 @@ use super::DomainError;
 use std::ops::Range;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Bits {
+pub(super) struct BitMask {
     /// Bytes in each row.
     stride: usize,
     /// Rows one after another; padding bits are 0.
@@ -14,14 +14,14 @@ pub(super) struct Bits {
 }
 
 /// The bits of `columns` (not empty, within one word) in a word whose highest bit is column `first`.
-fn span(first: u64, columns: &Range<u64>) -> u64 {
+fn column_bits(first: u64, columns: &Range<u64>) -> u64 {
     let from = columns.start.saturating_sub(first).min(64) as u32;
     let to = columns.end.saturating_sub(first).min(64) as u32;
     let below = |n: u32| if n == 0 { 0 } else { u64::MAX << (64 - n) };
     below(to) & !below(from)
 }
 
-impl Bits {
+impl BitMask {
     /// Bytes that a row of `nx` cells takes.
     pub(super) fn stride(nx: u32) -> usize {
         nx.div_ceil(8) as usize
@@ -31,7 +31,7 @@ impl Bits {
     pub(super) fn new(nx: u32, ny: u32) -> Result<Self, DomainError> {
         let stride = Self::stride(nx);
         let bytes_all = stride as u64 * u64::from(ny);
-        let none = DomainError::Memory { bytes: bytes_all };
+        let none = DomainError::OutOfMemory { bytes: bytes_all };
         let len = usize::try_from(bytes_all).map_err(|_| none.clone())?;
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(len).map_err(|_| none)?;
@@ -40,7 +40,7 @@ impl Bits {
     }
 
     /// Takes over rows in P4's format; `bytes` has the length [`BitMask::stride`] × rows. Padding bits are cleared.
-    pub(super) fn of_rows(nx: u32, mut bytes: Vec<u8>) -> Self {
+    pub(super) fn from_packed_rows(nx: u32, mut bytes: Vec<u8>) -> Self {
         let stride = Self::stride(nx);
         let padding = stride as u32 * 8 - nx;
         if padding > 0 {
@@ -95,10 +95,10 @@ impl Bits {
     }
 
     /// The first of `columns` whose bit is `value`.
-    pub(super) fn next(&self, y: u32, columns: Range<u32>, value: bool) -> Option<u32> {
+    pub(super) fn find_bit(&self, y: u32, columns: Range<u32>, value: bool) -> Option<u32> {
         let wide = u64::from(columns.start)..u64::from(columns.end);
         self.words(y, columns).find_map(|(first, bits)| {
-            let hits = if value { bits } else { !bits & span(first, &wide) };
+            let hits = if value { bits } else { !bits & column_bits(first, &wide) };
             (hits != 0).then(|| first as u32 + hits.leading_zeros())
         })
     }
@@ -109,7 +109,7 @@ impl Bits {
         let words = if columns.is_empty() { 0..0 } else { columns.start / 64..columns.end.div_ceil(64) };
         words.map(move |w| {
             let first = u64::from(w) * 64;
-            (first, self.word(y, w) & span(first, &wide))
+            (first, self.word(y, w) & column_bits(first, &wide))
         })
     }
 }

@@ -1,12 +1,12 @@
 //! The checksum by which a resumed job notices that a block of its domain has changed.
 
 use super::Domain;
-use dc_model::Block;
+use dc_model::GridBlock;
 use xxhash_rust::xxh3::Xxh3;
 
 /// XXH3-64 of the places and weights of a block's effective cells, as docs/formats/spool-format.md defines it.
 #[must_use]
-pub fn block_hash(domain: &Domain, block: Block) -> u64 {
+pub fn block_hash(domain: &Domain, block: GridBlock) -> u64 {
     let mut hasher = Xxh3::new();
     let mut add = |number: u32| hasher.update(&number.to_le_bytes());
     for y in block.y0..block.y1 {
@@ -29,7 +29,7 @@ mod tests {
         let domain = Domain::from_weights(4, 1, vec![0, 7, 8, 9]).unwrap();
         let stored = [0u32, 1, 3, 7, 8].map(u32::to_le_bytes).concat();
         assert_eq!(
-            block_hash(&domain, Block { x0: 0, y0: 0, x1: 3, y1: 1 }),
+            block_hash(&domain, GridBlock { x0: 0, y0: 0, x1: 3, y1: 1 }),
             xxhash_rust::xxh3::xxh3_64(&stored)
         );
     }

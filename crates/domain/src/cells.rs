@@ -1,17 +1,17 @@
 //! Collects a file's values cell by cell, in any order, and builds the domain from them.
 
-use super::bits::Bits;
-use super::levels::Levels;
-use super::selection::Condition;
-use super::weights::{Weights, zeros};
-use super::{Domain, DomainError, Meaning, WEIGHT_MAX};
+use super::bits::BitMask;
+use super::levels::LevelCounter;
+use super::selection::CellCondition;
+use super::weights::{WeightGrid, try_zeroed_vec};
+use super::{CellInterpretation, Domain, DomainError, WEIGHT_MAX};
 
 /// Numbers of at least this magnitude count as missing: files use fill values such as 1e20 and 9.97e36.
-const FILL_MIN: f64 = 1e15;
+const FILL_VALUE_MIN: f64 = 1e15;
 
 /// One cell's value as read from a file.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Value {
+pub(super) enum CellValue {
     Integer(i128),
     Float(f64),
     /// Declared as missing by the file, such as land in ocean data.
@@ -19,102 +19,116 @@ pub(super) enum Value {
 }
 
 #[derive(Debug)]
-pub(super) enum Cells {
+pub(super) enum CellCollector {
     /// Values other than 0 are effective.
-    Mask(Bits),
+    Mask(BitMask),
     /// Numbers that are interpreted as a mask.
-    Field(Field),
+    Field(FieldMaskCollector),
     /// Cells that meet a condition are effective.
-    Chosen(Bits, Condition),
-    Weights(Costs),
+    Conditional(BitMask, CellCondition),
+    Weights(WeightCollector),
     /// Each cell is given once for each level.
-    Levels(Levels),
+    Levels(LevelCounter),
 }
 
 /// Collects the cells' weights from the values of a file.
 #[derive(Debug)]
-pub(super) struct Costs {
-    weights: Weights,
+pub(super) struct WeightCollector {
+    weights: WeightGrid,
     /// Cells that fail this condition get the weight 0.
-    condition: Option<Condition>,
-    takes_fractions: bool,
+    condition: Option<CellCondition>,
+    allows_fractions: bool,
     /// All values as floats; filled once a value cannot be used as a weight without scaling.
-    amounts: Vec<f32>,
+    fractional_values: Vec<f32>,
 }
 
-impl Costs {
-    fn put(&mut self, at: usize, value: Value) -> Result<bool, DomainError> {
-        let number = value.number();
-        if self.condition.is_some_and(|condition| value.is_missing() || !condition.holds(number)) {
+impl WeightCollector {
+    fn put(&mut self, at: usize, value: CellValue) -> Result<bool, DomainError> {
+        let number = value.as_f64();
+        if self.condition.is_some_and(|condition| value.is_missing() || !condition.matches(number)) {
             return Ok(true);
         }
-        let is_amount = matches!(value, Value::Float(_)) && !value.is_missing() && number > 0.0;
+        let is_amount = matches!(value, CellValue::Float(_)) && !value.is_missing() && number > 0.0;
         match value.weight() {
             Some(0) => return Ok(true),
-            Some(weight) if self.amounts.is_empty() => {
+            Some(weight) if self.fractional_values.is_empty() => {
                 return self.weights.try_set(at, weight).map(|()| true);
             }
-            None if !(is_amount && self.takes_fractions) => return Ok(false),
+            None if !(is_amount && self.allows_fractions) => return Ok(false),
             _ => {}
         }
-        if self.amounts.is_empty() {
-            self.amounts = zeros(self.weights.len() as u64)?;
-            (0..).zip(&mut self.amounts).for_each(|(at, amount)| *amount = self.weights.get(at) as f32);
+        if self.fractional_values.is_empty() {
+            self.fractional_values = try_zeroed_vec(self.weights.len() as u64)?;
+            (0..)
+                .zip(&mut self.fractional_values)
+                .for_each(|(at, amount)| *amount = self.weights.get(at) as f32);
         }
-        if let Some(amount) = self.amounts.get_mut(at) {
+        if let Some(amount) = self.fractional_values.get_mut(at) {
             *amount = (number as f32).max(f32::MIN_POSITIVE);
         }
         Ok(true)
     }
 }
 
-impl Cells {
+impl CellCollector {
     /// A collector for explicitly requested weights; fractions are scaled.
-    pub(super) fn weights(nx: u32, ny: u32, condition: Option<Condition>) -> Result<Self, DomainError> {
-        let weights = Weights::of_grid(nx, ny)?;
-        Ok(Self::Weights(Costs { weights, condition, takes_fractions: true, amounts: Vec::new() }))
+    pub(super) fn weights(nx: u32, ny: u32, condition: Option<CellCondition>) -> Result<Self, DomainError> {
+        let weights = WeightGrid::zeroed(nx, ny)?;
+        Ok(Self::Weights(WeightCollector {
+            weights,
+            condition,
+            allows_fractions: true,
+            fractional_values: Vec::new(),
+        }))
     }
 
     pub(super) fn whole_weights(nx: u32, ny: u32) -> Result<Self, DomainError> {
-        let weights = Weights::of_grid(nx, ny)?;
-        Ok(Self::Weights(Costs { weights, condition: None, takes_fractions: false, amounts: Vec::new() }))
+        let weights = WeightGrid::zeroed(nx, ny)?;
+        Ok(Self::Weights(WeightCollector {
+            weights,
+            condition: None,
+            allows_fractions: false,
+            fractional_values: Vec::new(),
+        }))
     }
 
     /// A collector for a field in a format that declares missing values.
-    pub(super) fn of_field(
+    pub(super) fn for_field(
         nx: u32,
         ny: u32,
-        meaning: Meaning,
-        condition: Option<Condition>,
+        meaning: CellInterpretation,
+        condition: Option<CellCondition>,
     ) -> Result<Self, DomainError> {
         Ok(match (meaning, condition) {
-            (Meaning::Weights, condition) => Self::weights(nx, ny, condition)?,
-            (_, Some(condition)) => Self::Chosen(Bits::new(nx, ny)?, condition),
-            (meaning, None) => Self::Field(Field::new(nx, ny, meaning == Meaning::AsFound)?),
+            (CellInterpretation::Weights, condition) => Self::weights(nx, ny, condition)?,
+            (_, Some(condition)) => Self::Conditional(BitMask::new(nx, ny)?, condition),
+            (meaning, None) => {
+                Self::Field(FieldMaskCollector::new(nx, ny, meaning == CellInterpretation::Auto)?)
+            }
         })
     }
 
     /// Stores the value of a cell in a grid of `nx` columns.
-    pub(super) fn put(&mut self, nx: u32, x: u32, y: u32, value: Value) -> Result<(), DomainError> {
+    pub(super) fn put(&mut self, nx: u32, x: u32, y: u32, value: CellValue) -> Result<(), DomainError> {
         match self {
             Self::Mask(bits) => {
-                if value.number() != 0.0 {
+                if value.as_f64() != 0.0 {
                     bits.set(x, y);
                 }
             }
             Self::Field(field) => field.put(x, y, value),
-            Self::Chosen(bits, condition) => {
-                if !value.is_missing() && condition.holds(value.number()) {
+            Self::Conditional(bits, condition) => {
+                if !value.is_missing() && condition.matches(value.as_f64()) {
                     bits.set(x, y);
                 }
             }
             Self::Weights(costs) => {
                 if !costs.put(y as usize * nx as usize + x as usize, value)? {
-                    return Err(DomainError::Weight {
+                    return Err(DomainError::InvalidWeight {
                         x,
                         y,
                         found: value.to_string(),
-                        remedy: value.remedy(),
+                        remedy: value.advice(),
                     });
                 }
             }
@@ -125,13 +139,13 @@ impl Cells {
 
     pub(super) fn finish(self, nx: u32, ny: u32) -> Result<Domain, DomainError> {
         match self {
-            Self::Mask(bits) | Self::Chosen(bits, _) => Domain::of_bits(nx, ny, bits),
-            Self::Field(field) => Domain::of_bits(nx, ny, field.effective()?),
-            Self::Weights(Costs { mut weights, amounts, .. }) => {
-                weights.try_scale(&amounts)?;
-                Domain::of_weights(nx, ny, weights)
+            Self::Mask(bits) | Self::Conditional(bits, _) => Domain::from_bit_mask(nx, ny, bits),
+            Self::Field(field) => Domain::from_bit_mask(nx, ny, field.into_mask()?),
+            Self::Weights(WeightCollector { mut weights, fractional_values, .. }) => {
+                weights.try_scale(&fractional_values)?;
+                Domain::from_weight_grid(nx, ny, weights)
             }
-            Self::Levels(levels) => Domain::of_weights(nx, ny, levels.finish()),
+            Self::Levels(levels) => Domain::from_weight_grid(nx, ny, levels.finish()),
         }
     }
 }
@@ -139,12 +153,12 @@ impl Cells {
 /// Derives a mask from numbers, some of which may be missing, as for land in ocean data: then cells with a number are
 /// effective. If none is missing, or all are 0 or 1, non-zero cells are effective.
 #[derive(Debug)]
-pub(super) struct Field {
-    numbers: Bits,
+pub(super) struct FieldMaskCollector {
+    present: BitMask,
     /// Cells with a number that is not 0.
-    not_zero: Bits,
-    has_gaps: bool,
-    has_others: bool,
+    not_zero: BitMask,
+    has_missing: bool,
+    has_non_binary: bool,
     has_positive: bool,
     has_negative: bool,
     /// Whether values of both signs, with none missing, are an error: with heights and depths it is unclear which cells
@@ -152,54 +166,54 @@ pub(super) struct Field {
     needs_condition: bool,
 }
 
-impl Field {
+impl FieldMaskCollector {
     pub(super) fn new(nx: u32, ny: u32, needs_condition: bool) -> Result<Self, DomainError> {
-        let (numbers, not_zero) = (Bits::new(nx, ny)?, Bits::new(nx, ny)?);
+        let (present, not_zero) = (BitMask::new(nx, ny)?, BitMask::new(nx, ny)?);
         Ok(Self {
-            numbers,
+            present,
             not_zero,
-            has_gaps: false,
-            has_others: false,
+            has_missing: false,
+            has_non_binary: false,
             has_positive: false,
             has_negative: false,
             needs_condition,
         })
     }
 
-    fn put(&mut self, x: u32, y: u32, value: Value) {
+    fn put(&mut self, x: u32, y: u32, value: CellValue) {
         if value.is_missing() {
-            self.has_gaps = true;
+            self.has_missing = true;
             return;
         }
-        let value = value.number();
-        self.numbers.set(x, y);
+        let value = value.as_f64();
+        self.present.set(x, y);
         if value != 0.0 {
             self.not_zero.set(x, y);
         }
-        self.has_others |= value != 0.0 && value != 1.0;
+        self.has_non_binary |= value != 0.0 && value != 1.0;
         self.has_positive |= value > 0.0;
         self.has_negative |= value < 0.0;
     }
 
-    fn effective(self) -> Result<Bits, DomainError> {
-        if self.has_gaps && self.has_others {
-            return Ok(self.numbers);
+    fn into_mask(self) -> Result<BitMask, DomainError> {
+        if self.has_missing && self.has_non_binary {
+            return Ok(self.present);
         }
         if self.needs_condition && self.has_positive && self.has_negative {
-            return Err(DomainError::Signs);
+            return Err(DomainError::MixedSigns);
         }
         Ok(self.not_zero)
     }
 }
 
-impl Value {
+impl CellValue {
     /// Converts a number from a format that declares missing values; NaN and fill values become `Missing`.
-    pub(super) fn of_field(number: f64) -> Self {
+    pub(super) fn from_field_number(number: f64) -> Self {
         let value = Self::Float(number);
         if value.is_missing() { Self::Missing } else { value }
     }
 
-    pub(super) fn number(self) -> f64 {
+    pub(super) fn as_f64(self) -> f64 {
         match self {
             Self::Integer(n) => n as f64,
             Self::Float(v) => v,
@@ -210,7 +224,7 @@ impl Value {
     pub(super) fn is_missing(self) -> bool {
         match self {
             Self::Integer(_) => false,
-            Self::Float(v) => v.is_nan() || v.abs() >= FILL_MIN,
+            Self::Float(v) => v.is_nan() || v.abs() >= FILL_VALUE_MIN,
             Self::Missing => true,
         }
     }
@@ -227,7 +241,7 @@ impl Value {
         }
     }
 
-    fn remedy(self) -> &'static str {
+    fn advice(self) -> &'static str {
         match self {
             Self::Float(_) if self.is_missing() => {
                 ": mask:FILE takes all cells that have a number, and leaves those without out"
@@ -241,7 +255,7 @@ impl Value {
     }
 }
 
-impl std::fmt::Display for Value {
+impl std::fmt::Display for CellValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Integer(n) => n.fmt(f),

@@ -1,15 +1,15 @@
 //! Named arrays with attributes, laid out as in a classic NetCDF file. Other formats are presented in this way too,
 //! so that all share one set of rules for variables, missing values and coordinates.
 
-use super::{Domain, DomainError, Meaning, Selection, netcdf_domain};
-use crate::netcdf::{Header, Variable};
+use super::{CellInterpretation, Domain, DomainError, DomainSelection, netcdf_domain};
+use crate::netcdf::{NetCdfHeader, NetCdfVariable};
 
 /// The most bytes that are read at once.
-pub(super) const PIECE_BYTES: u64 = 1 << 20;
+pub(super) const READ_CHUNK_BYTES: u64 = 1 << 20;
 
-pub trait Dataset: std::fmt::Debug {
+pub trait ArrayDataset: std::fmt::Debug {
     /// The dataset's header, with the number of records filled in.
-    fn header(&self) -> &Header;
+    fn header(&self) -> &NetCdfHeader;
 
     fn len_bytes(&self) -> u64;
 
@@ -25,32 +25,37 @@ impl Domain {
     ///
     /// # Errors
     /// When there is no such grid, or it cannot be read.
-    pub fn of_dataset(
-        data: &mut dyn Dataset,
-        meaning: Meaning,
-        mut selection: Selection,
-    ) -> Result<(Self, Selection), DomainError> {
-        let grid = netcdf_domain::Grid::try_new(data.header(), data.len_bytes(), meaning, &mut selection)?;
+    pub fn from_dataset(
+        data: &mut dyn ArrayDataset,
+        meaning: CellInterpretation,
+        mut selection: DomainSelection,
+    ) -> Result<(Self, DomainSelection), DomainError> {
+        let grid = netcdf_domain::NetCdfGridReader::try_new(
+            data.header(),
+            data.len_bytes(),
+            meaning,
+            &mut selection,
+        )?;
         Ok((grid.read(data)?, selection))
     }
 }
 
 /// Passes the bytes of a variable's values to `take`, in order and in whole values.
-pub(super) fn each_piece(
-    data: &mut dyn Dataset,
-    variable: &Variable,
+pub(super) fn for_each_chunk(
+    data: &mut dyn ArrayDataset,
+    variable: &NetCdfVariable,
     mut take: impl FnMut(&[u8]) -> Result<(), DomainError>,
 ) -> Result<(), DomainError> {
     let header = data.header();
     let records = if header.is_record(variable) { header.records.unwrap_or(0) } else { 1 };
     let (bytes, distance) = (header.value_bytes(variable), header.record_bytes());
-    let mut piece = vec![0; bytes.min(PIECE_BYTES) as usize];
+    let mut chunk = vec![0; bytes.min(READ_CHUNK_BYTES) as usize];
     for record in 0..records {
         let begin = variable.begin.saturating_add(record.saturating_mul(distance));
-        for at in (0..bytes).step_by(PIECE_BYTES as usize) {
-            piece.resize((bytes - at).min(PIECE_BYTES) as usize, 0);
-            data.read_at(begin.saturating_add(at), &mut piece)?;
-            take(&piece)?;
+        for at in (0..bytes).step_by(READ_CHUNK_BYTES as usize) {
+            chunk.resize((bytes - at).min(READ_CHUNK_BYTES) as usize, 0);
+            data.read_at(begin.saturating_add(at), &mut chunk)?;
+            take(&chunk)?;
         }
     }
     Ok(())

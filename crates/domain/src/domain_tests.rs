@@ -1,17 +1,17 @@
 use super::*;
 use proptest::prelude::*;
 
-fn rows(domain: &Domain) -> Vec<String> {
+fn render_rows(domain: &Domain) -> Vec<String> {
     let cell = |weight: u32| char::from_digit(weight, 36).unwrap();
     (0..domain.ny()).map(|y| (0..domain.nx()).map(|x| cell(domain.weight(x, y))).collect()).collect()
 }
 
-fn message(bytes: &[u8]) -> String {
+fn error_message(bytes: &[u8]) -> String {
     Domain::read(bytes).unwrap_err().to_string()
 }
 
 #[test]
-fn all_four_formats_are_read() {
+fn all_four_netpbm_formats_are_read() {
     let mask = ["110000000011", "000000000001"];
     for bytes in [
         b"P1\n# a mask\n12 2\n110000000011\n000000000001\n".as_slice(),
@@ -22,9 +22,9 @@ fn all_four_formats_are_read() {
         b"P4 12\t2# before the raster\n\xc0\x30\x00\x10",
     ] {
         let domain = Domain::read(bytes).unwrap();
-        assert_eq!(rows(&domain), mask, "{}", bytes.escape_ascii());
+        assert_eq!(render_rows(&domain), mask, "{}", bytes.escape_ascii());
         assert!(domain.is_mask());
-        assert_eq!((domain.effective(), domain.cost()), (5, 5));
+        assert_eq!((domain.effective_cells(), domain.cost()), (5, 5));
     }
     let weights = ["052", "900"];
     for bytes in [
@@ -34,9 +34,9 @@ fn all_four_formats_are_read() {
         b"P5\n3 2\n256\n\x00\x00\x00\x05\x00\x02\x00\x09\x00\x00\x00\x00",
     ] {
         let domain = Domain::read(bytes).unwrap();
-        assert_eq!(rows(&domain), weights, "{}", bytes.escape_ascii());
+        assert_eq!(render_rows(&domain), weights, "{}", bytes.escape_ascii());
         assert!(!domain.is_mask());
-        assert_eq!((domain.effective(), domain.cost()), (3, 16));
+        assert_eq!((domain.effective_cells(), domain.cost()), (3, 16));
     }
     let wide = Domain::read(b"P5 1 1 65535 \xff\xfe").unwrap();
     assert_eq!(wide.weight(0, 0), 0xfffe);
@@ -44,12 +44,12 @@ fn all_four_formats_are_read() {
 
 #[test]
 fn a_raw_raster_may_look_like_space_or_a_comment() {
-    assert_eq!(rows(&Domain::read(b"P4\n8 2\n\n#").unwrap()), ["00001010", "00100011"]);
+    assert_eq!(render_rows(&Domain::read(b"P4\n8 2\n\n#").unwrap()), ["00001010", "00100011"]);
     assert_eq!(Domain::read(b"P5\n2 1\n255\n# ").unwrap().weight(0, 0), 35);
 }
 
 #[test]
-fn every_fault_has_its_own_message() {
+fn each_netpbm_error_has_its_own_message() {
     let cases: &[(&[u8], &str)] = &[
         (
             b"",
@@ -122,7 +122,7 @@ fn every_fault_has_its_own_message() {
         ),
     ];
     for (bytes, wanted) in cases {
-        assert_eq!(message(bytes), *wanted, "{}", bytes.escape_ascii());
+        assert_eq!(error_message(bytes), *wanted, "{}", bytes.escape_ascii());
     }
     let mut messages: Vec<_> = cases.iter().map(|(_, text)| text).collect();
     messages.sort_unstable();
@@ -147,17 +147,18 @@ fn a_condition_makes_a_mask_of_any_format() {
         (npy("<f4", &floats), "valid", "101"),
     ] {
         let read = |meaning| {
-            let selection = Selection::parse(condition).unwrap();
+            let selection = DomainSelection::parse(condition).unwrap();
             let mut reader = DomainReader::new(meaning, selection, bytes.len() as u64);
             reader.push(&bytes).and_then(|()| reader.finish()).map(|(domain, _)| domain)
         };
-        let domain = read(Meaning::AsFound).unwrap();
-        assert_eq!((rows(&domain), domain.is_mask()), (vec![wanted.to_owned()], true), "{condition}");
-        assert_eq!(read(Meaning::Mask), Ok(domain), "a resume reads it so");
+        let domain = read(CellInterpretation::Auto).unwrap();
+        assert_eq!((render_rows(&domain), domain.is_mask()), (vec![wanted.to_owned()], true), "{condition}");
+        assert_eq!(read(CellInterpretation::Mask), Ok(domain), "a resume reads it so");
     }
-    let mut reader = DomainReader::new(Meaning::Weights, Selection::parse(">5").unwrap(), 14);
+    let mut reader =
+        DomainReader::new(CellInterpretation::Weights, DomainSelection::parse(">5").unwrap(), 14);
     reader.push(b"P2 3 1 9 0 5 7").unwrap();
-    assert_eq!(rows(&reader.finish().unwrap().0), ["007"], "the others weigh nothing");
+    assert_eq!(render_rows(&reader.finish().unwrap().0), ["007"], "the others weigh nothing");
 }
 
 #[test]
@@ -167,11 +168,11 @@ fn weights_must_fill_the_grid() {
 }
 
 #[test]
-fn outside_the_grid_there_is_nothing() {
+fn cells_outside_the_grid_are_not_effective() {
     let domain = Domain::read(b"P4\n3 2\n\xff\xff").unwrap();
     assert_eq!((domain.weight(3, 0), domain.weight(0, 2)), (0, 0));
-    assert_eq!(domain.effective_in(Block { x0: 1, y0: 1, x1: 900, y1: 900 }), 2);
-    assert_eq!(domain.effective_in(Block { x0: 5, y0: 0, x1: 6, y1: 2 }), 0);
+    assert_eq!(domain.effective_in(GridBlock { x0: 1, y0: 1, x1: 900, y1: 900 }), 2);
+    assert_eq!(domain.effective_in(GridBlock { x0: 5, y0: 0, x1: 6, y1: 2 }), 0);
     assert_eq!(domain.row_mask(1, 2..5).collect::<Vec<_>>(), [true, false, false]);
     assert_eq!(domain.row_runs(1, 2..5).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(2, 3)]);
     assert_eq!(domain.row_runs(2, 0..3).count(), 0);
@@ -180,13 +181,13 @@ fn outside_the_grid_there_is_nothing() {
 }
 
 /// A small field of weights, many of them 0, and a block that may extend beyond the grid.
-fn fields() -> impl Strategy<Value = (u32, u32, Vec<u16>, Block)> {
+fn weight_field_strategy() -> impl Strategy<Value = (u32, u32, Vec<u16>, GridBlock)> {
     (1u32..200, 1u32..8).prop_flat_map(|(nx, ny)| {
         let weight = prop_oneof![3 => Just(0u16), 2 => 1u16..9, 1 => any::<u16>()];
         let corners = (0..nx + 9, 0..nx + 9, 0..ny + 9, 0..ny + 9);
         (Just(nx), Just(ny), prop::collection::vec(weight, (nx * ny) as usize), corners).prop_map(
             |(nx, ny, weights, (a, b, c, d))| {
-                (nx, ny, weights, Block { x0: a.min(b), x1: a.max(b), y0: c.min(d), y1: c.max(d) })
+                (nx, ny, weights, GridBlock { x0: a.min(b), x1: a.max(b), y0: c.min(d), y1: c.max(d) })
             },
         )
     })
@@ -194,7 +195,7 @@ fn fields() -> impl Strategy<Value = (u32, u32, Vec<u16>, Block)> {
 
 proptest! {
     #[test]
-    fn sums_are_those_of_the_cells((nx, ny, weights, block) in fields()) {
+    fn block_sums_match_cell_by_cell_sums((nx, ny, weights, block) in weight_field_strategy()) {
         let at = |x: u32, y: u32| if x < nx && y < ny { weights[(y * nx + x) as usize] } else { 0 };
         let Ok(field) = Domain::from_weights(nx, ny, weights.clone()) else { return Ok(()) };
         let mask = Domain::from_mask(nx, ny, |x, y| at(x, y) > 0).unwrap();
@@ -220,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn plain_and_raw_say_the_same((nx, ny, weights, _) in fields()) {
+    fn plain_and_raw_netpbm_are_equivalent((nx, ny, weights, _) in weight_field_strategy()) {
         let Ok(field) = Domain::from_weights(nx, ny, weights.clone()) else { return Ok(()) };
         let mut plain = format!("P2 {nx} {ny} 65535\n");
         let mut raw = format!("P5 {nx} {ny} 65535\n").into_bytes();
@@ -240,23 +241,23 @@ proptest! {
             }
         }
         let mask = Domain::read(plain.as_bytes()).unwrap();
-        prop_assert_eq!(mask.effective(), field_count(&weights));
+        prop_assert_eq!(mask.effective_cells(), count_nonzero(&weights));
         prop_assert_eq!(Domain::read(&raw).unwrap(), mask);
     }
 
     /// Arbitrary input yields a domain or an error, never a panic.
     #[test]
-    fn no_bytes_make_it_panic(kind in 0usize..8, tail in prop::collection::vec(any::<u8>(), 0..60)) {
+    fn netpbm_reader_never_panics(kind in 0usize..8, tail in prop::collection::vec(any::<u8>(), 0..60)) {
         let heads: [&[u8]; 8] =
             [b"P1 ", b"P2\n", b"P4 3 3\n", b"P5 3 3 ", b"P5 3 3 300 ", b"P1 9 9 ", b"P2 2 9 99 ", b"P4 1"];
         let bytes = [heads[kind], &tail].concat();
         if let Ok(domain) = Domain::read(&bytes) {
-            prop_assert!(domain.effective() > 0);
-            prop_assert_eq!(domain.effective_in(domain.block()), domain.effective());
+            prop_assert!(domain.effective_cells() > 0);
+            prop_assert_eq!(domain.effective_in(domain.full_block()), domain.effective_cells());
         }
     }
 }
 
-fn field_count(weights: &[u16]) -> u64 {
+fn count_nonzero(weights: &[u16]) -> u64 {
     weights.iter().filter(|w| **w > 0).count() as u64
 }

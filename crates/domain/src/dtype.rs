@@ -1,6 +1,6 @@
 //! The type and order of a result's values: numpy's type codes, and two layouts.
 
-use crate::netcdf::Type;
+use crate::netcdf::NetCdfType;
 use std::fmt;
 
 /// The type of one value. Little-endian; the discriminant is its number in the file.
@@ -75,18 +75,18 @@ impl Dtype {
     }
 
     #[must_use]
-    pub fn in_netcdf(self) -> Type {
+    pub fn netcdf_type(self) -> NetCdfType {
         match self {
-            Self::U1 => Type::UByte,
-            Self::I1 => Type::Byte,
-            Self::U2 => Type::UShort,
-            Self::I2 => Type::Short,
-            Self::U4 => Type::UInt,
-            Self::I4 => Type::Int,
-            Self::U8 => Type::UInt64,
-            Self::I8 => Type::Int64,
-            Self::F4 => Type::Float,
-            Self::F8 => Type::Double,
+            Self::U1 => NetCdfType::UByte,
+            Self::I1 => NetCdfType::Byte,
+            Self::U2 => NetCdfType::UShort,
+            Self::I2 => NetCdfType::Short,
+            Self::U4 => NetCdfType::UInt,
+            Self::I4 => NetCdfType::Int,
+            Self::U8 => NetCdfType::UInt64,
+            Self::I8 => NetCdfType::Int64,
+            Self::F4 => NetCdfType::Float,
+            Self::F8 => NetCdfType::Double,
         }
     }
 
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_and_codes_are_fixed() {
+    fn dtype_and_layout_numbers_are_stable() {
         let codes = ["u1", "i1", "u2", "i2", "u4", "i4", "u8", "i8", "f4", "f8"];
         for (i, code) in codes.into_iter().enumerate() {
             let dtype = Dtype::parse(code).unwrap();

@@ -1,8 +1,8 @@
 //! Errors in a domain's file: one line each, with a remedy if it is not obvious.
 
 use crate::netcdf;
-use crate::npy::HeaderError;
-use dc_model::shown::shown;
+use crate::npy::NpyHeaderError;
+use dc_model::shown::escaped;
 
 const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
     with their shape and type, as in FILE:90x40,f4be";
@@ -11,15 +11,15 @@ const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and MET
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DomainError {
     #[error("the file is empty; {FORMATS}")]
-    NoBytes,
+    EmptyFile,
     #[error("no known format: it begins with \"{}\"; {FORMATS}", begin.escape_ascii())]
-    NotNetpbm {
+    UnknownFormat {
         /// The file's first bytes, at most 4.
         begin: Vec<u8>,
     },
     /// A known format that is not supported.
     #[error("this is {what}, which dcrun does not read; {remedy}")]
-    Foreign {
+    UnsupportedFormat {
         /// The format's name, with an article.
         what: &'static str,
         /// How to convert the file to a supported format.
@@ -37,9 +37,9 @@ pub enum DomainError {
     },
     /// The header ends before it is complete.
     #[error("the header ends before its {what}")]
-    HeaderCut { what: &'static str },
+    HeaderTruncated { what: &'static str },
     #[error("this NetCDF file is truncated within its header: copy or download it again")]
-    NetCdfCut,
+    NetCdfHeaderTruncated,
     /// Something in the header that is not a number.
     #[error("byte {at}: the header's {what} should be here, not '{}'", (*found).escape_ascii())]
     HeaderNumber { what: &'static str, at: usize, found: u8 },
@@ -52,11 +52,11 @@ pub enum DomainError {
     /// A side of 0.
     #[error("a grid of {nx} × {ny} has no cells")]
     NoCells { nx: u64, ny: u64 },
-    #[error("a grid of {nx} × {ny} is too large; {} is the longest side", super::SIDE_MAX)]
-    Grid { nx: u64, ny: u64 },
+    #[error("a grid of {nx} × {ny} is too large; {} is the longest side", super::GRID_SIDE_MAX)]
+    GridTooLarge { nx: u64, ny: u64 },
     /// A maxval that PGM does not allow.
     #[error("maxval is {maxval}; PGM allows 1 to 65535")]
-    Maxval { maxval: u64 },
+    InvalidMaxval { maxval: u64 },
     /// A binary raster that is too short.
     #[error("truncated: expected {expected} bytes after the header for a grid of {nx} × {ny}, found {found}")]
     Truncated {
@@ -84,7 +84,7 @@ pub enum DomainError {
     #[error(
         "bytes left after the grid of {nx} × {ny}: {extra}; are the sides in the header right? (one image a file)"
     )]
-    Trailing {
+    TrailingBytes {
         nx: u32,
         ny: u32,
         /// Number of extra bytes.
@@ -92,7 +92,7 @@ pub enum DomainError {
     },
     /// An invalid byte in a plain raster.
     #[error("byte {at}: '{}' is not a valid {what} (cell {x}, {y})", (*found).escape_ascii())]
-    Value { what: &'static str, at: usize, found: u8, x: u64, y: u64 },
+    InvalidRasterByte { what: &'static str, at: usize, found: u8, x: u64, y: u64 },
     /// A weight above the header's maxval.
     #[error("cell {x}, {y} is {value}, above the header's maxval {maxval}")]
     AboveMaxval {
@@ -104,16 +104,16 @@ pub enum DomainError {
     },
     /// A number of weights that differs from the number of cells.
     #[error("{expected} weights are wanted, {found} are there")]
-    Values { expected: u64, found: u64 },
+    WeightCountMismatch { expected: u64, found: u64 },
     /// An invalid `.npy` header.
     #[error("the .npy file {0}")]
-    Npy(#[from] HeaderError),
+    Npy(#[from] NpyHeaderError),
     /// The array of an `.npy` file is not two-dimensional.
     #[error("the array of the .npy file has {axes} as its number of axes; a grid has 2, rows and columns")]
-    Axes { axes: usize },
+    NotTwoDimensional { axes: usize },
     /// An invalid NetCDF header.
     #[error("the NetCDF file {0}")]
-    NetCdf(#[from] netcdf::HeaderError),
+    NetCdf(#[from] netcdf::NetCdfHeaderError),
     /// No variable could be selected.
     #[error("the NetCDF file {what}; give one as FILE:VARIABLE: {names}")]
     NoVariable {
@@ -125,10 +125,10 @@ pub enum DomainError {
     /// A name that would be read back as a condition or an index.
     #[error(
         "the name of the variable {} looks like a condition; add one, as in FILE:{}:!=0",
-        shown(name),
-        shown(name)
+        escaped(name),
+        escaped(name)
     )]
-    NameOfVariable { name: String },
+    AmbiguousVariableName { name: String },
     #[error("{variable} has {what}")]
     VariableAxes {
         /// The variable's name and axes.
@@ -137,26 +137,26 @@ pub enum DomainError {
         what: String,
     },
     #[error("{variable} has fewer axes than the {given} indices that were given")]
-    Indices { variable: String, given: usize },
+    TooManyIndices { variable: String, given: usize },
     #[error("index {index} is beyond the axis {axis} of length {length}; the first is 0")]
-    Index { axis: String, length: u64, index: u64 },
+    IndexOutOfRange { axis: String, length: u64, index: u64 },
     /// The file ends before the values of a variable.
-    #[error("truncated: the values of {} end at byte {end}, the file at {len_bytes}", shown(variable))]
-    VariableCut { variable: String, end: u64, len_bytes: u64 },
+    #[error("truncated: the values of {} end at byte {end}, the file at {len_bytes}", escaped(variable))]
+    VariableTruncated { variable: String, end: u64, len_bytes: u64 },
     /// A variable was named, but the file's format has none.
-    #[error("a file of this format has no variables: leave out '{}'", shown(given))]
-    NoVariables { given: String },
+    #[error("a file of this format has no variables: leave out '{}'", escaped(given))]
+    FormatHasNoVariables { given: String },
     /// The field has values of both signs, such as heights and depths, and no condition.
     #[error(
         "some values are below 0, others above, and none is missing: add a condition for the effective ones, such as ':<0', in quotes"
     )]
-    Signs,
+    MixedSigns,
     /// A token in an ESRI ASCII grid that is not a number.
     #[error("byte {at}: '{word}' is not a valid {what}")]
-    Word { at: u64, word: String, what: &'static str },
+    InvalidToken { at: u64, word: String, what: &'static str },
     /// A value that is not a valid weight.
     #[error("cell {x}, {y} is {found}; a weight is a whole number from 0 to {}{remedy}", super::WEIGHT_MAX)]
-    Weight {
+    InvalidWeight {
         x: u32,
         y: u32,
         found: String,
@@ -176,9 +176,9 @@ pub enum DomainError {
     Mesh(String),
     /// The sum of the weights overflows.
     #[error("the weights of all cells together are above {}", u64::MAX)]
-    Cost,
+    CostOverflow,
     #[error("no memory for the {bytes} bytes that the grid takes")]
-    Memory { bytes: u64 },
+    OutOfMemory { bytes: u64 },
     #[error("the domain is empty: none of its {nx} × {ny} cells is effective (in a PBM 1 is effective)")]
     Empty { nx: u32, ny: u32 },
 }

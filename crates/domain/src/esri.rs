@@ -1,14 +1,14 @@
 //! ESRI ASCII grids: a header of names and numbers, in any order and case, then the values of the cells row by
 //! row. Read as a stream.
 
-use super::cells::{Cells, Value};
-use super::{Condition, Domain, DomainError, Map, Meaning, check_sides};
+use super::cells::{CellCollector, CellValue};
+use super::{CellCondition, CellInterpretation, Domain, DomainError, GeoReference, check_sides};
 
 /// Maximum length of a token; numbers are shorter.
-const WORD_BYTES_MAX: usize = 64;
+const TOKEN_BYTES_MAX: usize = 64;
 /// The value that marks a missing cell if the header names none.
-const NODATA: f64 = -9999.0;
-const KEYS: [&str; 10] = [
+const DEFAULT_NODATA: f64 = -9999.0;
+const HEADER_KEYS: [&str; 10] = [
     "ncols",
     "nrows",
     "xllcorner",
@@ -23,15 +23,15 @@ const KEYS: [&str; 10] = [
 
 /// The text encoding of an ESRI ASCII file.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Encoding {
+pub(super) struct EsriTextEncoding {
     /// Length of the byte order mark.
-    mark_bytes: u64,
+    bom_bytes: u64,
     /// In UTF-16 each letter of a grid has a zero byte.
     is_utf16: bool,
 }
 
 /// The encoding of a file that begins like an ESRI ASCII grid; `None` for other files.
-pub(super) fn encoding(begin: &[u8]) -> Option<Encoding> {
+pub(super) fn encoding(begin: &[u8]) -> Option<EsriTextEncoding> {
     let (mark_bytes, is_utf16) = match begin {
         [0xef, 0xbb, 0xbf, ..] => (3, false),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => (2, true),
@@ -41,51 +41,51 @@ pub(super) fn encoding(begin: &[u8]) -> Option<Encoding> {
     let text = begin.iter().skip(mark_bytes).filter(|byte| **byte != 0 || !is_utf16);
     let text: Vec<u8> = text.copied().collect();
     let word = text.trim_ascii_start().split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let is_grid = KEYS.iter().any(|key| key.as_bytes().eq_ignore_ascii_case(word));
-    is_grid.then_some(Encoding { mark_bytes: mark_bytes as u64, is_utf16 })
+    let is_grid = HEADER_KEYS.iter().any(|key| key.as_bytes().eq_ignore_ascii_case(word));
+    is_grid.then_some(EsriTextEncoding { bom_bytes: mark_bytes as u64, is_utf16 })
 }
 
-impl Map {
+impl GeoReference {
     /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the file's first bytes; `None` for other files.
     #[must_use]
-    pub fn of_esri(begin: &[u8], ny: u32) -> Option<Self> {
-        let text = begin.iter().skip(encoding(begin)?.mark_bytes as usize).filter(|byte| **byte != 0);
+    pub fn from_esri_header(begin: &[u8], ny: u32) -> Option<Self> {
+        let text = begin.iter().skip(encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
         let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
-        let words: Vec<&str> = text.split_ascii_whitespace().take(2 * KEYS.len()).collect();
+        let words: Vec<&str> = text.split_ascii_whitespace().take(2 * HEADER_KEYS.len()).collect();
         let number = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
         let (dx, dy) = (number("dx").or(number("cellsize"))?, number("dy").or(number("cellsize"))?);
         let west = number("xllcenter").or(number("xllcorner").map(|x| x + dx / 2.0))?;
         let south = number("yllcenter").or(number("yllcorner").map(|y| y + dy / 2.0))?;
         let north = south + f64::from(ny.saturating_sub(1)) * dy;
-        Some(Self { first: [west, north], step: [dx, -dy], ..Self::default() })
+        Some(Self { first_centre: [west, north], step: [dx, -dy], ..Self::default() })
     }
 }
 
 /// Streaming decoder for an ESRI ASCII grid.
 #[derive(Debug)]
-pub(super) struct Decoder {
-    meaning: Meaning,
-    condition: Option<Condition>,
-    encoding: Encoding,
+pub(super) struct EsriDecoder {
+    meaning: CellInterpretation,
+    condition: Option<CellCondition>,
+    encoding: EsriTextEncoding,
     len_bytes: u64,
     /// Position of the next byte.
-    at: u64,
+    offset: u64,
     /// The current token, which may continue in the next chunk, and its position.
     word: Vec<u8>,
-    word_at: u64,
+    word_offset: u64,
     /// The header key whose value comes next.
     key: Option<&'static str>,
     columns: Option<u64>,
     rows: Option<u64>,
     nodata: f64,
-    grid: Option<Grid>,
+    grid: Option<EsriGridState>,
 }
 
 #[derive(Debug)]
-struct Grid {
+struct EsriGridState {
     nx: u32,
     ny: u32,
-    cells: Cells,
+    cells: CellCollector,
     /// Bytes from the first value on.
     bytes: u64,
     /// The cell of the next value; after the last, y is ny.
@@ -93,11 +93,11 @@ struct Grid {
     y: u32,
 }
 
-impl Decoder {
+impl EsriDecoder {
     pub(super) fn new(
-        meaning: Meaning,
-        condition: Option<Condition>,
-        encoding: Encoding,
+        meaning: CellInterpretation,
+        condition: Option<CellCondition>,
+        encoding: EsriTextEncoding,
         len_bytes: u64,
     ) -> Self {
         Self {
@@ -105,22 +105,22 @@ impl Decoder {
             condition,
             encoding,
             len_bytes,
-            at: 0,
+            offset: 0,
             word: Vec::new(),
-            word_at: 0,
+            word_offset: 0,
             key: None,
             columns: None,
             rows: None,
-            nodata: NODATA,
+            nodata: DEFAULT_NODATA,
             grid: None,
         }
     }
 
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
         for byte in bytes {
-            let at = self.at;
-            self.at += 1;
-            if at < self.encoding.mark_bytes || *byte == 0 && self.encoding.is_utf16 {
+            let at = self.offset;
+            self.offset += 1;
+            if at < self.encoding.bom_bytes || *byte == 0 && self.encoding.is_utf16 {
                 continue;
             }
             if byte.is_ascii_whitespace() {
@@ -130,8 +130,8 @@ impl Decoder {
                 continue;
             }
             match self.word.len() {
-                0 => self.word_at = at,
-                WORD_BYTES_MAX => return Err(self.no("number")),
+                0 => self.word_offset = at,
+                TOKEN_BYTES_MAX => return Err(self.invalid_token("number")),
                 _ => {}
             }
             self.word.push(*byte);
@@ -144,11 +144,11 @@ impl Decoder {
             self.word()?;
         }
         if self.grid.is_none() {
-            self.word_at = self.at;
-            self.try_begin()?;
+            self.word_offset = self.offset;
+            self.start_grid()?;
         }
-        let Some(Grid { nx, ny, cells, bytes, x, y }) = self.grid else {
-            return Err(DomainError::HeaderCut { what: "values" });
+        let Some(EsriGridState { nx, ny, cells, bytes, x, y }) = self.grid else {
+            return Err(DomainError::HeaderTruncated { what: "values" });
         };
         if y < ny {
             let found = u64::from(y) * u64::from(nx) + u64::from(x);
@@ -167,31 +167,31 @@ impl Decoder {
     fn word(&mut self) -> Result<(), DomainError> {
         if self.grid.is_none() {
             if let Some(key) = self.key.take() {
-                self.header_number(key)?;
+                self.set_header_value(key)?;
                 self.word.clear();
                 return Ok(());
             }
-            self.key = KEYS.into_iter().find(|key| key.as_bytes().eq_ignore_ascii_case(&self.word));
+            self.key = HEADER_KEYS.into_iter().find(|key| key.as_bytes().eq_ignore_ascii_case(&self.word));
             if self.key.is_some() {
                 self.word.clear();
                 return Ok(());
             }
-            let value = self.number()?;
-            self.try_begin()?;
+            let value = self.parse_word()?;
+            self.start_grid()?;
             self.put(value)?;
         } else {
-            let value = self.number()?;
+            let value = self.parse_word()?;
             self.put(value)?;
         }
         self.word.clear();
         Ok(())
     }
 
-    fn header_number(&mut self, key: &'static str) -> Result<(), DomainError> {
-        let number = self.number()?;
+    fn set_header_value(&mut self, key: &'static str) -> Result<(), DomainError> {
+        let number = self.parse_word()?;
         let side = || {
             let text = std::str::from_utf8(&self.word).unwrap_or_default();
-            text.parse().map_err(|_| self.no("whole number"))
+            text.parse().map_err(|_| self.invalid_token("whole number"))
         };
         match key {
             "ncols" => self.columns = Some(side()?),
@@ -204,26 +204,26 @@ impl Decoder {
 
     /// Starts reading cell values. If the file is too short for its grid, nothing is allocated and the values are only
     /// counted for the error message.
-    fn try_begin(&mut self) -> Result<(), DomainError> {
-        let columns = self.columns.ok_or(DomainError::HeaderCut { what: "ncols" })?;
-        let rows = self.rows.ok_or(DomainError::HeaderCut { what: "nrows" })?;
+    fn start_grid(&mut self) -> Result<(), DomainError> {
+        let columns = self.columns.ok_or(DomainError::HeaderTruncated { what: "ncols" })?;
+        let rows = self.rows.ok_or(DomainError::HeaderTruncated { what: "nrows" })?;
         check_sides(columns, rows)?;
         // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
-        let bytes = self.len_bytes.saturating_sub(self.word_at);
+        let bytes = self.len_bytes.saturating_sub(self.word_offset);
         // Each value takes at least two bytes, except the last.
         let has_room = bytes / 2 + 1 >= columns * rows;
         let rows = if has_room { ny } else { 0 };
-        let cells = Cells::of_field(nx, rows, self.meaning, self.condition)?;
-        self.grid = Some(Grid { nx, ny, cells, bytes, x: 0, y: 0 });
+        let cells = CellCollector::for_field(nx, rows, self.meaning, self.condition)?;
+        self.grid = Some(EsriGridState { nx, ny, cells, bytes, x: 0, y: 0 });
         Ok(())
     }
 
     fn put(&mut self, value: f64) -> Result<(), DomainError> {
-        let begin = self.word_at;
-        let Some(Grid { nx, ny, cells, x, y, .. }) = &mut self.grid else { return Ok(()) };
+        let begin = self.word_offset;
+        let Some(EsriGridState { nx, ny, cells, x, y, .. }) = &mut self.grid else { return Ok(()) };
         if y == ny {
-            return Err(DomainError::Trailing {
+            return Err(DomainError::TrailingBytes {
                 nx: *nx,
                 ny: *ny,
                 extra: self.len_bytes.saturating_sub(begin),
@@ -232,23 +232,23 @@ impl Decoder {
         // GDAL holds a grid with fractions in 32 bits, and writes header and cells with different numbers of digits.
         let is_rounded = value.fract() != 0.0 || self.nodata.fract() != 0.0;
         let is_nodata = value == self.nodata || is_rounded && value as f32 == self.nodata as f32;
-        let value = if is_nodata { Value::Missing } else { Value::of_field(value) };
+        let value = if is_nodata { CellValue::Missing } else { CellValue::from_field_number(value) };
         cells.put(*nx, *x, *y, value)?;
         (*x, *y) = if *x + 1 == *nx { (0, *y + 1) } else { (*x + 1, *y) };
         Ok(())
     }
 
-    fn number(&self) -> Result<f64, DomainError> {
+    fn parse_word(&self) -> Result<f64, DomainError> {
         let text = std::str::from_utf8(&self.word).ok();
-        text.and_then(|text| text.parse().ok()).ok_or_else(|| self.no("number"))
+        text.and_then(|text| text.parse().ok()).ok_or_else(|| self.invalid_token("number"))
     }
 
-    fn no(&self, what: &'static str) -> DomainError {
+    fn invalid_token(&self, what: &'static str) -> DomainError {
         let what = match self.word.contains(&b',') {
             true => "number; numbers are written with a point, as 0.5",
             false => what,
         };
-        DomainError::Word { at: self.word_at, word: self.word.escape_ascii().to_string(), what }
+        DomainError::InvalidToken { at: self.word_offset, word: self.word.escape_ascii().to_string(), what }
     }
 }
 

@@ -1,17 +1,23 @@
 //! Tests of ESRI ASCII grids as various programs write them, read in chunks and at once.
 
-use crate::{Domain, DomainError, DomainReader, Meaning, Selection};
+use crate::{CellInterpretation, Domain, DomainError, DomainReader, DomainSelection};
 
-fn read(text: &[u8], meaning: Meaning, selection: &str, piece: usize) -> Result<Domain, DomainError> {
-    let mut reader = DomainReader::new(meaning, Selection::parse(selection).unwrap(), text.len() as u64);
-    text.chunks(piece).try_for_each(|piece| reader.push(piece))?;
+fn read(
+    text: &[u8],
+    meaning: CellInterpretation,
+    selection: &str,
+    chunk: usize,
+) -> Result<Domain, DomainError> {
+    let mut reader =
+        DomainReader::new(meaning, DomainSelection::parse(selection).unwrap(), text.len() as u64);
+    text.chunks(chunk).try_for_each(|chunk| reader.push(chunk))?;
     reader.finish().map(|(domain, _)| domain)
 }
 
-fn mask(text: &str, selection: &str) -> String {
-    let domain = read(text.as_bytes(), Meaning::AsFound, selection, usize::MAX).unwrap();
-    for piece in [1, 7] {
-        assert_eq!(read(text.as_bytes(), Meaning::AsFound, selection, piece), Ok(domain.clone()));
+fn render_mask(text: &str, selection: &str) -> String {
+    let domain = read(text.as_bytes(), CellInterpretation::Auto, selection, usize::MAX).unwrap();
+    for chunk in [1, 7] {
+        assert_eq!(read(text.as_bytes(), CellInterpretation::Auto, selection, chunk), Ok(domain.clone()));
     }
     let row = |y| domain.row_mask(y, 0..domain.nx()).map(|is| if is { '1' } else { '0' }).collect::<String>();
     (0..domain.ny()).map(row).collect::<Vec<_>>().join(" ")
@@ -20,7 +26,7 @@ fn mask(text: &str, selection: &str) -> String {
 const HEADER: &str = "ncols 3\nnrows 2\nxllcorner 0\nyllcorner -10.5\ncellsize 0.25\nNODATA_value -1\n";
 
 #[test]
-fn headers_in_any_order_case_and_line_ends() {
+fn esri_header_accepts_any_order_case_and_line_ends() {
     for text in [
         format!("{HEADER}1 0 -1\n2.5 3 4\n"),
         format!("{HEADER}1 0 -1\n2.5 3 4\n").replace('\n', "\r\n"),
@@ -31,35 +37,36 @@ fn headers_in_any_order_case_and_line_ends() {
         "ncols 3\nnrows 2\ndx 1\ndy 1\n1 0 -9999\n2.5 3 4\n".to_owned(),
         "ncols 3\nnrows 2\nnodata_value nan\n1 0 nan\n2.5 3 NaN\n".replace("NaN", "4"),
     ] {
-        assert_eq!(mask(&text, ""), "110 111", "{text}");
-        assert_eq!(mask(&text, ">=2.5"), "000 111");
-        assert_eq!(mask(&text, "valid"), "110 111");
+        assert_eq!(render_mask(&text, ""), "110 111", "{text}");
+        assert_eq!(render_mask(&text, ">=2.5"), "000 111");
+        assert_eq!(render_mask(&text, "valid"), "110 111");
     }
-    assert_eq!(mask(&format!("{HEADER}1 0 -1\n1 1 0\n"), ""), "100 110", "a mask stays one");
-    assert_eq!(mask(&format!("\u{feff}{HEADER}1 0 -1\n1 1 0\n"), ""), "100 110");
-    let weights = read(format!("{HEADER}1 0 -1\n2 3 4").as_bytes(), Meaning::Weights, "", 64).unwrap();
+    assert_eq!(render_mask(&format!("{HEADER}1 0 -1\n1 1 0\n"), ""), "100 110", "a mask stays one");
+    assert_eq!(render_mask(&format!("\u{feff}{HEADER}1 0 -1\n1 1 0\n"), ""), "100 110");
+    let weights =
+        read(format!("{HEADER}1 0 -1\n2 3 4").as_bytes(), CellInterpretation::Weights, "", 64).unwrap();
     assert_eq!((weights.is_mask(), weights.cost()), (false, 10));
 }
 
 /// The Windows shell saves redirected output as UTF-16.
 #[test]
-fn text_in_utf_16() {
+fn esri_grid_in_utf_16_is_read() {
     let text = format!("{HEADER}1 0 -1\r\n2.5 3 4\r\n");
-    let plain = read(text.as_bytes(), Meaning::AsFound, "", 99).unwrap();
+    let plain = read(text.as_bytes(), CellInterpretation::Auto, "", 99).unwrap();
     for text in [text.clone(), format!("\u{feff}{text}")] {
         for bytes in [
             text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
             text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         ] {
-            assert_eq!(read(&bytes, Meaning::AsFound, "", 3), Ok(plain.clone()));
+            assert_eq!(read(&bytes, CellInterpretation::Auto, "", 3), Ok(plain.clone()));
         }
     }
     let holed = text.replace("2.5", "2\0\0");
-    assert!(read(holed.as_bytes(), Meaning::AsFound, "", 99).is_err(), "a damaged file is no UTF-16");
+    assert!(read(holed.as_bytes(), CellInterpretation::Auto, "", 99).is_err(), "a damaged file is no UTF-16");
 }
 
 #[test]
-fn every_fault_has_its_own_message() {
+fn each_esri_error_has_its_own_message() {
     let with = |values: &str| format!("{HEADER}{values}");
     let begin = HEADER.len();
     let cases = [
@@ -81,12 +88,12 @@ fn every_fault_has_its_own_message() {
         ),
     ];
     for (text, wanted) in cases {
-        for piece in [1, 1000] {
-            let found = read(text.as_bytes(), Meaning::AsFound, "", piece)
+        for chunk in [1, 1000] {
+            let found = read(text.as_bytes(), CellInterpretation::Auto, "", chunk)
                 .map_or_else(|e| e.to_string(), |_| String::new());
             assert_eq!(found, wanted, "{text}");
         }
     }
-    let error = read(HEADER.as_bytes(), Meaning::AsFound, "ROSE:>0", 99).unwrap_err().to_string();
+    let error = read(HEADER.as_bytes(), CellInterpretation::Auto, "ROSE:>0", 99).unwrap_err().to_string();
     assert_eq!(error, "a file of this format has no variables: leave out 'ROSE:>0'");
 }

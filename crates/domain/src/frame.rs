@@ -2,63 +2,63 @@
 
 mod coordinates;
 
-use super::Map;
-use crate::netcdf::{Attribute, Dimension, Header, Type, Variable};
+use super::GeoReference;
+use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
 
 const GRID_MAPPING: &str = "grid_mapping";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Frame {
+pub struct NetCdfOutputLayout {
     /// The new file's header.
-    pub header: Header,
+    pub header: NetCdfHeader,
     /// The source of each variable's values.
-    pub sources: Vec<Source>,
+    pub sources: Vec<OutputVariableSource>,
     /// The dimensions of rows and columns, or of a mesh's cells.
     axes: Vec<usize>,
     /// Attributes of every field.
-    attributes: Vec<Attribute>,
+    attributes: Vec<NetCdfAttribute>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Source {
+pub enum OutputVariableSource {
     /// Copied from the domain's file: chunks of equal length whose starts are `distance` apart.
-    Stored { kind: Type, begin: u64, piece_bytes: u64, pieces: u64, distance: u64 },
+    InDomainFile { kind: NetCdfType, begin: u64, chunk_bytes: u64, chunks: u64, distance: u64 },
     /// These encoded values, repeated to fill the variable.
     Values(Vec<u8>),
 }
 
-impl Frame {
+impl NetCdfOutputLayout {
     /// A grid without coordinates.
     #[must_use]
-    pub fn plain(nx: u32, ny: u32) -> Self {
-        Self::on(Header::new([("y", ny.into()), ("x", nx.into())]), vec![0, 1])
+    pub fn for_plain_grid(nx: u32, ny: u32) -> Self {
+        Self::with_header(NetCdfHeader::new([("y", ny.into()), ("x", nx.into())]), vec![0, 1])
     }
 
     /// A mesh without coordinates.
     #[must_use]
-    pub fn of_cells(cells: u32) -> Self {
-        Self::on(Header::new([("cell", cells.into())]), vec![0])
+    pub fn for_plain_mesh(cells: u32) -> Self {
+        Self::with_header(NetCdfHeader::new([("cell", cells.into())]), vec![0])
     }
 
-    fn on(mut header: Header, axes: Vec<usize>) -> Self {
-        header.attributes.push(Attribute::of_text("Conventions", "CF-1.8"));
+    fn with_header(mut header: NetCdfHeader, axes: Vec<usize>) -> Self {
+        header.attributes.push(NetCdfAttribute::from_text("Conventions", "CF-1.8"));
         Self { header, sources: Vec::new(), axes, attributes: Vec::new() }
     }
 
     /// A grid with the centres of its cells as coordinates.
     #[must_use]
-    pub fn of_map(nx: u32, ny: u32, map: &Map) -> Self {
-        let text = Attribute::of_text;
+    pub fn for_georeferenced_grid(nx: u32, ny: u32, map: &GeoReference) -> Self {
+        let text = NetCdfAttribute::from_text;
         let [x, y] = match map.is_geographic {
             true => [("lon", "longitude", "degrees_east"), ("lat", "latitude", "degrees_north")],
             false => [("x", "projection_x_coordinate", ""), ("y", "projection_y_coordinate", "")],
         };
-        let mut frame = Self::on(Header::new([]), vec![0, 1]);
+        let mut frame = Self::with_header(NetCdfHeader::new([]), vec![0, 1]);
         for ((name, meaning, units), letter, length, at) in [(y, "Y", ny, 1), (x, "X", nx, 0)] {
             let mut attributes = vec![text("standard_name", meaning), text("axis", letter)];
             attributes.extend(map.is_geographic.then(|| text("units", units)));
             let centres: Vec<f64> =
-                (0..length).map(|n| map.first[at] + f64::from(n) * map.step[at]).collect();
+                (0..length).map(|n| map.first_centre[at] + f64::from(n) * map.step[at]).collect();
             frame.add_axis(name, length.into(), &centres, attributes);
         }
         let mut system = Vec::new();
@@ -71,7 +71,10 @@ impl Frame {
             ]
         }));
         if !system.is_empty() {
-            frame.add(Variable::new("crs", Type::Int, Vec::new(), system), Source::Values(vec![0; 4]));
+            frame.add_variable(
+                NetCdfVariable::new("crs", NetCdfType::Int, Vec::new(), system),
+                OutputVariableSource::Values(vec![0; 4]),
+            );
             frame.attributes.push(text(GRID_MAPPING, "crs"));
         }
         frame
@@ -79,7 +82,7 @@ impl Frame {
 
     /// This name, or the first of `name_2`, `name_3` … that no variable or dimension has.
     #[must_use]
-    pub fn free_name(&self, name: &str) -> String {
+    pub fn unused_name(&self, name: &str) -> String {
         // A variable with a dimension's name would be its coordinate.
         let is_free = |name: &String| {
             self.header.variable(name).is_none() && self.header.dimensions.iter().all(|it| it.name != *name)
@@ -89,31 +92,41 @@ impl Frame {
     }
 
     /// Adds a dimension under an unused name, with a coordinate variable if there are `values`. Returns its index.
-    pub fn add_axis(&mut self, name: &str, length: u64, values: &[f64], attributes: Vec<Attribute>) -> usize {
-        let (name, number) = (self.free_name(name), self.header.dimensions.len());
+    pub fn add_axis(
+        &mut self,
+        name: &str,
+        length: u64,
+        values: &[f64],
+        attributes: Vec<NetCdfAttribute>,
+    ) -> usize {
+        let (name, number) = (self.unused_name(name), self.header.dimensions.len());
         if !values.is_empty() {
             let values = values.iter().flat_map(|value| value.to_be_bytes()).collect();
-            self.add(Variable::new(&name, Type::Double, vec![number], attributes), Source::Values(values));
+            self.add_variable(
+                NetCdfVariable::new(&name, NetCdfType::Double, vec![number], attributes),
+                OutputVariableSource::Values(values),
+            );
         }
-        self.header.dimensions.push(Dimension { name, length });
+        self.header.dimensions.push(NetCdfDimension { name, length });
         number
     }
 
     /// Adds a field under an unused name, with the cells' axes after its own, and returns its index. `fill` is the
     /// encoded value of cells that have none.
-    pub fn add_field(&mut self, mut field: Variable, fill: Vec<u8>) -> usize {
-        field.name = self.free_name(&field.name);
+    pub fn add_field(&mut self, mut field: NetCdfVariable, fill: Vec<u8>) -> usize {
+        field.name = self.unused_name(&field.name);
         field.dimensions.extend(&self.axes);
         field.attributes.retain(|own| self.attributes.iter().all(|it| it.name != own.name));
-        field
-            .attributes
-            .insert(0, Attribute { name: "_FillValue".to_owned(), kind: field.kind, bytes: fill.clone() });
+        field.attributes.insert(
+            0,
+            NetCdfAttribute { name: "_FillValue".to_owned(), kind: field.kind, bytes: fill.clone() },
+        );
         field.attributes.extend(self.attributes.iter().cloned());
-        self.add(field, Source::Values(fill));
+        self.add_variable(field, OutputVariableSource::Values(fill));
         self.sources.len() - 1
     }
 
-    fn add(&mut self, variable: Variable, source: Source) {
+    fn add_variable(&mut self, variable: NetCdfVariable, source: OutputVariableSource) {
         self.header.variables.push(variable);
         self.sources.push(source);
     }

@@ -1,20 +1,20 @@
 //! The halo of a block: the cells around it that a stencil reads.
 
-use dc_model::Block;
+use dc_model::GridBlock;
 use std::fmt;
 use std::str::FromStr;
 
 /// A halo's width and periodic axes. As text: the width, then a blank and the periodic axes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Halo {
+pub struct HaloSpec {
     /// Cells on each side.
     pub width: u16,
-    pub periodic: Periodic,
+    pub periodic: PeriodicAxes,
 }
 
 /// The axes whose ends are neighbours.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Periodic {
+pub struct PeriodicAxes {
     pub x: bool,
     pub y: bool,
 }
@@ -28,12 +28,12 @@ pub struct HaloBlock {
     pub y1: i64,
 }
 
-impl Halo {
-    pub const NONE: Self = Self { width: 0, periodic: Periodic { x: false, y: false } };
+impl HaloSpec {
+    pub const NONE: Self = Self { width: 0, periodic: PeriodicAxes { x: false, y: false } };
 
     /// Widens a block of a grid of `nx` × `ny` cells.
     #[must_use]
-    pub fn around(self, block: Block, nx: u32, ny: u32) -> HaloBlock {
+    pub fn expand_block(self, block: GridBlock, nx: u32, ny: u32) -> HaloBlock {
         let widen = |from: u32, to: u32, side: u32, is_periodic: bool| {
             let (from, to) = (i64::from(from) - i64::from(self.width), i64::from(to) + i64::from(self.width));
             if is_periodic { (from, to) } else { (from.max(0), to.min(side.into())) }
@@ -47,7 +47,7 @@ impl Halo {
     pub fn parse(text: &str) -> Option<Self> {
         let (width, periodic) = match text.split_once(' ') {
             Some((width, axes)) => (width, axes.parse().ok()?),
-            None => (text, Periodic::default()),
+            None => (text, PeriodicAxes::default()),
         };
         Some(Self { width: width.parse().ok()?, periodic })
     }
@@ -70,7 +70,7 @@ impl HaloBlock {
     }
 }
 
-impl FromStr for Periodic {
+impl FromStr for PeriodicAxes {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -81,7 +81,7 @@ impl FromStr for Periodic {
     }
 }
 
-impl fmt::Display for Halo {
+impl fmt::Display for HaloSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let axes = match (self.periodic.x, self.periodic.y) {
             (false, false) => "",
@@ -105,16 +105,16 @@ mod tests {
 
     #[test]
     fn only_periodic_axes_reach_beyond_the_grid() {
-        let block = Block { x0: 0, y0: 1, x1: 9, y1: 4 };
-        for (text, around) in
+        let block = GridBlock { x0: 0, y0: 1, x1: 9, y1: 4 };
+        for (text, expand_block) in
             [("2", "0 0 10 5"), ("2 x", "-2 0 11 5"), ("2 y", "0 -1 10 6"), ("1 xy", "-1 0 10 5")]
         {
-            let halo = Halo::parse(text).unwrap();
+            let halo = HaloSpec::parse(text).unwrap();
             assert_eq!(
-                (halo.to_string(), halo.around(block, 10, 5).to_string()),
-                (text.into(), around.into())
+                (halo.to_string(), halo.expand_block(block, 10, 5).to_string()),
+                (text.into(), expand_block.into())
             );
         }
-        assert_eq!(Halo::parse("1 z"), None);
+        assert_eq!(HaloSpec::parse("1 z"), None);
     }
 }

@@ -32,24 +32,24 @@ mod weights;
 #[path = "domain_tests.rs"]
 mod tests;
 
-use bits::Bits;
+use bits::BitMask;
 pub use block_hash::block_hash;
-pub use conventions::doubt;
-pub use dataset::Dataset;
-use dc_model::Block;
+pub use conventions::packed_limits_warning;
+pub use dataset::ArrayDataset;
+use dc_model::GridBlock;
 pub use error::DomainError;
-pub use frame::{Frame, Source};
-pub use halo::{Halo, HaloBlock, Periodic};
-pub use map::Map;
+pub use frame::{NetCdfOutputLayout, OutputVariableSource};
+pub use halo::{HaloBlock, HaloSpec, PeriodicAxes};
+pub use map::GeoReference;
 pub use reader::DomainReader;
-pub use selection::{Comparison, Condition, Selection, SelectionError};
+pub use selection::{CellCondition, ComparisonOperator, DomainSelection, DomainSelectionError};
 use std::ops::Range;
 pub use variable::level_axis;
-use weights::Weights;
+use weights::WeightGrid;
 pub use weights::{RowWeights, WEIGHT_MAX};
 
 /// The longest side of a grid, in cells. The formats' own tools have the same limit.
-pub const SIDE_MAX: u32 = i32::MAX as u32;
+pub const GRID_SIDE_MAX: u32 = i32::MAX as u32;
 
 /// A grid of `nx` columns and `ny` rows whose cells are effective or not.
 ///
@@ -60,28 +60,28 @@ pub const SIDE_MAX: u32 = i32::MAX as u32;
 pub struct Domain {
     nx: u32,
     ny: u32,
-    cells: Cells,
-    effective: u64,
+    cells: DomainCells,
+    effective_cells: u64,
     cost: u64,
     /// For a mesh, stored as one row with each part's cells together: each cell's number in the mesh.
-    order: Option<Vec<u32>>,
+    mesh_order: Option<Vec<u32>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Cells {
+enum DomainCells {
     /// 1 bit for each cell.
-    Mask(Bits),
+    Mask(BitMask),
     /// 2 or 4 bytes for each cell, row-major.
-    Weights(Weights),
+    Weights(WeightGrid),
 }
 
 /// How the values of a file are interpreted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Meaning {
+pub enum CellInterpretation {
     /// Depending on the format: bits, truth values and the fields of NetCDF and ESRI files are a mask, other numbers
     /// are weights. With a condition everything is a mask.
     #[default]
-    AsFound,
+    Auto,
     /// As a mask: cells with a value other than 0 are effective.
     Mask,
     Weights,
@@ -94,15 +94,15 @@ impl Domain {
     /// # Errors
     /// Describes the first error. Nothing is allocated for a header that claims more data than there is.
     pub fn read(bytes: &[u8]) -> Result<Self, DomainError> {
-        Self::read_as(bytes, Meaning::AsFound)
+        Self::read_as(bytes, CellInterpretation::Auto)
     }
 
     /// As [`Domain::read`], with this interpretation of the values.
     ///
     /// # Errors
     /// As [`Domain::read`], and if the values do not allow this interpretation.
-    pub fn read_as(bytes: &[u8], meaning: Meaning) -> Result<Self, DomainError> {
-        let mut reader = DomainReader::new(meaning, Selection::default(), bytes.len() as u64);
+    pub fn read_as(bytes: &[u8], meaning: CellInterpretation) -> Result<Self, DomainError> {
+        let mut reader = DomainReader::new(meaning, DomainSelection::default(), bytes.len() as u64);
         reader.push(bytes)?;
         Ok(reader.finish()?.0)
     }
@@ -117,7 +117,7 @@ impl Domain {
         mut effective: impl FnMut(u32, u32) -> bool,
     ) -> Result<Self, DomainError> {
         check_sides(u64::from(nx), u64::from(ny))?;
-        let mut bits = Bits::new(nx, ny)?;
+        let mut bits = BitMask::new(nx, ny)?;
         for y in 0..ny {
             for x in 0..nx {
                 if effective(x, y) {
@@ -125,7 +125,7 @@ impl Domain {
                 }
             }
         }
-        Self::of_bits(nx, ny, bits)
+        Self::from_bit_mask(nx, ny, bits)
     }
 
     /// Creates a field of weights from `nx` × `ny` values, row-major.
@@ -137,38 +137,45 @@ impl Domain {
         let expected = u64::from(nx) * u64::from(ny);
         let found = weights.len() as u64;
         if expected != found {
-            return Err(DomainError::Values { expected, found });
+            return Err(DomainError::WeightCountMismatch { expected, found });
         }
-        Self::of_weights(nx, ny, Weights::Narrow(weights))
+        Self::from_weight_grid(nx, ny, WeightGrid::Narrow(weights))
     }
 
     /// The number of weights must be that of the grid's cells.
-    fn of_weights(nx: u32, ny: u32, weights: Weights) -> Result<Self, DomainError> {
-        let (effective, cost) = weights.totals()?;
-        if effective == 0 {
+    fn from_weight_grid(nx: u32, ny: u32, weights: WeightGrid) -> Result<Self, DomainError> {
+        let (effective_cells, cost) = weights.totals()?;
+        if effective_cells == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self { nx, ny, cells: Cells::Weights(weights), effective, cost, order: None })
+        Ok(Self { nx, ny, cells: DomainCells::Weights(weights), effective_cells, cost, mesh_order: None })
     }
 
-    fn of_bits(nx: u32, ny: u32, bits: Bits) -> Result<Self, DomainError> {
-        let effective = bits.count_all();
-        if effective == 0 {
+    fn from_bit_mask(nx: u32, ny: u32, bits: BitMask) -> Result<Self, DomainError> {
+        let effective_cells = bits.count_all();
+        if effective_cells == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self { nx, ny, cells: Cells::Mask(bits), effective, cost: effective, order: None })
+        Ok(Self {
+            nx,
+            ny,
+            cells: DomainCells::Mask(bits),
+            effective_cells,
+            cost: effective_cells,
+            mesh_order: None,
+        })
     }
 
     /// For a partitioned mesh: the mesh number of each cell in the single row.
     #[must_use]
-    pub fn order(&self) -> Option<&[u32]> {
-        self.order.as_deref()
+    pub fn mesh_order(&self) -> Option<&[u32]> {
+        self.mesh_order.as_deref()
     }
 
     /// A cell's index in the user's data: row-major in a grid, the cell's number in a mesh.
     #[must_use]
-    pub fn index(&self, x: u32, y: u32) -> u64 {
-        match self.order().and_then(|order| order.get(x as usize)) {
+    pub fn cell_index(&self, x: u32, y: u32) -> u64 {
+        match self.mesh_order().and_then(|order| order.get(x as usize)) {
             Some(cell) => (*cell).into(),
             None => u64::from(y) * u64::from(self.nx) + u64::from(x),
         }
@@ -185,20 +192,20 @@ impl Domain {
     }
 
     #[must_use]
-    pub fn block(&self) -> Block {
-        Block { x0: 0, y0: 0, x1: self.nx, y1: self.ny }
+    pub fn full_block(&self) -> GridBlock {
+        GridBlock { x0: 0, y0: 0, x1: self.nx, y1: self.ny }
     }
 
     /// Whether the domain is a mask: every weight is 0 or 1, and cost is the count of effective cells.
     #[must_use]
     pub fn is_mask(&self) -> bool {
-        matches!(self.cells, Cells::Mask(_))
+        matches!(self.cells, DomainCells::Mask(_))
     }
 
     /// Effective cells of the whole grid; at least 1.
     #[must_use]
-    pub fn effective(&self) -> u64 {
-        self.effective
+    pub fn effective_cells(&self) -> u64 {
+        self.effective_cells
     }
 
     /// The sum of all weights; at least 1.
@@ -214,8 +221,8 @@ impl Domain {
             return 0;
         }
         match &self.cells {
-            Cells::Mask(bits) => u32::from(bits.get(x, y)),
-            Cells::Weights(_) => self.weights_of(y).get(x as usize),
+            DomainCells::Mask(bits) => u32::from(bits.get(x, y)),
+            DomainCells::Weights(_) => self.weights_in_row(y).get(x as usize),
         }
     }
 
@@ -227,22 +234,22 @@ impl Domain {
 
     /// Effective cells in the part of `block` that lies in the grid.
     #[must_use]
-    pub fn effective_in(&self, block: Block) -> u64 {
-        self.rows(block)
+    pub fn effective_in(&self, block: GridBlock) -> u64 {
+        self.clipped_rows(block)
             .map(|(y, xs)| match &self.cells {
-                Cells::Mask(bits) => bits.count(y, xs),
-                Cells::Weights(_) => self.weights_in(y, &xs).count(),
+                DomainCells::Mask(bits) => bits.count(y, xs),
+                DomainCells::Weights(_) => self.weights_in(y, &xs).count_nonzero(),
             })
             .sum()
     }
 
     /// The sum of the weights in the part of `block` that lies in the grid.
     #[must_use]
-    pub fn cost_in(&self, block: Block) -> u64 {
-        self.rows(block)
+    pub fn cost_in(&self, block: GridBlock) -> u64 {
+        self.clipped_rows(block)
             .map(|(y, xs)| match &self.cells {
-                Cells::Mask(bits) => bits.count(y, xs),
-                Cells::Weights(_) => self.weights_of(y).sum(xs.start as usize..xs.end as usize),
+                DomainCells::Mask(bits) => bits.count(y, xs),
+                DomainCells::Weights(_) => self.weights_in_row(y).sum(xs.start as usize..xs.end as usize),
             })
             .sum()
     }
@@ -261,8 +268,8 @@ impl Domain {
             if y >= self.ny {
                 return None;
             }
-            let start = self.next(y, at..end, true)?;
-            let stop = self.next(y, start..end, false).unwrap_or(end);
+            let start = self.find_in_row(y, at..end, true)?;
+            let stop = self.find_in_row(y, start..end, false).unwrap_or(end);
             at = stop;
             Some(start..stop)
         })
@@ -276,8 +283,8 @@ impl Domain {
             return 0;
         }
         match &self.cells {
-            Cells::Mask(bits) => bits.word(y, word),
-            Cells::Weights(_) => {
+            DomainCells::Mask(bits) => bits.word(y, word),
+            DomainCells::Weights(_) => {
                 let first = word.saturating_mul(64);
                 let columns = first..first.saturating_add(64).min(self.nx).max(first);
                 let row = self.weights_in(y, &columns);
@@ -290,14 +297,14 @@ impl Domain {
     /// The weights of row `y`; `None` for a mask or a row outside the grid.
     #[must_use]
     pub fn row_weights(&self, y: u32) -> Option<RowWeights<'_>> {
-        (!self.is_mask() && y < self.ny).then(|| self.weights_of(y))
+        (!self.is_mask() && y < self.ny).then(|| self.weights_in_row(y))
     }
 
     /// The first column in `columns` whose cell is (or is not) `effective`. All columns must be in the grid.
-    fn next(&self, y: u32, columns: Range<u32>, effective: bool) -> Option<u32> {
+    fn find_in_row(&self, y: u32, columns: Range<u32>, effective: bool) -> Option<u32> {
         match &self.cells {
-            Cells::Mask(bits) => bits.next(y, columns, effective),
-            Cells::Weights(_) => {
+            DomainCells::Mask(bits) => bits.find_bit(y, columns, effective),
+            DomainCells::Weights(_) => {
                 let found = self.weights_in(y, &columns).position(effective)?;
                 Some(columns.start + found as u32)
             }
@@ -305,20 +312,20 @@ impl Domain {
     }
 
     /// For each row of `block`, the columns that lie in the grid.
-    fn rows(&self, block: Block) -> impl Iterator<Item = (u32, Range<u32>)> + use<> {
+    fn clipped_rows(&self, block: GridBlock) -> impl Iterator<Item = (u32, Range<u32>)> + use<> {
         let (x0, x1) = (block.x0, block.x1.min(self.nx));
         (block.y0..block.y1.min(self.ny)).filter(move |_| x0 < x1).map(move |y| (y, x0..x1))
     }
 
     /// A row of the weights; empty for a mask. `y` must be in the grid.
-    fn weights_of(&self, y: u32) -> RowWeights<'_> {
+    fn weights_in_row(&self, y: u32) -> RowWeights<'_> {
         self.weights_in(y, &(0..self.nx))
     }
 
     fn weights_in(&self, y: u32, columns: &Range<u32>) -> RowWeights<'_> {
-        let Cells::Weights(weights) = &self.cells else { return RowWeights::Narrow(&[]) };
+        let DomainCells::Weights(weights) = &self.cells else { return RowWeights::Narrow(&[]) };
         let row = y as usize * self.nx as usize;
-        weights.part(row + columns.start as usize..row + columns.end as usize)
+        weights.slice(row + columns.start as usize..row + columns.end as usize)
     }
 }
 
@@ -327,8 +334,8 @@ fn check_sides(nx: u64, ny: u64) -> Result<(), DomainError> {
     if nx == 0 || ny == 0 {
         return Err(DomainError::NoCells { nx, ny });
     }
-    if nx > u64::from(SIDE_MAX) || ny > u64::from(SIDE_MAX) {
-        return Err(DomainError::Grid { nx, ny });
+    if nx > u64::from(GRID_SIDE_MAX) || ny > u64::from(GRID_SIDE_MAX) {
+        return Err(DomainError::GridTooLarge { nx, ny });
     }
     Ok(())
 }

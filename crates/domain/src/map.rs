@@ -1,9 +1,9 @@
 //! A raster's position on a map, as ESRI grids and GeoTIFF files describe it.
 
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Map {
+pub struct GeoReference {
     /// x and y of the first cell's centre.
-    pub first: [f64; 2],
+    pub first_centre: [f64; 2],
     /// Distance between adjacent columns, and between adjacent rows.
     pub step: [f64; 2],
     /// Whether x and y are longitude and latitude.
@@ -13,10 +13,10 @@ pub struct Map {
     pub epsg: Option<u16>,
 }
 
-impl Map {
+impl GeoReference {
     /// Coordinates for an image of `ny` rows without georeference: y decreases, so that the first row stays at the top.
     #[must_use]
-    pub fn of_image(ny: u32) -> Self {
-        Self { first: [0.5, f64::from(ny) - 0.5], step: [1.0, -1.0], ..Self::default() }
+    pub fn for_plain_image(ny: u32) -> Self {
+        Self { first_centre: [0.5, f64::from(ny) - 0.5], step: [1.0, -1.0], ..Self::default() }
     }
 }

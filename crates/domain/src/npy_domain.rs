@@ -2,25 +2,28 @@
 //! order. Truth values are a mask, whole numbers weights. Read as a stream, so that a mask needs memory only
 //! for its bits.
 
-use super::bits::Bits;
-use super::cells::{Cells, Field, Value};
-use super::selection::Condition;
-use super::{Domain, DomainError, Meaning, check_sides};
-use crate::npy::{Descr, FIRST_BYTES, Header, HeaderError, Kind, dictionary_bytes, prefix_bytes};
+use super::bits::BitMask;
+use super::cells::{CellCollector, CellValue, FieldMaskCollector};
+use super::selection::CellCondition;
+use super::{CellInterpretation, Domain, DomainError, check_sides};
+use crate::npy::{
+    MAGIC_AND_VERSION_BYTES, NpyDtype, NpyHeader, NpyHeaderError, NpyNumberKind, dictionary_bytes,
+    prefix_bytes,
+};
 
 /// Streaming decoder for an `.npy` file.
 #[derive(Debug)]
-pub(super) struct Decoder {
-    meaning: Meaning,
-    condition: Option<Condition>,
+pub(super) struct NpyDecoder {
+    meaning: CellInterpretation,
+    condition: Option<CellCondition>,
     len_bytes: u64,
     /// The part of the header received so far.
     head: Vec<u8>,
-    grid: Option<Grid>,
+    grid: Option<NpyGridReader>,
 }
 
-impl Decoder {
-    pub(super) fn new(meaning: Meaning, condition: Option<Condition>, len_bytes: u64) -> Self {
+impl NpyDecoder {
+    pub(super) fn new(meaning: CellInterpretation, condition: Option<CellCondition>, len_bytes: u64) -> Self {
         Self { meaning, condition, len_bytes, head: Vec::new(), grid: None }
     }
 
@@ -29,7 +32,7 @@ impl Decoder {
             let wanted = self.header_bytes()?;
             let missing = wanted.saturating_sub(self.head.len());
             if missing == 0 {
-                self.grid = Some(self.try_begin()?);
+                self.grid = Some(self.start_grid()?);
                 break;
             }
             let (now, later) = bytes.split_at_checked(missing).unwrap_or((bytes, &[]));
@@ -48,13 +51,15 @@ impl Decoder {
     pub(super) fn finish(self) -> Result<Domain, DomainError> {
         match self.grid {
             Some(grid) => grid.finish(),
-            None => Err(DomainError::HeaderCut { what: "array" }),
+            None => Err(DomainError::HeaderTruncated { what: "array" }),
         }
     }
 
     /// Length of the header, as far as it can be determined from the bytes received.
-    fn header_bytes(&self) -> Result<usize, HeaderError> {
-        let Some(first) = self.head.first_chunk::<FIRST_BYTES>() else { return Ok(FIRST_BYTES) };
+    fn header_bytes(&self) -> Result<usize, NpyHeaderError> {
+        let Some(first) = self.head.first_chunk::<MAGIC_AND_VERSION_BYTES>() else {
+            return Ok(MAGIC_AND_VERSION_BYTES);
+        };
         let prefix = prefix_bytes(first)?;
         match self.head.get(..prefix) {
             Some(all) => Ok(prefix + dictionary_bytes(all)?),
@@ -63,42 +68,48 @@ impl Decoder {
     }
 
     /// Called with the whole header. Nothing is allocated if the file is shorter than the header requires.
-    fn try_begin(&self) -> Result<Grid, DomainError> {
-        let prefix = self.head.first_chunk::<FIRST_BYTES>().map_or(Ok(0), prefix_bytes)?;
-        let Header { descr_text, fortran_order, shape } =
-            Header::parse(self.head.get(prefix..).unwrap_or_default())?;
-        let descr = Descr::parse(&descr_text).ok_or(HeaderError::Type(descr_text))?;
-        let [rows, columns] = sides(&shape)[..] else { return Err(DomainError::Axes { axes: shape.len() }) };
+    fn start_grid(&self) -> Result<NpyGridReader, DomainError> {
+        let prefix = self.head.first_chunk::<MAGIC_AND_VERSION_BYTES>().map_or(Ok(0), prefix_bytes)?;
+        let NpyHeader { descr_text, fortran_order, shape } =
+            NpyHeader::parse(self.head.get(prefix..).unwrap_or_default())?;
+        let descr = NpyDtype::parse(&descr_text).ok_or(NpyHeaderError::UnsupportedType(descr_text))?;
+        let [rows, columns] = grid_sides(&shape)[..] else {
+            return Err(DomainError::NotTwoDimensional { axes: shape.len() });
+        };
         check_sides(columns, rows)?;
         // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let cells = u64::from(nx) * u64::from(ny);
-        let expected = cells.checked_mul(u64::from(descr.bytes)).ok_or(HeaderError::Shape)?;
+        let expected = cells.checked_mul(u64::from(descr.bytes)).ok_or(NpyHeaderError::ShapeTooLarge)?;
         let found = self.len_bytes.saturating_sub(self.head.len() as u64);
         if found < expected {
             return Err(DomainError::Truncated { nx, ny, expected, found });
         }
         if found > expected {
-            return Err(DomainError::Trailing { nx, ny, extra: found - expected });
+            return Err(DomainError::TrailingBytes { nx, ny, extra: found - expected });
         }
-        if self.meaning == Meaning::Weights && descr.kind == Kind::Bool {
+        if self.meaning == CellInterpretation::Weights && descr.kind == NpyNumberKind::Bool {
             return Err(DomainError::NoWeights);
         }
-        let is_single = descr.kind == Kind::Float && descr.bytes == 4;
+        let is_single = descr.kind == NpyNumberKind::Float && descr.bytes == 4;
         let condition = self.condition.map(|c| if is_single { c.in_single_precision() } else { c });
         let cells = match (self.meaning, condition) {
-            (Meaning::Weights, condition) => Cells::weights(nx, ny, condition)?,
-            (_, Some(condition)) => Cells::Chosen(Bits::new(nx, ny)?, condition),
-            (Meaning::AsFound, None) if descr.kind != Kind::Bool => Cells::whole_weights(nx, ny)?,
-            (_, None) if descr.kind == Kind::Float => Cells::Field(Field::new(nx, ny, false)?),
-            (_, None) => Cells::Mask(Bits::new(nx, ny)?),
+            (CellInterpretation::Weights, condition) => CellCollector::weights(nx, ny, condition)?,
+            (_, Some(condition)) => CellCollector::Conditional(BitMask::new(nx, ny)?, condition),
+            (CellInterpretation::Auto, None) if descr.kind != NpyNumberKind::Bool => {
+                CellCollector::whole_weights(nx, ny)?
+            }
+            (_, None) if descr.kind == NpyNumberKind::Float => {
+                CellCollector::Field(FieldMaskCollector::new(nx, ny, false)?)
+            }
+            (_, None) => CellCollector::Mask(BitMask::new(nx, ny)?),
         };
-        Ok(Grid { nx, ny, descr, fortran_order, cells, x: 0, y: 0, cut: Vec::new() })
+        Ok(NpyGridReader { nx, ny, descr, fortran_order, cells, x: 0, y: 0, partial_value: Vec::new() })
     }
 }
 
 /// Rows and columns, without additional axes of length 1, which arrays with a single time or level have.
-fn sides(shape: &[u64]) -> Vec<u64> {
+fn grid_sides(shape: &[u64]) -> Vec<u64> {
     let mut over = shape.len().saturating_sub(2);
     let mut is_kept = |length: &&u64| {
         let is_dropped = **length == 1 && over > 0;
@@ -110,40 +121,41 @@ fn sides(shape: &[u64]) -> Vec<u64> {
 
 /// A partly read array.
 #[derive(Debug)]
-struct Grid {
+struct NpyGridReader {
     nx: u32,
     ny: u32,
-    descr: Descr,
+    descr: NpyDtype,
     fortran_order: bool,
-    cells: Cells,
+    cells: CellCollector,
     /// Position of the next value; after the last, y is ny, or in Fortran order x is nx.
     x: u32,
     y: u32,
     /// The first bytes of a value that continues in the next chunk.
-    cut: Vec<u8>,
+    partial_value: Vec<u8>,
 }
 
-impl Grid {
+impl NpyGridReader {
     fn push(&mut self, mut bytes: &[u8]) -> Result<(), DomainError> {
         let size = usize::from(self.descr.bytes);
-        if !self.cut.is_empty() {
-            let (now, later) = bytes.split_at_checked(size - self.cut.len()).unwrap_or((bytes, &[]));
-            self.cut.extend_from_slice(now);
+        if !self.partial_value.is_empty() {
+            let (now, later) =
+                bytes.split_at_checked(size - self.partial_value.len()).unwrap_or((bytes, &[]));
+            self.partial_value.extend_from_slice(now);
             bytes = later;
-            if self.cut.len() < size {
+            if self.partial_value.len() < size {
                 return Ok(());
             }
-            let value = std::mem::take(&mut self.cut);
+            let value = std::mem::take(&mut self.partial_value);
             self.put(&value)?;
         }
-        while let (1, false, Cells::Mask(_)) = (size, self.fortran_order, &self.cells) {
-            let rest = self.put_eights(bytes);
+        while let (1, false, CellCollector::Mask(_)) = (size, self.fortran_order, &self.cells) {
+            let rest = self.put_mask_bytes(bytes);
             let Some((one, rest)) = rest.split_at_checked(1) else { return Ok(()) };
             self.put(one)?;
             bytes = rest;
         }
         let values = bytes.chunks_exact(size);
-        self.cut.extend_from_slice(values.remainder());
+        self.partial_value.extend_from_slice(values.remainder());
         for value in values {
             self.put(value)?;
         }
@@ -152,8 +164,8 @@ impl Grid {
 
     /// Fast path for masks: packs eight truth values at a time into a byte, within a row. Returns the
     /// remaining bytes.
-    fn put_eights<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
-        let Cells::Mask(bits) = &mut self.cells else { return bytes };
+    fn put_mask_bytes<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let CellCollector::Mask(bits) = &mut self.cells else { return bytes };
         if !self.x.is_multiple_of(8) || self.y >= self.ny {
             return bytes;
         }
@@ -176,9 +188,9 @@ impl Grid {
         let (x, y) = (self.x, self.y);
         if x >= self.nx || y >= self.ny {
             // The file has grown while it was being read.
-            return Err(DomainError::Trailing { nx: self.nx, ny: self.ny, extra: bytes.len() as u64 });
+            return Err(DomainError::TrailingBytes { nx: self.nx, ny: self.ny, extra: bytes.len() as u64 });
         }
-        self.cells.put(self.nx, x, y, value_of(self.descr, bytes))?;
+        self.cells.put(self.nx, x, y, decode_value(self.descr, bytes))?;
         if self.fortran_order {
             (self.x, self.y) = if y + 1 == self.ny { (x + 1, 0) } else { (x, y + 1) };
         } else {
@@ -195,7 +207,8 @@ impl Grid {
             u64::from(self.y) * u64::from(nx) + u64::from(self.x)
         };
         let size = u64::from(self.descr.bytes);
-        let (expected, found) = (u64::from(nx) * u64::from(ny) * size, done * size + self.cut.len() as u64);
+        let (expected, found) =
+            (u64::from(nx) * u64::from(ny) * size, done * size + self.partial_value.len() as u64);
         if found != expected {
             return Err(DomainError::Truncated { nx, ny, expected, found });
         }
@@ -204,15 +217,15 @@ impl Grid {
 }
 
 /// Decodes a value, which has the length of its type.
-fn value_of(descr: Descr, bytes: &[u8]) -> Value {
+fn decode_value(descr: NpyDtype, bytes: &[u8]) -> CellValue {
     let join = |all: u64, byte: &u8| all << 8 | u64::from(*byte);
     let bits = if descr.big_endian { bytes.iter().fold(0, join) } else { bytes.iter().rev().fold(0, join) };
     let unused = 64 - 8 * u32::from(descr.bytes);
     match (descr.kind, descr.bytes) {
-        (Kind::Bool | Kind::Unsigned, _) => Value::Integer(i128::from(bits)),
-        (Kind::Signed, _) => Value::Integer(i128::from((bits << unused) as i64 >> unused)),
-        (Kind::Float, 4) => Value::Float(f64::from(f32::from_bits(bits as u32))),
-        (Kind::Float, _) => Value::Float(f64::from_bits(bits)),
+        (NpyNumberKind::Bool | NpyNumberKind::Unsigned, _) => CellValue::Integer(i128::from(bits)),
+        (NpyNumberKind::Signed, _) => CellValue::Integer(i128::from((bits << unused) as i64 >> unused)),
+        (NpyNumberKind::Float, 4) => CellValue::Float(f64::from(f32::from_bits(bits as u32))),
+        (NpyNumberKind::Float, _) => CellValue::Float(f64::from_bits(bits)),
     }
 }
 

@@ -1,38 +1,40 @@
 //! Reads a domain's file in chunks: a mask of a billion booleans needs memory only for its bits.
 
-use super::{Domain, DomainError, Meaning, Selection, esri, netcdf_domain, netpbm, npy_domain};
-use crate::netcdf::MAGIC as NETCDF;
-use crate::npy::MAGIC as NPY;
+use super::{
+    CellInterpretation, Domain, DomainError, DomainSelection, esri, netcdf_domain, netpbm, npy_domain,
+};
+use crate::netcdf::NETCDF_MAGIC as NETCDF;
+use crate::npy::NPY_MAGIC as NPY;
 
 /// Number of leading bytes that determine the format.
-const BEGIN_BYTES: usize = 32;
+const FORMAT_DETECTION_BYTES: usize = 32;
 
 /// Builds a domain from the chunks of a file.
 #[derive(Debug)]
 pub struct DomainReader {
-    meaning: Meaning,
-    selection: Selection,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
     len_bytes: u64,
-    state: State,
+    state: DomainReaderState,
 }
 
 #[derive(Debug)]
-enum State {
+enum DomainReaderState {
     /// The first bytes: the format is still unknown.
-    Begin(Vec<u8>),
+    Detecting(Vec<u8>),
     /// All bytes so far of a format that is read as a whole.
-    Whole(Vec<u8>),
-    Npy(Box<npy_domain::Decoder>),
-    NetCdf(Box<netcdf_domain::Decoder>),
-    Esri(Box<esri::Decoder>),
+    Buffering(Vec<u8>),
+    Npy(Box<npy_domain::NpyDecoder>),
+    NetCdf(Box<netcdf_domain::NetCdfDecoder>),
+    Esri(Box<esri::EsriDecoder>),
 }
 
 impl DomainReader {
     /// Creates a reader for a file of `len_bytes` in total. That length is compared with the header before anything is
     /// allocated.
     #[must_use]
-    pub fn new(meaning: Meaning, selection: Selection, len_bytes: u64) -> Self {
-        Self { meaning, selection, len_bytes, state: State::Begin(Vec::new()) }
+    pub fn new(meaning: CellInterpretation, selection: DomainSelection, len_bytes: u64) -> Self {
+        Self { meaning, selection, len_bytes, state: DomainReaderState::Detecting(Vec::new()) }
     }
 
     /// Processes the next bytes.
@@ -41,23 +43,23 @@ impl DomainReader {
     /// The first error that can be detected so far.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
         match &mut self.state {
-            State::Begin(begin) => {
-                let missing = BEGIN_BYTES - begin.len();
+            DomainReaderState::Detecting(begin) => {
+                let missing = FORMAT_DETECTION_BYTES - begin.len();
                 let (now, later) = bytes.split_at_checked(missing).unwrap_or((bytes, &[]));
                 begin.extend_from_slice(now);
                 if now.len() < missing {
                     return Ok(());
                 }
-                self.begin()?;
+                self.detect_format()?;
                 self.push(later)
             }
-            State::Whole(whole) => {
+            DomainReaderState::Buffering(whole) => {
                 whole.extend_from_slice(bytes);
                 Ok(())
             }
-            State::Npy(decoder) => decoder.push(bytes),
-            State::NetCdf(decoder) => decoder.push(bytes),
-            State::Esri(decoder) => decoder.push(bytes),
+            DomainReaderState::Npy(decoder) => decoder.push(bytes),
+            DomainReaderState::NetCdf(decoder) => decoder.push(bytes),
+            DomainReaderState::Esri(decoder) => decoder.push(bytes),
         }
     }
 
@@ -65,42 +67,46 @@ impl DomainReader {
     ///
     /// # Errors
     /// Errors that concern the file as a whole.
-    pub fn finish(mut self) -> Result<(Domain, Selection), DomainError> {
-        if let State::Begin(_) = self.state {
-            self.begin()?;
+    pub fn finish(mut self) -> Result<(Domain, DomainSelection), DomainError> {
+        if let DomainReaderState::Detecting(_) = self.state {
+            self.detect_format()?;
         }
         let domain = match self.state {
-            State::Begin(_) => return Err(DomainError::NoBytes),
-            State::NetCdf(decoder) => return decoder.finish(),
-            State::Whole(bytes) => netpbm::read(bytes, self.meaning, self.selection.condition),
-            State::Npy(decoder) => decoder.finish(),
-            State::Esri(decoder) => decoder.finish(),
+            DomainReaderState::Detecting(_) => return Err(DomainError::EmptyFile),
+            DomainReaderState::NetCdf(decoder) => return decoder.finish(),
+            DomainReaderState::Buffering(bytes) => {
+                netpbm::read_netpbm(bytes, self.meaning, self.selection.condition)
+            }
+            DomainReaderState::Npy(decoder) => decoder.finish(),
+            DomainReaderState::Esri(decoder) => decoder.finish(),
         }?;
         Ok((domain, self.selection))
     }
 
-    fn begin(&mut self) -> Result<(), DomainError> {
-        let State::Begin(begin) = &mut self.state else { return Ok(()) };
+    fn detect_format(&mut self) -> Result<(), DomainError> {
+        let DomainReaderState::Detecting(begin) = &mut self.state else { return Ok(()) };
         let begin = std::mem::take(begin);
         let (meaning, condition, len_bytes) = (self.meaning, self.selection.condition, self.len_bytes);
         if begin.starts_with(NETCDF) {
             let selection = self.selection.clone();
-            self.state = State::NetCdf(Box::new(netcdf_domain::Decoder::new(meaning, selection, len_bytes)));
+            self.state = DomainReaderState::NetCdf(Box::new(netcdf_domain::NetCdfDecoder::new(
+                meaning, selection, len_bytes,
+            )));
             return self.push(&begin);
         }
         self.state = if begin.starts_with(NPY) {
-            State::Npy(Box::new(npy_domain::Decoder::new(meaning, condition, len_bytes)))
+            DomainReaderState::Npy(Box::new(npy_domain::NpyDecoder::new(meaning, condition, len_bytes)))
         } else if let Some(encoding) = esri::encoding(&begin) {
-            State::Esri(Box::new(esri::Decoder::new(meaning, condition, encoding, len_bytes)))
+            DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, encoding, len_bytes)))
         } else {
             netpbm::check_magic(&begin)?;
             let mut whole = Vec::new();
             let len = usize::try_from(len_bytes).unwrap_or(usize::MAX);
-            whole.try_reserve_exact(len).map_err(|_| DomainError::Memory { bytes: len_bytes })?;
-            State::Whole(whole)
+            whole.try_reserve_exact(len).map_err(|_| DomainError::OutOfMemory { bytes: len_bytes })?;
+            DomainReaderState::Buffering(whole)
         };
-        if self.selection.variable.is_some() || !self.selection.at.is_empty() {
-            return Err(DomainError::NoVariables { given: self.selection.to_string() });
+        if self.selection.variable.is_some() || !self.selection.indices.is_empty() {
+            return Err(DomainError::FormatHasNoVariables { given: self.selection.to_string() });
         }
         self.push(&begin)
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 pub const WEIGHT_MAX: u32 = u32::MAX;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Weights {
+pub(super) enum WeightGrid {
     Narrow(Vec<u16>),
     Wide(Vec<u32>),
 }
@@ -20,18 +20,18 @@ pub enum RowWeights<'a> {
     Wide(&'a [u32]),
 }
 
-impl Weights {
+impl WeightGrid {
     /// All weights 0; an error when there is not enough memory.
-    pub(super) fn of_grid(nx: u32, ny: u32) -> Result<Self, DomainError> {
-        Ok(Self::Narrow(zeros(u64::from(nx) * u64::from(ny))?))
+    pub(super) fn zeroed(nx: u32, ny: u32) -> Result<Self, DomainError> {
+        Ok(Self::Narrow(try_zeroed_vec(u64::from(nx) * u64::from(ny))?))
     }
 
     pub(super) fn get(&self, at: usize) -> u32 {
-        self.part(0..self.len()).get(at)
+        self.slice(0..self.len()).get(at)
     }
 
     /// Adds 1 to a weight.
-    pub(super) fn try_count(&mut self, at: usize) -> Result<(), DomainError> {
+    pub(super) fn try_increment(&mut self, at: usize) -> Result<(), DomainError> {
         self.try_set(at, self.get(at).saturating_add(1))
     }
 
@@ -57,7 +57,7 @@ impl Weights {
         if let (Self::Narrow(all), Err(_)) = (&*self, u16::try_from(weight)) {
             let mut wide: Vec<u32> = Vec::new();
             let bytes = all.len() as u64 * 4;
-            wide.try_reserve_exact(all.len()).map_err(|_| DomainError::Memory { bytes })?;
+            wide.try_reserve_exact(all.len()).map_err(|_| DomainError::OutOfMemory { bytes })?;
             wide.extend(all.iter().map(|w| u32::from(*w)));
             *self = Self::Wide(wide);
         }
@@ -76,7 +76,7 @@ impl Weights {
     }
 
     /// The weights in `range`; empty if the range is out of bounds.
-    pub(super) fn part(&self, range: Range<usize>) -> RowWeights<'_> {
+    pub(super) fn slice(&self, range: Range<usize>) -> RowWeights<'_> {
         match self {
             Self::Narrow(all) => RowWeights::Narrow(all.get(range).unwrap_or_default()),
             Self::Wide(all) => RowWeights::Wide(all.get(range).unwrap_or_default()),
@@ -85,19 +85,19 @@ impl Weights {
 
     /// The number of weights above 0, and the sum of all.
     pub(super) fn totals(&self) -> Result<(u64, u64), DomainError> {
-        let all = self.part(0..self.len());
+        let all = self.slice(0..self.len());
         let cost = match all {
             // Cannot overflow: that would take 2^48 weights.
             RowWeights::Narrow(all) => Some(all.iter().map(|w| u64::from(*w)).sum()),
             RowWeights::Wide(all) => all.iter().try_fold(0u64, |sum, w| sum.checked_add(u64::from(*w))),
         };
-        Ok((all.count(), cost.ok_or(DomainError::Cost)?))
+        Ok((all.count_nonzero(), cost.ok_or(DomainError::CostOverflow)?))
     }
 }
 
 /// Allocates `count` zeros; an error when there is not enough memory.
-pub(super) fn zeros<T: Default + Clone>(count: u64) -> Result<Vec<T>, DomainError> {
-    let none = DomainError::Memory { bytes: count.saturating_mul(size_of::<T>() as u64) };
+pub(super) fn try_zeroed_vec<T: Default + Clone>(count: u64) -> Result<Vec<T>, DomainError> {
+    let none = DomainError::OutOfMemory { bytes: count.saturating_mul(size_of::<T>() as u64) };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let mut all = Vec::new();
     all.try_reserve_exact(count).map_err(|_| none)?;
@@ -115,7 +115,7 @@ impl RowWeights<'_> {
     }
 
     /// The number of weights above 0.
-    pub(super) fn count(&self) -> u64 {
+    pub(super) fn count_nonzero(&self) -> u64 {
         match self {
             Self::Narrow(all) => all.iter().map(|w| u64::from(*w != 0)).sum(),
             Self::Wide(all) => all.iter().map(|w| u64::from(*w != 0)).sum(),

@@ -152,7 +152,7 @@ impl<'a> Copies<'a> {
             if writer.meta() != one.meta {
                 return Err("it has arrived with a wrong checksum".into());
             }
-            writer.finish_hint()?;
+            writer.finish_unsynced()?;
         }
         Ok(())
     }

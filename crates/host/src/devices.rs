@@ -1,78 +1,83 @@
 //! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
 //! only declared.
 
-use dc_model::resources::{GPU, model, split};
-use dc_model::wire::{Gpu, Host};
-use dc_model::{Counts, Device};
+use dc_model::resources::{GPU, model, split_gres_name};
+use dc_model::wire::{HostGpu, StarterHost};
+use dc_model::{GresCounts, GresDevice};
 use nix::sys::stat::{major, minor};
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// The environment variable that replaces / as the root for proc, sys and dev.
-const ROOT_VARIABLE: &str = "DC_GPU_ROOT";
-pub const INTEL_SELECTOR: &str = "ZE_AFFINITY_MASK";
+const GPU_ROOT_VARIABLE: &str = "DC_GPU_ROOT";
+pub const INTEL_SELECTOR_VARIABLE: &str = "ZE_AFFINITY_MASK";
 /// The variables by which runtimes select GPUs. AMD's obeys the first four, in this order.
-pub const SELECTORS: [&str; 5] = [
+pub const GPU_SELECTOR_VARIABLES: [&str; 5] = [
     "ROCR_VISIBLE_DEVICES",
     "HIP_VISIBLE_DEVICES",
     "CUDA_VISIBLE_DEVICES",
     "GPU_DEVICE_ORDINAL",
-    INTEL_SELECTOR,
+    INTEL_SELECTOR_VARIABLE,
 ];
 const AMD_VENDOR: &str = "0x1002";
 
 /// The resources of a host, for the core and for starters.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Inventory {
-    pub devices: Vec<Device>,
-    pub host: Host,
+pub struct DeviceInventory {
+    pub devices: Vec<GresDevice>,
+    pub host: StarterHost,
 }
 
 #[derive(Clone, Default)]
-struct Card {
-    gpu: Gpu,
+struct GpuCard {
+    gpu: HostGpu,
     numa: Option<u32>,
     model: String,
 }
 
 /// The environment variable by which the GPUs' runtime selects devices.
 #[must_use]
-pub fn selector(are_amd: bool) -> &'static str {
+pub fn gpu_selector_variable(are_amd: bool) -> &'static str {
     if are_amd { "ROCR_VISIBLE_DEVICES" } else { "CUDA_VISIBLE_DEVICES" }
 }
 
 /// Finds the GPUs that this process may use, and adds the declared resources.
 #[must_use]
-pub fn find(declared: &Counts) -> Inventory {
-    let root = PathBuf::from(std::env::var_os(ROOT_VARIABLE).unwrap_or_else(|| "/".into()));
-    let (nvidia, amd) = (nvidia(&root), amd(&root));
+pub fn discover_devices(declared: &GresCounts) -> DeviceInventory {
+    let root = PathBuf::from(std::env::var_os(GPU_ROOT_VARIABLE).unwrap_or_else(|| "/".into()));
+    let (nvidia, amd) = (nvidia_cards(&root), amd_cards(&root));
     let are_gpus_amd = nvidia.is_empty() && !amd.is_empty();
     let mut cards = if are_gpus_amd { amd } else { nvidia };
     let var = |name: &&str| std::env::var(name).ok();
-    let selectors = if are_gpus_amd { &SELECTORS[..4] } else { &[selector(false)] };
+    let selectors = if are_gpus_amd { &GPU_SELECTOR_VARIABLES[..4] } else { &[gpu_selector_variable(false)] };
     if let Some(visible) = selectors.iter().find_map(var) {
-        let of_slurm = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var);
+        let slurm_gpus = ["SLURM_STEP_GPUS", "SLURM_JOB_GPUS"].iter().find_map(var);
         // A dc batch script has these variables too, but its devices are not renumbered.
-        let is_of_dc = var(&dc_model::slurm::OWN_JOB).is_some_and(|id| Some(id) == var(&"SLURM_JOB_ID"));
-        let of_slurm = of_slurm.filter(|_| !is_of_dc).unwrap_or_default();
-        cards = selected(&cards, &visible, &of_slurm);
-    } else if let Some(mask) = var(&INTEL_SELECTOR).filter(|mask| cards.is_empty() && !mask.is_empty()) {
-        cards.extend((0..mask.split(',').count()).map(|index| unseen(&index.to_string())));
+        let is_of_dc =
+            var(&dc_model::slurm::DC_JOB_ID_VARIABLE).is_some_and(|id| Some(id) == var(&"SLURM_JOB_ID"));
+        let slurm_gpus = slurm_gpus.filter(|_| !is_of_dc).unwrap_or_default();
+        cards = visible_cards(&cards, &visible, &slurm_gpus);
+    } else if let Some(mask) =
+        var(&INTEL_SELECTOR_VARIABLE).filter(|mask| cards.is_empty() && !mask.is_empty())
+    {
+        cards.extend((0..mask.split(',').count()).map(|index| undetected_card(&index.to_string())));
     } else if cards.is_empty() {
-        cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| unseen(&index.to_string())));
+        cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| undetected_card(&index.to_string())));
     }
     let used = (0..declared.get(GPU).unwrap_or(u32::MAX)).zip(&cards);
-    let named =
-        declared.iter().map(|(name, _)| split(name)).find(|(kind, model)| *kind == GPU && !model.is_empty());
+    let named = declared
+        .iter()
+        .map(|(name, _)| split_gres_name(name))
+        .find(|(kind, model)| *kind == GPU && !model.is_empty());
     let mut devices = Vec::new();
     for (index, card) in used {
         let model = named.map_or(&*card.model, |(_, model)| model).to_owned();
-        devices.push(Device { kind: GPU.to_owned(), index, numa: card.numa, model });
+        devices.push(GresDevice { kind: GPU.to_owned(), index, numa: card.numa, model });
     }
-    for (name, count) in declared.iter().filter(|(name, _)| split(name).0 != GPU) {
-        let (kind, model) = split(name);
-        devices.extend((0..count).map(|index| Device {
+    for (name, count) in declared.iter().filter(|(name, _)| split_gres_name(name).0 != GPU) {
+        let (kind, model) = split_gres_name(name);
+        devices.extend((0..count).map(|index| GresDevice {
             kind: kind.to_owned(),
             index,
             numa: None,
@@ -80,42 +85,52 @@ pub fn find(declared: &Counts) -> Inventory {
         }));
     }
     let gpus = cards.into_iter().map(|card| card.gpu).collect();
-    Inventory {
+    DeviceInventory {
         devices,
-        host: Host { gpus, are_gpus_amd, hides_gpus: declared.get(GPU).is_some(), ..Host::default() },
+        host: StarterHost {
+            gpus,
+            are_gpus_amd,
+            hides_gpus: declared.get(GPU).is_some(),
+            ..StarterHost::default()
+        },
     }
 }
 
-fn unseen(id: &str) -> Card {
-    Card { gpu: Gpu { id: id.to_owned(), file: None }, ..Card::default() }
+fn undetected_card(id: &str) -> GpuCard {
+    GpuCard { gpu: HostGpu { id: id.to_owned(), device_number: None }, ..GpuCard::default() }
 }
 
 /// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed on
 /// unchanged, because the runtime may count in another order than the bus. If Slurm confines the job, they count from 0
 /// among its cards, and `slurm_gpus` has the host's numbers.
-fn selected(cards: &[Card], visible: &str, of_slurm: &str) -> Vec<Card> {
+fn visible_cards(cards: &[GpuCard], visible: &str, slurm_gpus: &str) -> Vec<GpuCard> {
     let numbers =
         |list: &str| list.split(',').filter_map(|id| id.trim().parse().ok()).collect::<Vec<usize>>();
-    let of_slurm = numbers(of_slurm);
-    let is_renumbered = numbers(visible).iter().any(|index| !of_slurm.contains(index));
-    let on_host = |index: usize| of_slurm.get(index).copied().filter(|_| is_renumbered).unwrap_or(index);
+    let slurm_gpus = numbers(slurm_gpus);
+    let is_renumbered = numbers(visible).iter().any(|index| !slurm_gpus.contains(index));
+    let on_host = |index: usize| slurm_gpus.get(index).copied().filter(|_| is_renumbered).unwrap_or(index);
     let card = |id: &str| match id.parse::<usize>() {
-        Ok(index) => {
-            Some(Card { gpu: unseen(id).gpu, ..cards.get(on_host(index)).cloned().unwrap_or_default() })
-        }
-        Err(_) if id.starts_with("GPU-") || id.starts_with("MIG-") => {
-            Some(cards.iter().find(|card| card.gpu.id.starts_with(id)).cloned().unwrap_or_else(|| unseen(id)))
-        }
+        Ok(index) => Some(GpuCard {
+            gpu: undetected_card(id).gpu,
+            ..cards.get(on_host(index)).cloned().unwrap_or_default()
+        }),
+        Err(_) if id.starts_with("GPU-") || id.starts_with("MIG-") => Some(
+            cards
+                .iter()
+                .find(|card| card.gpu.id.starts_with(id))
+                .cloned()
+                .unwrap_or_else(|| undetected_card(id)),
+        ),
         Err(_) => None,
     };
     visible.split(',').map(str::trim).map_while(card).collect()
 }
 
-fn nvidia(root: &Path) -> Vec<Card> {
+fn nvidia_cards(root: &Path) -> Vec<GpuCard> {
     let mut cards = Vec::new();
     let driver = root.join("proc/driver/nvidia/gpus");
-    for address in names(&driver) {
-        let information = text(&driver.join(&address).join("information"));
+    for address in sorted_entry_names(&driver) {
+        let information = read_trimmed(&driver.join(&address).join("information"));
         let field = |name| information.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let Some(number) = field("Device Minor:").filter(|_| field("GPU Excluded:") != Some("Yes")) else {
             continue;
@@ -132,16 +147,16 @@ fn nvidia(root: &Path) -> Vec<Card> {
     cards
 }
 
-fn amd(root: &Path) -> Vec<Card> {
+fn amd_cards(root: &Path) -> Vec<GpuCard> {
     let mut cards = Vec::new();
     let drm = root.join("sys/class/drm");
-    for name in names(&drm).into_iter().filter(|name| name.starts_with("renderD")) {
+    for name in sorted_entry_names(&drm).into_iter().filter(|name| name.starts_with("renderD")) {
         let (file, pci) = (root.join("dev/dri").join(&name), drm.join(&name).join("device"));
-        if text(&pci.join("vendor")) == AMD_VENDOR && file.exists() {
-            let uuid = Some(text(&pci.join("unique_id"))).filter(|id| !id.is_empty());
+        if read_trimmed(&pci.join("vendor")) == AMD_VENDOR && file.exists() {
+            let uuid = Some(read_trimmed(&pci.join("unique_id"))).filter(|id| !id.is_empty());
             cards.push(card(
                 uuid.map(|id| format!("GPU-{id}")),
-                &text(&pci.join("product_name")),
+                &read_trimmed(&pci.join("product_name")),
                 cards.len(),
                 &file,
                 &pci,
@@ -152,23 +167,27 @@ fn amd(root: &Path) -> Vec<Card> {
 }
 
 /// A card without a UUID keeps no device file: denying one would change the numbers of the others.
-fn card(uuid: Option<String>, product: &str, index: usize, file: &Path, pci: &Path) -> Card {
-    let file = fs::metadata(file).ok().filter(|file| file.file_type().is_char_device() && uuid.is_some());
-    let file = file.map(|file| (major(file.rdev()) as u32, minor(file.rdev()) as u32));
-    Card {
-        gpu: Gpu { id: uuid.unwrap_or_else(|| index.to_string()), file },
-        numa: text(&pci.join("numa_node")).parse().ok(),
+fn card(uuid: Option<String>, product: &str, index: usize, device_number: &Path, pci: &Path) -> GpuCard {
+    let device_number = fs::metadata(device_number)
+        .ok()
+        .filter(|device_number| device_number.file_type().is_char_device() && uuid.is_some());
+    let device_number = device_number
+        .map(|device_number| (major(device_number.rdev()) as u32, minor(device_number.rdev()) as u32));
+    GpuCard {
+        gpu: HostGpu { id: uuid.unwrap_or_else(|| index.to_string()), device_number },
+        numa: read_trimmed(&pci.join("numa_node")).parse().ok(),
         model: model(product),
     }
 }
 
-fn names(dir: &Path) -> Vec<String> {
+fn sorted_entry_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    names.sort();
-    names
+    let mut sorted_entry_names: Vec<_> =
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+    sorted_entry_names.sort();
+    sorted_entry_names
 }
 
-fn text(file: &Path) -> String {
+fn read_trimmed(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_default().trim().to_owned()
 }

@@ -1,12 +1,12 @@
 //! Resource limits and the umask: recorded when a job starts, and restored when it is resumed from another
 //! shell.
 
-use dc_model::{Limit, Limits};
+use dc_model::{ProcessLimits, ResourceLimit};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 
 /// All limits of Linux, by number, with the names used by a shell's `ulimit`.
-const RESOURCES: [(Resource, &str); 16] = [
+const RLIMIT_NAMES: [(Resource, &str); 16] = [
     (Resource::RLIMIT_CPU, "cpu time"),
     (Resource::RLIMIT_FSIZE, "file size"),
     (Resource::RLIMIT_DATA, "data size"),
@@ -28,28 +28,28 @@ const RESOURCES: [(Resource, &str); 16] = [
 /// Reads the limits of this process. Call it before other threads start: the umask can only be read by changing it
 /// twice.
 #[must_use]
-pub fn own() -> Limits {
-    let list = RESOURCES.iter().filter_map(|(resource, _)| {
+pub fn current_limits() -> ProcessLimits {
+    let list = RLIMIT_NAMES.iter().filter_map(|(resource, _)| {
         let (soft, hard) = getrlimit(*resource).ok()?;
-        Some(Limit { resource: *resource as u8, soft, hard })
+        Some(ResourceLimit { resource: *resource as u8, soft, hard })
     });
     let mask = umask(Mode::from_bits_truncate(0o077));
     umask(mask);
-    Limits { umask: mask.bits(), list: list.collect() }
+    ProcessLimits { umask: mask.bits(), rlimits: list.collect() }
 }
 
 /// Sets the limits of this process, which its children inherit. A value that the system does not permit is replaced by
 /// the nearest one, and a warning is returned. A cluster node keeps its own limit on locked memory, which its network
 /// needs and a login host lacks.
 #[must_use]
-pub fn take_over(limits: &Limits, is_node: bool) -> Vec<String> {
+pub fn apply_limits(limits: &ProcessLimits, is_node: bool) -> Vec<String> {
     umask(Mode::from_bits_truncate(limits.umask));
-    let is_taken = |limit: &&Limit| !is_node || limit.resource != Resource::RLIMIT_MEMLOCK as u8;
-    limits.list.iter().filter(is_taken).filter_map(|limit| try_take_over(*limit).err()).collect()
+    let is_taken = |limit: &&ResourceLimit| !is_node || limit.resource != Resource::RLIMIT_MEMLOCK as u8;
+    limits.rlimits.iter().filter(is_taken).filter_map(|limit| try_apply_limit(*limit).err()).collect()
 }
 
-fn try_take_over(wanted: Limit) -> Result<(), String> {
-    let known = RESOURCES.iter().find(|(resource, _)| *resource as u8 == wanted.resource);
+fn try_apply_limit(wanted: ResourceLimit) -> Result<(), String> {
+    let known = RLIMIT_NAMES.iter().find(|(resource, _)| *resource as u8 == wanted.resource);
     let Some((resource, name)) = known else { return Ok(()) };
     let Ok((soft, hard)) = getrlimit(*resource) else { return Ok(()) };
     if (soft, hard) == (wanted.soft, wanted.hard) || setrlimit(*resource, wanted.soft, wanted.hard).is_ok() {
@@ -65,12 +65,12 @@ fn try_take_over(wanted: Limit) -> Result<(), String> {
     let now = if set.is_ok() { reachable } else { soft };
     Err(format!(
         "the job began with a limit of {} on {name}; here only {} is allowed",
-        shown(wanted.soft),
-        shown(now)
+        format_limit(wanted.soft),
+        format_limit(now)
     ))
 }
 
-fn shown(limit: u64) -> String {
+fn format_limit(limit: u64) -> String {
     if limit == u64::MAX { "none".to_owned() } else { limit.to_string() }
 }
 
@@ -79,14 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_limits_are_all_there_and_taken_over_without_a_word() {
-        let own = own();
-        assert_eq!(own.list.len(), RESOURCES.len());
-        assert!(own.list.is_sorted_by_key(|limit| limit.resource));
-        assert_eq!(take_over(&own, false), Vec::<String>::new());
-        assert_eq!(super::own(), own);
-        let none = Limit { resource: Resource::RLIMIT_MEMLOCK as u8, soft: 0, hard: 0 };
-        assert_eq!(take_over(&Limits { list: vec![none], ..own.clone() }, true), Vec::<String>::new());
-        assert_eq!(super::own(), own, "a node keeps its locked memory");
+    fn current_limits_are_complete_and_apply_without_warning() {
+        let own = current_limits();
+        assert_eq!(own.rlimits.len(), RLIMIT_NAMES.len());
+        assert!(own.rlimits.is_sorted_by_key(|limit| limit.resource));
+        assert_eq!(apply_limits(&own, false), Vec::<String>::new());
+        assert_eq!(super::current_limits(), own);
+        let none = ResourceLimit { resource: Resource::RLIMIT_MEMLOCK as u8, soft: 0, hard: 0 };
+        assert_eq!(
+            apply_limits(&ProcessLimits { rlimits: vec![none], ..own.clone() }, true),
+            Vec::<String>::new()
+        );
+        assert_eq!(super::current_limits(), own, "a node keeps its locked memory");
     }
 }

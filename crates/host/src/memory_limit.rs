@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 /// The limit on this process, in bytes; `None` if there is none or it cannot be read.
 #[must_use]
-pub fn own_bytes() -> Option<u64> {
+pub fn own_memory_limit_bytes() -> Option<u64> {
     let read = |name: &str| read_to_string(Path::new("/proc/self").join(name)).unwrap_or_default();
     limit_bytes(&read("cgroup"), &read("mountinfo"), Path::new("/"))
 }
@@ -17,38 +17,38 @@ fn limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
     let limits = cgroup.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
-        let (file, is_its) = if controllers.is_empty() {
-            ("memory.max", Hierarchy::Two)
+        let (file, hierarchy) = if controllers.is_empty() {
+            ("memory.max", CgroupHierarchy::Unified)
         } else if controllers.split(',').any(|name| name == "memory") {
-            ("memory.limit_in_bytes", Hierarchy::Memory)
+            ("memory.limit_in_bytes", CgroupHierarchy::MemoryV1)
         } else {
             return None;
         };
-        let (mount, group) = mountinfo.lines().find_map(|line| is_its.mount(line, path))?;
+        let (mount, group) = mountinfo.lines().find_map(|line| hierarchy.find_mount(line, path))?;
         let mount = root.join(mount.strip_prefix('/')?);
-        least(&mount, &group, file)
+        lowest_limit(&mount, &group, file)
     });
     limits.min()
 }
 
 /// The single hierarchy of version 2, or the memory hierarchy of version 1.
 #[derive(Clone, Copy)]
-enum Hierarchy {
-    Two,
-    Memory,
+enum CgroupHierarchy {
+    Unified,
+    MemoryV1,
 }
 
-impl Hierarchy {
+impl CgroupHierarchy {
     /// The mount point through which the group is visible, and the group's path below it.
-    fn mount(self, line: &str, path: &str) -> Option<(String, PathBuf)> {
+    fn find_mount(self, line: &str, path: &str) -> Option<(String, PathBuf)> {
         let (fields, rest) = line.split_once(" - ")?;
         let mut fields = fields.split(' ').skip(3);
         let (root, point) = (fields.next()?, fields.next()?);
         let mut rest = rest.split(' ');
         let (kind, options) = (rest.next()?, rest.nth(1)?);
         let is_it = match self {
-            Self::Two => kind == "cgroup2",
-            Self::Memory => kind == "cgroup" && options.split(',').any(|option| option == "memory"),
+            Self::Unified => kind == "cgroup2",
+            Self::MemoryV1 => kind == "cgroup" && options.split(',').any(|option| option == "memory"),
         };
         // In a container the group may have the host's path; the mounted directory is then the group itself.
         let below = Path::new(path).strip_prefix(root).map(Path::to_owned).unwrap_or_default();
@@ -57,7 +57,7 @@ impl Hierarchy {
 }
 
 /// The lowest limit of a group and its parents, up to the mount point.
-fn least(mount: &Path, group: &Path, file: &str) -> Option<u64> {
+fn lowest_limit(mount: &Path, group: &Path, file: &str) -> Option<u64> {
     let limits = group.ancestors().filter_map(|group| {
         // `max` is not a number, and means no limit.
         read_to_string(mount.join(group).join(file)).ok()?.trim().parse().ok()
@@ -74,7 +74,7 @@ mod tests {
         31 24 0:27 / /sys/fs/cgroup ro,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n\
         35 24 0:31 /docker/abc /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory\n";
 
-    fn with(files: &[(&str, &str)], cgroup: &str) -> Option<u64> {
+    fn limit_with_files(files: &[(&str, &str)], cgroup: &str) -> Option<u64> {
         let scratch = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = scratch.path().join(path);
@@ -85,28 +85,28 @@ mod tests {
     }
 
     #[test]
-    fn the_least_of_all_groups_above_counts() {
+    fn lowest_limit_of_ancestor_cgroups_applies() {
         let files = [
             ("sys/fs/cgroup/a/b/memory.max", "max\n"),
             ("sys/fs/cgroup/a/memory.max", "4096\n"),
             ("sys/fs/cgroup/a/b/c/memory.max", "8192\n"),
         ];
-        assert_eq!(with(&files, "0::/a/b/c\n"), Some(4096));
-        assert_eq!(with(&files, "0::/a/b\n"), Some(4096));
-        assert_eq!(with(&files, "0::/\n"), None);
-        assert_eq!(with(&files, "0::/elsewhere\n"), None);
-        assert_eq!(with(&[], ""), None);
+        assert_eq!(limit_with_files(&files, "0::/a/b/c\n"), Some(4096));
+        assert_eq!(limit_with_files(&files, "0::/a/b\n"), Some(4096));
+        assert_eq!(limit_with_files(&files, "0::/\n"), None);
+        assert_eq!(limit_with_files(&files, "0::/elsewhere\n"), None);
+        assert_eq!(limit_with_files(&[], ""), None);
     }
 
     #[test]
-    fn the_first_version_and_names_of_the_host() {
+    fn cgroup_v1_limit_is_found_with_host_paths() {
         let files = [
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "1000000\n"),
             ("sys/fs/cgroup/memory/job/memory.limit_in_bytes", "9223372036854771712\n"),
         ];
         let cgroup = "7:cpu,cpuacct:/x\n4:memory:/docker/abc/job\n0::/y\n";
-        assert_eq!(with(&files, cgroup), Some(1_000_000));
-        assert_eq!(with(&files, "4:memory:/other/name\n"), Some(1_000_000), "its own is mounted");
-        assert_eq!(with(&files, "4:cpu:/docker/abc\nnonsense\n"), None);
+        assert_eq!(limit_with_files(&files, cgroup), Some(1_000_000));
+        assert_eq!(limit_with_files(&files, "4:memory:/other/name\n"), Some(1_000_000), "its own is mounted");
+        assert_eq!(limit_with_files(&files, "4:cpu:/docker/abc\nnonsense\n"), None);
     }
 }

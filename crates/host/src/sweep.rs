@@ -1,8 +1,8 @@
 //! Kills what is left of a job: all descendants of this process, or all processes with the job's tag. Repeats
 //! until none is left, so that kernels cannot escape by forking.
 
-use crate::cgroup::group::Group;
-use crate::process::calls::{PidFd, Whose, reap, signal_group, signal_process};
+use crate::cgroup::group::JobCgroup;
+use crate::process::calls::{PidFd, WaitTarget, reap, signal_group, signal_process};
 use crate::process::children;
 use crate::process::tag;
 use dc_model::JobUuid;
@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 /// How long to keep trying when no process appears or ends. The remaining ones are blocked in the kernel, and die when
 /// they return from it.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SWEEP_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a killed process to end before scanning again.
-const LOOK_AGAIN_MS: u16 = 20;
+const RESCAN_MS: u16 = 20;
 /// Levels of a process tree killed in one pass; deeper ones are found in the next pass, once their parents
 /// are dead.
-const LEVELS_MAX: usize = 64;
+const TREE_LEVELS_MAX: usize = 64;
 
 /// Makes this process the subreaper: orphaned descendants become its children.
 pub fn become_subreaper() -> io::Result<()> {
@@ -38,7 +38,8 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
     let mut seen = HashSet::new();
     let (mut reaped, mut last_change) = (0, Instant::now());
     loop {
-        let children: Vec<Pid> = children::of(me)?.into_iter().filter(|pid| !keep.contains(pid)).collect();
+        let children: Vec<Pid> =
+            children::children_of(me)?.into_iter().filter(|pid| !keep.contains(pid)).collect();
         if children.is_empty() {
             return Ok(reaped);
         }
@@ -48,36 +49,37 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
                 last_change = Instant::now();
             }
         }
-        let ended = children.iter().filter(|child| matches!(reap(Whose::Pid(**child)), Ok(Some(_)))).count();
+        let ended =
+            children.iter().filter(|child| matches!(reap(WaitTarget::Pid(**child)), Ok(Some(_)))).count();
         reaped += ended;
         if ended > 0 {
             last_change = Instant::now();
             // Process IDs may be reused.
             seen.clear();
-        } else if last_change.elapsed() > PATIENCE {
+        } else if last_change.elapsed() > SWEEP_STALL_TIMEOUT {
             return Err(Errno::ETIMEDOUT.into());
         } else if let Some(child) = children.first() {
-            PidFd::open(*child).map(|fd| fd.wait_end(LOOK_AGAIN_MS)).ok();
+            PidFd::open(*child).map(|fd| fd.wait_for_exit(RESCAN_MS)).ok();
         }
     }
 }
 
 /// Kills all descendants of this process once. Reaps none: that is left to the code that waits for them.
-pub fn strike_descendants() {
-    for child in children::of(nix::unistd::getpid()).unwrap_or_default() {
+pub fn kill_descendants_once() {
+    for child in children::children_of(nix::unistd::getpid()).unwrap_or_default() {
         kill_tree(child);
     }
 }
 
 /// Like [`kill_descendants_once`], but safe while another thread reaps children.
-pub fn strike_from_beside() {
-    kill_levels(below(nix::unistd::getpid()));
+pub fn kill_descendants_from_other_thread() {
+    kill_levels(child_pairs(nix::unistd::getpid()));
 }
 
 /// Kills a child of this process with its process group, then its descendants level by level.
 pub fn kill_tree(child: Pid) {
     // Read before the kill: orphans become children of this process and would be found only in the next pass.
-    let level = below(child);
+    let level = child_pairs(child);
     let _ = signal_group(child, SIGKILL as u8);
     let _ = signal_process(child, SIGKILL as u8);
     kill_levels(level);
@@ -85,8 +87,8 @@ pub fn kill_tree(child: Pid) {
 
 /// Kills these (parent, process) pairs and their descendants.
 fn kill_levels(mut level: Vec<(Pid, Pid)>) {
-    for _ in 0..LEVELS_MAX {
-        let next: Vec<(Pid, Pid)> = level.iter().flat_map(|(_, pid)| below(*pid)).collect();
+    for _ in 0..TREE_LEVELS_MAX {
+        let next: Vec<(Pid, Pid)> = level.iter().flat_map(|(_, pid)| child_pairs(*pid)).collect();
         for (parent, pid) in &level {
             // Not a child of this process, so its ID may be reused: opening a pidfd and then checking the
             // parent makes sure that the right process is killed.
@@ -104,8 +106,8 @@ fn kill_levels(mut level: Vec<(Pid, Pid)>) {
 }
 
 /// The children of a process, as (parent, child) pairs.
-fn below(parent: Pid) -> Vec<(Pid, Pid)> {
-    children::of(parent).unwrap_or_default().into_iter().map(|pid| (parent, pid)).collect()
+fn child_pairs(parent: Pid) -> Vec<(Pid, Pid)> {
+    children::children_of(parent).unwrap_or_default().into_iter().map(|pid| (parent, pid)).collect()
 }
 
 /// Kills all processes in the job's control groups, and all that carry the job's tag in their environment,
@@ -114,35 +116,36 @@ fn below(parent: Pid) -> Vec<(Pid, Pid)> {
 ///
 /// # Errors
 /// When /proc cannot be read, or some processes are stuck in the kernel (ETIMEDOUT).
-pub fn sweep_job(job: JobUuid) -> io::Result<usize> {
-    Ok(kill_groups(job)? + sweep_tagged(|pid| tag::of(pid).is_some_and(|tag| tag.job == job))?)
+pub fn kill_job_processes(job: JobUuid) -> io::Result<usize> {
+    Ok(kill_job_cgroups(job)?
+        + kill_matching_processes(|pid| tag::read_tag(pid).is_some_and(|tag| tag.job == job))?)
 }
 
 /// Like [`kill_job_processes`], but only for processes started in this directory of the job, and without its control
 /// groups: another starter of the job may run on this host.
-pub fn sweep_job_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
+pub fn kill_job_processes_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let dir = std::fs::canonicalize(dir)?;
     let is_here =
         |named: PathBuf| named == dir || std::fs::canonicalize(named).is_ok_and(|named| named == dir);
-    sweep_tagged(|pid| {
-        tag::of(pid).is_some_and(|tag| tag.job == job) && tag::spool_of(pid).is_some_and(is_here)
+    kill_matching_processes(|pid| {
+        tag::read_tag(pid).is_some_and(|tag| tag.job == job) && tag::spool_of(pid).is_some_and(is_here)
     })
 }
 
-fn sweep_tagged(is_meant: impl Fn(Pid) -> bool) -> io::Result<usize> {
-    let kin = lineage();
+fn kill_matching_processes(is_selected: impl Fn(Pid) -> bool) -> io::Result<usize> {
+    let ancestors = self_and_ancestors();
     let (mut killed, mut last_change) = (0, Instant::now());
     let mut seen = HashSet::new();
     loop {
         let mut found = Vec::new();
-        for pid in children::all()? {
-            if kin.contains(&pid) {
+        for pid in children::all_pids()? {
+            if ancestors.contains(&pid) {
                 continue;
             }
             // Open the pidfd before the check: if the process ID is reused in between, the pidfd refers to
             // the dead process.
             let Ok(fd) = PidFd::open(pid) else { continue };
-            if is_meant(pid) && fd.kill().is_ok() {
+            if is_selected(pid) && fd.kill().is_ok() {
                 found.push(fd);
                 if seen.insert(pid) {
                     killed += 1;
@@ -151,10 +154,10 @@ fn sweep_tagged(is_meant: impl Fn(Pid) -> bool) -> io::Result<usize> {
             }
         }
         let Some(first) = found.first() else { return Ok(killed) };
-        if last_change.elapsed() > PATIENCE {
+        if last_change.elapsed() > SWEEP_STALL_TIMEOUT {
             return Err(Errno::ETIMEDOUT.into());
         }
-        first.wait_end(LOOK_AGAIN_MS);
+        first.wait_for_exit(RESCAN_MS);
     }
 }
 
@@ -162,15 +165,17 @@ fn sweep_tagged(is_meant: impl Fn(Pid) -> bool) -> io::Result<usize> {
 ///
 /// # Errors
 /// When a group cannot be read, or some processes are stuck in the kernel (ETIMEDOUT).
-pub fn kill_groups(job: JobUuid) -> io::Result<usize> {
-    let kin = lineage();
+pub fn kill_job_cgroups(job: JobUuid) -> io::Result<usize> {
+    let ancestors = self_and_ancestors();
     // A group that contains this process belongs to an outer run, in which this process is a rank.
-    let others = Group::of_job(job).into_iter().filter(|group| !kin.iter().any(|pid| group.has(*pid)));
-    others.map(|group| group.kill()).chain([crate::cgroup::ranks::kill_left(job, None)]).sum()
+    let others = JobCgroup::find_for_job(job)
+        .into_iter()
+        .filter(|group| !ancestors.iter().any(|pid| group.contains(*pid)));
+    others.map(|group| group.kill()).chain([crate::cgroup::ranks::kill_leftover_groups(job, None)]).sum()
 }
 
 /// This process and all its ancestors.
-fn lineage() -> Vec<Pid> {
+fn self_and_ancestors() -> Vec<Pid> {
     std::iter::successors(Some(nix::unistd::getpid()), |pid| {
         children::parent_of(*pid).filter(|parent| parent.as_raw() > 0)
     })

@@ -3,7 +3,7 @@
 //! environment.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_host::topology::{Source, discover, prepare_environment};
+use dc_host::topology::{TopologySource, discover_topology, prepare_hwloc_environment};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,15 +12,16 @@ use std::process::Command;
 #[test]
 #[ignore = "run by the other tests, in a process of its own"]
 fn show() {
-    tell(&Source::of_environment());
+    print_topology(&TopologySource::from_environment());
 }
 
-fn tell(source: &Source) {
+fn print_topology(source: &TopologySource) {
     let mut out = "\n".to_owned(); // The runner leaves its line open.
-    match discover(source) {
+    match discover_topology(source) {
         Ok(found) => {
-            let (topology, cache) = (&found.topology, found.cache.unwrap_or("none"));
-            let _ = writeln!(out, "= host {}, cache {cache}, left out {:?}", topology.host, found.left_out);
+            let (topology, cache) = (&found.topology, found.cache_level.unwrap_or("none"));
+            let _ =
+                writeln!(out, "= host {}, cache {cache}, left out {:?}", topology.host, found.unused_cpus);
             for core in &topology.cores {
                 let numa = topology.numa[core.numa as usize].os_index;
                 let _ = write!(out, "= core {} cpus {} cache {}", core.logical, core.cpus, core.l3);
@@ -31,7 +32,7 @@ fn tell(source: &Source) {
             }
             for node in &found.memory_only {
                 let (os_index, bytes, kind) = (node.os_index, node.memory_bytes, node.kind.as_deref());
-                let _ = writeln!(out, "= memory {os_index} {bytes} {kind:?} near {:?}", node.near);
+                let _ = writeln!(out, "= memory {os_index} {bytes} {kind:?} near {:?}", node.local_domains);
             }
         }
         Err(e) => {
@@ -42,7 +43,7 @@ fn tell(source: &Source) {
 }
 
 /// The topology that a process sees with these hwloc variables and no others.
-fn seen(name: &str, variables: &[(&str, &str)]) -> Vec<String> {
+fn topology_lines(name: &str, variables: &[(&str, &str)]) -> Vec<String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", name, "--ignored", "--nocapture", "--test-threads=1"]);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("HWLOC_")) {
@@ -55,11 +56,11 @@ fn seen(name: &str, variables: &[(&str, &str)]) -> Vec<String> {
 }
 
 fn synthetic(line: &str) -> Vec<String> {
-    seen("show", &[("HWLOC_SYNTHETIC", line)])
+    topology_lines("show", &[("HWLOC_SYNTHETIC", line)])
 }
 
 #[test]
-fn made_up_machines() {
+fn synthetic_machines_are_read() {
     let threads = synthetic("pack:1 numa:1(memory=1GB) l3:1 core:1 pu:2");
     let core = "core 0 cpus 0,1 cache 0 numa 0 package 0";
     assert_eq!(threads, ["host synthetic, cache L3, left out {}", core, "numa 0 1000000000"]);
@@ -96,13 +97,13 @@ fn machines() -> PathBuf {
 }
 
 #[test]
-fn described_machines() {
+fn xml_machines_match_golden_files() {
     let files = std::fs::read_dir(machines()).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|e| e == "xml")).collect();
     files.sort();
     assert!(files.len() >= 9, "{files:?}");
     for file in files {
-        let lines = seen("show", &[("HWLOC_XMLFILE", file.to_str().unwrap())]);
+        let lines = topology_lines("show", &[("HWLOC_XMLFILE", file.to_str().unwrap())]);
         let (text, beside) = (lines.join("\n") + "\n", file.with_extension("txt"));
         if std::env::var_os("DC_REWRITE").is_some() {
             std::fs::write(&beside, &text).unwrap();
@@ -114,7 +115,7 @@ fn described_machines() {
 
 /// hwloc falls back to this machine where it cannot read a description; dc never does.
 #[test]
-fn descriptions_of_nothing() {
+fn invalid_descriptions_never_fall_back_to_this_machine() {
     let place = tempfile::tempdir().unwrap();
     let whole = std::fs::read(machines().join("packages.xml")).unwrap();
     let text = String::from_utf8(whole.clone()).unwrap();
@@ -132,7 +133,7 @@ fn descriptions_of_nothing() {
         ),
     ];
     let check = |variables: &[(&str, &str)], word: &str| {
-        let lines = seen("show_prepared", variables).split_off(1);
+        let lines = topology_lines("show_prepared", variables).split_off(1);
         let one = lines.len() == 1 && lines[0].starts_with("error ") && lines[0].contains(word);
         assert!(one, "{variables:?}: {lines:#?}");
     };
@@ -157,7 +158,7 @@ fn descriptions_of_nothing() {
 
 /// hwloc 2.9 crashes on this description.
 #[test]
-fn a_description_that_crashes_hwloc() {
+fn hwloc_crash_on_description_is_survived() {
     let place = tempfile::tempdir().unwrap();
     let text = std::fs::read_to_string(machines().join("no-cores.xml")).unwrap();
     let damaged =
@@ -165,28 +166,29 @@ fn a_description_that_crashes_hwloc() {
     assert_ne!(damaged, text);
     let path = place.path().join("damaged.xml");
     std::fs::write(&path, damaged).unwrap();
-    let lines = seen("show_prepared", &[("HWLOC_XMLFILE", path.to_str().unwrap())]);
+    let lines = topology_lines("show_prepared", &[("HWLOC_XMLFILE", path.to_str().unwrap())]);
     // Another version of hwloc may read it; its result is not checked.
     assert!(lines.len() > 2 || lines[1].starts_with("error "), "{lines:?}");
 }
 
 /// A description that the user declares to be this machine's: restricted to the CPUs this process may use.
 #[test]
-fn a_description_of_this_machine() {
-    let allowed = discover(&Source::of_environment()).unwrap().topology.cpus();
+fn description_of_this_machine_is_limited_to_allowed_cpus() {
+    let allowed = discover_topology(&TopologySource::from_environment()).unwrap().topology.cpus();
     let cpus = (allowed.iter().max().unwrap() + 2).to_string();
     let line = format!("core:{cpus} pu:1");
     let variables = [("HWLOC_SYNTHETIC", line.as_str()), ("HWLOC_THISSYSTEM", "1")];
-    let cores = seen("show_prepared", &variables).iter().filter(|line| line.starts_with("core ")).count();
+    let cores =
+        topology_lines("show_prepared", &variables).iter().filter(|line| line.starts_with("core ")).count();
     assert_eq!(cores, allowed.len());
 }
 
 #[test]
 fn this_machine_has_cores_of_disjoint_cpus() {
-    let found = discover(&Source::of_environment()).unwrap();
+    let found = discover_topology(&TopologySource::from_environment()).unwrap();
     let topology = found.topology;
     assert_eq!(found.described_by, None);
-    assert!(!found.left_out.intersects(&topology.cpus()));
+    assert!(!found.unused_cpus.intersects(&topology.cpus()));
     assert!(!topology.cores.is_empty() && !topology.host.is_empty());
     let all: usize = topology.cores.iter().map(|core| core.cpus.len()).sum();
     assert_eq!(all, topology.cpus().len());
@@ -207,15 +209,15 @@ fn without_bytes(line: &str) -> &str {
 #[ignore = "run by another test, in a process of its own"]
 fn show_prepared() {
     // Only one thread uses the environment here: the test runner's other threads wait for this one.
-    let source = prepare_environment();
+    let source = prepare_hwloc_environment();
     println!("\n= plugins {:?}", std::env::var_os("HWLOC_PLUGINS_PATH").is_some());
-    tell(&source);
+    print_topology(&source);
 }
 
 #[test]
-fn what_is_spared_changes_nothing_that_is_seen() {
-    let plain = seen("show", &[]);
-    let prepared = seen("show_prepared", &[]);
+fn disabling_hwloc_components_keeps_same_topology() {
+    let plain = topology_lines("show", &[]);
+    let prepared = topology_lines("show_prepared", &[]);
     assert_eq!(prepared[0], "plugins true");
     // Memory sizes may change between two readings, on a host that resizes its guests.
     let steady = |lines: &[String]| -> Vec<String> {
@@ -224,7 +226,7 @@ fn what_is_spared_changes_nothing_that_is_seen() {
     assert_eq!(steady(&plain), steady(&prepared[1..]));
     assert!(plain.len() > 2);
     assert_eq!(
-        seen("show_prepared", &[("HWLOC_DEBUG_CHECK", "1")])[0],
+        topology_lines("show_prepared", &[("HWLOC_DEBUG_CHECK", "1")])[0],
         "plugins false",
         "the user's word holds"
     );

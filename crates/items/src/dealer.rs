@@ -1,21 +1,23 @@
 //! Dispatches items on one node: requests them from dcrun's dispatcher, divides them among the node's workers by
 //! measured time, and isolates items that kill a worker (docs/design/item-states.md).
 
-use crate::answers::{Wrong, take_answers};
-use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};
-use crate::run::{Run, Runs};
-use crate::worker::{Process, QUICK_NS, State, Worker};
-use crate::{Format, OWN_STATUS};
+use crate::answers::{WorkerOutputError, forward_answers};
+use crate::frame::{
+    self, INTERNAL_FRAME_BYTES_MAX, ItemByteQueue, ItemFrame, ItemProtocolError, write_frame,
+};
+use crate::run::{ItemBatch, ItemBatchQueue};
+use crate::worker::{ItemWorker, ItemWorkerProcess, ItemWorkerState, QUICK_ITEM_NS};
+use crate::{DC_ERROR_STATUS, ItemFormat};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The job stops if a worker is killed this often in a row before reading anything.
-const STILLBORN_MAX: u32 = 10;
-const MS: u64 = 1_000_000;
+const EARLY_DEATHS_MAX: u32 = 10;
+const MILLISECOND_NS: u64 = 1_000_000;
 
 /// What became of the rank of an ended worker. The job itself reports a rank's end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    Lives,
+pub enum WorkerRankOutcome {
+    Alive,
     Killed,
     /// Stopped by dc, as at a preemption, so no item is to blame.
     Stopped,
@@ -23,11 +25,11 @@ pub enum Fate {
 
 /// How a worker's process has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct End {
+pub struct ItemWorkerExit {
     /// The exit status as a shell shows it.
     pub status: u8,
     pub is_signal: bool,
-    pub rank: Fate,
+    pub rank: WorkerRankOutcome,
     /// Such as "killed by SIGSEGV".
     pub text: String,
     /// Bytes left unread in the worker's input.
@@ -35,31 +37,31 @@ pub struct End {
 }
 
 #[derive(Debug)]
-pub enum Event<'a> {
+pub enum NodeDispatcherEvent<'a> {
     /// The next bytes from dcrun's dispatcher.
-    Hub(&'a [u8]),
+    FromDispatcher(&'a [u8]),
     /// A rank is ready to run this worker.
     Joined(u32),
     Output(u32, &'a [u8]),
     /// A worker has read all its input without answering all of it. This was not yet so at `last_poll_ns`.
     Drained {
         worker: u32,
-        looked_ns: u64,
+        last_poll_ns: u64,
     },
     /// Comes after all of the process's output.
-    Ended(u32, End),
+    Ended(u32, ItemWorkerExit),
     /// The rank is gone; comes after the end of its process.
     Left(u32),
     /// The node cannot continue, for this reason.
     Broken(&'a str),
     /// All pending events are delivered: dispatch items now.
-    Turn,
+    Dispatch,
 }
 
 #[derive(Debug)]
-pub enum Order {
+pub enum ItemWorkerOrder {
     Start,
-    Items(Run),
+    Items(ItemBatch),
     Note(Vec<u8>),
     /// Close the worker's input, after all earlier orders.
     Close,
@@ -68,14 +70,14 @@ pub enum Order {
 }
 
 #[derive(Default, Debug)]
-pub struct Actions {
-    pub to_hub: Vec<u8>,
-    pub orders: Vec<(u32, Order)>,
+pub struct NodeDispatcherActions {
+    pub to_dispatcher: Vec<u8>,
+    pub orders: Vec<(u32, ItemWorkerOrder)>,
 }
 
 /// When to poll whether a worker is [`NodeDispatcherEvent::Drained`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Watch {
+pub struct DrainPollSchedule {
     pub since_ns: u64,
     pub due_ns: u64,
     /// Whether an empty input suffices. Otherwise the worker must also be idle.
@@ -83,8 +85,8 @@ pub struct Watch {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Phase {
-    Dealing,
+enum NodeDispatcherPhase {
+    Dispatching,
     /// All items of the job are answered; workers end.
     Ending,
     Ended,
@@ -93,150 +95,163 @@ enum Phase {
 }
 
 #[derive(Debug)]
-pub struct Dealer {
-    format: Format,
+pub struct NodeDispatcher {
+    format: ItemFormat,
     deaths_max: u32,
-    phase: Phase,
-    inbox: Buffer,
-    workers: BTreeMap<u32, Worker>,
-    queue: Runs,
+    phase: NodeDispatcherPhase,
+    inbox: ItemByteQueue,
+    workers: BTreeMap<u32, ItemWorker>,
+    queue: ItemBatchQueue,
     /// Items that were unanswered at a worker's death.
-    suspects: VecDeque<Run>,
+    suspects: VecDeque<ItemBatch>,
     /// How often each suspect was the only outstanding item when a worker died.
     deaths: BTreeMap<u64, u32>,
     received: u64,
     /// The total number of items last requested from the dispatcher.
-    asked: Option<u64>,
+    requested_total: Option<u64>,
     /// The dispatcher sends nothing more until it has the answer to this item, or to [`frame::ALL_ITEMS`].
-    awaited: Option<u64>,
+    awaited_item: Option<u64>,
     /// Whether a worker was found idle with answers outstanding, so it buffers its output.
-    buffers: bool,
+    workers_buffer_output: bool,
     /// The input comes from a program. Workers may then wait for notes, so they are never assumed to buffer.
     has_caller: bool,
 }
 
-impl Dealer {
+impl NodeDispatcher {
     /// An item is set aside when it has killed a worker `deaths_max` times.
     #[must_use]
-    pub fn new(format: Format, deaths_max: u32) -> Self {
+    pub fn new(format: ItemFormat, deaths_max: u32) -> Self {
         Self {
             format,
             deaths_max,
-            phase: Phase::Dealing,
-            inbox: Buffer::default(),
+            phase: NodeDispatcherPhase::Dispatching,
+            inbox: ItemByteQueue::default(),
             workers: BTreeMap::new(),
-            queue: Runs::default(),
+            queue: ItemBatchQueue::default(),
             suspects: VecDeque::new(),
             deaths: BTreeMap::new(),
             received: 0,
-            asked: None,
-            awaited: None,
-            buffers: false,
+            requested_total: None,
+            awaited_item: None,
+            workers_buffer_output: false,
             has_caller: false,
         }
     }
 
-    pub fn step(&mut self, now_ns: u64, event: Event<'_>, out: &mut Actions) {
+    pub fn step(&mut self, now_ns: u64, event: NodeDispatcherEvent<'_>, out: &mut NodeDispatcherActions) {
         match event {
-            _ if self.phase == Phase::Failed => {}
-            Event::Hub(bytes) => {
+            _ if self.phase == NodeDispatcherPhase::Failed => {}
+            NodeDispatcherEvent::FromDispatcher(bytes) => {
                 let mut inbox = std::mem::take(&mut self.inbox);
                 inbox.push(bytes);
-                if self.on_hub(&mut inbox, out).is_none() {
-                    self.fail(frame::FAULT, OWN_STATUS, "dcrun sent an invalid message", out);
+                if self.on_dispatcher_frames(&mut inbox, out).is_none() {
+                    self.fail(frame::FAULT, DC_ERROR_STATUS, "dcrun sent an invalid message", out);
                 }
                 self.inbox = inbox;
             }
-            Event::Joined(id) => {
-                self.workers.insert(id, Worker::new());
+            NodeDispatcherEvent::Joined(id) => {
+                self.workers.insert(id, ItemWorker::new());
                 match self.phase {
-                    Phase::Dealing => self.start(id, out),
-                    Phase::Released => out.orders.push((id, Order::Release)),
+                    NodeDispatcherPhase::Dispatching => self.start_worker(id, out),
+                    NodeDispatcherPhase::Released => out.orders.push((id, ItemWorkerOrder::Release)),
                     _ => {}
                 }
             }
-            Event::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
-            Event::Drained { worker, looked_ns } => {
-                self.buffers = true;
-                self.workers.entry(worker).and_modify(|worker| worker.drain(now_ns, looked_ns));
+            NodeDispatcherEvent::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
+            NodeDispatcherEvent::Drained { worker, last_poll_ns } => {
+                self.workers_buffer_output = true;
+                self.workers.entry(worker).and_modify(|worker| worker.on_drained(now_ns, last_poll_ns));
             }
-            Event::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
-            Event::Left(id) => drop(self.workers.remove(&id)),
-            Event::Broken(why) => self.fail(frame::FAULT, OWN_STATUS, why, out),
-            Event::Turn => self.turn(now_ns, out),
+            NodeDispatcherEvent::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
+            NodeDispatcherEvent::Left(id) => drop(self.workers.remove(&id)),
+            NodeDispatcherEvent::Broken(why) => self.fail(frame::FAULT, DC_ERROR_STATUS, why, out),
+            NodeDispatcherEvent::Dispatch => self.dispatch(now_ns, out),
         }
     }
 
     /// When to next poll whether a worker is drained; `None` if it cannot be now. `last_poll_ns` is the time of the
     /// last poll.
     #[must_use]
-    pub fn watch(&self, id: u32, looked_ns: u64) -> Option<Watch> {
+    pub fn next_drain_poll(&self, id: u32, last_poll_ns: u64) -> Option<DrainPollSchedule> {
         let worker = self.workers.get(&id)?;
-        let Process { load, since_ns, .. } = worker.process;
-        if self.has_caller || worker.state != State::Open || load == 0 {
+        let ItemWorkerProcess { load, load_changed_ns, .. } = worker.process;
+        if self.has_caller || worker.state != ItemWorkerState::Open || load == 0 {
             return None;
         }
-        let (is_eager, from_ns) =
-            (self.buffers && worker.has_answered && worker.is_quick(), looked_ns.max(since_ns));
-        let (silent_ns, expected_ns) = (from_ns - since_ns, worker.item_ns.map(|ns| ns.saturating_mul(load)));
+        let (is_eager, from_ns) = (
+            self.workers_buffer_output && worker.has_answered && worker.is_quick(),
+            last_poll_ns.max(load_changed_ns),
+        );
+        let (silent_ns, expected_ns) =
+            (from_ns - load_changed_ns, worker.item_ns.map(|ns| ns.saturating_mul(load)));
         let pause_ns = match expected_ns {
-            Some(expected_ns) if is_eager => (expected_ns.max(silent_ns) / 4).max(MS / 10),
+            Some(expected_ns) if is_eager => (expected_ns.max(silent_ns) / 4).max(MILLISECOND_NS / 10),
             // The worker has answered promptly so far.
-            Some(_) if !self.buffers => (silent_ns / 2).max(50 * MS),
-            _ => (silent_ns / 16).max(2 * MS),
+            Some(_) if !self.workers_buffer_output => (silent_ns / 2).max(50 * MILLISECOND_NS),
+            _ => (silent_ns / 16).max(2 * MILLISECOND_NS),
         };
-        Some(Watch { since_ns, due_ns: from_ns + pause_ns.min(1000 * MS), is_eager })
+        Some(DrainPollSchedule {
+            since_ns: load_changed_ns,
+            due_ns: from_ns + pause_ns.min(1000 * MILLISECOND_NS),
+            is_eager,
+        })
     }
 
     /// The longest time until the next [`NodeDispatcherEvent::Dispatch`].
     #[must_use]
-    pub fn patience_ns(&self) -> u64 {
-        if self.queue.count > 0 { QUICK_NS } else { 1000 * MS }
+    pub fn max_wait_ns(&self) -> u64 {
+        if self.queue.count > 0 { QUICK_ITEM_NS } else { 1000 * MILLISECOND_NS }
     }
 
-    fn fail(&mut self, kind: u8, status: u8, text: &str, out: &mut Actions) {
-        self.phase = Phase::Failed;
-        put(&mut out.to_hub, kind, status.into(), text.as_bytes());
+    fn fail(&mut self, kind: u8, status: u8, text: &str, out: &mut NodeDispatcherActions) {
+        self.phase = NodeDispatcherPhase::Failed;
+        write_frame(&mut out.to_dispatcher, kind, status.into(), text.as_bytes());
     }
 
-    fn miscount(&mut self, id: u32, answers: u64, items: u64, out: &mut Actions) {
+    fn fail_on_miscount(&mut self, id: u32, answers: u64, items: u64, out: &mut NodeDispatcherActions) {
         let text = format!(
             "worker {id} gave too {} answers: {answers} for {items} items; it must write exactly one {} for each",
             if answers < items { "few" } else { "many" },
-            if self.format == Format::Lines { "line to standard output" } else { "ANSWER" }
+            if self.format == ItemFormat::Lines { "line to standard output" } else { "ANSWER" }
         );
         // Frames have numbers: the answers so far are right.
-        let kind = if self.format == Format::Lines { frame::MISCOUNT } else { frame::FAULT };
-        self.fail(kind, OWN_STATUS, &text, out);
+        let kind = if self.format == ItemFormat::Lines { frame::MISCOUNT } else { frame::FAULT };
+        self.fail(kind, DC_ERROR_STATUS, &text, out);
     }
 
-    fn start(&mut self, id: u32, out: &mut Actions) {
-        self.workers.entry(id).and_modify(|worker| worker.state = State::Open);
-        out.orders.push((id, Order::Start));
-        put(&mut out.to_hub, frame::STARTED, id.into(), &[]);
+    fn start_worker(&mut self, id: u32, out: &mut NodeDispatcherActions) {
+        self.workers.entry(id).and_modify(|worker| worker.state = ItemWorkerState::Open);
+        out.orders.push((id, ItemWorkerOrder::Start));
+        write_frame(&mut out.to_dispatcher, frame::STARTED, id.into(), &[]);
     }
 
-    fn on_hub(&mut self, inbox: &mut Buffer, out: &mut Actions) -> Option<()> {
-        while let Some(frame) = Frame::front(inbox.front(), INNER_BYTES_MAX).ok()? {
+    fn on_dispatcher_frames(
+        &mut self,
+        inbox: &mut ItemByteQueue,
+        out: &mut NodeDispatcherActions,
+    ) -> Option<()> {
+        while let Some(frame) = ItemFrame::parse_first(inbox.front(), INTERNAL_FRAME_BYTES_MAX).ok()? {
             match frame.kind {
-                frame::RUN => {
-                    let run = Run::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
-                    (self.received, self.awaited) = (self.received + run.count, None);
+                frame::BATCH => {
+                    let run = ItemBatch::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
+                    (self.received, self.awaited_item) = (self.received + run.count, None);
                     self.queue.insert(run);
                 }
                 frame::NOTE => {
                     let id = u32::try_from(frame.number).ok()?;
-                    if let Some(worker) = self.workers.get_mut(&id).filter(|it| it.state == State::Open) {
+                    if let Some(worker) =
+                        self.workers.get_mut(&id).filter(|it| it.state == ItemWorkerState::Open)
+                    {
                         worker.process.written_bytes += frame.size() as u64;
-                        out.orders.push((id, Order::Note(inbox.front()[..frame.size()].to_vec())));
+                        out.orders.push((id, ItemWorkerOrder::Note(inbox.front()[..frame.size()].to_vec())));
                     }
                 }
                 frame::OPEN => self.has_caller = true,
-                frame::FLUSH => self.awaited = Some(frame.number),
-                frame::END => self.phase = Phase::Ending,
+                frame::FLUSH => self.awaited_item = Some(frame.number),
+                frame::END => self.phase = NodeDispatcherPhase::Ending,
                 frame::RELEASE => {
-                    self.phase = Phase::Released;
-                    out.orders.extend(self.workers.keys().map(|id| (*id, Order::Release)));
+                    self.phase = NodeDispatcherPhase::Released;
+                    out.orders.extend(self.workers.keys().map(|id| (*id, ItemWorkerOrder::Release)));
                 }
                 _ => return None,
             }
@@ -245,74 +260,91 @@ impl Dealer {
         Some(())
     }
 
-    fn on_output(&mut self, now_ns: u64, id: u32, bytes: &[u8], out: &mut Actions) {
+    fn on_output(&mut self, now_ns: u64, id: u32, bytes: &[u8], out: &mut NodeDispatcherActions) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let mut output = std::mem::take(&mut worker.process.output);
         output.push(bytes);
-        worker.process.held_ns = now_ns;
-        let taken = take_answers(self.format, id, &mut output, &mut worker.process, &mut out.to_hub);
+        worker.process.holding_since_ns = now_ns;
+        let taken =
+            forward_answers(self.format, id, &mut output, &mut worker.process, &mut out.to_dispatcher);
         (worker.process.output, worker.process.has_written) = (output, true);
-        worker.has_answered |= worker.process.answered > 0;
-        worker.relieve(now_ns, worker.process.owes());
-        let Process { given, answered, .. } = worker.process;
+        worker.has_answered |= worker.process.answered_count > 0;
+        worker.record_progress(now_ns, worker.process.outstanding_count());
+        let ItemWorkerProcess { sent_count, answered_count, .. } = worker.process;
         let text = match taken {
             Ok(()) => return,
-            Err(Wrong::Lines(extra)) => return self.miscount(id, answered + extra, given, out),
-            Err(Wrong::Answer(item)) => {
+            Err(WorkerOutputError::ExtraLines(extra)) => {
+                return self.fail_on_miscount(id, answered_count + extra, sent_count, out);
+            }
+            Err(WorkerOutputError::UnexpectedAnswer(item)) => {
                 format!("worker {id} answered item {item} twice, or was never given it")
             }
-            Err(Wrong::Malformed(error)) => format!("the output of worker {id} {error}"),
+            Err(WorkerOutputError::Malformed(error)) => format!("the output of worker {id} {error}"),
         };
-        self.fail(frame::FAULT, OWN_STATUS, &text, out);
+        self.fail(frame::FAULT, DC_ERROR_STATUS, &text, out);
     }
 
-    fn on_ended(&mut self, now_ns: u64, id: u32, end: &End, out: &mut Actions) {
+    fn on_ended(&mut self, now_ns: u64, id: u32, end: &ItemWorkerExit, out: &mut NodeDispatcherActions) {
         let has_rest = self.workers.get(&id).is_some_and(|it| !it.process.output.front().is_empty());
         match self.format {
             _ if end.status != 0 || !has_rest => {}
-            Format::Lines => self.on_output(now_ns, id, b"\n", out),
-            Format::Frames => {
-                let text = format!("the output of worker {id} {}", Malformed::Cut);
-                self.fail(frame::FAULT, OWN_STATUS, &text, out);
+            ItemFormat::Lines => self.on_output(now_ns, id, b"\n", out),
+            ItemFormat::Frames => {
+                let text = format!("the output of worker {id} {}", ItemProtocolError::Truncated);
+                self.fail(frame::FAULT, DC_ERROR_STATUS, &text, out);
             }
         }
-        let is_over = matches!(self.phase, Phase::Failed | Phase::Released);
+        let is_over = matches!(self.phase, NodeDispatcherPhase::Failed | NodeDispatcherPhase::Released);
         let Some(worker) = self.workers.get_mut(&id).filter(|_| !is_over) else { return };
-        let was_closed = std::mem::replace(&mut worker.state, State::Stopped) == State::Closed;
+        let was_closed =
+            std::mem::replace(&mut worker.state, ItemWorkerState::Stopped) == ItemWorkerState::Closed;
         let process = std::mem::take(&mut worker.process);
         let has_read = process.written_bytes > end.unread_bytes;
-        let is_stillborn = !(has_read || process.has_written || was_closed && process.owes() == 0);
-        worker.stillborn = if is_stillborn { worker.stillborn + 1 } else { 0 };
-        if is_stillborn && (!end.is_signal || worker.stillborn >= STILLBORN_MAX) {
+        let is_early_death =
+            !(has_read || process.has_written || was_closed && process.outstanding_count() == 0);
+        worker.early_deaths = if is_early_death { worker.early_deaths + 1 } else { 0 };
+        if is_early_death && (!end.is_signal || worker.early_deaths >= EARLY_DEATHS_MAX) {
             let text = format!("worker {id} ended before it read an item: {}", end.text);
             return self.fail(
                 frame::FAULT,
-                if end.status == 0 { OWN_STATUS } else { end.status },
+                if end.status == 0 { DC_ERROR_STATUS } else { end.status },
                 &text,
                 out,
             );
         }
         // A calling program's worker runs third-party code, and Fortran's STOP exits with 0, so that counts as a
         // death.
-        if end.status == 0 && process.owes() > 0 && !self.has_caller {
-            return self.miscount(id, process.answered, process.given, out);
+        if end.status == 0 && process.outstanding_count() > 0 && !self.has_caller {
+            return self.fail_on_miscount(id, process.answered_count, process.sent_count, out);
         }
-        if was_closed && process.owes() == 0 && has_read && end.status != 0 && !end.is_signal {
+        if was_closed && process.outstanding_count() == 0 && has_read && end.status != 0 && !end.is_signal {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
             return self.fail(frame::FAULT, end.status, &text, out);
         }
-        let is_death = end.rank == Fate::Lives
-            && (process.owes() > 0 || end.status != 0 && !(was_closed && process.given == 0));
-        put(&mut out.to_hub, frame::GONE, id.into(), &[&[is_death.into()], end.text.as_bytes()].concat());
-        self.suspect(process, end, out);
+        let is_death = end.rank == WorkerRankOutcome::Alive
+            && (process.outstanding_count() > 0
+                || end.status != 0 && !(was_closed && process.sent_count == 0));
+        write_frame(
+            &mut out.to_dispatcher,
+            frame::GONE,
+            id.into(),
+            &[&[is_death.into()], end.text.as_bytes()].concat(),
+        );
+        self.requeue_after_death(process, end, out);
     }
 
     /// Requeues the items of a dead process, as suspects if they may have killed it.
-    fn suspect(&mut self, process: Process, end: &End, out: &mut Actions) {
-        let (is_alone, was_on_trial) = (process.owes() == 1, process.is_on_trial);
-        let (owed, is_stopped) = (process.into_owed(), end.rank == Fate::Stopped);
-        let is_unread = owed.iter().map(|run| run.bytes().len() as u64).sum::<u64>() <= end.unread_bytes;
-        for mut run in owed.into_iter().rev() {
+    fn requeue_after_death(
+        &mut self,
+        process: ItemWorkerProcess,
+        end: &ItemWorkerExit,
+        out: &mut NodeDispatcherActions,
+    ) {
+        let (is_alone, was_on_trial) = (process.outstanding_count() == 1, process.has_suspects);
+        let (outstanding, is_stopped) = (process.into_outstanding(), end.rank == WorkerRankOutcome::Stopped);
+        let is_unread =
+            outstanding.iter().map(|run| run.bytes().len() as u64).sum::<u64>() <= end.unread_bytes;
+        for mut run in outstanding.into_iter().rev() {
             if (is_stopped || is_unread && !self.has_caller) && !was_on_trial {
                 self.queue.insert(run);
                 continue;
@@ -326,7 +358,7 @@ impl Dealer {
                 let deaths = self.deaths.remove(&run.first).unwrap_or(0) + 1;
                 if deaths >= self.deaths_max {
                     let why = [&[end.status], end.text.as_bytes()].concat();
-                    put(&mut out.to_hub, frame::SET_ASIDE, run.first, &why);
+                    write_frame(&mut out.to_dispatcher, frame::SET_ASIDE, run.first, &why);
                     continue;
                 }
                 self.deaths.insert(run.first, deaths);
@@ -336,89 +368,113 @@ impl Dealer {
         }
     }
 
-    fn turn(&mut self, now_ns: u64, out: &mut Actions) {
-        if self.phase == Phase::Dealing {
+    fn dispatch(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
+        if self.phase == NodeDispatcherPhase::Dispatching {
             // Only the end of its input makes a worker flush its buffered output.
-            let holds = |process: &Process| process.load == 0 && process.owes() > 0;
-            self.close(|it| holds(it) && (it.is_on_trial || it.holds_too_long(now_ns)), out);
-            self.restart(out);
+            let holds = |process: &ItemWorkerProcess| process.load == 0 && process.outstanding_count() > 0;
+            self.close_inputs(|it| holds(it) && (it.has_suspects || it.has_buffered_too_long(now_ns)), out);
+            self.restart_workers(out);
             self.try_suspects(now_ns, out);
-            self.deal(now_ns, out);
-            if let Some(item) = self.awaited.filter(|_| self.queue.count == 0) {
-                self.close(|it| holds(it) && (item == frame::ALL || it.owes_item(item)), out);
+            self.distribute_queue(now_ns, out);
+            if let Some(item) = self.awaited_item.filter(|_| self.queue.count == 0) {
+                self.close_inputs(
+                    |it| holds(it) && (item == frame::ALL_ITEMS || it.is_outstanding(item)),
+                    out,
+                );
             }
-            self.ask(now_ns, out);
+            self.request_items(now_ns, out);
         }
-        if self.phase == Phase::Ending {
-            self.close(|_| true, out);
+        if self.phase == NodeDispatcherPhase::Ending {
+            self.close_inputs(|_| true, out);
         }
-        if self.phase == Phase::Ending && self.workers.values().all(|it| it.state == State::Stopped) {
-            self.phase = Phase::Ended;
-            put(&mut out.to_hub, frame::ENDED, 0, &[]);
+        if self.phase == NodeDispatcherPhase::Ending
+            && self.workers.values().all(|it| it.state == ItemWorkerState::Stopped)
+        {
+            self.phase = NodeDispatcherPhase::Ended;
+            write_frame(&mut out.to_dispatcher, frame::ENDED, 0, &[]);
         }
     }
 
-    fn close(&mut self, is_due: impl Fn(&Process) -> bool, out: &mut Actions) {
+    fn close_inputs(&mut self, is_due: impl Fn(&ItemWorkerProcess) -> bool, out: &mut NodeDispatcherActions) {
         for (id, worker) in
-            self.workers.iter_mut().filter(|(_, it)| it.state == State::Open && is_due(&it.process))
+            self.workers.iter_mut().filter(|(_, it)| it.state == ItemWorkerState::Open && is_due(&it.process))
         {
-            worker.state = State::Closed;
-            out.orders.push((*id, Order::Close));
+            worker.state = ItemWorkerState::Closed;
+            out.orders.push((*id, ItemWorkerOrder::Close));
         }
     }
 
     /// Restarts stopped workers if there are items for them, or notes may arrive.
-    fn restart(&mut self, out: &mut Actions) {
+    fn restart_workers(&mut self, out: &mut NodeDispatcherActions) {
         if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() {
-            let stopped = self.workers.iter().filter(|(_, it)| it.state == State::Stopped);
-            stopped.map(|(id, _)| *id).collect::<Vec<_>>().into_iter().for_each(|id| self.start(id, out));
+            let stopped = self.workers.iter().filter(|(_, it)| it.state == ItemWorkerState::Stopped);
+            stopped
+                .map(|(id, _)| *id)
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| self.start_worker(id, out));
         }
     }
 
     /// Gives suspects to idle workers. Frames are tried one at a time. If each trial may cost a restart, suspects are
     /// bisected.
-    fn try_suspects(&mut self, now_ns: u64, out: &mut Actions) {
-        let is_free = |worker: &Worker| worker.state == State::Open && worker.process.owes() == 0;
+    fn try_suspects(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
+        let is_free = |worker: &ItemWorker| {
+            worker.state == ItemWorkerState::Open && worker.process.outstanding_count() == 0
+        };
         for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
             let Some(front) = self.suspects.front_mut() else { return };
-            let run = front.take(if self.format == Format::Lines || self.buffers { u64::MAX } else { 1 });
+            let run = front.take(if self.format == ItemFormat::Lines || self.workers_buffer_output {
+                u64::MAX
+            } else {
+                1
+            });
             if front.count == 0 {
                 self.suspects.pop_front();
             }
-            worker.process.give(now_ns, run.clone());
-            worker.process.is_on_trial = true;
-            out.orders.push((*id, Order::Items(run)));
+            worker.process.assign_items(now_ns, run.clone());
+            worker.process.has_suspects = true;
+            out.orders.push((*id, ItemWorkerOrder::Items(run)));
         }
     }
 
-    fn deal(&mut self, now_ns: u64, out: &mut Actions) {
-        self.share(now_ns, |worker| worker.room(now_ns), out);
+    fn distribute_queue(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
+        self.distribute_with_capacity(now_ns, |worker| worker.free_capacity(now_ns), out);
         // An item queued here behind a slow one could not move to an idle node. A calling program's worker can return
         // it.
         if self.has_caller && self.suspects.is_empty() {
-            self.share(now_ns, |worker| if worker.process.is_on_trial { 0 } else { u64::MAX }, out);
+            self.distribute_with_capacity(
+                now_ns,
+                |worker| if worker.process.has_suspects { 0 } else { u64::MAX },
+                out,
+            );
         }
     }
 
     /// Distributes queued items, least loaded worker first. A short queue is divided evenly.
-    fn share(&mut self, now_ns: u64, room: impl Fn(&Worker) -> u64, out: &mut Actions) {
+    fn distribute_with_capacity(
+        &mut self,
+        now_ns: u64,
+        capacity: impl Fn(&ItemWorker) -> u64,
+        out: &mut NodeDispatcherActions,
+    ) {
         if self.queue.count == 0 {
             return;
         }
-        let takes = |worker: &Worker| worker.state == State::Open && room(worker) > 0;
+        let takes = |worker: &ItemWorker| worker.state == ItemWorkerState::Open && capacity(worker) > 0;
         let mut takers: Vec<_> = self.workers.iter_mut().filter(|(_, worker)| takes(worker)).collect();
         takers.sort_by_key(|(_, worker)| worker.process.load);
         for (left, (id, worker)) in (1..=takers.len() as u64).rev().zip(takers) {
-            let mut share = room(worker).min(self.queue.count.div_ceil(left));
+            let mut share = capacity(worker).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
                 share -= run.count;
-                worker.process.give(now_ns, run.clone());
-                out.orders.push((*id, Order::Items(run)));
+                worker.process.assign_items(now_ns, run.clone());
+                out.orders.push((*id, ItemWorkerOrder::Items(run)));
             }
         }
     }
 
-    fn ask(&mut self, now_ns: u64, out: &mut Actions) {
+    fn request_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
         let demand: u64 = self.workers.values().map(|worker| worker.demand(now_ns)).sum();
         let total = self.received + demand.saturating_sub(self.queue.count);
         // Request more in large steps, unless the dispatcher has sent all that was requested.
@@ -426,13 +482,13 @@ impl Dealer {
             total > asked && (asked <= self.received || total - asked > demand / 4)
                 || total < asked && asked - total > demand
         };
-        if self.asked.is_none_or(is_due) {
-            self.asked = Some(total);
-            put(&mut out.to_hub, frame::WANT, total, &[]);
+        if self.requested_total.is_none_or(is_due) {
+            self.requested_total = Some(total);
+            write_frame(&mut out.to_dispatcher, frame::REQUEST, total, &[]);
         }
         // All workers are stuck on slow items: return the queue, since another node may be idle.
         while let Some(run) = self.queue.take(if demand == 0 { u64::MAX } else { 0 }) {
-            put(&mut out.to_hub, frame::RETURN, run.first, &run.count.to_le_bytes());
+            write_frame(&mut out.to_dispatcher, frame::RETURN, run.first, &run.count.to_le_bytes());
         }
     }
 }

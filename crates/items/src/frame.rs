@@ -3,9 +3,9 @@
 use crate::ITEM_BYTES_MAX;
 use thiserror::Error;
 
-pub const HEAD_BYTES: usize = 13;
+pub const FRAME_HEADER_BYTES: usize = 13;
 /// The longest frame between dispatcher and node: one item of the largest size, plus what was read with it.
-pub(crate) const INNER_BYTES_MAX: usize = 2 * ITEM_BYTES_MAX;
+pub(crate) const INTERNAL_FRAME_BYTES_MAX: usize = 2 * ITEM_BYTES_MAX;
 
 pub const ITEM: u8 = 1;
 pub const ANSWER: u8 = 2;
@@ -15,14 +15,14 @@ pub const NOTE: u8 = 5;
 pub const GONE: u8 = 6;
 
 // Only from the dispatcher to a node.
-pub(crate) const RUN: u8 = 0x80;
+pub(crate) const BATCH: u8 = 0x80;
 pub(crate) const FLUSH: u8 = 0x81;
 pub(crate) const END: u8 = 0x82;
 pub(crate) const RELEASE: u8 = 0x83;
 /// The item number in a `FLUSH` that waits for all items.
-pub(crate) const ALL: u64 = u64::MAX;
+pub(crate) const ALL_ITEMS: u64 = u64::MAX;
 // Only from a node to the dispatcher.
-pub(crate) const WANT: u8 = 0x90;
+pub(crate) const REQUEST: u8 = 0x90;
 pub(crate) const ANSWERS: u8 = 0x91;
 pub(crate) const SET_ASIDE: u8 = 0x92;
 pub(crate) const STARTED: u8 = 0x93;
@@ -32,7 +32,7 @@ pub(crate) const ENDED: u8 = 0x96;
 pub(crate) const RETURN: u8 = 0x97;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Frame<'a> {
+pub struct ItemFrame<'a> {
     pub kind: u8,
     pub number: u64,
     pub bytes: &'a [u8],
@@ -40,7 +40,7 @@ pub struct Frame<'a> {
 
 /// A violation of the item protocol. The message is meant to follow the name of the writer.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum Malformed {
+pub enum ItemProtocolError {
     #[error("has a frame of {0} bytes; the limit is 64 MiB, and with --frames all output must be frames")]
     LongFrame(u32),
     #[error("has a line of more than 64 MiB, which is the limit")]
@@ -50,23 +50,24 @@ pub enum Malformed {
     #[error("has item {found} where item {wanted} is due: items are numbered 0, 1, 2 and so on")]
     Number { found: u64, wanted: u64 },
     #[error("ends inside a frame")]
-    Cut,
+    Truncated,
 }
 
-impl<'a> Frame<'a> {
+impl<'a> ItemFrame<'a> {
     /// Parses the frame at the front of `bytes`, if it is complete.
     ///
     /// # Errors
     /// If the frame announces more than `bytes_max` bytes.
     #[inline]
-    pub fn front(bytes: &'a [u8], bytes_max: usize) -> Result<Option<Self>, Malformed> {
-        let Some((&[a, b, c, d, kind, ref number @ ..], rest)) = bytes.split_first_chunk::<HEAD_BYTES>()
+    pub fn parse_first(bytes: &'a [u8], bytes_max: usize) -> Result<Option<Self>, ItemProtocolError> {
+        let Some((&[a, b, c, d, kind, ref number @ ..], rest)) =
+            bytes.split_first_chunk::<FRAME_HEADER_BYTES>()
         else {
             return Ok(None);
         };
         let length = u32::from_le_bytes([a, b, c, d]);
         if length as usize > bytes_max {
-            return Err(Malformed::LongFrame(length));
+            return Err(ItemProtocolError::LongFrame(length));
         }
         Ok(rest.get(..length as usize).map(|bytes| Self { kind, number: u64::from_le_bytes(*number), bytes }))
     }
@@ -74,11 +75,11 @@ impl<'a> Frame<'a> {
     /// The frame's length including its header.
     #[must_use]
     pub fn size(&self) -> usize {
-        HEAD_BYTES + self.bytes.len()
+        FRAME_HEADER_BYTES + self.bytes.len()
     }
 }
 
-pub fn put(out: &mut Vec<u8>, kind: u8, number: u64, bytes: &[u8]) {
+pub fn write_frame(out: &mut Vec<u8>, kind: u8, number: u64, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
     out.push(kind);
     out.extend_from_slice(&number.to_le_bytes());
@@ -86,10 +87,10 @@ pub fn put(out: &mut Vec<u8>, kind: u8, number: u64, bytes: &[u8]) {
 }
 
 /// The consecutive frames of one kind at the front of `bytes`, numbered from `first`: their count and length.
-pub(crate) fn consecutive(bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
+pub(crate) fn measure_consecutive_frames(bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
     let (mut count, mut length) = (0, 0);
     while count < count_max
-        && let Ok(Some(frame)) = Frame::front(&bytes[length..], ITEM_BYTES_MAX)
+        && let Ok(Some(frame)) = ItemFrame::parse_first(&bytes[length..], ITEM_BYTES_MAX)
         && (frame.kind, Some(frame.number)) == (kind, first.checked_add(count))
     {
         (count, length) = (count + 1, length + frame.size());
@@ -99,14 +100,14 @@ pub(crate) fn consecutive(bytes: &[u8], kind: u8, first: u64, count_max: u64) ->
 
 /// A FIFO byte buffer.
 #[derive(Default, Debug)]
-pub struct Buffer {
+pub struct ItemByteQueue {
     bytes: Vec<u8>,
     start: usize,
     /// This many bytes at the front are known to contain no newline.
     searched: usize,
 }
 
-impl Buffer {
+impl ItemByteQueue {
     pub fn push(&mut self, bytes: &[u8]) {
         if self.start >= self.bytes.len() - self.start {
             self.bytes.drain(..self.start);
@@ -130,12 +131,12 @@ impl Buffer {
     }
 
     /// The total length of the complete lines at the front.
-    pub(crate) fn lines(&mut self) -> Result<usize, Malformed> {
+    pub(crate) fn complete_lines_len(&mut self) -> Result<usize, ItemProtocolError> {
         let front = &self.bytes[self.start..];
         let first = memchr::memchr(b'\n', &front[self.searched..]).map(|at| self.searched + at);
         self.searched = first.unwrap_or(front.len());
         if self.searched > ITEM_BYTES_MAX {
-            return Err(Malformed::LongLine);
+            return Err(ItemProtocolError::LongLine);
         }
         Ok(first.and_then(|_| memchr::memrchr(b'\n', front)).map_or(0, |last| last + 1))
     }

@@ -1,12 +1,12 @@
 //! Parses dcrun's input into batches of items.
 
-use crate::frame::{Buffer, Frame, ITEM, Malformed, NOTE, OPEN};
-use crate::run::{Run, measure};
-use crate::{Format, ITEM_BYTES_MAX};
+use crate::frame::{ITEM, ItemByteQueue, ItemFrame, ItemProtocolError, NOTE, OPEN};
+use crate::run::{ItemBatch, measure_items};
+use crate::{ITEM_BYTES_MAX, ItemFormat};
 
 #[derive(Debug)]
-pub enum Piece {
-    Items(Run),
+pub enum ItemInputChunk {
+    Items(ItemBatch),
     /// The input comes from a program that exchanges notes and handles failed items itself.
     Open,
     Note {
@@ -17,18 +17,18 @@ pub enum Piece {
 }
 
 #[derive(Debug)]
-pub struct Input {
-    format: Format,
-    buffer: Buffer,
+pub struct ItemInputParser {
+    format: ItemFormat,
+    buffer: ItemByteQueue,
     next: u64,
     is_open: bool,
     has_ended: bool,
 }
 
-impl Input {
+impl ItemInputParser {
     #[must_use]
-    pub fn new(format: Format) -> Self {
-        Self { format, buffer: Buffer::default(), next: 0, is_open: false, has_ended: false }
+    pub fn new(format: ItemFormat) -> Self {
+        Self { format, buffer: ItemByteQueue::default(), next: 0, is_open: false, has_ended: false }
     }
 
     /// Appends bytes that were read. An empty slice marks the end of the input.
@@ -36,7 +36,7 @@ impl Input {
         self.has_ended |= bytes.is_empty();
         self.buffer.push(bytes);
         let is_unended = self.buffer.front().last().is_some_and(|last| *last != b'\n');
-        if self.has_ended && self.format == Format::Lines && is_unended {
+        if self.has_ended && self.format == ItemFormat::Lines && is_unended {
             self.buffer.push(b"\n");
         }
     }
@@ -51,29 +51,32 @@ impl Input {
     ///
     /// # Errors
     /// When the input is not in the job's format.
-    pub fn cut(&mut self, count_max: u64) -> Result<Option<Piece>, Malformed> {
+    pub fn next_chunk(&mut self, count_max: u64) -> Result<Option<ItemInputChunk>, ItemProtocolError> {
         let whole = match self.format {
-            Format::Lines => self.buffer.lines()?,
-            Format::Frames => self.buffer.front().len(),
+            ItemFormat::Lines => self.buffer.complete_lines_len()?,
+            ItemFormat::Frames => self.buffer.front().len(),
         };
-        let (count, length) = measure(self.format, &self.buffer.front()[..whole], ITEM, self.next, count_max);
+        let (count, length) =
+            measure_items(self.format, &self.buffer.front()[..whole], ITEM, self.next, count_max);
         if count > 0 {
-            let run = Run::new(self.format, self.next, count, self.buffer.take(length));
+            let run = ItemBatch::new(self.format, self.next, count, self.buffer.take(length));
             self.next += count;
-            return Ok(Some(Piece::Items(run)));
+            return Ok(Some(ItemInputChunk::Items(run)));
         }
-        let Some(frame) = Frame::front(&self.buffer.front()[..whole], ITEM_BYTES_MAX)? else {
+        let Some(frame) = ItemFrame::parse_first(&self.buffer.front()[..whole], ITEM_BYTES_MAX)? else {
             return match self.buffer.front() {
                 _ if !self.has_ended => Ok(None),
-                [] => Ok(Some(Piece::End)),
-                _ => Err(Malformed::Cut),
+                [] => Ok(Some(ItemInputChunk::End)),
+                _ => Err(ItemProtocolError::Truncated),
             };
         };
         let piece = match frame.kind {
-            ITEM => return Err(Malformed::Number { found: frame.number, wanted: self.next }),
-            OPEN if self.next == 0 && !self.is_open => Piece::Open,
-            NOTE if self.is_open => Piece::Note { process: frame.number, bytes: frame.bytes.to_vec() },
-            kind => return Err(Malformed::Kind(kind)),
+            ITEM => return Err(ItemProtocolError::Number { found: frame.number, wanted: self.next }),
+            OPEN if self.next == 0 && !self.is_open => ItemInputChunk::Open,
+            NOTE if self.is_open => {
+                ItemInputChunk::Note { process: frame.number, bytes: frame.bytes.to_vec() }
+            }
+            kind => return Err(ItemProtocolError::Kind(kind)),
         };
         self.is_open = true;
         self.buffer.take(frame.size());

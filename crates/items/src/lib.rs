@@ -19,24 +19,24 @@ mod tests;
 pub const ITEM_BYTES_MAX: usize = 64 << 20;
 
 /// The exit status of dc's own errors.
-const OWN_STATUS: u8 = 125;
+const DC_ERROR_STATUS: u8 = 125;
 
 /// How items and answers are delimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Format {
+pub enum ItemFormat {
     Lines,
     Frames,
 }
 
-impl Format {
+impl ItemFormat {
     #[must_use]
-    pub fn of(is_framed: bool) -> Self {
+    pub fn from_framed(is_framed: bool) -> Self {
         if is_framed { Self::Frames } else { Self::Lines }
     }
 
     /// An item's name in messages. Lines count from 1, frames from 0.
     #[must_use]
-    pub fn name(self, item: u64) -> String {
+    pub fn item_name(self, item: u64) -> String {
         match self {
             Self::Lines => format!("line {}", item.saturating_add(1)),
             Self::Frames => format!("item {item}"),

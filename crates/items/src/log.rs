@@ -1,21 +1,21 @@
 //! The format of the answer log (docs/formats/item-log.md), and an index of which segment answers which items.
 
-use crate::run::Run;
+use crate::run::ItemBatch;
 use std::collections::BTreeMap;
 pub use xxhash_rust::xxh3::Xxh3Default as Hasher;
 
 const MAGIC: &[u8; 8] = b"dcitems1";
-pub const HEADER_BYTES: usize = 24;
-pub const HEAD_BYTES: usize = 32;
+pub const SEGMENT_HEADER_BYTES: usize = 24;
+pub const RECORD_HEADER_BYTES: usize = 32;
 
 /// The header of a log segment of this job.
 #[must_use]
-pub fn header(job: [u8; 16]) -> Vec<u8> {
+pub fn segment_header(job: [u8; 16]) -> Vec<u8> {
     [&MAGIC[..], &job].concat()
 }
 
 /// Appends the record of these items' answers.
-pub fn put(out: &mut Vec<u8>, items: &Run, answers: &[u8]) {
+pub fn append_record(out: &mut Vec<u8>, items: &ItemBatch, answers: &[u8]) {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     out.extend_from_slice(&(answers.len() as u32).to_le_bytes());
@@ -29,9 +29,9 @@ pub fn put(out: &mut Vec<u8>, items: &Run, answers: &[u8]) {
 
 /// The header of a record in the answer log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct AnswerRecordHeader {
     crc: u32,
-    crc_of_head: u32,
+    header_crc: u32,
     /// The length of the answers that follow.
     pub bytes: u32,
     pub first: u64,
@@ -40,43 +40,43 @@ pub struct Head {
     pub hash: u64,
 }
 
-impl Head {
+impl AnswerRecordHeader {
     /// Parses a record header. Returns `None` if its values are impossible.
     #[must_use]
-    pub fn read(head: &[u8; HEAD_BYTES]) -> Option<Self> {
+    pub fn parse(head: &[u8; RECORD_HEADER_BYTES]) -> Option<Self> {
         let word = |at: usize| Some(u64::from_le_bytes(*head[at..].first_chunk()?));
         let (crc, bytes) = (word(0)? as u32, (word(0)? >> 32) as u32);
         let (first, count, hash) = (word(8)?, word(16)?, word(24)?);
         let is_possible = (1..=u64::from(bytes)).contains(&count)
-            && bytes as usize <= crate::frame::INNER_BYTES_MAX
+            && bytes as usize <= crate::frame::INTERNAL_FRAME_BYTES_MAX
             && first.checked_add(count).is_some();
-        is_possible.then(|| Self { crc, crc_of_head: crc32c::crc32c(&head[4..]), bytes, first, count, hash })
+        is_possible.then(|| Self { crc, header_crc: crc32c::crc32c(&head[4..]), bytes, first, count, hash })
     }
 
     /// Whether the record is intact.
     #[must_use]
-    pub fn verifies(&self, answers: &[u8]) -> bool {
-        crc32c::crc32c_append(self.crc_of_head, answers) == self.crc
+    pub fn is_intact(&self, answers: &[u8]) -> bool {
+        crc32c::crc32c_append(self.header_crc, answers) == self.crc
     }
 }
 
 /// The logged items as ranges, each with its segment.
 #[derive(Default, Debug)]
-pub struct Index {
+pub struct AnswerLogIndex {
     ranges: BTreeMap<u64, (u64, usize)>,
     count: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum AnswerLogLookup {
     Segment(usize),
     /// The item is not logged. Holds the next logged item, if there is one.
     MissingUntil(Option<u64>),
 }
 
-impl Index {
+impl AnswerLogIndex {
     /// Adds a record, unless one of its items already has an answer: the first in the log counts.
-    pub fn add(&mut self, head: &Head, segment: usize) {
+    pub fn add(&mut self, head: &AnswerRecordHeader, segment: usize) {
         let (mut first, mut end) = (head.first, head.first + head.count);
         match self.ranges.range(..end).next_back() {
             Some((_, (before_end, _))) if *before_end > first => return,
@@ -92,10 +92,10 @@ impl Index {
     }
 
     #[must_use]
-    pub fn find(&self, item: u64) -> Place {
+    pub fn find(&self, item: u64) -> AnswerLogLookup {
         match self.ranges.range(..=item).next_back() {
-            Some((_, (end, segment))) if item < *end => Place::Segment(*segment),
-            _ => Place::MissingUntil(self.ranges.range(item..).next().map(|(first, _)| *first)),
+            Some((_, (end, segment))) if item < *end => AnswerLogLookup::Segment(*segment),
+            _ => AnswerLogLookup::MissingUntil(self.ranges.range(item..).next().map(|(first, _)| *first)),
         }
     }
 

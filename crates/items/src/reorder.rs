@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 /// Per worker, this many bytes may wait for an earlier answer, or this many batches if answers are large.
-const SHARE_BYTES: usize = 1 << 20;
-const SHARE_RUNS: usize = 16;
+const BYTES_PER_WORKER: usize = 1 << 20;
+const BATCHES_PER_WORKER: usize = 16;
 /// The memory overhead of holding a batch, in bytes.
-const RUN_BYTES: usize = 96;
+const BATCH_OVERHEAD_BYTES: usize = 96;
 
 #[derive(Default, Debug)]
-pub(crate) struct Reorder {
+pub(crate) struct AnswerReorderBuffer {
     /// The item whose answer is due.
     pub next: u64,
     /// Later answers, keyed by first item number, with their counts.
@@ -17,11 +17,11 @@ pub(crate) struct Reorder {
     bytes: usize,
 }
 
-impl Reorder {
+impl AnswerReorderBuffer {
     /// Appends to `output` the answers that are due now.
-    pub fn put(&mut self, first: u64, count: u64, answers: &[u8], output: &mut Vec<u8>) {
+    pub fn push_answers(&mut self, first: u64, count: u64, answers: &[u8], output: &mut Vec<u8>) {
         if first != self.next {
-            self.bytes += RUN_BYTES + answers.len();
+            self.bytes += BATCH_OVERHEAD_BYTES + answers.len();
             self.waiting.insert(first, (count, answers.to_vec()));
             return;
         }
@@ -29,13 +29,14 @@ impl Reorder {
         self.next += count;
         while let Some((count, answers)) = self.waiting.remove(&self.next) {
             output.extend_from_slice(&answers);
-            self.bytes -= RUN_BYTES + answers.len();
+            self.bytes -= BATCH_OVERHEAD_BYTES + answers.len();
             self.next += count;
         }
     }
 
     pub fn is_full(&self, workers: usize, bytes_max: usize) -> bool {
         self.bytes >= bytes_max
-            || (self.bytes >= SHARE_BYTES * workers && self.waiting.len() >= SHARE_RUNS * workers)
+            || (self.bytes >= BYTES_PER_WORKER * workers
+                && self.waiting.len() >= BATCHES_PER_WORKER * workers)
     }
 }

@@ -1,7 +1,7 @@
 //! A batch: items or answers with consecutive numbers, as the bytes in which they are read and written.
 
-use crate::Format;
-use crate::frame::{self, Frame};
+use crate::ItemFormat;
+use crate::frame::{self, ItemFrame};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -10,23 +10,23 @@ const BLOCK_BYTES: usize = 512;
 
 /// Consecutively numbered items or answers. Batches split from one another share a buffer.
 #[derive(Clone, Debug)]
-pub struct Run {
+pub struct ItemBatch {
     pub first: u64,
     pub count: u64,
-    format: Format,
+    format: ItemFormat,
     buffer: Rc<[u8]>,
     range: Range<usize>,
 }
 
-impl Run {
+impl ItemBatch {
     /// `bytes` must be `count` whole lines or frames.
-    pub(crate) fn new(format: Format, first: u64, count: u64, bytes: &[u8]) -> Self {
+    pub(crate) fn new(format: ItemFormat, first: u64, count: u64, bytes: &[u8]) -> Self {
         Self { first, count, format, buffer: bytes.into(), range: 0..bytes.len() }
     }
 
     /// `None` unless `bytes` are one or more whole lines, or frames of this kind that are numbered from `first`.
-    pub(crate) fn parse(format: Format, kind: u8, first: u64, bytes: &[u8]) -> Option<Self> {
-        let (count, length) = measure(format, bytes, kind, first, u64::MAX);
+    pub(crate) fn parse(format: ItemFormat, kind: u8, first: u64, bytes: &[u8]) -> Option<Self> {
+        let (count, length) = measure_items(format, bytes, kind, first, u64::MAX);
         let is_whole = count > 0 && length == bytes.len() && first.checked_add(count).is_some();
         is_whole.then(|| Self::new(format, first, count, bytes))
     }
@@ -47,7 +47,7 @@ impl Run {
         let (count, length) = match count < self.count {
             true => {
                 let kind = self.bytes().get(4).copied().unwrap_or_default();
-                measure(self.format, self.bytes(), kind, self.first, count)
+                measure_items(self.format, self.bytes(), kind, self.first, count)
             }
             false => (self.count, self.range.len()),
         };
@@ -57,19 +57,27 @@ impl Run {
     }
 
     /// The content of the first item, without frame header or newline.
-    pub(crate) fn content(&self) -> &[u8] {
+    pub(crate) fn first_item_content(&self) -> &[u8] {
         match self.format {
-            Format::Lines => self.bytes().split(|byte| *byte == b'\n').next(),
-            Format::Frames => Frame::front(self.bytes(), usize::MAX).ok().flatten().map(|frame| frame.bytes),
+            ItemFormat::Lines => self.bytes().split(|byte| *byte == b'\n').next(),
+            ItemFormat::Frames => {
+                ItemFrame::parse_first(self.bytes(), usize::MAX).ok().flatten().map(|frame| frame.bytes)
+            }
         }
         .unwrap_or_default()
     }
 }
 
 /// Returns the count and byte length of the complete items at the front of `bytes`, at most `count_max`.
-pub(crate) fn measure(format: Format, bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
-    if format == Format::Frames {
-        return frame::consecutive(bytes, kind, first, count_max);
+pub(crate) fn measure_items(
+    format: ItemFormat,
+    bytes: &[u8],
+    kind: u8,
+    first: u64,
+    count_max: u64,
+) -> (u64, usize) {
+    if format == ItemFormat::Frames {
+        return frame::measure_consecutive_frames(bytes, kind, first, count_max);
     }
     if count_max == 0 {
         return (0, 0);
@@ -89,29 +97,29 @@ pub(crate) fn measure(format: Format, bytes: &[u8], kind: u8, first: u64, count_
 
 /// Batches, sorted by their first item number.
 #[derive(Default, Debug)]
-pub(crate) struct Runs {
-    runs: std::collections::BTreeMap<u64, Run>,
+pub(crate) struct ItemBatchQueue {
+    batches: std::collections::BTreeMap<u64, ItemBatch>,
     pub count: u64,
     pub bytes: usize,
 }
 
-impl Runs {
-    pub fn insert(&mut self, run: Run) {
+impl ItemBatchQueue {
+    pub fn insert(&mut self, run: ItemBatch) {
         if run.count > 0 {
             (self.count, self.bytes) = (self.count + run.count, self.bytes + run.range.len());
-            self.runs.insert(run.first, run);
+            self.batches.insert(run.first, run);
         }
     }
 
     /// The lowest item number.
     pub fn first(&self) -> Option<u64> {
-        self.runs.first_key_value().map(|(first, _)| *first)
+        self.batches.first_key_value().map(|(first, _)| *first)
     }
 
     /// Removes at most `count_max` items from `first` on, within one batch.
-    pub fn take_at(&mut self, first: u64, count_max: u64) -> Option<Run> {
-        let key = *self.runs.range(..=first).next_back().filter(|(_, run)| first < run.end())?.0;
-        let mut run = self.runs.remove(&key)?;
+    pub fn take_at(&mut self, first: u64, count_max: u64) -> Option<ItemBatch> {
+        let key = *self.batches.range(..=first).next_back().filter(|(_, run)| first < run.end())?.0;
+        let mut run = self.batches.remove(&key)?;
         (self.count, self.bytes) = (self.count - run.count, self.bytes - run.range.len());
         self.insert(run.take(first - key));
         let taken = run.take(count_max);
@@ -120,7 +128,7 @@ impl Runs {
     }
 
     /// Removes at most `count_max` of the lowest-numbered items, within one batch.
-    pub fn take(&mut self, count_max: u64) -> Option<Run> {
+    pub fn take(&mut self, count_max: u64) -> Option<ItemBatch> {
         self.take_at(self.first().filter(|_| count_max > 0)?, count_max)
     }
 }

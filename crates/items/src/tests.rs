@@ -1,19 +1,19 @@
 //! Simulates the dispatcher, nodes and workers in virtual time, with seeded faults.
 
-use crate::dealer::{self, Dealer, End, Fate, Order};
-use crate::frame::{self, Buffer, Frame, Malformed};
-use crate::hub::{self, Hub, Settings, Told};
-use crate::input::{Input, Piece};
-use crate::log::{self, Head, Index, Place};
-use crate::run::Run;
-use crate::{Format, ITEM_BYTES_MAX};
+use crate::dealer::{self, ItemWorkerExit, ItemWorkerOrder, NodeDispatcher, WorkerRankOutcome};
+use crate::frame::{self, ItemByteQueue, ItemFrame, ItemProtocolError};
+use crate::hub::{self, ItemDispatcher, ItemDispatcherNotice, ItemDispatcherSettings};
+use crate::input::{ItemInputChunk, ItemInputParser};
+use crate::log::{self, AnswerLogIndex, AnswerLogLookup, AnswerRecordHeader};
+use crate::run::ItemBatch;
+use crate::{ITEM_BYTES_MAX, ItemFormat};
 use std::collections::BTreeMap;
 
 const TICK_NS: u64 = 200_000;
 
-struct Random(u64);
+struct LcgRng(u64);
 
-impl Random {
+impl LcgRng {
     fn below(&mut self, end: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % end
@@ -21,8 +21,8 @@ impl Random {
 }
 
 #[derive(Clone)]
-struct Case {
-    format: Format,
+struct ItemScenario {
+    format: ItemFormat,
     is_unordered: bool,
     items: u64,
     nodes: u32,
@@ -39,8 +39,8 @@ struct Case {
     held_bytes_max: usize,
 }
 
-const PLAIN: Case = Case {
-    format: Format::Lines,
+const BASE_SCENARIO: ItemScenario = ItemScenario {
+    format: ItemFormat::Lines,
     is_unordered: false,
     items: 2000,
     nodes: 2,
@@ -53,20 +53,22 @@ const PLAIN: Case = Case {
     held_bytes_max: 1 << 20,
 };
 
-fn unit(format: Format, kind: u8, number: u64) -> Vec<u8> {
+fn encode_item(format: ItemFormat, kind: u8, number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     match format {
-        Format::Lines => bytes.extend(format!("{number}\n").bytes()),
-        Format::Frames => frame::put(&mut bytes, kind, number, number.to_string().as_bytes()),
+        ItemFormat::Lines => bytes.extend(format!("{number}\n").bytes()),
+        ItemFormat::Frames => frame::write_frame(&mut bytes, kind, number, number.to_string().as_bytes()),
     }
     bytes
 }
 
 /// The number in the first line or frame, and its length.
-fn first_unit(format: Format, bytes: &[u8]) -> Option<(u64, usize)> {
+fn decode_first_item(format: ItemFormat, bytes: &[u8]) -> Option<(u64, usize)> {
     match format {
-        Format::Frames => Frame::front(bytes, ITEM_BYTES_MAX).unwrap().map(|it| (it.number, it.size())),
-        Format::Lines => {
+        ItemFormat::Frames => {
+            ItemFrame::parse_first(bytes, ITEM_BYTES_MAX).unwrap().map(|it| (it.number, it.size()))
+        }
+        ItemFormat::Lines => {
             let end = bytes.iter().position(|byte| *byte == b'\n')?;
             Some((str::from_utf8(&bytes[..end]).unwrap().parse().unwrap(), end + 1))
         }
@@ -74,65 +76,80 @@ fn first_unit(format: Format, bytes: &[u8]) -> Option<(u64, usize)> {
 }
 
 #[derive(Default)]
-struct Process {
-    pipe: Buffer,
+struct FakeItemWorker {
+    pipe: ItemByteQueue,
     is_closed: bool,
     /// The item being processed, and when it is finished.
     work: Option<(u64, u64)>,
     written: Vec<u8>,
-    looked_ns: u64,
+    last_poll_ns: u64,
 }
 
-struct Node {
-    dealer: Dealer,
-    out: dealer::Actions,
-    processes: BTreeMap<u32, Process>,
+struct FakeItemNode {
+    node_dispatcher: NodeDispatcher,
+    out: dealer::NodeDispatcherActions,
+    processes: BTreeMap<u32, FakeItemWorker>,
     has_spoken: bool,
 }
 
-impl Node {
-    fn new(case: &Case, id: u32, now_ns: u64) -> Self {
-        let (mut dealer, mut out) = (Dealer::new(case.format, 3), dealer::Actions::default());
+impl FakeItemNode {
+    fn new(case: &ItemScenario, id: u32, now_ns: u64) -> Self {
+        let (mut node_dispatcher, mut out) =
+            (NodeDispatcher::new(case.format, 3), dealer::NodeDispatcherActions::default());
         let workers = id * case.workers..(id + 1) * case.workers;
-        workers.for_each(|worker| dealer.step(now_ns, dealer::Event::Joined(worker), &mut out));
-        Self { dealer, out, processes: BTreeMap::new(), has_spoken: false }
+        workers.for_each(|worker| {
+            node_dispatcher.step(now_ns, dealer::NodeDispatcherEvent::Joined(worker), &mut out)
+        });
+        Self { node_dispatcher, out, processes: BTreeMap::new(), has_spoken: false }
     }
 
-    fn tick(&mut self, case: &Case, now_ns: u64, random: &mut Random) {
+    fn tick(&mut self, case: &ItemScenario, now_ns: u64, random: &mut LcgRng) {
         for (id, order) in self.out.orders.drain(..) {
             match order {
-                Order::Start => assert!(self.processes.insert(id, Process::default()).is_none()),
-                Order::Items(run) => {
+                ItemWorkerOrder::Start => {
+                    assert!(self.processes.insert(id, FakeItemWorker::default()).is_none())
+                }
+                ItemWorkerOrder::Items(run) => {
                     let process = self.processes.get_mut(&id).unwrap();
                     assert!(!process.is_closed);
                     process.pipe.push(run.bytes());
                 }
-                Order::Close => self.processes.get_mut(&id).unwrap().is_closed = true,
-                Order::Note(_) | Order::Release => {}
+                ItemWorkerOrder::Close => self.processes.get_mut(&id).unwrap().is_closed = true,
+                ItemWorkerOrder::Note(_) | ItemWorkerOrder::Release => {}
             }
         }
         for (id, mut process) in std::mem::take(&mut self.processes) {
             let status = process.run(case, now_ns).or((random.below(case.kills) == 0).then_some(137));
-            let mut step = |event| self.dealer.step(now_ns, event, &mut self.out);
+            let mut step = |event| self.node_dispatcher.step(now_ns, event, &mut self.out);
             let flushes = status == Some(0) || process.written.len() > case.buffer_bytes;
             let written = if flushes { std::mem::take(&mut process.written) } else { Vec::new() };
-            written.chunks(1 + random.below(500) as usize).for_each(|it| step(dealer::Event::Output(id, it)));
+            written
+                .chunks(1 + random.below(500) as usize)
+                .for_each(|it| step(dealer::NodeDispatcherEvent::Output(id, it)));
             let unread_bytes = process.pipe.front().len() as u64;
             if let Some(status) = status {
-                let end = End {
+                let end = ItemWorkerExit {
                     status,
                     is_signal: status != 0,
-                    rank: Fate::Lives,
+                    rank: WorkerRankOutcome::Alive,
                     text: status.to_string(),
                     unread_bytes,
                 };
-                step(dealer::Event::Ended(id, end));
+                step(dealer::NodeDispatcherEvent::Ended(id, end));
                 continue;
             }
-            if let Some(watch) = self.dealer.watch(id, process.looked_ns).filter(|it| it.due_ns <= now_ns) {
-                let looked_ns = std::mem::replace(&mut process.looked_ns, now_ns);
+            if let Some(watch) = self
+                .node_dispatcher
+                .next_drain_poll(id, process.last_poll_ns)
+                .filter(|it| it.due_ns <= now_ns)
+            {
+                let last_poll_ns = std::mem::replace(&mut process.last_poll_ns, now_ns);
                 if unread_bytes == 0 && (watch.is_eager || process.work.is_none()) {
-                    self.dealer.step(now_ns, dealer::Event::Drained { worker: id, looked_ns }, &mut self.out);
+                    self.node_dispatcher.step(
+                        now_ns,
+                        dealer::NodeDispatcherEvent::Drained { worker: id, last_poll_ns },
+                        &mut self.out,
+                    );
                 }
             }
             self.processes.insert(id, process);
@@ -140,19 +157,20 @@ impl Node {
     }
 }
 
-impl Process {
+impl FakeItemWorker {
     /// Runs the process for one tick. Returns its status if it ends.
-    fn run(&mut self, case: &Case, now_ns: u64) -> Option<u8> {
+    fn run(&mut self, case: &ItemScenario, now_ns: u64) -> Option<u8> {
         let mut free_ns = now_ns - TICK_NS;
         loop {
             if let Some((item, done_ns)) = self.work.take_if(|(_, done_ns)| *done_ns <= now_ns) {
-                self.written.extend(unit(case.format, frame::ANSWER, item).repeat((case.copies)(item)));
+                self.written
+                    .extend(encode_item(case.format, frame::ANSWER, item).repeat((case.copies)(item)));
                 free_ns = done_ns;
             }
             if self.work.is_some() {
                 return None;
             }
-            let Some((item, length)) = first_unit(case.format, self.pipe.front()) else {
+            let Some((item, length)) = decode_first_item(case.format, self.pipe.front()) else {
                 return self.is_closed.then_some(0);
             };
             self.pipe.take(length);
@@ -165,10 +183,10 @@ impl Process {
 }
 
 #[derive(Default)]
-struct Seen {
+struct ItemScenarioResult {
     /// The numbers in the output; with frames, those of failed items too.
     output: Vec<u64>,
-    told: Vec<Told>,
+    notices: Vec<ItemDispatcherNotice>,
     log: Vec<u8>,
     first_output_ns: Option<u64>,
     took_ns: u64,
@@ -176,87 +194,107 @@ struct Seen {
     held_max: u64,
 }
 
-fn simulate(case: &Case, seed: u64) -> Seen {
-    let Case { format, is_unordered, held_bytes_max, .. } = *case;
-    let mut hub = Hub::new(Settings { format, is_unordered, is_logged: true, held_bytes_max });
-    let (mut random, mut out, mut seen) = (Random(seed), hub::Actions::default(), Seen::default());
-    let (mut input, mut nodes) = (Input::new(format), BTreeMap::new());
-    let all: Vec<u8> = (0..case.items).flat_map(|item| unit(format, frame::ITEM, item)).collect();
+fn simulate(case: &ItemScenario, seed: u64) -> ItemScenarioResult {
+    let ItemScenario { format, is_unordered, held_bytes_max, .. } = *case;
+    let mut dispatcher =
+        ItemDispatcher::new(ItemDispatcherSettings { format, is_unordered, is_logged: true, held_bytes_max });
+    let (mut random, mut out, mut result) =
+        (LcgRng(seed), hub::ItemDispatcherActions::default(), ItemScenarioResult::default());
+    let (mut input, mut nodes) = (ItemInputParser::new(format), BTreeMap::new());
+    let all: Vec<u8> = (0..case.items).flat_map(|item| encode_item(format, frame::ITEM, item)).collect();
     let mut reads = all.chunks(1000);
     for now_ns in (1..1_000_000).map(|tick| tick * TICK_NS) {
-        while hub.wants_input() {
-            match input.cut(u64::MAX).unwrap() {
-                Some(piece) => hub.step(hub::Event::Input(piece), &mut out),
+        while dispatcher.needs_input() {
+            match input.next_chunk(u64::MAX).unwrap() {
+                Some(piece) => dispatcher.step(hub::ItemDispatcherEvent::Input(piece), &mut out),
                 None => input.push(reads.next().unwrap_or_default()),
             }
         }
         for id in 0..case.nodes {
             if random.below(case.kills * 20) == 0 && nodes.remove(&id).is_some() {
-                hub.step(hub::Event::Lost(id), &mut out);
+                dispatcher.step(hub::ItemDispatcherEvent::NodeLost(id), &mut out);
             }
             let node = nodes.entry(id).or_insert_with(|| {
-                hub.step(hub::Event::Linked(id, "n"), &mut out);
-                Node::new(case, id, now_ns)
+                dispatcher.step(hub::ItemDispatcherEvent::NodeConnected(id, "n"), &mut out);
+                FakeItemNode::new(case, id, now_ns)
             });
             let sent = out.to_nodes.remove(&id).unwrap_or_default();
             assert!(node.has_spoken || sent.is_empty());
             node.tick(case, now_ns, &mut random);
-            sent.chunks(777).for_each(|it| node.dealer.step(now_ns, dealer::Event::Hub(it), &mut node.out));
-            node.dealer.step(now_ns, dealer::Event::Turn, &mut node.out);
-            node.has_spoken |= !node.out.to_hub.is_empty();
-            let said = std::mem::take(&mut node.out.to_hub);
-            said.chunks(555).for_each(|it| hub.step(hub::Event::Node(id, it), &mut out));
+            sent.chunks(777).for_each(|it| {
+                node.node_dispatcher.step(
+                    now_ns,
+                    dealer::NodeDispatcherEvent::FromDispatcher(it),
+                    &mut node.out,
+                )
+            });
+            node.node_dispatcher.step(now_ns, dealer::NodeDispatcherEvent::Dispatch, &mut node.out);
+            node.has_spoken |= !node.out.to_dispatcher.is_empty();
+            let sent_bytes = std::mem::take(&mut node.out.to_dispatcher);
+            sent_bytes
+                .chunks(555)
+                .for_each(|it| dispatcher.step(hub::ItemDispatcherEvent::FromNode(id, it), &mut out));
         }
-        hub.step(hub::Event::Turn, &mut out);
+        dispatcher.step(hub::ItemDispatcherEvent::Dispatch, &mut out);
         let output = std::mem::take(&mut out.output);
         let written = output.len() + out.log.len();
-        seen.log.append(&mut out.log);
-        hub.step(hub::Event::Written(written), &mut out);
+        result.log.append(&mut out.log);
+        dispatcher.step(hub::ItemDispatcherEvent::Written(written), &mut out);
         let mut rest = &output[..];
-        while let Some((number, length)) = first_unit(format, rest) {
-            seen.first_output_ns.get_or_insert(now_ns);
-            seen.output.push(number);
+        while let Some((number, length)) = decode_first_item(format, rest) {
+            result.first_output_ns.get_or_insert(now_ns);
+            result.output.push(number);
             rest = &rest[length..];
         }
-        seen.held_max = seen.held_max.max(hub.counts().answered.saturating_sub(seen.output.len() as u64));
-        seen.told.extend(out.told.drain(..).filter(|told| !matches!(told, Told::Died { .. })));
-        if matches!(seen.told.last(), Some(Told::Finished { .. } | Told::Fault { .. })) {
-            return Seen { took_ns: now_ns, ..seen };
+        result.held_max =
+            result.held_max.max(dispatcher.counts().answered.saturating_sub(result.output.len() as u64));
+        result.notices.extend(
+            out.notices
+                .drain(..)
+                .filter(|notices| !matches!(notices, ItemDispatcherNotice::WorkerDied { .. })),
+        );
+        if matches!(
+            result.notices.last(),
+            Some(ItemDispatcherNotice::Finished { .. } | ItemDispatcherNotice::Fault { .. })
+        ) {
+            return ItemScenarioResult { took_ns: now_ns, ..result };
         }
     }
-    panic!("seed {seed}: it hangs at {:?}", hub.counts());
+    panic!("seed {seed}: it hangs at {:?}", dispatcher.counts());
 }
 
-fn set_aside(seen: &Seen) -> Vec<u64> {
-    let item = |told: &Told| if let Told::SetAside { item, .. } = told { Some(*item) } else { None };
-    let mut items: Vec<u64> = seen.told.iter().filter_map(item).collect();
+fn set_aside(result: &ItemScenarioResult) -> Vec<u64> {
+    let item = |notices: &ItemDispatcherNotice| {
+        if let ItemDispatcherNotice::SetAside { item, .. } = notices { Some(*item) } else { None }
+    };
+    let mut items: Vec<u64> = result.notices.iter().filter_map(item).collect();
     items.sort_unstable();
     items
 }
 
-fn heads(mut log: &[u8]) -> Vec<Head> {
-    let mut heads = Vec::new();
+fn record_headers(mut log: &[u8]) -> Vec<AnswerRecordHeader> {
+    let mut record_headers = Vec::new();
     while let Some((head, rest)) = log.split_first_chunk() {
-        let head = Head::read(head).unwrap();
+        let head = AnswerRecordHeader::parse(head).unwrap();
         let (answers, rest) = rest.split_at(head.bytes as usize);
-        assert!(head.verifies(answers));
-        heads.push(head);
+        assert!(head.is_intact(answers));
+        record_headers.push(head);
         log = rest;
     }
-    heads
+    record_headers
 }
 
 #[test]
-fn each_item_is_answered_once_or_set_aside_whatever_dies() {
+fn each_item_is_answered_once_or_set_aside_despite_failures() {
     for seed in 0..300 {
-        let mut random = Random(seed);
-        let format = Format::of(random.below(3) == 0);
+        let mut random = LcgRng(seed);
+        let format = ItemFormat::from_framed(random.below(3) == 0);
         let items = random.below(1500);
         let mut poison: Vec<u64> = (0..random.below(3)).map(|_| random.below(1500)).collect();
         poison.retain(|item| *item < items);
         poison.sort_unstable();
         poison.dedup();
-        let case = Case {
+        let case = ItemScenario {
             format,
             is_unordered: random.below(2) == 0,
             items,
@@ -267,126 +305,139 @@ fn each_item_is_answered_once_or_set_aside_whatever_dies() {
             poison,
             kills: [600, 1 << 40][random.below(2) as usize],
             held_bytes_max: [500, 1 << 20][random.below(2) as usize],
-            ..PLAIN
+            ..BASE_SCENARIO
         };
-        let mut seen = simulate(&case, seed);
-        assert_eq!(set_aside(&seen), case.poison, "seed {seed}");
+        let mut result = simulate(&case, seed);
+        assert_eq!(set_aside(&result), case.poison, "seed {seed}");
         let status = if case.poison.is_empty() { 0 } else { 139 };
-        assert_eq!(seen.told.last(), Some(&Told::Finished { status }), "seed {seed}");
+        assert_eq!(result.notices.last(), Some(&ItemDispatcherNotice::Finished { status }), "seed {seed}");
         if case.is_unordered {
-            seen.output.sort_unstable();
+            result.output.sort_unstable();
         }
-        let is_written = |item: &u64| format == Format::Frames || !case.poison.contains(item);
-        assert!(seen.output.iter().copied().eq((0..items).filter(is_written)), "seed {seed}");
-        let mut index = Index::default();
-        let logged: u64 = heads(&seen.log).iter().inspect(|head| index.add(head, 0)).map(|it| it.count).sum();
+        let is_written = |item: &u64| format == ItemFormat::Frames || !case.poison.contains(item);
+        assert!(result.output.iter().copied().eq((0..items).filter(is_written)), "seed {seed}");
+        let mut index = AnswerLogIndex::default();
+        let logged: u64 =
+            record_headers(&result.log).iter().inspect(|head| index.add(head, 0)).map(|it| it.count).sum();
         assert_eq!([logged, index.count()], [items - case.poison.len() as u64; 2], "seed {seed}");
     }
 }
 
 #[test]
-fn slow_items_are_dealt_one_at_a_time_also_to_filters_that_buffer() {
+fn slow_items_are_dispatched_singly_even_to_buffering_workers() {
     for buffer_bytes in [0, 4096] {
-        let case = Case { items: 8, item_ns: |_| 200_000_000, buffer_bytes, ..PLAIN };
+        let case = ItemScenario { items: 8, item_ns: |_| 200_000_000, buffer_bytes, ..BASE_SCENARIO };
         let took_ns = simulate(&case, 1).took_ns;
         assert!(took_ns < 450_000_000, "{took_ns} with a buffer of {buffer_bytes}");
     }
 }
 
 #[test]
-fn a_filter_that_buffers_slow_answers_is_made_to_write_them() {
-    let case =
-        Case { items: 30, nodes: 1, workers: 1, item_ns: |_| 200_000_000, buffer_bytes: 4096, ..PLAIN };
-    let seen = simulate(&case, 1);
-    assert!(seen.first_output_ns.unwrap() < 2_500_000_000 && seen.took_ns < 6_500_000_000);
+fn buffering_worker_is_forced_to_flush_slow_answers() {
+    let case = ItemScenario {
+        items: 30,
+        nodes: 1,
+        workers: 1,
+        item_ns: |_| 200_000_000,
+        buffer_bytes: 4096,
+        ..BASE_SCENARIO
+    };
+    let result = simulate(&case, 1);
+    assert!(result.first_output_ns.unwrap() < 2_500_000_000 && result.took_ns < 6_500_000_000);
 }
 
 #[test]
-fn a_node_gives_back_the_items_that_wait_behind_a_slow_one() {
+fn node_returns_items_queued_behind_slow_one() {
     // The slow items are too far apart for one worker's window, but not for its node's queue.
     let item_ns = |item| if [1000, 1006].contains(&item) { 2_000_000_000 } else { 1_000_000 };
-    let took_ns = simulate(&Case { items: 1100, workers: 1, item_ns, ..PLAIN }, 1).took_ns;
+    let took_ns = simulate(&ItemScenario { items: 1100, workers: 1, item_ns, ..BASE_SCENARIO }, 1).took_ns;
     assert!(took_ns < 3_000_000_000, "{took_ns}");
 }
 
 #[test]
 fn quick_items_keep_workers_busy_in_few_messages() {
     for buffer_bytes in [0, 4096] {
-        let case = Case { items: 100_000, item_ns: |_| 4000, buffer_bytes, ..PLAIN };
-        let seen = simulate(&case, 1);
-        assert!(seen.took_ns < 125_000_000, "{} with a buffer of {buffer_bytes}", seen.took_ns);
-        assert!(heads(&seen.log).len() < 10_000);
+        let case = ItemScenario { items: 100_000, item_ns: |_| 4000, buffer_bytes, ..BASE_SCENARIO };
+        let result = simulate(&case, 1);
+        assert!(result.took_ns < 125_000_000, "{} with a buffer of {buffer_bytes}", result.took_ns);
+        assert!(record_headers(&result.log).len() < 10_000);
     }
 }
 
 #[test]
 fn answers_behind_a_slow_item_take_bounded_memory() {
     let item_ns = |item| if item == 0 { 500_000_000 } else { 10_000 };
-    let case = Case { items: 30_000, item_ns, held_bytes_max: 10_000, ..PLAIN };
-    let seen = simulate(&case, 1);
-    assert_eq!(seen.output.len(), 30_000);
-    assert!(seen.held_max < 5000, "{}", seen.held_max);
+    let case = ItemScenario { items: 30_000, item_ns, held_bytes_max: 10_000, ..BASE_SCENARIO };
+    let result = simulate(&case, 1);
+    assert_eq!(result.output.len(), 30_000);
+    assert!(result.held_max < 5000, "{}", result.held_max);
 }
 
 #[test]
-fn a_wrong_number_of_answers_is_a_fault() {
-    let fault = |format, copies| match simulate(&Case { format, copies, nodes: 1, workers: 1, ..PLAIN }, 1)
-        .told
-        .pop()
+fn wrong_answer_count_stops_job() {
+    let fault = |format, copies| match simulate(
+        &ItemScenario { format, copies, nodes: 1, workers: 1, ..BASE_SCENARIO },
+        1,
+    )
+    .notices
+    .pop()
     {
-        Some(Told::Fault { text, voids_log, .. }) => (text, voids_log),
+        Some(ItemDispatcherNotice::Fault { text, voids_log, .. }) => (text, voids_log),
         other => panic!("{other:?}"),
     };
-    let (text, voids_log) = fault(Format::Lines, |item| usize::from(item != 500));
+    let (text, voids_log) = fault(ItemFormat::Lines, |item| usize::from(item != 500));
     assert!(text.contains("too few answers: 1999 for 2000 items") && voids_log, "{text}");
-    let (text, voids_log) = fault(Format::Lines, |item| 1 + usize::from(item == 500));
+    let (text, voids_log) = fault(ItemFormat::Lines, |item| 1 + usize::from(item == 500));
     assert!(text.contains("too many answers") && voids_log, "{text}");
-    let (text, voids_log) = fault(Format::Frames, |item| usize::from(item != 500));
+    let (text, voids_log) = fault(ItemFormat::Frames, |item| usize::from(item != 500));
     assert!(text.contains("too few answers: 1999 for 2000 items") && !voids_log, "{text}");
-    let (text, voids_log) = fault(Format::Frames, |item| 1 + usize::from(item == 500));
+    let (text, voids_log) = fault(ItemFormat::Frames, |item| 1 + usize::from(item == 500));
     assert!(text.contains("answered item 500 twice") && !voids_log, "{text}");
 }
 
 #[test]
-fn a_worker_that_dies_of_everything_stops_the_job() {
-    let seen = simulate(&Case { poison: (0..2000).collect(), ..PLAIN }, 1);
-    assert!(matches!(seen.told.last(), Some(Told::Fault { status: 139, .. })));
-    assert_eq!(set_aside(&seen).len(), 10);
+fn worker_crashing_on_every_item_stops_job() {
+    let result = simulate(&ItemScenario { poison: (0..2000).collect(), ..BASE_SCENARIO }, 1);
+    assert!(matches!(result.notices.last(), Some(ItemDispatcherNotice::Fault { status: 139, .. })));
+    assert_eq!(set_aside(&result).len(), 10);
 }
 
 #[test]
-fn input_is_refused_where_it_breaks_the_protocol() {
+fn malformed_item_input_is_rejected() {
     let first_error = |format, bytes: &[u8]| {
-        let mut input = Input::new(format);
+        let mut input = ItemInputParser::new(format);
         [bytes, &[]].into_iter().for_each(|bytes| input.push(bytes));
         loop {
-            match input.cut(u64::MAX) {
-                Ok(Some(Piece::End)) => return None,
+            match input.next_chunk(u64::MAX) {
+                Ok(Some(ItemInputChunk::End)) => return None,
                 Ok(_) => {}
                 Err(error) => return Some(error),
             }
         }
     };
-    let of = |kind, number| unit(Format::Frames, kind, number);
+    let of = |kind, number| encode_item(ItemFormat::Frames, kind, number);
     let item = of(frame::ITEM, 0);
     for (bytes, wanted) in [
         ([&of(frame::OPEN, 0)[..], &item, &of(frame::NOTE, 1)].concat(), None),
-        (item.repeat(2), Some(Malformed::Number { found: 0, wanted: 1 })),
-        (item[..5].to_vec(), Some(Malformed::Cut)),
-        (of(frame::NOTE, 1), Some(Malformed::Kind(frame::NOTE))),
-        ([&item[..], &of(frame::OPEN, 0)].concat(), Some(Malformed::Kind(frame::OPEN))),
-        (b"some text, not frames\n".to_vec(), Some(Malformed::LongFrame(0x656d_6f73))),
+        (item.repeat(2), Some(ItemProtocolError::Number { found: 0, wanted: 1 })),
+        (item[..5].to_vec(), Some(ItemProtocolError::Truncated)),
+        (of(frame::NOTE, 1), Some(ItemProtocolError::Kind(frame::NOTE))),
+        ([&item[..], &of(frame::OPEN, 0)].concat(), Some(ItemProtocolError::Kind(frame::OPEN))),
+        (b"some text, not frames\n".to_vec(), Some(ItemProtocolError::LongFrame(0x656d_6f73))),
     ] {
-        assert_eq!(first_error(Format::Frames, &bytes), wanted);
+        assert_eq!(first_error(ItemFormat::Frames, &bytes), wanted);
     }
-    assert_eq!(first_error(Format::Lines, &vec![b'x'; ITEM_BYTES_MAX]), None);
-    assert_eq!(first_error(Format::Lines, &vec![b'x'; ITEM_BYTES_MAX + 1]), Some(Malformed::LongLine));
+    assert_eq!(first_error(ItemFormat::Lines, &vec![b'x'; ITEM_BYTES_MAX]), None);
+    assert_eq!(
+        first_error(ItemFormat::Lines, &vec![b'x'; ITEM_BYTES_MAX + 1]),
+        Some(ItemProtocolError::LongLine)
+    );
 }
 
 #[test]
-fn the_bytes_of_the_log_are_these() {
-    let mut bytes = log::header([7; 16]);
-    log::put(&mut bytes, &Run::new(Format::Lines, 5, 2, b"a\nb\n"), b"A\nB\n");
+fn answer_log_encoding_is_stable() {
+    let mut bytes = log::segment_header([7; 16]);
+    log::append_record(&mut bytes, &ItemBatch::new(ItemFormat::Lines, 5, 2, b"a\nb\n"), b"A\nB\n");
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let (header, head) =
         ("64636974656d7331", "fd8a5cc90400000005000000000000000200000000000000def96152f1433429");
@@ -394,14 +445,19 @@ fn the_bytes_of_the_log_are_these() {
 }
 
 #[test]
-fn the_first_answer_in_the_log_counts() {
-    let mut index = Index::default();
+fn log_index_keeps_first_answer_of_item() {
+    let mut index = AnswerLogIndex::default();
     for (first, count, segment) in [(2, 2, 0), (6, 1, 0), (0, 2, 0), (3, 2, 1), (5, 1, 1)] {
         let (mut record, lines) = (Vec::new(), b"\n".repeat(count));
-        log::put(&mut record, &Run::new(Format::Lines, first, count as u64, &lines), &lines);
-        index.add(&heads(&record)[0], segment);
+        log::append_record(
+            &mut record,
+            &ItemBatch::new(ItemFormat::Lines, first, count as u64, &lines),
+            &lines,
+        );
+        index.add(&record_headers(&record)[0], segment);
     }
-    let (first, second) = (Place::Segment(0), Place::Segment(1));
-    let wanted = [first, Place::MissingUntil(Some(5)), second, first, Place::MissingUntil(None)];
+    let (first, second) = (AnswerLogLookup::Segment(0), AnswerLogLookup::Segment(1));
+    let wanted =
+        [first, AnswerLogLookup::MissingUntil(Some(5)), second, first, AnswerLogLookup::MissingUntil(None)];
     assert_eq!(([3, 4, 5, 6, 7].map(|item| index.find(item)), index.count()), (wanted, 6));
 }

@@ -1,20 +1,20 @@
 //! A node dispatcher's view of one worker: its outstanding items, and how many it should have.
 
-use crate::frame::Buffer;
-use crate::run::Run;
+use crate::frame::ItemByteQueue;
+use crate::run::ItemBatch;
 use std::collections::VecDeque;
 
 /// A worker gets items for this long ahead: enough to hide dispatch latency, too little to matter at the job's end.
-const AHEAD_NS: u64 = 4_000_000;
+const PREFETCH_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
 /// Items that take longer are not prefetched for a worker that is still busy.
-pub(crate) const QUICK_NS: u64 = 50_000_000;
+pub(crate) const QUICK_ITEM_NS: u64 = 50_000_000;
 /// A worker may buffer its answers this long, or for [`HOLD_STARTUP_FACTOR`] times its start-up if that is longer.
 const HOLD_NS: u64 = 2_000_000_000;
-const HOLD_STARTS: u64 = 20;
+const HOLD_STARTUP_FACTOR: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum State {
+pub(crate) enum ItemWorkerState {
     /// The worker's rank runs, but has no process.
     Stopped,
     Open,
@@ -23,9 +23,9 @@ pub(crate) enum State {
 }
 
 #[derive(Debug)]
-pub(crate) struct Worker {
-    pub state: State,
-    pub process: Process,
+pub(crate) struct ItemWorker {
+    pub state: ItemWorkerState,
+    pub process: ItemWorkerProcess,
     /// How many items the worker should have in progress.
     window: u64,
     /// The time of one item, as last measured.
@@ -33,124 +33,134 @@ pub(crate) struct Worker {
     /// Until the worker has answered once, an item that it has read may only be in its input buffer.
     pub has_answered: bool,
     /// Processes in a row that were killed before they read or wrote anything.
-    pub stillborn: u32,
+    pub early_deaths: u32,
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct Process {
+pub(crate) struct ItemWorkerProcess {
     /// Unanswered items, in the order in which they were written.
-    owed: VecDeque<Run>,
-    pub given: u64,
-    pub answered: u64,
+    outstanding: VecDeque<ItemBatch>,
+    pub sent_count: u64,
+    pub answered_count: u64,
     pub written_bytes: u64,
     /// Outstanding items still being processed. A worker that buffers its output has more outstanding.
     pub load: u64,
     /// When the load last fell, or rose from zero.
-    pub since_ns: u64,
+    pub load_changed_ns: u64,
     /// When the process last answered, or got its first outstanding item.
-    pub held_ns: u64,
+    pub holding_since_ns: u64,
     /// The times of the first item, which includes start-up, and of the second.
     first_ns: [Option<u64>; 2],
     /// The process has suspect items, and gets nothing else until they are answered.
-    pub is_on_trial: bool,
+    pub has_suspects: bool,
     pub has_written: bool,
-    pub output: Buffer,
+    pub output: ItemByteQueue,
 }
 
-impl Process {
-    pub fn owes(&self) -> u64 {
-        self.given - self.answered
+impl ItemWorkerProcess {
+    pub fn outstanding_count(&self) -> u64 {
+        self.sent_count - self.answered_count
     }
 
-    pub fn give(&mut self, now_ns: u64, run: Run) {
+    pub fn assign_items(&mut self, now_ns: u64, run: ItemBatch) {
         if self.load == 0 {
-            self.since_ns = now_ns;
+            self.load_changed_ns = now_ns;
         }
-        if self.owes() == 0 {
-            self.held_ns = now_ns;
+        if self.outstanding_count() == 0 {
+            self.holding_since_ns = now_ns;
         }
-        (self.load, self.given) = (self.load + run.count, self.given + run.count);
+        (self.load, self.sent_count) = (self.load + run.count, self.sent_count + run.count);
         self.written_bytes += run.bytes().len() as u64;
-        self.owed.push_back(run);
+        self.outstanding.push_back(run);
     }
 
     /// The number of the item that the next line answers.
-    pub fn next_owed(&self) -> Option<u64> {
-        self.owed.front().map(|run| run.first)
+    pub fn next_outstanding(&self) -> Option<u64> {
+        self.outstanding.front().map(|run| run.first)
     }
 
-    pub fn owes_item(&self, item: u64) -> bool {
-        self.owed.iter().any(|run| (run.first..run.end()).contains(&item))
+    pub fn is_outstanding(&self, item: u64) -> bool {
+        self.outstanding.iter().any(|run| (run.first..run.end()).contains(&item))
     }
 
     /// Marks items from `first` on as answered, within one batch. Returns how many.
-    pub fn settle(&mut self, first: u64, count_max: u64) -> u64 {
-        let found = self.owed.iter().position(|run| (run.first..run.end()).contains(&first));
-        let Some((at, mut run)) = found.and_then(|at| Some((at, self.owed.remove(at)?))) else { return 0 };
+    pub fn mark_answered(&mut self, first: u64, count_max: u64) -> u64 {
+        let found = self.outstanding.iter().position(|run| (run.first..run.end()).contains(&first));
+        let Some((at, mut run)) = found.and_then(|at| Some((at, self.outstanding.remove(at)?))) else {
+            return 0;
+        };
         let before = run.take(first - run.first);
         let count = run.take(count_max).count;
-        [run, before].into_iter().filter(|rest| rest.count > 0).for_each(|rest| self.owed.insert(at, rest));
-        self.answered += count;
-        self.is_on_trial &= self.owes() > 0;
+        [run, before]
+            .into_iter()
+            .filter(|rest| rest.count > 0)
+            .for_each(|rest| self.outstanding.insert(at, rest));
+        self.answered_count += count;
+        self.has_suspects &= self.outstanding_count() > 0;
         count
     }
 
     /// Whether answers have been buffered long enough to justify a restart. Until then neither the user nor the log
     /// sees them.
-    pub fn holds_too_long(&self, now_ns: u64) -> bool {
+    pub fn has_buffered_too_long(&self, now_ns: u64) -> bool {
         let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
-        now_ns.saturating_sub(self.held_ns) > HOLD_NS.max(HOLD_STARTS * first_ns.saturating_sub(second_ns))
+        now_ns.saturating_sub(self.holding_since_ns)
+            > HOLD_NS.max(HOLD_STARTUP_FACTOR * first_ns.saturating_sub(second_ns))
     }
 
-    pub fn into_owed(self) -> VecDeque<Run> {
-        self.owed
+    pub fn into_outstanding(self) -> VecDeque<ItemBatch> {
+        self.outstanding
     }
 }
 
-impl Worker {
+impl ItemWorker {
     pub fn new() -> Self {
         Self {
-            state: State::Stopped,
-            process: Process::default(),
+            state: ItemWorkerState::Stopped,
+            process: ItemWorkerProcess::default(),
             window: 1,
             item_ns: None,
             has_answered: false,
-            stillborn: 0,
+            early_deaths: 0,
         }
     }
 
     /// Records that the worker has finished all but `left` of its load, and adapts the window. The window at most
     /// doubles per refill.
-    pub fn relieve(&mut self, now_ns: u64, left: u64) {
+    pub fn record_progress(&mut self, now_ns: u64, left: u64) {
         let process = &mut self.process;
         let finished = process.load.saturating_sub(left);
-        let Some(item_ns) = now_ns.saturating_sub(process.since_ns).checked_div(finished) else { return };
-        self.window = (AHEAD_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
+        let Some(item_ns) = now_ns.saturating_sub(process.load_changed_ns).checked_div(finished) else {
+            return;
+        };
+        self.window = (PREFETCH_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
         process.first_ns.iter_mut().filter(|it| it.is_none()).take(1).for_each(|it| *it = Some(item_ns));
-        (self.item_ns, process.load, process.since_ns) = (Some(item_ns), left, now_ns);
+        (self.item_ns, process.load, process.load_changed_ns) = (Some(item_ns), left, now_ns);
     }
 
     /// Records that the worker was found drained. It is assumed to have finished soon after the previous poll, since a
     /// late poll says nothing about the items.
-    pub fn drain(&mut self, now_ns: u64, looked_ns: u64) {
-        self.relieve(now_ns.min(looked_ns.max(self.process.since_ns) + AHEAD_NS / 4), 0);
+    pub fn on_drained(&mut self, now_ns: u64, last_poll_ns: u64) {
+        self.record_progress(now_ns.min(last_poll_ns.max(self.process.load_changed_ns) + PREFETCH_NS / 4), 0);
     }
 
     pub fn is_quick(&self) -> bool {
-        self.item_ns.is_some_and(|item_ns| item_ns < QUICK_NS)
+        self.item_ns.is_some_and(|item_ns| item_ns < QUICK_ITEM_NS)
     }
 
     /// How many more items the worker accepts now. An overdue worker may be on a slow item, and accepts none.
-    pub fn room(&self, now_ns: u64) -> u64 {
-        let Process { load, since_ns, is_on_trial, .. } = self.process;
-        let is_overdue = load > 0 && now_ns.saturating_sub(since_ns) > 2 * AHEAD_NS;
-        let is_full = self.state == State::Closed || is_on_trial || is_overdue || load > self.window / 2;
+    pub fn free_capacity(&self, now_ns: u64) -> u64 {
+        let ItemWorkerProcess { load, load_changed_ns, has_suspects, .. } = self.process;
+        let is_overdue = load > 0 && now_ns.saturating_sub(load_changed_ns) > 2 * PREFETCH_NS;
+        let is_full =
+            self.state == ItemWorkerState::Closed || has_suspects || is_overdue || load > self.window / 2;
         if is_full { 0 } else { self.window - load }
     }
 
     /// How many items the node should hold for this worker: its free capacity plus the next refill.
     pub fn demand(&self, now_ns: u64) -> u64 {
-        let is_stuck = self.process.load > 0 && now_ns.saturating_sub(self.process.since_ns) > QUICK_NS;
-        self.room(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }
+        let is_stuck =
+            self.process.load > 0 && now_ns.saturating_sub(self.process.load_changed_ns) > QUICK_ITEM_NS;
+        self.free_capacity(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }
     }
 }

@@ -1,13 +1,13 @@
 //! Why one address leads to no scheduler.
 
-use dc_net::{Away, LinkError, LocalError};
+use dc_net::{LinkError, LocalSocketError, NotLeaderReason};
 use std::io;
 use thiserror::Error;
 
 #[derive(Debug, Error)]
-pub enum Failure {
+pub enum SchedulerDialError {
     #[error(transparent)]
-    Local(#[from] LocalError),
+    Local(#[from] LocalSocketError),
     /// The host is not known, or no connection is made.
     #[error(transparent)]
     Connect(#[from] io::Error),
@@ -18,26 +18,26 @@ pub enum Failure {
     #[error(
         "its epoch is {epoch}, and epoch {seen} was seen already: this dcsched runs from an old copy of its state; stop it"
     )]
-    Older { epoch: u32, seen: u32 },
+    StaleEpoch { epoch: u32, seen: u32 },
 }
 
-impl Failure {
+impl SchedulerDialError {
     /// Whether another try a moment later may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Local(error) => error.is_transient(),
             Self::Link(error) => error.is_transient(),
-            Self::Connect(_) | Self::Silent | Self::Older { .. } => true,
+            Self::Connect(_) | Self::Silent | Self::StaleEpoch { .. } => true,
         }
     }
 
     /// Ranks failures by how much they explain about a cluster without a leader.
-    pub(crate) fn weight(&self) -> u8 {
+    pub(crate) fn informativeness(&self) -> u8 {
         match self {
-            Self::Link(LinkError::NotLeader { why: Away::NoQuorum, .. }) => 6,
+            Self::Link(LinkError::NotLeader { why: NotLeaderReason::NoQuorum, .. }) => 6,
             _ if !self.is_transient() => 5,
-            Self::Older { .. } => 4,
+            Self::StaleEpoch { .. } => 4,
             Self::Link(LinkError::NotLeader { .. }) => 3,
             Self::Silent | Self::Link(LinkError::HandshakeTimeout) => 2,
             Self::Connect(_) | Self::Link(_) => 1,

@@ -1,6 +1,6 @@
 //! Lists of shell commands, one in each line, in the format of GNU parallel, disBatch and TACC's launcher.
 
-use super::{ListError, ListProblem, plain::Fields, text};
+use super::{ListLineError, SubtaskListError, plain::FieldTokenizer, text};
 use dc_model::Subtask;
 
 /// Creates a subtask for each command, with the command as its only argument. Skips blank lines, and lines
@@ -8,30 +8,33 @@ use dc_model::Subtask;
 ///
 /// # Errors
 /// The list has no command, or a command contains a NUL byte.
-pub fn commands(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, ListError> {
+pub fn parse_commands(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
     let mut subtasks = Vec::new();
-    for (line, command) in (1..).zip(text::plain(bytes).split(|byte| *byte == b'\n')) {
+    for (line, command) in (1..).zip(text::normalize_text(bytes).split(|byte| *byte == b'\n')) {
         let command = command.trim_ascii();
         if command.is_empty() || command.starts_with(b"#") {
             continue;
         }
         if let Some(at) = command.iter().position(|byte| *byte == 0) {
-            return Err(ListError::Line { line, problem: ListProblem::Nul { column: at + 1 } });
+            return Err(SubtaskListError::InvalidLine {
+                line,
+                problem: ListLineError::NulByte { column: at + 1 },
+            });
         }
         subtasks.push(Subtask {
             args: [command].into_iter().collect(),
-            ..Subtask::plain(1, default_cores.max(1))
+            ..Subtask::unnamed(1, default_cores.max(1))
         });
     }
-    if subtasks.is_empty() { Err(ListError::NoCommands) } else { Ok(subtasks) }
+    if subtasks.is_empty() { Err(SubtaskListError::NoCommands) } else { Ok(subtasks) }
 }
 
 /// Whether the lines of a plain list are probably commands: no line has a number as its second word.
-pub(super) fn are_commands(text: &[u8]) -> bool {
+pub(super) fn looks_like_commands(text: &[u8]) -> bool {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let mut some = lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")).take(20).peekable();
     let is_command = |line: &[u8]| {
-        let mut fields = Fields::new(line);
+        let mut fields = FieldTokenizer::new(line);
         let mut next = || fields.try_next().ok().flatten().map(|field| field.raw);
         match (next(), next()) {
             (Some(first), None) => first.contains(&b'/'),
@@ -49,22 +52,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_command() {
-        let list = commands(b"#!/bin/sh\n\n./sim --in 'c d' > c.log 2>&1 # one\r\n  touch B\n", 2).unwrap();
+    fn each_line_becomes_one_command() {
+        let list =
+            parse_commands(b"#!/bin/sh\n\n./sim --in 'c d' > c.log 2>&1 # one\r\n  touch B\n", 2).unwrap();
         let words: Vec<_> = list.iter().map(|subtask| subtask.args.to_vec()).collect();
         assert_eq!(words, [[b"./sim --in 'c d' > c.log 2>&1 # one".to_vec()], [b"touch B".to_vec()]]);
         assert!(list.iter().all(|subtask| (subtask.cells, subtask.cores) == (1, 2)));
-        assert_eq!(commands(b"# x\n", 1), Err(ListError::NoCommands));
-        assert!(commands(b"a\0", 1).is_err());
+        assert_eq!(parse_commands(b"# x\n", 1), Err(SubtaskListError::NoCommands));
+        assert!(parse_commands(b"a\0", 1).is_err());
     }
 
     #[test]
-    fn commands_are_told_from_a_list() {
+    fn commands_are_distinguished_from_plain_list() {
         for text in ["touch A\n./sim --in c\n", "./run1\n/x/y\n", "# x\npython3 a.py 5\n"] {
-            assert!(are_commands(text.as_bytes()), "{text}");
+            assert!(looks_like_commands(text.as_bytes()), "{text}");
         }
         for text in ["", "north 5\nsouth x\n", "north\n", "a 1.5\n", "a -5\n"] {
-            assert!(!are_commands(text.as_bytes()), "{text}");
+            assert!(!looks_like_commands(text.as_bytes()), "{text}");
         }
     }
 }

@@ -2,59 +2,59 @@
 //! spreadsheets, R and pandas write: separated by commas, semicolons or tabs, with titles above the header,
 //! an index column, and empty columns and rows.
 
-use super::decimals::Decimals;
-use super::table::{Row, Table, known};
-use super::{List, ListError, ListProblem, Wishes};
+use super::decimals::DecimalMarkTracker;
+use super::table::{ListRow, SubtaskListBuilder, builtin_column};
+use super::{ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions};
 use csv::ByteRecord;
 use std::borrow::Cow;
 
 /// The header must be among the first this many rows.
-const TITLES_MAX: usize = 10;
+const HEADER_SEARCH_ROWS: usize = 10;
 
-pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
-    let text = &with_header(text)[..];
-    let at = |line: u64| move |problem| ListError::Line { line, problem };
-    let delimiter = delimiter(text);
-    if let Some(line) = open_quote(text, delimiter) {
-        return Err(at(line)(ListProblem::OpenQuote));
+pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<SubtaskList, SubtaskListError> {
+    let text = &uncomment_header(text)[..];
+    let at = |line: u64| move |problem| SubtaskListError::InvalidLine { line, problem };
+    let separator = detect_delimiter(text);
+    if let Some(line) = find_unclosed_quote(text, separator) {
+        return Err(at(line)(ListLineError::UnclosedField));
     }
     let mut reader = csv::ReaderBuilder::new();
-    let reader = reader.has_headers(false).flexible(true).comment(Some(b'#')).delimiter(delimiter);
-    let mut lines = Lines { bytes: text, at: 0, line: 1 };
+    let reader = reader.has_headers(false).flexible(true).comment(Some(b'#')).delimiter(separator);
+    let mut lines = CsvLineTracker { bytes: text, offset: 0, line: 1 };
     // Reading from memory cannot fail, and `flexible` accepts rows of any length, so no row is lost here.
     let records = reader.from_reader(text).into_byte_records().filter_map(Result::ok);
-    let mut rows = records.map(|row| (lines.of(&row), row)).filter(|(_, row)| !is_blank(row));
-    let mut above: Vec<(u64, ByteRecord)> = rows.by_ref().take(TITLES_MAX).collect();
-    let begin = header_place(&above);
+    let mut rows = records.map(|row| (lines.line_of_row(&row), row)).filter(|(_, row)| !is_blank_row(row));
+    let mut above: Vec<(u64, ByteRecord)> = rows.by_ref().take(HEADER_SEARCH_ROWS).collect();
+    let begin = find_header_row(&above);
     let mut below = above.split_off(begin.min(above.len())).into_iter();
-    let (line, header) = below.next().ok_or(ListError::Empty)?;
+    let (line, header) = below.next().ok_or(SubtaskListError::Empty)?;
     let mut names: Vec<&[u8]> = header.iter().collect();
     while names.last().is_some_and(|name| name.trim_ascii().is_empty()) {
         names.pop();
     }
     // R writes a column of row names without a name in the header.
     let mut below = below.chain(rows).peekable();
-    if below.peek().is_some_and(|(_, row)| row.len() == header.len() + 1 && !is_end_blank(row)) {
+    if below.peek().is_some_and(|(_, row)| row.len() == header.len() + 1 && !is_last_field_blank(row)) {
         names.insert(0, b"");
     }
-    let mut table = Table::new(wishes);
-    table.begin(&names).map_err(at(line))?;
+    let mut table = SubtaskListBuilder::new(options);
+    table.set_header(&names).map_err(at(line))?;
     // Spreadsheets separate fields by semicolons if their numbers have decimal commas.
-    let has_commas = delimiter == b';';
-    let mut decimals = Decimals::default();
+    let has_commas = separator == b';';
+    let mut decimals = DecimalMarkTracker::default();
     for (line, row) in below {
         let fields: Vec<_> = row
             .iter()
-            .map(|field| if has_commas { decimals.with_point(line, field) } else { field.into() })
+            .map(|field| if has_commas { decimals.normalize_decimal_mark(line, field) } else { field.into() })
             .collect();
         let mut values: Vec<&[u8]> = fields.iter().map(|field| &field[..]).collect();
         while values.len() > names.len() && values.last().is_some_and(|value| value.trim_ascii().is_empty()) {
             values.pop();
         }
         if values.len() != names.len() {
-            return Err(at(line)(ListProblem::FieldCount { found: values.len(), expected: names.len() }));
+            return Err(at(line)(ListLineError::FieldCount { found: values.len(), expected: names.len() }));
         }
-        table.add(line, Row { values: &values, args: None }).map_err(at(line))?;
+        table.add_row(line, ListRow { values: &values, args: None }).map_err(at(line))?;
     }
     let note = decimals.check()?;
     let mut list = table.finish()?;
@@ -62,29 +62,29 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
     Ok(list)
 }
 
-fn is_blank(row: &ByteRecord) -> bool {
+fn is_blank_row(row: &ByteRecord) -> bool {
     row.iter().all(|field| field.trim_ascii().is_empty())
 }
 
-fn is_end_blank(row: &ByteRecord) -> bool {
+fn is_last_field_blank(row: &ByteRecord) -> bool {
     row.iter().next_back().is_none_or(|field| field.trim_ascii().is_empty())
 }
 
 /// The index of the header among the first rows: the first row that names one of dc's columns; else the first
 /// with two names; else the first.
-fn header_place(rows: &[(u64, ByteRecord)]) -> usize {
-    let has_known = |(_, row): &(u64, ByteRecord)| row.iter().any(|field| known(field).is_some());
+fn find_header_row(rows: &[(u64, ByteRecord)]) -> usize {
+    let has_known = |(_, row): &(u64, ByteRecord)| row.iter().any(|field| builtin_column(field).is_some());
     let has_two =
         |(_, row): &(u64, ByteRecord)| row.iter().filter(|field| !field.trim_ascii().is_empty()).count() > 1;
     rows.iter().position(has_known).or_else(|| rows.iter().position(has_two)).unwrap_or(0)
 }
 
 /// Removes the leading `#` if the first line is a header written as a comment.
-fn with_header(text: &[u8]) -> Cow<'_, [u8]> {
+fn uncomment_header(text: &[u8]) -> Cow<'_, [u8]> {
     let begin = text.iter().position(|byte| !byte.is_ascii_whitespace()).unwrap_or(0);
     let first = text.get(begin..).unwrap_or_default().split(|byte| *byte == b'\n').next().unwrap_or_default();
     let columns = first.strip_prefix(b"#").unwrap_or_default().split(|byte| b",;\t".contains(byte));
-    if columns.filter(|column| known(column).is_some()).count() < 2 {
+    if columns.filter(|column| builtin_column(column).is_some()).count() < 2 {
         return Cow::Borrowed(text);
     }
     let mut text = text.to_vec();
@@ -94,17 +94,17 @@ fn with_header(text: &[u8]) -> Cow<'_, [u8]> {
 
 /// Detects the field separator: the one in Excel's `sep=` line, or else the most frequent one outside quotes in the
 /// first line that has any.
-fn delimiter(text: &[u8]) -> u8 {
+fn detect_delimiter(text: &[u8]) -> u8 {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
-    for line in lines.filter(|line| !line.starts_with(b"#")).take(TITLES_MAX) {
-        if let Some([delimiter]) = line.strip_prefix(b"sep=") {
-            return *delimiter;
+    for line in lines.filter(|line| !line.starts_with(b"#")).take(HEADER_SEARCH_ROWS) {
+        if let Some([detect_delimiter]) = line.strip_prefix(b"sep=") {
+            return *detect_delimiter;
         }
         let plain: Vec<u8> = line.split(|byte| *byte == b'"').step_by(2).flatten().copied().collect();
-        let count = |delimiter: u8| plain.iter().filter(|byte| **byte == delimiter).count();
-        let most = [b'\t', b';', b','].into_iter().max_by_key(|delimiter| count(*delimiter));
-        if let Some(delimiter) = most.filter(|delimiter| count(*delimiter) > 0) {
-            return delimiter;
+        let count = |detect_delimiter: u8| plain.iter().filter(|byte| **byte == detect_delimiter).count();
+        let most = [b'\t', b';', b','].into_iter().max_by_key(|detect_delimiter| count(*detect_delimiter));
+        if let Some(detect_delimiter) = most.filter(|detect_delimiter| count(*detect_delimiter) > 0) {
+            return detect_delimiter;
         }
     }
     b','
@@ -112,21 +112,22 @@ fn delimiter(text: &[u8]) -> u8 {
 
 /// Tracks the line numbers of rows: the CSV reader reports a row's position before the empty lines and
 /// comments that precede it.
-struct Lines<'a> {
+struct CsvLineTracker<'a> {
     bytes: &'a [u8],
-    at: usize,
+    offset: usize,
     line: u64,
 }
 
-impl Lines<'_> {
+impl CsvLineTracker<'_> {
     /// Returns the number of the line on which `row` starts.
-    fn of(&mut self, row: &csv::ByteRecord) -> u64 {
-        let begin = row.position().and_then(|place| usize::try_from(place.byte()).ok()).unwrap_or(self.at);
-        let passed = self.bytes.get(self.at..begin).unwrap_or_default();
+    fn line_of_row(&mut self, row: &csv::ByteRecord) -> u64 {
+        let begin =
+            row.position().and_then(|place| usize::try_from(place.byte()).ok()).unwrap_or(self.offset);
+        let passed = self.bytes.get(self.offset..begin).unwrap_or_default();
         self.line += passed.iter().filter(|byte| **byte == b'\n').count() as u64;
-        self.at = begin.max(self.at);
-        while let Some(length) = self.bytes.get(self.at..).and_then(empty_line_bytes) {
-            self.at += length;
+        self.offset = begin.max(self.offset);
+        while let Some(length) = self.bytes.get(self.offset..).and_then(skippable_line_len) {
+            self.offset += length;
             self.line += 1;
         }
         self.line
@@ -134,7 +135,7 @@ impl Lines<'_> {
 }
 
 /// The length of the text's first line, if that is complete, and either empty or a comment.
-fn empty_line_bytes(text: &[u8]) -> Option<usize> {
+fn skippable_line_len(text: &[u8]) -> Option<usize> {
     let length = text.iter().position(|byte| *byte == b'\n')? + 1;
     let line = text.get(..length)?;
     (line.starts_with(b"#") || line.iter().all(|byte| matches!(byte, b'\r' | b'\n'))).then_some(length)
@@ -142,35 +143,35 @@ fn empty_line_bytes(text: &[u8]) -> Option<usize> {
 
 /// Returns the line on which an unclosed quoted field starts. Without this check the field would swallow the rest of
 /// the file.
-fn open_quote(bytes: &[u8], delimiter: u8) -> Option<u64> {
-    enum At {
-        LineBegin,
-        FieldBegin,
+fn find_unclosed_quote(bytes: &[u8], detect_delimiter: u8) -> Option<u64> {
+    enum CsvScanState {
+        LineStart,
+        FieldStart,
         Unquoted,
         Quoted,
-        Closed,
+        AfterQuote,
         Comment,
     }
-    let (mut at, mut line, mut began) = (At::LineBegin, 1, 1);
+    let (mut at, mut line, mut quote_line) = (CsvScanState::LineStart, 1, 1);
     for byte in bytes {
         at = match (at, byte) {
-            (At::Quoted, b'"') => At::Closed,
-            (At::Quoted, _) => At::Quoted,
+            (CsvScanState::Quoted, b'"') => CsvScanState::AfterQuote,
+            (CsvScanState::Quoted, _) => CsvScanState::Quoted,
             // A doubled quote stands for one quote, and the field continues.
-            (At::Closed, b'"') => At::Quoted,
-            (At::LineBegin | At::FieldBegin, b'"') => {
-                began = line;
-                At::Quoted
+            (CsvScanState::AfterQuote, b'"') => CsvScanState::Quoted,
+            (CsvScanState::LineStart | CsvScanState::FieldStart, b'"') => {
+                quote_line = line;
+                CsvScanState::Quoted
             }
-            (At::LineBegin, b'#') => At::Comment,
-            (_, b'\n') => At::LineBegin,
-            (At::Comment, _) => At::Comment,
-            (_, byte) if *byte == delimiter => At::FieldBegin,
-            _ => At::Unquoted,
+            (CsvScanState::LineStart, b'#') => CsvScanState::Comment,
+            (_, b'\n') => CsvScanState::LineStart,
+            (CsvScanState::Comment, _) => CsvScanState::Comment,
+            (_, byte) if *byte == detect_delimiter => CsvScanState::FieldStart,
+            _ => CsvScanState::Unquoted,
         };
         line += u64::from(*byte == b'\n');
     }
-    matches!(at, At::Quoted).then_some(began)
+    matches!(at, CsvScanState::Quoted).then_some(quote_line)
 }
 
 #[cfg(test)]

@@ -1,26 +1,26 @@
 //! Numbers in tables with semicolons, where a comma is the decimal mark and a point may group thousands.
 
-use super::{ListError, ListProblem};
+use super::{ListLineError, SubtaskListError};
 use std::borrow::Cow;
 
 /// The decimal marks that a table's numbers have used so far.
 #[derive(Default)]
-pub(super) struct Decimals {
+pub(super) struct DecimalMarkTracker {
     has_comma: bool,
     has_point: bool,
     /// The first number such as 40.310, with its line.
-    grouped: Option<(u64, String)>,
+    first_ambiguous: Option<(u64, String)>,
 }
 
-impl Decimals {
+impl DecimalMarkTracker {
     /// Replaces a number's decimal comma by a point; other fields stay as they are.
-    pub fn with_point<'a>(&mut self, line: u64, field: &'a [u8]) -> Cow<'a, [u8]> {
+    pub fn normalize_decimal_mark<'a>(&mut self, line: u64, field: &'a [u8]) -> Cow<'a, [u8]> {
         let text = std::str::from_utf8(field.trim_ascii()).unwrap_or_default();
         let number = text.strip_prefix('-').unwrap_or(text);
         let (whole, fraction) = number.split_once(',').unwrap_or((number, "0"));
-        if is_grouped(whole) && is_digits(fraction) {
+        if looks_like_thousands(whole) && is_digits(fraction) {
             self.has_comma |= whole != number;
-            self.grouped.get_or_insert_with(|| (line, text.to_owned()));
+            self.first_ambiguous.get_or_insert_with(|| (line, text.to_owned()));
         } else if is_decimal(number, ',') {
             self.has_comma = true;
             return Cow::Owned(text.replace(',', ".").into_bytes());
@@ -32,10 +32,13 @@ impl Decimals {
 
     /// Rejects a number such as 40.310 in a table with decimal commas. Returns a warning if the table leaves its
     /// meaning open.
-    pub fn check(self) -> Result<Option<String>, ListError> {
-        let Some((line, value)) = self.grouped else { return Ok(None) };
+    pub fn check(self) -> Result<Option<String>, SubtaskListError> {
+        let Some((line, value)) = self.first_ambiguous else { return Ok(None) };
         if self.has_comma {
-            return Err(ListError::Line { line, problem: ListProblem::Grouped { value } });
+            return Err(SubtaskListError::InvalidLine {
+                line,
+                problem: ListLineError::AmbiguousNumber { value },
+            });
         }
         let remedy = "if it separates thousands, save the table without such separators";
         Ok((!self.has_point).then(|| format!("line {line}: {value} is read with a decimal point; {remedy}")))
@@ -54,7 +57,7 @@ fn is_decimal(number: &str, mark: char) -> bool {
         && exponent.parse::<i32>().is_ok()
 }
 
-fn is_grouped(number: &str) -> bool {
+fn looks_like_thousands(number: &str) -> bool {
     number.split_once('.').is_some_and(|(high, low)| {
         is_digits(high) && high.len() <= 3 && !high.starts_with('0') && is_digits(low) && low.len() == 3
     })

@@ -4,7 +4,7 @@ use super::NAME_BYTES_MAX;
 
 /// Why bytes are not a valid list of subtasks.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ListError {
+pub enum SubtaskListError {
     #[error("the list has no subtasks; a line is: name cells [cores] [arguments]")]
     Empty,
     #[error("the list has no commands; each line is one")]
@@ -13,45 +13,45 @@ pub enum ListError {
     NoWeights,
     /// A line is invalid, and no line looks like one of a plain list.
     #[error("line {line}: {problem}; if these lines are commands, --commands runs each by a shell")]
-    Commands {
+    LooksLikeCommands {
         /// The line's number, from 1.
         line: u64,
-        problem: ListProblem,
+        problem: ListLineError,
     },
     #[error("line {line}: {problem}")]
-    Line {
+    InvalidLine {
         /// The line's number, from 1.
         line: u64,
-        problem: ListProblem,
+        problem: ListLineError,
     },
 }
 
 /// An error in one line of a subtask list. Text from the file is escaped, and shortened if long.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ListProblem {
+pub enum ListLineError {
     /// A NUL byte, which no argument can hold.
     #[error("a NUL byte in column {column}; this is not a text file")]
-    Nul {
+    NulByte {
         /// 1-based byte position in the line.
         column: usize,
     },
     #[error("the quote in column {column} is not closed on this line")]
-    Quote {
+    UnclosedQuote {
         /// 1-based byte position in the line.
         column: usize,
     },
     #[error("\"{found}\" is not a weight: wanted a number, 0 or more")]
-    Weight { found: String },
+    InvalidWeight { found: String },
     #[error(
         "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters"
     )]
-    Name { name: String },
+    InvalidName { name: String },
     #[error(
         "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} bytes of text on one line, the first neither '.' nor '-'"
     )]
-    Label { name: String },
+    InvalidLabel { name: String },
     #[error("{name} is the name of line {first_line} already; names are unique")]
-    NameTwice { name: String, first_line: u64 },
+    DuplicateName { name: String, first_line: u64 },
     #[error("{name} has no cells; a line is: name cells [cores] [arguments]")]
     NoCells { name: String },
     #[error("{name} (column {column}): its cells are negative: \"{cells}\"")]
@@ -62,7 +62,7 @@ pub enum ListProblem {
         cells: String,
     },
     #[error("{name} (column {column}): its cells are not a whole number: \"{cells}\"")]
-    CellsNumber {
+    CellsNotInteger {
         name: String,
         /// 1-based byte position in the line.
         column: usize,
@@ -102,21 +102,21 @@ pub enum ListProblem {
     #[error(
         "this looks like a header; a plain list has none, or \"name cells cores arguments\": save it as CSV"
     )]
-    Header,
+    UnexpectedHeader,
     /// Values in a column whose name is empty.
     #[error("\"{value}\" is in a column without a name")]
-    Nameless { value: String },
+    UnnamedColumn { value: String },
     /// Two columns that result in the same environment variable.
     #[error("the columns {one} and {other} are both {variable}: rename one")]
-    SameVariable { one: String, other: String, variable: String },
+    VariableClash { one: String, other: String, variable: String },
     /// A key that the first object does not have.
     #[error("\"{column}\" is not in the first object; all must have the same keys")]
-    LateColumn { column: String },
+    UnexpectedKey { column: String },
     /// `--columns` renames a column that does not exist.
     #[error("--columns: the header has no column {column}")]
-    NoColumn { column: String },
+    MissingColumn { column: String },
     #[error("the column {column} is there twice")]
-    ColumnTwice { column: String },
+    DuplicateColumn { column: String },
     /// A row's field count differs from the header's.
     #[error(
         "the number of fields is {found}, in the header it is {expected}; a field with a comma must be \
@@ -125,22 +125,22 @@ pub enum ListProblem {
     FieldCount { found: usize, expected: usize },
     /// An unclosed quoted field.
     #[error("a quoted field that begins in this line is not closed")]
-    OpenQuote,
+    UnclosedField,
     #[error("{name}: a quote in its args is not closed")]
-    ArgsQuote { name: String },
+    UnclosedQuoteInArgs { name: String },
     #[error(
         "{value} is ambiguous in a table with decimal commas: save the table without thousands separators"
     )]
-    Grouped { value: String },
-    #[error("{name}: \"{value}\" is wrong for {column}: {wanted} is needed")]
-    Value { name: String, column: &'static str, value: String, wanted: &'static str },
+    AmbiguousNumber { value: String },
+    #[error("{name}: \"{value}\" is wrong for {column}: {expected} is needed")]
+    InvalidValue { name: String, column: &'static str, value: String, expected: &'static str },
     /// Text that is not a JSON object.
     #[error("column {column}: {why}")]
-    Json {
+    InvalidJson {
         /// 1-based byte position.
         column: usize,
         why: String,
     },
     #[error("more than {} subtasks", u32::MAX)]
-    TooMany,
+    TooManySubtasks,
 }

@@ -1,39 +1,39 @@
 //! Parses lists of JSON objects whose keys are dc's columns and parameters: one object in each line, objects
 //! over several lines, or an array of objects.
 
-use super::table::{Row, Table};
-use super::{List, ListError, ListProblem, Wishes};
+use super::table::{ListRow, SubtaskListBuilder};
+use super::{ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 use std::fmt;
 
 /// The keys and values of an object, in their order.
-struct Object(Vec<(String, Value)>);
+struct OrderedJsonObject(Vec<(String, Value)>);
 
-impl<'de> Deserialize<'de> for Object {
+impl<'de> Deserialize<'de> for OrderedJsonObject {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Pairs;
-        impl<'de> Visitor<'de> for Pairs {
-            type Value = Object;
+        struct JsonObjectVisitor;
+        impl<'de> Visitor<'de> for JsonObjectVisitor {
+            type Value = OrderedJsonObject;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<OrderedJsonObject, A::Error> {
                 let mut pairs = Vec::new();
                 while let Some(pair) = map.next_entry()? {
                     pairs.push(pair);
                 }
-                Ok(Object(pairs))
+                Ok(OrderedJsonObject(pairs))
             }
         }
-        deserializer.deserialize_map(Pairs)
+        deserializer.deserialize_map(JsonObjectVisitor)
     }
 }
 
-pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
-    let mut table = Table::new(wishes);
+pub(super) fn parse_json(text: &[u8], options: &SubtaskListOptions) -> Result<SubtaskList, SubtaskListError> {
+    let mut table = SubtaskListBuilder::new(options);
     let (mut rest, mut line, mut is_first) = (text, 1, true);
     loop {
         // Skips white space, and the brackets and commas of an array.
@@ -43,17 +43,17 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
         if object.is_empty() {
             return table.finish();
         }
-        let at = |problem| ListError::Line { line, problem };
-        let length = object_bytes(object).map_err(at)?;
+        let at = |problem| SubtaskListError::InvalidLine { line, problem };
+        let length = leading_object_len(object).map_err(at)?;
         let (object, after) = object.split_at(length);
-        add(&mut table, object, line, std::mem::take(&mut is_first).then_some(text)).map_err(at)?;
+        add_object(&mut table, object, line, std::mem::take(&mut is_first).then_some(text)).map_err(at)?;
         line += object.iter().filter(|byte| **byte == b'\n').count() as u64;
         rest = after;
     }
 }
 
 /// The length of the object at the beginning of a text.
-fn object_bytes(text: &[u8]) -> Result<usize, ListProblem> {
+fn leading_object_len(text: &[u8]) -> Result<usize, ListLineError> {
     let (mut depth, mut in_text, mut is_escaped) = (0u32, false, false);
     for (at, byte) in text.iter().enumerate() {
         match (in_text, byte) {
@@ -69,23 +69,28 @@ fn object_bytes(text: &[u8]) -> Result<usize, ListProblem> {
             return if at > 0 {
                 Ok(at + 1)
             } else {
-                Err(json(1, "an object is needed here, such as {\"name\": \"a\", \"cells\": 5}"))
+                Err(json_error(1, "an object is needed here, such as {\"name\": \"a\", \"cells\": 5}"))
             };
         }
     }
-    Err(json(1, "an object that begins here is not closed"))
+    Err(json_error(1, "an object that begins here is not closed"))
 }
 
-fn json(column: usize, why: impl Into<String>) -> ListProblem {
-    ListProblem::Json { column, why: why.into() }
+fn json_error(column: usize, why: impl Into<String>) -> ListLineError {
+    ListLineError::InvalidJson { column, why: why.into() }
 }
 
 /// Adds one object as a row. `all` is the whole input, passed with the first object only.
-fn add(table: &mut Table<'_>, object: &[u8], line: u64, all: Option<&[u8]>) -> Result<(), ListProblem> {
-    let Object(pairs) = serde_json::from_slice(object).map_err(|error| {
-        let said = error.to_string();
-        let why = said.split(" at line ").next().unwrap_or_default();
-        json(error.column(), format!("invalid JSON: {}", why.escape_debug()))
+fn add_object(
+    table: &mut SubtaskListBuilder<'_>,
+    object: &[u8],
+    line: u64,
+    all: Option<&[u8]>,
+) -> Result<(), ListLineError> {
+    let OrderedJsonObject(pairs) = serde_json::from_slice(object).map_err(|error| {
+        let message = error.to_string();
+        let why = message.split(" at line ").next().unwrap_or_default();
+        json_error(error.column(), format!("invalid JSON: {}", why.escape_debug()))
     })?;
     let keys: Vec<&[u8]> = pairs.iter().map(|(key, _)| key.as_bytes()).collect();
     if let Some(all) = all {
@@ -94,24 +99,26 @@ fn add(table: &mut Table<'_>, object: &[u8], line: u64, all: Option<&[u8]>) -> R
         let others = ["cores", "args"].into_iter().chain(has_mem.then_some("mem")).map(str::as_bytes);
         let optional: Vec<&[u8]> =
             others.filter(|known| !keys.iter().any(|key| key.eq_ignore_ascii_case(known))).collect();
-        table.begin(&[keys.clone(), optional].concat())?;
+        table.set_header(&[keys.clone(), optional].concat())?;
     }
     let mut values: Vec<Vec<u8>> = Vec::new();
     let mut args = None;
     for (key, value) in pairs {
-        let at = table.column(key.as_bytes());
-        let at = at.ok_or_else(|| ListProblem::LateColumn { column: key.escape_debug().to_string() })?;
+        let at = table.column_index(key.as_bytes());
+        let at = at.ok_or_else(|| ListLineError::UnexpectedKey { column: key.escape_debug().to_string() })?;
         let text = match value {
             Value::Null => String::new(),
             Value::String(text) => text,
             Value::Number(number) => number.to_string(),
             Value::Bool(value) => value.to_string(),
             Value::Array(items) if key.eq_ignore_ascii_case("args") => {
-                args = Some(items.into_iter().map(|item| try_word(&key, item)).collect::<Result<_, _>>()?);
+                args = Some(
+                    items.into_iter().map(|item| json_to_argument(&key, item)).collect::<Result<_, _>>()?,
+                );
                 continue;
             }
             Value::Array(_) | Value::Object(_) => {
-                return Err(json(1, format!("{} must be a text or a number", key.escape_debug())));
+                return Err(json_error(1, format!("{} must be a text or a number", key.escape_debug())));
             }
         };
         if values.len() <= at {
@@ -122,14 +129,14 @@ fn add(table: &mut Table<'_>, object: &[u8], line: u64, all: Option<&[u8]>) -> R
         }
     }
     let values: Vec<&[u8]> = values.iter().map(Vec::as_slice).collect();
-    table.add(line, Row { values: &values, args })
+    table.add_row(line, ListRow { values: &values, args })
 }
 
 /// Converts a JSON value to an argument.
-fn try_word(key: &str, item: Value) -> Result<Vec<u8>, ListProblem> {
+fn json_to_argument(key: &str, item: Value) -> Result<Vec<u8>, ListLineError> {
     match item {
         Value::String(text) => Ok(text.into_bytes()),
         Value::Number(number) => Ok(number.to_string().into_bytes()),
-        _ => Err(json(1, format!("{key} must be a list of texts and numbers"))),
+        _ => Err(json_error(1, format!("{key} must be a list of texts and numbers"))),
     }
 }

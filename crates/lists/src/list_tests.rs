@@ -3,20 +3,20 @@ use proptest::prelude::*;
 
 fn subtask(name: &str, cells: u64, cores: u32, args: &[&str]) -> Subtask {
     let args = args.iter().collect();
-    Subtask { name: Some(name.into()), args, ..Subtask::plain(cells, cores) }
+    Subtask { name: Some(name.into()), args, ..Subtask::unnamed(cells, cores) }
 }
 
-fn read(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, ListError> {
-    let wishes = Wishes { default_cores, ..Wishes::default() };
-    read_as(Format::Plain, bytes, &wishes).map(|list| list.subtasks)
+fn read(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
+    let options = SubtaskListOptions { default_cores, ..SubtaskListOptions::default() };
+    parse_list(SubtaskListFormat::Plain, bytes, &options).map(|list| list.subtasks)
 }
 
-fn message(bytes: &[u8]) -> String {
+fn error_message(bytes: &[u8]) -> String {
     read(bytes, 1).unwrap_err().to_string()
 }
 
 #[test]
-fn lines_are_read() {
+fn plain_list_parses_names_cells_cores_and_args() {
     let text = b"\xef\xbb\xbf# name cells cores args\r\n\
         \r\n\
         basin-1 1200\r\n\
@@ -25,7 +25,7 @@ fn lines_are_read() {
         d 8 2 3\n\
         e 9 \"3\" 'a b'\"#c\"d'' '' x#y\n\
         f 18446744073709550391 01";
-    let wanted = [
+    let expected = [
         subtask("basin-1", 1200, 2, &[]),
         subtask("basin.2", 0, 4, &["--depth", "12"]),
         subtask("c", 7, 2, &["input.nc", "3"]),
@@ -33,7 +33,7 @@ fn lines_are_read() {
         subtask("e", 9, 2, &["3", "a b#cd", "", "x#y"]),
         subtask("f", 18_446_744_073_709_550_391, 1, &[]),
     ];
-    assert_eq!(read(text, 2).unwrap(), wanted);
+    assert_eq!(read(text, 2).unwrap(), expected);
     assert_eq!(read(b"a 1", 0).unwrap(), [subtask("a", 1, 1, &[])]);
     assert_eq!(read(b"Name Cells\ra 1\r", 1).unwrap(), [subtask("a", 1, 1, &[])]);
     let gap = read(b"a\t5\t2\t7\nb\t5\t\t7\n", 1).unwrap();
@@ -46,14 +46,14 @@ fn lines_are_read() {
 }
 
 #[test]
-fn arguments_are_bytes() {
+fn arguments_may_be_arbitrary_bytes() {
     let list = read(b"a 1 \xff\xfe 'it says \"so\"' back\\slash", 1).unwrap();
-    let wanted: [&[u8]; 3] = [b"\xff\xfe", b"it says \"so\"", b"back\\slash"];
-    assert_eq!(list[0].args.iter().collect::<Vec<_>>(), wanted);
+    let expected: [&[u8]; 3] = [b"\xff\xfe", b"it says \"so\"", b"back\\slash"];
+    assert_eq!(list[0].args.iter().collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn every_fault_has_its_own_message() {
+fn each_list_error_has_its_own_message() {
     let long = "x".repeat(65);
     let longer = "y".repeat(1000);
     let not_a_name = "is not a name: 1 to 64 of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters";
@@ -108,22 +108,22 @@ fn every_fault_has_its_own_message() {
             "line 1: a (column 5): \"4294967296\" is not a number of cores (quote an argument that is a number)".into(),
         ),
     ];
-    for (text, wanted) in cases {
-        assert_eq!(message(text.as_bytes()), wanted, "{text:?}");
+    for (text, expected) in cases {
+        assert_eq!(error_message(text.as_bytes()), expected, "{text:?}");
     }
 }
 
 #[test]
-fn names_are_safe_everywhere() {
-    assert!(is_name(b"a") && is_name(b"_-.9") && is_name(&[b'z'; 64]));
+fn name_check_rejects_unsafe_characters() {
+    assert!(is_valid_name(b"a") && is_valid_name(b"_-.9") && is_valid_name(&[b'z'; 64]));
     for bad in [b"".as_slice(), b".", b"..", b".a", b"-a", b"a/b", b"a b", b"\xc3\xa4", b"a\n", &[b'z'; 65]] {
-        assert!(!is_name(bad), "{}", bad.escape_ascii());
+        assert!(!is_valid_name(bad), "{}", bad.escape_ascii());
     }
 }
 
 proptest! {
     #[test]
-    fn reads_what_was_quoted(
+    fn quoted_arguments_round_trip(
         lines in prop::collection::btree_map("[A-Za-z0-9_][A-Za-z0-9._-]{0,20}", (
             0u64..1 << 40,
             1u32..100,
@@ -131,19 +131,19 @@ proptest! {
         ), 1..20),
     ) {
         let mut text = String::new();
-        let mut wanted = Vec::new();
+        let mut expected = Vec::new();
         for (name, (cells, cores, args)) in &lines {
             let quoted: String = args.iter().map(|arg| format!(" '{arg}'")).collect();
             text += &format!("{name} {cells}\t{cores}{quoted}\n");
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
-            wanted.push(subtask(name, *cells, *cores, &args));
+            expected.push(subtask(name, *cells, *cores, &args));
         }
-        prop_assert_eq!(read(text.as_bytes(), 1).unwrap(), wanted);
+        prop_assert_eq!(read(text.as_bytes(), 1).unwrap(), expected);
     }
 
     /// Arbitrary input yields a list or an error without control characters, never a panic.
     #[test]
-    fn no_bytes_make_it_panic(bytes in prop::collection::vec(prop_oneof![
+    fn plain_parser_never_panics(bytes in prop::collection::vec(prop_oneof![
         prop::sample::select(b"a1 \t\n\r#'\"-0".as_slice()), any::<u8>(),
     ], 0..80)) {
         match read(&bytes, 1) {

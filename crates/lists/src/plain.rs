@@ -5,30 +5,35 @@
 //! are no escapes and no variables. The third field is the number of cores if it consists of unquoted digits:
 //! an argument like that must be quoted, or follow the cores.
 
-use super::commands::are_commands;
-use super::table::{Table, known, try_name};
-use super::{List, ListError, ListProblem, Wishes, is_name, shown};
+use super::commands::looks_like_commands;
+use super::table::{SubtaskListBuilder, builtin_column, parse_name};
+use super::{
+    ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, is_valid_name,
+};
 use dc_model::Subtask;
 
-pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
-    let mut table = Table::new(wishes);
-    let gaps = has_gaps(text);
+pub(super) fn parse_plain(
+    text: &[u8],
+    options: &SubtaskListOptions,
+) -> Result<SubtaskList, SubtaskListError> {
+    let mut table = SubtaskListBuilder::new(options);
+    let allow_empty_fields = has_empty_tab_fields(text);
     let mut is_first = true;
     for (line, text_of_line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
         let row = text_of_line.strip_suffix(b"\r").unwrap_or(text_of_line);
-        let at = |problem| match are_commands(text) {
-            true => ListError::Commands { line, problem },
-            false => ListError::Line { line, problem },
+        let at = |problem| match looks_like_commands(text) {
+            true => SubtaskListError::LooksLikeCommands { line, problem },
+            false => SubtaskListError::InvalidLine { line, problem },
         };
         if row.iter().all(|byte| is_blank(*byte)) || row.trim_ascii_start().starts_with(b"#") {
             continue;
         }
         if std::mem::take(&mut is_first)
-            && is_header(row).map_err(|problem| ListError::Line { line, problem })?
+            && is_header(row).map_err(|problem| SubtaskListError::InvalidLine { line, problem })?
         {
             continue;
         }
-        if let Some(subtask) = subtask(row, wishes, gaps).map_err(at)? {
+        if let Some(subtask) = subtask(row, options, allow_empty_fields).map_err(at)? {
             table.push(line, subtask).map_err(at)?;
         }
     }
@@ -36,19 +41,19 @@ pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
 }
 
 /// Whether the first line is a header, with the columns in the order of a plain list.
-fn is_header(text: &[u8]) -> Result<bool, ListProblem> {
+fn is_header(text: &[u8]) -> Result<bool, ListLineError> {
     let fields = text.split(|byte| is_blank(*byte)).filter(|field| !field.is_empty());
-    let columns: Vec<_> = fields.take(2).map(known).collect();
+    let columns: Vec<_> = fields.take(2).map(builtin_column).collect();
     match &columns[..] {
         [Some("name"), Some("cells")] => Ok(true),
-        [Some(_), Some(_)] => Err(ListProblem::Header),
+        [Some(_), Some(_)] => Err(ListLineError::UnexpectedHeader),
         _ => Ok(false),
     }
 }
 
 /// Whether columns are separated by single tabs, so that two tabs enclose an empty field: all lines have the
 /// same number of tabs, and a column is empty in some but not all lines.
-fn has_gaps(text: &[u8]) -> bool {
+fn has_empty_tab_fields(text: &[u8]) -> bool {
     if !text.windows(2).any(|pair| pair == b"\t\t") {
         return false;
     }
@@ -66,29 +71,34 @@ fn has_gaps(text: &[u8]) -> bool {
 }
 
 /// Parses the subtask on a line, if there is one. With `allow_empty_fields`, two tabs enclose an empty field.
-fn subtask(text: &[u8], wishes: &Wishes, gaps: bool) -> Result<Option<Subtask>, ListProblem> {
+fn subtask(
+    text: &[u8],
+    options: &SubtaskListOptions,
+    allow_empty_fields: bool,
+) -> Result<Option<Subtask>, ListLineError> {
     if let Some(at) = text.iter().position(|byte| *byte == 0) {
-        return Err(ListProblem::Nul { column: at + 1 });
+        return Err(ListLineError::NulByte { column: at + 1 });
     }
-    let is_empty =
-        |column: usize| gaps && text.split(|byte| *byte == b'\t').nth(column).is_some_and(<[u8]>::is_empty);
-    let mut fields = Fields::new(text);
+    let is_empty = |column: usize| {
+        allow_empty_fields && text.split(|byte| *byte == b'\t').nth(column).is_some_and(<[u8]>::is_empty)
+    };
+    let mut fields = FieldTokenizer::new(text);
     let Some(name) = fields.try_next()? else { return Ok(None) };
     let is_quoted = matches!(name.raw.first(), Some(b'"' | b'\''));
     // Letters of other alphabets need no quotes.
     let ascii: Vec<u8> = name.raw.iter().map(|byte| if byte.is_ascii() { *byte } else { b'_' }).collect();
-    if !is_quoted && !is_name(&ascii) {
-        return Err(ListProblem::Name { name: shown(name.raw) });
+    if !is_quoted && !is_valid_name(&ascii) {
+        return Err(ListLineError::InvalidName { name: escape_for_message(name.raw) });
     }
-    let name = try_name(&name.value)?;
+    let name = parse_name(&name.value)?;
     let Some(cells) = fields.try_next()?.filter(|_| !is_empty(1)) else {
-        return Err(ListProblem::NoCells { name });
+        return Err(ListLineError::NoCells { name });
     };
-    let mut subtask = Subtask::plain(try_cells(&name, &cells)?, wishes.default_cores.max(1));
+    let mut subtask = Subtask::unnamed(parse_cells(&name, &cells)?, options.default_cores.max(1));
     let mut args = Vec::new();
     if let Some(third) = fields.try_next()? {
         match is_number(third.raw) && !is_empty(2) {
-            true => subtask.cores = try_cores(&name, &third)?,
+            true => subtask.cores = parse_cores(&name, &third)?,
             false => args.push(third.value),
         }
     }
@@ -100,28 +110,30 @@ fn subtask(text: &[u8], wishes: &Wishes, gaps: bool) -> Result<Option<Subtask>, 
     Ok(Some(subtask))
 }
 
-fn try_cells(name: &str, field: &Field<'_>) -> Result<u64, ListProblem> {
-    let (name, column, cells) = (name.to_owned(), field.column, shown(field.raw));
+fn parse_cells(name: &str, field: &PlainListField<'_>) -> Result<u64, ListLineError> {
+    let (name, column, cells) = (name.to_owned(), field.column, escape_for_message(field.raw));
     let negative = field.raw.strip_prefix(b"-").is_some_and(is_number);
-    match (is_number(field.raw), number(field.raw)) {
+    match (is_number(field.raw), parse_digits(field.raw)) {
         (true, Some(cells)) => Ok(cells),
-        (true, None) => Err(ListProblem::CellsOverflow { name, column, cells }),
-        (false, _) if negative => Err(ListProblem::CellsNegative { name, column, cells }),
-        (false, _) => whole(field.raw).ok_or(ListProblem::CellsNumber { name, column, cells }),
+        (true, None) => Err(ListLineError::CellsOverflow { name, column, cells }),
+        (false, _) if negative => Err(ListLineError::CellsNegative { name, column, cells }),
+        (false, _) => {
+            parse_integral_float(field.raw).ok_or(ListLineError::CellsNotInteger { name, column, cells })
+        }
     }
 }
 
-fn try_cores(name: &str, field: &Field<'_>) -> Result<u32, ListProblem> {
+fn parse_cores(name: &str, field: &PlainListField<'_>) -> Result<u32, ListLineError> {
     let (name, column) = (name.to_owned(), field.column);
-    match number(field.raw).map(u32::try_from) {
-        Some(Ok(0)) => Err(ListProblem::NoCores { name, column }),
+    match parse_digits(field.raw).map(u32::try_from) {
+        Some(Ok(0)) => Err(ListLineError::NoCores { name, column }),
         Some(Ok(cores)) => Ok(cores),
-        _ => Err(ListProblem::CoresOverflow { name, column, cores: shown(field.raw) }),
+        _ => Err(ListLineError::CoresOverflow { name, column, cores: escape_for_message(field.raw) }),
     }
 }
 
 /// Parses an integer written as a float: 40310.0 or 4.031e+04. Rejects 40.000, where the point may separate thousands.
-pub(super) fn whole(text: &[u8]) -> Option<u64> {
+pub(super) fn parse_integral_float(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let is_grouped = text.strip_suffix(".000").is_some_and(|high| high.len() <= 3 && !high.starts_with('0'));
     let value: f64 = text.parse().ok().filter(|_| text.contains('.') || text.contains(['e', 'E']))?;
@@ -133,13 +145,13 @@ pub(super) fn is_number(text: &[u8]) -> bool {
 }
 
 /// Parses digits; `None` if the number is too large.
-pub(super) fn number(digits: &[u8]) -> Option<u64> {
+pub(super) fn parse_digits(digits: &[u8]) -> Option<u64> {
     let digit =
         |value: u64, digit: &u8| value.checked_mul(10)?.checked_add(u64::from(digit.wrapping_sub(b'0')));
     digits.iter().try_fold(0, digit)
 }
 
-pub(super) struct Field<'a> {
+pub(super) struct PlainListField<'a> {
     /// The field as written, including quotes.
     pub raw: &'a [u8],
     pub value: Vec<u8>,
@@ -147,56 +159,56 @@ pub(super) struct Field<'a> {
     column: usize,
 }
 
-pub(super) struct Fields<'a> {
+pub(super) struct FieldTokenizer<'a> {
     text: &'a [u8],
-    at: usize,
+    offset: usize,
     /// Whether a `#` starts a comment.
-    comments: bool,
+    allows_comments: bool,
 }
 
 pub(super) fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t')
 }
 
-impl<'a> Fields<'a> {
+impl<'a> FieldTokenizer<'a> {
     /// Tokenizes a line of a list, up to a comment.
     pub fn new(text: &'a [u8]) -> Self {
-        Self { text, at: 0, comments: true }
+        Self { text, offset: 0, allows_comments: true }
     }
 
     /// Tokenizes an `args` field, in which `#` has no special meaning.
-    pub fn of_args(text: &'a [u8]) -> Self {
-        Self { text, at: 0, comments: false }
+    pub fn for_args(text: &'a [u8]) -> Self {
+        Self { text, offset: 0, allows_comments: false }
     }
 
     fn peek(&self) -> Option<u8> {
-        self.text.get(self.at).copied()
+        self.text.get(self.offset).copied()
     }
 
     /// Returns the next field; `None` at the end of the line or at a comment.
-    pub fn try_next(&mut self) -> Result<Option<Field<'a>>, ListProblem> {
+    pub fn try_next(&mut self) -> Result<Option<PlainListField<'a>>, ListLineError> {
         while self.peek().is_some_and(is_blank) {
-            self.at += 1;
+            self.offset += 1;
         }
-        let start = self.at;
-        if self.peek().is_none_or(|byte| self.comments && byte == b'#') {
+        let start = self.offset;
+        if self.peek().is_none_or(|byte| self.allows_comments && byte == b'#') {
             return Ok(None);
         }
         let mut value = Vec::new();
         while let Some(byte) = self.peek().filter(|byte| !is_blank(*byte)) {
-            self.at += 1;
+            self.offset += 1;
             if !matches!(byte, b'"' | b'\'') {
                 value.push(byte);
                 continue;
             }
-            let quoted = self.text.get(self.at..).unwrap_or_default();
+            let quoted = self.text.get(self.offset..).unwrap_or_default();
             let Some(length) = quoted.iter().position(|end| *end == byte) else {
-                return Err(ListProblem::Quote { column: self.at });
+                return Err(ListLineError::UnclosedQuote { column: self.offset });
             };
             value.extend(quoted.iter().take(length));
-            self.at += length + 1;
+            self.offset += length + 1;
         }
-        let raw = self.text.get(start..self.at).unwrap_or_default();
-        Ok(Some(Field { raw, value, column: start + 1 }))
+        let raw = self.text.get(start..self.offset).unwrap_or_default();
+        Ok(Some(PlainListField { raw, value, column: start + 1 }))
     }
 }

@@ -1,49 +1,53 @@
 //! Tables of subtasks: every column, every error with its line, and the detection of the format by name and
 //! content.
 
-use crate::{Format, List, Wishes, read_as};
+use crate::{SubtaskList, SubtaskListFormat, SubtaskListOptions, parse_list};
 use dc_model::Subtask;
 use proptest::prelude::*;
 
-fn list(format: Format, text: &str) -> Result<List, String> {
-    read_as(format, text.as_bytes(), &Wishes { default_cores: 2, ..Wishes::default() })
-        .map_err(|e| e.to_string())
+fn list(format: SubtaskListFormat, text: &str) -> Result<SubtaskList, String> {
+    parse_list(
+        format,
+        text.as_bytes(),
+        &SubtaskListOptions { default_cores: 2, ..SubtaskListOptions::default() },
+    )
+    .map_err(|e| e.to_string())
 }
 
 fn csv(text: &str) -> Result<Vec<Subtask>, String> {
-    list(Format::Csv, text).map(|list| list.subtasks)
+    list(SubtaskListFormat::Csv, text).map(|list| list.subtasks)
 }
 
 fn json(text: &str) -> Result<Vec<Subtask>, String> {
-    list(Format::JsonLines, text).map(|list| list.subtasks)
+    list(SubtaskListFormat::JsonLines, text).map(|list| list.subtasks)
 }
 
 fn subtask(name: &str, cells: u64, cores: u32, mem_bytes: u64, args: &[&str]) -> Subtask {
     let args = args.iter().map(|arg| arg.as_bytes().to_vec()).collect();
-    Subtask { name: Some(name.into()), mem_bytes, args, ..Subtask::plain(cells, cores) }
+    Subtask { name: Some(name.into()), mem_bytes, args, ..Subtask::unnamed(cells, cores) }
 }
 
 #[test]
-fn the_same_list_in_three_spellings() {
-    let wanted = vec![
+fn csv_json_and_plain_lists_are_equivalent() {
+    let expected = vec![
         subtask("north", 40_310, 3, 4 << 30, &["\0DC_PARAM_MEM=4G", "--lat", "60 90", "#", ""]),
         subtask("isle", 0, 2, 0, &["\0DC_PARAM_MEM="]),
         subtask("south", 88_112, 2, 512 << 20, &["\0DC_PARAM_MEM=512", "a,b", "c\"d"]),
     ];
     let table = "\u{feff}# a remark, \"open\r\n args , cells,name,cores,mem\r\n--lat '60 90' # ''\
                  ,40310,north,3,4G\r\n\r\n,0,isle,,\n\"\"\"a,b\"\" 'c\"\"d'\", 88112 ,south,,512";
-    assert_eq!(csv(table).unwrap(), wanted);
+    assert_eq!(csv(table).unwrap(), expected);
     let lines = "\u{feff}\n{\"name\": \"north\", \"cells\": 40310, \"cores\": 3, \"mem\": \"4G\", \
                  \"args\": [\"--lat\", \"60 90\", \"#\", \"\"]}\r\n  {\"cells\":0,\"name\":\"isle\",\"mem\":null}\n\n\
                  {\"name\": \"south\", \"mem\": 512, \"cells\": 88112, \"args\": [\"a,b\", \"c\\\"d\"]}";
-    assert_eq!(json(lines).unwrap(), wanted);
+    assert_eq!(json(lines).unwrap(), expected);
     let plain = "north 40310 3 --lat '60 90' '#' ''\nisle 0\nsouth 88112 a,b 'c\"d'";
-    let mut plain = list(Format::Plain, plain).unwrap().subtasks;
-    for (subtask, wanted) in plain.iter_mut().zip(&wanted) {
-        subtask.mem_bytes = wanted.mem_bytes;
-        subtask.args = wanted.args.iter().take(1).chain(subtask.args.iter()).collect();
+    let mut plain = list(SubtaskListFormat::Plain, plain).unwrap().subtasks;
+    for (subtask, expected) in plain.iter_mut().zip(&expected) {
+        subtask.mem_bytes = expected.mem_bytes;
+        subtask.args = expected.args.iter().take(1).chain(subtask.args.iter()).collect();
     }
-    assert_eq!(plain, wanted);
+    assert_eq!(plain, expected);
     // A field over several lines, and a quote within a field.
     assert_eq!(
         csv("name,cells,args\na,1,\"x\ny\"\n-b\"c,1,").unwrap_err(),
@@ -52,9 +56,9 @@ fn the_same_list_in_three_spellings() {
 }
 
 #[test]
-fn every_fault_of_a_table_names_its_line() {
+fn table_errors_name_their_line() {
     let name = "is not a name: 1 to 64 bytes of text on one line, the first neither '.' nor '-'";
-    for (text, wanted) in [
+    for (text, expected) in [
         ("", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         ("name,cells\n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         (
@@ -96,10 +100,10 @@ fn every_fault_of_a_table_names_its_line() {
             "line 3: with b the cells of all subtasks are above 18446744073709551615",
         ),
     ] {
-        assert_eq!(csv(text).unwrap_err(), wanted, "{text:?}");
+        assert_eq!(csv(text).unwrap_err(), expected, "{text:?}");
     }
     assert_eq!(csv("name,cells\n../x,1").unwrap_err(), format!("line 2: \"../x\" {name}"));
-    for (text, wanted) in [
+    for (text, expected) in [
         (" \n", "the list has no subtasks; a line is: name cells [cores] [arguments]"),
         (
             "{\"name\":\"a\",\"cells\":1}\n{\"name\":\"b\",\"cells\":1,\"cpus\":2}",
@@ -127,7 +131,7 @@ fn every_fault_of_a_table_names_its_line() {
             "line 1: a: \"\\x00\" is wrong for args: text without a NUL byte is needed",
         ),
     ] {
-        assert_eq!(json(text).unwrap_err(), wanted, "{text:?}");
+        assert_eq!(json(text).unwrap_err(), expected, "{text:?}");
     }
     assert_eq!(
         json("{\"name\":\"\\u001b[2J\",\"cells\":1}").unwrap_err(),
@@ -136,8 +140,8 @@ fn every_fault_of_a_table_names_its_line() {
 }
 
 #[test]
-fn tables_are_the_same_however_programs_save_them() {
-    let wanted = csv("name,cells\nnorth,40310\nsouth,88112\n").unwrap();
+fn table_dialects_parse_identically() {
+    let expected = csv("name,cells\nnorth,40310\nsouth,88112\n").unwrap();
     for table in [
         "sep=;\r\nname;cells\r\nnorth;40310\r\nsouth;88112\r\n",
         "name;cells\nnorth;40310,0\nsouth;88112,00\n",
@@ -150,24 +154,25 @@ fn tables_are_the_same_however_programs_save_them() {
         "#name,cells\nnorth,40310\n   \nsouth,88112\n",
         "cells,name\r40310,north\r88112,south\r",
     ] {
-        assert_eq!(csv(table).as_ref(), Ok(&wanted), "{table:?}");
+        assert_eq!(csv(table).as_ref(), Ok(&expected), "{table:?}");
     }
     for table in [
         "[{\"name\":\"north\",\"cells\":40310},{\"name\":\"south\",\"cells\":88112}]",
         "{\n  \"name\": \"north\",\n  \"cells\": \"40310\"\n}\n{\"cells\":88112.0,\"name\":\"south\",\"args\":\"\"}\n",
     ] {
-        assert_eq!(json(table).as_ref(), Ok(&wanted), "{table:?}");
+        assert_eq!(json(table).as_ref(), Ok(&expected), "{table:?}");
     }
 }
 
 #[test]
-fn columns_that_mean_nothing_here_are_parameters() {
+fn unknown_columns_become_parameters() {
     let kernel =
         ["./sim", "--fast", "--eta={eta}", "{x}", "{Run no}"].map(|word| word.as_bytes().to_vec()).to_vec();
-    let wishes = Wishes { default_cores: 1, kernel, columns: vec![("cells".into(), "size".into())] };
+    let options =
+        SubtaskListOptions { default_cores: 1, kernel, columns: vec![("cells".into(), "size".into())] };
     let table = "eta,Run no,size,args\n0.5,1,1.5,-v\n,2,0.0001,\n";
-    let list = read_as(Format::Csv, table.as_bytes(), &wishes).unwrap();
-    assert_eq!(list.shared_words, 2);
+    let list = parse_list(SubtaskListFormat::Csv, table.as_bytes(), &options).unwrap();
+    assert_eq!(list.shared_word_count, 2);
     let words =
         |at: usize| list.subtasks[at].args.to_vec().into_iter().map(|word| String::from_utf8(word).unwrap());
     let first: Vec<_> = words(0).collect();
@@ -182,54 +187,54 @@ fn columns_that_mean_nothing_here_are_parameters() {
     assert_eq!(list.notes[0], "columns taken as parameters: eta, Run no");
     assert!(list.notes[1].starts_with("{x} is no column"), "{:?}", list.notes);
     assert!(list.notes[2].contains("fractions"), "{:?}", list.notes);
-    let wishes = Wishes { columns: vec![("cells".into(), "n".into())], ..wishes };
-    let error = read_as(Format::Csv, table.as_bytes(), &wishes).unwrap_err().to_string();
+    let options = SubtaskListOptions { columns: vec![("cells".into(), "n".into())], ..options };
+    let error = parse_list(SubtaskListFormat::Csv, table.as_bytes(), &options).unwrap_err().to_string();
     assert_eq!(error, "line 1: --columns: the header has no column n");
 }
 
 #[test]
-fn a_sum_below_the_table_is_told() {
-    let list = list(Format::Csv, "name,cells\na,1\nTotal,1\n").unwrap();
+fn total_row_causes_warning() {
+    let list = list(SubtaskListFormat::Csv, "name,cells\na,1\nTotal,1\n").unwrap();
     assert_eq!(list.notes, ["the last row, Total, is run as a subtask: take it out if it is a sum"]);
 }
 
 #[test]
-fn the_format_is_told_by_name_and_else_by_content() {
-    for (extension, text, wanted) in [
-        (Some("csv"), "a 1", Format::Csv),
-        (Some("CSV"), "", Format::Csv),
-        (Some("jsonl"), "", Format::JsonLines),
-        (Some("ndjson"), "", Format::JsonLines),
-        (Some("json"), "", Format::JsonLines),
-        (Some("txt"), "a 1", Format::Plain),
-        (None, "", Format::Plain),
-        (None, "\u{feff}\n {\"name\"", Format::JsonLines),
-        (None, "[", Format::JsonLines),
-        (None, "# x,y\n\nname,cells\n", Format::Csv),
-        (None, "cells, name\n", Format::Csv),
-        (None, "a 1 x,y\nb,c", Format::Plain),
-        (None, "Name;Cells\n", Format::Csv),
-        (None, "eta\tcells\tname\n", Format::Csv),
+fn format_is_detected_by_extension_then_content() {
+    for (extension, text, expected) in [
+        (Some("csv"), "a 1", SubtaskListFormat::Csv),
+        (Some("CSV"), "", SubtaskListFormat::Csv),
+        (Some("jsonl"), "", SubtaskListFormat::JsonLines),
+        (Some("ndjson"), "", SubtaskListFormat::JsonLines),
+        (Some("json"), "", SubtaskListFormat::JsonLines),
+        (Some("txt"), "a 1", SubtaskListFormat::Plain),
+        (None, "", SubtaskListFormat::Plain),
+        (None, "\u{feff}\n {\"name\"", SubtaskListFormat::JsonLines),
+        (None, "[", SubtaskListFormat::JsonLines),
+        (None, "# x,y\n\nname,cells\n", SubtaskListFormat::Csv),
+        (None, "cells, name\n", SubtaskListFormat::Csv),
+        (None, "a 1 x,y\nb,c", SubtaskListFormat::Plain),
+        (None, "Name;Cells\n", SubtaskListFormat::Csv),
+        (None, "eta\tcells\tname\n", SubtaskListFormat::Csv),
     ] {
-        assert_eq!(Format::of(extension, text.as_bytes()), wanted, "{extension:?} {text:?}");
+        assert_eq!(SubtaskListFormat::detect(extension, text.as_bytes()), expected, "{extension:?} {text:?}");
     }
 }
 
 proptest! {
     /// Arbitrary input yields a list or an error, never a panic.
     #[test]
-    fn no_bytes_make_it_panic(head in 0usize..4, tail in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn list_parsers_never_panic(head in 0usize..4, tail in prop::collection::vec(any::<u8>(), 0..80)) {
         let heads: [&[u8]; 4] = [b"name,cells,args\n", b"{\"name\":\"a\",", b"", b"name,cells\n\""];
         let bytes = [heads[head], &tail].concat();
-        for format in [Format::Plain, Format::Csv, Format::JsonLines, Format::of(None, &bytes)] {
+        for format in [SubtaskListFormat::Plain, SubtaskListFormat::Csv, SubtaskListFormat::JsonLines, SubtaskListFormat::detect(None, &bytes)] {
             let kernel = vec![b"k".to_vec(), b"{name}{".to_vec()];
-            let _ = read_as(format, &bytes, &Wishes { kernel, ..Wishes::default() });
+            let _ = parse_list(format, &bytes, &SubtaskListOptions { kernel, ..SubtaskListOptions::default() });
         }
     }
 }
 
 #[test]
-fn thousands_separators_are_never_misread_in_silence() {
+fn thousands_separators_cause_error_or_warning() {
     for table in [
         "cells;eta\n40.310;0,5\n",
         "cells;eta\n4;1.200,5\n",
@@ -239,7 +244,9 @@ fn thousands_separators_are_never_misread_in_silence() {
         let error = csv(table).unwrap_err();
         assert!(error.contains("line 2") && error.contains("thousands"), "{table}: {error}");
     }
-    let warns = |table| list(Format::Csv, table).unwrap().notes.iter().any(|note| note.contains("thousands"));
+    let warns = |table| {
+        list(SubtaskListFormat::Csv, table).unwrap().notes.iter().any(|note| note.contains("thousands"))
+    };
     assert!(warns("cells;eta\n40.310;1\n"));
     assert!(!warns("cells;eta\n4;1.125\n5;0.125\n"));
 }

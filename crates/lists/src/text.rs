@@ -5,7 +5,7 @@ use std::borrow::Cow;
 /// Returns the text in UTF-8 or an older code page, with lines that end in a line feed, perhaps after a
 /// carriage return.
 #[must_use]
-pub fn plain(bytes: &[u8]) -> Cow<'_, [u8]> {
+pub fn normalize_text(bytes: &[u8]) -> Cow<'_, [u8]> {
     let text = match bytes {
         [0xef, 0xbb, 0xbf, text @ ..] => Cow::Borrowed(text),
         [0xff, 0xfe, text @ ..] => Cow::Owned(from_utf16(text, u16::from_le_bytes)),
@@ -17,8 +17,8 @@ pub fn plain(bytes: &[u8]) -> Cow<'_, [u8]> {
     };
     // Carriage returns are line ends only if there are no line feeds; otherwise they may be part of a table's
     // field.
-    let has_own_ends = text.contains(&b'\r') && !text.contains(&b'\n');
-    if !has_own_ends {
+    let has_cr_line_ends = text.contains(&b'\r') && !text.contains(&b'\n');
+    if !has_cr_line_ends {
         return text;
     }
     text.iter().map(|byte| if *byte == b'\r' { b'\n' } else { *byte }).collect::<Vec<_>>().into()
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_the_same_however_it_was_saved() {
+    fn encodings_and_line_ends_are_normalized() {
         let text = "name,cells\nKüste,5\n";
         let le: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let be: Vec<u8> = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -48,9 +48,9 @@ mod tests {
             be,
             text.replace('\n', "\r").into_bytes(),
         ] {
-            assert_eq!(plain(&saved), text.as_bytes(), "{saved:?}");
+            assert_eq!(normalize_text(&saved), text.as_bytes(), "{saved:?}");
         }
-        assert_eq!(&plain(b"a\r\nb\rc\n")[..], b"a\r\nb\rc\n");
-        assert_eq!(&plain(b"\xff\xfea")[..], b"");
+        assert_eq!(&normalize_text(b"a\r\nb\rc\n")[..], b"a\r\nb\rc\n");
+        assert_eq!(&normalize_text(b"\xff\xfea")[..], b"");
     }
 }

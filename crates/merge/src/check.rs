@@ -1,6 +1,6 @@
 //! Checks a merged grid whose kernel wrote each cell's own index: exact, cell by cell.
 
-use crate::fill::{Fill, FillError, fill_bytes};
+use crate::fill::{FillValue, FillValueError, fill_bytes};
 use crate::npy::{NpyError, NpyReader};
 use crate::{Dtype, value};
 use dc_domain::Domain;
@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// Why a grid is not a correct grid of indices.
 #[derive(Debug, Error)]
-pub enum CheckError {
+pub enum IndexCheckError {
     /// The file is no valid grid.
     #[error(transparent)]
     Npy(#[from] NpyError),
@@ -18,7 +18,7 @@ pub enum CheckError {
     Shape { nx: u64, ny: u64, domain_nx: u32, domain_ny: u32 },
     /// The grid's type cannot hold the fill value.
     #[error(transparent)]
-    Fill(#[from] FillError),
+    Fill(#[from] FillValueError),
     /// The type cannot represent all indices exactly.
     #[error("is of type {0}, which cannot hold every index of the domain")]
     Type(Dtype),
@@ -29,7 +29,7 @@ pub enum CheckError {
 
 /// The cell counts of a correct grid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct IndexReport {
+pub struct IndexCheckReport {
     /// Cells that hold their own index.
     pub effective: u64,
     /// Cells that hold the fill value.
@@ -40,20 +40,24 @@ pub struct IndexReport {
 ///
 /// # Errors
 /// How many cells are wrong, and the first of them; or what is wrong with the grid as a whole.
-pub fn check_index(grid: impl Read, domain: &Domain, fill: Option<&Fill>) -> Result<IndexReport, CheckError> {
+pub fn check_index(
+    grid: impl Read,
+    domain: &Domain,
+    fill: Option<&FillValue>,
+) -> Result<IndexCheckReport, IndexCheckError> {
     let mut grid = NpyReader::try_new(grid)?;
     let dtype = grid.dtype();
     let (nx, ny) = (domain.nx(), domain.ny());
     if (grid.nx(), grid.ny()) != (nx.into(), ny.into()) {
-        return Err(CheckError::Shape { nx: grid.nx(), ny: grid.ny(), domain_nx: nx, domain_ny: ny });
+        return Err(IndexCheckError::Shape { nx: grid.nx(), ny: grid.ny(), domain_nx: nx, domain_ny: ny });
     }
     let fill = fill_bytes(fill, dtype)?;
     let last = i128::from(nx) * i128::from(ny) - 1;
-    if !value::holds_all_up_to(dtype, last) {
-        return Err(CheckError::Type(dtype));
+    if !value::can_represent_all_up_to(dtype, last) {
+        return Err(IndexCheckError::Type(dtype));
     }
     let nan_fill = value::to_f64(dtype, &fill).is_nan();
-    let mut report = IndexReport { effective: 0, filled: 0 };
+    let mut report = IndexCheckReport { effective: 0, filled: 0 };
     let mut wrong: Option<(u64, u32, u32, f64, f64)> = None;
     let mut row = Vec::new();
     for y in 0..ny {
@@ -63,7 +67,7 @@ pub fn check_index(grid: impl Read, domain: &Domain, fill: Option<&Fill>) -> Res
         {
             let index = i128::from(y) * i128::from(nx) + i128::from(x);
             let (right, count) = if effective {
-                (value::exact(dtype, index) == Some(value::padded(found)), &mut report.effective)
+                (value::encode_exact(dtype, index) == Some(value::padded(found)), &mut report.effective)
             } else {
                 // Any NaN matches, whatever its bits.
                 let nan = nan_fill && value::to_f64(dtype, found).is_nan();
@@ -80,6 +84,6 @@ pub fn check_index(grid: impl Read, domain: &Domain, fill: Option<&Fill>) -> Res
     grid.read_row(&mut row)?;
     match wrong {
         None => Ok(report),
-        Some((count, x, y, found, expected)) => Err(CheckError::Wrong { count, x, y, found, expected }),
+        Some((count, x, y, found, expected)) => Err(IndexCheckError::Wrong { count, x, y, found, expected }),
     }
 }

@@ -1,8 +1,8 @@
 //! Merges results by concatenating their payloads, in the order of the parts.
 
-use crate::{MergeError, Part};
-use dc_spool::result::Results;
-use dc_sys::files::NewFile;
+use crate::{MergeError, MergePart};
+use dc_spool::result::ResultStore;
+use dc_sys::files::AtomicFile;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
@@ -14,30 +14,33 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// When a result is missing or not what was committed, or writing fails; the target is then unchanged.
 pub fn concat(
     target: &Path,
-    parts: impl IntoIterator<Item = Part>,
-    results: &Results,
+    parts: impl IntoIterator<Item = MergePart>,
+    results: &ResultStore,
 ) -> Result<u64, MergeError> {
-    concat_into(NewFile::at_target(target)?, parts, results)
+    concat_into(AtomicFile::for_target(target)?, parts, results)
 }
 
 /// Like [`concat`], into a file that the caller has created.
 pub fn concat_into(
-    mut file: NewFile,
-    parts: impl IntoIterator<Item = Part>,
-    results: &Results,
+    mut file: AtomicFile,
+    parts: impl IntoIterator<Item = MergePart>,
+    results: &ResultStore,
 ) -> Result<u64, MergeError> {
     let mut total_bytes = 0;
     for part in parts {
-        let reader = part.try_open(results)?;
-        total_bytes +=
-            copy(&mut reader.payload(), |error| part.unusable(error), |piece| Ok(file.append(piece)?))?;
+        let reader = part.open_result(results)?;
+        total_bytes += copy_chunks(
+            &mut reader.payload(),
+            |error| part.read_error(error),
+            |piece| Ok(file.append(piece)?),
+        )?;
     }
     file.commit_target()?;
     Ok(total_bytes)
 }
 
 /// Reads to the end, passing each chunk to `take`; returns the number of bytes.
-pub(crate) fn copy<E>(
+pub(crate) fn copy_chunks<E>(
     input: &mut impl Read,
     failed: impl Fn(std::io::Error) -> E,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,

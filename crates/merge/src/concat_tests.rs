@@ -3,26 +3,26 @@
 use super::*;
 use crate::test_spool::{TestSpool, fail_every_read};
 use crate::{Dtype, Layout};
-use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::fakes::{DiskFault, FailingDisk};
 use nix::errno::Errno;
 use std::fs;
 use std::sync::Arc;
 
 const BYTES: (Dtype, Layout, u32) = (Dtype::U1, Layout::Bytes, 1);
 
-fn three() -> (TestSpool, Vec<Part>) {
+fn three_results() -> (TestSpool, Vec<MergePart>) {
     let spool = TestSpool::new();
     let texts = [&b"one\n"[..], b"", b"three, which is longer\n"];
-    let parts = texts.iter().zip(0..).map(|(text, i)| spool.add(i, None, BYTES, text)).collect();
+    let parts = texts.iter().zip(0..).map(|(text, i)| spool.add_result(i, None, BYTES, text)).collect();
     (spool, parts)
 }
 
 #[test]
-fn payloads_in_the_order_of_the_parts() {
-    let (spool, mut parts) = three();
+fn concat_keeps_order_of_parts() {
+    let (spool, mut parts) = three_results();
     assert_eq!(concat(&spool.target(), parts.clone(), &spool.results).unwrap(), 27);
     assert_eq!(fs::read(spool.target()).unwrap(), b"one\nthree, which is longer\n");
-    assert_eq!(spool.names(), ["merged"]);
+    assert_eq!(spool.output_file_names(), ["merged"]);
     parts.reverse();
     assert_eq!(concat(&spool.target(), parts, &spool.results).unwrap(), 27);
     assert_eq!(fs::read(spool.target()).unwrap(), b"three, which is longer\none\n");
@@ -31,23 +31,23 @@ fn payloads_in_the_order_of_the_parts() {
 }
 
 #[test]
-fn what_is_wrong_names_its_subtask_and_the_target_stays() {
-    let case = |change: fn(&TestSpool, &mut Part), words: &str| {
-        let (spool, mut parts) = three();
+fn concat_error_names_subtask_and_keeps_target() {
+    let case = |change: fn(&TestSpool, &mut MergePart), words: &str| {
+        let (spool, mut parts) = three_results();
         fs::write(spool.target(), "old").unwrap();
         change(&spool, &mut parts[2]);
         let error = concat(&spool.target(), parts, &spool.results).unwrap_err().to_string();
         assert!(error.contains("subtask 2") && error.contains(words), "{error:?} for {words:?}");
         assert!(!error.contains(char::is_control), "{error:?}");
         assert_eq!(fs::read(spool.target()).unwrap(), b"old");
-        assert_eq!(spool.names(), ["merged"]);
+        assert_eq!(spool.output_file_names(), ["merged"]);
     };
     case(|_, part| part.committed = None, "left no result");
     case(|spool, _| fs::remove_file(spool.result_path(2)).unwrap(), "left no result");
     case(|spool, _| spool.damage(2), "cannot be used");
     case(|spool, _| fs::write(spool.result_path(2), "short").unwrap(), "cannot be used");
     case(|spool, _| assert!(fs::copy(spool.result_path(0), spool.result_path(2)).is_ok()), "cannot be used");
-    case(|spool, _| drop(spool.add(2, None, BYTES, b"another")), "not the one that was committed");
+    case(|spool, _| drop(spool.add_result(2, None, BYTES, b"another")), "not the one that was committed");
     case(
         |spool, part| {
             part.name = Some("a\u{1b}[2Jb".into());
@@ -58,12 +58,12 @@ fn what_is_wrong_names_its_subtask_and_the_target_stays() {
 }
 
 #[test]
-fn a_disk_that_fails_at_any_call_leaves_the_old_file() {
+fn disk_failure_at_any_call_keeps_old_file() {
     let calls = {
-        let (spool, parts) = three();
+        let (spool, parts) = three_results();
         fs::write(spool.target(), "old").unwrap();
-        let disk = Arc::new(FailingDisk::never());
-        let file = NewFile::at_target_on(disk.clone(), &spool.target()).unwrap();
+        let disk = Arc::new(FailingDisk::never_failing());
+        let file = AtomicFile::for_target_on(disk.clone(), &spool.target()).unwrap();
         concat_into(file, parts, &spool.results).unwrap();
         disk.calls().len()
     };
@@ -72,23 +72,23 @@ fn a_disk_that_fails_at_any_call_leaves_the_old_file() {
     let faults = [(Errno::ENOSPC, "No space left"), (Errno::EIO, "I/O error")];
     let each = (0..calls - 1).flat_map(|first| faults.map(|fault| (first, fault)));
     for ((first, (errno, words)), persistent) in each.flat_map(|at| [(at, false), (at, true)]) {
-        let (spool, parts) = three();
+        let (spool, parts) = three_results();
         fs::write(spool.target(), "old").unwrap();
-        let disk = Arc::new(FailingDisk::new(first, Fault::Error(errno), persistent));
-        let merged = NewFile::at_target_on(disk, &spool.target())
+        let disk = Arc::new(FailingDisk::new(first, DiskFault::Error(errno), persistent));
+        let merged = AtomicFile::for_target_on(disk, &spool.target())
             .map_err(MergeError::from)
             .and_then(|file| concat_into(file, parts, &spool.results));
         let error = merged.unwrap_err().to_string();
         assert!(error.contains(words), "call {first}: {error}");
         assert_eq!(fs::read(spool.target()).unwrap(), b"old", "call {first}");
-        assert_eq!(spool.names(), ["merged"], "call {first}");
+        assert_eq!(spool.output_file_names(), ["merged"], "call {first}");
     }
     println!("trust: changes of a disk made to fail, a merge: {} calls", (calls - 1) * faults.len() * 2);
 }
 
 #[test]
-fn with_every_read_failing_a_merge_is_right_or_not_at_all() {
-    fail_every_read("a merge", three, |file, parts, results| {
+fn concat_is_all_or_nothing_under_read_faults() {
+    fail_every_read("a merge", three_results, |file, parts, results| {
         concat_into(file, parts.iter().cloned(), results).map(drop)
     });
 }

@@ -1,44 +1,48 @@
 //! The variables that a result holds for each cell of its block, and checks against the block and the other results.
 
-use crate::{Layout, MergeError, Part};
+use crate::{Layout, MergeError, MergePart};
 use dc_domain::Domain;
-use dc_model::Block;
-use dc_spool::result::{Description, Reader, Variable};
+use dc_model::GridBlock;
+use dc_spool::result::{ResultDescription, ResultReader, ResultVariable};
 use std::io;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Content {
+pub(crate) struct ResultContent {
     /// The subtask's label in messages.
-    pub shown: String,
-    pub description: Description,
+    pub subtask_label: String,
+    pub description: ResultDescription,
     /// Bytes of all values.
     values_bytes: u64,
 }
 
-impl Content {
-    pub(crate) fn try_new(part: &Part, reader: &Reader) -> Result<Self, MergeError> {
-        let description = match reader.head().layout {
-            Layout::Bytes => Description::read(reader.payload())
-                .map_err(|why| part.unusable(io::Error::other(why)))?
-                .ok_or_else(|| MergeError::Opaque { subtask: part.shown() })?,
-            _ => Description::plain(reader.head()),
+impl ResultContent {
+    pub(crate) fn try_new(part: &MergePart, reader: &ResultReader) -> Result<Self, MergeError> {
+        let description = match reader.format().layout {
+            Layout::Bytes => ResultDescription::read(reader.payload())
+                .map_err(|why| part.read_error(io::Error::other(why)))?
+                .ok_or_else(|| MergeError::Opaque { subtask: part.label() })?,
+            _ => ResultDescription::from_format(reader.format()),
         };
-        Ok(Self { shown: part.shown(), values_bytes: reader.meta().len - description.len_bytes, description })
+        Ok(Self {
+            subtask_label: part.label(),
+            values_bytes: reader.meta().len - description.len_bytes,
+            description,
+        })
     }
 
-    pub(crate) fn variables(&self) -> &[Variable] {
+    pub(crate) fn variables(&self) -> &[ResultVariable] {
         &self.description.variables
     }
 
     /// Each value of a cell: its byte offset in the cell, and its variable.
-    pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &Variable)> {
+    pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &ResultVariable)> {
         let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
         each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
     }
 
     /// Describes the variables as text. Results with the same signature can be merged.
-    pub(crate) fn kind(&self) -> String {
-        let one = |it: &Variable| {
+    pub(crate) fn signature(&self) -> String {
+        let one = |it: &ResultVariable| {
             let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
             format!("{name} ({} of {})", it.values, it.dtype)
         };
@@ -47,10 +51,15 @@ impl Content {
 
     /// Checks that the result has the variables of `first`, and values for its block; returns the block's effective
     /// cells.
-    pub(crate) fn try_fits(&self, block: Block, domain: &Domain, first: &Self) -> Result<u64, MergeError> {
-        let (subtask, layout) = (self.shown.clone(), self.description.layout);
-        if self.kind() != first.kind() {
-            let other = first.shown.clone();
+    pub(crate) fn check_compatible(
+        &self,
+        block: GridBlock,
+        domain: &Domain,
+        first: &Self,
+    ) -> Result<u64, MergeError> {
+        let (subtask, layout) = (self.subtask_label.clone(), self.description.layout);
+        if self.signature() != first.signature() {
+            let other = first.subtask_label.clone();
             return Err(match (self.variables(), first.variables()) {
                 ([own], [its]) if own.values != its.values => MergeError::ValuesPerCell {
                     subtask,
@@ -58,10 +67,18 @@ impl Content {
                     first: other,
                     first_values: its.values,
                 },
-                ([own], [its]) => {
-                    MergeError::Types { subtask, dtype: own.dtype, first: other, first_dtype: its.dtype }
-                }
-                _ => MergeError::Variables { subtask, own: self.kind(), first: other, its: first.kind() },
+                ([own], [its]) => MergeError::TypeMismatch {
+                    subtask,
+                    dtype: own.dtype,
+                    first: other,
+                    first_dtype: its.dtype,
+                },
+                _ => MergeError::VariableMismatch {
+                    subtask,
+                    own: self.signature(),
+                    first: other,
+                    its: first.signature(),
+                },
             });
         }
         let effective = domain.effective_in(block);

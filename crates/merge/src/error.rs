@@ -1,6 +1,6 @@
 //! Errors of a merge. Every message about one result names its subtask first.
 
-use crate::{Dtype, FillError, Layout};
+use crate::{Dtype, FillValueError, Layout};
 use dc_sys::files::FileError;
 use std::io;
 use thiserror::Error;
@@ -18,7 +18,7 @@ pub enum MergeError {
     Unusable { subtask: String, source: io::Error },
     /// The file is intact, but it is not the one that the journal records.
     #[error("the result of {subtask} is not the one that was committed (length or checksum differ)")]
-    Another { subtask: String },
+    NotCommitted { subtask: String },
     /// Too few or too many values for the block.
     #[error(
         "the result of {subtask} has {found_bytes} bytes where its block needs {need_bytes} ({need_values} values of {dtype}, layout {layout})"
@@ -56,16 +56,16 @@ pub enum MergeError {
     #[error(
         "the result of {subtask} is of type {dtype}, that of {first} of type {first_dtype}; a grid has one type"
     )]
-    Types { subtask: String, dtype: Dtype, first: String, first_dtype: Dtype },
+    TypeMismatch { subtask: String, dtype: Dtype, first: String, first_dtype: Dtype },
     /// The subtask was not cut from a domain.
     #[error("{subtask} has no block of a domain; --merge grid needs --domain")]
     NoBlock { subtask: String },
     /// The block is not one of this domain.
     #[error("the block of {subtask} reaches outside the domain")]
-    Outside { subtask: String },
+    BlockOutsideDomain { subtask: String },
     /// There is nothing to merge.
     #[error("there are no results to merge")]
-    Nothing,
+    NoResults,
     /// The blocks do not cover the domain exactly.
     #[error("the blocks hold {found} effective cells, the domain has {need}")]
     Coverage {
@@ -93,7 +93,7 @@ pub enum MergeError {
     #[error(
         "the result of {subtask} has the variables {own}, that of {first} has {its}; a grid needs the same in all"
     )]
-    Variables { subtask: String, own: String, first: String, its: String },
+    VariableMismatch { subtask: String, own: String, first: String, its: String },
     #[error("the results have the variables {variables}, and an array has one type; merge into grid:FILE.nc")]
     SeveralTypes { variables: String },
     #[error(
@@ -124,7 +124,7 @@ pub enum MergeError {
     #[error(
         "the result of {subtask} is {array}, that of {first} is {first_array}; all must have one shape and type"
     )]
-    Arrays { subtask: String, array: String, first: String, first_array: String },
+    ArrayMismatch { subtask: String, array: String, first: String, first_array: String },
     /// A sum beyond the range of integers.
     #[error(
         "the sum of value {at} (from 0) is {sum}, beyond the range of {dtype}; merge into mean:FILE, or let the kernel give f8"
@@ -132,7 +132,7 @@ pub enum MergeError {
     SumRange { at: u64, sum: i128, dtype: Dtype },
     /// The results' type cannot hold the fill value.
     #[error(transparent)]
-    Fill(#[from] FillError),
+    Fill(#[from] FillValueError),
     /// The target cannot be written.
     #[error(transparent)]
     Target(#[from] FileError),

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// Why a fill value cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum FillError {
+pub enum FillValueError {
     /// The text is no number.
     #[error("the fill value '{}' is not a number", .0.escape_debug())]
     NotANumber(String),
@@ -19,36 +19,36 @@ pub enum FillError {
 
 /// A fill value as the user gave it: a number, whose type is known only once the results are.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Fill {
+pub struct FillValue {
     text: String,
-    number: Number,
+    number: FillNumber,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum Number {
+enum FillNumber {
     Integer(i128),
     Float(f64),
 }
 
-impl FromStr for Fill {
-    type Err = FillError;
+impl FromStr for FillValue {
+    type Err = FillValueError;
 
-    fn from_str(text: &str) -> Result<Self, FillError> {
+    fn from_str(text: &str) -> Result<Self, FillValueError> {
         let number = match (text.parse::<i128>(), text.parse::<f64>()) {
-            (Ok(n), _) => Number::Integer(n),
-            (_, Ok(v)) => Number::Float(v),
-            _ => return Err(FillError::NotANumber(text.to_owned())),
+            (Ok(n), _) => FillNumber::Integer(n),
+            (_, Ok(v)) => FillNumber::Float(v),
+            _ => return Err(FillValueError::NotANumber(text.to_owned())),
         };
         Ok(Self { text: text.to_owned(), number })
     }
 }
 
-impl Fill {
+impl FillValue {
     /// Encodes the value in a dtype. Floats take the nearest value, integers must match exactly.
-    pub fn bytes(&self, dtype: Dtype) -> Result<Vec<u8>, FillError> {
+    pub fn encode(&self, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
         let real = match self.number {
-            Number::Integer(n) => n as f64,
-            Number::Float(v) => v,
+            FillNumber::Integer(n) => n as f64,
+            FillNumber::Float(v) => v,
         };
         let bytes = match (dtype, self.number) {
             (Dtype::F8, _) => Some(real.to_le_bytes().to_vec()),
@@ -57,10 +57,10 @@ impl Fill {
                 let single = real as f32;
                 (single.is_finite() || !real.is_finite()).then(|| single.to_le_bytes().to_vec())
             }
-            (_, Number::Integer(n)) => value::exact(dtype, n).map(|v| v[..dtype.bytes()].to_vec()),
-            (_, Number::Float(_)) => None,
+            (_, FillNumber::Integer(n)) => value::encode_exact(dtype, n).map(|v| v[..dtype.bytes()].to_vec()),
+            (_, FillNumber::Float(_)) => None,
         };
-        bytes.ok_or_else(|| FillError::NotOfType { text: self.text.clone(), dtype })
+        bytes.ok_or_else(|| FillValueError::NotOfType { text: self.text.clone(), dtype })
     }
 }
 
@@ -68,12 +68,12 @@ impl Fill {
 ///
 /// # Errors
 /// When the value does not fit, or there is none and the dtype has no NaN.
-pub(crate) fn fill_bytes(fill: Option<&Fill>, dtype: Dtype) -> Result<Vec<u8>, FillError> {
+pub(crate) fn fill_bytes(fill: Option<&FillValue>, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
     match (fill, dtype) {
-        (Some(fill), _) => fill.bytes(dtype),
+        (Some(fill), _) => fill.encode(dtype),
         (None, Dtype::F4) => Ok(f32::NAN.to_le_bytes().to_vec()),
         (None, Dtype::F8) => Ok(f64::NAN.to_le_bytes().to_vec()),
-        (None, _) => Err(FillError::Needed(dtype)),
+        (None, _) => Err(FillValueError::Needed(dtype)),
     }
 }
 
@@ -81,12 +81,12 @@ pub(crate) fn fill_bytes(fill: Option<&Fill>, dtype: Dtype) -> Result<Vec<u8>, F
 mod tests {
     use super::*;
 
-    fn bytes(text: &str, dtype: Dtype) -> Result<Vec<u8>, FillError> {
+    fn bytes(text: &str, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
         fill_bytes(Some(&text.parse()?), dtype)
     }
 
     #[test]
-    fn numbers_become_bytes_of_the_type() {
+    fn fill_value_is_encoded_in_result_type() {
         assert_eq!(bytes("-1", Dtype::I2), Ok(vec![0xff, 0xff]));
         assert_eq!(bytes("255", Dtype::U1), Ok(vec![0xff]));
         assert_eq!(bytes("-999", Dtype::F8), Ok((-999f64).to_le_bytes().to_vec()));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_told() {
+    fn unrepresentable_fill_value_is_rejected() {
         for (text, dtype) in [
             ("256", Dtype::U1),
             ("-1", Dtype::U8),
@@ -105,18 +105,22 @@ mod tests {
             ("nan", Dtype::I4),
             ("1e300", Dtype::F4),
         ] {
-            assert_eq!(bytes(text, dtype), Err(FillError::NotOfType { text: text.to_owned(), dtype }));
+            assert_eq!(bytes(text, dtype), Err(FillValueError::NotOfType { text: text.to_owned(), dtype }));
         }
         for text in ["", "x", "1 ", "0x10"] {
-            assert_eq!(text.parse::<Fill>(), Err(FillError::NotANumber(text.to_owned())), "{text:?}");
+            assert_eq!(
+                text.parse::<FillValue>(),
+                Err(FillValueError::NotANumber(text.to_owned())),
+                "{text:?}"
+            );
         }
-        assert_eq!(fill_bytes(None, Dtype::U4), Err(FillError::Needed(Dtype::U4)));
-        let line = FillError::NotANumber("\x1b[2J\n".to_owned()).to_string();
+        assert_eq!(fill_bytes(None, Dtype::U4), Err(FillValueError::Needed(Dtype::U4)));
+        let line = FillValueError::NotANumber("\x1b[2J\n".to_owned()).to_string();
         assert!(!line.contains(|c: char| c.is_control()), "{line:?}");
     }
 
     #[test]
-    fn nan_is_the_default_of_floats() {
+    fn float_fill_defaults_to_nan() {
         assert_eq!(fill_bytes(None, Dtype::F8), Ok(f64::NAN.to_le_bytes().to_vec()));
         assert_eq!(fill_bytes(None, Dtype::F4), Ok(f32::NAN.to_le_bytes().to_vec()));
     }

@@ -1,12 +1,12 @@
 //! The file formats of a grid: numpy's array, raw values, a PGM image or NetCDF; and how each encodes values.
 
-use crate::content::Content;
-use crate::fill::{Fill, fill_bytes};
-use crate::{Dtype, FillError, NetCdf, npy, value};
+use crate::content::ResultContent;
+use crate::fill::{FillValue, fill_bytes};
+use crate::{Dtype, FillValueError, NetCdfOutput, npy, value};
 
 /// The file format of a grid.
 #[derive(Clone, Copy, Debug)]
-pub enum Format<'a> {
+pub enum GridFormat<'a> {
     /// Numpy's format, of shape (ny, nx), or (ny, nx, k) with k values per cell.
     Npy,
     /// The same values without a header: little-endian, row by row, the values of a cell together.
@@ -14,12 +14,12 @@ pub enum Format<'a> {
     /// An image: integers as they are, floats scaled onto 1 to 65535.
     Pgm,
     /// Variables of NetCDF's classic formats, with coordinates.
-    NetCdf(&'a NetCdf),
+    NetCdf(&'a NetCdfOutput),
 }
 
 /// The smallest and the largest value of a scaled image.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Scale {
+pub struct ImageScale {
     /// The value shown as 1 in the image.
     pub min: f64,
     /// The value shown as 65535 in the image.
@@ -32,38 +32,38 @@ const GRAY_MAX: u16 = u16::MAX;
 
 /// How values are encoded in the file.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Form {
+pub(crate) struct GridEncoding {
     dtype: Dtype,
     /// Bytes of a cell in the file.
     pub(crate) cell_bytes: usize,
     /// The encoding of a cell without a result.
     pub(crate) fill: Vec<u8>,
     pub(crate) header: Vec<u8>,
-    how: How,
+    conversion: ValueConversion,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-enum How {
+enum ValueConversion {
     AsIs,
     /// Integers, as big-endian ones of 2 bytes.
     Gray,
-    Scaled(Scale),
+    Scaled(ImageScale),
 }
 
-impl Form {
+impl GridEncoding {
     /// The encoding for arrays and raw values.
-    pub(crate) fn array(
-        format: Format<'_>,
+    pub(crate) fn for_array(
+        format: GridFormat<'_>,
         cells: &[u64],
         values: u32,
         dtype: Dtype,
-        fill: Option<&Fill>,
-    ) -> Result<Option<Self>, FillError> {
+        fill: Option<&FillValue>,
+    ) -> Result<Option<Self>, FillValueError> {
         let shape = cells.iter().copied().chain((values != 1).then_some(values.into())).collect();
         let values = values as usize;
         let fill = fill_bytes(fill, dtype)?.repeat(values);
         let header = match format {
-            Format::Npy => npy::encode(&npy::Header { dtype, shape }).ok(),
+            GridFormat::Npy => npy::encode(&npy::NpyArrayHeader { dtype, shape }).ok(),
             _ => Some(Vec::new()),
         };
         Ok(header.map(|header| Self {
@@ -71,48 +71,48 @@ impl Form {
             cell_bytes: dtype.bytes() * values,
             fill,
             header,
-            how: How::AsIs,
+            conversion: ValueConversion::AsIs,
         }))
     }
 
     /// The encoding for an image with one value per cell. A scaled one takes no fill value.
-    pub(crate) fn image(
+    pub(crate) fn for_image(
         nx: u32,
         ny: u32,
         dtype: Dtype,
-        fill: Option<&Fill>,
-        scale: Option<Scale>,
-    ) -> Result<Self, FillError> {
+        fill: Option<&FillValue>,
+        scale: Option<ImageScale>,
+    ) -> Result<Self, FillValueError> {
         let gray = if dtype == Dtype::U1 { Dtype::U1 } else { Dtype::U2 };
-        let zero: Fill = "0".parse()?;
+        let zero: FillValue = "0".parse()?;
         let fill = match scale {
             Some(_) => GRAY_NONE.to_be_bytes().to_vec(),
             None => {
-                let mut bytes = fill.unwrap_or(&zero).bytes(gray)?;
+                let mut bytes = fill.unwrap_or(&zero).encode(gray)?;
                 bytes.reverse();
                 bytes
             }
         };
-        let (maxval, how) = match (scale, gray) {
-            (Some(scale), _) => (GRAY_MAX, How::Scaled(scale)),
-            (None, Dtype::U1) => (u8::MAX.into(), How::AsIs),
-            (None, _) => (GRAY_MAX, How::Gray),
+        let (maxval, conversion) = match (scale, gray) {
+            (Some(scale), _) => (GRAY_MAX, ValueConversion::Scaled(scale)),
+            (None, Dtype::U1) => (u8::MAX.into(), ValueConversion::AsIs),
+            (None, _) => (GRAY_MAX, ValueConversion::Gray),
         };
-        let comment = scale.map_or_else(String::new, |Scale { min, max }| {
+        let comment = scale.map_or_else(String::new, |ImageScale { min, max }| {
             format!(
                 "# {dtype}: 1 is {min:e}, {GRAY_MAX} is {max:e}, linear between; {GRAY_NONE} is no value\n"
             )
         });
         let header = format!("P5\n{comment}{nx} {ny}\n{maxval}\n").into_bytes();
-        Ok(Self { dtype, cell_bytes: gray.bytes(), fill, header, how })
+        Ok(Self { dtype, cell_bytes: gray.bytes(), fill, header, conversion })
     }
 
     /// Like [`GridEncoding::encode_values`], for whole cells: a value that the result declares as missing becomes the
     /// fill value.
-    pub(crate) fn put_some(
+    pub(crate) fn encode_cells(
         &self,
         cells: &[u8],
-        content: &Content,
+        content: &ResultContent,
         out: &mut Vec<u8>,
     ) -> Result<(), (usize, f64)> {
         let fill = &self.fill[..self.fill.len() / content.columns().count()];
@@ -120,7 +120,7 @@ impl Form {
             for (value, (_, variable)) in cell.chunks_exact(self.dtype.bytes()).zip(content.columns()) {
                 match variable.missing.as_deref() == Some(value) {
                     true => out.extend_from_slice(fill),
-                    false => self.put(value, out).map_err(|(_, real)| (nth, real))?,
+                    false => self.encode_values(value, out).map_err(|(_, real)| (nth, real))?,
                 }
             }
         }
@@ -131,15 +131,15 @@ impl Form {
     ///
     /// # Errors
     /// The position and the value of the first one that the file cannot hold.
-    pub(crate) fn put(&self, values: &[u8], out: &mut Vec<u8>) -> Result<(), (usize, f64)> {
-        if self.how == How::AsIs {
+    pub(crate) fn encode_values(&self, values: &[u8], out: &mut Vec<u8>) -> Result<(), (usize, f64)> {
+        if self.conversion == ValueConversion::AsIs {
             out.extend_from_slice(values);
             return Ok(());
         }
         for (at, bytes) in values.chunks_exact(self.dtype.bytes()).enumerate() {
             let real = value::to_f64(self.dtype, bytes);
-            let gray = match self.how {
-                How::Scaled(scale) => scaled(real, scale),
+            let gray = match self.conversion {
+                ValueConversion::Scaled(scale) => scale_to_gray(real, scale),
                 // No integer is rounded into the range of 16 bits: those beyond 2^53 are far away from it.
                 _ if (0.0..=f64::from(GRAY_MAX)).contains(&real) => real as u16,
                 _ => return Err((at, real)),
@@ -150,7 +150,7 @@ impl Form {
     }
 }
 
-fn scaled(real: f64, Scale { min, max }: Scale) -> u16 {
+fn scale_to_gray(real: f64, ImageScale { min, max }: ImageScale) -> u16 {
     if !real.is_finite() {
         return GRAY_NONE;
     }
@@ -165,29 +165,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floats_fill_the_range_and_nothing_is_0() {
-        let scale = Scale { min: -2.0, max: 30.0 };
+    fn floats_scale_to_full_range_and_non_finite_to_0() {
+        let scale = ImageScale { min: -2.0, max: 30.0 };
         let grays: Vec<_> =
-            [-2.0, 30.0, 14.0, f64::NAN, f64::INFINITY].iter().map(|v| scaled(*v, scale)).collect();
+            [-2.0, 30.0, 14.0, f64::NAN, f64::INFINITY].iter().map(|v| scale_to_gray(*v, scale)).collect();
         assert_eq!(grays, [1, 65_535, 32_768, 0, 0]);
-        assert_eq!(scaled(5.0, Scale { min: 5.0, max: 5.0 }), 1);
-        let wide = Scale { min: -f64::MAX, max: f64::MAX };
-        assert_eq!((scaled(-f64::MAX, wide), scaled(0.0, wide), scaled(f64::MAX, wide)), (1, 32_768, 65_535));
+        assert_eq!(scale_to_gray(5.0, ImageScale { min: 5.0, max: 5.0 }), 1);
+        let wide = ImageScale { min: -f64::MAX, max: f64::MAX };
+        assert_eq!(
+            (scale_to_gray(-f64::MAX, wide), scale_to_gray(0.0, wide), scale_to_gray(f64::MAX, wide)),
+            (1, 32_768, 65_535)
+        );
     }
 
     #[test]
-    fn an_image_says_what_its_values_are() {
-        let form = Form::image(3, 2, Dtype::F8, None, Some(Scale { min: -1.5, max: 20.0 })).unwrap();
+    fn pgm_header_and_values_are_encoded() {
+        let form = GridEncoding::for_image(3, 2, Dtype::F8, None, Some(ImageScale { min: -1.5, max: 20.0 }))
+            .unwrap();
         assert_eq!(
             String::from_utf8(form.header).unwrap(),
             "P5\n# f8: 1 is -1.5e0, 65535 is 2e1, linear between; 0 is no value\n3 2\n65535\n"
         );
-        let form = Form::image(3, 2, Dtype::I4, Some(&"7".parse().unwrap()), None).unwrap();
+        let form = GridEncoding::for_image(3, 2, Dtype::I4, Some(&"7".parse().unwrap()), None).unwrap();
         assert_eq!(form.fill, [0, 7], "big-endian");
         let mut out = Vec::new();
-        form.put(&[1, 2, 0, 0], &mut out).unwrap();
+        form.encode_values(&[1, 2, 0, 0], &mut out).unwrap();
         assert_eq!(out, [2, 1]);
-        assert_eq!(form.put(&(-3i32).to_le_bytes(), &mut out), Err((0, -3.0)));
-        assert!(Form::image(3, 2, Dtype::U1, Some(&"256".parse().unwrap()), None).is_err());
+        assert_eq!(form.encode_values(&(-3i32).to_le_bytes(), &mut out), Err((0, -3.0)));
+        assert!(GridEncoding::for_image(3, 2, Dtype::U1, Some(&"256".parse().unwrap()), None).is_err());
     }
 }

@@ -24,15 +24,15 @@ mod walk;
 
 pub use dc_spool::result::{Dtype, Layout};
 
-pub use check::{CheckError, IndexReport, check_index};
+pub use check::{IndexCheckError, IndexCheckReport, check_index};
 pub use concat::{concat, concat_into};
 pub use error::MergeError;
-pub use fill::{Fill, FillError};
-pub use form::{Format, Scale};
-pub use grid::{GridReport, grid, grid_into, grid_of_some};
-pub use listing::{COLUMNS, Listing, StreamError, list, stream};
-pub use netcdf::NetCdf;
-pub use part::Part;
-pub use reduce::{Reduction, ReductionReport, reduce};
-pub use table::{Row, Sheet, stream_table, table};
-pub use unfit::unfit;
+pub use fill::{FillValue, FillValueError};
+pub use form::{GridFormat, ImageScale};
+pub use grid::{GridMergeReport, merge_grid, merge_grid_into, merge_partial_grid};
+pub use listing::{LISTING_HEADER, ResultListing, ResultStreamError, list_results, stream_results};
+pub use netcdf::NetCdfOutput;
+pub use part::MergePart;
+pub use reduce::{ReductionOp, ReductionReport, reduce};
+pub use table::{SubtaskTableRow, TableSheet, stream_table, table};
+pub use unfit::unusable_results;

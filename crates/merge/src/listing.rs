@@ -1,19 +1,20 @@
 //! The results of a job for an external program: all of them are verified, then listed one per line, and
 //! concatenated as a stream.
 
-use crate::concat::copy;
-use crate::{MergeError, Part};
+use crate::concat::copy_chunks;
+use crate::{MergeError, MergePart};
 use dc_model::Attempt;
 use dc_spool::layout;
-use dc_spool::result::Results;
+use dc_spool::result::ResultStore;
 use std::fmt::Write as _;
 use std::io;
 
 /// The header line of a listing: the column names, separated by tabs.
-pub const COLUMNS: &str = "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
+pub const LISTING_HEADER: &str =
+    "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listing {
+pub struct ResultListing {
     /// [`LISTING_HEADER`], then a line for each result, in the order of the parts. File names are relative to the job's
     /// directory; a missing value is `-`.
     pub text: String,
@@ -27,14 +28,14 @@ pub struct Listing {
 ///
 /// # Errors
 /// The first result that is missing, damaged or not the one that was committed.
-pub fn list(parts: &[Part], results: &Results) -> Result<Listing, MergeError> {
-    let mut all = Listing { text: format!("{COLUMNS}\n"), results: 0, bytes: 0 };
+pub fn list_results(parts: &[MergePart], results: &ResultStore) -> Result<ResultListing, MergeError> {
+    let mut all = ResultListing { text: format!("{LISTING_HEADER}\n"), results: 0, bytes: 0 };
     for part in parts {
-        let reader = part.try_open(results)?;
-        reader.verify().map_err(|e| part.unusable(io::Error::other(e)))?;
-        let (head, bytes) = (reader.head(), reader.meta().len);
+        let reader = part.open_result(results)?;
+        reader.verify().map_err(|e| part.read_error(io::Error::other(e)))?;
+        let (head, bytes) = (reader.format(), reader.meta().len);
         let attempt = part.committed.map_or(Attempt(0), |(attempt, _)| attempt);
-        let file = format!("{}/{}", layout::RESULT, layout::result(part.subtask, attempt));
+        let file = format!("{}/{}", layout::RESULT_DIR, layout::result(part.subtask, attempt));
         let block = part.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
         // Writing into a string cannot fail. A name has only letters, digits and signs.
         let _ = writeln!(
@@ -42,7 +43,7 @@ pub fn list(parts: &[Part], results: &Results) -> Result<Listing, MergeError> {
             "{}\t{}\t{file}\t{}\t{bytes}\t{}\t{}\t{}\t{}\t{block}",
             part.subtask,
             part.name.as_deref().unwrap_or("-"),
-            reader.payload_at(),
+            reader.payload_offset(),
             head.dtype,
             head.layout,
             head.values_per_cell,
@@ -56,14 +57,14 @@ pub fn list(parts: &[Part], results: &Results) -> Result<Listing, MergeError> {
 
 /// Why a stream of results ended early.
 #[derive(Debug)]
-pub enum StreamError {
+pub enum ResultStreamError {
     /// A result has changed since it was verified.
     Merge(MergeError),
     /// The output cannot be written.
     Output(io::Error),
 }
 
-impl From<MergeError> for StreamError {
+impl From<MergeError> for ResultStreamError {
     fn from(error: MergeError) -> Self {
         Self::Merge(error)
     }
@@ -71,13 +72,18 @@ impl From<MergeError> for StreamError {
 
 /// Writes the payloads of all parts, one after another, and returns their length. Damage in a result is
 /// detected before its last bytes are written.
-pub fn stream(parts: &[Part], results: &Results, out: &mut dyn io::Write) -> Result<u64, StreamError> {
+pub fn stream_results(
+    parts: &[MergePart],
+    results: &ResultStore,
+    out: &mut dyn io::Write,
+) -> Result<u64, ResultStreamError> {
     let mut total_bytes = 0;
     for part in parts {
-        let reader = part.try_open(results).map_err(StreamError::Merge)?;
-        let unusable = |error| StreamError::Merge(part.unusable(error));
-        total_bytes +=
-            copy(&mut reader.payload(), unusable, |piece| out.write_all(piece).map_err(StreamError::Output))?;
+        let reader = part.open_result(results).map_err(ResultStreamError::Merge)?;
+        let unusable = |error| ResultStreamError::Merge(part.read_error(error));
+        total_bytes += copy_chunks(&mut reader.payload(), unusable, |piece| {
+            out.write_all(piece).map_err(ResultStreamError::Output)
+        })?;
     }
     Ok(total_bytes)
 }
@@ -87,23 +93,23 @@ mod tests {
     use super::*;
     use crate::test_spool::TestSpool;
     use crate::{Dtype, Layout};
-    use dc_model::Block;
+    use dc_model::GridBlock;
 
-    fn two(spool: &TestSpool) -> Vec<Part> {
-        let block = Some(Block { x0: 0, y0: 1, x1: 2, y1: 3 });
-        let mut named = spool.add(7, None, (Dtype::U1, Layout::Bytes, 1), b"xyz");
+    fn two_results(spool: &TestSpool) -> Vec<MergePart> {
+        let block = Some(GridBlock { x0: 0, y0: 1, x1: 2, y1: 3 });
+        let mut named = spool.add_result(7, None, (Dtype::U1, Layout::Bytes, 1), b"xyz");
         named.name = Some("north".into());
-        vec![spool.add(3, block, (Dtype::I2, Layout::Block, 2), &[9; 16]), named]
+        vec![spool.add_result(3, block, (Dtype::I2, Layout::Block, 2), &[9; 16]), named]
     }
 
     #[test]
-    fn a_line_for_each_and_its_bytes_are_where_it_says() {
+    fn listing_has_line_and_payload_offset_per_result() {
         let spool = TestSpool::new();
-        let parts = two(&spool);
-        let listing = list(&parts, &spool.results).unwrap();
+        let parts = two_results(&spool);
+        let listing = list_results(&parts, &spool.results).unwrap();
         assert_eq!((listing.results, listing.bytes), (2, 19));
         let lines: Vec<Vec<&str>> = listing.text.lines().map(|line| line.split('\t').collect()).collect();
-        assert_eq!(lines[0].join("\t"), COLUMNS);
+        assert_eq!(lines[0].join("\t"), LISTING_HEADER);
         assert_eq!(lines[1][..2], ["3", "-"]);
         assert_eq!(lines[1][4..], ["16", "i2", "block", "2", "8", "0 1 2 3"]);
         assert_eq!(lines[2][1], "north");
@@ -112,19 +118,19 @@ mod tests {
         assert_eq!(whole[lines[2][3].parse::<usize>().unwrap()..], *b"xyz");
         assert!(spool.result_path(7).ends_with(lines[2][2]));
         let mut out = Vec::new();
-        assert_eq!(stream(&parts, &spool.results, &mut out).unwrap(), 19);
+        assert_eq!(stream_results(&parts, &spool.results, &mut out).unwrap(), 19);
         assert_eq!(out, [&[9; 16][..], b"xyz"].concat());
     }
 
     #[test]
-    fn damage_is_found_before_anything_is_given_out() {
+    fn damaged_result_fails_listing_and_stream() {
         let spool = TestSpool::new();
-        let parts = two(&spool);
+        let parts = two_results(&spool);
         spool.damage(7);
-        let error = list(&parts, &spool.results).unwrap_err().to_string();
+        let error = list_results(&parts, &spool.results).unwrap_err().to_string();
         assert!(error.contains("subtask 7 (north) cannot be used"), "{error}");
         let mut out = Vec::new();
-        assert!(matches!(stream(&parts, &spool.results, &mut out), Err(StreamError::Merge(_))));
+        assert!(matches!(stream_results(&parts, &spool.results, &mut out), Err(ResultStreamError::Merge(_))));
         assert!(out.len() < 19);
     }
 }

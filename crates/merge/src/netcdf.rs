@@ -1,63 +1,67 @@
 //! A grid as variables of a NetCDF file, with the coordinates that the domain's file has. The axes of the cells come
 //! last, and types are those of CDF-1 where these hold every value: GDAL reads nothing else.
 
-use crate::content::Content;
-use crate::fill::{Fill, fill_bytes};
-use crate::out::Out;
-use crate::walk::Run;
+use crate::content::ResultContent;
+use crate::fill::{FillValue, fill_bytes};
+use crate::out::GridFileWriter;
+use crate::walk::CellRun;
 use crate::{Dtype, MergeError, value};
-use dc_domain::netcdf::{Attribute, Type};
-use dc_domain::{Dataset, Domain, Frame, Source, netcdf};
-use dc_spool::result::Variable;
-use dc_sys::files::NewFile;
+use dc_domain::netcdf::{NetCdfAttribute, NetCdfType};
+use dc_domain::{ArrayDataset, Domain, NetCdfOutputLayout, OutputVariableSource, netcdf};
+use dc_spool::result::ResultVariable;
+use dc_sys::files::AtomicFile;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const PIECE_BYTES: u64 = 1 << 20;
 /// The variable's name, if neither the user nor the kernel names it.
-const VARIABLE: &str = "result";
+const DEFAULT_VARIABLE_NAME: &str = "result";
 /// The axis of a cell's values, if the kernel names none.
-const AXIS: &str = "value";
+const DEFAULT_AXIS_NAME: &str = "value";
 
 /// A name that the user gives a variable, and its units.
-pub type Name = (String, Option<String>);
+pub type NameAndUnits = (String, Option<String>);
 
 /// The coordinates and variable names of a NetCDF output file.
 #[derive(Debug)]
-pub struct NetCdf {
-    frame: Frame,
+pub struct NetCdfOutput {
+    frame: NetCdfOutputLayout,
     /// The file that holds the values of the frame's variables.
-    source: RefCell<Option<Box<dyn Dataset>>>,
-    names: Vec<Name>,
+    source: RefCell<Option<Box<dyn ArrayDataset>>>,
+    names: Vec<NameAndUnits>,
 }
 
 /// Writes each value of a cell into its own plane of the NetCDF file.
-pub(crate) struct Planes {
-    planes: Vec<Plane>,
+pub(crate) struct NetCdfPlaneWriter {
+    planes: Vec<NetCdfPlane>,
     /// Variables renamed because a coordinate has their name: the old and the new name.
     pub renamed: Vec<(String, String)>,
     /// A row of a block, encoded for the file.
     row: Vec<u8>,
 }
 
-struct Plane {
-    begin: u64,
-    stored: Dtype,
+struct NetCdfPlane {
+    offset: u64,
+    stored_type: Dtype,
     /// The fill value, big-endian.
     fill: Vec<u8>,
 }
 
-impl NetCdf {
+impl NetCdfOutput {
     /// `source` is the file that the frame comes from. Without `names` the variables have the kernel's.
     #[must_use]
-    pub fn new(frame: Frame, source: Option<Box<dyn Dataset>>, names: Vec<Name>) -> Self {
+    pub fn new(
+        frame: NetCdfOutputLayout,
+        source: Option<Box<dyn ArrayDataset>>,
+        names: Vec<NameAndUnits>,
+    ) -> Self {
         Self { frame, source: source.into(), names }
     }
 
     /// Parses `NAME[UNITS],NAME[UNITS]…`, in which units may be left out.
     #[must_use]
-    pub fn names(mut text: &str) -> Option<Vec<Name>> {
-        let mut names: Vec<Name> = Vec::new();
+    pub fn names(mut text: &str) -> Option<Vec<NameAndUnits>> {
+        let mut names: Vec<NameAndUnits> = Vec::new();
         loop {
             let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
             let (name, rest) = text.split_at(end);
@@ -79,32 +83,35 @@ impl NetCdf {
     }
 
     /// The result's variables under the user's names. Several names divide the values of a single variable.
-    fn variables(&self, content: &Content) -> Result<Vec<Variable>, MergeError> {
+    fn variables(&self, content: &ResultContent) -> Result<Vec<ResultVariable>, MergeError> {
         let count = self.names.len();
         let mut all = match content.variables() {
             all if count == 0 || count == all.len() => all.to_vec(),
             [one] if (one.values as usize).is_multiple_of(count) => {
                 let values = one.values / count as u32;
-                vec![Variable { values, axes: Vec::new(), attributes: Vec::new(), ..one.clone() }; count]
+                vec![
+                    ResultVariable { values, axes: Vec::new(), attributes: Vec::new(), ..one.clone() };
+                    count
+                ]
             }
-            _ => return Err(MergeError::Names { count, variables: content.kind() }),
+            _ => return Err(MergeError::Names { count, variables: content.signature() }),
         };
         for (variable, (name, units)) in all.iter_mut().zip(&self.names) {
             variable.name = Some(name.clone());
             variable.attributes.retain(|it| units.is_none() || it.name != "units");
-            variable.attributes.extend(units.iter().map(|units| Attribute::of_text("units", units)));
+            variable.attributes.extend(units.iter().map(|units| NetCdfAttribute::from_text("units", units)));
         }
         Ok(all)
     }
 
     /// Writes the file with fill values in place of the results. `are_exact`: whether doubles hold all their integers.
-    pub(crate) fn begin<'a>(
+    pub(crate) fn write_skeleton<'a>(
         &self,
-        file: NewFile,
+        file: AtomicFile,
         domain: &'a Domain,
-        content: &Content,
-        (fill, are_exact): (Option<&Fill>, bool),
-    ) -> Result<(Out<'a>, Planes), MergeError> {
+        content: &ResultContent,
+        (fill, are_exact): (Option<&FillValue>, bool),
+    ) -> Result<(GridFileWriter<'a>, NetCdfPlaneWriter), MergeError> {
         let (mut frame, mut fields, mut renamed) = (self.frame.clone(), Vec::new(), Vec::new());
         let axes = content.description.axes.iter();
         let axes: Vec<usize> = axes
@@ -112,55 +119,63 @@ impl NetCdf {
             .collect();
         let mut unnamed = BTreeMap::new();
         for variable in self.variables(content)? {
-            let own = match variable.values {
-                values if values > 1 && variable.axes.is_empty() => {
-                    vec![
-                        *unnamed
-                            .entry(values)
-                            .or_insert_with(|| frame.add_axis(AXIS, values.into(), &[], Vec::new())),
-                    ]
-                }
-                _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
-            };
-            let stored = stored(variable.dtype, are_exact);
+            let own =
+                match variable.values {
+                    values if values > 1 && variable.axes.is_empty() => {
+                        vec![*unnamed.entry(values).or_insert_with(|| {
+                            frame.add_axis(DEFAULT_AXIS_NAME, values.into(), &[], Vec::new())
+                        })]
+                    }
+                    _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
+                };
+            let stored = stored_type(variable.dtype, are_exact);
             let default =
-                stored.in_netcdf().default_fill().map(|fill| fill.to_string().parse()).transpose()?;
+                stored.netcdf_type().default_fill().map(|fill| fill.to_string().parse()).transpose()?;
             let mut fill = fill_bytes(fill.or(default.as_ref()), stored)?;
             fill.reverse();
-            let name = variable.name.as_deref().unwrap_or(VARIABLE);
-            let field = netcdf::Variable::new(name, stored.in_netcdf(), own, variable.attributes);
+            let name = variable.name.as_deref().unwrap_or(DEFAULT_VARIABLE_NAME);
+            let field = netcdf::NetCdfVariable::new(name, stored.netcdf_type(), own, variable.attributes);
             let nth = frame.add_field(field, fill.clone());
             let given = &frame.header.variables[nth].name;
             renamed.extend((given != name).then(|| (name.to_owned(), given.clone())));
             fields.push((nth, variable.values, stored, fill));
         }
-        let file_bytes = frame.header.settle();
-        let mut out =
-            Out::try_new(file, domain, Some(file_bytes), content.description.cell_bytes() as usize)?;
+        let file_bytes = frame.header.choose_version_and_offsets();
+        let mut out = GridFileWriter::try_new(
+            file,
+            domain,
+            Some(file_bytes),
+            content.description.cell_bytes() as usize,
+        )?;
         self.write(&frame, &mut out)?;
         let mut planes = Vec::new();
         for (nth, values, stored, fill) in fields {
             let (begin, bytes) =
-                (frame.header.variables[nth].begin, domain.block().area() * stored.bytes() as u64);
-            planes.extend((0..values.into()).map(|k: u64| Plane {
-                begin: begin + k * bytes,
-                stored,
+                (frame.header.variables[nth].begin, domain.full_block().area() * stored.bytes() as u64);
+            planes.extend((0..values.into()).map(|k: u64| NetCdfPlane {
+                offset: begin + k * bytes,
+                stored_type: stored,
                 fill: fill.clone(),
             }));
         }
-        Ok((out, Planes { planes, renamed, row: Vec::new() }))
+        Ok((out, NetCdfPlaneWriter { planes, renamed, row: Vec::new() }))
     }
 
     /// Appends the header, and the values of all variables, each padded to 4 bytes.
-    fn write(&self, frame: &Frame, out: &mut Out<'_>) -> Result<(), MergeError> {
+    fn write(&self, frame: &NetCdfOutputLayout, out: &mut GridFileWriter<'_>) -> Result<(), MergeError> {
         out.append(&frame.header.encode())?;
         for (variable, source) in frame.header.variables.iter().zip(&frame.sources) {
             let bytes = frame.header.value_bytes(variable);
             match *source {
-                Source::Values(ref values) => out.repeat(values, bytes)?,
-                Source::Stored { kind, begin, piece_bytes, pieces, distance } => {
-                    for begin in (0..pieces).map(|nth| begin.saturating_add(nth.saturating_mul(distance))) {
-                        self.copy(begin, piece_bytes, (kind != variable.kind).then_some(kind), out)?;
+                OutputVariableSource::Values(ref values) => out.append_repeated(values, bytes)?,
+                OutputVariableSource::InDomainFile { kind, begin, chunk_bytes, chunks, distance } => {
+                    for begin in (0..chunks).map(|nth| begin.saturating_add(nth.saturating_mul(distance))) {
+                        self.copy_from_source(
+                            begin,
+                            chunk_bytes,
+                            (kind != variable.kind).then_some(kind),
+                            out,
+                        )?;
                     }
                 }
             }
@@ -170,12 +185,12 @@ impl NetCdf {
     }
 
     /// Appends bytes of the source; as doubles if they are `converted` from a type.
-    fn copy(
+    fn copy_from_source(
         &self,
         begin: u64,
         bytes: u64,
-        converted: Option<Type>,
-        out: &mut Out<'_>,
+        converted: Option<NetCdfType>,
+        out: &mut GridFileWriter<'_>,
     ) -> Result<(), MergeError> {
         let mut source = self.source.borrow_mut();
         for at in (0..bytes).step_by(PIECE_BYTES as usize) {
@@ -185,7 +200,7 @@ impl NetCdf {
             if let Some(kind) = converted {
                 piece = piece
                     .chunks_exact(kind.bytes().into())
-                    .flat_map(|it| kind.number(it).to_be_bytes())
+                    .flat_map(|it| kind.decode_number(it).to_be_bytes())
                     .collect();
             }
             out.append(&piece)?;
@@ -194,13 +209,13 @@ impl NetCdf {
     }
 }
 
-impl Planes {
+impl NetCdfPlaneWriter {
     /// Writes a row of a block, from its first effective cell to its last.
-    pub(crate) fn put(
+    pub(crate) fn write_row(
         &mut self,
-        out: &mut Out<'_>,
-        content: &Content,
-        (y, runs, bytes): (u32, &[Run], &[u8]),
+        out: &mut GridFileWriter<'_>,
+        content: &ResultContent,
+        (y, runs, bytes): (u32, &[CellRun], &[u8]),
     ) -> Result<(), MergeError> {
         let Some(first) = runs.first().map(|(run, _)| run.start) else { return Ok(()) };
         let (row, cell_bytes) = (&mut self.row, content.description.cell_bytes() as usize);
@@ -213,11 +228,11 @@ impl Planes {
                     bytes[cells.clone()].chunks_exact(cell_bytes).map(|cell| &cell[at..at + dtype.bytes()])
                 {
                     let real = value::to_f64(dtype, value);
-                    match plane.stored {
+                    match plane.stored_type {
                         _ if real.is_nan() || variable.missing.as_deref() == Some(value) => {
                             row.extend_from_slice(&plane.fill)
                         }
-                        stored if stored == dtype => row.extend(value.iter().rev()),
+                        stored_type if stored_type == dtype => row.extend(value.iter().rev()),
                         Dtype::I2 => row.extend((real as i16).to_be_bytes()),
                         Dtype::I4 => row.extend((real as i32).to_be_bytes()),
                         _ => row.extend(real.to_be_bytes()),
@@ -225,14 +240,14 @@ impl Planes {
                 }
                 x = run.end;
             }
-            out.put(plane.begin, (first, y), plane.stored.bytes(), row)?;
+            out.write_cells(plane.offset, (first, y), plane.stored_type.bytes(), row)?;
         }
         Ok(())
     }
 }
 
 /// The type in which values of `dtype` are stored in the file.
-fn stored(dtype: Dtype, are_exact: bool) -> Dtype {
+fn stored_type(dtype: Dtype, are_exact: bool) -> Dtype {
     match dtype {
         Dtype::U1 => Dtype::I2,
         Dtype::U2 => Dtype::I4,

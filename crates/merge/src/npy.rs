@@ -4,7 +4,7 @@
 mod header;
 mod reader;
 
-pub use header::{HEADER_ALIGN_BYTES, Header, encode, try_decode};
+pub use header::{HEADER_ALIGN_BYTES, NpyArrayHeader, encode, try_decode};
 pub use reader::NpyReader;
 
 use crate::Dtype;
@@ -17,7 +17,7 @@ pub enum NpyError {
     Io(#[from] std::io::Error),
     /// The header does not describe an array.
     #[error(transparent)]
-    Header(#[from] dc_domain::npy::HeaderError),
+    Header(#[from] dc_domain::npy::NpyHeaderError),
     /// A type of value that dc's results do not have.
     #[error("holds values of type '{}', which are not read (u1 to u8, i1 to i8, f4 and f8, little-endian, are)", .0.escape_default())]
     Type(String),

@@ -3,8 +3,8 @@
 use super::*;
 use proptest::prelude::*;
 
-fn golden(dtype: Dtype, shape: &[u64]) -> Vec<u8> {
-    encode(&Header { dtype, shape: shape.to_vec() }).unwrap()
+fn encoded_header(dtype: Dtype, shape: &[u64]) -> Vec<u8> {
+    encode(&NpyArrayHeader { dtype, shape: shape.to_vec() }).unwrap()
 }
 
 /// A file of version 1.0 with this dictionary.
@@ -13,31 +13,31 @@ fn file(dictionary: &str, data: &[u8]) -> Vec<u8> {
     [b"\x93NUMPY\x01\x00", &length[..], dictionary.as_bytes(), data].concat()
 }
 
-fn decode(bytes: &[u8]) -> Result<Header, NpyError> {
+fn decode(bytes: &[u8]) -> Result<NpyArrayHeader, NpyError> {
     try_decode(&mut &bytes[..])
 }
 
 #[test]
-fn golden_bytes() {
+fn npy_header_matches_golden_bytes() {
     // 10 bytes in front, 61 of dictionary, blanks and a newline up to 128: the length field says 118.
     let mut want = b"\x93NUMPY\x01\x00\x76\x00".to_vec();
     want.extend_from_slice(b"{'descr': '<f8', 'fortran_order': False, 'shape': (720, 1440), }");
     want.extend_from_slice(&[b' '; 53]);
     want.push(b'\n');
     assert_eq!(want.len(), 128);
-    assert_eq!(golden(Dtype::F8, &[720, 1440]), want);
+    assert_eq!(encoded_header(Dtype::F8, &[720, 1440]), want);
 
-    let small = golden(Dtype::U1, &[2, 3]);
+    let small = encoded_header(Dtype::U1, &[2, 3]);
     assert_eq!(small[..10], *b"\x93NUMPY\x01\x00\x76\x00");
     assert!(small[10..].starts_with(b"{'descr': '|u1', 'fortran_order': False, 'shape': (2, 3), } "));
     assert_eq!((small.len(), small.last()), (128, Some(&b'\n')));
-    assert!(golden(Dtype::I4, &[7]).windows(4).any(|w| w == b"(7,)"));
-    assert!(golden(Dtype::I4, &[]).windows(4).any(|w| w == b"(), "));
+    assert!(encoded_header(Dtype::I4, &[7]).windows(4).any(|w| w == b"(7,)"));
+    assert!(encoded_header(Dtype::I4, &[]).windows(4).any(|w| w == b"(), "));
 }
 
 #[test]
-fn headers_of_others_are_read() {
-    let want = Header { dtype: Dtype::F4, shape: vec![2, 3] };
+fn headers_from_other_writers_are_parsed() {
+    let want = NpyArrayHeader { dtype: Dtype::F4, shape: vec![2, 3] };
     for text in [
         "{'descr': '<f4', 'fortran_order': False, 'shape': (2, 3), }",
         "{\"shape\":(2,3,),\"fortran_order\":False,\"descr\":\"<f4\"}\n",
@@ -53,7 +53,7 @@ fn headers_of_others_are_read() {
 }
 
 #[test]
-fn every_fault_has_its_own_words() {
+fn each_header_fault_has_its_own_message() {
     let ok = "{'descr': '<f4', 'fortran_order': False, 'shape': (2, 3), }";
     for (bytes, words) in [
         (b"P4 1 1\n00000".to_vec(), "magic"),
@@ -81,7 +81,7 @@ fn every_fault_has_its_own_words() {
 }
 
 #[test]
-fn grids_have_two_axes_and_end_where_they_say() {
+fn reader_checks_dimensions_and_length() {
     let file = |shape: &str, data: &[u8]| {
         file(&format!("{{'descr': '|u1', 'fortran_order': False, 'shape': {shape}, }}"), data)
     };
@@ -99,18 +99,18 @@ fn grids_have_two_axes_and_end_where_they_say() {
 
 proptest! {
     #[test]
-    fn headers_read_what_they_write(
+    fn npy_header_round_trips(
         number in 1u8..=10, shape in proptest::collection::vec(0u64..100_000, 0..4),
     ) {
-        let header = Header { dtype: Dtype::from_number(number).unwrap(), shape };
+        let header = NpyArrayHeader { dtype: Dtype::from_number(number).unwrap(), shape };
         let bytes = encode(&header).unwrap();
         prop_assert_eq!(bytes.len() % HEADER_ALIGN_BYTES, 0);
         prop_assert_eq!(decode(&bytes).unwrap(), header);
     }
 
     #[test]
-    fn no_changed_byte_panics(at in 0usize..128, byte: u8) {
-        let mut bytes = golden(Dtype::F8, &[2, 3]);
+    fn corrupted_header_does_not_panic(at in 0usize..128, byte: u8) {
+        let mut bytes = encoded_header(Dtype::F8, &[2, 3]);
         bytes[at] = byte;
         bytes.extend_from_slice(&[0; 48]);
         let _ = NpyReader::try_new(&bytes[..]).and_then(NpyReader::read_all);

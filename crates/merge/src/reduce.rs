@@ -4,11 +4,11 @@
 mod array;
 mod fold;
 
-use crate::{Dtype, MergeError, Part, npy};
-use array::{Array, Rest};
-use dc_spool::result::{Reader, Results};
-use dc_sys::files::NewFile;
-use fold::Fold;
+use crate::{Dtype, MergeError, MergePart, npy};
+use array::{ResultArray, UnverifiedPayloadReader};
+use dc_spool::result::{ResultReader, ResultStore};
+use dc_sys::files::AtomicFile;
+use fold::ElementReducer;
 use std::collections::VecDeque;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -19,17 +19,17 @@ const READ_BYTES: usize = 256 << 10;
 
 /// How the elements of results are combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reduction {
+pub enum ReductionOp {
     Sum,
     Mean,
     Min,
     Max,
 }
 
-impl Reduction {
+impl ReductionOp {
     /// The output type for results of type `of`: integers are summed in the widest integer type, and averaged as
     /// floats.
-    fn dtype(self, of: Dtype) -> Dtype {
+    fn output_dtype(self, of: Dtype) -> Dtype {
         match (self, of) {
             (Self::Min | Self::Max, _) | (_, Dtype::F4 | Dtype::F8) => of,
             (Self::Mean, _) => Dtype::F8,
@@ -54,33 +54,33 @@ pub struct ReductionReport {
 /// is too large, or writing fails; the target is then unchanged.
 pub fn reduce(
     target: &Path,
-    how: Reduction,
+    how: ReductionOp,
     is_raw: bool,
-    parts: &[Part],
-    results: &Results,
+    parts: &[MergePart],
+    results: &ResultStore,
 ) -> Result<ReductionReport, MergeError> {
-    reduce_into(NewFile::at_target(target)?, how, is_raw, parts, results, BLOCK_VALUES)
+    reduce_into(AtomicFile::for_target(target)?, how, is_raw, parts, results, BLOCK_VALUES)
 }
 
 /// Like [`reduce`], into a file that the caller has created, with at most `block_values` elements at a time.
 fn reduce_into(
-    mut file: NewFile,
-    how: Reduction,
+    mut file: AtomicFile,
+    how: ReductionOp,
     is_raw: bool,
-    parts: &[Part],
-    results: &Results,
+    parts: &[MergePart],
+    results: &ResultStore,
     block_values: u64,
 ) -> Result<ReductionReport, MergeError> {
-    let first = parts.first().ok_or(MergeError::Nothing)?;
-    let array = Array::of(first, &first.try_open(results)?)?;
+    let first = parts.first().ok_or(MergeError::NoResults)?;
+    let array = ResultArray::from_result(first, &first.open_result(results)?)?;
     // Compared before anything is added: the headers are read quickly.
     for part in parts {
-        array.try_same(first, part, &Array::of(part, &part.try_open(results)?)?)?;
+        array.check_same_shape(first, part, &ResultArray::from_result(part, &part.open_result(results)?)?)?;
     }
-    let dtype = how.dtype(array.dtype);
-    let header = npy::Header { dtype, shape: array.shape.clone() };
+    let dtype = how.output_dtype(array.dtype);
+    let header = npy::NpyArrayHeader { dtype, shape: array.shape.clone() };
     let no_array =
-        |error: npy::NpyError| MergeError::NoArray { subtask: first.shown(), why: error.to_string() };
+        |error: npy::NpyError| MergeError::NoArray { subtask: first.label(), why: error.to_string() };
     let header = if is_raw { Vec::new() } else { npy::encode(&header).map_err(no_array)? };
     let bytes = array.values.saturating_mul(dtype.bytes() as u64).saturating_add(header.len() as u64);
     // Detects a full disk early.
@@ -90,13 +90,13 @@ fn reduce_into(
     let mut begin = 0;
     loop {
         let count = block_values.min(array.values - begin);
-        let mut fold = Fold::new(how, array.dtype, count as usize);
+        let mut fold = ElementReducer::new(how, array.dtype, count as usize);
         let block_bytes = block_values.saturating_mul(array.dtype.bytes() as u64);
         for (part, checksums) in parts.iter().zip(&mut checksums) {
-            let reader = part.try_open(results)?;
+            let reader = part.open_result(results)?;
             match begin {
-                0 => add_first(&mut fold, part, &reader, block_bytes, checksums)?,
-                _ => add_later(&mut fold, part, &reader, begin, checksums)?,
+                0 => add_first_block(&mut fold, part, &reader, block_bytes, checksums)?,
+                _ => add_later_block(&mut fold, part, &reader, begin, checksums)?,
             }
         }
         fold.finish(dtype, parts.len(), begin, |bytes| Ok(file.append(bytes)?))?;
@@ -110,20 +110,20 @@ fn reduce_into(
 }
 
 /// Adds the first block of a part. Verifies the whole result, and records the checksums of the later blocks.
-fn add_first(
-    fold: &mut Fold,
-    part: &Part,
-    reader: &Reader,
+fn add_first_block(
+    fold: &mut ElementReducer,
+    part: &MergePart,
+    reader: &ResultReader,
     block_bytes: u64,
     checksums: &mut VecDeque<u32>,
 ) -> Result<(), MergeError> {
-    let unusable = |error| part.unusable(error);
+    let unusable = |error| part.read_error(error);
     let mut payload = BufReader::with_capacity(READ_BYTES, reader.payload());
-    let data_at = Array::of(part, reader)?.data_at;
+    let data_at = ResultArray::from_result(part, reader)?.data_offset;
     io::copy(&mut payload.by_ref().take(data_at), &mut io::sink()).map_err(unusable)?;
     fold.add(part, &mut payload)?;
     loop {
-        let mut block = Summed { input: payload.by_ref().take(block_bytes), crc: 0 };
+        let mut block = Crc32cReader { input: payload.by_ref().take(block_bytes), crc: 0 };
         if io::copy(&mut block, &mut io::sink()).map_err(unusable)? == 0 {
             return Ok(());
         }
@@ -132,30 +132,30 @@ fn add_first(
 }
 
 /// Adds the block that starts at element `begin`.
-fn add_later(
-    fold: &mut Fold,
-    part: &Part,
-    reader: &Reader,
+fn add_later_block(
+    fold: &mut ElementReducer,
+    part: &MergePart,
+    reader: &ResultReader,
     begin: u64,
     checksums: &mut VecDeque<u32>,
 ) -> Result<(), MergeError> {
-    let array = Array::of(part, reader)?;
-    let at = array.data_at + begin * array.dtype.bytes() as u64;
-    let mut block = Summed { input: Rest { reader, at }, crc: 0 };
+    let array = ResultArray::from_result(part, reader)?;
+    let at = array.data_offset + begin * array.dtype.bytes() as u64;
+    let mut block = Crc32cReader { input: UnverifiedPayloadReader { reader, at }, crc: 0 };
     fold.add(part, &mut block)?;
     if checksums.pop_front() == Some(block.crc) {
         return Ok(());
     }
-    Err(part.unusable(io::Error::new(io::ErrorKind::InvalidData, "it changed while it was read")))
+    Err(part.read_error(io::Error::new(io::ErrorKind::InvalidData, "it changed while it was read")))
 }
 
 /// A reader that computes the CRC-32C of the bytes read.
-struct Summed<R> {
+struct Crc32cReader<R> {
     input: R,
     crc: u32,
 }
 
-impl<R: Read> Read for Summed<R> {
+impl<R: Read> Read for Crc32cReader<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let len = self.input.read(out)?;
         self.crc = crc32c::crc32c_append(self.crc, out.get(..len).unwrap_or_default());

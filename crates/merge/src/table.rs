@@ -2,11 +2,11 @@
 
 mod cell;
 
-use crate::{MergeError, Part, StreamError};
-use cell::{fields, inert, put, text};
-use dc_model::Args;
-use dc_spool::result::Results;
-use dc_sys::files::NewFile;
+use crate::{MergeError, MergePart, ResultStreamError};
+use cell::{append_csv_row, escape_formula, result_fields, text};
+use dc_model::SubtaskArgs;
+use dc_spool::result::ResultStore;
+use dc_sys::files::AtomicFile;
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::io::Write;
@@ -19,18 +19,18 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// The first columns of a table, and its rows.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sheet {
+pub struct TableSheet {
     /// Names of the columns before the results.
     pub columns: Vec<Vec<u8>>,
-    pub rows: Vec<Row>,
+    pub rows: Vec<SubtaskTableRow>,
 }
 
 /// A subtask's row.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Row {
-    pub part: Part,
+pub struct SubtaskTableRow {
+    pub part: MergePart,
     /// A value for each of [`TableSheet::columns`].
-    pub values: Args,
+    pub values: SubtaskArgs,
     /// Why there is no result; `None` for a completed subtask.
     pub failed: Option<Cow<'static, str>>,
 }
@@ -42,62 +42,65 @@ pub struct Row {
 /// When a result is missing, not what was committed, or no text, or writing fails; the target is then unchanged.
 pub fn table(
     target: &Path,
-    sheet: &Sheet,
+    sheet: &TableSheet,
     separator: u8,
     is_whole: bool,
-    results: &Results,
+    results: &ResultStore,
 ) -> Result<(), MergeError> {
-    table_into(NewFile::at_target(target)?, &Table { sheet, separator, is_whole, results })
+    write_table_into(
+        AtomicFile::for_target(target)?,
+        &ResultTableWriter { sheet, separator, is_whole, results },
+    )
 }
 
 /// Like [`table`], but writes to a stream, after every result is verified.
 pub fn stream_table(
     out: &mut dyn Write,
-    sheet: &Sheet,
+    sheet: &TableSheet,
     separator: u8,
     is_whole: bool,
-    results: &Results,
-) -> Result<(), StreamError> {
-    let table = Table { sheet, separator, is_whole, results };
-    table.write(&table.columns()?, |rows| out.write_all(rows).map_err(StreamError::Output))
+    results: &ResultStore,
+) -> Result<(), ResultStreamError> {
+    let table = ResultTableWriter { sheet, separator, is_whole, results };
+    table.write(&table.collect_columns()?, |rows| out.write_all(rows).map_err(ResultStreamError::Output))
 }
 
-fn table_into(mut file: NewFile, table: &Table<'_>) -> Result<(), MergeError> {
-    table.write(&table.columns()?, |rows| Ok::<_, MergeError>(file.append(rows)?))?;
+fn write_table_into(mut file: AtomicFile, table: &ResultTableWriter<'_>) -> Result<(), MergeError> {
+    table.write(&table.collect_columns()?, |rows| Ok::<_, MergeError>(file.append(rows)?))?;
     Ok(file.commit_target()?)
 }
 
-struct Table<'a> {
-    sheet: &'a Sheet,
+struct ResultTableWriter<'a> {
+    sheet: &'a TableSheet,
     separator: u8,
     is_whole: bool,
-    results: &'a Results,
+    results: &'a ResultStore,
 }
 
 /// The columns that results fill, in the order of their first appearance.
 #[derive(Default)]
-struct Columns {
+struct ResultColumns {
     names: Vec<Vec<u8>>,
-    places: HashMap<Vec<u8>, usize>,
+    index_by_name: HashMap<Vec<u8>, usize>,
 }
 
-impl Table<'_> {
+impl ResultTableWriter<'_> {
     /// Reads and verifies every result, and collects the columns that they name.
-    fn columns(&self) -> Result<Columns, MergeError> {
-        let mut columns = Columns::default();
+    fn collect_columns(&self) -> Result<ResultColumns, MergeError> {
+        let mut columns = ResultColumns::default();
         for row in &self.sheet.rows {
             if row.values.iter().count() != self.sheet.columns.len() {
-                return Err(MergeError::NoParameters { subtask: row.part.shown() });
+                return Err(MergeError::NoParameters { subtask: row.part.label() });
             }
-            let Some(text) = self.text(row)? else { continue };
-            for (name, _) in fields(&text) {
-                if columns.places.contains_key(name) {
+            let Some(text) = self.result_text(row)? else { continue };
+            for (name, _) in result_fields(&text) {
+                if columns.index_by_name.contains_key(name) {
                     continue;
                 }
                 if columns.names.len() == RESULT_COLUMNS_MAX {
-                    return Err(MergeError::Columns { subtask: row.part.shown(), max: RESULT_COLUMNS_MAX });
+                    return Err(MergeError::Columns { subtask: row.part.label(), max: RESULT_COLUMNS_MAX });
                 }
-                columns.places.insert(name.to_vec(), columns.names.len());
+                columns.index_by_name.insert(name.to_vec(), columns.names.len());
                 columns.names.push(name.to_vec());
             }
         }
@@ -105,30 +108,30 @@ impl Table<'_> {
     }
 
     /// The result of a row's subtask; `None` if it has none, and need not have one.
-    fn text(&self, row: &Row) -> Result<Option<Vec<u8>>, MergeError> {
+    fn result_text(&self, row: &SubtaskTableRow) -> Result<Option<Vec<u8>>, MergeError> {
         if row.failed.is_some() || (row.part.committed.is_none() && !self.is_whole) {
             return Ok(None);
         }
-        text(&row.part, &row.part.try_open(self.results)?).map(Some)
+        text(&row.part, &row.part.open_result(self.results)?).map(Some)
     }
 
     /// Writes the header and all rows.
     fn write<E: From<MergeError>>(
         &self,
-        columns: &Columns,
+        columns: &ResultColumns,
         mut take: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut piece = Vec::with_capacity(PIECE_BYTES);
         let names = self.sheet.columns.iter().chain(&columns.names).map(Vec::as_slice);
-        let names = distinct(names.chain([&b"status"[..]]));
-        put(&mut piece, self.separator, names.iter().map(Vec::as_slice));
+        let names = make_unique(names.chain([&b"status"[..]]));
+        append_csv_row(&mut piece, self.separator, names.iter().map(Vec::as_slice));
         for row in &self.sheet.rows {
-            let text = self.text(row)?;
+            let text = self.result_text(row)?;
             let mut cells = vec![Cow::from(&b""[..]); columns.names.len()];
-            for (name, value) in text.iter().flat_map(|text| fields(text)) {
+            for (name, value) in text.iter().flat_map(|text| result_fields(text)) {
                 // All names are known: a result that has changed since is rejected when it is opened.
-                if let Some(cell) = columns.places.get(name).and_then(|at| cells.get_mut(*at)) {
-                    *cell = inert(value);
+                if let Some(cell) = columns.index_by_name.get(name).and_then(|at| cells.get_mut(*at)) {
+                    *cell = escape_formula(value);
                 }
             }
             let status = match (&row.failed, &text) {
@@ -137,7 +140,11 @@ impl Table<'_> {
                 (None, Some(_)) => "done",
             };
             let cells = cells.iter().map(|cell| &cell[..]);
-            put(&mut piece, self.separator, row.values.iter().chain(cells).chain([status.as_bytes()]));
+            append_csv_row(
+                &mut piece,
+                self.separator,
+                row.values.iter().chain(cells).chain([status.as_bytes()]),
+            );
             if piece.len() >= PIECE_BYTES {
                 take(&piece)?;
                 piece.clear();
@@ -148,7 +155,7 @@ impl Table<'_> {
 }
 
 /// Makes column names unique: a name that is already taken gets a number, from `_2` on.
-fn distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
+fn make_unique<'a>(names: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let mut taken = HashSet::new();
     let mut all = Vec::new();
     for name in names {

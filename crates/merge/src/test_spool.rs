@@ -1,11 +1,11 @@
 //! A spool with results, for the tests of the merges; on a disk that skips syncs.
 
-use crate::{Dtype, Layout, MergeError, Part};
-use dc_model::{Attempt, Block, JobUuid, SubtaskId};
+use crate::{Dtype, Layout, MergeError, MergePart};
+use dc_model::{Attempt, GridBlock, JobUuid, SubtaskId};
 use dc_spool::layout;
-use dc_spool::result::Results;
-use dc_sys::fakes::{FailingDisk, Fault};
-use dc_sys::files::{Dir, Disk, NewFile};
+use dc_spool::result::ResultStore;
+use dc_sys::fakes::{DiskFault, FailingDisk};
+use dc_sys::files::{AtomicFile, DiskIo, OpenDir};
 use nix::errno::Errno;
 use std::ffi::OsString;
 use std::os::fd::BorrowedFd;
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 #[derive(Debug)]
-struct NoSync;
+struct NoSyncDisk;
 
-impl Disk for NoSync {
+impl DiskIo for NoSyncDisk {
     fn sync_data(&self, _: BorrowedFd<'_>) -> nix::Result<()> {
         Ok(())
     }
@@ -30,7 +30,7 @@ pub(crate) const ATTEMPT: Attempt = Attempt(2);
 #[derive(Debug)]
 pub(crate) struct TestSpool {
     root: tempfile::TempDir,
-    pub(crate) results: Results,
+    pub(crate) results: ResultStore,
 }
 
 impl TestSpool {
@@ -39,35 +39,39 @@ impl TestSpool {
         for name in ["spool", "out"] {
             std::fs::create_dir(root.path().join(name)).unwrap();
         }
-        let dir = Dir::open_on(Arc::new(NoSync), &root.path().join("spool")).unwrap();
-        dir.make_subdir(layout::RESULT, layout::DIR_MODE).unwrap();
-        let results = Results::open(&dir, JobUuid([7; 16])).unwrap();
+        let dir = OpenDir::open_on(Arc::new(NoSyncDisk), &root.path().join("spool")).unwrap();
+        dir.create_subdir(layout::RESULT_DIR, layout::DIR_MODE).unwrap();
+        let results = ResultStore::open(&dir, JobUuid([7; 16])).unwrap();
         Self { root, results }
     }
 
     /// Writes the result of a subtask's second attempt, and returns the part that describes it.
-    pub(crate) fn add(
+    pub(crate) fn add_result(
         &self,
         subtask: u32,
-        block: Option<Block>,
+        block: Option<GridBlock>,
         (dtype, layout, values_per_cell): (Dtype, Layout, u32),
         payload: &[u8],
-    ) -> Part {
+    ) -> MergePart {
         let subtask = SubtaskId(subtask);
         let mut writer = self.results.writer(subtask, ATTEMPT, dtype, layout, values_per_cell).unwrap();
         writer.append(payload).unwrap();
         writer.finish().unwrap();
         let meta = self.results.meta(subtask, ATTEMPT).unwrap().unwrap();
-        Part { subtask, name: None, block, committed: Some((ATTEMPT, meta)) }
+        MergePart { subtask, name: None, block, committed: Some((ATTEMPT, meta)) }
     }
 
     /// Opens this spool's results through another disk.
-    pub(crate) fn results_on(&self, disk: Arc<dyn Disk>) -> Result<Results, dc_sys::files::FileError> {
-        Results::open(&Dir::open_on(disk, &self.root.path().join("spool"))?, JobUuid([7; 16]))
+    pub(crate) fn results_on(&self, disk: Arc<dyn DiskIo>) -> Result<ResultStore, dc_sys::files::FileError> {
+        ResultStore::open(&OpenDir::open_on(disk, &self.root.path().join("spool"))?, JobUuid([7; 16]))
     }
 
     pub(crate) fn result_path(&self, subtask: u32) -> PathBuf {
-        self.root.path().join("spool").join(layout::RESULT).join(layout::result(SubtaskId(subtask), ATTEMPT))
+        self.root
+            .path()
+            .join("spool")
+            .join(layout::RESULT_DIR)
+            .join(layout::result(SubtaskId(subtask), ATTEMPT))
     }
 
     /// Flips a bit of the last byte of a result's file: its payload.
@@ -82,12 +86,12 @@ impl TestSpool {
         self.root.path().join("out/merged")
     }
 
-    pub(crate) fn begin(&self) -> NewFile {
-        NewFile::at_target_on(Arc::new(NoSync), &self.target()).unwrap()
+    pub(crate) fn new_target_file(&self) -> AtomicFile {
+        AtomicFile::for_target_on(Arc::new(NoSyncDisk), &self.target()).unwrap()
     }
 
     /// Names in the directory of the merged file.
-    pub(crate) fn names(&self) -> Vec<OsString> {
+    pub(crate) fn output_file_names(&self) -> Vec<OsString> {
         let entries = std::fs::read_dir(self.root.path().join("out")).unwrap();
         entries.map(|e| e.unwrap().file_name()).collect()
     }
@@ -96,23 +100,25 @@ impl TestSpool {
 /// Makes every read of a result fail in turn, and checks that the merged file is right or the old one stays.
 pub(crate) fn fail_every_read(
     what: &str,
-    make: impl Fn() -> (TestSpool, Vec<Part>),
-    merge: impl Fn(NewFile, &[Part], &Results) -> Result<(), MergeError>,
+    make: impl Fn() -> (TestSpool, Vec<MergePart>),
+    merge: impl Fn(AtomicFile, &[MergePart], &ResultStore) -> Result<(), MergeError>,
 ) {
-    let (mut met, mut told) = (0, 0);
-    let eio = Fault::Error(Errno::EIO);
-    for fault in [eio, Fault::Error(Errno::EMFILE), Fault::Short, Fault::End, Fault::Flipped] {
+    let (mut injected, mut reported) = (0, 0);
+    let eio = DiskFault::Error(Errno::EIO);
+    for fault in
+        [eio, DiskFault::Error(Errno::EMFILE), DiskFault::ShortIo, DiskFault::EarlyEof, DiskFault::BitFlip]
+    {
         for persistent in [false, true] {
             for n in 0.. {
                 let (spool, parts) = make();
-                merge(spool.begin(), &parts, &spool.results).unwrap();
+                merge(spool.new_target_file(), &parts, &spool.results).unwrap();
                 let expected = std::fs::read(spool.target()).unwrap();
                 std::fs::write(spool.target(), "old").unwrap();
-                let disk = Arc::new(FailingDisk::reading(n, fault, persistent));
+                let disk = Arc::new(FailingDisk::failing_reads(n, fault, persistent));
                 let merged = spool.results_on(disk.clone()).map_err(MergeError::from);
-                let merged = merged.and_then(|results| merge(spool.begin(), &parts, &results));
+                let merged = merged.and_then(|results| merge(spool.new_target_file(), &parts, &results));
                 let left = std::fs::read(spool.target()).unwrap();
-                assert_eq!(spool.names(), ["merged"], "call {n}, {fault:?}");
+                assert_eq!(spool.output_file_names(), ["merged"], "call {n}, {fault:?}");
                 match &merged {
                     Ok(()) => assert_eq!(left, expected, "call {n}, {fault:?}"),
                     Err(error) => assert_eq!(left, b"old", "call {n}, {fault:?}: {error}"),
@@ -121,11 +127,11 @@ pub(crate) fn fail_every_read(
                     assert!(merged.is_ok());
                     break;
                 }
-                met += 1;
-                told += u32::from(merged.is_err());
+                injected += 1;
+                reported += u32::from(merged.is_err());
             }
         }
     }
-    assert!(told > met / 2, "{told} of {met} were told");
-    println!("trust: reads made to fail, {what}: {met} calls");
+    assert!(reported > injected / 2, "{reported} of {injected} were told");
+    println!("trust: reads made to fail, {what}: {injected} calls");
 }

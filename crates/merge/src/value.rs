@@ -41,11 +41,11 @@ pub(crate) fn text(dtype: Dtype, bytes: &[u8]) -> String {
 }
 
 /// A value's bytes, then zeros up to eight.
-pub(crate) type Padded = [u8; 8];
+pub(crate) type PaddedValue = [u8; 8];
 
 /// Encodes an integer, if the dtype can hold exactly that.
 #[must_use]
-pub(crate) fn exact(dtype: Dtype, number: i128) -> Option<Padded> {
+pub(crate) fn encode_exact(dtype: Dtype, number: i128) -> Option<PaddedValue> {
     // Two's complement: the low bytes are the value's encoding in every width that holds it.
     let low = (number as u64).to_le_bytes();
     let bits = dtype.bytes() * 8;
@@ -68,7 +68,7 @@ pub(crate) fn exact(dtype: Dtype, number: i128) -> Option<Padded> {
     }
 }
 
-pub(crate) fn padded(bytes: &[u8]) -> Padded {
+pub(crate) fn padded(bytes: &[u8]) -> PaddedValue {
     let mut all = [0; 8];
     for (to, from) in all.iter_mut().zip(bytes) {
         *to = *from;
@@ -77,13 +77,13 @@ pub(crate) fn padded(bytes: &[u8]) -> Padded {
 }
 
 /// Whether the dtype can represent every integer from 0 to `last`.
-pub(crate) fn holds_all_up_to(dtype: Dtype, last: i128) -> bool {
+pub(crate) fn can_represent_all_up_to(dtype: Dtype, last: i128) -> bool {
     let gapless_max = match dtype {
         Dtype::F4 => 1 << 24,
         Dtype::F8 => 1 << 53,
         _ => i128::MAX,
     };
-    last <= gapless_max && exact(dtype, last).is_some()
+    last <= gapless_max && encode_exact(dtype, last).is_some()
 }
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numpy_names() {
+    fn numpy_type_strings_round_trip() {
         assert_eq!(descr(Dtype::U1), "|u1");
         assert_eq!(descr(Dtype::F8), "<f8");
         for dtype in Dtype::ALL {
@@ -103,29 +103,29 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_known() {
-        assert!(holds_all_up_to(Dtype::U1, 255) && !holds_all_up_to(Dtype::U1, 256));
-        assert!(holds_all_up_to(Dtype::F4, 1 << 24) && !holds_all_up_to(Dtype::F4, 1 << 25));
-        assert!(holds_all_up_to(Dtype::F8, 1 << 53) && !holds_all_up_to(Dtype::F8, 1 << 60));
+    fn exact_integer_range_of_each_dtype() {
+        assert!(can_represent_all_up_to(Dtype::U1, 255) && !can_represent_all_up_to(Dtype::U1, 256));
+        assert!(can_represent_all_up_to(Dtype::F4, 1 << 24) && !can_represent_all_up_to(Dtype::F4, 1 << 25));
+        assert!(can_represent_all_up_to(Dtype::F8, 1 << 53) && !can_represent_all_up_to(Dtype::F8, 1 << 60));
     }
 
     #[test]
     fn integers_fit_exactly_or_not_at_all() {
         for dtype in Dtype::ALL {
             for number in [0, 1, 127, -1, -128, 255, 256, 65_537, 1 << 24, (1 << 24) + 1, (1 << 53) + 1] {
-                if let Some(bytes) = exact(dtype, number) {
+                if let Some(bytes) = encode_exact(dtype, number) {
                     assert!(bytes[dtype.bytes()..].iter().all(|b| *b == 0));
                     assert_eq!(to_f64(dtype, &bytes), number as f64, "{number} as {dtype}");
                 }
             }
         }
-        assert_eq!(exact(Dtype::U1, 256), None);
-        assert_eq!(exact(Dtype::U1, -1), None);
-        assert_eq!(exact(Dtype::I1, -128), Some([0x80, 0, 0, 0, 0, 0, 0, 0]));
-        assert_eq!(exact(Dtype::F4, 1 << 24), Some(padded(&16_777_216f32.to_le_bytes())));
-        assert_eq!(exact(Dtype::F4, (1 << 24) + 1), None);
-        assert_eq!(exact(Dtype::F8, (1 << 53) + 1), None);
-        assert_eq!(exact(Dtype::I8, i128::from(i64::MAX)), Some(i64::MAX.to_le_bytes()));
-        assert_eq!(exact(Dtype::I8, i128::from(i64::MAX) + 1), None);
+        assert_eq!(encode_exact(Dtype::U1, 256), None);
+        assert_eq!(encode_exact(Dtype::U1, -1), None);
+        assert_eq!(encode_exact(Dtype::I1, -128), Some([0x80, 0, 0, 0, 0, 0, 0, 0]));
+        assert_eq!(encode_exact(Dtype::F4, 1 << 24), Some(padded(&16_777_216f32.to_le_bytes())));
+        assert_eq!(encode_exact(Dtype::F4, (1 << 24) + 1), None);
+        assert_eq!(encode_exact(Dtype::F8, (1 << 53) + 1), None);
+        assert_eq!(encode_exact(Dtype::I8, i128::from(i64::MAX)), Some(i64::MAX.to_le_bytes()));
+        assert_eq!(encode_exact(Dtype::I8, i128::from(i64::MAX) + 1), None);
     }
 }

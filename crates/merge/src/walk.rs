@@ -1,39 +1,39 @@
 //! Walks through a result row by row, mapping its values to the grid's cells; only one row is held in memory.
 
-use crate::{Layout, MergeError, Part};
+use crate::{Layout, MergeError, MergePart};
 use dc_domain::Domain;
-use dc_model::Block;
-use dc_spool::result::{Description, Reader};
+use dc_model::GridBlock;
+use dc_spool::result::{ResultDescription, ResultReader};
 use std::io::{BufReader, Read};
 use std::ops::Range;
 
 const READ_BYTES: usize = 256 << 10;
 
 /// A run of adjacent columns, and the range of their values among the row's bytes.
-pub(crate) type Run = (Range<u32>, Range<usize>);
+pub(crate) type CellRun = (Range<u32>, Range<usize>);
 
 /// Reads results row by row, with buffers that are reused from part to part.
 #[derive(Default)]
-pub(crate) struct Walk {
+pub(crate) struct ResultRowReader {
     read: Vec<u8>,
-    runs: Vec<Run>,
+    runs: Vec<CellRun>,
 }
 
-impl Walk {
+impl ResultRowReader {
     /// Calls `each` with every row of the block, the runs of its effective cells and the bytes that hold
     /// them. The payload's last bytes are passed on only if its checksum is right.
-    pub(crate) fn rows(
+    pub(crate) fn for_each_row(
         &mut self,
-        part: &Part,
-        (reader, description): (&Reader, &Description),
+        part: &MergePart,
+        (reader, description): (&ResultReader, &ResultDescription),
         domain: &Domain,
-        block: Block,
-        mut each: impl FnMut(u32, &[Run], &[u8]) -> Result<(), MergeError>,
+        block: GridBlock,
+        mut each: impl FnMut(u32, &[CellRun], &[u8]) -> Result<(), MergeError>,
     ) -> Result<(), MergeError> {
         let cell_bytes = description.cell_bytes() as usize;
         let mut payload = BufReader::with_capacity(READ_BYTES, reader.payload());
         self.read.resize(description.len_bytes as usize, 0);
-        payload.read_exact(&mut self.read).map_err(|e| part.unusable(e))?;
+        payload.read_exact(&mut self.read).map_err(|e| part.read_error(e))?;
         for y in block.y0..block.y1 {
             self.runs.clear();
             let mut cells = 0;
@@ -49,7 +49,7 @@ impl Walk {
                 cells = block.width() as usize;
             }
             self.read.resize(cells * cell_bytes, 0);
-            payload.read_exact(&mut self.read).map_err(|e| part.unusable(e))?;
+            payload.read_exact(&mut self.read).map_err(|e| part.read_error(e))?;
             each(y, &self.runs, &self.read)?;
         }
         Ok(())

@@ -11,7 +11,7 @@ const PROGRAM_MARK: [u8; 2] = [VARIABLE_MARK, 0];
 
 /// One decoded entry of [`SubtaskArgs`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Entry<'a> {
+pub enum SubtaskArgEntry<'a> {
     Argument(&'a [u8]),
     /// `NAME=value`.
     Variable(&'a [u8]),
@@ -21,7 +21,7 @@ pub enum Entry<'a> {
     },
 }
 
-impl<'a> From<&'a [u8]> for Entry<'a> {
+impl<'a> From<&'a [u8]> for SubtaskArgEntry<'a> {
     fn from(entry: &'a [u8]) -> Self {
         let program = entry.strip_prefix(&PROGRAM_MARK).and_then(<[u8]>::split_first_chunk);
         match (program, entry) {
@@ -34,14 +34,14 @@ impl<'a> From<&'a [u8]> for Entry<'a> {
 
 /// Encodes an entry that selects the subtask's program.
 #[must_use]
-pub fn program_entry(number: u32, path: &[u8]) -> Vec<u8> {
+pub fn encode_program_entry(number: u32, path: &[u8]) -> Vec<u8> {
     [&PROGRAM_MARK[..], &number.to_le_bytes(), path].concat()
 }
 
 /// Returns the number of the entries' program within an MPI job, and its path if it differs from the job's.
 pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<&'a [u8]>) {
     let mut programs = entries.into_iter().filter_map(|entry| match entry.into() {
-        Entry::Program { number, path } => Some((number, Some(path))),
+        SubtaskArgEntry::Program { number, path } => Some((number, Some(path))),
         _ => None,
     });
     programs.next().unwrap_or_default()
@@ -49,7 +49,7 @@ pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<
 
 /// Encodes an entry that sets an environment variable.
 #[must_use]
-pub fn variable_entry(name: &str, value: &str) -> Vec<u8> {
+pub fn encode_variable_entry(name: &str, value: &str) -> Vec<u8> {
     [&[VARIABLE_MARK], name.as_bytes(), b"=", value.as_bytes()].concat()
 }
 
@@ -64,9 +64,9 @@ pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
 
 /// A subtask's arguments, packed into one allocation.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Args(Box<[u8]>);
+pub struct SubtaskArgs(Box<[u8]>);
 
-impl Args {
+impl SubtaskArgs {
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
@@ -88,7 +88,7 @@ impl Args {
     }
 }
 
-impl<T: AsRef<[u8]>> FromIterator<T> for Args {
+impl<T: AsRef<[u8]>> FromIterator<T> for SubtaskArgs {
     /// # Panics
     /// If an argument exceeds 4 GiB, which no process could be given.
     fn from_iter<I: IntoIterator<Item = T>>(args: I) -> Self {
@@ -103,7 +103,7 @@ impl<T: AsRef<[u8]>> FromIterator<T> for Args {
     }
 }
 
-impl std::fmt::Debug for Args {
+impl std::fmt::Debug for SubtaskArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_list().entries(self.iter().map(String::from_utf8_lossy)).finish()
     }
@@ -114,22 +114,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_comes_back() {
+    fn args_round_trip() {
         let words: [&[u8]; 4] = [b"--lat", b"", b"a\0b\xff", b"-90"];
-        let args: Args = words.into_iter().collect();
+        let args: SubtaskArgs = words.into_iter().collect();
         assert_eq!(args.iter().collect::<Vec<_>>(), words);
-        assert!(!args.is_empty() && Args::default().is_empty());
-        assert_eq!(Args::default().iter().count(), 0);
-        let one_empty: Args = [""].into_iter().collect();
+        assert!(!args.is_empty() && SubtaskArgs::default().is_empty());
+        assert_eq!(SubtaskArgs::default().iter().count(), 0);
+        let one_empty: SubtaskArgs = [""].into_iter().collect();
         assert_eq!(one_empty.to_vec(), [b""]);
     }
 
     #[test]
-    fn entries_are_told_apart() {
-        let entries = [b"a".to_vec(), b"\0A=1".to_vec(), program_entry(258, b"/k"), b"".to_vec()];
-        let found: Vec<Entry<'_>> = entries.iter().map(|entry| Entry::from(&entry[..])).collect();
-        let program_1 = Entry::Program { number: 258, path: b"/k" };
-        assert_eq!(found, [Entry::Argument(b"a"), Entry::Variable(b"A=1"), program_1, Entry::Argument(b"")]);
+    fn entry_kinds_are_distinguished() {
+        let entries = [b"a".to_vec(), b"\0A=1".to_vec(), encode_program_entry(258, b"/k"), b"".to_vec()];
+        let found: Vec<SubtaskArgEntry<'_>> =
+            entries.iter().map(|entry| SubtaskArgEntry::from(&entry[..])).collect();
+        let program_1 = SubtaskArgEntry::Program { number: 258, path: b"/k" };
+        assert_eq!(
+            found,
+            [
+                SubtaskArgEntry::Argument(b"a"),
+                SubtaskArgEntry::Variable(b"A=1"),
+                program_1,
+                SubtaskArgEntry::Argument(b"")
+            ]
+        );
         assert_eq!(program(entries.iter().map(|entry| &entry[..])), (258, Some(&b"/k"[..])));
         assert_eq!(program([&b"a"[..]]), (0, None));
     }

@@ -4,14 +4,14 @@ use crate::CpuSet;
 use crate::cpuset::CPUS_MAX;
 
 /// Maximum number of entries in a CPU map or mask list, including repetitions.
-pub const ENTRIES_MAX: usize = 1 << 16;
+pub const BIND_ENTRIES_MAX: usize = 1 << 16;
 /// Memory limit for the entries' CPU sets, in 64-bit words, because a short text can expand to a lot. Enough for one
 /// entry for each of 8,192 CPUs.
 const WORDS_MAX: usize = 1 << 20;
 
 /// The CPUs that a rank is bound to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Bind {
+pub enum CpuBind {
     /// The rank's cores, with all their allowed hardware threads.
     #[default]
     Core,
@@ -29,22 +29,22 @@ pub enum Bind {
 
 /// A parsed binding option.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Binding {
-    pub bind: Bind,
+pub struct CpuBindOption {
+    pub bind: CpuBind,
     /// Whether each rank's CPUs are printed at its launch.
     pub verbose: bool,
 }
 
-const WORDS: [(&[&str], Bind); 5] = [
-    (&["core", "cores"], Bind::Core),
-    (&["numa", "ldom", "ldoms"], Bind::Numa),
-    (&["socket", "sockets"], Bind::Socket),
-    (&["thread", "threads", "hwthread"], Bind::Thread),
-    (&["none", "no"], Bind::None),
+const BIND_KEYWORDS: [(&[&str], CpuBind); 5] = [
+    (&["core", "cores"], CpuBind::Core),
+    (&["numa", "ldom", "ldoms"], CpuBind::Numa),
+    (&["socket", "sockets"], CpuBind::Socket),
+    (&["thread", "threads", "hwthread"], CpuBind::Thread),
+    (&["none", "no"], CpuBind::None),
 ];
 
 /// Unsupported keywords of other launchers, with the alternative to suggest.
-const ELSEWHERE: [(&[&str], &str); 5] = [
+const UNSUPPORTED_KEYWORDS: [(&[&str], &str); 5] = [
     (&["rank", "rank_ldom"], "say core or numa: -m block gives ranks their cores in order"),
     (&["map_ldom", "mask_ldom"], "say numa, with -m block or cyclic, or map_cpu and mask_cpu with the CPUs"),
     (&["board", "boards"], "say socket or numa"),
@@ -58,38 +58,38 @@ const ELSEWHERE: [(&[&str], &str); 5] = [
 
 /// Why a binding option is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum BindError {
+pub enum CpuBindError {
     #[error(
         "give core, numa, socket, thread, none, map_cpu:LIST or mask_cpu:LIST, optionally after verbose,"
     )]
-    Word,
+    UnknownKeyword,
     /// A keyword of another launcher.
     #[error("{0}")]
-    Elsewhere(&'static str),
+    Unsupported(&'static str),
     /// An empty list or entry.
     #[error("{word} has an empty entry; wanted {form}")]
-    Empty {
+    EmptyEntry {
         word: &'static str,
         /// The expected syntax of the list.
         form: &'static str,
     },
     /// An entry that is not a number or not a mask.
     #[error("{}: no entry of {word}; wanted {form}", given.escape_debug())]
-    Entry {
+    InvalidEntry {
         given: String,
         word: &'static str,
         /// The expected syntax of the list.
         form: &'static str,
     },
-    #[error("too many entries: more than {ENTRIES_MAX}, or together more memory than {} MiB", WORDS_MAX >> 17)]
-    TooMany,
+    #[error("too many entries: more than {BIND_ENTRIES_MAX}, or together more memory than {} MiB", WORDS_MAX >> 17)]
+    TooManyEntries,
 }
 
-const MAP: (&str, &str) = ("map_cpu", "CPU numbers such as 0,2,4, 0-3 or 0*4,1*4");
-const MASK: (&str, &str) = ("mask_cpu", "masks in hexadecimal such as 0x3,0xc or 0x3*2,0xc*2");
+const MAP_CPU_SYNTAX: (&str, &str) = ("map_cpu", "CPU numbers such as 0,2,4, 0-3 or 0*4,1*4");
+const MASK_CPU_SYNTAX: (&str, &str) = ("mask_cpu", "masks in hexadecimal such as 0x3,0xc or 0x3*2,0xc*2");
 
-pub fn parse(text: &str) -> Result<Binding, BindError> {
-    let mut binding = Binding::default();
+pub fn parse(text: &str) -> Result<CpuBindOption, CpuBindError> {
+    let mut binding = CpuBindOption::default();
     let mut rest = text;
     // Verbosity keywords precede the binding.
     loop {
@@ -105,57 +105,61 @@ pub fn parse(text: &str) -> Result<Binding, BindError> {
         }
     }
     binding.bind = match rest.split_once([':', '=']) {
-        Some((word, list)) if word.eq_ignore_ascii_case(MAP.0) => Bind::Fixed(map(list)?),
-        Some((word, list)) if word.eq_ignore_ascii_case(MASK.0) => Bind::Fixed(masks(list)?),
-        Some((word, _)) => return Err(unknown(word)),
+        Some((word, list)) if word.eq_ignore_ascii_case(MAP_CPU_SYNTAX.0) => {
+            CpuBind::Fixed(parse_cpu_map(list)?)
+        }
+        Some((word, list)) if word.eq_ignore_ascii_case(MASK_CPU_SYNTAX.0) => {
+            CpuBind::Fixed(parse_cpu_masks(list)?)
+        }
+        Some((word, _)) => return Err(unknown_keyword_error(word)),
         None => word(rest)?,
     };
     Ok(binding)
 }
 
-fn word(given: &str) -> Result<Bind, BindError> {
+fn word(given: &str) -> Result<CpuBind, CpuBindError> {
     let is = |words: &&[&str]| words.iter().any(|word| given.eq_ignore_ascii_case(word));
-    for (word, form) in [MAP, MASK] {
+    for (word, form) in [MAP_CPU_SYNTAX, MASK_CPU_SYNTAX] {
         if given.eq_ignore_ascii_case(word) {
-            return Err(BindError::Empty { word, form });
+            return Err(CpuBindError::EmptyEntry { word, form });
         }
     }
-    WORDS
+    BIND_KEYWORDS
         .iter()
         .find(|(words, _)| is(words))
-        .map_or_else(|| Err(unknown(given)), |(_, bind)| Ok(bind.clone()))
+        .map_or_else(|| Err(unknown_keyword_error(given)), |(_, bind)| Ok(bind.clone()))
 }
 
-fn unknown(given: &str) -> BindError {
+fn unknown_keyword_error(given: &str) -> CpuBindError {
     let is = |words: &&[&str]| words.iter().any(|word| given.eq_ignore_ascii_case(word));
-    ELSEWHERE
+    UNSUPPORTED_KEYWORDS
         .iter()
         .find(|(words, _)| is(words))
-        .map_or(BindError::Word, |(_, hint)| BindError::Elsewhere(hint))
+        .map_or(CpuBindError::UnknownKeyword, |(_, hint)| CpuBindError::Unsupported(hint))
 }
 
 /// Parses a list, expanding `*N` repetitions one entry at a time so that a huge count stops at the limits.
-fn entries<I: Iterator<Item = CpuSet>>(
+fn parse_entries<I: Iterator<Item = CpuSet>>(
     list: &str,
     (word, form): (&'static str, &'static str),
     read: impl Fn(&str) -> Option<I>,
-) -> Result<Vec<CpuSet>, BindError> {
+) -> Result<Vec<CpuSet>, CpuBindError> {
     let mut all = Vec::new();
     let mut words = 0;
     for item in list.split(',') {
         if item.is_empty() {
-            return Err(BindError::Empty { word, form });
+            return Err(CpuBindError::EmptyEntry { word, form });
         }
-        let bad = || BindError::Entry { given: item.to_owned(), word, form };
+        let bad = || CpuBindError::InvalidEntry { given: item.to_owned(), word, form };
         let (entry, times) = match item.split_once('*') {
-            Some((entry, times)) => (entry, number(times).filter(|n| *n > 0).ok_or_else(bad)?),
+            Some((entry, times)) => (entry, parse_number(times).filter(|n| *n > 0).ok_or_else(bad)?),
             None => (item, 1),
         };
         for _ in 0..times {
             for set in read(entry).ok_or_else(bad)? {
                 words += set.words().len();
-                if all.len() == ENTRIES_MAX || words > WORDS_MAX {
-                    return Err(BindError::TooMany);
+                if all.len() == BIND_ENTRIES_MAX || words > WORDS_MAX {
+                    return Err(CpuBindError::TooManyEntries);
                 }
                 all.push(set);
             }
@@ -164,13 +168,13 @@ fn entries<I: Iterator<Item = CpuSet>>(
     Ok(all)
 }
 
-fn number(digits: &str) -> Option<u32> {
+fn parse_number(digits: &str) -> Option<u32> {
     let plain = !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| digits.parse().ok()).flatten()
 }
 
 /// Each number is one rank's entry; `0-3` is short for `0,1,2,3`, the form in which dc prints CPUs.
-fn map(list: &str) -> Result<Vec<CpuSet>, BindError> {
+fn parse_cpu_map(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
     let cpu = |text: &str| {
         // As in Slurm, numbers may be hexadecimal.
         let hexadecimal = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
@@ -179,11 +183,11 @@ fn map(list: &str) -> Result<Vec<CpuSet>, BindError> {
                 u32::from_str_radix(digits, 16).ok()
             }
             Some(_) => None,
-            None => number(text),
+            None => parse_number(text),
         };
         cpu.filter(|cpu| *cpu < CPUS_MAX)
     };
-    entries(list, MAP, |entry| {
+    parse_entries(list, MAP_CPU_SYNTAX, |entry| {
         let (low, high) = match entry.split_once('-') {
             Some((low, high)) => (cpu(low)?, cpu(high)?),
             None => (cpu(entry)?, cpu(entry)?),
@@ -193,8 +197,8 @@ fn map(list: &str) -> Result<Vec<CpuSet>, BindError> {
 }
 
 /// Each mask is one rank's entry.
-fn masks(list: &str) -> Result<Vec<CpuSet>, BindError> {
-    entries(list, MASK, |entry| {
+fn parse_cpu_masks(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
+    parse_entries(list, MASK_CPU_SYNTAX, |entry| {
         let digits = entry.strip_prefix("0x").or_else(|| entry.strip_prefix("0X")).unwrap_or(entry);
         let set = CpuSet::from_mask(digits)?;
         (!set.is_empty()).then(|| std::iter::once(set))
@@ -207,30 +211,30 @@ mod tests {
 
     fn fixed(text: &str) -> Vec<String> {
         match parse(text).unwrap().bind {
-            Bind::Fixed(entries) => entries.iter().map(ToString::to_string).collect(),
+            CpuBind::Fixed(parse_entries) => parse_entries.iter().map(ToString::to_string).collect(),
             other => panic!("{text}: {other:?}"),
         }
     }
 
     #[test]
-    fn words_of_slurm_and_ours() {
+    fn slurm_and_dc_keywords_are_parsed() {
         for (text, bind, verbose) in [
-            ("core", Bind::Core, false),
-            ("cores", Bind::Core, false),
-            ("verbose,cores", Bind::Core, true),
-            ("v,threads", Bind::Thread, true),
-            ("quiet,ldoms", Bind::Numa, false),
-            ("numa", Bind::Numa, false),
-            ("Sockets", Bind::Socket, false),
-            ("no", Bind::None, false),
-            ("verbose", Bind::Core, true),
+            ("core", CpuBind::Core, false),
+            ("cores", CpuBind::Core, false),
+            ("verbose,cores", CpuBind::Core, true),
+            ("v,threads", CpuBind::Thread, true),
+            ("quiet,ldoms", CpuBind::Numa, false),
+            ("numa", CpuBind::Numa, false),
+            ("Sockets", CpuBind::Socket, false),
+            ("no", CpuBind::None, false),
+            ("verbose", CpuBind::Core, true),
         ] {
-            assert_eq!(parse(text), Ok(Binding { bind, verbose }), "{text}");
+            assert_eq!(parse(text), Ok(CpuBindOption { bind, verbose }), "{text}");
         }
     }
 
     #[test]
-    fn maps_and_masks() {
+    fn cpu_maps_and_masks_are_parsed() {
         assert_eq!(fixed("map_cpu:0,2,4"), ["0", "2", "4"]);
         assert_eq!(fixed("verbose,map_cpu:0*2,0x1f"), ["0", "0", "31"]);
         assert_eq!(fixed("map_cpu:4-6"), ["4", "5", "6"]);
@@ -266,22 +270,25 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_is_answered_with_what_to_say() {
-        let told = |text: &str| parse(text).unwrap_err().to_string();
-        assert!(told("rank").contains("-m block"));
-        assert!(told("map_ldom:0,1").contains("numa"));
-        assert!(told("help").contains("map_cpu"));
+    fn unsupported_keywords_suggest_alternative() {
+        let error_message = |text: &str| parse(text).unwrap_err().to_string();
+        assert!(error_message("rank").contains("-m block"));
+        assert!(error_message("map_ldom:0,1").contains("numa"));
+        assert!(error_message("help").contains("map_cpu"));
         assert_eq!(
-            told("map_cpu:1,a b"),
+            error_message("map_cpu:1,a b"),
             "a b: no entry of map_cpu; wanted CPU numbers such as 0,2,4, 0-3 or 0*4,1*4"
         );
     }
 
     #[test]
-    fn a_short_text_does_not_take_much_memory() {
-        assert_eq!(parse("map_cpu:0-65535"), Err(BindError::TooMany));
-        assert_eq!(parse("map_cpu:65535*65536"), Err(BindError::TooMany));
-        assert_eq!(parse(&format!("mask_cpu:8{}*4096", "0".repeat(16_000))), Err(BindError::TooMany));
+    fn expansion_of_short_input_is_bounded() {
+        assert_eq!(parse("map_cpu:0-65535"), Err(CpuBindError::TooManyEntries));
+        assert_eq!(parse("map_cpu:65535*65536"), Err(CpuBindError::TooManyEntries));
+        assert_eq!(
+            parse(&format!("mask_cpu:8{}*4096", "0".repeat(16_000))),
+            Err(CpuBindError::TooManyEntries)
+        );
         assert_eq!(fixed("map_cpu:0-8191").len(), 8192);
     }
 }

@@ -13,26 +13,26 @@ use thiserror::Error;
 pub enum DecodeError {
     /// The input ends before the value does.
     #[error("ends too early")]
-    Short,
+    Truncated,
     /// Bytes are left after the last value.
     #[error("has bytes after its end")]
-    Trailing,
+    TrailingBytes,
     /// An unknown tag or enum value.
     #[error("has an unknown {0}")]
     Unknown(&'static str),
     /// A value is outside what is allowed.
     #[error("has an invalid {0}")]
-    Impossible(&'static str),
+    Invalid(&'static str),
 }
 
 /// Encodes little-endian values into a growing buffer.
 #[derive(Default, Debug)]
-pub struct Writer {
+pub struct ByteWriter {
     /// The bytes written so far.
     pub bytes: Vec<u8>,
 }
 
-impl Writer {
+impl ByteWriter {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -68,7 +68,7 @@ impl Writer {
         self.bytes.extend_from_slice(v);
     }
     /// Like [`ByteWriter::bytes`], for the bytes that `write` appends.
-    pub fn sized(&mut self, write: impl FnOnce(&mut Self)) {
+    pub fn length_prefixed(&mut self, write: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.u32(0);
         write(self);
@@ -87,13 +87,13 @@ impl Writer {
 
 /// Decodes little-endian values from the front of a slice.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader<'a> {
+pub struct ByteReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     /// Reads a field that a later version has appended, if any bytes are left.
-    pub fn appended<T>(
+    pub fn read_if_remaining<T>(
         &mut self,
         get: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Option<T>, DecodeError> {
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
     /// The next `n` bytes.
     #[inline]
     pub fn raw(&mut self, n: usize) -> Result<&'a [u8], DecodeError> {
-        let (head, rest) = self.rest.split_at_checked(n).ok_or(DecodeError::Short)?;
+        let (head, rest) = self.rest.split_at_checked(n).ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(head)
     }
@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
     /// The next `N` bytes.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        self.raw(N)?.try_into().map_err(|_| DecodeError::Short)
+        self.raw(N)?.try_into().map_err(|_| DecodeError::Truncated)
     }
 
     #[inline]
@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::Impossible("flag")),
+            _ => Err(DecodeError::Invalid("flag")),
         }
     }
 
@@ -179,14 +179,14 @@ impl<'a> Reader<'a> {
     pub fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         let count = self.u32()? as usize;
         if count.checked_mul(item_bytes.max(1)).is_none_or(|need| need > self.rest.len()) {
-            return Err(DecodeError::Short);
+            return Err(DecodeError::Truncated);
         }
         Ok(count)
     }
 
     /// Checks that all input was consumed.
     #[inline]
-    pub fn end(&self) -> Result<(), DecodeError> {
-        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Trailing) }
+    pub fn expect_end(&self) -> Result<(), DecodeError> {
+        if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::TrailingBytes) }
     }
 }

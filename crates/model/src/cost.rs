@@ -1,6 +1,6 @@
 //! Measured times and sums over them, from which the core estimates a kernel's cost; dc-spool keeps them between runs.
 
-use crate::Block;
+use crate::GridBlock;
 
 /// Observations are counted in units of 1/4096, so that old ones can be given less weight without loss of
 /// precision.
@@ -30,7 +30,7 @@ impl CostSums {
     /// Whether real observations can have these sums. Checked for values from files, so that calculations
     /// with them cannot overflow.
     #[must_use]
-    pub fn is_possible(&self) -> bool {
+    pub fn is_plausible(&self) -> bool {
         let weight = u128::from(self.weight);
         let fits = |sum: u128, bits: u32| sum <= weight << bits;
         self.shift <= u64::BITS - CELLS_BITS
@@ -47,7 +47,7 @@ impl CostSums {
     }
 
     /// Scales the sums down to the weight of at most this many observations.
-    pub fn weigh_at_most(&mut self, observations: u64) {
+    pub fn cap_weight(&mut self, observations: u64) {
         let max = observations.min(OBSERVATIONS_MAX) * WEIGHT_ONE;
         if self.weight <= max {
             return;
@@ -89,17 +89,17 @@ impl CostSums {
 
 /// The time that one rank took for its work.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Timing {
+pub struct RankTiming {
     /// Identifies a subtask without a block from run to run.
     pub key: u64,
     /// The subtask's block, or the blocks of an MPI rank; empty without a domain.
-    pub blocks: Vec<Block>,
+    pub blocks: Vec<GridBlock>,
     /// The time multiplied by the rank's cores, in ns.
     pub ns: u64,
     /// Identifies the node and the first CPU of the rank; 0 if it was not bound.
-    pub core: u64,
+    pub core_key: u64,
     /// The time may be inflated by a slow core.
-    pub is_doubted: bool,
+    pub may_be_slow_core: bool,
 }
 
 /// Limits on the timings and runs stored for one kernel on one domain or list.
@@ -108,27 +108,27 @@ pub const RUNS_MAX: usize = 6;
 
 /// Timings from the recent runs of a kernel on one domain or list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Measurements {
+pub struct KernelMeasurements {
     /// Timings by run, oldest run first.
-    pub runs: Vec<Vec<Timing>>,
+    pub runs: Vec<Vec<RankTiming>>,
     /// `None`: the domain's own weights explain the times.
-    pub field: Option<CostField>,
+    pub cost_field: Option<CostField>,
     /// The standard deviation of a time, in thousandths of it.
     pub noise_permille: u32,
     /// The time of a rank without cells.
-    pub start_ns: u64,
+    pub startup_ns: u64,
     /// How much longer the last run took than its times explain, as for launches and messages.
     pub extra_ns: u64,
     /// Identifies the last run's node and arguments.
-    pub node: u64,
-    pub arguments: u64,
+    pub node_key: u64,
+    pub arguments_key: u64,
     /// End of the last run, in seconds since 1970.
-    pub last_s: u64,
+    pub last_run_end_s: u64,
 }
 
-impl Measurements {
+impl KernelMeasurements {
     /// Adds a run, and drops the oldest ones beyond the limits.
-    pub fn add(&mut self, run: Vec<Timing>) {
+    pub fn add_run(&mut self, run: Vec<RankTiming>) {
         self.runs.push(run);
         while self.runs.len() > RUNS_MAX || self.runs.iter().map(Vec::len).sum::<usize>() > TIMINGS_MAX {
             self.runs.remove(0);
@@ -140,7 +140,7 @@ impl Measurements {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CostField {
     /// The width and the height of a tile, in cells.
-    pub tile: (u32, u32),
+    pub tile_size: (u32, u32),
     /// Tiles in a row.
     pub columns: u32,
     /// Relative costs: only their ratios matter. No value is 0.
@@ -150,8 +150,8 @@ pub struct CostField {
 impl CostField {
     /// The value at a cell; 1 outside the tiles.
     #[must_use]
-    pub fn at(&self, x: u32, y: u32) -> u16 {
-        let (column, row) = (x / self.tile.0.max(1), y / self.tile.1.max(1));
+    pub fn value_at(&self, x: u32, y: u32) -> u16 {
+        let (column, row) = (x / self.tile_size.0.max(1), y / self.tile_size.1.max(1));
         let at = row as usize * self.columns as usize + column as usize;
         self.values.get(at).map_or(1, |value| (*value).max(1))
     }
@@ -161,42 +161,42 @@ impl CostField {
 mod tests {
     use super::*;
 
-    fn one(cells: u64, ns: u64) -> CostSums {
+    fn single_observation(cells: u64, ns: u64) -> CostSums {
         let (w, x, y) = (u128::from(WEIGHT_ONE), u128::from(cells), u128::from(ns));
         CostSums { shift: 0, weight: WEIGHT_ONE, x: w * x, y: w * y, xx: w * x * x, xy: w * x * y }
     }
 
     #[test]
-    fn adding_is_counting_all() {
-        let mut sums = one(3, 10);
-        sums.add(one(5, 20));
+    fn adding_sums_combines_observations() {
+        let mut sums = single_observation(3, 10);
+        sums.add(single_observation(5, 20));
         assert_eq!(sums.observations(), 2);
         assert_eq!(sums.x, 8 * 4096);
         assert_eq!(sums.xy, 130 * 4096);
-        sums.add(CostSums { shift: 1, ..one(4, 7) });
+        sums.add(CostSums { shift: 1, ..single_observation(4, 7) });
         assert_eq!((sums.shift, sums.x), (1, 8 * 4096), "8 cells and 4 units of 2 cells");
-        assert!(sums.is_possible());
+        assert!(sums.is_plausible());
     }
 
     #[test]
-    fn less_weight_leaves_the_means() {
+    fn capping_weight_preserves_means() {
         let mut sums = CostSums::default();
-        (0..100).for_each(|_| sums.add(one(7, 1001)));
-        sums.weigh_at_most(3);
+        (0..100).for_each(|_| sums.add(single_observation(7, 1001)));
+        sums.cap_weight(3);
         assert_eq!((sums.observations(), sums.x, sums.y), (3, 3 * 7 * 4096, 3 * 1001 * 4096));
         let before = sums;
-        sums.weigh_at_most(3);
+        sums.cap_weight(3);
         assert_eq!(sums, before);
     }
 
     #[test]
-    fn the_sums_stay_within_their_bounds() {
+    fn sums_stay_within_bounds() {
         let mut sums = CostSums::default();
-        let largest = one((1 << CELLS_BITS) - 1, 1 << NS_BITS);
+        let largest = single_observation((1 << CELLS_BITS) - 1, 1 << NS_BITS);
         (0..5000).for_each(|_| sums.add(largest));
-        assert!(sums.is_possible());
-        assert!(!CostSums { weight: u64::MAX, ..sums }.is_possible());
-        assert!(!CostSums { xy: u128::MAX, ..sums }.is_possible());
-        assert!(!CostSums { shift: 64, ..sums }.is_possible());
+        assert!(sums.is_plausible());
+        assert!(!CostSums { weight: u64::MAX, ..sums }.is_plausible());
+        assert!(!CostSums { xy: u128::MAX, ..sums }.is_plausible());
+        assert!(!CostSums { shift: 64, ..sums }.is_plausible());
     }
 }

@@ -1,6 +1,6 @@
 //! A set of CPUs by the operating system's numbers, with its text form `0-3,8`.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{ByteReader, ByteWriter, DecodeError};
 use std::fmt;
 
 /// The largest CPU number accepted in input, plus one; Linux itself stops at 8192.
@@ -35,18 +35,18 @@ impl CpuSet {
     }
 
     /// Encodes the set: a count of words (u32), and the words.
-    pub fn encode(&self, w: &mut Writer) {
+    pub fn encode(&self, w: &mut ByteWriter) {
         w.u32(self.words().len() as u32);
         self.words().iter().for_each(|word| w.u64(*word));
     }
 
     /// # Errors
     /// The input is truncated or malformed.
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let count = r.count(8)?;
         let words = (0..count.min(CPUS_MAX as usize)).map(|_| r.u64()).collect::<Result<Vec<_>, _>>()?;
         if count > CPUS_MAX as usize / 64 || words.last() == Some(&0) {
-            return Err(DecodeError::Impossible("set of CPUs"));
+            return Err(DecodeError::Invalid("set of CPUs"));
         }
         Ok(Self::from_words(words))
     }
@@ -89,12 +89,12 @@ impl CpuSet {
     }
 
     #[must_use]
-    pub fn and(&self, other: &Self) -> Self {
+    pub fn intersection(&self, other: &Self) -> Self {
         Self::from_words(self.words.iter().zip(&other.words).map(|(a, b)| a & b).collect())
     }
 
     #[must_use]
-    pub fn or(&self, other: &Self) -> Self {
+    pub fn union(&self, other: &Self) -> Self {
         let (long, short) = if self.words.len() < other.words.len() { (other, self) } else { (self, other) };
         let mut all = long.clone();
         all.words.iter_mut().zip(&short.words).for_each(|(word, more)| *word |= more);
@@ -110,7 +110,7 @@ impl CpuSet {
     /// Whether `other` contains the whole set.
     #[must_use]
     pub fn is_subset(&self, other: &Self) -> bool {
-        self.and(other) == *self
+        self.intersection(other) == *self
     }
 
     /// Parses a mask of hexadecimal digits, CPU 0 in the lowest bit of the last; CPU numbers must be below
@@ -130,7 +130,7 @@ impl CpuSet {
 
     /// Formats the set as a mask, such as `0x3`; [`CpuSet::from_mask`] parses it without the `0x`.
     #[must_use]
-    pub fn mask(&self) -> String {
+    pub fn to_mask(&self) -> String {
         let mut words = self.words.iter().rev();
         let mut text = format!("{:#x}", words.next().copied().unwrap_or(0));
         words.for_each(|word| text.push_str(&format!("{word:016x}")));
@@ -203,7 +203,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn lists_as_people_write_them() {
+    fn cpu_list_syntax_is_parsed() {
         let set = CpuSet::parse("0-3,8,70").unwrap();
         assert_eq!(set.len(), 6);
         assert!(set.contains(70) && !set.contains(4) && !set.contains(1000));
@@ -215,10 +215,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_what_it_writes(cpus in proptest::collection::btree_set(0u32..300, 0..60)) {
+        fn cpu_set_text_round_trips(cpus in proptest::collection::btree_set(0u32..300, 0..60)) {
             let set: CpuSet = cpus.iter().copied().collect();
             prop_assert_eq!(set.iter().collect::<Vec<_>>(), cpus.iter().copied().collect::<Vec<_>>());
-            prop_assert_eq!(CpuSet::from_mask(&set.mask()[2..]), Some(set.clone()));
+            prop_assert_eq!(CpuSet::from_mask(&set.to_mask()[2..]), Some(set.clone()));
             prop_assert_eq!(CpuSet::parse(&set.to_string()), Some(set));
         }
     }

@@ -3,7 +3,7 @@
 /// How ranks are spread over the NUMA domains.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 #[repr(u8)]
-pub enum Distribution {
+pub enum RankDistribution {
     /// By cost: spreads expensive subtasks, filling the least loaded domain first.
     #[default]
     Cost = 0,
@@ -17,7 +17,7 @@ pub enum Distribution {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DistributionError {
     #[error("give block, cyclic or cost")]
-    Word,
+    UnknownKeyword,
     /// A distribution that the user must specify rank by rank.
     #[error("say which rank gets which CPU with --bind map_cpu:LIST")]
     Arbitrary,
@@ -38,42 +38,42 @@ pub enum DistributionError {
 ///
 /// # Errors
 /// Unknown or unsupported words, with the alternative to use.
-pub fn parse(text: &str) -> Result<Distribution, DistributionError> {
+pub fn parse(text: &str) -> Result<RankDistribution, DistributionError> {
     let text = text.to_ascii_lowercase();
     let mut levels = text.split(':');
-    let nodes = level(levels.next().unwrap_or_default())?;
-    let sockets = levels.next().map(level).transpose()?;
+    let nodes = parse_level(levels.next().unwrap_or_default())?;
+    let sockets = levels.next().map(parse_level).transpose()?;
     if levels.next().is_some() {
         return Err(DistributionError::TooFine);
     }
     match sockets {
         // `cost` cannot be combined with a second level.
-        Some(_) if text.contains("cost") => Err(DistributionError::Word),
+        Some(_) if text.contains("cost") => Err(DistributionError::UnknownKeyword),
         Some(sockets) => Ok(sockets),
         None => Ok(nodes),
     }
 }
 
-fn level(word: &str) -> Result<Distribution, DistributionError> {
+fn parse_level(word: &str) -> Result<RankDistribution, DistributionError> {
     match word {
-        "block" => Ok(Distribution::Block),
-        "cyclic" => Ok(Distribution::Cyclic),
-        "cost" | "*" => Ok(Distribution::Cost),
+        "block" => Ok(RankDistribution::Block),
+        "cyclic" => Ok(RankDistribution::Cyclic),
+        "cost" | "*" => Ok(RankDistribution::Cost),
         "arbitrary" => Err(DistributionError::Arbitrary),
         "fcyclic" => Err(DistributionError::TooFine),
         word if word.starts_with("plane") => Err(DistributionError::Plane),
         word if word.contains(',') => Err(DistributionError::TooFine),
-        _ => Err(DistributionError::Word),
+        _ => Err(DistributionError::UnknownKeyword),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Distribution::{Block, Cost, Cyclic};
+    use RankDistribution::{Block, Cost, Cyclic};
 
     #[test]
-    fn words_and_levels() {
+    fn distribution_keywords_and_levels_are_parsed() {
         for (text, wanted) in [
             ("block", Block),
             ("cyclic", Cyclic),
@@ -87,9 +87,9 @@ mod tests {
             assert_eq!(parse(text), Ok(wanted), "{text}");
         }
         for (text, wanted) in [
-            ("", DistributionError::Word),
-            ("blok", DistributionError::Word),
-            ("cost:block", DistributionError::Word),
+            ("", DistributionError::UnknownKeyword),
+            ("blok", DistributionError::UnknownKeyword),
+            ("cost:block", DistributionError::UnknownKeyword),
             ("plane=4", DistributionError::Plane),
             ("arbitrary", DistributionError::Arbitrary),
             ("block:fcyclic", DistributionError::TooFine),

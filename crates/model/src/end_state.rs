@@ -4,7 +4,7 @@ use crate::{LaunchStage, Outcome, exit};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
-pub enum EndState {
+pub enum JobEndState {
     Completed = 0,
     Failed = 1,
     Cancelled = 2,
@@ -15,7 +15,7 @@ pub enum EndState {
     Preempted = 6,
 }
 
-impl EndState {
+impl JobEndState {
     /// All states, in the order of their stored numbers.
     pub const ALL: [Self; 7] = [
         Self::Completed,
@@ -28,7 +28,7 @@ impl EndState {
     ];
 
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Completed => "completed",
             Self::Failed => "failed",
@@ -42,7 +42,7 @@ impl EndState {
 
     /// Guesses the state from the exit status, for jobs whose cause of ending was not recorded.
     #[must_use]
-    pub fn of_status(status: u8) -> Self {
+    pub fn from_exit_status(status: u8) -> Self {
         match status {
             exit::OK => Self::Completed,
             exit::TIME_LIMIT => Self::Timeout,
@@ -53,7 +53,7 @@ impl EndState {
 
     /// The state after a subtask's last attempt. Only array tasks can be cancelled individually.
     #[must_use]
-    pub fn of_outcome(outcome: Outcome, is_task: bool) -> Self {
+    pub fn from_outcome(outcome: Outcome, is_task: bool) -> Self {
         match outcome {
             Outcome::Exited(0) => Self::Completed,
             Outcome::CANCELLED if is_task => Self::Cancelled,

@@ -2,7 +2,7 @@
 
 pub const OK: u8 = 0;
 /// `--continue`: the job is still running.
-pub const RUNS_ALREADY: u8 = 75;
+pub const ALREADY_RUNNING: u8 = 75;
 /// The time limit was reached.
 pub const TIME_LIMIT: u8 = 124;
 /// An internal error, a usage error, or a failed merge.

@@ -7,9 +7,9 @@ use thiserror::Error;
 pub enum HostListError {
     /// A name, a bracket or a range is missing or unexpected.
     #[error("not a list of hosts: wanted names such as n1,n[001-008,12]")]
-    Form,
+    Syntax,
     #[error("the range {0}-{1} counts down")]
-    Down(u64, u64),
+    DescendingRange(u64, u64),
     /// More names than allowed.
     #[error("these are more than {0} hosts")]
     TooMany(usize),
@@ -19,8 +19,8 @@ pub enum HostListError {
 /// `n[08-10]` is n08, n09, n10.
 pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut names = Vec::new();
-    for part in split(text)? {
-        names.extend(expand(part, hosts_max)?);
+    for part in split_at_commas(text)? {
+        names.extend(expand_brackets(part, hosts_max)?);
         if names.len() > hosts_max {
             return Err(HostListError::TooMany(hosts_max));
         }
@@ -31,72 +31,74 @@ pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError>
 /// The shortest list that [`parse`] reads as these names, in their order: `n[1-3,7],login`.
 pub fn compress<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     let names: Vec<S> = names.into_iter().collect();
-    let numbered: Vec<_> = names.iter().map(|name| numbered(name.as_ref())).collect();
-    let follows = |a: &Numbered<'_>, b: &Numbered<'_>| {
+    let split_names: Vec<_> = names.iter().map(|name| split_number(name.as_ref())).collect();
+    let follows = |a: &NumberedHostName<'_>, b: &NumberedHostName<'_>| {
         // The numbers of a range are as wide as its first.
         a.number.is_some_and(|number| b.digits == format!("{:01$}", number + 1, a.digits.len()))
     };
-    let range = |run: &[Numbered<'_>]| match run {
+    let range = |run: &[NumberedHostName<'_>]| match run {
         [first, .., last] => format!("{}-{}", first.digits, last.digits),
         _ => run[0].digits.to_owned(),
     };
-    let part = |same: &[Numbered<'_>]| match same {
+    let part = |same: &[NumberedHostName<'_>]| match same {
         [only] => [only.stem, only.digits].concat(),
         _ => format!("{}[{}]", same[0].stem, same.chunk_by(follows).map(range).collect::<Vec<_>>().join(",")),
     };
-    let alike = |a: &Numbered<'_>, b: &Numbered<'_>| a.stem == b.stem && a.number.and(b.number).is_some();
-    numbered.chunk_by(alike).map(part).collect::<Vec<_>>().join(",")
+    let alike = |a: &NumberedHostName<'_>, b: &NumberedHostName<'_>| {
+        a.stem == b.stem && a.number.and(b.number).is_some()
+    };
+    split_names.chunk_by(alike).map(part).collect::<Vec<_>>().join(",")
 }
 
 /// A key that sorts n2 before n10.
 #[must_use]
-pub fn order(name: &str) -> (&str, Option<u64>, &str) {
-    let Numbered { stem, digits, number } = numbered(name);
+pub fn natural_sort_key(name: &str) -> (&str, Option<u64>, &str) {
+    let NumberedHostName { stem, digits, number } = split_number(name);
     (stem, number, digits)
 }
 
 /// A host name, split before its trailing digits.
-struct Numbered<'a> {
+struct NumberedHostName<'a> {
     stem: &'a str,
     digits: &'a str,
     number: Option<u64>,
 }
 
-fn numbered(name: &str) -> Numbered<'_> {
+fn split_number(name: &str) -> NumberedHostName<'_> {
     let (stem, digits) = name.split_at(name.trim_end_matches(|c: char| c.is_ascii_digit()).len());
-    Numbered { stem, digits, number: digits.parse().ok().filter(|number| *number < u64::MAX) }
+    NumberedHostName { stem, digits, number: digits.parse().ok().filter(|number| *number < u64::MAX) }
 }
 
 /// Splits at the commas outside of brackets.
-fn split(text: &str) -> Result<Vec<&str>, HostListError> {
+fn split_at_commas(text: &str) -> Result<Vec<&str>, HostListError> {
     let (mut parts, mut is_open, mut begin) = (Vec::new(), false, 0);
     for (at, c) in text.char_indices() {
         match c {
             '[' if !is_open => is_open = true,
             ']' if is_open => is_open = false,
-            '[' | ']' => return Err(HostListError::Form),
+            '[' | ']' => return Err(HostListError::Syntax),
             ',' if !is_open => {
                 parts.push(&text[begin..at]);
                 begin = at + 1;
             }
-            c if c.is_control() || c.is_whitespace() => return Err(HostListError::Form),
+            c if c.is_control() || c.is_whitespace() => return Err(HostListError::Syntax),
             _ => {}
         }
     }
     parts.push(&text[begin..]);
     if is_open || parts.iter().any(|part| part.is_empty()) {
-        return Err(HostListError::Form);
+        return Err(HostListError::Syntax);
     }
     Ok(parts)
 }
 
 /// Expands one part into its names; the last bracket varies fastest.
-fn expand(part: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
+fn expand_brackets(part: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut names = vec![String::new()];
     let mut rest = part;
     while let Some((before, after)) = rest.split_once('[') {
-        let (inside, after) = after.split_once(']').ok_or(HostListError::Form)?;
-        let numbers = ranges(inside, hosts_max)?;
+        let (inside, after) = after.split_once(']').ok_or(HostListError::Syntax)?;
+        let numbers = expand_ranges(inside, hosts_max)?;
         if names.len().saturating_mul(numbers.len()) > hosts_max {
             return Err(HostListError::TooMany(hosts_max));
         }
@@ -113,17 +115,17 @@ fn expand(part: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
 }
 
 /// The numbers between brackets, with their leading zeros.
-fn ranges(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
+fn expand_ranges(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut out = Vec::new();
     for part in text.split(',') {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let number = |text: &str| {
             let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            is_number.then(|| text.parse::<u64>().ok()).flatten().ok_or(HostListError::Form)
+            is_number.then(|| text.parse::<u64>().ok()).flatten().ok_or(HostListError::Syntax)
         };
         let (from, to, width) = (number(first)?, number(last)?, first.len());
         if to < from {
-            return Err(HostListError::Down(from, to));
+            return Err(HostListError::DescendingRange(from, to));
         }
         if to - from >= hosts_max.saturating_sub(out.len()) as u64 {
             return Err(HostListError::TooMany(hosts_max));
@@ -138,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists() {
+    fn host_lists_are_expanded() {
         for (text, names) in [
             ("n1", &["n1"][..]),
             ("b,a,b", &["b", "a", "b"]),
@@ -152,9 +154,9 @@ mod tests {
             "", "a,", ",a", "a,,b", "n[", "n]", "n[]", "n[1", "n[1-]", "n[a]", "n[[1]]", "a b", "n[1-2-3]",
             "n[+1]",
         ] {
-            assert_eq!(parse(bad, 100), Err(HostListError::Form), "{bad}");
+            assert_eq!(parse(bad, 100), Err(HostListError::Syntax), "{bad}");
         }
-        assert_eq!(parse("n[3-1]", 100), Err(HostListError::Down(3, 1)));
+        assert_eq!(parse("n[3-1]", 100), Err(HostListError::DescendingRange(3, 1)));
     }
 
     #[test]
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded() {
+    fn host_list_expansion_is_bounded() {
         assert_eq!(parse("n[1-100]", 100).unwrap().len(), 100);
         for many in
             ["n[0-100]", "n[1-18446744073709551615]", "r[1-20]n[1-20]", "n[1-60],m[1-60]", "n[1-60,1-60]"]

@@ -6,7 +6,7 @@ use std::fmt;
 pub type Tick = u64;
 
 /// A kernel's own time step counter; increases within a subtask.
-pub type Step = u64;
+pub type KernelStep = u64;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $inner:ty) => {
@@ -61,7 +61,7 @@ pub struct Restart {
     /// The attempt that wrote the checkpoint.
     pub attempt: Attempt,
     /// The kernel's step at the checkpoint.
-    pub step: Step,
+    pub step: KernelStep,
 }
 
 impl fmt::Display for Restart {
@@ -77,7 +77,7 @@ pub struct JobUuid(pub [u8; 16]);
 impl JobUuid {
     /// A short number for display: the first 32 bits. Unlike the UUID, it may repeat over time.
     #[must_use]
-    pub fn number(self) -> u64 {
+    pub fn short_id(self) -> u64 {
         u64::from(u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]))
     }
 
@@ -119,17 +119,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uuid_reads_what_it_writes() {
+    fn uuid_text_round_trips() {
         let uuid = JobUuid([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
         assert_eq!(uuid.to_string(), "00010203-0405-0607-0809-0a0b0c0d0eff");
         assert_eq!(JobUuid::parse(&uuid.to_string()), Some(uuid));
-        assert_eq!(uuid.number(), 0x0001_0203);
+        assert_eq!(uuid.short_id(), 0x0001_0203);
         assert_eq!(JobUuid::parse("00010203"), None);
         assert_eq!(JobUuid::parse("g0010203-0405-0607-0809-0a0b0c0d0eff"), None);
     }
 
     #[test]
-    fn the_newest_checkpoint_is_the_largest() {
+    fn checkpoints_order_by_attempt_then_step() {
         let at = |attempt, step| Restart { attempt: Attempt(attempt), step };
         assert!(at(2, 10) > at(1, 100));
         assert!(at(2, 11) > at(2, 10));

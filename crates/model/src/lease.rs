@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
-pub enum OnLeaseEnd {
+pub enum LeaseExpiryAction {
     /// Kill the ranks. Also the default of a starter that has received no [`LeaseTerms`].
     #[default]
     Kill = 0,
@@ -13,7 +13,7 @@ pub enum OnLeaseEnd {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaseTerms {
-    pub on_end: OnLeaseEnd,
+    pub on_expiry: LeaseExpiryAction,
     /// Ranks that outlive the lease are killed this long after its end.
     pub outage_max_ns: u64,
 }
@@ -21,6 +21,6 @@ pub struct LeaseTerms {
 impl LeaseTerms {
     #[must_use]
     pub fn keeps_ranks(self) -> bool {
-        self.on_end != OnLeaseEnd::Kill
+        self.on_expiry != LeaseExpiryAction::Kill
     }
 }

@@ -24,7 +24,7 @@ impl MpiFamily {
 
     /// The family's keyword on the command line.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             Self::OpenMpi => "openmpi",
             Self::Mpich => "mpich",
@@ -33,7 +33,7 @@ impl MpiFamily {
     }
 
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::OpenMpi => "Open MPI",
             Self::Mpich => "MPICH",

@@ -1,19 +1,19 @@
 //! `--notify`: the environment variables that describe a job's end to the notification command.
 
-use crate::EndState;
+use crate::JobEndState;
 
 /// The time limit of the command, in seconds.
-pub const LIMIT_S: u64 = 60;
+pub const NOTIFY_TIME_LIMIT_S: u64 = 60;
 /// Prefix of the idempotency key under which the command is submitted as a job. The ended job's id follows.
-pub const KEY: &[u8; 8] = b"dcnotify";
+pub const NOTIFY_KEY_PREFIX: &[u8; 8] = b"dcnotify";
 
 /// The notification command's environment variables. `id` is `None` for a job on one machine.
 #[must_use]
-pub fn variables(id: Option<u64>, name: &str, status: u8, state: EndState) -> [(&'static str, String); 4] {
+pub fn variables(id: Option<u64>, name: &str, status: u8, state: JobEndState) -> [(&'static str, String); 4] {
     [
         ("DC_NOTIFY_JOB", id.map(|id| id.to_string()).unwrap_or_default()),
         ("DC_NOTIFY_NAME", name.to_owned()),
-        ("DC_NOTIFY_STATE", state.word().to_owned()),
+        ("DC_NOTIFY_STATE", state.as_str().to_owned()),
         ("DC_NOTIFY_STATUS", status.to_string()),
     ]
 }

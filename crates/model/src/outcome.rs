@@ -97,7 +97,7 @@ impl Outcome {
     /// The outcome of `MPI_Abort(code)`. A status that shells use for signals is stored as a negative errno, so that it
     /// is not mistaken for that signal.
     #[must_use]
-    pub fn of_abort(code: i32) -> Self {
+    pub fn from_mpi_abort(code: i32) -> Self {
         let status = (code as u8).max(1);
         match Self::Exited(status).signal() {
             Some(_) => Self::NotLaunched { stage: LaunchStage::Launcher, errno: -i32::from(status) },
@@ -107,7 +107,7 @@ impl Outcome {
 
     /// The status that the program chose itself.
     #[must_use]
-    pub fn own_status(self) -> Option<u8> {
+    pub fn program_exit_status(self) -> Option<u8> {
         match self {
             Self::Exited(status) => Some(status),
             Self::NotLaunched { stage: LaunchStage::Launcher, errno: errno @ -255..0 } => Some(-errno as u8),
@@ -124,7 +124,7 @@ impl Outcome {
 
     /// Whether the exit status is 0.
     #[must_use]
-    pub fn success(self) -> bool {
+    pub fn is_success(self) -> bool {
         self == Self::Exited(0)
     }
 
@@ -144,7 +144,7 @@ impl Outcome {
 
     /// The status a shell would show: 128 + signal, or 126 or 127 if the program could not be executed.
     #[must_use]
-    pub fn status(self) -> u8 {
+    pub fn exit_status(self) -> u8 {
         const ENOENT: i32 = 2;
         match self {
             Self::Exited(status) => status,
@@ -153,13 +153,13 @@ impl Outcome {
             Self::NotLaunched { stage: LaunchStage::Exec, errno: ENOENT } => exit::NOT_FOUND,
             Self::NotLaunched { stage: LaunchStage::Exec, .. } => exit::CANNOT_EXECUTE,
             Self::NotLaunched { stage: LaunchStage::Time, .. } => exit::TIME_LIMIT,
-            Self::NotLaunched { .. } => self.own_status().unwrap_or(exit::DC_ERROR),
+            Self::NotLaunched { .. } => self.program_exit_status().unwrap_or(exit::DC_ERROR),
         }
     }
 }
 
 /// Advice for the user, if there is any. Errnos are Linux's.
-fn remedy(stage: LaunchStage, errno: i32) -> Option<&'static str> {
+fn advice_for(stage: LaunchStage, errno: i32) -> Option<&'static str> {
     const EAGAIN: i32 = 11;
     const EMFILE: i32 = 24;
     const EFBIG: i32 = 27;
@@ -177,8 +177,8 @@ impl fmt::Display for Outcome {
         const ETIME: i32 = 62;
         match self {
             Self::Exited(status) => write!(f, "exit status {status}"),
-            Self::NotLaunched { .. } if self.own_status().is_some() => {
-                write!(f, "exit status {}", self.status())
+            Self::NotLaunched { .. } if self.program_exit_status().is_some() => {
+                write!(f, "exit status {}", self.exit_status())
             }
             Self::Signalled(signal) => write!(f, "signal {signal}"),
             Self::NotLaunched { stage: LaunchStage::Input, .. } => {
@@ -196,7 +196,7 @@ impl fmt::Display for Outcome {
             }
             Self::NotLaunched { stage, errno } => {
                 write!(f, "cannot {}: {}", stage.text(), std::io::Error::from_raw_os_error(*errno))?;
-                remedy(*stage, *errno).map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+                advice_for(*stage, *errno).map_or(Ok(()), |advice| write!(f, "; {advice}"))
             }
         }
     }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_tells_of_a_signal_by_its_status() {
+    fn shell_exit_status_maps_to_signal() {
         for (status, signal) in
             [(0, None), (1, None), (128, None), (130, Some(2)), (139, Some(11)), (145, None), (255, None)]
         {
@@ -235,20 +235,20 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_is_reached_is_named() {
-        let says = |stage, errno| Outcome::NotLaunched { stage, errno }.to_string();
-        assert!(says(LaunchStage::Clone, 11).ends_with("; raise the limit on processes (ulimit -u)"));
-        assert!(says(LaunchStage::Pipes, 24).ends_with("; raise the limit on open files (ulimit -n)"));
-        assert!(!says(LaunchStage::Exec, 2).contains("raise"));
+    fn launch_error_names_the_exhausted_ulimit() {
+        let message = |stage, errno| Outcome::NotLaunched { stage, errno }.to_string();
+        assert!(message(LaunchStage::Clone, 11).ends_with("; raise the limit on processes (ulimit -u)"));
+        assert!(message(LaunchStage::Pipes, 24).ends_with("; raise the limit on open files (ulimit -n)"));
+        assert!(!message(LaunchStage::Exec, 2).contains("raise"));
     }
 
     #[test]
-    fn statuses_are_a_shells() {
-        assert_eq!(Outcome::Exited(3).status(), 3);
-        assert_eq!(Outcome::Signalled(9).status(), 137);
-        assert_eq!(Outcome::OutOfMemory.status(), 253);
-        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 }.status(), 127);
-        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 13 }.status(), 126);
-        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 11 }.status(), 125);
+    fn exit_statuses_follow_shell_convention() {
+        assert_eq!(Outcome::Exited(3).exit_status(), 3);
+        assert_eq!(Outcome::Signalled(9).exit_status(), 137);
+        assert_eq!(Outcome::OutOfMemory.exit_status(), 253);
+        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 }.exit_status(), 127);
+        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 13 }.exit_status(), 126);
+        assert_eq!(Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 11 }.exit_status(), 125);
     }
 }

@@ -5,11 +5,11 @@ use crate::{Rank, SubtaskId};
 use thiserror::Error;
 
 /// The largest width to which numbers are padded; larger widths are reduced to it.
-pub const WIDTH_MAX: usize = 10;
+pub const PAD_WIDTH_MAX: usize = 10;
 
 /// The value that a `%` letter in a file name pattern stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Hole {
+enum PatternPlaceholder {
     Rank,
     Subtask,
     Step,
@@ -24,64 +24,64 @@ enum Hole {
 }
 
 /// The placeholder for each letter after `%`.
-const LETTERS: [(u8, Hole); 12] = [
-    (b't', Hole::Rank),
-    (b'T', Hole::Subtask),
-    (b'a', Hole::Subtask),
-    (b'A', Hole::Job),
-    (b's', Hole::Step),
-    (b'j', Hole::Job),
-    (b'i', Hole::JobOrTask),
-    (b'J', Hole::JobAndStep),
-    (b'x', Hole::Name),
-    (b'n', Hole::Node),
-    (b'N', Hole::Host),
-    (b'u', Hole::User),
+const PLACEHOLDER_LETTERS: [(u8, PatternPlaceholder); 12] = [
+    (b't', PatternPlaceholder::Rank),
+    (b'T', PatternPlaceholder::Subtask),
+    (b'a', PatternPlaceholder::Subtask),
+    (b'A', PatternPlaceholder::Job),
+    (b's', PatternPlaceholder::Step),
+    (b'j', PatternPlaceholder::Job),
+    (b'i', PatternPlaceholder::JobOrTask),
+    (b'J', PatternPlaceholder::JobAndStep),
+    (b'x', PatternPlaceholder::Name),
+    (b'n', PatternPlaceholder::Node),
+    (b'N', PatternPlaceholder::Host),
+    (b'u', PatternPlaceholder::User),
 ];
 
 /// Why a pattern is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum PatternError {
+pub enum FilePatternError {
     #[error(
         "%{} is not a known placeholder; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), \
          %x (job's name), %n (node), %N (host), %u (user), %A (array), %a (its task), %i (its id) or %%", letter.escape_default()
     )]
-    Unknown { letter: char },
+    UnknownPlaceholder { letter: char },
     /// A percent sign at the end.
     #[error("it ends with %; write %% for a percent sign")]
-    Open,
+    TrailingPercent,
     /// An empty name, or that of a directory.
     #[error("it names no file")]
-    NoFile,
+    NotAFileName,
     /// A zero byte, which file names cannot have.
     #[error("it holds a zero byte")]
-    Zero,
+    NulByte,
 }
 
 /// A value that cannot be part of a file name.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("%{letter} would put {} into a file's name", value.escape_debug())]
-pub struct Unfit {
+pub struct UnsafePatternValue {
     /// The letter of the placeholder.
     pub letter: char,
     pub value: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Part {
+enum PatternSegment {
     Text(Vec<u8>),
-    Hole { hole: Hole, letter: u8, width: usize },
+    Placeholder { placeholder: PatternPlaceholder, letter: u8, width: usize },
 }
 
 /// A file name with placeholders.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pattern {
-    parts: Vec<Part>,
+pub struct FilePattern {
+    segments: Vec<PatternSegment>,
 }
 
 /// Placeholder values that are the same for all ranks of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Names {
+pub struct PatternValues {
     pub job: u64,
     /// The index of a task of an array.
     pub task: Option<u32>,
@@ -95,17 +95,17 @@ pub struct Names {
     pub node: u32,
 }
 
-impl Pattern {
+impl FilePattern {
     /// # Errors
     /// When a letter is unknown, or the pattern cannot name a file.
-    pub fn parse(text: &[u8]) -> Result<Self, PatternError> {
+    pub fn parse(text: &[u8]) -> Result<Self, FilePatternError> {
         if text.is_empty() || text.ends_with(b"/") {
-            return Err(PatternError::NoFile);
+            return Err(FilePatternError::NotAFileName);
         }
         if text.contains(&0) {
-            return Err(PatternError::Zero);
+            return Err(FilePatternError::NulByte);
         }
-        let mut parts = Vec::new();
+        let mut segments = Vec::new();
         let mut literal = Vec::new();
         let mut rest = text;
         while let Some((byte, after)) = rest.split_first() {
@@ -116,88 +116,99 @@ impl Pattern {
             }
             let digits = rest.iter().take_while(|b| b.is_ascii_digit()).count();
             let (width, after) = rest.split_at(digits);
-            let (letter, after) = after.split_first().ok_or(PatternError::Open)?;
+            let (letter, after) = after.split_first().ok_or(FilePatternError::TrailingPercent)?;
             rest = after;
             if *letter == b'%' && digits == 0 {
                 literal.push(b'%');
                 continue;
             }
-            let known = LETTERS.iter().find(|(known, _)| known == letter);
-            let (_, hole) = known.ok_or(PatternError::Unknown { letter: char::from(*letter) })?;
+            let known = PLACEHOLDER_LETTERS.iter().find(|(known, _)| known == letter);
+            let (_, placeholder) =
+                known.ok_or(FilePatternError::UnknownPlaceholder { letter: char::from(*letter) })?;
             // Only digits get here, so a parse error means that the number is too large.
             let width = std::str::from_utf8(width).ok().map_or(0, |digits| match digits {
                 "" => 0,
-                digits => digits.parse().unwrap_or(WIDTH_MAX).min(WIDTH_MAX),
+                digits => digits.parse().unwrap_or(PAD_WIDTH_MAX).min(PAD_WIDTH_MAX),
             });
             if !literal.is_empty() {
-                parts.push(Part::Text(std::mem::take(&mut literal)));
+                segments.push(PatternSegment::Text(std::mem::take(&mut literal)));
             }
-            parts.push(Part::Hole { hole: *hole, letter: *letter, width });
+            segments.push(PatternSegment::Placeholder { placeholder: *placeholder, letter: *letter, width });
         }
         if !literal.is_empty() {
-            parts.push(Part::Text(literal));
+            segments.push(PatternSegment::Text(literal));
         }
-        Ok(Self { parts })
+        Ok(Self { segments })
     }
 
-    fn has(&self, wanted: Hole) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::Hole { hole, .. } if *hole == wanted))
+    fn has_placeholder(&self, wanted: PatternPlaceholder) -> bool {
+        self.segments.iter().any(
+            |part| matches!(part, PatternSegment::Placeholder { placeholder, .. } if *placeholder == wanted),
+        )
     }
 
     /// Whether each subtask has a file of its own.
     #[must_use]
-    pub fn has_subtask(&self) -> bool {
-        self.has(Hole::Subtask)
+    pub fn is_per_subtask(&self) -> bool {
+        self.has_placeholder(PatternPlaceholder::Subtask)
     }
 
     /// Whether each task of an array has a file of its own.
     #[must_use]
-    pub fn has_task(&self) -> bool {
-        self.has_subtask() || self.has(Hole::JobOrTask)
+    pub fn is_per_array_task(&self) -> bool {
+        self.is_per_subtask() || self.has_placeholder(PatternPlaceholder::JobOrTask)
     }
 
     /// Whether each rank has a file of its own.
     #[must_use]
-    pub fn has_rank(&self) -> bool {
-        self.has(Hole::Rank)
+    pub fn is_per_rank(&self) -> bool {
+        self.has_placeholder(PatternPlaceholder::Rank)
     }
 
     /// Whether each job has a file of its own.
     #[must_use]
-    pub fn has_job(&self) -> bool {
-        self.has(Hole::Job) || self.has(Hole::JobOrTask) || self.has(Hole::JobAndStep)
+    pub fn is_per_job(&self) -> bool {
+        self.has_placeholder(PatternPlaceholder::Job)
+            || self.has_placeholder(PatternPlaceholder::JobOrTask)
+            || self.has_placeholder(PatternPlaceholder::JobAndStep)
     }
 
     /// Whether each step of a script has a file of its own.
     #[must_use]
-    pub fn has_step(&self) -> bool {
-        self.has(Hole::Step)
+    pub fn is_per_step(&self) -> bool {
+        self.has_placeholder(PatternPlaceholder::Step)
     }
 
     /// Whether each node has a file of its own.
     #[must_use]
-    pub fn has_node(&self) -> bool {
-        self.has(Hole::Node) || self.has(Hole::Host)
+    pub fn is_per_node(&self) -> bool {
+        self.has_placeholder(PatternPlaceholder::Node) || self.has_placeholder(PatternPlaceholder::Host)
     }
 
     /// Whether the pattern contains the user's name.
     #[must_use]
     pub fn has_user(&self) -> bool {
-        self.has(Hole::User)
+        self.has_placeholder(PatternPlaceholder::User)
     }
 
     /// The pattern as shown before any rank runs: with the job's number filled in, and the other placeholders
     /// as typed.
     #[must_use]
-    pub fn of_job(&self, job: u64) -> String {
+    pub fn display_for_job(&self, job: u64) -> String {
         let mut out = String::new();
-        for part in &self.parts {
+        for part in &self.segments {
             out += &match part {
-                Part::Text(text) => String::from_utf8_lossy(text).into_owned(),
-                Part::Hole { hole: Hole::Job, width, .. } => format!("{job:0width$}"),
-                Part::Hole { hole: Hole::JobAndStep, .. } => format!("{job}.0"),
-                Part::Hole { letter, width: 0, .. } => format!("%{}", char::from(*letter)),
-                Part::Hole { letter, width, .. } => format!("%{width}{}", char::from(*letter)),
+                PatternSegment::Text(text) => String::from_utf8_lossy(text).into_owned(),
+                PatternSegment::Placeholder { placeholder: PatternPlaceholder::Job, width, .. } => {
+                    format!("{job:0width$}")
+                }
+                PatternSegment::Placeholder { placeholder: PatternPlaceholder::JobAndStep, .. } => {
+                    format!("{job}.0")
+                }
+                PatternSegment::Placeholder { letter, width: 0, .. } => format!("%{}", char::from(*letter)),
+                PatternSegment::Placeholder { letter, width, .. } => {
+                    format!("%{width}{}", char::from(*letter))
+                }
             };
         }
         out
@@ -205,11 +216,13 @@ impl Pattern {
 
     /// The pattern for a step of a script: the placeholders that name a job are replaced by the script's numbers and name.
     #[must_use]
-    pub fn in_script(&self, job: u64, task: Option<u32>, name: &str) -> Vec<u8> {
+    pub fn for_script_step(&self, job: u64, task: Option<u32>, name: &str) -> Vec<u8> {
         let id = crate::slurm::job_id(job, task);
-        let text = |part: &Part| match *part {
-            Part::Text(ref text) => text.split(|byte| *byte == b'%').collect::<Vec<_>>().join(&b"%%"[..]),
-            Part::Hole { letter, width, .. } => match letter {
+        let text = |part: &PatternSegment| match *part {
+            PatternSegment::Text(ref text) => {
+                text.split(|byte| *byte == b'%').collect::<Vec<_>>().join(&b"%%"[..])
+            }
+            PatternSegment::Placeholder { letter, width, .. } => match letter {
                 b'j' | b'i' => format!("{id:0width$}"),
                 b'J' => format!("{id:0width$}.%s"),
                 b'x' => name.replace('%', "%%"),
@@ -220,46 +233,54 @@ impl Pattern {
             }
             .into_bytes(),
         };
-        self.parts.iter().flat_map(text).collect()
+        self.segments.iter().flat_map(text).collect()
     }
 
     /// Expands the placeholders into a file name.
     ///
     /// # Errors
     /// A value contains a slash or NUL byte, which would change the path.
-    pub fn fill(&self, names: &Names, rank: Rank, subtask: SubtaskId) -> Result<Vec<u8>, Unfit> {
+    pub fn expand(
+        &self,
+        names: &PatternValues,
+        rank: Rank,
+        subtask: SubtaskId,
+    ) -> Result<Vec<u8>, UnsafePatternValue> {
         let mut out = Vec::new();
-        for part in &self.parts {
-            let (hole, letter, width) = match part {
-                Part::Text(text) => {
+        for part in &self.segments {
+            let (placeholder, letter, width) = match part {
+                PatternSegment::Text(text) => {
                     out.extend_from_slice(text);
                     continue;
                 }
-                Part::Hole { hole, letter, width } => (*hole, *letter, *width),
+                PatternSegment::Placeholder { placeholder, letter, width } => (*placeholder, *letter, *width),
             };
-            let number = match hole {
-                Hole::Rank => Some(u64::from(rank.0)),
-                Hole::Subtask => Some(u64::from(subtask.0)),
-                Hole::Step => Some(u64::from(names.step)),
-                Hole::JobOrTask => Some(crate::slurm::job_id(names.job, names.task)),
-                Hole::Job => Some(names.job),
-                Hole::Node => Some(u64::from(names.node)),
-                Hole::JobAndStep | Hole::Name | Hole::Host | Hole::User => None,
+            let number = match placeholder {
+                PatternPlaceholder::Rank => Some(u64::from(rank.0)),
+                PatternPlaceholder::Subtask => Some(u64::from(subtask.0)),
+                PatternPlaceholder::Step => Some(u64::from(names.step)),
+                PatternPlaceholder::JobOrTask => Some(crate::slurm::job_id(names.job, names.task)),
+                PatternPlaceholder::Job => Some(names.job),
+                PatternPlaceholder::Node => Some(u64::from(names.node)),
+                PatternPlaceholder::JobAndStep
+                | PatternPlaceholder::Name
+                | PatternPlaceholder::Host
+                | PatternPlaceholder::User => None,
             };
             if let Some(number) = number {
                 out.extend_from_slice(format!("{number:0width$}").as_bytes());
                 continue;
             }
             let both = format!("{}.{}", names.job, names.step);
-            let value = match hole {
-                Hole::Name => &names.name,
-                Hole::Host => &names.host,
-                Hole::User => &names.user,
+            let value = match placeholder {
+                PatternPlaceholder::Name => &names.name,
+                PatternPlaceholder::Host => &names.host,
+                PatternPlaceholder::User => &names.user,
                 _ => both.as_bytes(),
             };
             if value.iter().any(|byte| matches!(byte, b'/' | 0)) {
                 let value = String::from_utf8_lossy(value).into_owned();
-                return Err(Unfit { letter: char::from(letter), value });
+                return Err(UnsafePatternValue { letter: char::from(letter), value });
             }
             out.extend_from_slice(value);
         }
@@ -271,83 +292,86 @@ impl Pattern {
 mod tests {
     use super::*;
 
-    fn names() -> Names {
-        Names {
+    fn names() -> PatternValues {
+        PatternValues {
             job: 42,
             name: b"ocean".to_vec(),
             user: b"ada".to_vec(),
             host: b"n1".to_vec(),
-            ..Names::default()
+            ..PatternValues::default()
         }
     }
 
-    fn filled(text: &str) -> String {
-        let pattern = Pattern::parse(text.as_bytes()).unwrap();
-        String::from_utf8(pattern.fill(&names(), Rank(3), SubtaskId(17)).unwrap()).unwrap()
+    fn expanded(text: &str) -> String {
+        let pattern = FilePattern::parse(text.as_bytes()).unwrap();
+        String::from_utf8(pattern.expand(&names(), Rank(3), SubtaskId(17)).unwrap()).unwrap()
     }
 
     #[test]
-    fn each_letter_has_its_value() {
-        assert_eq!(filled("%t %T %s %j %J %x %n %N %u %%"), "3 17 0 42 42.0 ocean 0 n1 ada %");
-        assert_eq!(filled("plain"), "plain");
-        assert_eq!(filled("a/%x-%j/out.%t"), "a/ocean-42/out.3");
+    fn each_placeholder_is_expanded() {
+        assert_eq!(expanded("%t %T %s %j %J %x %n %N %u %%"), "3 17 0 42 42.0 ocean 0 n1 ada %");
+        assert_eq!(expanded("plain"), "plain");
+        assert_eq!(expanded("a/%x-%j/out.%t"), "a/ocean-42/out.3");
     }
 
     #[test]
-    fn the_job_is_known_before_its_ranks() {
-        let of_job = |text: &str| Pattern::parse(text.as_bytes()).unwrap().of_job(42);
-        assert_eq!(of_job("dc-%j.out"), "dc-42.out");
-        assert_eq!(of_job("%4j-%J/%3t.%N"), "0042-42.0/%3t.%N");
-        assert!(Pattern::parse(b"%J").unwrap().has_job() && !Pattern::parse(b"%s").unwrap().has_job());
+    fn job_id_is_expanded_before_ranks_exist() {
+        let display_for_job = |text: &str| FilePattern::parse(text.as_bytes()).unwrap().display_for_job(42);
+        assert_eq!(display_for_job("dc-%j.out"), "dc-42.out");
+        assert_eq!(display_for_job("%4j-%J/%3t.%N"), "0042-42.0/%3t.%N");
+        assert!(
+            FilePattern::parse(b"%J").unwrap().is_per_job()
+                && !FilePattern::parse(b"%s").unwrap().is_per_job()
+        );
     }
 
     #[test]
     fn numbers_are_padded_and_names_are_not() {
-        assert_eq!(filled("%4t"), "0003");
-        assert_eq!(filled("%2T %1T %04T"), "17 17 0017");
-        assert_eq!(filled("%99t"), "0000000003", "at most ten");
-        assert_eq!(filled("%99999999999999999999999t"), "0000000003");
-        assert_eq!(filled("%9x %9N %9u %9J"), "ocean n1 ada 42.0");
-        assert_eq!(filled("%4t%%%4T"), "0003%0017");
+        assert_eq!(expanded("%4t"), "0003");
+        assert_eq!(expanded("%2T %1T %04T"), "17 17 0017");
+        assert_eq!(expanded("%99t"), "0000000003", "at most ten");
+        assert_eq!(expanded("%99999999999999999999999t"), "0000000003");
+        assert_eq!(expanded("%9x %9N %9u %9J"), "ocean n1 ada 42.0");
+        assert_eq!(expanded("%4t%%%4T"), "0003%0017");
     }
 
     #[test]
-    fn what_is_wrong_is_told() {
-        let error = |text: &str| Pattern::parse(text.as_bytes()).unwrap_err();
-        assert_eq!(error("out.%q"), PatternError::Unknown { letter: 'q' });
+    fn invalid_patterns_report_their_error() {
+        let error = |text: &str| FilePattern::parse(text.as_bytes()).unwrap_err();
+        assert_eq!(error("out.%q"), FilePatternError::UnknownPlaceholder { letter: 'q' });
         assert!(error("%B").to_string().contains("%T (subtask)"));
         assert!(error("%4%").to_string().starts_with("%% is not a known placeholder"));
-        assert_eq!(error("out%"), PatternError::Open);
-        assert_eq!(error("out%4"), PatternError::Open);
-        assert_eq!(error(""), PatternError::NoFile);
-        assert_eq!(error("dir/"), PatternError::NoFile);
-        assert_eq!(error("a\0b"), PatternError::Zero);
-        assert_eq!(Pattern::parse(b"%\xff").unwrap_err().to_string().split(' ').next(), Some("%\\u{ff}"));
+        assert_eq!(error("out%"), FilePatternError::TrailingPercent);
+        assert_eq!(error("out%4"), FilePatternError::TrailingPercent);
+        assert_eq!(error(""), FilePatternError::NotAFileName);
+        assert_eq!(error("dir/"), FilePatternError::NotAFileName);
+        assert_eq!(error("a\0b"), FilePatternError::NulByte);
+        assert_eq!(FilePattern::parse(b"%\xff").unwrap_err().to_string().split(' ').next(), Some("%\\u{ff}"));
     }
 
     #[test]
-    fn a_value_makes_no_path() {
-        let pattern = Pattern::parse(b"out.%u").unwrap();
+    fn values_with_slash_or_nul_are_rejected() {
+        let pattern = FilePattern::parse(b"out.%u").unwrap();
         for user in ["a/b", "/", "a\0"] {
-            let names = Names { user: user.as_bytes().to_vec(), ..names() };
-            let error = pattern.fill(&names, Rank(0), SubtaskId(0)).unwrap_err();
+            let names = PatternValues { user: user.as_bytes().to_vec(), ..names() };
+            let error = pattern.expand(&names, Rank(0), SubtaskId(0)).unwrap_err();
             assert_eq!(error.letter, 'u');
         }
     }
 
     #[test]
-    fn whose_file_it_is() {
-        let of = |text: &str| Pattern::parse(text.as_bytes()).unwrap();
-        assert!(of("%T").has_subtask() && !of("%t").has_subtask() && of("%3t").has_rank());
-        assert!(!of("%%T").has_subtask() && of("%u").has_user());
-        assert!(of("%n").has_node() && of("%N").has_node() && !of("%j-%t").has_node());
+    fn pattern_reports_its_placeholders() {
+        let of = |text: &str| FilePattern::parse(text.as_bytes()).unwrap();
+        assert!(of("%T").is_per_subtask() && !of("%t").is_per_subtask() && of("%3t").is_per_rank());
+        assert!(!of("%%T").is_per_subtask() && of("%u").has_user());
+        assert!(of("%n").is_per_node() && of("%N").is_per_node() && !of("%j-%t").is_per_node());
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused() {
+    fn arbitrary_bytes_parse_or_fail_cleanly() {
         proptest::proptest!(|(text: Vec<u8>)| {
-            if let Ok(pattern) = Pattern::parse(&text) {
-                let name = pattern.fill(&names(), Rank(1), SubtaskId(2)).unwrap();
+            if let Ok(pattern) = FilePattern::parse(&text) {
+                let name = pattern.expand(&names(), Rank(1), SubtaskId(2)).unwrap();
                 assert!(!name.contains(&0));
             }
         });

@@ -1,7 +1,7 @@
 //! A byte buffer that shares long pieces with their owner instead of copying them, so that it is built
 //! quickly and another thread can read it.
 
-use crate::codec::Writer;
+use crate::codec::ByteWriter;
 use std::sync::Arc;
 
 /// Shorter pieces are copied, which is faster than sharing them.
@@ -9,36 +9,36 @@ const SHARED_BYTES_MIN: usize = 256;
 
 /// A byte sequence made of copied and shared segments.
 #[derive(Default, Debug)]
-pub struct Pieces {
-    own: Writer,
+pub struct SegmentedBuffer {
+    owned: ByteWriter,
     /// The shared segments, each with the number of owned bytes before it.
     shared: Vec<(usize, Arc<[u8]>)>,
     shared_bytes: usize,
 }
 
-impl Pieces {
+impl SegmentedBuffer {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Returns a writer that appends to the buffer. The caller must not remove existing bytes.
-    pub fn writer(&mut self) -> &mut Writer {
-        &mut self.own
+    pub fn writer(&mut self) -> &mut ByteWriter {
+        &mut self.owned
     }
 
     pub fn push(&mut self, bytes: &Arc<[u8]>) {
         if bytes.len() < SHARED_BYTES_MIN {
-            return self.own.raw(bytes);
+            return self.owned.raw(bytes);
         }
         self.shared_bytes += bytes.len();
-        self.shared.push((self.own.bytes.len(), Arc::clone(bytes)));
+        self.shared.push((self.owned.bytes.len(), Arc::clone(bytes)));
     }
 
     /// The number of bytes.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.own.bytes.len() + self.shared_bytes
+        self.owned.bytes.len() + self.shared_bytes
     }
 
     #[must_use]
@@ -49,10 +49,10 @@ impl Pieces {
     /// The contents, piece by piece.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         let ends = self.shared.iter().map(|(at, piece)| (*at, &**piece));
-        let ends = ends.chain([(self.own.bytes.len(), &[][..])]);
+        let ends = ends.chain([(self.owned.bytes.len(), &[][..])]);
         let mut from = 0;
         ends.flat_map(move |(at, piece)| {
-            let own = self.own.bytes.get(from..at).unwrap_or_default();
+            let own = self.owned.bytes.get(from..at).unwrap_or_default();
             from = at;
             [own, piece]
         })
@@ -67,9 +67,9 @@ impl Pieces {
     }
 }
 
-impl From<Vec<u8>> for Pieces {
+impl From<Vec<u8>> for SegmentedBuffer {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { own: Writer { bytes }, ..Self::default() }
+        Self { owned: ByteWriter { bytes }, ..Self::default() }
     }
 }
 
@@ -78,9 +78,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn they_come_in_their_order() {
+    fn segments_keep_insertion_order() {
         let (long, short): (Arc<[u8]>, Arc<[u8]>) = (vec![7; 1000].into(), vec![8; 3].into());
-        let mut pieces = Pieces::new();
+        let mut pieces = SegmentedBuffer::new();
         assert!(pieces.is_empty() && pieces.to_vec().is_empty());
         let mut expected = Vec::new();
         for round in 0..3 {
@@ -92,6 +92,6 @@ mod tests {
         }
         assert_eq!((pieces.len(), pieces.to_vec() == expected), (expected.len(), true));
         assert_eq!(Arc::strong_count(&long), 7, "long ones are shared");
-        assert_eq!(Pieces::from(expected.clone()).to_vec(), expected);
+        assert_eq!(SegmentedBuffer::from(expected.clone()).to_vec(), expected);
     }
 }

@@ -1,26 +1,26 @@
 //! Counted resources of a node besides cores and memory, such as GPUs.
 
-use crate::codec::{DecodeError, Format, Reader};
+use crate::codec::{ByteFormat, ByteReader, DecodeError};
 use crate::layout;
 use std::fmt;
 
 pub const GPU: &str = "gpu";
 /// The most devices of one kind on a node.
-const COUNT_MAX: u32 = 1024;
+const DEVICE_COUNT_MAX: u32 = 1024;
 const KINDS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const MODEL_BYTES_MAX: usize = 64;
 /// The accepted syntax, for error messages.
-pub const FORM: &str =
+pub const GRES_SYNTAX: &str =
     "up to 16 of NAME[:TYPE]:COUNT with commas between, such as gpu:a100:2,fpga:1, with counts up to 1024";
 
 /// A count for each kind of resource, in the order of their names. A name is `KIND` or `KIND:TYPE`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Counts(Vec<(String, u32)>);
+pub struct GresCounts(Vec<(String, u32)>);
 
 /// One unit of a resource on a node.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Device {
+pub struct GresDevice {
     pub kind: String,
     /// 0-based index among the node's devices of this kind.
     pub index: u32,
@@ -31,7 +31,7 @@ pub struct Device {
 }
 
 /// Whether `name` is a valid resource kind. Kinds become part of environment variable names.
-fn is_name(name: &str) -> bool {
+fn is_valid_kind(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
@@ -48,23 +48,23 @@ pub fn model(product: &str) -> String {
 
 /// Splits `KIND[:TYPE]` into kind and type.
 #[must_use]
-pub fn split(name: &str) -> (&str, &str) {
+pub fn split_gres_name(name: &str) -> (&str, &str) {
     name.split_once(':').unwrap_or((name, ""))
 }
 
-fn join(kind: &str, model: &str) -> String {
+fn join_gres_name(kind: &str, model: &str) -> String {
     if model.is_empty() { kind.to_owned() } else { format!("{kind}:{model}") }
 }
 
 /// Whether a request matches a device. A requested type matches every type that contains its words: a100 matches
 /// nvidia_a100_80gb, but not a1000.
 #[must_use]
-pub fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
-    let (wanted, words) = split(request);
+pub fn request_matches(request: &str, (kind, model): (&str, &str)) -> bool {
+    let (wanted, words) = split_gres_name(request);
     wanted == kind && (words.is_empty() || format!("_{model}_").contains(&format!("_{words}_")))
 }
 
-impl Counts {
+impl GresCounts {
     pub const NONE: Self = Self(Vec::new());
 
     /// Parses [`GRES_SYNTAX`], or `none`. A name without a count counts 1.
@@ -74,14 +74,14 @@ impl Counts {
         for item in text.split(',').filter(|_| text != "none") {
             let counted = item.rsplit_once(':').filter(|(_, last)| !last.contains(char::is_alphabetic));
             let (name, count) = counted.unwrap_or((item, "1"));
-            let (kind, product) = split(name);
+            let (kind, product) = split_gres_name(name);
             let model = model(product);
             let is_type = kind == name || !model.is_empty() && !product.contains(':');
-            let count = count.parse().ok().filter(|count| *count <= COUNT_MAX)?;
-            if !is_name(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == KINDS_MAX {
+            let count = count.parse().ok().filter(|count| *count <= DEVICE_COUNT_MAX)?;
+            if !is_valid_kind(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == KINDS_MAX {
                 return None;
             }
-            counts.0.push((join(kind, &model), count));
+            counts.0.push((join_gres_name(kind, &model), count));
         }
         counts.0.sort();
         Some(counts)
@@ -91,15 +91,18 @@ impl Counts {
     ///
     /// # Errors
     /// A one-line message for the user.
-    pub fn of_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, String> {
+    pub fn from_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, String> {
         let gres = gres.unwrap_or("none");
-        let mut counts =
-            Self::parse(gres).ok_or_else(|| format!("--gres {}: wanted {FORM}", gres.escape_debug()))?;
+        let mut counts = Self::parse(gres)
+            .ok_or_else(|| format!("--gres {}: wanted {GRES_SYNTAX}", gres.escape_debug()))?;
         if let Some(gpus) = gpus {
             let has_count = gpus.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
             let asked = Self::parse(&format!("{GPU}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
             let wrong = || {
-                format!("--gpus {}: wanted a number up to {COUNT_MAX}, or TYPE:NUMBER", gpus.escape_debug())
+                format!(
+                    "--gpus {}: wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER",
+                    gpus.escape_debug()
+                )
             };
             counts.0.extend(asked.ok_or_else(wrong)?.0);
             counts = Self::parse(&counts.to_string())
@@ -111,8 +114,8 @@ impl Counts {
 
     /// Counts devices by kind and type.
     #[must_use]
-    pub fn of<'a>(devices: impl IntoIterator<Item = &'a Device>) -> Self {
-        let mut kinds: Vec<String> = devices.into_iter().map(Device::name).collect();
+    pub fn from_devices<'a>(devices: impl IntoIterator<Item = &'a GresDevice>) -> Self {
+        let mut kinds: Vec<String> = devices.into_iter().map(GresDevice::name).collect();
         kinds.sort();
         Self(kinds.chunk_by(|a, b| a == b).map(|same| (same[0].clone(), same.len() as u32)).collect())
     }
@@ -126,7 +129,7 @@ impl Counts {
     #[must_use]
     pub fn get(&self, request: &str) -> Option<u32> {
         self.iter()
-            .filter(|(name, _)| accepts(request, split(name)))
+            .filter(|(name, _)| request_matches(request, split_gres_name(name)))
             .map(|(_, count)| count)
             .reduce(u32::saturating_add)
     }
@@ -137,22 +140,26 @@ impl Counts {
 
     /// Whether a device can serve this request.
     #[must_use]
-    pub fn wants(&self, device: &Device) -> bool {
-        self.iter().any(|(name, _)| device.is(name))
+    pub fn accepts_device(&self, device: &GresDevice) -> bool {
+        self.iter().any(|(name, _)| device.matches(name))
     }
 
     /// How many times this request fits into these devices.
     #[must_use]
-    pub fn times_in(&self, devices: &[Device]) -> u32 {
-        let there = |kind| devices.iter().filter(|device| device.is(kind)).count() as u32;
+    pub fn times_in(&self, devices: &[GresDevice]) -> u32 {
+        let there = |kind| devices.iter().filter(|device| device.matches(kind)).count() as u32;
         self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
     }
 
     /// Takes the devices for this request out of `free`, preferring those for which `is_near` holds.
-    pub fn take(&self, free: &mut Vec<Device>, is_near: impl Fn(&Device) -> bool) -> Vec<Device> {
+    pub fn take_devices(
+        &self,
+        free: &mut Vec<GresDevice>,
+        is_near: impl Fn(&GresDevice) -> bool,
+    ) -> Vec<GresDevice> {
         let mut taken = Vec::new();
         for (kind, count) in self.iter() {
-            let mut of_kind: Vec<&Device> = free.iter().filter(|device| device.is(kind)).collect();
+            let mut of_kind: Vec<&GresDevice> = free.iter().filter(|device| device.matches(kind)).collect();
             of_kind.sort_by_key(|device| (!is_near(device), device.index));
             taken.extend(of_kind.into_iter().take(count as usize).cloned());
         }
@@ -163,8 +170,8 @@ impl Counts {
 
     /// The NUMA nodes with devices for this request, those with the most first.
     #[must_use]
-    pub fn homes(&self, free: &[Device]) -> Vec<u32> {
-        let wanted = free.iter().filter(|device| self.wants(device));
+    pub fn preferred_numa_nodes(&self, free: &[GresDevice]) -> Vec<u32> {
+        let wanted = free.iter().filter(|device| self.accepts_device(device));
         let mut nodes: Vec<u32> = wanted.filter_map(|device| device.numa).collect();
         nodes.sort_unstable();
         let mut runs: Vec<&[u32]> = nodes.chunk_by(|a, b| a == b).collect();
@@ -173,49 +180,49 @@ impl Counts {
     }
 }
 
-impl fmt::Display for Counts {
+impl fmt::Display for GresCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let items: Vec<String> = self.iter().map(|(name, count)| format!("{name}:{count}")).collect();
         if items.is_empty() { f.write_str("none") } else { f.write_str(&items.join(",")) }
     }
 }
 
-impl Device {
+impl GresDevice {
     fn name(&self) -> String {
-        join(&self.kind, &self.model)
+        join_gres_name(&self.kind, &self.model)
     }
 
-    fn is(&self, request: &str) -> bool {
-        accepts(request, (&self.kind, &self.model))
+    fn matches(&self, request: &str) -> bool {
+        request_matches(request, (&self.kind, &self.model))
     }
 }
 
-fn get_name<'a>(r: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
+fn decode_gres_name<'a>(r: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
     let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| {
-        let (kind, product) = split(name);
-        is_name(kind) && join(kind, &model(product)) == *name
+        let (kind, product) = split_gres_name(name);
+        is_valid_kind(kind) && join_gres_name(kind, &model(product)) == *name
     });
-    name.ok_or(DecodeError::Impossible("name of a resource"))
+    name.ok_or(DecodeError::Invalid("name of a resource"))
 }
 
-layout!([F: Format] F: Counts, 4, |counts, w| F::put(&counts.0, w), |r| {
+layout!([F: ByteFormat] F: GresCounts, 4, |counts, w| F::put(&counts.0, w), |r| {
     let counts: Vec<_> =
-        (0..r.count(9)?).map(|_| Ok((get_name(r)?.to_owned(), r.u32()?))).collect::<Result<_, _>>()?;
+        (0..r.count(9)?).map(|_| Ok((decode_gres_name(r)?.to_owned(), r.u32()?))).collect::<Result<_, _>>()?;
     // A node's GPUs, of several types, may be found in addition to the kinds that are configured.
-    let is_proper = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
-    is_proper.then_some(Counts(counts)).ok_or(DecodeError::Impossible("list of resources"))
+    let is_valid = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
+    is_valid.then_some(GresCounts(counts)).ok_or(DecodeError::Invalid("list of resources"))
 });
 
-layout!([F: Format] F: Device, 13,
+layout!([F: ByteFormat] F: GresDevice, 13,
 |device, w| {
     w.bytes(device.name().as_bytes());
     w.u32(device.index);
     w.u32(device.numa.unwrap_or(u32::MAX));
 },
 |r| {
-    let (kind, model) = split(get_name(r)?);
+    let (kind, model) = split_gres_name(decode_gres_name(r)?);
     let (index, numa) = (r.u32()?, Some(r.u32()?).filter(|node| *node != u32::MAX));
-    Ok(Device { kind: kind.to_owned(), model: model.to_owned(), index, numa })
+    Ok(GresDevice { kind: kind.to_owned(), model: model.to_owned(), index, numa })
 });
 
 #[cfg(test)]
@@ -223,8 +230,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_read_or_refused() {
-        let read = |gpus, gres| Counts::of_options(gpus, gres).map(|counts| counts.to_string());
+    fn gres_requests_are_parsed_or_rejected() {
+        let read = |gpus, gres| GresCounts::from_options(gpus, gres).map(|counts| counts.to_string());
         assert_eq!(read(Some("2"), Some("scratch:3,fpga")).unwrap(), "fpga:1,gpu:2,scratch:3");
         assert_eq!(read(Some("0"), None).unwrap(), "none");
         assert_eq!(read(Some("A100-80GB:2"), Some("fpga:u250")).unwrap(), "fpga:u250:1,gpu:a100_80gb:2");

@@ -3,13 +3,13 @@
 use std::fmt;
 
 /// Message for a job that is not restarted because it could overwrite its own files.
-pub const FILES_PROTECTED: &str =
+pub const FILES_PROTECTED_MESSAGE: &str =
     "not started again: that could overwrite its own files (--restarts 3 allows it)";
 
 /// A kind of failure that may lead to a restart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
-pub enum Cause {
+pub enum RestartCause {
     /// A signal ended the rank, or it was killed for lack of memory.
     Signal = 1,
     /// The node lacked a resource to launch the rank.
@@ -20,13 +20,13 @@ pub enum Cause {
     Exit = 8,
 }
 
-impl Cause {
+impl RestartCause {
     /// All causes, in display order.
     pub const ALL: [Self; 4] = [Self::Signal, Self::Node, Self::Progress, Self::Exit];
 
     /// The cause's keyword in `--restart-on`.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             Self::Signal => "signal",
             Self::Node => "node",
@@ -37,19 +37,19 @@ impl Cause {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct RestartOn(u8);
+pub struct RestartCauseSet(u8);
 
-impl Default for RestartOn {
+impl Default for RestartCauseSet {
     fn default() -> Self {
-        Self(Cause::Signal as u8 | Cause::Node as u8 | Cause::Progress as u8)
+        Self(RestartCause::Signal as u8 | RestartCause::Node as u8 | RestartCause::Progress as u8)
     }
 }
 
-impl RestartOn {
+impl RestartCauseSet {
     pub const NONE: Self = Self(0);
 
     #[must_use]
-    pub fn has(self, cause: Cause) -> bool {
+    pub fn contains(self, cause: RestartCause) -> bool {
         self.0 & cause as u8 != 0
     }
 
@@ -62,7 +62,7 @@ impl RestartOn {
     /// The inverse of [`RestartCauseSet::bits`]; `None` if a bit is unknown.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
-        let all = Cause::ALL.into_iter().fold(0, |all, cause| all | cause as u8);
+        let all = RestartCause::ALL.into_iter().fold(0, |all, cause| all | cause as u8);
         (bits & !all == 0).then_some(Self(bits))
     }
 
@@ -75,17 +75,20 @@ impl RestartOn {
             return Ok(Self::NONE);
         }
         let bit = |word: &str| {
-            let found = Cause::ALL.into_iter().find(|cause| cause.word() == word);
+            let found = RestartCause::ALL.into_iter().find(|cause| cause.keyword() == word);
             found.map(|cause| cause as u8).ok_or_else(|| word.to_owned())
         };
         text.split(',').try_fold(0, |all, word| Ok(all | bit(word)?)).map(Self)
     }
 }
 
-impl fmt::Display for RestartOn {
+impl fmt::Display for RestartCauseSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let words: Vec<_> =
-            Cause::ALL.into_iter().filter(|cause| self.has(*cause)).map(Cause::word).collect();
+        let words: Vec<_> = RestartCause::ALL
+            .into_iter()
+            .filter(|cause| self.contains(*cause))
+            .map(RestartCause::keyword)
+            .collect();
         f.write_str(if words.is_empty() { "none" } else { "" })?;
         f.write_str(&words.join(","))
     }
@@ -96,16 +99,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_set_is_written_as_it_is_read() {
+    fn restart_cause_sets_round_trip() {
         for bits in 0..16 {
-            let set = RestartOn::from_bits(bits).unwrap();
-            assert_eq!(RestartOn::parse(&set.to_string()), Ok(set));
+            let set = RestartCauseSet::from_bits(bits).unwrap();
+            assert_eq!(RestartCauseSet::parse(&set.to_string()), Ok(set));
             assert_eq!(set.bits(), bits);
         }
-        assert_eq!(RestartOn::from_bits(16), None);
-        assert_eq!(RestartOn::default().to_string(), "signal,node,progress");
+        assert_eq!(RestartCauseSet::from_bits(16), None);
+        assert_eq!(RestartCauseSet::default().to_string(), "signal,node,progress");
         for (text, word) in [("", ""), ("signal,", ""), ("signal,all", "all"), ("none,exit", "none")] {
-            assert_eq!(RestartOn::parse(text), Err(word.to_owned()), "{text:?}");
+            assert_eq!(RestartCauseSet::parse(text), Err(word.to_owned()), "{text:?}");
         }
     }
 }

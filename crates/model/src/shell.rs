@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 pub fn quoted<T: AsRef<OsStr> + ?Sized>(text: &T) -> String {
     let bytes = text.as_ref().as_bytes();
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"_-+=./:,@%".contains(byte);
-    let shown = crate::shown::shown(text).to_string();
+    let shown = crate::shown::escaped(text).to_string();
     if !bytes.is_empty() && bytes.iter().all(is_plain) {
         return shown;
     }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shell_reads_what_was_quoted() {
+    fn quoted_words_round_trip_through_bash() {
         let odd = OsStr::from_bytes(b"a\nb\x1b[2J\xff 'x' \\n");
         for text in [
             "/a/b-1.x",

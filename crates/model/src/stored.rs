@@ -2,118 +2,122 @@
 //! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 
-use crate::cluster::StepWants;
-use crate::cluster::books::{Entry as BookEntry, Row};
-use crate::cluster::cron::{Entry, Overlap, Table};
+use crate::cluster::StepRequest;
+use crate::cluster::books::{AccountingEntry as BookEntry, AccountingRow};
+use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
 use crate::cluster::{
-    After, AllocationWants, Change, Condition, Consumed, Hold, Holds, Label, MailBits, NodeWants, Note,
-    Notes, PolicyChange, PolicyWants, Position, Ticket, WaitFlags, Waits, Wants,
+    AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
+    JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
+    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, WaitFlagsLayout, Waits,
 };
-use crate::codec::{DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone};
-use crate::{Adjustment, EndState, layout, layouts};
+use crate::codec::{
+    BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,
+    LengthPrefixed, ZeroIsNone,
+};
+use crate::{Adjustment, JobEndState, layout, layouts};
 
 /// The on-disk encoding of values, which never changes once released.
-pub struct Stored;
+pub struct StoredFormat;
 
-impl Format for Stored {}
+impl ByteFormat for StoredFormat {}
 
-type NodeNames = List<Text<64>>;
-type CronText = Text<{ 64 << 10 }>;
+type NodeNames = BoundedList<BoundedText<64>>;
+type CronText = BoundedText<{ 64 << 10 }>;
 
-layouts! { Stored;
-    struct NodeWants { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
-    struct AllocationWants { nodes, cores, resources, time_limit_ns }
-    struct Wants {
-        nodes, time_limit_ns, detached, keep, inputs;
-        allocation: ZeroIsNone<Stored>, state, holds: Holds<Stored>, waits, ticket,
+layouts! { StoredFormat;
+    struct NodeRequest { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
+    struct AllocationRequest { nodes, cores, resources, time_limit_ns }
+    struct ResourceRequest {
+        nodes, time_limit_ns, detached, keep_dirs, inputs;
+        allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
-        policy, notes, step, no_kill, array_task,
+        policy, annotations, step, no_kill, array_task,
     }
-    struct StepWants { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
-    struct PolicyWants {
-        constraint, qos: Label, reservation: Label, licenses, queues: List<Label, 16>, has_default_time, array_lanes,
+    struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
+    struct PolicyRequest {
+        constraint, qos: LabelLayout, reservation: LabelLayout, licenses, queues: BoundedList<LabelLayout, 16>, has_default_time, array_lanes,
     }
     struct PolicyChange {
-        constraint, qos: Opt<Label>, reservation: Opt<Label>, licenses, queues: Opt<List<Label, 16>>,
+        constraint, qos: FlaggedOption<LabelLayout>, reservation: FlaggedOption<LabelLayout>, licenses, queues: FlaggedOption<BoundedList<LabelLayout, 16>>,
         has_default_time, array_lanes,
     }
-    struct Notes { comment: Note, wckey: Note, command: Note, mail_user: Note, mail_on: MailBits }
-    struct Ticket {
-        queue: Label, account: Label, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
+    struct JobAnnotations { comment: AnnotationText, wckey: AnnotationText, command: AnnotationText, mail_user: AnnotationText, mail_on: MailEventsLayout }
+    struct SchedulingInfo {
+        queue: LabelLayout, account: LabelLayout, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest,
     }
     struct Waits {
-        is_singleton | is_requeued | held | awaits_resume | is_any | stays | begin_ns: WaitFlags,
-        after: List<Stored, 10_000>,
+        is_singleton | is_requeued | held | awaits_resume | is_any | stays | begin_ns: WaitFlagsLayout,
+        after: BoundedList<StoredFormat, 10_000>,
     }
-    struct After { when | task | delay_min: Condition, job }
+    struct After { when | task | delay_min: DependencyKindLayout, job }
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
-        requeue, held, begin_ns, others, time_limit_ns, name: Opt<Text<1024>>, ticket; priority | task_time_s,
+        requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
         policy, tasks,
     }
-    struct Consumed { at, recent_ms, total_ms }
-    struct Position { history, run, record }
+    struct AccountUsage { at, recent_ms, total_ms }
+    struct SchedulerPosition { history, run, record }
     struct Adjustment { mem_permille, mem_max_bytes, time_s }
-    enum EndState: u8, "state of a job" {
+    enum JobEndState: u8, "state of a job" {
         0 => Completed, 1 => Failed, 2 => Cancelled, 3 => Timeout, 4 => OutOfMemory, 5 => NodeFailed,
         6 => Preempted,
     }
 
-    struct Table { text: CronText, entries }
-    struct Entry {
+    struct CronTable { text: CronText, entries }
+    struct CronEntry {
         line, schedule: CronText, zone: CronText, command: CronText, overlap, catches_up,
-        wants: Delimited<Stored>, record,
+        resource_request: LengthPrefixed<StoredFormat>, record,
     }
-    enum Overlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
+    enum CronOverlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
 }
 
 /// Set in an accounting entry's stored `id` if the added fields follow the original ones.
-const HAS_ADDED: u64 = 1 << 63;
+const HAS_ADDED_FIELDS: u64 = 1 << 63;
 
-layout!(Stored: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
+layout!(StoredFormat: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
 |entry, w| {
-    if entry.has_added() {
-        BookEntry { id: entry.id | HAS_ADDED, ..entry.clone() }.put_first(w);
-        entry.put_added(w);
+    if entry.has_added_fields() {
+        BookEntry { id: entry.id | HAS_ADDED_FIELDS, ..entry.clone() }.put_original_fields(w);
+        entry.put_added_fields(w);
     } else {
-        entry.put_first(w);
+        entry.put_original_fields(w);
     }
 },
 |r| {
-    let mut entry = BookEntry::get_first(r)?;
-    if entry.id & HAS_ADDED != 0 {
-        entry.id ^= HAS_ADDED;
-        entry.get_added(r)?;
+    let mut entry = BookEntry::get_original_fields(r)?;
+    if entry.id & HAS_ADDED_FIELDS != 0 {
+        entry.id ^= HAS_ADDED_FIELDS;
+        entry.get_added_fields(r)?;
     }
     Ok(entry)
 });
 
-impl Wants {
+impl ResourceRequest {
     /// Encodes the request in the on-disk format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
-        Stored::to_bytes(self)
+        StoredFormat::to_bytes(self)
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, DecodeError> {
-        Stored::from_bytes(bytes)
+        StoredFormat::from_bytes(bytes)
     }
 }
 
-impl Table {
+impl CronTable {
     /// Appends the table in the on-disk format.
-    pub fn encode(&self, w: &mut Writer) {
-        Stored::put(self, w);
+    pub fn encode(&self, w: &mut ByteWriter) {
+        StoredFormat::put(self, w);
     }
 }
 
-impl Position {
+impl SchedulerPosition {
     /// Appends the position in the on-disk format.
-    pub fn encode(self, w: &mut Writer) {
-        Stored::put(&self, w);
+    pub fn encode(self, w: &mut ByteWriter) {
+        StoredFormat::put(&self, w);
     }
 
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Stored::get(r)
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        StoredFormat::get(r)
     }
 }

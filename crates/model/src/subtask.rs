@@ -1,11 +1,11 @@
 //! A subtask: the unit of work, its cost in effective cells, its block of the domain or its arguments.
 
-use crate::Args;
+use crate::SubtaskArgs;
 use std::fmt;
 
 /// A rectangle of a grid: columns `x0 ≤ x < x1`, rows `y0 ≤ y < y1`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Block {
+pub struct GridBlock {
     pub x0: u32,
     pub y0: u32,
     /// The column after the last.
@@ -14,7 +14,7 @@ pub struct Block {
     pub y1: u32,
 }
 
-impl Block {
+impl GridBlock {
     #[must_use]
     pub fn width(&self) -> u32 {
         self.x1 - self.x0
@@ -32,7 +32,7 @@ impl Block {
     }
 }
 
-impl fmt::Display for Block {
+impl fmt::Display for GridBlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {} {}", self.x0, self.y0, self.x1, self.y1)
     }
@@ -50,21 +50,21 @@ pub struct Subtask {
     /// Required memory, in bytes. 0 means unknown: the subtask does not wait for memory.
     pub mem_bytes: u64,
     /// The subtask's block, if it was cut from a domain.
-    pub block: Option<Block>,
+    pub block: Option<GridBlock>,
     /// Arguments after the kernel's own, as bytes.
-    pub args: Args,
+    pub args: SubtaskArgs,
 }
 
 impl Subtask {
     /// A subtask with this cost, without a name or a block.
     #[must_use]
-    pub fn plain(cells: u64, cores: u32) -> Self {
-        Self { name: None, cells, cores, mem_bytes: 0, block: None, args: Args::default() }
+    pub fn unnamed(cells: u64, cores: u32) -> Self {
+        Self { name: None, cells, cores, mem_bytes: 0, block: None, args: SubtaskArgs::default() }
     }
 
     /// The subtask's name, or else its number.
     #[must_use]
-    pub fn shown(&self, id: crate::SubtaskId) -> String {
+    pub fn display_name(&self, id: crate::SubtaskId) -> String {
         self.name.as_deref().map_or_else(|| id.to_string(), str::to_owned)
     }
 }

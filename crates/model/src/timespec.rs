@@ -19,7 +19,7 @@ pub struct TimeSpec {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TimeSpecError {
     #[error("not a time: wanted minutes, min:sec, h:m:s, d-h, d-h:m, d-h:m:s, or a number with s, m, h or d")]
-    Form,
+    Syntax,
     /// More milliseconds than a u64 holds.
     #[error("the time is far too long")]
     Overflow,
@@ -58,7 +58,7 @@ pub fn parse(text: &str) -> Result<Option<TimeSpec>, TimeSpecError> {
     };
     // Checks the syntax of all fields before their size, so that errors in the syntax are reported first.
     if fields.len() > units.len() || !fields.iter().all(|field| is_number(field)) {
-        return Err(TimeSpecError::Form);
+        return Err(TimeSpecError::Syntax);
     }
     let mut ms: u64 = 0;
     for (field, unit) in fields.iter().zip(units) {
@@ -92,7 +92,7 @@ impl fmt::Display for TimeSpec {
 
 /// A remaining time as squeue prints it, `[[days-]hours:]minutes:seconds`; `None` for words such as `UNLIMITED`.
 #[must_use]
-pub fn left_of_squeue(text: &str) -> Option<std::time::Duration> {
+pub fn parse_squeue_time_left(text: &str) -> Option<std::time::Duration> {
     let parts = text.trim().rsplit([':', '-']).zip([1, 60, 3600, 86_400]);
     let seconds = parts.map(|(part, unit)| Some(u64::from(part.parse::<u32>().ok()?) * unit));
     seconds.sum::<Option<u64>>().map(std::time::Duration::from_secs)
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms_are_read() {
+    fn all_time_formats_are_parsed() {
         for (text, seconds) in [
             ("30", 1800),
             ("1:30", 90),
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn malformed_times_are_rejected() {
         for text in [
             "",
             "-",
@@ -161,7 +161,7 @@ mod tests {
             "5µ",
             "1ms",
         ] {
-            assert_eq!(parse(text), Err(TimeSpecError::Form), "{text}");
+            assert_eq!(parse(text), Err(TimeSpecError::Syntax), "{text}");
         }
         for text in
             ["99999999999999999999", "18446744073709551615", "213503982335d", "213503982334-99:99999999"]
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn shown_as_slurm_does() {
+    fn times_are_displayed_in_slurm_format() {
         let shown = |ms| TimeSpec { ms }.to_string();
         assert_eq!(shown(90_000), "00:01:30");
         assert_eq!(shown(93_784_000), "1-02:03:04");
@@ -181,13 +181,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_what_it_shows(seconds in 1u64..1 << 50) {
+        fn displayed_times_parse_back(seconds in 1u64..1 << 50) {
             let time = TimeSpec { ms: seconds * 1000 };
             prop_assert_eq!(parse(&time.to_string()), Ok(Some(time)));
         }
 
         #[test]
-        fn no_text_makes_it_panic(text in "[0-9smhd:. -]{0,12}|\\PC{0,8}") {
+        fn time_parser_never_panics(text in "[0-9smhd:. -]{0,12}|\\PC{0,8}") {
             let _ = parse(&text);
         }
     }

@@ -2,24 +2,24 @@
 
 /// Variables that always name the script's temporary directory. TMPDIR does too, unless [`KEEP_TMPDIR_VARIABLE`] is
 /// set.
-pub const OWN: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
-pub const KEEP: &str = "DC_KEEP_TMPDIR";
+pub const TMPDIR_VARIABLES: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
+pub const KEEP_TMPDIR_VARIABLE: &str = "DC_KEEP_TMPDIR";
 /// Base for temporary directories when no other is configured or usable.
-pub const FALLBACK: &str = "/tmp";
+pub const FALLBACK_BASE: &str = "/tmp";
 
 /// The value of a variable in a list of `NAME=value`.
 #[must_use]
-pub fn variable<'a>(env: &'a [Vec<u8>], name: &str) -> Option<&'a [u8]> {
+pub fn env_value<'a>(env: &'a [Vec<u8>], name: &str) -> Option<&'a [u8]> {
     env.iter().rev().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
 /// Replaces a script's temporary directory by its base in the environment of a job that the script submits, because the
 /// job may outlive the script.
-pub fn leave(env: &mut Vec<Vec<u8>>) {
-    let Some(dir) = variable(env, OWN[0]).map(<[u8]>::to_vec) else { return };
-    let is_inside = variable(env, "TMPDIR").is_some_and(|tmpdir| tmpdir.starts_with(&dir));
-    let names = || OWN.into_iter().chain(is_inside.then_some("TMPDIR"));
-    env.retain(|var| names().all(|name| variable(std::slice::from_ref(var), name).is_none()));
+pub fn strip_script_tmpdir(env: &mut Vec<Vec<u8>>) {
+    let Some(dir) = env_value(env, TMPDIR_VARIABLES[0]).map(<[u8]>::to_vec) else { return };
+    let is_inside = env_value(env, "TMPDIR").is_some_and(|tmpdir| tmpdir.starts_with(&dir));
+    let names = || TMPDIR_VARIABLES.into_iter().chain(is_inside.then_some("TMPDIR"));
+    env.retain(|var| names().all(|name| env_value(std::slice::from_ref(var), name).is_none()));
     let base = dir.rsplitn(3, |byte| *byte == b'/').nth(2).filter(|_| is_inside);
     env.extend(base.map(|base| [b"TMPDIR=", base].concat()));
 }
@@ -29,11 +29,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_submitted_job_gets_the_base_back() {
+    fn job_submitted_by_script_gets_base_tmpdir() {
         let left = |tmpdir: &str| {
             let mut env =
                 ["DC_TMPDIR=/s/dc-1-x/1", "SLURM_TMPDIR=/s/dc-1-x/1", "A=a", tmpdir].map(Vec::from).to_vec();
-            leave(&mut env);
+            strip_script_tmpdir(&mut env);
             String::from_utf8(env.join(&b' ')).unwrap()
         };
         assert_eq!(

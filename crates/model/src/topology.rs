@@ -5,7 +5,7 @@ use crate::CpuSet;
 
 /// A core that this process may use, in hwloc's logical order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Core {
+pub struct CpuCore {
     /// hwloc's logical index on the whole machine; shown beside the OS's CPU numbers.
     pub logical: u32,
     /// The core's allowed hardware threads, by OS number; never empty.
@@ -29,7 +29,7 @@ pub struct NumaDomain {
 pub struct Topology {
     pub host: String,
     /// Allowed cores in logical order; never empty.
-    pub cores: Vec<Core>,
+    pub cores: Vec<CpuCore>,
     /// The NUMA domains that have allowed cores.
     pub numa: Vec<NumaDomain>,
 }
@@ -46,7 +46,7 @@ impl Topology {
         Self {
             host: "node".to_owned(),
             cores: (0..cores)
-                .map(|i| Core {
+                .map(|i| CpuCore {
                     logical: i,
                     cpus: CpuSet::from_iter([i]),
                     l3: i / per_l3,
@@ -62,6 +62,6 @@ impl Topology {
 
     #[must_use]
     pub fn cpus(&self) -> CpuSet {
-        self.cores.iter().fold(CpuSet::new(), |all, core| all.or(&core.cpus))
+        self.cores.iter().fold(CpuSet::new(), |all, core| all.union(&core.cpus))
     }
 }

@@ -7,13 +7,13 @@
 
 /// The range of protocol versions that a program supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Versions {
+pub struct ProtocolVersions {
     pub newest: u16,
     pub oldest: u16,
 }
 
 /// The versions of this release.
-pub const VERSIONS: Versions = Versions { newest: 7, oldest: 4 };
+pub const PROTOCOL_VERSIONS: ProtocolVersions = ProtocolVersions { newest: 7, oldest: 4 };
 
 /// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.
 pub const VERSION_6: u16 = 6;
@@ -21,9 +21,9 @@ pub const VERSION_6: u16 = 6;
 /// The first version with copies of results, nodes' clocks, receipts for output and `--no-kill`.
 pub const VERSION_7: u16 = 7;
 
-impl Versions {
+impl ProtocolVersions {
     #[must_use]
-    pub fn can_talk_to(self, other: Self) -> bool {
+    pub fn is_compatible_with(self, other: Self) -> bool {
         self.newest.min(other.newest) >= self.oldest.max(other.oldest)
     }
 }
@@ -33,8 +33,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_talk_to_their_neighbours() {
-        let release = |newest: u16, oldest: u16| Versions { newest, oldest };
+    fn adjacent_releases_are_compatible() {
+        let release = |newest: u16, oldest: u16| ProtocolVersions { newest, oldest };
         for (a, b, can) in [
             (release(4, 4), release(4, 4), true),
             (release(5, 4), release(4, 4), true),
@@ -42,7 +42,7 @@ mod tests {
             (release(6, 5), release(4, 4), false),
             (release(4, 4), release(1, 1), false),
         ] {
-            assert_eq!((a.can_talk_to(b), b.can_talk_to(a)), (can, can), "{a:?} {b:?}");
+            assert_eq!((a.is_compatible_with(b), b.is_compatible_with(a)), (can, can), "{a:?} {b:?}");
         }
     }
 }

@@ -19,16 +19,16 @@ mod serve;
 mod streams;
 mod to_starter;
 
-pub use fence::{Fence, FenceId};
-pub use frames::{FRAME_BYTES_MAX, FrameBuffer, frame};
-pub use from_starter::{FileFootprint, FromStarter, Usage};
-pub(crate) use layouts::Wire;
-pub use output::{LINE_BYTES_MAX, Output};
-pub use place::Place;
-pub use resources::{Enforced, Gpu, Host, Resources};
-pub use serve::{Known, KnownPhase, Opening, OutputAt, StarterState};
-pub use streams::{InputThen, Sink, StreamPlan};
-pub use to_starter::{Gang, Hello, Launch, OpenMp, ToStarter};
+pub use fence::{MpiFence, MpiFenceId};
+pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
+pub use from_starter::{AttemptUsage, FileFootprint, FromStarter};
+pub(crate) use layouts::WireFormat;
+pub use output::{LINE_BYTES_MAX, OutputFrame};
+pub use place::StarterPlacement;
+pub use resources::{EnforcedLimits, HostGpu, LaunchResources, StarterHost};
+pub use serve::{OutputPosition, StarterAttempt, StarterAttemptPhase, StarterConnectionKind, StarterState};
+pub use streams::{InputContinuation, OutputSink, StreamPlan};
+pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, ToStarter};
 
 /// The most standard input that a rank requests at once, in bytes.
 pub const INPUT_BYTES_MAX: u32 = 128 << 10;

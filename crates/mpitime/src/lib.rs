@@ -10,35 +10,35 @@ use std::time::{Duration, Instant};
 
 thread_local! {
     /// The time outside MPI so far, and when the thread last left MPI; `None` in other threads, and inside a call.
-    static OUTSIDE: Cell<Option<(Duration, Instant)>> = const { Cell::new(None) };
+    static TIME_OUTSIDE_MPI: Cell<Option<(Duration, Instant)>> = const { Cell::new(None) };
 }
 
 fn init(call: impl FnOnce() -> i32) -> i32 {
     let status = call();
-    OUTSIDE.set(Some((Duration::ZERO, Instant::now())));
+    TIME_OUTSIDE_MPI.set(Some((Duration::ZERO, Instant::now())));
     status
 }
 
 fn waits(call: impl FnOnce() -> i32) -> i32 {
-    let Some(worked) = enter() else { return call() };
+    let Some(worked) = enter_mpi() else { return call() };
     let status = call();
-    OUTSIDE.set(Some((worked, Instant::now())));
+    TIME_OUTSIDE_MPI.set(Some((worked, Instant::now())));
     status
 }
 
 fn finalize(call: impl FnOnce() -> i32) -> i32 {
     // Without a slot the report says that the balance is unknown.
-    let _ = enter().and_then(report);
+    let _ = enter_mpi().and_then(report_work_time);
     call()
 }
 
-fn enter() -> Option<Duration> {
-    OUTSIDE.take().map(|(worked, since)| worked + since.elapsed())
+fn enter_mpi() -> Option<Duration> {
+    TIME_OUTSIDE_MPI.take().map(|(worked, since)| worked + since.elapsed())
 }
 
-fn report(worked: Duration) -> Option<()> {
+fn report_work_time(worked: Duration) -> Option<()> {
     let number = |name| std::env::var(name).ok()?.parse().ok();
     let (rank, attempt) = (Rank(number("DC_RANK")?), Attempt(number("DC_ATTEMPT")?));
     let ns = u64::try_from(worked.as_nanos()).ok()?;
-    dc_spool::progress::leave_worked(std::env::var_os("DC_PROGRESS")?.as_ref(), rank, attempt, ns).ok()
+    dc_spool::progress::report_work_time(std::env::var_os("DC_PROGRESS")?.as_ref(), rank, attempt, ns).ok()
 }

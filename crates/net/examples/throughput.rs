@@ -10,36 +10,36 @@ use std::time::Instant;
 const KIND: u8 = 1;
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-fn settings() -> Settings {
-    let from = Parties::of(&[Party::Node, Party::Scheduler, Party::Local]);
-    let rules = Rules::new(&[Rule { kind: KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
-    Settings::new(dc_model::VERSIONS, Arc::new(rules))
+fn settings() -> LinkSettings {
+    let from = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Scheduler, FrameSender::Local]);
+    let rules = FrameRules::new(&[FrameRule { kind: KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
+    LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules))
 }
 
-fn tls() -> (Session, Session) {
+fn tls() -> (LinkSession, LinkSession) {
     let (a, b) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-    let mut peers = Peers::new(ClusterId::random().unwrap());
-    for (pair, role) in [(&a, Role::Node), (&b, Role::Scheduler)] {
-        let (fingerprint, name) = (pair.fingerprint(), Name::parse("x").unwrap());
-        peers.add(Peer { fingerprint, role, name, not_after: None, owner: None }).unwrap();
+    let mut peers = TrustedPeers::new(ClusterId::random().unwrap());
+    for (pair, role) in [(&a, PeerRole::Node), (&b, PeerRole::Scheduler)] {
+        let (fingerprint, name) = (pair.fingerprint(), PeerName::parse("x").unwrap());
+        peers.add(TrustedPeer { fingerprint, role, name, not_after: None, owner: None }).unwrap();
     }
     let peers = Arc::new(peers);
-    let (today, [a, b]) = (UnixSeconds::now(), [a, b].map(|pair| Endpoint::new(&pair).unwrap()));
-    let to = Admission::of(Arc::clone(&peers), &[Role::Scheduler]);
-    let from = Admission::of(peers, &[Role::Node]);
+    let (wall_time, [a, b]) = (UnixSeconds::now(), [a, b].map(|pair| TlsEndpoint::new(&pair).unwrap()));
+    let to = KeyAdmission::from_peers(Arc::clone(&peers), &[PeerRole::Scheduler]);
+    let from = KeyAdmission::from_peers(peers, &[PeerRole::Node]);
     (
-        Session::dial(&a, to, settings(), 0, today).unwrap(),
-        Session::accept(&b, from, settings(), 0, today).unwrap(),
+        LinkSession::dial(&a, to, settings(), 0, wall_time).unwrap(),
+        LinkSession::accept(&b, from, settings(), 0, wall_time).unwrap(),
     )
 }
 
-fn plain() -> (Session, Session) {
-    let nobody = Credentials { uid: 0, gid: 0, pid: 0 };
-    (Session::local(nobody, settings(), 0), Session::local(nobody, settings(), 0))
+fn plain() -> (LinkSession, LinkSession) {
+    let nobody = UnixPeerCredentials { uid: 0, gid: 0, pid: 0 };
+    (LinkSession::local(nobody, settings(), 0), LinkSession::local(nobody, settings(), 0))
 }
 
 /// Sends `frames` frames with `bytes` each from one thread to another; returns the seconds it took.
-fn run(sessions: (Session, Session), bytes: usize, frames: usize) -> f64 {
+fn run(sessions: (LinkSession, LinkSession), bytes: usize, frames: usize) -> f64 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (far, _) = listener.accept().unwrap();
@@ -54,7 +54,7 @@ fn run(sessions: (Session, Session), bytes: usize, frames: usize) -> f64 {
             }
             b.on_readable(&mut far, 0).unwrap();
             while let Some(event) = b.next_event().unwrap() {
-                got += usize::from(matches!(event, Event::Frame { .. }));
+                got += usize::from(matches!(event, LinkEvent::Frame { .. }));
             }
             if got == frames {
                 return;
@@ -67,7 +67,7 @@ fn run(sessions: (Session, Session), bytes: usize, frames: usize) -> f64 {
         a.on_readable(&mut near, 0).unwrap();
     }
     let body = vec![7; bytes];
-    let began = Instant::now();
+    let started = Instant::now();
     for _ in 0..frames {
         a.send(KIND, &body).unwrap();
         if a.queued_bytes() > 256 << 10 {
@@ -76,7 +76,7 @@ fn run(sessions: (Session, Session), bytes: usize, frames: usize) -> f64 {
     }
     a.on_writable(&mut near, 0).unwrap();
     reader.join().unwrap();
-    began.elapsed().as_secs_f64()
+    started.elapsed().as_secs_f64()
 }
 
 fn main() {
@@ -89,7 +89,7 @@ fn main() {
         let [t, p] = seconds.map(|s| (frames as f64 / s, (bytes * frames) as f64 / s / 1e6));
         println!("{bytes:>10} {frames:>8} {:>14.0} {:>10.0} {:>14.0} {:>10.0}", t.0, t.1, p.0, p.1);
     }
-    let (began, rounds) = (Instant::now(), 500);
+    let (started, rounds) = (Instant::now(), 500);
     for _ in 0..rounds {
         let (mut a, mut b) = tls();
         while !(a.is_up() && b.is_up()) {
@@ -103,6 +103,6 @@ fn main() {
     }
     println!(
         "handshakes/s, both sides on one core: {:.0}",
-        f64::from(rounds) / began.elapsed().as_secs_f64()
+        f64::from(rounds) / started.elapsed().as_secs_f64()
     );
 }

@@ -1,7 +1,7 @@
 //! Base 32 of fixed length, as fingerprints, keys and tokens are written: lower case, RFC 4648's letters, no padding.
 //! Reading is strict: each value has one spelling.
 
-const LETTERS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// The number of letters that encode `bytes` bytes.
 pub(crate) const fn letters(bytes: usize) -> usize {
@@ -9,24 +9,24 @@ pub(crate) const fn letters(bytes: usize) -> usize {
 }
 
 /// Appends the base 32 encoding of `bytes` to `out`.
-pub(crate) fn put(bytes: &[u8], out: &mut String) {
+pub(crate) fn encode_into(bytes: &[u8], out: &mut String) {
     let (mut bits, mut held) = (0_u32, 0_u32);
     for byte in bytes {
         bits = bits << 8 | u32::from(*byte);
         held += 8;
         while held >= 5 {
             held -= 5;
-            out.push(char::from(LETTERS[(bits >> held) as usize & 31]));
+            out.push(char::from(ALPHABET[(bits >> held) as usize & 31]));
         }
         bits &= (1 << held) - 1;
     }
     if held > 0 {
-        out.push(char::from(LETTERS[(bits << (5 - held)) as usize & 31]));
+        out.push(char::from(ALPHABET[(bits << (5 - held)) as usize & 31]));
     }
 }
 
 /// Reads exactly `N` bytes; `None` for another length, another letter, or bits left over that are not 0.
-pub(crate) fn get<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+pub(crate) fn decode<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     if text.len() != letters(N) {
         return None;
     }
@@ -55,15 +55,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_writes_and_nothing_else() {
+    fn base32_round_trips_and_rejects_other_spellings() {
         let mut text = String::new();
-        put(b"foobar", &mut text);
+        encode_into(b"foobar", &mut text);
         assert_eq!(text, "mzxw6ytboi", "the vector of RFC 4648, in lower case");
-        assert_eq!(get::<6>(text.as_bytes()), Some(*b"foobar"));
-        assert_eq!(get::<6>(b"MZXW6YTBOI"), None);
-        assert_eq!(get::<6>(b"mzxw6ytboj"), None, "a bit that stands for nothing");
-        assert_eq!(get::<6>(b"mzxw6ytbo"), None);
-        assert_eq!(get::<6>(b"mzxw6ytbo1"), None);
-        assert_eq!(get::<5>(b"mzxw6ytboi"), None);
+        assert_eq!(decode::<6>(text.as_bytes()), Some(*b"foobar"));
+        assert_eq!(decode::<6>(b"MZXW6YTBOI"), None);
+        assert_eq!(decode::<6>(b"mzxw6ytboj"), None, "a bit that stands for nothing");
+        assert_eq!(decode::<6>(b"mzxw6ytbo"), None);
+        assert_eq!(decode::<6>(b"mzxw6ytbo1"), None);
+        assert_eq!(decode::<5>(b"mzxw6ytboi"), None);
     }
 }

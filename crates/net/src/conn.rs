@@ -1,12 +1,12 @@
 //! A session with its socket, and the functions that create it: for an event loop on poll or epoll that asks
 //! each connection what it waits for.
 
-use crate::gate::{Gate, Place, TurnedAway};
+use crate::gate::{ConnectionLimitError, ConnectionLimiter, ConnectionPermit};
 use crate::instant::UnixSeconds;
-use crate::names::Role;
-use crate::peers::Peers;
-use crate::session::{Event, LinkError, SendError, Session, Settings};
-use crate::tls::{Admission, Endpoint};
+use crate::names::PeerRole;
+use crate::peers::TrustedPeers;
+use crate::session::{FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings};
+use crate::tls::{KeyAdmission, TlsEndpoint};
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrIn, SockaddrIn6, SockaddrLike, connect, socket,
@@ -18,16 +18,16 @@ use std::os::unix::net::UnixStream;
 use thiserror::Error;
 
 /// Pause in accepting after descriptors or memory ran out, in ns: otherwise the error would recur at once.
-const PAUSE_NS: u64 = 100_000_000;
+const ACCEPT_PAUSE_NS: u64 = 100_000_000;
 
 /// A stream socket, non-blocking.
 #[derive(Debug)]
-pub enum Socket {
+pub enum StreamSocket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-impl Read for Socket {
+impl Read for StreamSocket {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.read(buf),
@@ -36,7 +36,7 @@ impl Read for Socket {
     }
 }
 
-impl Write for Socket {
+impl Write for StreamSocket {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         match self {
             Self::Tcp(stream) => stream.write(buf),
@@ -56,7 +56,7 @@ impl Write for Socket {
     }
 }
 
-impl AsFd for Socket {
+impl AsFd for StreamSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(stream) => stream.as_fd(),
@@ -66,20 +66,20 @@ impl AsFd for Socket {
 }
 
 /// A session with its socket. Dropping it closes the socket and releases its connection permit.
-pub struct Conn {
-    socket: Socket,
-    session: Session,
-    place: Option<Place>,
+pub struct LinkConn {
+    socket: StreamSocket,
+    session: LinkSession,
+    permit: Option<ConnectionPermit>,
 }
 
-impl Conn {
+impl LinkConn {
     /// A session over a socket, which must be non-blocking.
     #[must_use]
-    pub fn new(socket: Socket, session: Session) -> Self {
-        Self { socket, session, place: None }
+    pub fn new(socket: StreamSocket, session: LinkSession) -> Self {
+        Self { socket, session, permit: None }
     }
 
-    pub fn session(&mut self) -> &mut Session {
+    pub fn session(&mut self) -> &mut LinkSession {
         &mut self.session
     }
 
@@ -107,36 +107,36 @@ impl Conn {
     /// See [`LinkSession::on_readable`]. On an error the last message has been tried: drop the connection.
     pub fn on_readable(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let read = self.session.on_readable(&mut self.socket, now_ns);
-        self.after(read, now_ns)
+        self.finish_io(read, now_ns)
     }
 
     pub fn on_writable(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let written = self.session.on_writable(&mut self.socket, now_ns);
-        self.after(written, now_ns)
+        self.finish_io(written, now_ns)
     }
 
     pub fn on_tick(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let ticked = self.session.on_tick(now_ns);
-        self.after(ticked, now_ns)
+        self.finish_io(ticked, now_ns)
     }
 
     /// See [`LinkSession::admit_joiner`].
     pub fn admit_joiner(
         &mut self,
-        peers: &Peers,
-        roles: &[Role],
-        today: UnixSeconds,
+        peers: &TrustedPeers,
+        roles: &[PeerRole],
+        wall_time: UnixSeconds,
         now_ns: u64,
     ) -> Result<(), LinkError> {
-        let admitted = self.session.admit_joiner(peers, roles, today);
-        self.after(admitted, now_ns)
+        let admitted = self.session.admit_joiner(peers, roles, wall_time);
+        self.finish_io(admitted, now_ns)
     }
 
-    pub fn next_event(&mut self) -> Result<Option<Event<'_>>, LinkError> {
+    pub fn next_event(&mut self) -> Result<Option<LinkEvent<'_>>, LinkError> {
         self.session.next_event()
     }
 
-    pub fn send(&mut self, kind: u8, body: &[u8]) -> Result<(), SendError> {
+    pub fn send(&mut self, kind: u8, body: &[u8]) -> Result<(), FrameSendError> {
         self.session.send(kind, body)
     }
 
@@ -145,36 +145,36 @@ impl Conn {
     ///
     /// # Errors
     /// [`ConnectionLimitError::User`] if the user's limit is reached.
-    pub fn count_for(&mut self, user: &str) -> Result<(), TurnedAway> {
-        self.place.as_mut().map_or(Ok(()), |place| place.count_for(user))
+    pub fn count_for_user(&mut self, user: &str) -> Result<(), ConnectionLimitError> {
+        self.permit.as_mut().map_or(Ok(()), |permit| permit.count_for_user(user))
     }
 
     /// Takes the socket and the permit out of the session, for unframed bytes. A relay does this after both sides have
     /// agreed on it. Returns `None`, and closes the connection, if the session is not up or has buffered bytes.
     #[must_use]
-    pub fn into_plain(self) -> Option<(Socket, Option<Place>)> {
-        self.session.is_at_rest().then_some((self.socket, self.place))
+    pub fn into_plain(self) -> Option<(StreamSocket, Option<ConnectionPermit>)> {
+        self.session.is_idle().then_some((self.socket, self.permit))
     }
 
-    fn after(&mut self, result: Result<(), LinkError>, now_ns: u64) -> Result<(), LinkError> {
-        if !self.session.is_unproved()
-            && let Some(place) = &mut self.place
+    fn finish_io(&mut self, result: Result<(), LinkError>, now_ns: u64) -> Result<(), LinkError> {
+        if !self.session.is_unauthenticated()
+            && let Some(permit) = &mut self.permit
         {
-            place.on_proved();
+            permit.on_authenticated();
         }
         if result.is_err() {
             // Sends an alert with the reason. If the socket does not accept it now, it never will.
             let _ = self.session.on_writable(&mut self.socket, now_ns);
             let _ = match &self.socket {
-                Socket::Tcp(stream) => stream.shutdown(Shutdown::Write),
-                Socket::Unix(stream) => stream.shutdown(Shutdown::Write),
+                StreamSocket::Tcp(stream) => stream.shutdown(Shutdown::Write),
+                StreamSocket::Unix(stream) => stream.shutdown(Shutdown::Write),
             };
         }
         result
     }
 }
 
-impl AsFd for Conn {
+impl AsFd for LinkConn {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
@@ -184,7 +184,7 @@ impl AsFd for Conn {
 pub enum AcceptError {
     /// A connection was rejected and closed. Keep accepting.
     #[error("a connection from {from} was refused: {why}")]
-    TurnedAway { from: SocketAddr, why: TurnedAway },
+    OverLimit { from: SocketAddr, why: ConnectionLimitError },
     #[error("no connection can be accepted: {}", .0.desc())]
     Os(Errno),
     #[error(transparent)]
@@ -193,26 +193,26 @@ pub enum AcceptError {
 
 /// The listening port of a daemon.
 #[derive(Debug)]
-pub struct Acceptor {
+pub struct TlsAcceptor {
     listener: TcpListener,
-    gate: Gate,
+    limiter: ConnectionLimiter,
     paused_until_ns: u64,
 }
 
-impl Acceptor {
+impl TlsAcceptor {
     /// Accepts on a listening socket, within the limiter's limits. Several acceptors may share a limiter.
     ///
     /// # Errors
     /// When the socket cannot be made non-blocking.
-    pub fn new(listener: TcpListener, gate: Gate) -> io::Result<Self> {
+    pub fn new(listener: TcpListener, limiter: ConnectionLimiter) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
-        Ok(Self { listener, gate, paused_until_ns: 0 })
+        Ok(Self { listener, limiter, paused_until_ns: 0 })
     }
 
     /// Whether to wait for connections: not at the connection limit, nor shortly after descriptors ran out.
     #[must_use]
     pub fn want_accept(&self, now_ns: u64) -> bool {
-        now_ns >= self.paused_until_ns && self.gate.has_room()
+        now_ns >= self.paused_until_ns && self.limiter.has_capacity()
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -225,12 +225,12 @@ impl Acceptor {
     /// [`AcceptError`]; the acceptor can be used again in every case.
     pub fn accept(
         &mut self,
-        endpoint: &Endpoint,
-        admission: &Admission,
-        settings: &Settings,
+        endpoint: &TlsEndpoint,
+        admission: &KeyAdmission,
+        settings: &LinkSettings,
         now_ns: u64,
-        today: UnixSeconds,
-    ) -> Result<Option<(Conn, SocketAddr)>, AcceptError> {
+        wall_time: UnixSeconds,
+    ) -> Result<Option<(LinkConn, SocketAddr)>, AcceptError> {
         if !self.want_accept(now_ns) {
             return Ok(None);
         }
@@ -242,7 +242,7 @@ impl Acceptor {
                     // The connection was closed before it was accepted.
                     io::ErrorKind::Interrupted | io::ErrorKind::ConnectionAborted => {}
                     _ => {
-                        self.paused_until_ns = now_ns.saturating_add(PAUSE_NS);
+                        self.paused_until_ns = now_ns.saturating_add(ACCEPT_PAUSE_NS);
                         return Err(AcceptError::Os(
                             error.raw_os_error().map_or(Errno::EIO, Errno::from_raw),
                         ));
@@ -250,16 +250,17 @@ impl Acceptor {
                 },
             }
         };
-        let place = self.gate.try_enter(from.ip()).map_err(|why| AcceptError::TurnedAway { from, why })?;
+        let permit =
+            self.limiter.try_acquire(from.ip()).map_err(|why| AcceptError::OverLimit { from, why })?;
         let prepared = stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true));
         prepared
             .map_err(|error| AcceptError::Os(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)))?;
-        let session = Session::accept(endpoint, admission.clone(), settings.clone(), now_ns, today)?;
-        Ok(Some((Conn { socket: Socket::Tcp(stream), session, place: Some(place) }, from)))
+        let session = LinkSession::accept(endpoint, admission.clone(), settings.clone(), now_ns, wall_time)?;
+        Ok(Some((LinkConn { socket: StreamSocket::Tcp(stream), session, permit: Some(permit) }, from)))
     }
 }
 
-impl AsFd for Acceptor {
+impl AsFd for TlsAcceptor {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.listener.as_fd()
     }

@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_published_value_however_it_is_cut() {
+    fn sha256_matches_test_vector_for_any_chunking() {
         let hex = |bytes: [u8; 32]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let published = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
         for cut in 1..=3 {

@@ -1,12 +1,12 @@
 //! Creates the key and peers files together: for a new cluster, for a member that joined, and at once for a
 //! single-user cluster, whose scheduler, nodes and client all belong to that user.
 
-use crate::fingerprint::Fingerprint;
-use crate::guarded::GuardError;
-use crate::keys::{KeyError, KeyPair};
-use crate::names::{ClusterId, Name, Role};
-use crate::peers::{Peer, PeersError, PeersFile};
-use dc_sys::files::{Dir, FileError, Op, shown};
+use crate::fingerprint::KeyFingerprint;
+use crate::guarded::UntrustedFileError;
+use crate::keys::{KeyFileError, KeyPair};
+use crate::names::{ClusterId, PeerName, PeerRole};
+use crate::peers::{PeersFile, PeersFileError, TrustedPeer};
+use dc_sys::files::{FileError, FileOp, OpenDir, escaped};
 use nix::sys::stat::stat;
 use nix::unistd::{Gid, Uid, User, geteuid, initgroups, setgid, setgroups, setuid};
 use std::ffi::CString;
@@ -17,13 +17,13 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum EnrolError {
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] KeyFileError),
     #[error(transparent)]
-    Peers(#[from] PeersError),
+    Peers(#[from] PeersFileError),
     #[error(transparent)]
     File(#[from] FileError),
     /// The existing peers file belongs to another cluster.
-    #[error("{} belongs to cluster {found}, not to {expected}: move it away, or name another file", shown(.path))]
+    #[error("{} belongs to cluster {found}, not to {expected}: move it away, or name another file", escaped(.path))]
     Cluster { path: PathBuf, found: ClusterId, expected: ClusterId },
 }
 
@@ -32,9 +32,9 @@ pub fn make_dirs(path: &Path) -> Result<(), FileError> {
     let missing: Vec<&Path> =
         path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).collect();
     for dir in missing.into_iter().rev() {
-        match Dir::create_new(dir, 0o700) {
+        match OpenDir::create_new(dir, 0o700) {
             // Another process made it meanwhile.
-            Err(error) if error.is_exists() => {}
+            Err(error) if error.is_already_exists() => {}
             other => drop(other?),
         }
     }
@@ -59,38 +59,40 @@ pub fn become_owner(path: &Path) -> Result<(), FileError> {
     let name = user.and_then(|user| CString::new(user.name).ok());
     let groups = name.map_or_else(|| setgroups(&[gid]), |name| initgroups(&name, gid));
     let all = groups.and_then(|()| setgid(gid)).and_then(|()| setuid(uid));
-    all.map_err(|errno| FileError::os(Op::Open, &path, errno))
+    all.map_err(|errno| FileError::os(FileOp::Open, &path, errno))
 }
 
 /// Reads a member's key, or creates it and its directory.
-pub fn key_or_make(path: &Path) -> Result<KeyPair, EnrolError> {
+pub fn read_or_create_key(path: &Path) -> Result<KeyPair, EnrolError> {
     if let Some(dir) = path.parent() {
         make_dirs(dir)?;
     }
-    Ok(KeyPair::read_or_make(path)?)
+    Ok(KeyPair::read_or_create(path)?)
 }
 
 /// Opens a cluster's peers file, or creates it and its directory.
 ///
 /// # Errors
 /// When it can be neither opened nor created, or belongs to another cluster.
-pub fn peers_or_make(path: &Path, cluster: ClusterId) -> Result<PeersFile, EnrolError> {
+pub fn open_or_create_peers(path: &Path, cluster: ClusterId) -> Result<PeersFile, EnrolError> {
     if let Some(dir) = path.parent() {
         make_dirs(dir)?;
     }
     let file = match PeersFile::open(path) {
-        Err(PeersError::Missing(_)) => match PeersFile::create(path, cluster) {
+        Err(PeersFileError::Missing(_)) => match PeersFile::create(path, cluster) {
             // Another process made it meanwhile.
-            Err(PeersError::Guard(GuardError::File(error))) if error.is_exists() => PeersFile::open(path)?,
+            Err(PeersFileError::Guard(UntrustedFileError::File(error))) if error.is_already_exists() => {
+                PeersFile::open(path)?
+            }
             other => other?,
         },
         other => other?,
     };
-    of_cluster(path, &file, cluster)?;
+    check_cluster(path, &file, cluster)?;
     Ok(file)
 }
 
-fn of_cluster(path: &Path, file: &PeersFile, expected: ClusterId) -> Result<(), EnrolError> {
+fn check_cluster(path: &Path, file: &PeersFile, expected: ClusterId) -> Result<(), EnrolError> {
     let found = file.peers().cluster();
     if found == expected {
         Ok(())
@@ -100,10 +102,10 @@ fn of_cluster(path: &Path, file: &PeersFile, expected: ClusterId) -> Result<(), 
 }
 
 /// Checks whether an existing file would make [`trust_scheduler`] fail. Nothing is written.
-pub fn may_know(path: &Path, cluster: ClusterId) -> Result<(), EnrolError> {
+pub fn check_peers_file_cluster(path: &Path, cluster: ClusterId) -> Result<(), EnrolError> {
     match PeersFile::open(path) {
-        Err(PeersError::Missing(_)) => Ok(()),
-        file => of_cluster(path, &file?, cluster),
+        Err(PeersFileError::Missing(_)) => Ok(()),
+        file => check_cluster(path, &file?, cluster),
     }
 }
 
@@ -111,53 +113,53 @@ pub fn may_know(path: &Path, cluster: ClusterId) -> Result<(), EnrolError> {
 ///
 /// # Errors
 /// When the key or the name is taken, or the file cannot be replaced.
-pub fn trust_once(
+pub fn trust_if_absent(
     peers: &mut PeersFile,
-    role: Role,
-    name: &Name,
-    fingerprint: Fingerprint,
-) -> Result<(), PeersError> {
+    role: PeerRole,
+    name: &PeerName,
+    fingerprint: KeyFingerprint,
+) -> Result<(), PeersFileError> {
     let is_there = peers.peers().get(fingerprint).is_some_and(|peer| (peer.role, &peer.name) == (role, name));
     if is_there {
         return Ok(());
     }
-    match peers.try_add(Peer { fingerprint, role, name: name.clone(), not_after: None, owner: None }) {
+    match peers.try_add(TrustedPeer { fingerprint, role, name: name.clone(), not_after: None, owner: None }) {
         // Another process wrote it meanwhile.
-        Err(PeersError::KeyTaken { role: found, name: of, .. }) if (found, &of) == (role, name) => Ok(()),
+        Err(PeersFileError::KeyTaken { role: found, name: of, .. }) if (found, &of) == (role, name) => Ok(()),
         other => other,
     }
 }
 
 /// Records in a member's peers file its cluster and the scheduler's key. Keys of other schedulers are kept.
-pub fn know_scheduler(path: &Path, cluster: ClusterId, scheduler: Fingerprint) -> Result<(), EnrolError> {
-    let mut peers = peers_or_make(path, cluster)?;
-    if peers.peers().get(scheduler).is_some_and(|peer| peer.role == Role::Scheduler) {
+pub fn trust_scheduler(path: &Path, cluster: ClusterId, scheduler: KeyFingerprint) -> Result<(), EnrolError> {
+    let mut peers = open_or_create_peers(path, cluster)?;
+    if peers.peers().get(scheduler).is_some_and(|peer| peer.role == PeerRole::Scheduler) {
         return Ok(());
     }
     // If the scheduler's key was replaced, the old key still has the name.
     let names = (1..).map(|n| if n == 1 { "scheduler".to_owned() } else { format!("scheduler-{n}") });
-    let names = names.filter_map(|name| Name::parse(&name).ok());
-    let free = names.into_iter().find(|name| peers.peers().named(Role::Scheduler, name).is_none());
-    free.map_or(Ok(()), |name| Ok(trust_once(&mut peers, Role::Scheduler, &name, scheduler)?))
+    let names = names.filter_map(|name| PeerName::parse(&name).ok());
+    let free = names.into_iter().find(|name| peers.peers().find_by_name(PeerRole::Scheduler, name).is_none());
+    free.map_or(Ok(()), |name| Ok(trust_if_absent(&mut peers, PeerRole::Scheduler, &name, scheduler)?))
 }
 
 /// Creates the files of a new cluster's scheduler: its key, and the peers file with its own line. Existing
 /// files are kept, so that an interrupted run can be repeated.
 pub fn found(
     cluster: ClusterId,
-    name: &Name,
+    name: &PeerName,
     key: &Path,
     peers: &Path,
-) -> Result<(Fingerprint, PeersFile), EnrolError> {
-    let fingerprint = key_or_make(key)?.fingerprint();
-    let mut peers = peers_or_make(peers, cluster)?;
-    trust_once(&mut peers, Role::Scheduler, name, fingerprint)?;
+) -> Result<(KeyFingerprint, PeersFile), EnrolError> {
+    let fingerprint = read_or_create_key(key)?.fingerprint();
+    let mut peers = open_or_create_peers(peers, cluster)?;
+    trust_if_absent(&mut peers, PeerRole::Scheduler, name, fingerprint)?;
     Ok((fingerprint, peers))
 }
 
 /// Paths of a single-user cluster's keys, below its state directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OneUser {
+pub struct SingleUserKeyPaths {
     pub scheduler: PathBuf,
     /// Each node's key, in the order of the names: `DIR/nodes/NAME/key`.
     pub nodes: Vec<PathBuf>,
@@ -166,15 +168,15 @@ pub struct OneUser {
     pub peers: PathBuf,
 }
 
-impl OneUser {
+impl SingleUserKeyPaths {
     /// Creates the keys of a scheduler, of nodes and of a client, and one peers file that lists them all,
     /// below a directory of mode 0700. Existing keys and lines are kept.
     pub fn make(
         dir: &Path,
         cluster: ClusterId,
-        scheduler: &Name,
-        nodes: &[Name],
-        client: &Name,
+        scheduler: &PeerName,
+        nodes: &[PeerName],
+        client: &PeerName,
     ) -> Result<Self, EnrolError> {
         let this = Self {
             scheduler: dir.join("key"),
@@ -183,9 +185,14 @@ impl OneUser {
             peers: dir.join("peers"),
         };
         let (_, mut peers) = found(cluster, scheduler, &this.scheduler, &this.peers)?;
-        trust_once(&mut peers, Role::Client, client, key_or_make(&this.client)?.fingerprint())?;
+        trust_if_absent(
+            &mut peers,
+            PeerRole::Client,
+            client,
+            read_or_create_key(&this.client)?.fingerprint(),
+        )?;
         for (name, key) in nodes.iter().zip(&this.nodes) {
-            trust_once(&mut peers, Role::Node, name, key_or_make(key)?.fingerprint())?;
+            trust_if_absent(&mut peers, PeerRole::Node, name, read_or_create_key(key)?.fingerprint())?;
         }
         Ok(this)
     }
@@ -196,44 +203,49 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn name(text: &str) -> Name {
-        Name::parse(text).unwrap()
+    fn name(text: &str) -> PeerName {
+        PeerName::parse(text).unwrap()
     }
 
     #[test]
-    fn a_cluster_of_one_user_is_made_once_and_goes_on() {
+    fn single_user_key_creation_is_idempotent() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = tmp.path().join("a/b");
         let cluster = ClusterId([7; 16]);
         let nodes = [name("n1"), name("n2")];
-        let made = OneUser::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
+        let made = SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
         assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
         let first = std::fs::read_to_string(&made.peers).unwrap();
         assert_eq!(first.lines().count(), 4, "{first}");
-        assert_eq!(OneUser::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap(), made);
+        assert_eq!(
+            SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap(),
+            made
+        );
         assert_eq!(std::fs::read_to_string(&made.peers).unwrap(), first, "and nothing is written twice");
-        let more = OneUser::make(&dir, cluster, &name("s"), &nodes, &name("ann")).unwrap();
+        let more = SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes, &name("ann")).unwrap();
         let peers = PeersFile::open(&more.peers).unwrap().peers();
-        for (path, role) in
-            [(&more.scheduler, Role::Scheduler), (&more.nodes[1], Role::Node), (&more.client, Role::Client)]
-        {
+        for (path, role) in [
+            (&more.scheduler, PeerRole::Scheduler),
+            (&more.nodes[1], PeerRole::Node),
+            (&more.client, PeerRole::Client),
+        ] {
             let key = KeyPair::read(path).unwrap().fingerprint();
             assert_eq!(peers.get(key).map(|peer| peer.role), Some(role), "{}", path.display());
         }
     }
 
     #[test]
-    fn what_is_anothers_is_not_touched() {
+    fn files_of_other_cluster_or_name_are_refused() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("peers");
         let (one, other) = (ClusterId([1; 16]), ClusterId([2; 16]));
         PeersFile::create(&path, one).unwrap();
-        let error = peers_or_make(&path, other).unwrap_err();
+        let error = open_or_create_peers(&path, other).unwrap_err();
         assert!(matches!(error, EnrolError::Cluster { .. }), "{error}");
         let (key, names) = (tmp.path().join("key"), [name("s"), name("t")]);
         found(one, &names[0], &key, &path).unwrap();
         let error = found(one, &names[1], &key, &path).unwrap_err();
-        assert!(matches!(error, EnrolError::Peers(PeersError::KeyTaken { .. })), "{error}");
+        assert!(matches!(error, EnrolError::Peers(PeersFileError::KeyTaken { .. })), "{error}");
         assert!(make_dirs(&key.join("below")).is_err(), "a file is no directory");
     }
 }

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 /// SHA-256 of a public key, as the DER form of its SubjectPublicKeyInfo (RFC 8410: 44 bytes for Ed25519).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Fingerprint(pub [u8; 32]);
+pub struct KeyFingerprint(pub [u8; 32]);
 
 /// Text that is not a fingerprint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -14,12 +14,12 @@ pub struct Fingerprint(pub [u8; 32]);
 pub struct BadFingerprint;
 
 const PREFIX: &str = "dc:";
-const GROUP: usize = 4;
+const GROUP_LETTERS: usize = 4;
 
-impl Fingerprint {
+impl KeyFingerprint {
     /// The fingerprint of a public key's DER form.
     #[must_use]
-    pub fn of_spki(spki: &[u8]) -> Self {
+    pub fn from_spki(spki: &[u8]) -> Self {
         Self(sha256(&[spki]))
     }
 
@@ -27,29 +27,29 @@ impl Fingerprint {
     pub fn parse(text: &str) -> Result<Self, BadFingerprint> {
         let rest = text.strip_prefix(PREFIX).ok_or(BadFingerprint)?.as_bytes();
         let letters = base32::letters(32);
-        if rest.len() != letters + letters / GROUP - 1 {
+        if rest.len() != letters + letters / GROUP_LETTERS - 1 {
             return Err(BadFingerprint);
         }
         let mut plain = Vec::with_capacity(letters);
-        for (i, group) in rest.chunks(GROUP + 1).enumerate() {
-            let (word, dash) = group.split_at_checked(GROUP).ok_or(BadFingerprint)?;
-            let last = i + 1 == letters / GROUP;
+        for (i, group) in rest.chunks(GROUP_LETTERS + 1).enumerate() {
+            let (word, dash) = group.split_at_checked(GROUP_LETTERS).ok_or(BadFingerprint)?;
+            let last = i + 1 == letters / GROUP_LETTERS;
             if dash != (if last { &b""[..] } else { b"-" }) {
                 return Err(BadFingerprint);
             }
             plain.extend_from_slice(word);
         }
-        base32::get(&plain).map(Self).ok_or(BadFingerprint)
+        base32::decode(&plain).map(Self).ok_or(BadFingerprint)
     }
 }
 
-impl fmt::Display for Fingerprint {
+impl fmt::Display for KeyFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
-        base32::put(&self.0, &mut text);
+        base32::encode_into(&self.0, &mut text);
         f.write_str(PREFIX)?;
         for (i, letter) in text.chars().enumerate() {
-            if i > 0 && i % GROUP == 0 {
+            if i > 0 && i % GROUP_LETTERS == 0 {
                 f.write_str("-")?;
             }
             write!(f, "{letter}")?;
@@ -58,7 +58,7 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-impl fmt::Debug for Fingerprint {
+impl fmt::Debug for KeyFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_spelling_each() {
-        let print = Fingerprint::of_spki(b"");
+    fn fingerprint_has_exactly_one_spelling() {
+        let print = KeyFingerprint::from_spki(b"");
         let text = print.to_string();
         assert_eq!(text, "dc:4oym-iquy-7qob-jgx3-6tej-s35z-eqt2-4qpe-msnz-gtfe-swmr-w6cs-xbkq");
-        assert_eq!(Fingerprint::parse(&text), Ok(print));
+        assert_eq!(KeyFingerprint::parse(&text), Ok(print));
         for bad in [
             text.to_uppercase(),
             text.replace('-', ""),
@@ -97,7 +97,7 @@ mod tests {
             "dc:".to_owned(),
             format!("{}é", &text[..text.len() - 2]),
         ] {
-            assert_eq!(Fingerprint::parse(&bad), Err(BadFingerprint), "{bad:?}");
+            assert_eq!(KeyFingerprint::parse(&bad), Err(BadFingerprint), "{bad:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Frames: a length (u32, of what follows), a kind (u8), a body; little-endian. One table lists the allowed
 //! kinds with their senders and longest bodies, and is checked before any byte of a body is stored.
 
-use crate::names::Role;
+use crate::names::PeerRole;
 use std::fmt;
 use thiserror::Error;
 
@@ -10,15 +10,15 @@ use thiserror::Error;
 pub const FRAME_BYTES_MAX: usize = 257 << 20;
 
 /// Size of a frame's length and kind, in bytes.
-pub const HEAD_BYTES: usize = 5;
+pub const FRAME_HEADER_BYTES: usize = 5;
 
 /// Kinds from this number on are reserved for this crate.
-pub const OWN_KINDS_FROM: u8 = 0xf0;
+pub const FIRST_RESERVED_KIND: u8 = 0xf0;
 
 /// How a session classifies the other side.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
-pub enum Party {
+pub enum FrameSender {
     Scheduler = 1,
     Node = 2,
     /// A user's command, by its key.
@@ -31,18 +31,18 @@ pub enum Party {
     Joiner = 32,
 }
 
-impl From<Role> for Party {
-    fn from(role: Role) -> Self {
+impl From<PeerRole> for FrameSender {
+    fn from(role: PeerRole) -> Self {
         match role {
-            Role::Scheduler => Self::Scheduler,
-            Role::Node => Self::Node,
-            Role::Client => Self::Client,
-            Role::Submit => Self::Submit,
+            PeerRole::Scheduler => Self::Scheduler,
+            PeerRole::Node => Self::Node,
+            PeerRole::Client => Self::Client,
+            PeerRole::Submit => Self::Submit,
         }
     }
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for FrameSender {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Scheduler => "scheduler",
@@ -56,11 +56,11 @@ impl fmt::Display for Party {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Parties(u8);
+pub struct FrameSenderSet(u8);
 
-impl Parties {
+impl FrameSenderSet {
     #[must_use]
-    pub const fn of(parties: &[Party]) -> Self {
+    pub const fn new(parties: &[FrameSender]) -> Self {
         let (mut bits, mut i) = (0, 0);
         while i < parties.len() {
             bits |= parties[i] as u8;
@@ -70,16 +70,16 @@ impl Parties {
     }
 
     #[must_use]
-    pub const fn has(self, party: Party) -> bool {
+    pub const fn contains(self, party: FrameSender) -> bool {
         self.0 & party as u8 != 0
     }
 }
 
 /// One kind of frame that is accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rule {
+pub struct FrameRule {
     pub kind: u8,
-    pub from: Parties,
+    pub from: FrameSenderSet,
     /// Maximum body size, below [`FRAME_BYTES_MAX`].
     pub body_bytes_max: usize,
 }
@@ -87,7 +87,7 @@ pub struct Rule {
 /// A contradictory table of rules: a bug in the program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("frame kind {kind:#04x} cannot have this rule: {why}")]
-pub struct BadRule {
+pub struct FrameRuleError {
     pub kind: u8,
     pub why: &'static str,
 }
@@ -101,7 +101,7 @@ pub enum FrameError {
     #[error("a frame of unknown kind {0:#04x}")]
     Kind(u8),
     #[error("a frame of kind {kind:#04x}, which a {party} may not send")]
-    Party { kind: u8, party: Party },
+    FrameSender { kind: u8, party: FrameSender },
     /// Longer than its kind allows.
     #[error("a frame of kind {kind:#04x} with {bytes} bytes; the limit is {bytes_max}")]
     TooLong {
@@ -114,19 +114,19 @@ pub enum FrameError {
 
 /// The accepted frames, by kind and sender.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rules {
-    by_kind: Vec<Option<(Parties, u32)>>,
+pub struct FrameRules {
+    by_kind: Vec<Option<(FrameSenderSet, u32)>>,
 }
 
-impl Rules {
+impl FrameRules {
     /// Checks a table.
     ///
     /// # Errors
     /// [`FrameRuleError`] for a repeated kind, one reserved for this crate, or a limit above that of all frames.
-    pub fn new(rules: &[Rule]) -> Result<Self, BadRule> {
-        let mut by_kind = vec![None; usize::from(OWN_KINDS_FROM)];
+    pub fn new(rules: &[FrameRule]) -> Result<Self, FrameRuleError> {
+        let mut by_kind = vec![None; usize::from(FIRST_RESERVED_KIND)];
         for rule in rules {
-            let bad = |why| BadRule { kind: rule.kind, why };
+            let bad = |why| FrameRuleError { kind: rule.kind, why };
             let place =
                 by_kind.get_mut(usize::from(rule.kind)).ok_or(bad("its number is taken by the link"))?;
             let cap = u32::try_from(rule.body_bytes_max).ok().filter(|cap| (*cap as usize) < FRAME_BYTES_MAX);
@@ -139,11 +139,11 @@ impl Rules {
     }
 
     /// Checks whether this party may send a frame with this kind and length of body.
-    pub fn check(&self, party: Party, kind: u8, body_bytes: u32) -> Result<(), FrameError> {
+    pub fn check(&self, party: FrameSender, kind: u8, body_bytes: u32) -> Result<(), FrameError> {
         let rule = self.by_kind.get(usize::from(kind)).copied().flatten();
         let (from, bytes_max) = rule.ok_or(FrameError::Kind(kind))?;
-        if !from.has(party) {
-            return Err(FrameError::Party { kind, party });
+        if !from.contains(party) {
+            return Err(FrameError::FrameSender { kind, party });
         }
         cap(kind, body_bytes, bytes_max)
     }
@@ -164,11 +164,11 @@ pub struct FrameReader {
 
 /// The head of the first frame in a [`FrameReader`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct FrameHeader {
     pub kind: u8,
     pub body_bytes: u32,
     /// Whether the whole frame has been received.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 impl FrameReader {
@@ -178,7 +178,7 @@ impl FrameReader {
     }
 
     /// Returns a buffer to read into. Report the number of bytes read with [`FrameReader::commit_read`].
-    pub(crate) fn spare(&mut self, bytes: usize) -> &mut [u8] {
+    pub(crate) fn spare_capacity(&mut self, bytes: usize) -> &mut [u8] {
         self.compact(bytes);
         let at = self.bytes.len();
         self.bytes.resize(at + bytes, 0);
@@ -186,7 +186,7 @@ impl FrameReader {
     }
 
     /// Reports that `filled` bytes of the last buffer, which had `room` bytes, were read.
-    pub(crate) fn filled(&mut self, room: usize, filled: usize) {
+    pub(crate) fn commit_read(&mut self, room: usize, filled: usize) {
         let unused = room.saturating_sub(filled);
         self.bytes.truncate(self.bytes.len().saturating_sub(unused));
     }
@@ -218,7 +218,7 @@ impl FrameReader {
 
     /// The head of the next frame, once its five bytes have been received. Check kind and length before
     /// waiting for the body.
-    pub fn head(&self) -> Result<Option<Head>, FrameError> {
+    pub fn peek_header(&self) -> Result<Option<FrameHeader>, FrameError> {
         let rest = &self.bytes[self.start..];
         let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
         let len = u32::from_le_bytes(*len);
@@ -226,13 +226,13 @@ impl FrameReader {
             return Err(FrameError::Length(len));
         }
         let Some(kind) = rest.first() else { return Ok(None) };
-        Ok(Some(Head { kind: *kind, body_bytes: len - 1, is_whole: rest.len() >= len as usize }))
+        Ok(Some(FrameHeader { kind: *kind, body_bytes: len - 1, is_complete: rest.len() >= len as usize }))
     }
 
     /// Consumes the frame of a head that is whole, and returns its body.
     #[must_use]
-    pub fn take(&mut self, head: Head) -> &[u8] {
-        let at = (self.start + HEAD_BYTES).min(self.bytes.len());
+    pub fn take(&mut self, head: FrameHeader) -> &[u8] {
+        let at = (self.start + FRAME_HEADER_BYTES).min(self.bytes.len());
         let end = (at + head.body_bytes as usize).min(self.bytes.len());
         self.start = end;
         &self.bytes[at..end]

@@ -3,60 +3,72 @@
 use super::*;
 use proptest::prelude::*;
 
-const NODES: Parties = Parties::of(&[Party::Node, Party::Local]);
+const NODES: FrameSenderSet = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]);
 
-fn rules() -> Rules {
-    Rules::new(&[
-        Rule { kind: 1, from: NODES, body_bytes_max: 100 },
-        Rule { kind: 2, from: Parties::of(&[Party::Scheduler]), body_bytes_max: FRAME_BYTES_MAX - 1 },
+fn rules() -> FrameRules {
+    FrameRules::new(&[
+        FrameRule { kind: 1, from: NODES, body_bytes_max: 100 },
+        FrameRule {
+            kind: 2,
+            from: FrameSenderSet::new(&[FrameSender::Scheduler]),
+            body_bytes_max: FRAME_BYTES_MAX - 1,
+        },
     ])
     .unwrap()
 }
 
 #[test]
-fn a_table_that_contradicts_itself_is_none() {
-    let rule = |kind, body_bytes_max| Rule { kind, from: NODES, body_bytes_max };
-    assert!(Rules::new(&[rule(1, 1), rule(1, 2)]).is_err());
-    assert!(Rules::new(&[rule(OWN_KINDS_FROM, 1)]).is_err());
-    assert!(Rules::new(&[rule(255, 1)]).is_err());
-    assert!(Rules::new(&[rule(1, FRAME_BYTES_MAX)]).is_err());
-    assert!(Rules::new(&[rule(1, usize::MAX)]).is_err());
+fn contradictory_frame_rules_are_rejected() {
+    let rule = |kind, body_bytes_max| FrameRule { kind, from: NODES, body_bytes_max };
+    assert!(FrameRules::new(&[rule(1, 1), rule(1, 2)]).is_err());
+    assert!(FrameRules::new(&[rule(FIRST_RESERVED_KIND, 1)]).is_err());
+    assert!(FrameRules::new(&[rule(255, 1)]).is_err());
+    assert!(FrameRules::new(&[rule(1, FRAME_BYTES_MAX)]).is_err());
+    assert!(FrameRules::new(&[rule(1, usize::MAX)]).is_err());
 }
 
 #[test]
 fn every_party_kind_and_length_is_checked() {
     let rules = rules();
-    let all = [Party::Scheduler, Party::Node, Party::Client, Party::Submit, Party::Local, Party::Joiner];
+    let all = [
+        FrameSender::Scheduler,
+        FrameSender::Node,
+        FrameSender::Client,
+        FrameSender::Submit,
+        FrameSender::Local,
+        FrameSender::Joiner,
+    ];
     for party in all {
         for kind in 0..=255 {
-            let allowed = (kind == 1 && NODES.has(party)) || (kind == 2 && party == Party::Scheduler);
+            let allowed =
+                (kind == 1 && NODES.contains(party)) || (kind == 2 && party == FrameSender::Scheduler);
             assert_eq!(rules.check(party, kind, 100).is_ok(), allowed, "{party} {kind}");
             assert_eq!(rules.check(party, kind, 101).is_ok(), allowed && kind == 2);
         }
     }
-    let error = rules.check(Party::Node, 1, 101).unwrap_err();
+    let error = rules.check(FrameSender::Node, 1, 101).unwrap_err();
     assert_eq!(error.to_string(), "a frame of kind 0x01 with 101 bytes; the limit is 100");
 }
 
 #[test]
-fn a_length_alone_costs_nothing() {
+fn announced_frame_length_allocates_nothing() {
     let mut reader = FrameReader::default();
     reader.push(&(FRAME_BYTES_MAX as u32).to_le_bytes());
     reader.push(&[2]);
     assert_eq!(
-        reader.head(),
-        Ok(Some(Head { kind: 2, body_bytes: FRAME_BYTES_MAX as u32 - 1, is_whole: false }))
+        reader.peek_header(),
+        Ok(Some(FrameHeader { kind: 2, body_bytes: FRAME_BYTES_MAX as u32 - 1, is_complete: false }))
     );
     assert!(reader.bytes.capacity() < 64);
     for bad in [0, FRAME_BYTES_MAX as u32 + 1, u32::MAX] {
         let mut reader = FrameReader::default();
         reader.push(&bad.to_le_bytes());
-        assert_eq!(reader.head(), Err(FrameError::Length(bad)), "before a kind is there");
+        assert_eq!(reader.peek_header(), Err(FrameError::Length(bad)), "before a kind is there");
     }
 }
 
 #[test]
-fn many_frames_do_not_pile_up() {
+fn frame_reader_memory_stays_bounded() {
     let mut reader = FrameReader::default();
     let mut stream = Vec::new();
     assert!(put_frame(&mut stream, 1, &[7; 1000]));
@@ -65,7 +77,7 @@ fn many_frames_do_not_pile_up() {
         let at = i * 300 % stream.len();
         let piece: Vec<u8> = stream.iter().copied().cycle().skip(at).take(300).collect();
         reader.push(&piece);
-        while let Some(head) = reader.head().unwrap().filter(|head| head.is_whole) {
+        while let Some(head) = reader.peek_header().unwrap().filter(|head| head.is_complete) {
             assert_eq!(reader.take(head), [7; 1000]);
         }
     }
@@ -73,12 +85,12 @@ fn many_frames_do_not_pile_up() {
 }
 
 #[test]
-fn a_long_frame_gives_its_memory_back() {
+fn frame_reader_frees_memory_after_large_frame() {
     let mut reader = FrameReader::default();
     let mut stream = Vec::new();
     assert!(put_frame(&mut stream, 2, &vec![1; 4 << 20]));
     stream.chunks(32 << 10).for_each(|piece| reader.push(piece));
-    let head = reader.head().unwrap().unwrap();
+    let head = reader.peek_header().unwrap().unwrap();
     assert_eq!(reader.take(head).len(), 4 << 20);
     reader.push(&[]);
     assert!(reader.bytes.capacity() < 1 << 20);
@@ -87,7 +99,7 @@ fn a_long_frame_gives_its_memory_back() {
 
 proptest! {
     #[test]
-    fn frames_come_back_however_they_are_cut(
+    fn frames_round_trip_for_any_chunking(
         frames in prop::collection::vec((any::<u8>(), prop::collection::vec(any::<u8>(), 0..300)), 0..20),
         cuts in prop::collection::vec(1..400_usize, 1..20),
     ) {
@@ -103,7 +115,7 @@ proptest! {
             let (piece, more) = rest.split_at((*cut).min(rest.len()));
             reader.push(piece);
             rest = more;
-            while let Some(head) = reader.head().unwrap().filter(|head| head.is_whole) {
+            while let Some(head) = reader.peek_header().unwrap().filter(|head| head.is_complete) {
                 found.push((head.kind, reader.take(head).to_vec()));
             }
         }
@@ -117,11 +129,11 @@ proptest! {
         let mut reader = FrameReader::default();
         reader.push(&bytes);
         let mut taken = 0;
-        while let Ok(Some(head)) = reader.head() {
-            if rules.check(Party::Node, head.kind, head.body_bytes).is_err() || !head.is_whole {
+        while let Ok(Some(head)) = reader.peek_header() {
+            if rules.check(FrameSender::Node, head.kind, head.body_bytes).is_err() || !head.is_complete {
                 break;
             }
-            taken += reader.take(head).len() + HEAD_BYTES;
+            taken += reader.take(head).len() + FRAME_HEADER_BYTES;
         }
         prop_assert_eq!(taken + reader.len(), bytes.len());
     }

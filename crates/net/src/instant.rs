@@ -8,7 +8,7 @@ use std::fmt;
 /// A civil time, because jiff's timestamps end a day before the year 9999 does.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The end of the year 9999, the last with four digits.
-const LAST_S: u64 = 253_402_300_799;
+const END_OF_YEAR_9999_S: u64 = 253_402_300_799;
 
 /// Seconds since 1970-01-01T00:00:00Z, leap seconds not counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -25,7 +25,7 @@ impl UnixSeconds {
     /// Adds seconds; limited to the end of the year 9999.
     #[must_use]
     pub fn plus_s(self, seconds: u64) -> Self {
-        Self(self.0.saturating_add(seconds).min(LAST_S))
+        Self(self.0.saturating_add(seconds).min(END_OF_YEAR_9999_S))
     }
 
     /// Reads `2027-01-31T12:00:00Z`: this form, a date that exists, not before 1970.
@@ -39,7 +39,11 @@ impl UnixSeconds {
 
 impl fmt::Display for UnixSeconds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}Z", EPOCH.saturating_add(SignedDuration::from_secs(self.0.min(LAST_S) as i64)))
+        write!(
+            f,
+            "{}Z",
+            EPOCH.saturating_add(SignedDuration::from_secs(self.0.min(END_OF_YEAR_9999_S) as i64))
+        )
     }
 }
 
@@ -48,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_it_writes_and_no_day_that_is_not() {
+    fn timestamps_round_trip_and_invalid_dates_are_rejected() {
         let known = [
             (0, "1970-01-01T00:00:00Z"),
             (951_782_400, "2000-02-29T00:00:00Z"),
             (1_709_251_199, "2024-02-29T23:59:59Z"),
             (4_107_542_400, "2100-03-01T00:00:00Z"),
-            (LAST_S, "9999-12-31T23:59:59Z"),
+            (END_OF_YEAR_9999_S, "9999-12-31T23:59:59Z"),
         ];
         for (seconds, text) in known {
             assert_eq!(UnixSeconds(seconds).to_string(), text);

@@ -5,23 +5,23 @@
 //! ```
 
 use crate::base32;
-use crate::fingerprint::Fingerprint;
-use crate::guarded::{GuardError, Guarded, Secrecy};
-use crate::names::{NoRandom, random};
-use dc_sys::files::shown;
+use crate::fingerprint::KeyFingerprint;
+use crate::guarded::{FileSecrecy, GuardedFile, UntrustedFileError};
+use crate::names::{RandomSourceError, random};
+use dc_sys::files::escaped;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-const HEAD: &str = "dc-secret-key 1 ";
+const KEY_FILE_PREFIX: &str = "dc-secret-key 1 ";
 const FILE_BYTES_MAX: u64 = 256;
 
 /// The prefix of a public Ed25519 key in DER (RFC 8410), before its 32 bytes.
-const SPKI_HEAD: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 /// The prefix of a secret Ed25519 key in DER (RFC 8410, PKCS #8 version 1), before its 32 bytes.
-const PKCS8_HEAD: [u8; 16] =
+const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
 /// The length of a public key's DER form, in bytes.
@@ -29,17 +29,17 @@ pub(crate) const SPKI_BYTES: usize = 44;
 
 /// Why a key cannot be loaded or made.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum KeyError {
+pub enum KeyFileError {
     /// The file is not trustworthy, or cannot be read or written.
     #[error(transparent)]
-    Guard(#[from] GuardError),
-    #[error("there is no key file {}: make one (dcd keygen does)", shown(.0))]
+    Guard(#[from] UntrustedFileError),
+    #[error("there is no key file {}: make one (dcd keygen does)", escaped(.0))]
     Missing(PathBuf),
     /// The file does not contain a secret key.
-    #[error("{} is not a secret key of dc: make a new one (dcd keygen does)", shown(.0))]
+    #[error("{} is not a secret key of dc: make a new one (dcd keygen does)", escaped(.0))]
     Format(PathBuf),
     #[error(transparent)]
-    Random(#[from] NoRandom),
+    Random(#[from] RandomSourceError),
 }
 
 /// A key pair. The secret half is wiped from memory when it is dropped, and never shown.
@@ -50,8 +50,8 @@ pub struct KeyPair {
 
 impl KeyPair {
     /// Generates a key pair from the kernel's random numbers.
-    pub fn generate() -> Result<Self, NoRandom> {
-        Self::from_seed(Zeroizing::new(random()?)).ok_or(NoRandom)
+    pub fn generate() -> Result<Self, RandomSourceError> {
+        Self::from_seed(Zeroizing::new(random()?)).ok_or(RandomSourceError)
     }
 
     /// From its 32 secret bytes; `None` if they are not a valid key.
@@ -65,22 +65,23 @@ impl KeyPair {
     ///
     /// # Errors
     /// When the file is missing, fails these checks, or does not contain a key.
-    pub fn read(path: &Path) -> Result<Self, KeyError> {
-        let file = Guarded::at(path)?;
-        let bytes =
-            file.read(Secrecy::Secret, FILE_BYTES_MAX)?.ok_or_else(|| KeyError::Missing(path.to_owned()))?;
+    pub fn read(path: &Path) -> Result<Self, KeyFileError> {
+        let file = GuardedFile::open_parent(path)?;
+        let bytes = file
+            .read(FileSecrecy::Secret, FILE_BYTES_MAX)?
+            .ok_or_else(|| KeyFileError::Missing(path.to_owned()))?;
         let bytes = Zeroizing::new(bytes);
-        let seed = bytes.strip_prefix(HEAD.as_bytes()).and_then(|rest| rest.strip_suffix(b"\n"));
-        let seed = seed.and_then(base32::get).map(Zeroizing::new);
-        seed.and_then(Self::from_seed).ok_or_else(|| KeyError::Format(path.to_owned()))
+        let seed = bytes.strip_prefix(KEY_FILE_PREFIX.as_bytes()).and_then(|rest| rest.strip_suffix(b"\n"));
+        let seed = seed.and_then(base32::decode).map(Zeroizing::new);
+        seed.and_then(Self::from_seed).ok_or_else(|| KeyFileError::Format(path.to_owned()))
     }
 
     /// Writes the key to a new file of mode 0600, durably; never overwrites a file.
     ///
     /// # Errors
     /// When there is a file of that name, or a step fails.
-    pub fn write_new(&self, path: &Path) -> Result<(), KeyError> {
-        Ok(Guarded::at(path)?.create(0o600, self.secret_line().as_bytes())?)
+    pub fn write_new(&self, path: &Path) -> Result<(), KeyFileError> {
+        Ok(GuardedFile::open_parent(path)?.create(0o600, self.secret_line().as_bytes())?)
     }
 
     /// The contents of the key file.
@@ -88,21 +89,21 @@ impl KeyPair {
     pub fn secret_line(&self) -> Zeroizing<String> {
         // Allocated in full, so that growing leaves no copy of the secret in memory.
         let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
-        text.push_str(HEAD);
-        base32::put(&*self.seed, &mut text);
+        text.push_str(KEY_FILE_PREFIX);
+        base32::encode_into(&*self.seed, &mut text);
         text.push('\n');
         text
     }
 
     /// Reads the key file, or creates it if it is missing. Processes that do this at the same time get the
     /// same key.
-    pub fn read_or_make(path: &Path) -> Result<Self, KeyError> {
+    pub fn read_or_create(path: &Path) -> Result<Self, KeyFileError> {
         match Self::read(path) {
-            Err(KeyError::Missing(_)) => {}
+            Err(KeyFileError::Missing(_)) => {}
             other => return other,
         }
         match Self::generate()?.write_new(path) {
-            Err(KeyError::Guard(GuardError::File(error))) if error.is_exists() => {}
+            Err(KeyFileError::Guard(UntrustedFileError::File(error))) if error.is_already_exists() => {}
             other => other?,
         }
         Self::read(path)
@@ -110,8 +111,8 @@ impl KeyPair {
 
     /// The fingerprint by which other processes know this key.
     #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
-        Fingerprint::of_spki(&self.spki())
+    pub fn fingerprint(&self) -> KeyFingerprint {
+        KeyFingerprint::from_spki(&self.spki())
     }
 
     /// The public half, 32 bytes.
@@ -128,8 +129,8 @@ impl KeyPair {
 
     /// The secret half in DER, for the TLS library, which wipes its copy.
     pub(crate) fn pkcs8(&self) -> Vec<u8> {
-        let mut der = Vec::with_capacity(PKCS8_HEAD.len() + self.seed.len());
-        der.extend_from_slice(&PKCS8_HEAD);
+        let mut der = Vec::with_capacity(PKCS8_PREFIX.len() + self.seed.len());
+        der.extend_from_slice(&PKCS8_PREFIX);
         der.extend_from_slice(&*self.seed);
         der
     }
@@ -153,18 +154,18 @@ impl fmt::Debug for KeyPair {
 
 pub(crate) fn spki(public: &[u8; 32]) -> [u8; SPKI_BYTES] {
     let mut der = [0; SPKI_BYTES];
-    der[..12].copy_from_slice(&SPKI_HEAD);
+    der[..12].copy_from_slice(&SPKI_PREFIX);
     der[12..].copy_from_slice(public);
     der
 }
 
 /// Whether this is an Ed25519 key in its only valid DER form.
 pub(crate) fn is_ed25519_spki(der: &[u8]) -> bool {
-    der.len() == SPKI_BYTES && der.starts_with(&SPKI_HEAD)
+    der.len() == SPKI_BYTES && der.starts_with(&SPKI_PREFIX)
 }
 
 /// Whether `signature` over `message` was made by the owner of `public`.
-pub(crate) fn verifies(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+pub(crate) fn is_valid_signature(public: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
     ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, public)
         .verify(message, signature)
         .is_ok()

@@ -8,7 +8,7 @@ fn mode(path: &Path, mode: u32) {
 }
 
 #[test]
-fn the_public_half_is_that_of_rfc_8032() {
+fn public_key_matches_rfc_8032_vector() {
     let hex = |text: &str| -> Vec<u8> {
         (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
     };
@@ -18,8 +18,8 @@ fn the_public_half_is_that_of_rfc_8032() {
     assert_eq!(pair.public().to_vec(), public);
     assert!(is_ed25519_spki(&pair.spki()));
     let signature = pair.sign(b"x");
-    assert!(verifies(&pair.public(), b"x", &signature));
-    assert!(!verifies(&pair.public(), b"y", &signature));
+    assert!(is_valid_signature(&pair.public(), b"x", &signature));
+    assert!(!is_valid_signature(&pair.public(), b"y", &signature));
     assert!(!format!("{pair:?}").contains("9d61"), "never shown");
 }
 
@@ -27,26 +27,32 @@ fn the_public_half_is_that_of_rfc_8032() {
 fn a_key_is_written_once_and_read_back() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("node.key");
-    assert_eq!(KeyPair::read(&path).unwrap_err(), KeyError::Missing(path.clone()));
-    let made = KeyPair::read_or_make(&path).unwrap();
+    assert_eq!(KeyPair::read(&path).unwrap_err(), KeyFileError::Missing(path.clone()));
+    let made = KeyPair::read_or_create(&path).unwrap();
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o600);
     assert_eq!(KeyPair::read(&path).unwrap().fingerprint(), made.fingerprint());
-    assert_eq!(KeyPair::read_or_make(&path).unwrap().fingerprint(), made.fingerprint());
+    assert_eq!(KeyPair::read_or_create(&path).unwrap().fingerprint(), made.fingerprint());
     let error = KeyPair::generate().unwrap().write_new(&path).unwrap_err();
-    assert!(matches!(&error, KeyError::Guard(GuardError::File(file)) if file.is_exists()), "{error}");
+    assert!(
+        matches!(&error, KeyFileError::Guard(UntrustedFileError::File(file)) if file.is_already_exists()),
+        "{error}"
+    );
     assert_eq!(KeyPair::read(&path).unwrap().fingerprint(), made.fingerprint(), "the old one is untouched");
     assert_ne!(KeyPair::generate().unwrap().fingerprint(), made.fingerprint());
 }
 
 #[test]
-fn a_file_that_others_may_have_touched_is_not_believed() {
+fn key_file_accessible_to_others_is_rejected() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("key");
-    KeyPair::read_or_make(&path).unwrap();
+    KeyPair::read_or_create(&path).unwrap();
     for bad in [0o640, 0o604, 0o620, 0o602, 0o601] {
         mode(&path, bad);
         let error = KeyPair::read(&path).unwrap_err();
-        assert!(matches!(error, KeyError::Guard(GuardError::Mode { mode, .. }) if mode == bad), "{error}");
+        assert!(
+            matches!(error, KeyFileError::Guard(UntrustedFileError::Mode { mode, .. }) if mode == bad),
+            "{error}"
+        );
         assert!(
             error.to_string().ends_with("others may read a secret, or write it (chmod 600 it)"),
             "{error}"
@@ -56,7 +62,10 @@ fn a_file_that_others_may_have_touched_is_not_believed() {
     KeyPair::read(&path).unwrap();
 
     std::fs::hard_link(&path, tmp.path().join("other")).unwrap();
-    assert!(matches!(KeyPair::read(&path).unwrap_err(), KeyError::Guard(GuardError::Links { links: 2, .. })));
+    assert!(matches!(
+        KeyPair::read(&path).unwrap_err(),
+        KeyFileError::Guard(UntrustedFileError::Links { links: 2, .. })
+    ));
     std::fs::remove_file(tmp.path().join("other")).unwrap();
 
     symlink("key", tmp.path().join("link")).unwrap();
@@ -78,11 +87,11 @@ fn a_file_that_others_may_have_touched_is_not_believed() {
 }
 
 #[test]
-fn what_is_no_key_is_none() {
+fn malformed_key_file_is_rejected() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("key");
     let good = {
-        KeyPair::read_or_make(&path).unwrap();
+        KeyPair::read_or_create(&path).unwrap();
         std::fs::read(&path).unwrap()
     };
     let mut bad: Vec<Vec<u8>> = (0..good.len()).map(|len| good[..len].to_vec()).collect();
@@ -91,7 +100,7 @@ fn what_is_no_key_is_none() {
     bad.push(vec![b'a'; 200]);
     for bytes in bad {
         std::fs::write(&path, &bytes).unwrap();
-        assert_eq!(KeyPair::read(&path).unwrap_err(), KeyError::Format(path.clone()), "{bytes:?}");
+        assert_eq!(KeyPair::read(&path).unwrap_err(), KeyFileError::Format(path.clone()), "{bytes:?}");
     }
     std::fs::write(&path, vec![b'a'; 300]).unwrap();
     assert!(KeyPair::read(&path).unwrap_err().to_string().contains("the limit is 256"));

@@ -38,30 +38,35 @@ mod text;
 mod tls;
 mod told;
 
-pub use conn::{AcceptError, Acceptor, Conn, Socket, connect_tcp};
+pub use conn::{AcceptError, LinkConn, StreamSocket, TlsAcceptor, connect_tcp};
 pub use digest::Sha256;
 pub use enrol::{
-    EnrolError, OneUser, become_owner, found, key_or_make, know_scheduler, make_dirs, may_know,
-    peers_or_make, trust_once,
+    EnrolError, SingleUserKeyPaths, become_owner, check_peers_file_cluster, found, make_dirs,
+    open_or_create_peers, read_or_create_key, trust_if_absent, trust_scheduler,
 };
-pub use fingerprint::{BadFingerprint, Fingerprint};
+pub use fingerprint::{BadFingerprint, KeyFingerprint};
 pub use frames::{
-    BadRule, FRAME_BYTES_MAX, FrameError, FrameReader, HEAD_BYTES, Head, OWN_KINDS_FROM, Parties, Party,
-    Rule, Rules, put_frame,
+    FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameReader,
+    FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, put_frame,
 };
-pub use gate::{Caps, Gate, Place, TurnedAway};
-pub use guarded::GuardError;
+pub use gate::{ConnectionLimitError, ConnectionLimiter, ConnectionLimits, ConnectionPermit};
+pub use guarded::UntrustedFileError;
 pub use instant::UnixSeconds;
 pub use join::{
-    BadToken, Claim, ClaimError, ClusterWord, JoinError, JoinRefused, JoinRequest, Joined, Token, TokenId,
-    TokenRecord, TokenState, TokensError, TokensFile,
+    ClusterLocator, InvalidJoinToken, JoinError, JoinGrant, JoinRefusal, JoinRequest, JoinToken, JoinTokenId,
+    JoinTokenRecord, JoinTokenState, KeyClaimError, KeyOwnershipClaim, TokensFile, TokensFileError,
 };
-pub use keys::{KeyError, KeyPair};
-pub use local::{Credentials, LocalError, LocalListener, LocalPolicy, PATH_BYTES_MAX, dial_local};
-pub use names::{BadName, ClusterId, NAME_BYTES_MAX, Name, NoRandom, Role};
-pub use peers::{PEERS_BYTES_MAX, Peer, Peers, PeersError, PeersFile, Refused};
-pub use session::{Away, Event, Identity, LinkError, SendError, Session, Settings};
-pub use shared::SharedFile;
-pub use text::TextError;
-pub use tls::{Admission, Endpoint};
+pub use keys::{KeyFileError, KeyPair};
+pub use local::{
+    LocalListener, LocalSocketError, LocalSocketPolicy, SOCKET_PATH_BYTES_MAX, UnixPeerCredentials,
+    dial_local,
+};
+pub use names::{ClusterId, InvalidPeerName, NAME_BYTES_MAX, PeerName, PeerRole, RandomSourceError};
+pub use peers::{KeyRejection, PEERS_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
+pub use session::{
+    FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings, NotLeaderReason, PeerIdentity,
+};
+pub use shared::ReplicatedTextFile;
+pub use text::TextParseError;
+pub use tls::{KeyAdmission, TlsEndpoint};
 pub use told::PeersChange;

@@ -1,7 +1,7 @@
 //! Connections within one host: a Unix socket, whose peer the kernel identifies (SO_PEERCRED).
 
-use crate::guarded::{GuardError, check_owner, lock};
-use dc_sys::files::{Dir, FileError, Op, shown};
+use crate::guarded::{UntrustedFileError, check_owner, lock};
+use dc_sys::files::{FileError, FileOp, OpenDir, escaped};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::socket::sockopt::PeerCredentials;
@@ -18,18 +18,18 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// The longest path of a socket, in bytes: the kernel's 107, less the suffix of the temporary name.
-pub const PATH_BYTES_MAX: usize = 107 - NEW.len();
+pub const SOCKET_PATH_BYTES_MAX: usize = 107 - TEMP_SUFFIX.len();
 
-const NEW: &str = ".new";
-const LOCK: &str = ".lock";
-const WAITING_MAX: i32 = 1024;
+const TEMP_SUFFIX: &str = ".new";
+const LOCK_SUFFIX: &str = ".lock";
+const LISTEN_BACKLOG: i32 = 1024;
 
 /// The kernel's placeholder for users without a number in this user namespace.
 const OVERFLOW_UID: u32 = 65_534;
 
 /// Credentials of the process at the other end when it connected (or began to listen), from the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Credentials {
+pub struct UnixPeerCredentials {
     pub uid: u32,
     /// The process's effective group. Look up the user's other groups; never ask the process for them.
     pub gid: u32,
@@ -38,7 +38,7 @@ pub struct Credentials {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum LocalPolicy {
+pub enum LocalSocketPolicy {
     /// This process's own user, and root.
     Own,
     /// These users, this process's own, and root.
@@ -47,7 +47,7 @@ pub enum LocalPolicy {
     Everyone,
 }
 
-impl LocalPolicy {
+impl LocalSocketPolicy {
     /// Whether this user may connect.
     #[must_use]
     pub fn allows(&self, uid: u32) -> bool {
@@ -71,35 +71,35 @@ impl LocalPolicy {
 
 /// Why there is no local connection.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum LocalError {
+pub enum LocalSocketError {
     /// The socket's path is too long for the kernel.
-    #[error("the path of the socket has {bytes} bytes, and at most {PATH_BYTES_MAX} are possible: {}", shown(.path))]
+    #[error("the path of the socket has {bytes} bytes, and at most {SOCKET_PATH_BYTES_MAX} are possible: {}", escaped(.path))]
     TooLong { path: PathBuf, bytes: usize },
     /// The socket's directory, or one above it, is not trustworthy.
     #[error(transparent)]
-    Guard(#[from] GuardError),
+    Guard(#[from] UntrustedFileError),
     /// The directory is a symbolic link.
-    #[error("{} is a symbolic link: name the directory itself", shown(.0))]
-    Link(PathBuf),
+    #[error("{} is a symbolic link: name the directory itself", escaped(.0))]
+    Symlink(PathBuf),
     /// The path exists and is not a socket.
-    #[error("{} exists and is not a socket: remove it, or choose another path", shown(.0))]
+    #[error("{} exists and is not a socket: remove it, or choose another path", escaped(.0))]
     NotSocket(PathBuf),
-    #[error("{} is in use by another process: stop that first", shown(.0))]
+    #[error("{} is in use by another process: stop that first", escaped(.0))]
     InUse(PathBuf),
-    #[error("nobody listens at {}: is the daemon running?", shown(.0))]
-    Nobody(PathBuf),
+    #[error("nobody listens at {}: is the daemon running?", escaped(.0))]
+    NotListening(PathBuf),
     /// The other side's user may not connect, or is not trusted by this side.
-    #[error("user {uid} (process {pid}) is not accepted at {}", shown(.path))]
+    #[error("user {uid} (process {pid}) is not accepted at {}", escaped(.path))]
     User { path: PathBuf, uid: u32, pid: i32 },
-    #[error("the socket {} failed: {}", shown(.path), .errno.desc())]
+    #[error("the socket {} failed: {}", escaped(.path), .errno.desc())]
     Os { path: PathBuf, errno: Errno },
 }
 
-impl LocalError {
+impl LocalSocketError {
     /// Whether another try a moment later may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Nobody(_) | Self::Os { .. })
+        matches!(self, Self::NotListening(_) | Self::Os { .. })
     }
 }
 
@@ -107,7 +107,7 @@ impl LocalError {
 #[derive(Debug)]
 pub struct LocalListener {
     listener: UnixListener,
-    policy: LocalPolicy,
+    policy: LocalSocketPolicy,
     path: PathBuf,
     inode: (u64, u64),
     _lock: Flock<File>,
@@ -117,14 +117,14 @@ impl LocalListener {
     /// Listens at a path. The directory and those above it must belong to this user or root, and must not be
     /// writable for others. The socket of a dead process is replaced atomically, under a lock (`PATH.lock`)
     /// that a living process would hold.
-    pub fn bind(path: &Path, policy: LocalPolicy) -> Result<Self, LocalError> {
-        let (dir, path) = checked(path)?;
-        let os = |errno| LocalError::Os { path: path.clone(), errno };
+    pub fn bind(path: &Path, policy: LocalSocketPolicy) -> Result<Self, LocalSocketError> {
+        let (dir, path) = open_checked_dir(path)?;
+        let os = |errno| LocalSocketError::Os { path: path.clone(), errno };
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let lock = lock(&dir, &format!("{name}{LOCK}"), FlockArg::LockExclusiveNonblock).map_err(
+        let lock = lock(&dir, &format!("{name}{LOCK_SUFFIX}"), FlockArg::LockExclusiveNonblock).map_err(
             |error| match error {
-                GuardError::File(file) if file.errno() == Some(Errno::EWOULDBLOCK) => {
-                    LocalError::InUse(path.clone())
+                UntrustedFileError::File(file) if file.errno() == Some(Errno::EWOULDBLOCK) => {
+                    LocalSocketError::InUse(path.clone())
                 }
                 error => error.into(),
             },
@@ -133,9 +133,9 @@ impl LocalListener {
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(os(errno)),
             Ok(stat) if kind(stat.st_mode) == SFlag::S_IFSOCK => {}
-            Ok(_) => return Err(LocalError::NotSocket(path)),
+            Ok(_) => return Err(LocalSocketError::NotSocket(path)),
         }
-        let fresh = path.with_file_name(format!("{name}{NEW}"));
+        let fresh = path.with_file_name(format!("{name}{TEMP_SUFFIX}"));
         let fd = socket(
             AddressFamily::Unix,
             SockType::Stream,
@@ -150,10 +150,11 @@ impl LocalListener {
         }
         bind(fd.as_raw_fd(), &UnixAddr::new(&fresh).map_err(os)?).map_err(os)?;
         // The mode is set before the socket listens, so that no forbidden user can connect in between.
-        fchmodat(&dir, &*format!("{name}{NEW}"), policy.mode(), FchmodatFlags::FollowSymlink).map_err(os)?;
-        listen(&fd, Backlog::new(WAITING_MAX).map_err(os)?).map_err(os)?;
+        fchmodat(&dir, &*format!("{name}{TEMP_SUFFIX}"), policy.mode(), FchmodatFlags::FollowSymlink)
+            .map_err(os)?;
+        listen(&fd, Backlog::new(LISTEN_BACKLOG).map_err(os)?).map_err(os)?;
         let stat = lstat(&fresh).map_err(os)?;
-        nix::fcntl::renameat(&dir, &*format!("{name}{NEW}"), &dir, &*name).map_err(os)?;
+        nix::fcntl::renameat(&dir, &*format!("{name}{TEMP_SUFFIX}"), &dir, &*name).map_err(os)?;
         let inode = (stat.st_dev, stat.st_ino);
         Ok(Self { listener: UnixListener::from(fd), policy, path, inode, _lock: lock })
     }
@@ -163,8 +164,8 @@ impl LocalListener {
     /// # Errors
     /// [`LocalSocketError::User`] for a user who may not connect; that connection is closed, so keep accepting. Other
     /// errors come from the system.
-    pub fn accept(&self) -> Result<Option<(UnixStream, Credentials)>, LocalError> {
-        let os = |errno| LocalError::Os { path: self.path.clone(), errno };
+    pub fn accept(&self) -> Result<Option<(UnixStream, UnixPeerCredentials)>, LocalSocketError> {
+        let os = |errno| LocalSocketError::Os { path: self.path.clone(), errno };
         loop {
             let stream = match self.listener.accept() {
                 Ok((stream, _)) => stream,
@@ -178,7 +179,7 @@ impl LocalListener {
             let credentials = credentials(&stream).map_err(os)?;
             if !self.policy.allows(credentials.uid) {
                 let (uid, pid) = (credentials.uid, credentials.pid);
-                return Err(LocalError::User { path: self.path.clone(), uid, pid });
+                return Err(LocalSocketError::User { path: self.path.clone(), uid, pid });
             }
             return Ok(Some((stream, credentials)));
         }
@@ -207,11 +208,14 @@ impl Drop for LocalListener {
 
 /// Connects to a daemon of this host, and checks that it runs as a user whom `policy` allows. The stream is
 /// non-blocking.
-pub fn dial_local(path: &Path, policy: &LocalPolicy) -> Result<(UnixStream, Credentials), LocalError> {
-    if path.as_os_str().len() > PATH_BYTES_MAX {
-        return Err(LocalError::TooLong { path: path.to_owned(), bytes: path.as_os_str().len() });
+pub fn dial_local(
+    path: &Path,
+    policy: &LocalSocketPolicy,
+) -> Result<(UnixStream, UnixPeerCredentials), LocalSocketError> {
+    if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
+        return Err(LocalSocketError::TooLong { path: path.to_owned(), bytes: path.as_os_str().len() });
     }
-    let os = |errno| LocalError::Os { path: path.to_owned(), errno };
+    let os = |errno| LocalSocketError::Os { path: path.to_owned(), errno };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let fd = socket(AddressFamily::Unix, SockType::Stream, flags, None).map_err(os)?;
     let address = UnixAddr::new(path).map_err(os)?;
@@ -219,7 +223,9 @@ pub fn dial_local(path: &Path, policy: &LocalPolicy) -> Result<(UnixStream, Cred
         match connect(fd.as_raw_fd(), &address) {
             Ok(()) => break,
             Err(Errno::EINTR) => {}
-            Err(Errno::ENOENT | Errno::ECONNREFUSED) => return Err(LocalError::Nobody(path.to_owned())),
+            Err(Errno::ENOENT | Errno::ECONNREFUSED) => {
+                return Err(LocalSocketError::NotListening(path.to_owned()));
+            }
             // The daemon's queue is full (EAGAIN), or the socket may not be opened.
             Err(errno) => return Err(os(errno)),
         }
@@ -228,14 +234,14 @@ pub fn dial_local(path: &Path, policy: &LocalPolicy) -> Result<(UnixStream, Cred
     let credentials = credentials(&stream).map_err(os)?;
     if !policy.allows(credentials.uid) {
         let (uid, pid) = (credentials.uid, credentials.pid);
-        return Err(LocalError::User { path: path.to_owned(), uid, pid });
+        return Err(LocalSocketError::User { path: path.to_owned(), uid, pid });
     }
     Ok((stream, credentials))
 }
 
-fn credentials(stream: &UnixStream) -> Result<Credentials, Errno> {
+fn credentials(stream: &UnixStream) -> Result<UnixPeerCredentials, Errno> {
     let found = getsockopt(stream, PeerCredentials)?;
-    Ok(Credentials { uid: found.uid(), gid: found.gid(), pid: found.pid() })
+    Ok(UnixPeerCredentials { uid: found.uid(), gid: found.gid(), pid: found.pid() })
 }
 
 fn from_io(error: &std::io::Error) -> Errno {
@@ -247,20 +253,24 @@ fn kind(mode: u32) -> SFlag {
 }
 
 /// Opens a socket's directory, checks it and all directories above it, and returns the path without links.
-fn checked(path: &Path) -> Result<(Dir, PathBuf), LocalError> {
-    let bad = || FileError { op: Op::Open, path: path.to_owned(), reason: dc_sys::files::Reason::BadName };
-    let name = path.file_name().ok_or_else(|| GuardError::File(bad()))?;
+fn open_checked_dir(path: &Path) -> Result<(OpenDir, PathBuf), LocalSocketError> {
+    let bad = || FileError {
+        op: FileOp::Open,
+        path: path.to_owned(),
+        reason: dc_sys::files::FileErrorCause::BadName,
+    };
+    let name = path.file_name().ok_or_else(|| UntrustedFileError::File(bad()))?;
     if std::str::from_utf8(name.as_bytes()).is_err() {
-        return Err(GuardError::File(bad()).into());
+        return Err(UntrustedFileError::File(bad()).into());
     }
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    let failed = |path: &Path, errno| GuardError::File(FileError::os(Op::Open, path, errno));
+    let failed = |path: &Path, errno| UntrustedFileError::File(FileError::os(FileOp::Open, path, errno));
     let stat = lstat(parent).map_err(|errno| failed(parent, errno))?;
     if kind(stat.st_mode) == SFlag::S_IFLNK {
-        return Err(LocalError::Link(parent.to_owned()));
+        return Err(LocalSocketError::Symlink(parent.to_owned()));
     }
     // Symbolic links above the directory are resolved once; the resulting path is the one that is checked and
     // used.
@@ -270,26 +280,26 @@ fn checked(path: &Path) -> Result<(Dir, PathBuf), LocalError> {
         check_owner(above, stat.st_uid)?;
         // In a sticky directory users cannot move or remove each other's files.
         if stat.st_mode & 0o022 != 0 && stat.st_mode & 0o1000 == 0 {
-            return Err(writable(above, stat.st_mode));
+            return Err(writable_dir_error(above, stat.st_mode));
         }
     }
-    let dir = Dir::open(&real).map_err(GuardError::File)?;
+    let dir = OpenDir::open(&real).map_err(UntrustedFileError::File)?;
     let stat = fstat(&dir).map_err(|errno| failed(&real, errno))?;
     check_owner(&real, stat.st_uid)?;
     if stat.st_mode & 0o022 != 0 {
-        return Err(writable(&real, stat.st_mode));
+        return Err(writable_dir_error(&real, stat.st_mode));
     }
     let path = real.join(name);
     let bytes = path.as_os_str().len();
-    if bytes > PATH_BYTES_MAX {
-        return Err(LocalError::TooLong { path, bytes });
+    if bytes > SOCKET_PATH_BYTES_MAX {
+        return Err(LocalSocketError::TooLong { path, bytes });
     }
     Ok((dir, path))
 }
 
-fn writable(path: &Path, mode: u32) -> LocalError {
+fn writable_dir_error(path: &Path, mode: u32) -> LocalSocketError {
     let why = "other users can create sockets in it";
-    GuardError::Mode { path: path.to_owned(), mode: mode & 0o7777, why, remedy: "go-w" }.into()
+    UntrustedFileError::Mode { path: path.to_owned(), mode: mode & 0o7777, why, remedy: "go-w" }.into()
 }
 
 #[cfg(test)]

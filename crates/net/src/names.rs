@@ -8,19 +8,19 @@ pub const NAME_BYTES_MAX: usize = 64;
 /// The name of a node, a scheduler or an owner: 1 to 64 of `A-Z a-z 0-9 . _ -`, the first neither `.` nor `-`. So it
 /// is safe in a path, a command's arguments and a terminal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Name(String);
+pub struct PeerName(String);
 
 /// Text that is not a valid name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("not a name: it is 1 to 64 letters, digits, `.`, `_` or `-`, and begins with neither `.` nor `-`")]
-pub struct BadName;
+pub struct InvalidPeerName;
 
-impl Name {
-    pub fn parse(text: &str) -> Result<Self, BadName> {
+impl PeerName {
+    pub fn parse(text: &str) -> Result<Self, InvalidPeerName> {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
-        let first = text.bytes().next().ok_or(BadName)?;
+        let first = text.bytes().next().ok_or(InvalidPeerName)?;
         if matches!(first, b'.' | b'-') || text.len() > NAME_BYTES_MAX || !text.bytes().all(plain) {
-            return Err(BadName);
+            return Err(InvalidPeerName);
         }
         Ok(Self(text.to_owned()))
     }
@@ -31,13 +31,13 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl fmt::Debug for Name {
+impl fmt::Debug for PeerName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -46,7 +46,7 @@ impl fmt::Debug for Name {
 /// The purpose of a key. A key has one role; a process with two roles has two keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
-pub enum Role {
+pub enum PeerRole {
     Scheduler = 1,
     Node = 2,
     /// One user's commands, on any host.
@@ -55,12 +55,12 @@ pub enum Role {
     Submit = 4,
 }
 
-impl Role {
+impl PeerRole {
     pub const ALL: [Self; 4] = [Self::Scheduler, Self::Node, Self::Client, Self::Submit];
 
     /// The word used in files and messages.
     #[must_use]
-    pub fn text(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Scheduler => "scheduler",
             Self::Node => "node",
@@ -71,7 +71,7 @@ impl Role {
 
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|role| role.text() == text)
+        Self::ALL.into_iter().find(|role| role.as_str() == text)
     }
 
     /// Parses a role's number on the wire, which is `self as u8`.
@@ -81,9 +81,9 @@ impl Role {
     }
 }
 
-impl fmt::Display for Role {
+impl fmt::Display for PeerRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.text())
+        f.write_str(self.as_str())
     }
 }
 
@@ -96,7 +96,7 @@ impl ClusterId {
     ///
     /// # Errors
     /// When the kernel gives no random bytes.
-    pub fn random() -> Result<Self, NoRandom> {
+    pub fn random() -> Result<Self, RandomSourceError> {
         random().map(Self)
     }
 
@@ -125,12 +125,12 @@ impl fmt::Debug for ClusterId {
 /// The kernel's random number generator failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("the system gives no random numbers (getrandom failed): no key or token can be made here")]
-pub struct NoRandom;
+pub struct RandomSourceError;
 
 /// Random bytes from the kernel.
-pub(crate) fn random<const N: usize>() -> Result<[u8; N], NoRandom> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], RandomSourceError> {
     let mut out = [0; N];
-    getrandom::fill(&mut out).map_err(|_| NoRandom)?;
+    getrandom::fill(&mut out).map_err(|_| RandomSourceError)?;
     Ok(out)
 }
 
@@ -141,16 +141,19 @@ mod tests {
     #[test]
     fn names_roles_and_clusters_have_one_spelling() {
         for good in ["a", "n-1.x_Y", "0", &"x".repeat(64)] {
-            assert_eq!(Name::parse(good).unwrap().as_str(), good);
+            assert_eq!(PeerName::parse(good).unwrap().as_str(), good);
         }
         for bad in ["", ".a", "-a", "a b", "a/b", "a\n", "é", "a\u{202e}", &"x".repeat(65)] {
-            assert_eq!(Name::parse(bad), Err(BadName), "{bad:?}");
+            assert_eq!(PeerName::parse(bad), Err(InvalidPeerName), "{bad:?}");
         }
-        for role in Role::ALL {
-            assert_eq!(Role::parse(role.text()), Some(role));
-            assert_eq!(Role::from_number(role as u8), Some(role));
+        for role in PeerRole::ALL {
+            assert_eq!(PeerRole::parse(role.as_str()), Some(role));
+            assert_eq!(PeerRole::from_number(role as u8), Some(role));
         }
-        assert_eq!((Role::parse("Node"), Role::from_number(0), Role::from_number(5)), (None, None, None));
+        assert_eq!(
+            (PeerRole::parse("Node"), PeerRole::from_number(0), PeerRole::from_number(5)),
+            (None, None, None)
+        );
         let cluster = ClusterId([7; 16]);
         assert_eq!(ClusterId::parse(&cluster.to_string()), Some(cluster));
         for bad in ["", "+7070707070707070707070707070707", &"A".repeat(32), &"0".repeat(33)] {

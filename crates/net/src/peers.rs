@@ -6,12 +6,12 @@
 //! ROLE NAME FINGERPRINT [not-after=TIME] [owner=NAME]
 //! ```
 
-use crate::fingerprint::Fingerprint;
-use crate::guarded::{GuardError, Guarded, Secrecy, Stamp};
+use crate::fingerprint::KeyFingerprint;
+use crate::guarded::{FileSecrecy, FileVersionStamp, GuardedFile, UntrustedFileError};
 use crate::instant::UnixSeconds;
-use crate::names::{ClusterId, Name, Role};
-use crate::text::{TextError, Word, Wrong, each_line, options, quoted};
-use dc_sys::files::shown;
+use crate::names::{ClusterId, PeerName, PeerRole};
+use crate::text::{ColumnError, ParsedWord, TextParseError, for_each_line, parse_options, quoted};
+use dc_sys::files::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,19 +23,19 @@ pub const PEERS_BYTES_MAX: u64 = 4 << 20;
 
 /// The owner of a key. Built from a line of the peers file, never from what the other side claims.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Peer {
-    pub fingerprint: Fingerprint,
-    pub role: Role,
+pub struct TrustedPeer {
+    pub fingerprint: KeyFingerprint,
+    pub role: PeerRole,
     /// The peer's name, unique within the role.
-    pub name: Name,
+    pub name: PeerName,
     /// When the key expires.
     pub not_after: Option<UnixSeconds>,
     /// The user that the key belongs to. A client's key acts for this user, whatever its name is, and a node with an
     /// owner runs only this user's jobs.
-    pub owner: Option<Name>,
+    pub owner: Option<PeerName>,
 }
 
-impl fmt::Display for Peer {
+impl fmt::Display for TrustedPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.role, self.name, self.fingerprint)?;
         if let Some(at) = self.not_after {
@@ -47,70 +47,70 @@ impl fmt::Display for Peer {
 
 /// Why a key is not accepted.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum Refused {
+pub enum KeyRejection {
     #[error("the key {0} is not trusted here: no line of the peers file has it")]
-    Unknown(Fingerprint),
+    Unknown(KeyFingerprint),
     /// The key is listed with another role than expected.
     #[error("{name} has the key of a {role}, and a {} is wanted here", wanted(.expected))]
     Role {
-        name: Name,
-        role: Role,
+        name: PeerName,
+        role: PeerRole,
         /// The roles that would be accepted.
-        expected: Vec<Role>,
+        expected: Vec<PeerRole>,
     },
     #[error("the key of {name} has expired at {at}: trust a new one, or change its line of the peers file")]
-    Expired { name: Name, at: UnixSeconds },
+    Expired { name: PeerName, at: UnixSeconds },
     /// The key is this process's own: the other side shares it, or this side's messages were reflected.
     #[error("the other side has this side's own key {0}: each process needs one of its own")]
-    Own(Fingerprint),
+    OwnKey(KeyFingerprint),
     /// The other side has another key than expected.
     #[error("the other side has the key {found}, and {expected} was expected")]
-    Pinned { found: Fingerprint, expected: Fingerprint },
+    Pinned { found: KeyFingerprint, expected: KeyFingerprint },
     /// The key is not an Ed25519 key as encoded by RFC 8410.
     #[error("the other side's key is not of the kind used here (Ed25519)")]
-    Kind,
+    UnsupportedKeyType,
 }
 
-fn wanted(roles: &[Role]) -> String {
-    roles.iter().map(|role| role.text()).collect::<Vec<_>>().join(" or ")
+fn wanted(roles: &[PeerRole]) -> String {
+    roles.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(" or ")
 }
 
 /// Why a peers file cannot be used or changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum PeersError {
+pub enum PeersFileError {
     /// The file is not trustworthy, or cannot be read or written.
     #[error(transparent)]
-    Guard(#[from] GuardError),
+    Guard(#[from] UntrustedFileError),
     #[error(transparent)]
-    Text(#[from] TextError),
-    #[error("there is no peers file {}: make one (dcsched init does)", shown(.0))]
+    Text(#[from] TextParseError),
+    #[error("there is no peers file {}: make one (dcsched init does)", escaped(.0))]
     Missing(PathBuf),
     /// Another line has the same key.
     #[error("the key {fingerprint} is trusted already, as {role} {name}: a key has one line")]
-    KeyTaken { fingerprint: Fingerprint, role: Role, name: Name },
+    KeyTaken { fingerprint: KeyFingerprint, role: PeerRole, name: PeerName },
     /// Another line has the same name.
     #[error(
         "{role} {name} is trusted already, with the key {fingerprint}: remove that first, or choose another name"
     )]
     NameTaken {
-        role: Role,
-        name: Name,
+        role: PeerRole,
+        name: PeerName,
         /// The key that has the name.
-        fingerprint: Fingerprint,
+        fingerprint: KeyFingerprint,
     },
     /// No line matches what was to be removed.
-    #[error("no line of {} has {what}", shown(.path))]
-    NotThere { path: PathBuf, what: String },
+    #[error("no line of {} has {what}", escaped(.path))]
+    NotFound { path: PathBuf, what: String },
 }
 
 /// The contents of a peers file at one moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Peers {
+pub struct TrustedPeers {
     pub(crate) cluster: ClusterId,
-    pub(crate) by_key: BTreeMap<Fingerprint, Peer>,
+    pub(crate) by_key: BTreeMap<KeyFingerprint, TrustedPeer>,
 }
 
-impl Peers {
+impl TrustedPeers {
     /// A cluster without trusted keys.
     #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
@@ -121,16 +121,16 @@ impl Peers {
     ///
     /// # Errors
     /// The first malformed line.
-    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, TextError> {
+    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, TextParseError> {
         let mut peers: Option<Self> = None;
         // Sets, so that the cost of a line does not grow with their number.
         let mut names = BTreeSet::new();
-        each_line(path, bytes, |_, words| {
+        for_each_line(path, bytes, |_, words| {
             let Some(first) = words.first() else { return Ok(()) };
             match &mut peers {
-                None => peers = Some(Self::new(cluster_line(first, words)?)),
+                None => peers = Some(Self::new(parse_cluster_line(first, words)?)),
                 Some(peers) => {
-                    let peer = peer_line(words)?;
+                    let peer = parse_peer_line(words)?;
                     let is_new = !peers.by_key.contains_key(&peer.fingerprint)
                         && names.insert((peer.role, peer.name.clone()));
                     if is_new {
@@ -139,14 +139,14 @@ impl Peers {
                     }
                     let column = |i: usize| words.get(i).map_or(1, |word| word.column);
                     peers.add(peer).map_err(|error| match error {
-                        error @ PeersError::NameTaken { .. } => (column(1), error.to_string()),
+                        error @ PeersFileError::NameTaken { .. } => (column(1), error.to_string()),
                         error => (column(2), error.to_string()),
                     })?;
                 }
             }
             Ok(())
         })?;
-        let empty = || TextError {
+        let empty = || TextParseError {
             path: path.to_owned(),
             line: 1,
             column: 1,
@@ -161,19 +161,19 @@ impl Peers {
     }
 
     /// All peers, by fingerprint.
-    pub fn iter(&self) -> impl Iterator<Item = &Peer> {
+    pub fn iter(&self) -> impl Iterator<Item = &TrustedPeer> {
         self.by_key.values()
     }
 
     /// The peer with this key, expired or not. To decide on access use [`TrustedPeers::check`].
     #[must_use]
-    pub fn get(&self, fingerprint: Fingerprint) -> Option<&Peer> {
+    pub fn get(&self, fingerprint: KeyFingerprint) -> Option<&TrustedPeer> {
         self.by_key.get(&fingerprint)
     }
 
     /// The peer with this name in this role.
     #[must_use]
-    pub fn named(&self, role: Role, name: &Name) -> Option<&Peer> {
+    pub fn find_by_name(&self, role: PeerRole, name: &PeerName) -> Option<&TrustedPeer> {
         self.iter().find(|peer| peer.role == role && peer.name == *name)
     }
 
@@ -181,36 +181,36 @@ impl Peers {
     /// other code decides this.
     pub fn check(
         &self,
-        fingerprint: Fingerprint,
-        expected: &[Role],
+        fingerprint: KeyFingerprint,
+        expected: &[PeerRole],
         now: UnixSeconds,
-    ) -> Result<&Peer, Refused> {
-        let peer = self.by_key.get(&fingerprint).ok_or(Refused::Unknown(fingerprint))?;
+    ) -> Result<&TrustedPeer, KeyRejection> {
+        let peer = self.by_key.get(&fingerprint).ok_or(KeyRejection::Unknown(fingerprint))?;
         if let Some(at) = peer.not_after.filter(|at| now >= *at) {
-            return Err(Refused::Expired { name: peer.name.clone(), at });
+            return Err(KeyRejection::Expired { name: peer.name.clone(), at });
         }
         if !expected.contains(&peer.role) {
             let (name, expected) = (peer.name.clone(), expected.to_vec());
-            return Err(Refused::Role { name, role: peer.role, expected });
+            return Err(KeyRejection::Role { name, role: peer.role, expected });
         }
         Ok(peer)
     }
 
-    pub fn add(&mut self, peer: Peer) -> Result<(), PeersError> {
+    pub fn add(&mut self, peer: TrustedPeer) -> Result<(), PeersFileError> {
         if let Some(old) = self.get(peer.fingerprint) {
             let (role, name) = (old.role, old.name.clone());
-            return Err(PeersError::KeyTaken { fingerprint: peer.fingerprint, role, name });
+            return Err(PeersFileError::KeyTaken { fingerprint: peer.fingerprint, role, name });
         }
-        if let Some(old) = self.named(peer.role, &peer.name) {
+        if let Some(old) = self.find_by_name(peer.role, &peer.name) {
             let fingerprint = old.fingerprint;
-            return Err(PeersError::NameTaken { role: peer.role, name: peer.name, fingerprint });
+            return Err(PeersFileError::NameTaken { role: peer.role, name: peer.name, fingerprint });
         }
         self.by_key.insert(peer.fingerprint, peer);
         Ok(())
     }
 }
 
-fn cluster_line(first: &Word<'_>, words: &[Word<'_>]) -> Result<ClusterId, Wrong> {
+fn parse_cluster_line(first: &ParsedWord<'_>, words: &[ParsedWord<'_>]) -> Result<ClusterId, ColumnError> {
     let wrong = || (first.column, "the first line must be `cluster` and 32 hexadecimal digits".to_owned());
     let [_, id] = words else { return Err(wrong()) };
     if first.text != "cluster" {
@@ -219,24 +219,24 @@ fn cluster_line(first: &Word<'_>, words: &[Word<'_>]) -> Result<ClusterId, Wrong
     ClusterId::parse(id.text).ok_or((id.column, format!("{} is not 32 hexadecimal digits", quoted(id.text))))
 }
 
-pub(crate) fn peer_line(words: &[Word<'_>]) -> Result<Peer, Wrong> {
+pub(crate) fn parse_peer_line(words: &[ParsedWord<'_>]) -> Result<TrustedPeer, ColumnError> {
     let [role, name, key, rest @ ..] = words else {
         let column = words.last().map_or(1, |word| word.column + word.text.len());
         return Err((column, "a line is a role, a name and a fingerprint".to_owned()));
     };
-    let [not_after, owner] = options(rest, ["not-after", "owner"])?;
+    let [not_after, owner] = parse_options(rest, ["not-after", "owner"])?;
     let unknown = || format!("{} is not a role: scheduler, node, client or submit", quoted(role.text));
-    let at = |word: Word<'_>| {
+    let at = |word: ParsedWord<'_>| {
         let wrong = || format!("{} is not a time such as 2027-01-31T12:00:00Z", quoted(word.text));
         UnixSeconds::parse(word.text).ok_or_else(|| (word.column, wrong()))
     };
-    let name_of = |word: Word<'_>| {
-        Name::parse(word.text).map_err(|error| (word.column, format!("{} is {error}", quoted(word.text))))
+    let name_of = |word: ParsedWord<'_>| {
+        PeerName::parse(word.text).map_err(|error| (word.column, format!("{} is {error}", quoted(word.text))))
     };
-    Ok(Peer {
-        role: Role::parse(role.text).ok_or_else(|| (role.column, unknown()))?,
+    Ok(TrustedPeer {
+        role: PeerRole::parse(role.text).ok_or_else(|| (role.column, unknown()))?,
         name: name_of(*name)?,
-        fingerprint: Fingerprint::parse(key.text)
+        fingerprint: KeyFingerprint::parse(key.text)
             .map_err(|error| (key.column, format!("{} is {error}", quoted(key.text))))?,
         not_after: not_after.map(at).transpose()?,
         owner: owner.map(name_of).transpose()?,
@@ -247,9 +247,9 @@ pub(crate) fn peer_line(words: &[Word<'_>]) -> Result<Peer, Wrong> {
 /// kept.
 #[derive(Debug)]
 pub struct PeersFile {
-    file: Guarded,
-    stamp: Option<Stamp>,
-    peers: Arc<Peers>,
+    file: GuardedFile,
+    stamp: Option<FileVersionStamp>,
+    peers: Arc<TrustedPeers>,
 }
 
 impl PeersFile {
@@ -257,8 +257,8 @@ impl PeersFile {
     ///
     /// # Errors
     /// When the file exists already, or cannot be created.
-    pub fn create(path: &Path, cluster: ClusterId) -> Result<Self, PeersError> {
-        let file = Guarded::at(path)?;
+    pub fn create(path: &Path, cluster: ClusterId) -> Result<Self, PeersFileError> {
+        let file = GuardedFile::open_parent(path)?;
         file.create(0o644, format!("cluster {cluster}\n").as_bytes())?;
         Self::open(path)
     }
@@ -267,8 +267,8 @@ impl PeersFile {
     ///
     /// # Errors
     /// When it is missing or not trustworthy, or a line is malformed.
-    pub fn open(path: &Path) -> Result<Self, PeersError> {
-        let file = Guarded::at(path)?;
+    pub fn open(path: &Path) -> Result<Self, PeersFileError> {
+        let file = GuardedFile::open_parent(path)?;
         // Taken before reading, so that a change in between causes another reload and is never missed.
         let stamp = file.stamp()?;
         let (_, peers) = load(&file)?;
@@ -277,13 +277,13 @@ impl PeersFile {
 
     /// The contents as last read; cheap to clone, for the sessions to hold.
     #[must_use]
-    pub fn peers(&self) -> Arc<Peers> {
+    pub fn peers(&self) -> Arc<TrustedPeers> {
         Arc::clone(&self.peers)
     }
 
     /// Reads the file again if it was replaced, and returns whether its contents have changed. If so, recheck the open
     /// sessions (`LinkSession::recheck`). After an error the old contents stay in force.
-    pub fn maybe_reload(&mut self) -> Result<bool, PeersError> {
+    pub fn reload_if_changed(&mut self) -> Result<bool, PeersFileError> {
         let stamp = self.file.stamp()?;
         if stamp.is_some() && stamp == self.stamp {
             return Ok(false);
@@ -299,7 +299,7 @@ impl PeersFile {
     ///
     /// # Errors
     /// When its key or name is taken, or the file cannot be read or replaced.
-    pub fn try_add(&mut self, peer: Peer) -> Result<(), PeersError> {
+    pub fn try_add(&mut self, peer: TrustedPeer) -> Result<(), PeersFileError> {
         self.edit(|text, peers, _| {
             let line = format!("{peer}\n");
             peers.add(peer)?;
@@ -312,10 +312,10 @@ impl PeersFile {
     ///
     /// # Errors
     /// When there is no such line, or the file cannot be read or replaced.
-    pub fn try_remove(&mut self, fingerprint: Fingerprint) -> Result<Peer, PeersError> {
+    pub fn try_remove(&mut self, fingerprint: KeyFingerprint) -> Result<TrustedPeer, PeersFileError> {
         self.edit(|text, peers, path| {
             let missing =
-                || PeersError::NotThere { path: path.to_owned(), what: format!("the key {fingerprint}") };
+                || PeersFileError::NotFound { path: path.to_owned(), what: format!("the key {fingerprint}") };
             let peer = peers.by_key.remove(&fingerprint).ok_or_else(missing)?;
             let key = fingerprint.to_string();
             let has = |line: &str| {
@@ -328,23 +328,27 @@ impl PeersFile {
 
     fn edit<T>(
         &mut self,
-        change: impl FnOnce(&mut String, &mut Peers, &Path) -> Result<T, PeersError>,
-    ) -> Result<T, PeersError> {
+        change: impl FnOnce(&mut String, &mut TrustedPeers, &Path) -> Result<T, PeersFileError>,
+    ) -> Result<T, PeersFileError> {
         let _lock = self.file.lock()?;
         // Another process may have changed the file since it was last read.
         let (mut text, mut peers) = load(&self.file)?;
         let out = change(&mut text, &mut peers, &self.file.path())?;
         if text.len() as u64 > PEERS_BYTES_MAX {
-            let reason =
-                dc_sys::files::Reason::TooLarge { bytes: text.len() as u64, bytes_max: PEERS_BYTES_MAX };
-            let (op, path) = (dc_sys::files::Op::Write, self.file.path());
-            return Err(GuardError::File(dc_sys::files::FileError { op, path, reason }).into());
+            let reason = dc_sys::files::FileErrorCause::TooLarge {
+                bytes: text.len() as u64,
+                bytes_max: PEERS_BYTES_MAX,
+            };
+            let (op, path) = (dc_sys::files::FileOp::Write, self.file.path());
+            return Err(UntrustedFileError::File(dc_sys::files::FileError { op, path, reason }).into());
         }
         // The new text must parse to exactly the intended peers.
-        if Peers::parse(&self.file.path(), text.as_bytes())? != peers {
-            let what =
-                format!("the change in a form that can be edited: edit {} by hand", shown(&self.file.path()));
-            return Err(PeersError::NotThere { path: self.file.path(), what });
+        if TrustedPeers::parse(&self.file.path(), text.as_bytes())? != peers {
+            let what = format!(
+                "the change in a form that can be edited: edit {} by hand",
+                escaped(&self.file.path())
+            );
+            return Err(PeersFileError::NotFound { path: self.file.path(), what });
         }
         self.file.replace(0o644, text.as_bytes())?;
         self.stamp = self.file.stamp()?;
@@ -353,11 +357,12 @@ impl PeersFile {
     }
 }
 
-fn load(file: &Guarded) -> Result<(String, Peers), PeersError> {
+fn load(file: &GuardedFile) -> Result<(String, TrustedPeers), PeersFileError> {
     let path = file.path();
-    let bytes =
-        file.read(Secrecy::Public, PEERS_BYTES_MAX)?.ok_or_else(|| PeersError::Missing(path.clone()))?;
-    let peers = Peers::parse(&path, &bytes)?;
+    let bytes = file
+        .read(FileSecrecy::Public, PEERS_BYTES_MAX)?
+        .ok_or_else(|| PeersFileError::Missing(path.clone()))?;
+    let peers = TrustedPeers::parse(&path, &bytes)?;
     // The parser has accepted it, so it is valid text.
     Ok((String::from_utf8_lossy(&bytes).into_owned(), peers))
 }

@@ -1,28 +1,28 @@
 //! The peers file or the file of tokens as text, for copying it between the schedulers of a fail-over.
 
-use crate::guarded::{GuardError, Guarded, Secrecy, Stamp};
-use crate::peers::{PEERS_BYTES_MAX, Peers};
+use crate::guarded::{FileSecrecy, FileVersionStamp, GuardedFile, UntrustedFileError};
+use crate::peers::{PEERS_BYTES_MAX, TrustedPeers};
 use std::path::Path;
 
 #[derive(Debug)]
-pub struct SharedFile {
-    file: Guarded,
-    secrecy: Secrecy,
+pub struct ReplicatedTextFile {
+    file: GuardedFile,
+    secrecy: FileSecrecy,
     /// The version that was read last.
-    stamp: Option<Option<Stamp>>,
+    stamp: Option<Option<FileVersionStamp>>,
 }
 
-impl SharedFile {
-    pub fn peers(path: &Path) -> Result<Self, GuardError> {
-        Ok(Self { file: Guarded::at(path)?, secrecy: Secrecy::Public, stamp: None })
+impl ReplicatedTextFile {
+    pub fn peers(path: &Path) -> Result<Self, UntrustedFileError> {
+        Ok(Self { file: GuardedFile::open_parent(path)?, secrecy: FileSecrecy::Public, stamp: None })
     }
 
-    pub fn tokens(path: &Path) -> Result<Self, GuardError> {
-        Ok(Self { file: Guarded::at(path)?, secrecy: Secrecy::Secret, stamp: None })
+    pub fn tokens(path: &Path) -> Result<Self, UntrustedFileError> {
+        Ok(Self { file: GuardedFile::open_parent(path)?, secrecy: FileSecrecy::Secret, stamp: None })
     }
 
     /// Reads the text, which is empty if the file is missing.
-    fn read(&self) -> Result<String, GuardError> {
+    fn read(&self) -> Result<String, UntrustedFileError> {
         let bytes = self.file.read(self.secrecy, PEERS_BYTES_MAX)?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
@@ -33,16 +33,16 @@ impl SharedFile {
         let stamp = self.file.stamp().ok().filter(|stamp| Some(*stamp) != self.stamp)?;
         let text = self.read().ok()?;
         self.stamp = Some(stamp);
-        let is_valid =
-            self.secrecy == Secrecy::Secret || Peers::parse(&self.file.path(), text.as_bytes()).is_ok();
+        let is_valid = self.secrecy == FileSecrecy::Secret
+            || TrustedPeers::parse(&self.file.path(), text.as_bytes()).is_ok();
         is_valid.then_some(text)
     }
 
     /// Replaces the text durably. An empty one removes the file.
-    pub fn edit(&self, change: impl FnOnce(&str) -> String) -> Result<(), GuardError> {
+    pub fn edit(&self, change: impl FnOnce(&str) -> String) -> Result<(), UntrustedFileError> {
         let _lock = self.file.lock()?;
         let old = self.read()?;
-        let mode = if self.secrecy == Secrecy::Secret { 0o600 } else { 0o644 };
+        let mode = if self.secrecy == FileSecrecy::Secret { 0o600 } else { 0o644 };
         match change(&old) {
             new if new == old => Ok(()),
             new if new.is_empty() => self.file.remove(),

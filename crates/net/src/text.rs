@@ -1,13 +1,13 @@
 //! Text files that people may edit: words separated by blanks, `#` comments, errors with line and column.
 
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::path::PathBuf;
 use thiserror::Error;
 
 /// A malformed line.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-#[error("{}:{line}:{column}: {what}", shown(.path))]
-pub struct TextError {
+#[error("{}:{line}:{column}: {what}", escaped(.path))]
+pub struct TextParseError {
     pub path: PathBuf,
     /// Line number, from 1.
     pub line: usize,
@@ -18,16 +18,16 @@ pub struct TextError {
 
 /// A word of a line, and its column.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Word<'a> {
+pub(crate) struct ParsedWord<'a> {
     pub(crate) text: &'a str,
     pub(crate) column: usize,
 }
 
 /// A column, and what is wrong there; the caller adds file and line.
-pub(crate) type Wrong = (usize, String);
+pub(crate) type ColumnError = (usize, String);
 
 /// The words of a line, without comments.
-pub(crate) fn words(line: &str) -> Vec<Word<'_>> {
+pub(crate) fn words(line: &str) -> Vec<ParsedWord<'_>> {
     if line.trim_start_matches(' ').starts_with('#') {
         return Vec::new();
     }
@@ -35,7 +35,7 @@ pub(crate) fn words(line: &str) -> Vec<Word<'_>> {
     let mut at = 0;
     for piece in line.split(' ') {
         if !piece.is_empty() {
-            out.push(Word { text: piece, column: at + 1 });
+            out.push(ParsedWord { text: piece, column: at + 1 });
         }
         at += piece.len() + 1;
     }
@@ -46,17 +46,17 @@ pub(crate) fn words(line: &str) -> Vec<Word<'_>> {
 pub(crate) fn quoted(text: &str) -> String {
     let cut: String = text.chars().take(80).collect();
     let more = if cut.len() < text.len() { "…" } else { "" };
-    format!("`{}{more}`", shown(&cut))
+    format!("`{}{more}`", escaped(&cut))
 }
 
 /// Calls `each` for each line that has words, with its number; checks that the file is valid text and its
 /// last line ends.
-pub(crate) fn each_line(
+pub(crate) fn for_each_line(
     path: &std::path::Path,
     bytes: &[u8],
-    mut each: impl FnMut(usize, &[Word<'_>]) -> Result<(), Wrong>,
-) -> Result<(), TextError> {
-    let wrong = |line, (column, what)| TextError { path: path.to_owned(), line, column, what };
+    mut each: impl FnMut(usize, &[ParsedWord<'_>]) -> Result<(), ColumnError>,
+) -> Result<(), TextParseError> {
+    let wrong = |line, (column, what)| TextParseError { path: path.to_owned(), line, column, what };
     let mut lines = bytes.split(|b| *b == b'\n');
     let mut number = 0;
     while let Some(line) = lines.next() {
@@ -77,16 +77,16 @@ pub(crate) fn each_line(
 }
 
 /// Parses the `key=value` words after the fixed ones: each key at most once, and in this order.
-pub(crate) fn options<'a, const N: usize>(
-    words: &[Word<'a>],
+pub(crate) fn parse_options<'a, const N: usize>(
+    words: &[ParsedWord<'a>],
     keys: [&str; N],
-) -> Result<[Option<Word<'a>>; N], Wrong> {
+) -> Result<[Option<ParsedWord<'a>>; N], ColumnError> {
     let mut out = [None; N];
     let mut next = 0;
     for word in words {
         let known = word.text.split_once('=').and_then(|(key, value)| {
             let i = keys.iter().position(|known| *known == key)?;
-            Some((i, Word { text: value, column: word.column + key.len() + 1 }))
+            Some((i, ParsedWord { text: value, column: word.column + key.len() + 1 }))
         });
         let Some((i, value)) = known else {
             return Err((

@@ -1,11 +1,11 @@
 //! Mutual TLS 1.3 with pinned raw public keys (RFC 7250): without certificates, authorities, host names, or
 //! dates set by the other side. The peers file alone decides what a key may do.
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::KeyFingerprint;
 use crate::instant::UnixSeconds;
 use crate::keys::{KeyPair, is_ed25519_spki};
-use crate::names::{Name, Role};
-use crate::peers::{Peer, Peers, Refused};
+use crate::names::{PeerName, PeerRole};
+use crate::peers::{KeyRejection, TrustedPeer, TrustedPeers};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{
@@ -28,72 +28,83 @@ use std::sync::{Arc, OnceLock};
 pub(crate) const ALPN: &[u8] = b"dc-link/1";
 
 /// A server name that the TLS library requires; never sent or checked.
-const NO_NAME: &str = "dc.invalid";
+const DUMMY_SERVER_NAME: &str = "dc.invalid";
 
 /// Which keys a side accepts.
 #[derive(Clone, Debug)]
-pub struct Admission {
-    keys: Keys,
-    joiners: bool,
+pub struct KeyAdmission {
+    keys: AdmittedKeys,
+    allows_joiners: bool,
 }
 
 #[derive(Clone, Debug)]
-enum Keys {
+enum AdmittedKeys {
     /// Keys of the peers file that have one of these roles.
-    Of(Arc<Peers>, Vec<Role>),
+    Listed(Arc<TrustedPeers>, Vec<PeerRole>),
     /// Only this key, whose owner a trusted source has named.
-    Only(Role, Fingerprint),
+    Only(PeerRole, KeyFingerprint),
     /// Any key, treated as one of this role.
-    Any(Role),
+    Any(PeerRole),
 }
 
-impl Admission {
+impl KeyAdmission {
     /// Keys of the peers file that have one of these roles.
     #[must_use]
-    pub fn of(peers: Arc<Peers>, roles: &[Role]) -> Self {
-        Self { keys: Keys::Of(peers, roles.to_vec()), joiners: false }
+    pub fn from_peers(peers: Arc<TrustedPeers>, roles: &[PeerRole]) -> Self {
+        Self { keys: AdmittedKeys::Listed(peers, roles.to_vec()), allows_joiners: false }
     }
 
     /// Only this key, as one of this role, whatever the peers file says: for a peer whose key was given by
     /// the scheduler or a join token.
     #[must_use]
-    pub fn only(role: Role, fingerprint: Fingerprint) -> Self {
-        Self { keys: Keys::Only(role, fingerprint), joiners: false }
+    pub fn only(role: PeerRole, fingerprint: KeyFingerprint) -> Self {
+        Self { keys: AdmittedKeys::Only(role, fingerprint), allows_joiners: false }
     }
 
     /// Any key, as one of this role: for connecting to a relay, which needs no trust.
     #[must_use]
-    pub fn any(role: Role) -> Self {
-        Self { keys: Keys::Any(role), joiners: false }
+    pub fn any(role: PeerRole) -> Self {
+        Self { keys: AdmittedKeys::Any(role), allows_joiners: false }
     }
 
     /// Also accepts unknown keys, as [`crate::FrameSender::Joiner`], who may only send a join request. A key that is
     /// listed but expired, or has another role, stays refused.
     #[must_use]
     pub fn or_joiners(mut self, joiners: bool) -> Self {
-        self.joiners = joiners;
+        self.allows_joiners = joiners;
         self
     }
 
     /// Decides on a key. The only input from the other side is the key that it proves.
-    fn decide(&self, own: Fingerprint, found: Fingerprint, now: UnixSeconds) -> Result<Proved, Refused> {
+    fn decide(
+        &self,
+        own: KeyFingerprint,
+        found: KeyFingerprint,
+        now: UnixSeconds,
+    ) -> Result<AuthenticatedKey, KeyRejection> {
         if found == own {
-            return Err(Refused::Own(own));
+            return Err(KeyRejection::OwnKey(own));
         }
         let (peers, roles) = match &self.keys {
-            Keys::Of(peers, roles) => (peers, roles),
-            Keys::Only(_, expected) if *expected != found => {
-                return Err(Refused::Pinned { found, expected: *expected });
+            AdmittedKeys::Listed(peers, roles) => (peers, roles),
+            AdmittedKeys::Only(_, expected) if *expected != found => {
+                return Err(KeyRejection::Pinned { found, expected: *expected });
             }
-            Keys::Only(role, _) | Keys::Any(role) => {
-                let name = Name::parse(role.text()).map_err(|_| Refused::Unknown(found))?;
+            AdmittedKeys::Only(role, _) | AdmittedKeys::Any(role) => {
+                let name = PeerName::parse(role.as_str()).map_err(|_| KeyRejection::Unknown(found))?;
                 let (fingerprint, role) = (found, *role);
-                return Ok(Proved::Peer(Peer { fingerprint, role, name, not_after: None, owner: None }));
+                return Ok(AuthenticatedKey::Peer(TrustedPeer {
+                    fingerprint,
+                    role,
+                    name,
+                    not_after: None,
+                    owner: None,
+                }));
             }
         };
         match peers.check(found, roles, now) {
-            Ok(peer) => Ok(Proved::Peer(peer.clone())),
-            Err(Refused::Unknown(_)) if self.joiners => Ok(Proved::Joiner(found)),
+            Ok(peer) => Ok(AuthenticatedKey::Peer(peer.clone())),
+            Err(KeyRejection::Unknown(_)) if self.allows_joiners => Ok(AuthenticatedKey::Joiner(found)),
             Err(refused) => Err(refused),
         }
     }
@@ -102,23 +113,23 @@ impl Admission {
 /// The owner of a key. Valid only once the handshake has ended, which proves that the other side has the
 /// secret half.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Proved {
-    Peer(Peer),
-    Joiner(Fingerprint),
+pub(crate) enum AuthenticatedKey {
+    Peer(TrustedPeer),
+    Joiner(KeyFingerprint),
 }
 
 /// The verifier's decision on one connection.
-pub(crate) type Verdict = Arc<OnceLock<Result<Proved, Refused>>>;
+pub(crate) type SharedKeyVerdict = Arc<OnceLock<Result<AuthenticatedKey, KeyRejection>>>;
 
 /// This process's TLS configuration: its key, ready for any number of connections.
 #[derive(Clone, Debug)]
-pub struct Endpoint {
+pub struct TlsEndpoint {
     key: Arc<CertifiedKey>,
     provider: Arc<CryptoProvider>,
-    fingerprint: Fingerprint,
+    fingerprint: KeyFingerprint,
 }
 
-impl Endpoint {
+impl TlsEndpoint {
     /// Builds the TLS configuration for this key pair.
     ///
     /// # Errors
@@ -133,15 +144,15 @@ impl Endpoint {
     }
 
     #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub fn fingerprint(&self) -> KeyFingerprint {
         self.fingerprint
     }
 
     pub(crate) fn accept(
         &self,
-        admission: Admission,
+        admission: KeyAdmission,
         now: UnixSeconds,
-    ) -> Result<(ServerConnection, Verdict), Error> {
+    ) -> Result<(ServerConnection, SharedKeyVerdict), Error> {
         let verifier = Arc::new(self.verifier(admission, now));
         let verdict = Arc::clone(&verifier.verdict);
         let resolver = AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&self.key));
@@ -158,9 +169,9 @@ impl Endpoint {
 
     pub(crate) fn dial(
         &self,
-        admission: Admission,
+        admission: KeyAdmission,
         now: UnixSeconds,
-    ) -> Result<(ClientConnection, Verdict), Error> {
+    ) -> Result<(ClientConnection, SharedKeyVerdict), Error> {
         let verifier = Arc::new(self.verifier(admission, now));
         let verdict = Arc::clone(&verifier.verdict);
         let resolver = AlwaysResolvesClientRawPublicKeys::new(Arc::clone(&self.key));
@@ -173,37 +184,38 @@ impl Endpoint {
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         config.enable_sni = false;
-        let name = ServerName::try_from(NO_NAME).map_err(|_| Error::General("server name".to_owned()))?;
+        let name =
+            ServerName::try_from(DUMMY_SERVER_NAME).map_err(|_| Error::General("server name".to_owned()))?;
         Ok((ClientConnection::new(Arc::new(config), name)?, verdict))
     }
 
-    fn verifier(&self, admission: Admission, now: UnixSeconds) -> Verifier {
-        Verifier {
+    fn verifier(&self, admission: KeyAdmission, now: UnixSeconds) -> PinnedKeyVerifier {
+        PinnedKeyVerifier {
             admission,
             now,
             own: self.fingerprint,
             algorithms: self.provider.signature_verification_algorithms,
-            verdict: Verdict::default(),
+            verdict: SharedKeyVerdict::default(),
         }
     }
 }
 
 /// Verifies the other side of one connection.
 #[derive(Debug)]
-struct Verifier {
-    admission: Admission,
+struct PinnedKeyVerifier {
+    admission: KeyAdmission,
     now: UnixSeconds,
-    own: Fingerprint,
+    own: KeyFingerprint,
     algorithms: WebPkiSupportedAlgorithms,
-    verdict: Verdict,
+    verdict: SharedKeyVerdict,
 }
 
-impl Verifier {
+impl PinnedKeyVerifier {
     fn verify(&self, key: &CertificateDer<'_>, more: &[CertificateDer<'_>]) -> Result<(), Error> {
         let found = if more.is_empty() && is_ed25519_spki(key) {
-            self.admission.decide(self.own, Fingerprint::of_spki(key), self.now)
+            self.admission.decide(self.own, KeyFingerprint::from_spki(key), self.now)
         } else {
-            Err(Refused::Kind)
+            Err(KeyRejection::UnsupportedKeyType)
         };
         let result = found.as_ref().map(|_| ()).map_err(|refused| {
             Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(refused.clone()))))
@@ -216,7 +228,7 @@ impl Verifier {
         result
     }
 
-    fn signature(
+    fn verify_signature(
         &self,
         message: &[u8],
         key: &CertificateDer<'_>,
@@ -249,7 +261,7 @@ macro_rules! raw_keys_alone {
             key: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            self.signature(message, key, signed)
+            self.verify_signature(message, key, signed)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -262,7 +274,7 @@ macro_rules! raw_keys_alone {
     };
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for PinnedKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -279,7 +291,7 @@ impl ClientCertVerifier for Verifier {
     raw_keys_alone!();
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         key: &CertificateDer<'_>,

@@ -2,14 +2,14 @@
 //! over a bounded number of connections. A transfer that was cut off resumes on the next connection. If a
 //! node is unreachable or no longer has a result, that result is lost but the others are still fetched.
 
-use crate::client::NodeAt;
-use crate::dial::{DialError, dial};
-use crate::line::{Line, LineError};
-use dc_model::cluster::data::{FromData, RESULTS_MAX, ToData, WantedResult};
+use crate::client::NodeDialTarget;
+use crate::dial::{NodeDialError, dial};
+use crate::line::{BlockingConn, BlockingConnError};
+use dc_model::cluster::data::{DataReply, DataRequest, RESULTS_MAX, ResultRequest};
 use dc_model::codec::DecodeError;
-use dc_model::shown::plain;
+use dc_model::shown::escape_controls;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::result::{Dtype, Layout, ResultError, Results, Writer};
+use dc_spool::result::{Dtype, Layout, ResultStore, ResultWriteError, ResultWriter};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Mutex, PoisonError};
@@ -21,12 +21,12 @@ pub const CONNECTIONS_MAX: usize = 16;
 /// Amount of results requested at once, in bytes: enough to hide a round trip, little enough to repeat.
 const BATCH_BYTES: u64 = 64 << 20;
 /// First and longest delay before a node is dialled again.
-const AGAIN: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
-const ANSWER_NS: u64 = 60_000_000_000;
-const UP_NS: u64 = 10_000_000_000;
+const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
+const REPLY_TIMEOUT_NS: u64 = 60_000_000_000;
+const HANDSHAKE_TIMEOUT_NS: u64 = 10_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Wanted {
+pub struct ResultToFetch {
     /// The number of the node that has the result.
     pub node: u32,
     pub subtask: SubtaskId,
@@ -36,7 +36,7 @@ pub struct Wanted {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Outcome {
+pub enum ResultFetchOutcome {
     /// The result is in the job's directory and matches the journal.
     Fetched,
     /// The result cannot be fetched: the node is unreachable or no longer has it. The text is for people.
@@ -44,42 +44,42 @@ pub enum Outcome {
 }
 
 #[derive(Debug, Error)]
-pub enum FetchError {
+pub enum ResultFetchError {
     #[error(transparent)]
-    Write(#[from] ResultError),
+    Write(#[from] ResultWriteError),
     #[error("cannot start a thread to fetch results: {0}")]
     Thread(std::io::Error),
 }
 
 /// How long to retry a node without progress before its results are lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Patience(pub Duration);
+pub struct FetchRetryTimeout(pub Duration);
 
-impl Default for Patience {
+impl Default for FetchRetryTimeout {
     fn default() -> Self {
         Self(Duration::from_secs(30))
     }
 }
 
-type Answer = (Wanted, Result<Outcome, ResultError>);
+type ResultFetchReport = (ResultToFetch, Result<ResultFetchOutcome, ResultWriteError>);
 
 /// Fetches all `wanted` results into `into` and reports each outcome, in any order. Existing files with the
 /// right length and checksum are not fetched again.
 pub fn fetch_results(
     job: JobUuid,
-    wanted: &[Wanted],
-    nodes: &BTreeMap<u32, NodeAt>,
-    into: &Results,
-    patience: Patience,
-    mut on_outcome: impl FnMut(Wanted, Outcome),
-) -> Result<(), FetchError> {
-    let mut by_node: BTreeMap<u32, VecDeque<Wanted>> = BTreeMap::new();
+    wanted: &[ResultToFetch],
+    nodes: &BTreeMap<u32, NodeDialTarget>,
+    into: &ResultStore,
+    timeout: FetchRetryTimeout,
+    mut on_outcome: impl FnMut(ResultToFetch, ResultFetchOutcome),
+) -> Result<(), ResultFetchError> {
+    let mut by_node: BTreeMap<u32, VecDeque<ResultToFetch>> = BTreeMap::new();
     for one in wanted {
         by_node.entry(one.node).or_default().push_back(*one);
     }
     let threads = by_node.len().min(CONNECTIONS_MAX);
     let queue = Mutex::new(by_node.into_iter().collect::<VecDeque<_>>());
-    let (answers, come) = channel::<Answer>();
+    let (answers, come) = channel::<ResultFetchReport>();
     let mut failed = None;
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -90,12 +90,19 @@ pub fn fetch_results(
                         let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
                         queue.pop_front()
                     } {
-                        OfNode { job, node: nodes.get(&node), wanted, into, patience, answers: &answers }
-                            .fetch();
+                        NodeResultFetcher {
+                            job,
+                            node: nodes.get(&node),
+                            wanted,
+                            into,
+                            timeout,
+                            answers: &answers,
+                        }
+                        .fetch();
                     }
                 });
             if let Err(error) = spawned {
-                failed = Some(FetchError::Thread(error));
+                failed = Some(ResultFetchError::Thread(error));
                 break;
             }
         }
@@ -114,112 +121,114 @@ pub fn fetch_results(
     failed.map_or(Ok(()), Err)
 }
 
-struct OfNode<'a> {
+struct NodeResultFetcher<'a> {
     job: JobUuid,
-    node: Option<&'a NodeAt>,
-    wanted: VecDeque<Wanted>,
-    into: &'a Results,
-    patience: Patience,
-    answers: &'a Sender<Answer>,
+    node: Option<&'a NodeDialTarget>,
+    wanted: VecDeque<ResultToFetch>,
+    into: &'a ResultStore,
+    timeout: FetchRetryTimeout,
+    answers: &'a Sender<ResultFetchReport>,
 }
 
 /// Why fetching over a connection stopped.
-enum Broken {
-    Line(LineError),
+enum FetchInterruption {
+    Connection(BlockingConnError),
     /// A local error: ends the whole fetch.
-    Own(Wanted, ResultError),
+    Local(ResultToFetch, ResultWriteError),
 }
 
-impl From<LineError> for Broken {
-    fn from(error: LineError) -> Self {
-        Self::Line(error)
+impl From<BlockingConnError> for FetchInterruption {
+    fn from(error: BlockingConnError) -> Self {
+        Self::Connection(error)
     }
 }
 
-impl From<DecodeError> for Broken {
+impl From<DecodeError> for FetchInterruption {
     fn from(error: DecodeError) -> Self {
-        Self::Line(error.into())
+        Self::Connection(error.into())
     }
 }
 
-impl OfNode<'_> {
+impl NodeResultFetcher<'_> {
     fn fetch(mut self) {
-        self.drop_present();
-        let Some(node) = self.node else { return self.lose("that node's address is unknown") };
-        let (mut since, mut pause) = (Instant::now(), AGAIN[0]);
+        self.skip_present_results();
+        let Some(node) = self.node else { return self.report_all_lost("that node's address is unknown") };
+        let (mut since, mut pause) = (Instant::now(), RETRY_DELAYS[0]);
         // The partial data of the first wanted result, kept over lost connections.
-        let mut begun: Option<Writer> = None;
-        let mut again: BTreeMap<(SubtaskId, Attempt), u32> = BTreeMap::new();
+        let mut partial: Option<ResultWriter> = None;
+        let mut attempts_by_result: BTreeMap<(SubtaskId, Attempt), u32> = BTreeMap::new();
         while !self.wanted.is_empty() {
-            let before = (self.wanted.len(), begun.as_ref().map_or(0, |writer| writer.meta().len));
-            let broken = match self.session(node, &mut begun, &mut again) {
+            let before = (self.wanted.len(), partial.as_ref().map_or(0, |writer| writer.meta().len));
+            let broken = match self.fetch_over_connection(node, &mut partial, &mut attempts_by_result) {
                 Ok(()) => continue,
-                Err(Broken::Own(one, error)) => return drop(self.answers.send((one, Err(error)))),
-                Err(Broken::Line(error)) => error.to_string(),
+                Err(FetchInterruption::Local(one, error)) => {
+                    return drop(self.answers.send((one, Err(error))));
+                }
+                Err(FetchInterruption::Connection(error)) => error.to_string(),
             };
-            if before != (self.wanted.len(), begun.as_ref().map_or(0, |writer| writer.meta().len)) {
-                (since, pause) = (Instant::now(), AGAIN[0]);
+            if before != (self.wanted.len(), partial.as_ref().map_or(0, |writer| writer.meta().len)) {
+                (since, pause) = (Instant::now(), RETRY_DELAYS[0]);
             }
-            if since.elapsed() + pause > self.patience.0 {
-                return self.lose(&broken);
+            if since.elapsed() + pause > self.timeout.0 {
+                return self.report_all_lost(&broken);
             }
             std::thread::sleep(pause);
-            pause = (pause * 2).min(AGAIN[1]);
+            pause = (pause * 2).min(RETRY_DELAYS[1]);
         }
     }
 
-    fn tell(&mut self, outcome: Outcome) {
+    fn report_next(&mut self, outcome: ResultFetchOutcome) {
         if let Some(one) = self.wanted.pop_front() {
             // Fails only if the receiver has already stopped with an error.
             let _ = self.answers.send((one, Ok(outcome)));
         }
     }
 
-    fn lose(mut self, why: &str) {
+    fn report_all_lost(mut self, why: &str) {
         while !self.wanted.is_empty() {
-            self.tell(Outcome::Lost(why.to_owned()));
+            self.report_next(ResultFetchOutcome::Lost(why.to_owned()));
         }
     }
 
     /// Skips results that are already here.
-    fn drop_present(&mut self) {
+    fn skip_present_results(&mut self) {
         let (into, answers) = (self.into, self.answers);
         self.wanted.retain(|one| {
             let is_here = into
                 .reader(one.subtask, one.attempt)
                 .is_ok_and(|found| found.meta() == one.meta && found.verify().is_ok());
             if is_here {
-                let _ = answers.send((*one, Ok(Outcome::Fetched)));
+                let _ = answers.send((*one, Ok(ResultFetchOutcome::Fetched)));
             }
             !is_here
         });
     }
 
     /// Fetches over one connection until all is done or it fails.
-    fn session(
+    fn fetch_over_connection(
         &mut self,
-        node: &NodeAt,
-        begun: &mut Option<Writer>,
-        again: &mut BTreeMap<(SubtaskId, Attempt), u32>,
-    ) -> Result<(), Broken> {
+        node: &NodeDialTarget,
+        partial: &mut Option<ResultWriter>,
+        attempts_by_result: &mut BTreeMap<(SubtaskId, Attempt), u32>,
+    ) -> Result<(), FetchInterruption> {
         let mut conn = dial(node).map_err(|error| match error {
-            DialError::Link(error) => LineError::Link(error),
-            other => LineError::Ended(other.to_string()),
+            NodeDialError::Link(error) => BlockingConnError::Link(error),
+            other => BlockingConnError::Ended(other.to_string()),
         })?;
-        let mut line = Line::dialled(&mut conn, UP_NS)?;
+        let mut line = BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS)?;
         while !self.wanted.is_empty() {
-            self.batch(&mut line, begun, again)?;
+            self.fetch_batch(&mut line, partial, attempts_by_result)?;
         }
         line.close();
         Ok(())
     }
 
-    fn batch(
+    fn fetch_batch(
         &mut self,
-        line: &mut Line<'_>,
-        begun: &mut Option<Writer>,
-        again: &mut BTreeMap<(SubtaskId, Attempt), u32>,
-    ) -> Result<(), Broken> {
+        line: &mut BlockingConn<'_>,
+        partial: &mut Option<ResultWriter>,
+        attempts_by_result: &mut BTreeMap<(SubtaskId, Attempt), u32>,
+    ) -> Result<(), FetchInterruption> {
         let mut bytes = 0u64;
         let mut wanted = Vec::new();
         for one in &self.wanted {
@@ -228,122 +237,124 @@ impl OfNode<'_> {
                 break;
             }
             bytes = bytes.saturating_add(one.meta.len);
-            let at = begun.as_ref().filter(|_| wanted.is_empty()).map_or(0, |writer| writer.meta().len);
+            let offset = partial.as_ref().filter(|_| wanted.is_empty()).map_or(0, |writer| writer.meta().len);
             let (subtask, attempt) = (one.subtask, one.attempt);
-            wanted.push(WantedResult { subtask, attempt, at, meta: one.meta });
+            wanted.push(ResultRequest { subtask, attempt, offset, meta: one.meta });
         }
-        line.say(&FromData::FetchResults { job: self.job, wanted: wanted.clone() })?;
+        line.send(&DataRequest::FetchResults { job: self.job, results: wanted.clone() })?;
         for (index, one) in (0u32..).zip(&wanted) {
-            match line.hear(ANSWER_NS)? {
-                ToData::Result { index: at, dtype, layout, values_per_cell, bytes, piece } if at == index => {
-                    if bytes != one.meta.len - one.at {
-                        return Err(DecodeError::Impossible("length of a result").into());
+            match line.receive(REPLY_TIMEOUT_NS)? {
+                DataReply::Result { index: offset, dtype, layout, values_per_cell, bytes, chunk }
+                    if offset == index =>
+                {
+                    if bytes != one.meta.len - one.offset {
+                        return Err(DecodeError::Invalid("length of a result").into());
                     }
-                    let writer = match begun.take() {
-                        Some(writer) if one.at > 0 => writer,
+                    let writer = match partial.take() {
+                        Some(writer) if one.offset > 0 => writer,
                         _ => self.writer(one, dtype, layout, values_per_cell)?,
                     };
-                    let writer = begun.insert(writer);
-                    self.fill(line, writer, one, piece)?;
-                    let Some(writer) = begun.take() else { continue };
-                    self.end(writer, one, again)?;
+                    let writer = partial.insert(writer);
+                    self.receive_result_data(line, writer, one, chunk)?;
+                    let Some(writer) = partial.take() else { continue };
+                    self.finish_result(writer, one, attempts_by_result)?;
                 }
-                ToData::NoResult { index: at, why } if at == index => {
-                    *begun = None;
-                    self.tell(Outcome::Lost(plain(&why)));
+                DataReply::NoResult { index: offset, why } if offset == index => {
+                    *partial = None;
+                    self.report_next(ResultFetchOutcome::Lost(escape_controls(&why)));
                 }
-                ToData::No(why) => {
-                    let why = plain(&why);
+                DataReply::Refused(why) => {
+                    let why = escape_controls(&why);
                     while !self.wanted.is_empty() {
-                        self.tell(Outcome::Lost(why.clone()));
+                        self.report_next(ResultFetchOutcome::Lost(why.clone()));
                     }
                     return Ok(());
                 }
-                _ => return Err(DecodeError::Impossible("answer").into()),
+                _ => return Err(DecodeError::Invalid("answer").into()),
             }
         }
-        match line.hear(ANSWER_NS)? {
-            ToData::Done => Ok(()),
-            _ => Err(DecodeError::Impossible("answer").into()),
+        match line.receive(REPLY_TIMEOUT_NS)? {
+            DataReply::Done => Ok(()),
+            _ => Err(DecodeError::Invalid("answer").into()),
         }
     }
 
     fn writer(
         &self,
-        one: &WantedResult,
+        one: &ResultRequest,
         dtype: u8,
         layout: u8,
         values_per_cell: u32,
-    ) -> Result<Writer, Broken> {
+    ) -> Result<ResultWriter, FetchInterruption> {
         let dtype = Dtype::from_number(dtype).ok_or(DecodeError::Unknown("type of values"))?;
         let layout = Layout::from_number(layout).ok_or(DecodeError::Unknown("layout"))?;
         self.into.writer(one.subtask, one.attempt, dtype, layout, values_per_cell).map_err(
             |error| match error {
                 // Sent by the node, so not an error of the local disk.
-                ResultError::Head(_) => DecodeError::Impossible("kind of result").into(),
-                error => self.own(error),
+                ResultWriteError::Format(_) => DecodeError::Invalid("kind of result").into(),
+                error => self.local_error(error),
             },
         )
     }
 
-    fn own(&self, error: ResultError) -> Broken {
+    fn local_error(&self, error: ResultWriteError) -> FetchInterruption {
         match self.wanted.front() {
-            Some(one) => Broken::Own(*one, error),
-            None => Broken::Line(LineError::Refused(error.to_string())),
+            Some(one) => FetchInterruption::Local(*one, error),
+            None => FetchInterruption::Connection(BlockingConnError::Refused(error.to_string())),
         }
     }
 
-    fn fill(
+    fn receive_result_data(
         &self,
-        line: &mut Line<'_>,
-        writer: &mut Writer,
-        one: &WantedResult,
+        line: &mut BlockingConn<'_>,
+        writer: &mut ResultWriter,
+        one: &ResultRequest,
         first: Vec<u8>,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), FetchInterruption> {
         let mut piece = first;
         loop {
             let len = writer.meta().len.saturating_add(piece.len() as u64);
             if len > one.meta.len || (piece.is_empty() && len < one.meta.len) {
-                return Err(DecodeError::Impossible("length of a result").into());
+                return Err(DecodeError::Invalid("length of a result").into());
             }
-            writer.append(&piece).map_err(|error| self.own(error))?;
+            writer.append(&piece).map_err(|error| self.local_error(error))?;
             if len == one.meta.len {
                 return Ok(());
             }
-            piece = match line.hear(ANSWER_NS)? {
-                ToData::Piece(bytes) => bytes,
-                _ => return Err(DecodeError::Impossible("answer").into()),
+            piece = match line.receive(REPLY_TIMEOUT_NS)? {
+                DataReply::Chunk(bytes) => bytes,
+                _ => return Err(DecodeError::Invalid("answer").into()),
             };
         }
     }
 
     /// A result is complete: stores it if it matches the journal, otherwise requests it once more.
-    fn end(
+    fn finish_result(
         &mut self,
-        writer: Writer,
-        one: &WantedResult,
-        again: &mut BTreeMap<(SubtaskId, Attempt), u32>,
-    ) -> Result<(), Broken> {
+        writer: ResultWriter,
+        one: &ResultRequest,
+        attempts_by_result: &mut BTreeMap<(SubtaskId, Attempt), u32>,
+    ) -> Result<(), FetchInterruption> {
         if writer.meta() == one.meta {
-            return match writer.finish_hint() {
+            return match writer.finish_unsynced() {
                 Ok(_) => {
-                    self.tell(Outcome::Fetched);
+                    self.report_next(ResultFetchOutcome::Fetched);
                     Ok(())
                 }
-                Err(ResultError::Head(error)) => {
-                    self.tell(Outcome::Lost(error.to_string()));
+                Err(ResultWriteError::Format(error)) => {
+                    self.report_next(ResultFetchOutcome::Lost(error.to_string()));
                     Ok(())
                 }
-                Err(error) => Err(self.own(error)),
+                Err(error) => Err(self.local_error(error)),
             };
         }
-        let tries = again.entry((one.subtask, one.attempt)).or_default();
+        let tries = attempts_by_result.entry((one.subtask, one.attempt)).or_default();
         *tries += 1;
         if *tries > 1 {
-            self.tell(Outcome::Lost("the node's copy is damaged".to_owned()));
+            self.report_next(ResultFetchOutcome::Lost("the node's copy is damaged".to_owned()));
             return Ok(());
         }
         // The following results are already requested, so retrying needs a new connection.
-        Err(LineError::Refused("a result arrived damaged".to_owned()).into())
+        Err(BlockingConnError::Refused("a result arrived damaged".to_owned()).into())
     }
 }

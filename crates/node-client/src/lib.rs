@@ -18,26 +18,33 @@ pub mod push;
 pub mod relay;
 pub mod tree;
 
-use dc_model::cluster::Kind;
-use dc_net::{BadRule, Parties, Party, Rule, Rules, Settings};
+use dc_model::cluster::MessageKindSpec;
+use dc_net::{FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, LinkSettings};
 use std::sync::Arc;
 
 /// Limit of the send queue of a connection, in bytes: bounds its memory.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
-const IDLE_NS: u64 = 60_000_000_000;
-pub const ALIVE_NS: u64 = IDLE_NS / 3;
+const IDLE_TIMEOUT_NS: u64 = 60_000_000_000;
+pub const KEEP_ALIVE_INTERVAL_NS: u64 = IDLE_TIMEOUT_NS / 3;
 
 /// Link settings for one side of a connection.
-pub fn settings(from: Parties, kinds: &[Kind]) -> Result<Settings, BadRule> {
-    let rules: Vec<Rule> =
-        kinds.iter().map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes }).collect();
-    let mut settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules)?));
-    settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
-    settings.idle_ns = IDLE_NS;
-    Ok(settings)
+pub fn peer_port_settings(
+    from: FrameSenderSet,
+    kinds: &[MessageKindSpec],
+) -> Result<LinkSettings, FrameRuleError> {
+    let rules: Vec<FrameRule> = kinds
+        .iter()
+        .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
+        .collect();
+    let mut peer_port_settings =
+        LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
+    peer_port_settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
+    peer_port_settings.idle_timeout_ns = IDLE_TIMEOUT_NS;
+    Ok(peer_port_settings)
 }
 
 /// Who may dial a peer port.
-pub const DIALLERS: Parties = Parties::of(&[Party::Client, Party::Submit, Party::Node, Party::Local]);
+pub const PEER_PORT_CLIENTS: FrameSenderSet =
+    FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Node, FrameSender::Local]);
 /// The peer that must answer at the address.
-pub const DIALLED: Parties = Parties::of(&[Party::Node, Party::Local]);
+pub const PEER_PORT_SERVERS: FrameSenderSet = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]);

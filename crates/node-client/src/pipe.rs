@@ -1,7 +1,7 @@
 //! The two ends of a stream that crosses a [`crate::blocking::BlockingConn`] one piece at a time. A piece is read only
 //! after the previous one was written at the other end, so a slow reader never blocks the connection.
 
-use crate::line::Awaited;
+use crate::line::AwaitedFd;
 use nix::errno::Errno;
 use nix::libc::PIPE_BUF;
 use nix::poll::PollFlags;
@@ -12,12 +12,12 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// The end of a forwarded stream that is read. Closed at end of file.
 #[derive(Debug)]
-pub struct Source(pub Option<OwnedFd>);
+pub struct PipeReadEnd(pub Option<OwnedFd>);
 
-impl Source {
+impl PipeReadEnd {
     /// The descriptor to wait for. `is_free` means that no piece is in flight.
     #[must_use]
-    pub fn awaited(&self, is_free: bool) -> Awaited<'_> {
+    pub fn awaited(&self, is_free: bool) -> AwaitedFd<'_> {
         self.0.as_ref().filter(|_| is_free).map(|fd| (fd.as_fd(), PollFlags::POLLIN))
     }
 
@@ -38,13 +38,13 @@ impl Source {
 
 /// The end of a forwarded stream that is written.
 #[derive(Debug)]
-pub struct Sink {
+pub struct PipeWriteEnd {
     fd: Option<OwnedFd>,
     piece: Vec<u8>,
     written: usize,
 }
 
-impl Sink {
+impl PipeWriteEnd {
     #[must_use]
     pub fn new(fd: Option<OwnedFd>) -> Self {
         Self { fd, piece: Vec::new(), written: 0 }
@@ -59,7 +59,7 @@ impl Sink {
     }
 
     #[must_use]
-    pub fn awaited(&self) -> Awaited<'_> {
+    pub fn awaited(&self) -> AwaitedFd<'_> {
         self.fd
             .as_ref()
             .filter(|_| self.written < self.piece.len())

@@ -1,22 +1,22 @@
 //! Client side for commands: hashes a file and sends it to the first node that accepts it, which forwards it
 //! to all others.
 
-use crate::client::NodeAt;
+use crate::client::NodeDialTarget;
 use crate::dial::dial;
-use crate::line::Line;
-use crate::tree::{Progress, Upload, give_over};
+use crate::line::BlockingConn;
+use crate::tree::{FileReceiveProgress, ForwardedFile, send_over_connection};
 use dc_model::cluster::data::NodeAddress;
 use dc_net::Sha256;
-use dc_sys::files::{Dir, FileError, Linux, ReadFile};
+use dc_sys::files::{FileError, OpenDir, ReadOnlyFile, RealDisk};
 use nix::unistd::geteuid;
 use std::path::Path;
 use std::sync::Arc;
 use thiserror::Error;
 
-const UP_NS: u64 = 5_000_000_000;
+const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Content {
+pub struct FileContentId {
     /// SHA-256 of the content.
     pub hash: [u8; 32],
     pub bytes: u64,
@@ -28,13 +28,13 @@ pub enum BroadcastError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("no node accepts the file: {0}")]
-    Nobody(String),
+    NoNodeAccepted(String),
 }
 
-fn open(path: &Path) -> Result<ReadFile, FileError> {
-    let real =
-        std::fs::canonicalize(path).map_err(|error| FileError::io(dc_sys::files::Op::Open, path, error))?;
-    let (dir, name) = Dir::parent_on(Arc::new(Linux), &real)?;
+fn open(path: &Path) -> Result<ReadOnlyFile, FileError> {
+    let real = std::fs::canonicalize(path)
+        .map_err(|error| FileError::io(dc_sys::files::FileOp::Open, path, error))?;
+    let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), &real)?;
     dir.open_file(name)
 }
 
@@ -42,7 +42,7 @@ fn open(path: &Path) -> Result<ReadFile, FileError> {
 ///
 /// # Errors
 /// When the file cannot be read, or is not a regular file.
-pub fn content(path: &Path) -> Result<Content, FileError> {
+pub fn content(path: &Path) -> Result<FileContentId, FileError> {
     let file = open(path)?;
     let (mut digest, mut at) = (Sha256::default(), 0);
     while at < file.len_bytes() {
@@ -52,7 +52,7 @@ pub fn content(path: &Path) -> Result<Content, FileError> {
         digest.update(&piece);
         at += piece.len() as u64;
     }
-    Ok(Content { hash: digest.finish(), bytes: file.len_bytes() })
+    Ok(FileContentId { hash: digest.finish(), bytes: file.len_bytes() })
 }
 
 /// Sends a file to all of these nodes, and returns those that failed, with reasons. `at` resolves how to dial a node.
@@ -61,21 +61,23 @@ pub fn content(path: &Path) -> Result<Content, FileError> {
 /// When the file cannot be read, or no node accepts it.
 pub fn broadcast(
     path: &Path,
-    content: Content,
+    content: FileContentId,
     nodes: &[NodeAddress],
-    at: impl Fn(&NodeAddress) -> Option<NodeAt>,
+    at: impl Fn(&NodeAddress) -> Option<NodeDialTarget>,
 ) -> Result<Vec<(String, String)>, BroadcastError> {
-    let Content { hash, bytes } = content;
+    let FileContentId { hash, bytes } = content;
     let (file, uid) = (Arc::new(open(path)?), geteuid().as_raw());
-    let upload = Upload { hash, bytes, uid, file, progress: Progress::whole(bytes) };
+    let upload = ForwardedFile { hash, bytes, uid, file, progress: FileReceiveProgress::complete(bytes) };
     let mut failed = Vec::new();
     let mut rest = nodes;
     while let Some((head, below)) = rest.split_first() {
         let give = || -> Result<Vec<(String, String)>, String> {
             let at = at(head).ok_or("its address is not known")?;
             let mut conn = dial(&at).map_err(|error| error.to_string())?;
-            let mut line = Line::dialled(&mut conn, UP_NS).map_err(|error| error.to_string())?;
-            let failed = give_over(&mut line, &upload, below).map_err(|error| error.to_string())?;
+            let mut line =
+                BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS).map_err(|error| error.to_string())?;
+            let failed =
+                send_over_connection(&mut line, &upload, below).map_err(|error| error.to_string())?;
             line.close();
             Ok(failed)
         };
@@ -84,10 +86,14 @@ pub fn broadcast(
                 failed.extend(more);
                 return Ok(failed);
             }
-            Err(why) => failed.push((head.name.clone(), dc_model::shown::plain(&why).to_string())),
+            Err(why) => failed.push((head.name.clone(), dc_model::shown::escape_controls(&why).to_string())),
         }
         rest = below;
     }
     let all = failed.iter().map(|(name, why)| format!("{name}: {why}")).collect::<Vec<_>>();
-    Err(BroadcastError::Nobody(if all.is_empty() { "there is none".to_owned() } else { all.join("; ") }))
+    Err(BroadcastError::NoNodeAccepted(if all.is_empty() {
+        "there is none".to_owned()
+    } else {
+        all.join("; ")
+    }))
 }

@@ -3,11 +3,12 @@
 //! as usual.
 
 use crate::clock;
-use dc_model::cluster::relay::{FromRelayed, TO_RELAYED, ToRelayed};
+use dc_model::cluster::relay::{RELAY_REPLY_KINDS, RelayReply, RelayRequest};
 use dc_model::codec::DecodeError;
 use dc_net::{
-    Admission, BadRule, Conn, Endpoint, Event, LinkError, Parties, Party, Role, Rule, Rules, SendError,
-    Session, Settings, Socket, UnixSeconds, connect_tcp,
+    FrameRule, FrameRuleError, FrameRules, FrameSendError, FrameSender, FrameSenderSet, KeyAdmission,
+    LinkConn, LinkError, LinkEvent, LinkSession, LinkSettings, PeerRole, StreamSocket, TlsEndpoint,
+    UnixSeconds, connect_tcp,
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
@@ -18,14 +19,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use thiserror::Error;
 
 /// Timeout of the direct connection before the relay is tried, in ns.
-const DIRECT_NS: u64 = 1_500_000_000;
+const DIRECT_TIMEOUT_NS: u64 = 1_500_000_000;
 /// Timeout of a connection through the relay, in ns: the relay itself takes up to 5 s to connect to the node.
-const RELAY_NS: u64 = 12_000_000_000;
+const RELAY_TIMEOUT_NS: u64 = 12_000_000_000;
 /// How long the relay is tried first after only it could reach a node, in ns.
-const REMEMBERED_NS: u64 = 60_000_000_000;
+const PREFER_RELAY_NS: u64 = 60_000_000_000;
 
 #[derive(Debug, Error)]
-pub enum RelayError {
+pub enum RelayDialError {
     #[error("it cannot be reached: {0}")]
     Connect(#[from] io::Error),
     #[error(transparent)]
@@ -37,108 +38,112 @@ pub enum RelayError {
     Message(#[from] DecodeError),
     /// A message could not be sent.
     #[error(transparent)]
-    Send(#[from] SendError),
+    Send(#[from] FrameSendError),
     /// A bug: the message table is inconsistent.
     #[error("internal error: inconsistent message table: {0}")]
-    Rules(#[from] BadRule),
+    Rules(#[from] FrameRuleError),
 }
 
 #[derive(Debug, Error)]
 #[error("the node cannot be reached at {to}: {direct}; and not by the relay {at}: {relay}")]
-pub struct Unreachable {
+pub struct NodeUnreachableError {
     to: String,
     direct: io::Error,
     at: String,
-    relay: Box<RelayError>,
+    relay: Box<RelayDialError>,
 }
 
 /// A relay, and whether it is needed. Shared by everything that dials nodes.
-pub struct Relay {
+pub struct RelayDialer {
     at: String,
-    endpoint: Endpoint,
+    endpoint: TlsEndpoint,
     /// Until when the relay is tried before a direct connection.
-    first_until_ns: AtomicU64,
+    prefer_relay_until_ns: AtomicU64,
     was_used: AtomicBool,
-    told: Box<dyn Fn(&str) + Send + Sync>,
+    on_first_use: Box<dyn Fn(&str) + Send + Sync>,
 }
 
-impl std::fmt::Debug for Relay {
+impl std::fmt::Debug for RelayDialer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Relay").field("at", &self.at).finish_non_exhaustive()
     }
 }
 
-impl Relay {
+impl RelayDialer {
     /// Creates a dialer for the relay at `HOST:PORT`. `on_first_use` is called once with that address, when the relay
     /// first reaches a node.
-    pub fn new(at: String, endpoint: Endpoint, told: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        let (first_until_ns, was_used) = (AtomicU64::new(0), AtomicBool::new(false));
-        Self { at, endpoint, first_until_ns, was_used, told: Box::new(told) }
+    pub fn new(
+        at: String,
+        endpoint: TlsEndpoint,
+        on_first_use: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Self {
+        let (prefer_relay_until_ns, was_used) = (AtomicU64::new(0), AtomicBool::new(false));
+        Self { at, endpoint, prefer_relay_until_ns, was_used, on_first_use: Box::new(on_first_use) }
     }
 
     /// Opens a non-blocking socket to the node at this address: directly if possible, else through the relay.
     /// Blocks until connected.
-    pub fn socket(&self, to: &str) -> Result<TcpStream, Unreachable> {
-        let tries_first = self.first_until_ns.load(Ordering::Relaxed) > clock::boottime_ns();
-        if tries_first && let Ok(socket) = self.relayed(to) {
+    pub fn socket(&self, to: &str) -> Result<TcpStream, NodeUnreachableError> {
+        let tries_first = self.prefer_relay_until_ns.load(Ordering::Relaxed) > clock::boottime_ns();
+        if tries_first && let Ok(socket) = self.connect_via_relay(to) {
             return Ok(socket);
         }
-        let direct = match connected(to, clock::boottime_ns().saturating_add(DIRECT_NS)) {
+        let direct = match connect_before(to, clock::boottime_ns().saturating_add(DIRECT_TIMEOUT_NS)) {
             Ok(socket) => {
-                self.first_until_ns.store(0, Ordering::Relaxed);
+                self.prefer_relay_until_ns.store(0, Ordering::Relaxed);
                 return Ok(socket);
             }
             Err(error) => error,
         };
-        match self.relayed(to) {
+        match self.connect_via_relay(to) {
             Ok(socket) => {
-                let until_ns = clock::boottime_ns().saturating_add(REMEMBERED_NS);
-                self.first_until_ns.store(until_ns, Ordering::Relaxed);
+                let until_ns = clock::boottime_ns().saturating_add(PREFER_RELAY_NS);
+                self.prefer_relay_until_ns.store(until_ns, Ordering::Relaxed);
                 if !self.was_used.swap(true, Ordering::Relaxed) {
-                    (self.told)(&self.at);
+                    (self.on_first_use)(&self.at);
                 }
                 Ok(socket)
             }
             Err(relay) => {
                 let (at, relay) = (self.at.clone(), Box::new(relay));
-                Err(Unreachable { to: to.to_owned(), direct, at, relay })
+                Err(NodeUnreachableError { to: to.to_owned(), direct, at, relay })
             }
         }
     }
 
     /// Opens a non-blocking socket to the node through the relay. Blocks until connected.
-    pub fn relayed(&self, to: &str) -> Result<TcpStream, RelayError> {
-        let end_ns = clock::boottime_ns().saturating_add(RELAY_NS);
-        let socket = connected(&self.at, end_ns)?;
-        let from = Parties::of(&[Party::Scheduler]);
-        let rules: Vec<Rule> = TO_RELAYED
+    pub fn connect_via_relay(&self, to: &str) -> Result<TcpStream, RelayDialError> {
+        let end_ns = clock::boottime_ns().saturating_add(RELAY_TIMEOUT_NS);
+        let socket = connect_before(&self.at, end_ns)?;
+        let from = FrameSenderSet::new(&[FrameSender::Scheduler]);
+        let rules: Vec<FrameRule> = RELAY_REPLY_KINDS
             .iter()
-            .map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes })
+            .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
-        let settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules)?));
+        let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
         // Any key is accepted: a relay can neither read the traffic nor change it unnoticed, as the node has
         // to prove its own key.
-        let admission = Admission::any(Role::Scheduler);
+        let admission = KeyAdmission::any(PeerRole::Scheduler);
         let now = clock::boottime_ns();
-        let session = Session::dial(&self.endpoint, admission, settings, now, UnixSeconds::now())?;
-        let mut conn = Conn::new(Socket::Tcp(socket), session);
+        let session = LinkSession::dial(&self.endpoint, admission, settings, now, UnixSeconds::now())?;
+        let mut conn = LinkConn::new(StreamSocket::Tcp(socket), session);
         loop {
             let answer = match conn.next_event()? {
-                Some(Event::Frame { kind, body }) => Some(ToRelayed::decode(kind, body)?),
-                Some(Event::Up(_)) => {
-                    let connect = FromRelayed::Connect { address: to.to_owned() };
+                Some(LinkEvent::Frame { kind, body }) => Some(RelayReply::decode(kind, body)?),
+                Some(LinkEvent::Up(_)) => {
+                    let connect = RelayRequest::Connect { address: to.to_owned() };
                     conn.send(connect.kind(), &connect.body())?;
                     continue;
                 }
-                Some(Event::Ended { text }) => return Err(RelayError::Refused(text)),
+                Some(LinkEvent::Ended { text }) => return Err(RelayDialError::Refused(text)),
                 Some(_) => continue,
                 None => None,
             };
             match answer {
-                Some(ToRelayed::Refused { text }) => return Err(RelayError::Refused(text)),
-                Some(ToRelayed::Opened) => {
+                Some(RelayReply::Refused { text }) => return Err(RelayDialError::Refused(text)),
+                Some(RelayReply::Opened) => {
                     return match conn.into_plain() {
-                        Some((Socket::Tcp(socket), _)) => Ok(socket),
+                        Some((StreamSocket::Tcp(socket), _)) => Ok(socket),
                         _ => Err(LinkError::Lost { partial: true }.into()),
                     };
                 }
@@ -177,7 +182,7 @@ fn wait(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> Pol
 ///
 /// # Errors
 /// The error of the last address, or a timeout.
-pub fn connected(to: &str, end_ns: u64) -> io::Result<TcpStream> {
+pub fn connect_before(to: &str, end_ns: u64) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the name has no address");
     for address in to.to_socket_addrs()? {
         let tried = connect_tcp(address).and_then(|socket| {

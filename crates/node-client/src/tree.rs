@@ -1,36 +1,36 @@
 //! Forwards a file to many nodes along a tree: each node sends to at most [`FAN_OUT`] others, and forwards
 //! data while it is still receiving. If a node does not answer, the next one of its branch takes its place.
 
-use crate::client::NodeAt;
+use crate::client::NodeDialTarget;
 use crate::clock;
 use crate::dial::dial;
-use crate::line::{Line, LineError};
-use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
+use crate::line::{BlockingConn, BlockingConnError};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, NodeAddress};
 use dc_model::codec::DecodeError;
-use dc_sys::files::ReadFile;
+use dc_sys::files::ReadOnlyFile;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 pub const FAN_OUT: usize = 3;
 /// Timeout for a node to answer, in ns; then the next one takes its place.
-const UP_NS: u64 = 5_000_000_000;
+const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for all nodes below to receive the file after the last piece was sent, in ns. Keepalives are sent
 /// meanwhile.
-const BELOW_NS: u64 = 3_600_000_000_000;
+const SUBTREE_TIMEOUT_NS: u64 = 3_600_000_000_000;
 
 /// How much of a file has arrived.
 #[derive(Clone, Debug, Default)]
-pub struct Progress(Arc<(Mutex<State>, Condvar)>);
+pub struct FileReceiveProgress(Arc<(Mutex<FileReceiveState>, Condvar)>);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct State {
+struct FileReceiveState {
     bytes: u64,
     has_failed: bool,
 }
 
-impl Progress {
+impl FileReceiveProgress {
     /// Progress of a file that is complete.
-    pub fn whole(bytes: u64) -> Self {
+    pub fn complete(bytes: u64) -> Self {
         let progress = Self::default();
         progress.set(bytes);
         progress
@@ -48,7 +48,7 @@ impl Progress {
     }
 
     /// Waits up to a second for more than `bytes`; returns the bytes received, or `None` if receiving failed.
-    fn more_than(&self, bytes: u64) -> Option<u64> {
+    fn wait_for_more_than(&self, bytes: u64) -> Option<u64> {
         let state = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.0.1.wait_timeout_while(state, Duration::from_secs(1), |state| {
             state.bytes <= bytes && !state.has_failed
@@ -59,12 +59,12 @@ impl Progress {
 }
 
 #[derive(Clone, Debug)]
-pub struct Upload {
+pub struct ForwardedFile {
     pub hash: [u8; 32],
     pub bytes: u64,
     pub uid: u32,
-    pub file: Arc<ReadFile>,
-    pub progress: Progress,
+    pub file: Arc<ReadOnlyFile>,
+    pub progress: FileReceiveProgress,
 }
 
 /// Splits the nodes below into branches.
@@ -74,84 +74,84 @@ pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
 }
 
 /// Sends the file to a branch, and returns the nodes that failed, with reasons. `at` resolves how to dial a node.
-pub fn give(
-    upload: &Upload,
-    at: impl Fn(&NodeAddress) -> Option<NodeAt>,
+pub fn send_to_branch(
+    upload: &ForwardedFile,
+    at: impl Fn(&NodeAddress) -> Option<NodeDialTarget>,
     branch: &[NodeAddress],
 ) -> Vec<(String, String)> {
     let mut failed = Vec::new();
     let mut rest = branch;
     while let Some((head, below)) = rest.split_first() {
-        match give_to(upload, at(head), below) {
+        match send_to_branch_head(upload, at(head), below) {
             Ok(more) => {
                 failed.extend(more);
                 return failed;
             }
-            Err(error) => failed.push((head.name.clone(), cut(error.to_string()))),
+            Err(error) => failed.push((head.name.clone(), truncate_reason(error.to_string()))),
         }
         rest = below;
     }
     failed
 }
 
-fn give_to(
-    upload: &Upload,
-    head: Option<NodeAt>,
+fn send_to_branch_head(
+    upload: &ForwardedFile,
+    head: Option<NodeDialTarget>,
     below: &[NodeAddress],
-) -> Result<Vec<(String, String)>, LineError> {
-    let away = |text: String| LineError::Ended(text);
+) -> Result<Vec<(String, String)>, BlockingConnError> {
+    let away = |text: String| BlockingConnError::Ended(text);
     let at = head.ok_or_else(|| away("its address or key is not known".to_owned()))?;
     let mut conn = dial(&at).map_err(|error| away(error.to_string()))?;
-    let mut line = Line::dialled(&mut conn, UP_NS)?;
-    let failed = give_over(&mut line, upload, below)?;
+    let mut line = BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS)?;
+    let failed = send_over_connection(&mut line, upload, below)?;
     line.close();
     Ok(failed)
 }
 
 /// Sends the file over a connection.
-pub fn give_over(
-    line: &mut Line<'_>,
-    upload: &Upload,
+pub fn send_over_connection(
+    line: &mut BlockingConn<'_>,
+    upload: &ForwardedFile,
     below: &[NodeAddress],
-) -> Result<Vec<(String, String)>, LineError> {
-    let Upload { hash, bytes, uid, .. } = *upload;
-    line.say(&FromData::PushFile { hash, bytes, uid, below: below.to_vec() })?;
-    match line.hear(UP_NS * 6)? {
-        ToData::Length(None) => {}
-        ToData::Length(Some(_)) => send(line, upload)?,
-        ToData::No(why) => return Err(LineError::Refused(why)),
-        _ => return Err(DecodeError::Impossible("answer").into()),
+) -> Result<Vec<(String, String)>, BlockingConnError> {
+    let ForwardedFile { hash, bytes, uid, .. } = *upload;
+    line.send(&DataRequest::PushFile { hash, bytes, uid, below: below.to_vec() })?;
+    match line.receive(HANDSHAKE_TIMEOUT_NS * 6)? {
+        DataReply::Length(None) => {}
+        DataReply::Length(Some(_)) => send(line, upload)?,
+        DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+        _ => return Err(DecodeError::Invalid("answer").into()),
     }
-    match line.hear(BELOW_NS)? {
-        ToData::PassedOn { failed } => Ok(failed),
-        ToData::No(why) => Err(LineError::Refused(why)),
-        _ => Err(DecodeError::Impossible("answer").into()),
+    match line.receive(SUBTREE_TIMEOUT_NS)? {
+        DataReply::Forwarded { failed } => Ok(failed),
+        DataReply::Refused(why) => Err(BlockingConnError::Refused(why)),
+        _ => Err(DecodeError::Invalid("answer").into()),
     }
 }
 
-fn send(line: &mut Line<'_>, upload: &Upload) -> Result<(), LineError> {
+fn send(line: &mut BlockingConn<'_>, upload: &ForwardedFile) -> Result<(), BlockingConnError> {
     let mut at = 0;
     while at < upload.bytes {
-        let Some(here) = upload.progress.more_than(at) else {
-            return Err(LineError::Refused("the file transfer was interrupted".to_owned()));
+        let Some(here) = upload.progress.wait_for_more_than(at) else {
+            return Err(BlockingConnError::Refused("the file transfer was interrupted".to_owned()));
         };
-        line.maybe_say_alive(clock::boottime_ns())?;
+        line.send_keep_alive_if_due(clock::boottime_ns())?;
         while at < here.min(upload.bytes) {
             let left = usize::try_from(here.min(upload.bytes) - at).unwrap_or(usize::MAX);
-            let mut piece = vec![0; left.min(PIECE_BYTES_MAX)];
+            let mut piece = vec![0; left.min(CHUNK_BYTES_MAX)];
             upload
                 .file
                 .read_exact_at(&mut piece, at)
-                .map_err(|error| LineError::Refused(error.to_string()))?;
+                .map_err(|error| BlockingConnError::Refused(error.to_string()))?;
             at += piece.len() as u64;
-            line.say(&FromData::Piece(piece))?;
+            line.send(&DataRequest::Chunk(piece))?;
         }
     }
     Ok(())
 }
 
 /// Cuts a reason to the longest that a message may carry.
-pub fn cut(mut why: String) -> String {
+pub fn truncate_reason(mut why: String) -> String {
     let mut end = why.len().min(1000);
     while !why.is_char_boundary(end) {
         end -= 1;

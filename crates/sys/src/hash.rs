@@ -1,7 +1,7 @@
 //! Identifies a file by length and XXH3-128, to detect that a kernel or domain changed since the job started. Guards
 //! against mistakes, not against deliberate collisions.
 
-use crate::files::{FileError, Op, Reason};
+use crate::files::{FileError, FileErrorCause, FileOp};
 use dc_model::job::{ContentHash, FileIdentity};
 use nix::fcntl::OFlag;
 use std::fs::{File, OpenOptions};
@@ -12,11 +12,11 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 /// Bytes per read. Small enough to be allocated from the heap: in freshly mapped memory the first touch of
 /// each page waits for other threads that are mapping some.
-pub const PIECE_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// XXH3-64 of some bytes, seed 0: for keys of data that is only a hint.
 #[must_use]
-pub fn short(bytes: &[u8]) -> u64 {
+pub fn hash64(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
 }
 
@@ -27,11 +27,15 @@ pub fn short(bytes: &[u8]) -> u64 {
 pub fn identify(path: &Path) -> Result<FileIdentity, FileError> {
     // A pipe must not block here.
     let open = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
-    let file = open.map_err(|error| FileError::io(Op::Open, path, error))?;
-    if !file.metadata().map_err(|error| FileError::io(Op::Open, path, error))?.is_file() {
-        return Err(FileError { op: Op::Open, path: path.to_owned(), reason: Reason::NotRegular });
+    let file = open.map_err(|error| FileError::io(FileOp::Open, path, error))?;
+    if !file.metadata().map_err(|error| FileError::io(FileOp::Open, path, error))?.is_file() {
+        return Err(FileError {
+            op: FileOp::Open,
+            path: path.to_owned(),
+            reason: FileErrorCause::NotRegular,
+        });
     }
-    let (len_bytes, hash) = stream(file).map_err(|error| FileError::io(Op::Read, path, error))?;
+    let (len_bytes, hash) = hash_file(file).map_err(|error| FileError::io(FileOp::Read, path, error))?;
     Ok(FileIdentity { path: path.to_owned(), len_bytes, hash })
 }
 
@@ -42,25 +46,25 @@ pub fn identify_bytes(path: &Path, content: &[u8]) -> FileIdentity {
     FileIdentity { path: path.to_owned(), len_bytes: content.len() as u64, hash }
 }
 
-fn stream(file: File) -> std::io::Result<(u64, ContentHash)> {
-    each_piece(file, |_| Ok(()))
+fn hash_file(file: File) -> std::io::Result<(u64, ContentHash)> {
+    hash_chunks(file, |_| Ok(()))
 }
 
 /// Reads a file to its end and passes each chunk to `take`. Returns the length in bytes and the hash.
-pub fn each_piece<E: From<std::io::Error>>(
+pub fn hash_chunks<E: From<std::io::Error>>(
     mut file: File,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(u64, ContentHash), E> {
     let mut hasher = Xxh3::new();
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     let mut len_bytes = 0;
     loop {
-        match file.read(&mut piece) {
+        match file.read(&mut chunk) {
             Ok(0) => return Ok((len_bytes, ContentHash(hasher.digest128()))),
             Ok(n) => {
-                let piece = piece.get(..n).unwrap_or_default();
-                hasher.update(piece);
-                take(piece)?;
+                let chunk = chunk.get(..n).unwrap_or_default();
+                hasher.update(chunk);
+                take(chunk)?;
                 len_bytes += n as u64;
             }
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
@@ -74,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_and_its_bytes_are_the_same_thing() {
+    fn file_and_its_bytes_have_the_same_identity() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("kernel");
-        for len in [0, 1, PIECE_BYTES - 1, PIECE_BYTES, 3 * PIECE_BYTES + 7] {
+        for len in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7] {
             let content: Vec<u8> = (0..len).map(|i| (i % 251) as u8).collect();
             std::fs::write(&path, &content).unwrap();
             let found = identify(&path).unwrap();
@@ -85,18 +89,18 @@ mod tests {
             assert_eq!(found.len_bytes, len as u64);
         }
         let other = identify_bytes(Path::new("x"), b"");
-        assert!(!other.same_content(&identify(&path).unwrap()));
+        assert!(!other.has_same_content(&identify(&path).unwrap()));
         // The published value for no input, seed 0.
         assert_eq!(other.hash.to_string(), "99aa06d3014798d86001c324468d497f");
     }
 
     #[test]
-    fn what_is_no_regular_file_is_refused_at_once() {
+    fn identify_rejects_fifo_and_directory_without_blocking() {
         let tmp = tempfile::tempdir().unwrap();
         let pipe = tmp.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert_eq!(identify(&pipe).unwrap_err().reason, Reason::NotRegular);
-        assert_eq!(identify(tmp.path()).unwrap_err().reason, Reason::NotRegular);
+        assert_eq!(identify(&pipe).unwrap_err().reason, FileErrorCause::NotRegular);
+        assert_eq!(identify(tmp.path()).unwrap_err().reason, FileErrorCause::NotRegular);
         assert!(identify(&tmp.path().join("none")).unwrap_err().is_not_found());
     }
 }

@@ -5,15 +5,15 @@
 
 mod asking;
 
-pub use asking::Asking;
+pub use asking::OneShotSchedulerClient;
 
 use dc_leader::now_ns as now;
-use dc_model::cluster::client::ENROL;
+use dc_model::cluster::client::ENROL_KIND;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_model::exit;
 use dc_net::{
-    Conn, Credentials, Event, LinkError, LocalError, LocalListener, LocalPolicy, Parties, Party, Rule, Rules,
-    Session, Settings, Socket,
+    FrameRule, FrameRules, FrameSender, FrameSenderSet, LinkConn, LinkError, LinkEvent, LinkSession,
+    LinkSettings, LocalListener, LocalSocketError, LocalSocketPolicy, StreamSocket, UnixPeerCredentials,
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::{Uid, User};
@@ -27,30 +27,37 @@ use tracing::{debug, warn};
 /// of the proxy's socket.
 pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
 /// The most connections at once: each has a thread, for some seconds.
-const ALL_MAX: usize = 64;
-const OF_USER_MAX: usize = 4;
+const CONNECTIONS_MAX: usize = 64;
+const CONNECTIONS_PER_USER_MAX: usize = 4;
 /// Time for a command to send its request and read the reply, not counting the scheduler's time.
-const ANSWER_NS: u64 = 5_000_000_000;
+const CLIENT_TIMEOUT_NS: u64 = 5_000_000_000;
 /// A request is 200 bytes long.
 const BODY_BYTES_MAX: usize = 256;
 const STACK_BYTES: usize = 512 << 10;
 
-pub struct Service {
+pub struct EnrolmentProxy {
     listener: LocalListener,
-    settings: Settings,
-    scheduler: Arc<Asking>,
-    busy: Arc<Mutex<BTreeMap<u32, usize>>>,
+    settings: LinkSettings,
+    scheduler: Arc<OneShotSchedulerClient>,
+    active_by_user: Arc<Mutex<BTreeMap<u32, usize>>>,
 }
 
-impl Service {
+impl EnrolmentProxy {
     /// Listens at a socket; an error is one line.
-    pub fn open(socket: &Path, policy: LocalPolicy, scheduler: Asking) -> Result<Self, String> {
-        let rules =
-            [Rule { kind: ENROL, from: Parties::of(&[Party::Local]), body_bytes_max: BODY_BYTES_MAX }];
-        let rules = Rules::new(&rules).map_err(|error| error.to_string())?;
-        let settings = Settings::new(dc_model::VERSIONS, Arc::new(rules));
+    pub fn open(
+        socket: &Path,
+        policy: LocalSocketPolicy,
+        scheduler: OneShotSchedulerClient,
+    ) -> Result<Self, String> {
+        let rules = [FrameRule {
+            kind: ENROL_KIND,
+            from: FrameSenderSet::new(&[FrameSender::Local]),
+            body_bytes_max: BODY_BYTES_MAX,
+        }];
+        let rules = FrameRules::new(&rules).map_err(|error| error.to_string())?;
+        let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
         let listener = LocalListener::bind(socket, policy).map_err(|error| error.to_string())?;
-        Ok(Self { listener, settings, scheduler: Arc::new(scheduler), busy: Arc::default() })
+        Ok(Self { listener, settings, scheduler: Arc::new(scheduler), active_by_user: Arc::default() })
     }
 
     #[must_use]
@@ -59,8 +66,8 @@ impl Service {
     }
 
     /// Waits for a command and starts its thread. Also returns when `wakeup` is readable.
-    pub fn turn(&self, bell: Option<BorrowedFd<'_>>) -> Result<(), LocalError> {
-        let fds = bell.into_iter().chain([self.listener.as_fd()]);
+    pub fn accept_once(&self, wakeup: Option<BorrowedFd<'_>>) -> Result<(), LocalSocketError> {
+        let fds = wakeup.into_iter().chain([self.listener.as_fd()]);
         // An interrupted wait is no error: whatever is ready is handled.
         let _ = poll(
             &mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect::<Vec<_>>(),
@@ -68,25 +75,25 @@ impl Service {
         );
         match self.listener.accept() {
             Ok(Some((stream, who))) => {
-                let session = Session::local(who, self.settings.clone(), now());
-                self.begin(Conn::new(Socket::Unix(stream), session), who);
+                let session = LinkSession::local(who, self.settings.clone(), now());
+                self.spawn_handler(LinkConn::new(StreamSocket::Unix(stream), session), who);
             }
             Ok(None) => {}
-            Err(error @ LocalError::User { .. }) => warn!("{error}"),
+            Err(error @ LocalSocketError::User { .. }) => warn!("{error}"),
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    fn begin(&self, conn: Conn, who: Credentials) {
-        let Some(place) = Seat::take(&self.busy, who.uid) else {
+    fn spawn_handler(&self, conn: LinkConn, who: UnixPeerCredentials) {
+        let Some(permit) = EnrolmentPermit::try_acquire(&self.active_by_user, who.uid) else {
             debug!(uid = who.uid, "refused a request: too many at once");
             return;
         };
         let scheduler = Arc::clone(&self.scheduler);
         let thread = std::thread::Builder::new().name("vouch".to_owned()).stack_size(STACK_BYTES);
         let spawned = thread.spawn(move || {
-            let _place = place;
+            let _permit = permit;
             if let Err(why) = serve(conn, who, &scheduler) {
                 debug!(uid = who.uid, "a command is not answered: {why}");
             }
@@ -98,21 +105,21 @@ impl Service {
 }
 
 /// Counts a handler thread against its user's limit until the thread ends, however it ends.
-struct Seat(Arc<Mutex<BTreeMap<u32, usize>>>, u32);
+struct EnrolmentPermit(Arc<Mutex<BTreeMap<u32, usize>>>, u32);
 
-impl Seat {
-    fn take(busy: &Arc<Mutex<BTreeMap<u32, usize>>>, uid: u32) -> Option<Self> {
-        let mut counts = busy.lock().unwrap_or_else(PoisonError::into_inner);
+impl EnrolmentPermit {
+    fn try_acquire(active_by_user: &Arc<Mutex<BTreeMap<u32, usize>>>, uid: u32) -> Option<Self> {
+        let mut counts = active_by_user.lock().unwrap_or_else(PoisonError::into_inner);
         let (all, of_user): (usize, _) = (counts.values().sum(), counts.get(&uid).copied().unwrap_or(0));
-        if all >= ALL_MAX || of_user >= OF_USER_MAX {
+        if all >= CONNECTIONS_MAX || of_user >= CONNECTIONS_PER_USER_MAX {
             return None;
         }
         counts.insert(uid, of_user + 1);
-        Some(Self(Arc::clone(busy), uid))
+        Some(Self(Arc::clone(active_by_user), uid))
     }
 }
 
-impl Drop for Seat {
+impl Drop for EnrolmentPermit {
     fn drop(&mut self) {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match counts.get_mut(&self.1) {
@@ -123,26 +130,30 @@ impl Drop for Seat {
 }
 
 /// Serves one command: forwards its request and returns the scheduler's reply.
-fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), String> {
+fn serve(
+    mut conn: LinkConn,
+    who: UnixPeerCredentials,
+    scheduler: &OneShotSchedulerClient,
+) -> Result<(), String> {
     let text = |error: LinkError| error.to_string();
-    let mut end_ns = now().saturating_add(ANSWER_NS);
+    let mut end_ns = now().saturating_add(CLIENT_TIMEOUT_NS);
     loop {
         let asked = match conn.next_event().map_err(text)? {
-            Some(Event::Frame { kind, body }) => {
+            Some(LinkEvent::Frame { kind, body }) => {
                 Some(FromClient::decode(kind, body).map_err(|error| error.to_string())?)
             }
-            Some(Event::Ended { .. }) => return Ok(()),
+            Some(LinkEvent::Ended { .. }) => return Ok(()),
             Some(_) => continue,
             None => None,
         };
         if let Some(FromClient::Enrol(mut asked)) = asked {
             let request = asked.request;
             // The kernel names the user, whatever the command claims.
-            let answer = match name_of(who.uid) {
+            let answer = match user_name(who.uid) {
                 Ok(name) => {
                     asked.user = name;
                     let is_in_job = asked.job.is_some();
-                    let answer = scheduler.ask(&FromClient::Enrol(asked));
+                    let answer = scheduler.request(&FromClient::Enrol(asked));
                     // A job's command tries again after a closed connection, but not after a refusal.
                     if is_in_job { Ok(answer?) } else { answer }
                 }
@@ -155,7 +166,7 @@ fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), Str
             });
             conn.send(answer.kind(), &answer.body()).map_err(|error| error.to_string())?;
             conn.session().close("");
-            end_ns = now().saturating_add(ANSWER_NS);
+            end_ns = now().saturating_add(CLIENT_TIMEOUT_NS);
         }
         let now = self::now();
         if conn.is_finished() {
@@ -178,7 +189,7 @@ fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), Str
     }
 }
 
-fn name_of(uid: u32) -> Result<String, String> {
+fn user_name(uid: u32) -> Result<String, String> {
     match User::from_uid(Uid::from_raw(uid)) {
         Ok(Some(user)) => Ok(user.name),
         Ok(None) => Err(format!("user {uid} has no name here")),

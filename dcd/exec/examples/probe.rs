@@ -9,11 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 
 fn main() -> std::io::Result<()> {
-    let words: Vec<_> = std::env::args().collect();
-    let dir = Path::new(&words[2]);
-    let lifetime_ms = words.get(4).and_then(|word| word.parse().ok()).unwrap_or(30_000);
+    let args: Vec<_> = std::env::args().collect();
+    let dir = Path::new(&args[2]);
+    let lifetime_ms = args.get(4).and_then(|word| word.parse().ok()).unwrap_or(30_000);
     let mut seen = String::new();
-    for word in &words {
+    for word in &args {
         let _ = writeln!(seen, "arg {word}");
     }
     for entry in fs::read("/proc/self/environ")?.split(|byte| *byte == 0).filter(|entry| !entry.is_empty()) {

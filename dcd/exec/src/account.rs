@@ -1,17 +1,17 @@
 //! Identifies the caller and the job's user, from the system's accounts alone. Groups are looked up here, before
 //! privileges are dropped, and never taken from a request.
 
-use crate::config::{Config, Who};
-use crate::stage::{Refused, Stage};
+use crate::config::{DcExecConfig, NameOrId};
+use crate::stage::{DcExecRefusal, Stage};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use std::ffi::CString;
 use std::path::PathBuf;
 
 /// User ids that mean nobody, or "no change" to a system call.
-const NOBODY: [u32; 3] = [65534, 65535, u32::MAX];
+const NOBODY_UIDS: [u32; 3] = [65534, 65535, u32::MAX];
 
 #[derive(Clone, Debug)]
-pub struct Account {
+pub struct JobUserAccount {
     /// The user ID: not 0, not below the configured minimum, and not the caller's.
     pub uid: Uid,
     /// The primary group, not 0.
@@ -27,10 +27,10 @@ pub struct Account {
 ///
 /// # Errors
 /// When `uid` is another user, or the configured caller is unknown.
-pub fn check_caller(config: &Config, uid: Uid) -> Result<u32, Refused> {
+pub fn check_caller(config: &DcExecConfig, uid: Uid) -> Result<u32, DcExecRefusal> {
     let allowed = caller(config)?;
     if uid.as_raw() != allowed {
-        return Err(Refused::rule(
+        return Err(DcExecRefusal::by_policy(
             Stage::Caller,
             format!("user {uid} may not call dc-exec; only {allowed}, dcd's user, may"),
         ));
@@ -39,9 +39,12 @@ pub fn check_caller(config: &Config, uid: Uid) -> Result<u32, Refused> {
 }
 
 /// The user id of the configured caller.
-pub fn caller(config: &Config) -> Result<u32, Refused> {
-    match user_number(&config.caller, Stage::Caller)? {
-        0 => Err(Refused::rule(Stage::Caller, "root needs no dc-exec: name dcd's own user as caller")),
+pub fn caller(config: &DcExecConfig) -> Result<u32, DcExecRefusal> {
+    match resolve_uid(&config.caller, Stage::Caller)? {
+        0 => Err(DcExecRefusal::by_policy(
+            Stage::Caller,
+            "root needs no dc-exec: name dcd's own user as caller",
+        )),
         allowed => Ok(allowed),
     }
 }
@@ -50,16 +53,16 @@ pub fn caller(config: &Config) -> Result<u32, Refused> {
 ///
 /// # Errors
 /// When the user may not run jobs or does not exist, or when the lookup fails.
-pub fn find(config: &Config, uid: u32, caller: u32) -> Result<Account, Refused> {
-    let refuse = |why: &str| Err(Refused::rule(Stage::Account, format!("user {uid} {why}")));
+pub fn find_account(config: &DcExecConfig, uid: u32, caller: u32) -> Result<JobUserAccount, DcExecRefusal> {
+    let refuse = |why: &str| Err(DcExecRefusal::by_policy(Stage::Account, format!("user {uid} {why}")));
     if uid == 0 || uid < config.uid_min {
         return refuse(&format!("runs no jobs: below uid_min, {}", config.uid_min));
     }
-    if NOBODY.contains(&uid) || uid == caller {
+    if NOBODY_UIDS.contains(&uid) || uid == caller {
         return refuse("may not run jobs: it is nobody or dcd's own user");
     }
-    let found =
-        User::from_uid(Uid::from_raw(uid)).map_err(Refused::by(Stage::Account, format!("user {uid}")))?;
+    let found = User::from_uid(Uid::from_raw(uid))
+        .map_err(DcExecRefusal::from_errno(Stage::Account, format!("user {uid}")))?;
     let Some(user) = found.filter(|user| user.uid.as_raw() == uid) else {
         return refuse("has no account on this node");
     };
@@ -67,51 +70,65 @@ pub fn find(config: &Config, uid: u32, caller: u32) -> Result<Account, Refused> 
         return refuse("has root's group as its primary group");
     }
     let name = CString::new(user.name.as_str())
-        .map_err(|_| Refused::rule(Stage::Account, format!("user {uid} has an invalid name")))?;
+        .map_err(|_| DcExecRefusal::by_policy(Stage::Account, format!("user {uid} has an invalid name")))?;
     let groups = getgrouplist(&name, user.gid)
-        .map_err(Refused::by(Stage::Account, format!("the groups of user {uid}")))?;
-    let user_is = |who: &Who| Ok(user_number(who, Stage::Config)? == uid);
-    let is_in = |who: &Who| Ok(groups.contains(&Gid::from_raw(group_number(who)?)));
-    if any(&config.deny_users, user_is)? || any(&config.deny_groups, is_in)? {
+        .map_err(DcExecRefusal::from_errno(Stage::Account, format!("the groups of user {uid}")))?;
+    let user_is = |who: &NameOrId| Ok(resolve_uid(who, Stage::Config)? == uid);
+    let is_in = |who: &NameOrId| Ok(groups.contains(&Gid::from_raw(resolve_gid(who)?)));
+    if any_matches(&config.deny_users, user_is)? || any_matches(&config.deny_groups, is_in)? {
         return refuse("is denied by the configuration");
     }
     let allowed = match (&config.allow_users, &config.allow_groups) {
         (None, None) => true,
         (users, groups) => {
-            any(users.as_deref().unwrap_or_default(), user_is)?
-                || any(groups.as_deref().unwrap_or_default(), is_in)?
+            any_matches(users.as_deref().unwrap_or_default(), user_is)?
+                || any_matches(groups.as_deref().unwrap_or_default(), is_in)?
         }
     };
     if !allowed {
         return refuse("is not among those whom the configuration allows");
     }
-    Ok(Account { uid: user.uid, gid: user.gid, groups, name: user.name, home: user.dir, shell: user.shell })
-}
-
-/// Whether any entry matches. All are looked up: an unknown name is an error, not an entry without effect.
-fn any(list: &[Who], is_it: impl Fn(&Who) -> Result<bool, Refused>) -> Result<bool, Refused> {
-    list.iter().try_fold(false, |found, who| Ok(is_it(who)? || found))
-}
-
-fn user_number(who: &Who, stage: Stage) -> Result<u32, Refused> {
-    let name = match who {
-        Who::Id(number) => return Ok(*number),
-        Who::Name(name) => name,
-    };
-    let found = User::from_name(name).map_err(Refused::by(stage, format!("user {name}")))?;
-    found.map(|user| user.uid.as_raw()).ok_or_else(|| {
-        Refused::rule(stage, format!("the configuration names user {name}, whom this node does not know"))
+    Ok(JobUserAccount {
+        uid: user.uid,
+        gid: user.gid,
+        groups,
+        name: user.name,
+        home: user.dir,
+        shell: user.shell,
     })
 }
 
-fn group_number(who: &Who) -> Result<u32, Refused> {
+/// Whether any entry matches. All are looked up: an unknown name is an error, not an entry without effect.
+fn any_matches(
+    list: &[NameOrId],
+    is_it: impl Fn(&NameOrId) -> Result<bool, DcExecRefusal>,
+) -> Result<bool, DcExecRefusal> {
+    list.iter().try_fold(false, |found, who| Ok(is_it(who)? || found))
+}
+
+fn resolve_uid(who: &NameOrId, stage: Stage) -> Result<u32, DcExecRefusal> {
     let name = match who {
-        Who::Id(number) => return Ok(*number),
-        Who::Name(name) => name,
+        NameOrId::Id(number) => return Ok(*number),
+        NameOrId::Name(name) => name,
     };
-    let found = Group::from_name(name).map_err(Refused::by(Stage::Config, format!("group {name}")))?;
+    let found = User::from_name(name).map_err(DcExecRefusal::from_errno(stage, format!("user {name}")))?;
+    found.map(|user| user.uid.as_raw()).ok_or_else(|| {
+        DcExecRefusal::by_policy(
+            stage,
+            format!("the configuration names user {name}, whom this node does not know"),
+        )
+    })
+}
+
+fn resolve_gid(who: &NameOrId) -> Result<u32, DcExecRefusal> {
+    let name = match who {
+        NameOrId::Id(number) => return Ok(*number),
+        NameOrId::Name(name) => name,
+    };
+    let found =
+        Group::from_name(name).map_err(DcExecRefusal::from_errno(Stage::Config, format!("group {name}")))?;
     found.map(|group| group.gid.as_raw()).ok_or_else(|| {
-        Refused::rule(
+        DcExecRefusal::by_policy(
             Stage::Config,
             format!("the configuration names group {name}, which this node does not know"),
         )

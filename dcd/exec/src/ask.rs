@@ -1,8 +1,8 @@
 //! Runs dc-exec for dcd: starts the process, sends the request and reads the replies. The privileged program
 //! uses nothing of this.
 
-use crate::reply::{REPLY_BYTES, Reply, Said};
-use crate::request::Request;
+use crate::reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
+use crate::request::DcExecRequest;
 use crate::stage::Stage;
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -21,7 +21,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 const PIDFD: i32 = 3;
 
 #[derive(Debug)]
-pub enum Told {
+pub enum DcExecOutcome {
     /// The request was carried out; with the descriptor it returned, if any.
     Done(Option<OwnedFd>),
     /// The process has become the starter.
@@ -35,26 +35,26 @@ pub enum Told {
         text: String,
     },
     /// dc-exec ended without a valid reply: it was killed, or is of another version.
-    Nothing,
+    NoReply,
 }
 
 /// A running dc-exec: a child of the caller, which must reap it.
 #[derive(Debug)]
-pub struct Asked {
+pub struct DcExecCall {
     /// The pid of dc-exec; after a start, that of the starter.
     pub pid: Pid,
     socket: OwnedFd,
-    told: Vec<u8>,
-    handed: Option<OwnedFd>,
+    reply_bytes: Vec<u8>,
+    received_fd: Option<OwnedFd>,
 }
 
-impl Asked {
+impl DcExecCall {
     /// Runs `args`, the last of which is the request's verb, with only these variables. Of the caller's descriptors it
     /// gets only standard error and a pidfd.
     pub fn spawn(
-        words: &[CString],
+        args: &[CString],
         variables: &[CString],
-        request: &Request,
+        request: &DcExecRequest,
         stderr: BorrowedFd<'_>,
         pidfd: Option<BorrowedFd<'_>>,
     ) -> nix::Result<Self> {
@@ -66,7 +66,7 @@ impl Asked {
             return Err(Errno::EIO);
         }
         drop(fill);
-        let high = |fd: BorrowedFd<'_>| above(fd).map_err(|_| Errno::EMFILE);
+        let high = |fd: BorrowedFd<'_>| duplicate_above_reserved(fd).map_err(|_| Errno::EMFILE);
         let mut places = vec![(high(input.as_fd())?, 0), (high(its.as_fd())?, 1), (high(stderr)?, 2)];
         if let Some(pidfd) = pidfd {
             places.push((high(pidfd)?, PIDFD));
@@ -80,9 +80,9 @@ impl Asked {
             .set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF)?;
         attributes.set_sigmask(&SigSet::empty())?;
         attributes.set_sigdefault(&SigSet::all())?;
-        let program = words.first().ok_or(Errno::EINVAL)?;
-        let pid = posix_spawn(program.as_c_str(), &actions, &attributes, words, variables)?;
-        Ok(Self { pid, socket, told: Vec::new(), handed: None })
+        let program = args.first().ok_or(Errno::EINVAL)?;
+        let pid = posix_spawn(program.as_c_str(), &actions, &attributes, args, variables)?;
+        Ok(Self { pid, socket, reply_bytes: Vec::new(), received_fd: None })
     }
 
     /// A descriptor that is readable when there is more for [`DcExecCall::wait`].
@@ -92,7 +92,7 @@ impl Asked {
     }
 
     /// Waits for dc-exec's final reply.
-    pub fn wait(mut self) -> nix::Result<Told> {
+    pub fn wait(mut self) -> nix::Result<DcExecOutcome> {
         let mut bytes = [0; 2 * REPLY_BYTES];
         loop {
             let mut slices = [IoSliceMut::new(&mut bytes)];
@@ -105,37 +105,41 @@ impl Asked {
             };
             for control in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(fds) = control {
-                    self.handed = fds.into_iter().map(crate::calls::own).next_back();
+                    self.received_fd = fds.into_iter().map(crate::calls::own).next_back();
                 }
             }
             let count = message.bytes;
-            if count == 0 || self.told.len() > 2 * REPLY_BYTES {
+            if count == 0 || self.reply_bytes.len() > 2 * REPLY_BYTES {
                 break;
             }
-            self.told.extend(&bytes[..count]);
+            self.reply_bytes.extend(&bytes[..count]);
         }
-        Ok(self.said())
+        Ok(self.into_outcome())
     }
 
-    fn said(self) -> Told {
+    fn into_outcome(self) -> DcExecOutcome {
         let replies: Option<Vec<_>> =
-            self.told.chunks(REPLY_BYTES).map(|bytes| Reply::decode(bytes).ok()).collect();
+            self.reply_bytes.chunks(REPLY_BYTES).map(|bytes| DcExecReply::decode(bytes).ok()).collect();
         let mut replies = replies.unwrap_or_default();
-        let is_going = replies.first().is_some_and(|reply| reply.said == Said::Going);
+        let is_going = replies.first().is_some_and(|reply| reply.status == DcExecReplyStatus::AboutToExec);
         let count = replies.len();
         match replies.pop() {
-            Some(Reply { said: Said::Refused(stage), errno, text }) if count == 1 || is_going => {
-                Told::Refused { stage, errno, text }
+            Some(DcExecReply { status: DcExecReplyStatus::Refused(stage), errno, text })
+                if count == 1 || is_going =>
+            {
+                DcExecOutcome::Refused { stage, errno, text }
             }
-            Some(Reply { said: Said::Done, .. }) if count == 1 => Told::Done(self.handed),
-            Some(_) if count == 1 => Told::Started,
-            _ => Told::Nothing,
+            Some(DcExecReply { status: DcExecReplyStatus::Done, .. }) if count == 1 => {
+                DcExecOutcome::Done(self.received_fd)
+            }
+            Some(_) if count == 1 => DcExecOutcome::Started,
+            _ => DcExecOutcome::NoReply,
         }
     }
 }
 
 /// Duplicates a descriptor to a number above those that dc-exec is given, so that none overwrites another.
-fn above(fd: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
+fn duplicate_above_reserved(fd: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let mut below = Vec::new();
     let mut copy = fd.try_clone_to_owned()?;
     while copy.as_raw_fd() <= PIDFD {

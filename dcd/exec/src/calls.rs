@@ -84,7 +84,7 @@ fn close_listed(first: u32, at_exec: bool) -> nix::Result<()> {
 
 /// The commands of bpf(2) that dc uses.
 #[derive(Clone, Copy)]
-pub(crate) enum Bpf {
+pub(crate) enum BpfCommand {
     Load = 5,
     Attach = 8,
     Detach = 9,
@@ -94,7 +94,7 @@ pub(crate) enum Bpf {
 
 /// Calls bpf(2). `fields` is the start of `union bpf_attr`; addresses in it must point to memory that outlives the
 /// call.
-pub(crate) fn bpf(command: Bpf, fields: &mut [u32]) -> nix::Result<c_long> {
+pub(crate) fn bpf(command: BpfCommand, fields: &mut [u32]) -> nix::Result<c_long> {
     // The kernel also writes results to later fields, whatever size it is passed.
     let mut whole = [0_u32; 32];
     whole[..fields.len()].copy_from_slice(fields);
@@ -106,7 +106,7 @@ pub(crate) fn bpf(command: Bpf, fields: &mut [u32]) -> nix::Result<c_long> {
 }
 
 /// Like [`bpf`], for a command that returns a descriptor.
-pub(crate) fn bpf_fd(command: Bpf, fields: &mut [u32]) -> nix::Result<OwnedFd> {
+pub(crate) fn bpf_fd(command: BpfCommand, fields: &mut [u32]) -> nix::Result<OwnedFd> {
     bpf(command, fields).map(|fd| own(fd as c_int))
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn bpf_fd(command: Bpf, fields: &mut [u32]) -> nix::Result<OwnedFd> {
 ///
 /// # Errors
 /// When the fork or the wait fails.
-pub fn in_child(work: impl FnOnce() -> u8) -> io::Result<c_int> {
+pub fn run_in_child(work: impl FnOnce() -> u8) -> io::Result<c_int> {
     // SAFETY: there is only one thread.
     match unsafe { fork() }? {
         ForkResult::Child => {
@@ -144,12 +144,12 @@ pub fn join_new_keyring() -> nix::Result<()> {
 }
 
 /// The kernel's layout: two halves, each of effective, permitted and inheritable.
-type Capabilities = [[u32; 3]; 2];
+type CapabilitySets = [[u32; 3]; 2];
 
 /// Drops all remaining capabilities, the ambient and inheritable ones too.
 pub fn clear_capabilities() -> nix::Result<()> {
     let header = [CAPABILITY_VERSION_3, 0];
-    let none: Capabilities = Default::default();
+    let none: CapabilitySets = Default::default();
     // SAFETY: header and data are laid out as in version 3; the other arguments are plain numbers.
     unsafe {
         let zero: c_ulong = 0;
@@ -162,10 +162,10 @@ pub fn clear_capabilities() -> nix::Result<()> {
 /// Whether no capability is left.
 pub fn has_no_capabilities() -> nix::Result<bool> {
     let mut header = [CAPABILITY_VERSION_3, 0];
-    let mut found: Capabilities = [[u32::MAX; 3]; 2];
+    let mut found: CapabilitySets = [[u32::MAX; 3]; 2];
     // SAFETY: header and buffer are laid out as in version 3.
     Errno::result(unsafe { libc::syscall(libc::SYS_capget, header.as_mut_ptr(), found.as_mut_ptr()) })?;
-    Ok(found == Capabilities::default())
+    Ok(found == CapabilitySets::default())
 }
 
 /// Signals the process that a pidfd names.
@@ -181,7 +181,7 @@ pub fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: c_int) -> nix::Result<()> {
 
 /// A descriptor inherited from the caller at this number; `None` if it is not open.
 #[must_use]
-pub fn handed(number: c_int) -> Option<BorrowedFd<'static>> {
+pub fn inherited_fd(number: c_int) -> Option<BorrowedFd<'static>> {
     // SAFETY: the descriptor was checked to be open, and stays open until this process ends.
     unsafe { (libc::fcntl(number, libc::F_GETFD) >= 0).then(|| BorrowedFd::borrow_raw(number)) }
 }

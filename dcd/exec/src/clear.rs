@@ -2,7 +2,7 @@
 //! the same time; nothing outside is touched, because every step is relative to a descriptor and follows no
 //! link.
 
-use crate::directory::beneath;
+use crate::directory::open_beneath;
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, renameat};
@@ -20,11 +20,11 @@ const PASSES_MAX: u32 = 10_000;
 ///
 /// # Errors
 /// ENOTEMPTY where entries keep reappearing; else the system's error.
-pub fn clear(top: &OwnedFd) -> nix::Result<()> {
-    let mut sweep = Sweep { top: top.as_fd(), removed: 0, moved: 0 };
+pub fn clear_directory(top: &OwnedFd) -> nix::Result<()> {
+    let mut sweep = TreeRemoval { top: top.as_fd(), removed: 0, moved: 0 };
     for _ in 0..PASSES_MAX {
         let before = (sweep.removed, sweep.moved);
-        let seen = sweep.empty(sweep.top, 0)?;
+        let seen = sweep.remove_entries(sweep.top, 0)?;
         if seen == 0 {
             return Ok(());
         }
@@ -35,15 +35,15 @@ pub fn clear(top: &OwnedFd) -> nix::Result<()> {
     Err(Errno::ENOTEMPTY)
 }
 
-struct Sweep<'a> {
+struct TreeRemoval<'a> {
     top: BorrowedFd<'a>,
     removed: u64,
     moved: u64,
 }
 
-impl Sweep<'_> {
+impl TreeRemoval<'_> {
     /// Empties one directory as far as possible; returns how many entries it found.
-    fn empty(&mut self, directory: BorrowedFd<'_>, depth: usize) -> nix::Result<u64> {
+    fn remove_entries(&mut self, directory: BorrowedFd<'_>, depth: usize) -> nix::Result<u64> {
         // A new descriptor: a listing continues where the last one on the same descriptor ended.
         let mut listing = Dir::openat(directory, ".", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
         let mut seen = 0;
@@ -56,26 +56,26 @@ impl Sweep<'_> {
             match unlinkat(directory, name.as_c_str(), UnlinkatFlags::NoRemoveDir) {
                 Ok(()) => self.removed += 1,
                 Err(Errno::ENOENT) => {}
-                Err(Errno::EISDIR) => self.directory(directory, &name, depth)?,
+                Err(Errno::EISDIR) => self.remove_subdirectory(directory, &name, depth)?,
                 Err(errno) => return Err(errno),
             }
         }
         Ok(seen)
     }
 
-    fn directory(&mut self, within: BorrowedFd<'_>, name: &CStr, depth: usize) -> nix::Result<()> {
+    fn remove_subdirectory(&mut self, within: BorrowedFd<'_>, name: &CStr, depth: usize) -> nix::Result<()> {
         if depth >= DEPTH_MAX {
             let up = format!(".dc-remove-{}", self.moved);
             self.moved += 1;
-            return gone_is_well(renameat(within, name, self.top, up.as_str()));
+            return ignore_enoent(renameat(within, name, self.top, up.as_str()));
         }
-        let below = match open(within, name) {
+        let below = match open_with_full_access(within, name) {
             Ok(below) => below,
             // Replaced or removed meanwhile: the next pass handles what is there then.
             Err(Errno::ENOTDIR | Errno::ELOOP | Errno::ENOENT) => return Ok(()),
             Err(errno) => return Err(errno),
         };
-        self.empty(below.as_fd(), depth + 1)?;
+        self.remove_entries(below.as_fd(), depth + 1)?;
         match unlinkat(within, name, UnlinkatFlags::RemoveDir) {
             Ok(()) => self.removed += 1,
             // Left to the next pass.
@@ -87,21 +87,21 @@ impl Sweep<'_> {
 }
 
 /// Opens a directory of the user's, after giving the user full access to it.
-fn open(within: BorrowedFd<'_>, name: &CStr) -> nix::Result<OwnedFd> {
-    match beneath(within, name, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+fn open_with_full_access(within: BorrowedFd<'_>, name: &CStr) -> nix::Result<OwnedFd> {
+    match open_beneath(within, name, OFlag::O_PATH | OFlag::O_DIRECTORY) {
         Ok(path) => {
             let proc = format!("/proc/self/fd/{}", path.as_raw_fd());
             match fchmodat(AT_FDCWD, proc.as_str(), Mode::S_IRWXU, FchmodatFlags::FollowSymlink) {
                 Ok(()) | Err(Errno::EPERM) => {}
                 Err(errno) => return Err(errno),
             }
-            beneath(path.as_fd(), ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+            open_beneath(path.as_fd(), ".", OFlag::O_RDONLY | OFlag::O_DIRECTORY)
         }
         Err(errno) => Err(errno),
     }
 }
 
-fn gone_is_well(result: nix::Result<()>) -> nix::Result<()> {
+fn ignore_enoent(result: nix::Result<()>) -> nix::Result<()> {
     match result {
         Err(Errno::ENOENT) => Ok(()),
         other => other,

@@ -1,14 +1,14 @@
 //! The client side, which dcd links. The privileged program uses nothing of this.
 
-use crate::reply::{self, REPLY_BYTES, Reply, Said, TEXT_AT};
-use crate::request::{self, NAME_BYTES_MAX, PROOF_NONE, REQUEST_BYTES, Request, Verb};
+use crate::reply::{self, DcExecReply, DcExecReplyStatus, REPLY_BYTES, TEXT_AT};
+use crate::request::{self, DcExecRequest, DcExecVerb, NAME_BYTES_MAX, PROOF_NONE, REQUEST_BYTES};
 use crate::stage::Stage;
 use std::fmt;
 
-impl Request {
+impl DcExecRequest {
     /// A request without signal, digest, lease and name.
     #[must_use]
-    pub fn new(verb: Verb, uid: u32, job: [u8; 16]) -> Self {
+    pub fn new(verb: DcExecVerb, uid: u32, job: [u8; 16]) -> Self {
         Self { verb, uid, signal: 0, job, digest: [0; 32], first_lease_ms: 0, name: String::new() }
     }
 
@@ -31,36 +31,36 @@ impl Request {
 
 /// The bytes are not a valid reply of this version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReplyError;
+pub struct DcExecReplyError;
 
-impl fmt::Display for ReplyError {
+impl fmt::Display for DcExecReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "invalid reply from dc-exec: install the same version of dcd and dc-exec")
     }
 }
 
-impl std::error::Error for ReplyError {}
+impl std::error::Error for DcExecReplyError {}
 
-impl Reply {
-    pub fn decode(bytes: &[u8]) -> Result<Self, ReplyError> {
-        let bytes: &[u8; REPLY_BYTES] = bytes.try_into().map_err(|_| ReplyError)?;
+impl DcExecReply {
+    pub fn decode(bytes: &[u8]) -> Result<Self, DcExecReplyError> {
+        let bytes: &[u8; REPLY_BYTES] = bytes.try_into().map_err(|_| DcExecReplyError)?;
         let word = |at: usize| [bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]];
-        let said = match (bytes[6], bytes[7]) {
-            (0, 0) => Said::Done,
-            (1, stage) => Said::Refused(Stage::from_number(stage).ok_or(ReplyError)?),
-            (2, 0) => Said::Going,
-            _ => return Err(ReplyError),
+        let status = match (bytes[6], bytes[7]) {
+            (0, 0) => DcExecReplyStatus::Done,
+            (1, stage) => DcExecReplyStatus::Refused(Stage::from_number(stage).ok_or(DcExecReplyError)?),
+            (2, 0) => DcExecReplyStatus::AboutToExec,
+            _ => return Err(DcExecReplyError),
         };
         let length = u32::from_le_bytes(word(12)) as usize;
-        let (text, rest) = bytes[TEXT_AT..].split_at_checked(length).ok_or(ReplyError)?;
+        let (text, rest) = bytes[TEXT_AT..].split_at_checked(length).ok_or(DcExecReplyError)?;
         let is_text = text.iter().all(|byte| (b' '..=b'~').contains(byte));
         if bytes[..4] != reply::MAGIC[..] || bytes[4..6] != reply::VERSION.to_le_bytes() || !is_text {
-            return Err(ReplyError);
+            return Err(DcExecReplyError);
         }
         if rest.iter().any(|byte| *byte != 0) {
-            return Err(ReplyError);
+            return Err(DcExecReplyError);
         }
         let text = String::from_utf8_lossy(text).into_owned();
-        Ok(Self { said, errno: i32::from_le_bytes(word(8)), text })
+        Ok(Self { status, errno: i32::from_le_bytes(word(8)), text })
     }
 }

@@ -13,33 +13,33 @@ const UID_MIN: u32 = 1000;
 
 /// An account or a group, as written in the file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Who {
+pub enum NameOrId {
     Id(u32),
     Name(String),
 }
 
 /// A resource limit of the starter: soft and hard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limit {
+pub struct StarterResourceLimit {
     pub resource: Resource,
     /// `u64::MAX` means unlimited.
     pub max: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Config {
-    pub caller: Who,
+pub struct DcExecConfig {
+    pub caller: NameOrId,
     pub starter: PathBuf,
     /// The directory that holds all jobs' directories.
     pub jobs: PathBuf,
     pub uid_min: u32,
-    pub allow_users: Option<Vec<Who>>,
+    pub allow_users: Option<Vec<NameOrId>>,
     /// If set, only members of these groups may run jobs.
-    pub allow_groups: Option<Vec<Who>>,
+    pub allow_groups: Option<Vec<NameOrId>>,
     /// These users may not run jobs.
-    pub deny_users: Vec<Who>,
+    pub deny_users: Vec<NameOrId>,
     /// Members of these groups may not run jobs.
-    pub deny_groups: Vec<Who>,
+    pub deny_groups: Vec<NameOrId>,
     /// Whether jobs are barred from gaining privileges through setuid programs.
     pub no_new_privs: bool,
     /// Where each job gets a control group (version 2).
@@ -47,18 +47,18 @@ pub struct Config {
     /// Where each job gets a control group in hierarchies of version 1.
     pub cgroups_v1: Vec<PathBuf>,
     /// Resource limits, set before root's rights are dropped.
-    pub limits: Vec<Limit>,
+    pub limits: Vec<StarterResourceLimit>,
 }
 
 /// An error in exec.conf, with its line.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConfigError {
+pub struct DcExecConfigError {
     /// The line number, from 1; 0 means the file as a whole.
     pub line: usize,
     pub why: String,
 }
 
-impl fmt::Display for ConfigError {
+impl fmt::Display for DcExecConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
             0 => write!(f, "{CONFIG_PATH}: {}", self.why),
@@ -67,7 +67,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-impl std::error::Error for ConfigError {}
+impl std::error::Error for DcExecConfigError {}
 
 const KEYS: [&str; 11] = [
     "caller",
@@ -96,10 +96,10 @@ const LIMITS: [(&str, Resource); 10] = [
     ("limit.stack", Resource::RLIMIT_STACK),
 ];
 
-impl Config {
+impl DcExecConfig {
     /// Parses the content of exec.conf.
-    pub fn parse(bytes: &[u8]) -> Result<Self, ConfigError> {
-        let whole = |why: &str| ConfigError { line: 0, why: why.to_owned() };
+    pub fn parse(bytes: &[u8]) -> Result<Self, DcExecConfigError> {
+        let whole = |why: &str| DcExecConfigError { line: 0, why: why.to_owned() };
         if bytes.len() > CONFIG_BYTES_MAX {
             return Err(whole("longer than 64 KiB"));
         }
@@ -109,7 +109,7 @@ impl Config {
         }
         let mut given: Vec<(&str, &str, usize)> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
-            let at = |why: String| ConfigError { line, why };
+            let at = |why: String| DcExecConfigError { line, why };
             if text.chars().any(|c| c.is_control() || !c.is_ascii()) {
                 return Err(at("characters other than printable ASCII".into()));
             }
@@ -129,94 +129,96 @@ impl Config {
         let value =
             |key: &str| given.iter().find(|(other, ..)| *other == key).map(|(_, v, line)| (*v, *line));
         let must = |key: &str| value(key).ok_or_else(|| whole(&format!("{key} is missing")));
-        let list = |key: &str| value(key).map(list_of).transpose();
+        let list = |key: &str| value(key).map(parse_list).transpose();
         let mut limits = Vec::new();
         for (name, resource) in LIMITS {
             if let Some(value) = value(name) {
-                limits.push(Limit { resource, max: limit_of(value)? });
+                limits.push(StarterResourceLimit { resource, max: parse_limit(value)? });
             }
         }
         Ok(Self {
-            caller: who_of(must("caller")?)?,
-            starter: path_of(must("starter")?)?,
-            jobs: path_of(must("jobs")?)?,
-            uid_min: value("uid_min").map_or(Ok(UID_MIN), uid_min_of)?,
+            caller: parse_name_or_id(must("caller")?)?,
+            starter: parse_path(must("starter")?)?,
+            jobs: parse_path(must("jobs")?)?,
+            uid_min: value("uid_min").map_or(Ok(UID_MIN), parse_uid_min)?,
             allow_users: list("allow_users")?,
             allow_groups: list("allow_groups")?,
             deny_users: list("deny_users")?.unwrap_or_default(),
             deny_groups: list("deny_groups")?.unwrap_or_default(),
-            no_new_privs: value("no_new_privs").map_or(Ok(true), truth_of)?,
+            no_new_privs: value("no_new_privs").map_or(Ok(true), parse_yes_no)?,
             cgroup: match value("cgroup") {
                 None | Some(("none", _)) => None,
-                Some(value) => Some(path_of(value)?),
+                Some(value) => Some(parse_path(value)?),
             },
             cgroups_v1: value("cgroups_v1").map_or(Ok(Vec::new()), |(text, line)| {
-                text.split_ascii_whitespace().map(|word| path_of((word, line))).collect()
+                text.split_ascii_whitespace().map(|word| parse_path((word, line))).collect()
             })?,
             limits,
         })
     }
 }
 
-type Value<'a> = (&'a str, usize);
+type ExecConfValue<'a> = (&'a str, usize);
 
-fn wrong(line: usize, why: impl Into<String>) -> ConfigError {
-    ConfigError { line, why: why.into() }
+fn line_error(line: usize, why: impl Into<String>) -> DcExecConfigError {
+    DcExecConfigError { line, why: why.into() }
 }
 
 /// A plain decimal number: no sign, no leading zero.
-fn number_of<T: std::str::FromStr + ToString>((text, line): Value<'_>) -> Result<T, ConfigError> {
+fn parse_number<T: std::str::FromStr + ToString>(
+    (text, line): ExecConfValue<'_>,
+) -> Result<T, DcExecConfigError> {
     let number = text.parse::<T>().ok().filter(|number| number.to_string() == text);
-    number.ok_or_else(|| wrong(line, format!("{text:?} is not a number in the allowed range")))
+    number.ok_or_else(|| line_error(line, format!("{text:?} is not a number in the allowed range")))
 }
 
-fn who_of((text, line): Value<'_>) -> Result<Who, ConfigError> {
+fn parse_name_or_id((text, line): ExecConfValue<'_>) -> Result<NameOrId, DcExecConfigError> {
     if text.starts_with(|c: char| c.is_ascii_digit()) {
-        return number_of((text, line)).map(Who::Id);
+        return parse_number((text, line)).map(NameOrId::Id);
     }
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@+$".contains(&byte));
     if text.is_empty() || text.len() > 64 || text.starts_with('-') || !is_name {
-        return Err(wrong(line, format!("{text:?} is not a valid user or group name")));
+        return Err(line_error(line, format!("{text:?} is not a valid user or group name")));
     }
-    Ok(Who::Name(text.to_owned()))
+    Ok(NameOrId::Name(text.to_owned()))
 }
 
 /// Names and numbers separated by blanks; at least one, so that a list cannot be empty by mistake.
-fn list_of((text, line): Value<'_>) -> Result<Vec<Who>, ConfigError> {
+fn parse_list((text, line): ExecConfValue<'_>) -> Result<Vec<NameOrId>, DcExecConfigError> {
     if text.is_empty() {
-        return Err(wrong(line, "the list is empty: leave the line out"));
+        return Err(line_error(line, "the list is empty: leave the line out"));
     }
-    text.split_ascii_whitespace().map(|word| who_of((word, line))).collect()
+    text.split_ascii_whitespace().map(|word| parse_name_or_id((word, line))).collect()
 }
 
 /// An absolute path without `.`, `..` or doubled slashes.
-fn path_of((text, line): Value<'_>) -> Result<PathBuf, ConfigError> {
+fn parse_path((text, line): ExecConfValue<'_>) -> Result<PathBuf, DcExecConfigError> {
     let path = Path::new(text);
     let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));
     let rebuilt: PathBuf = path.components().collect();
     if !path.is_absolute() || !plain || rebuilt.as_os_str() != text || text.len() > 1024 || text == "/" {
-        return Err(wrong(line, format!("{text:?} is not a plain absolute path")));
+        return Err(line_error(line, format!("{text:?} is not a plain absolute path")));
     }
     Ok(path.to_owned())
 }
 
-fn uid_min_of(value: Value<'_>) -> Result<u32, ConfigError> {
-    match number_of(value)? {
-        0 => Err(wrong(value.1, "root never runs a job: 1 is the least")),
+fn parse_uid_min(value: ExecConfValue<'_>) -> Result<u32, DcExecConfigError> {
+    match parse_number(value)? {
+        0 => Err(line_error(value.1, "root never runs a job: 1 is the least")),
         uid => Ok(uid),
     }
 }
 
-fn truth_of((text, line): Value<'_>) -> Result<bool, ConfigError> {
+fn parse_yes_no((text, line): ExecConfValue<'_>) -> Result<bool, DcExecConfigError> {
     match text {
         "yes" => Ok(true),
         "no" => Ok(false),
-        _ => Err(wrong(line, format!("{text:?} is neither yes nor no"))),
+        _ => Err(line_error(line, format!("{text:?} is neither yes nor no"))),
     }
 }
 
-fn limit_of(value: Value<'_>) -> Result<u64, ConfigError> {
-    if value.0 == "unlimited" { Ok(u64::MAX) } else { number_of(value) }
+fn parse_limit(value: ExecConfValue<'_>) -> Result<u64, DcExecConfigError> {
+    if value.0 == "unlimited" { Ok(u64::MAX) } else { parse_number(value) }
 }
 
 #[cfg(test)]

@@ -2,44 +2,45 @@
 
 use super::*;
 
-const LEAST: &str = "caller = dc\nstarter = /usr/libexec/dc/dc-starter\njobs = /var/lib/dc/node/jobs\n";
+const MINIMAL_CONFIG: &str =
+    "caller = dc\nstarter = /usr/libexec/dc/dc-starter\njobs = /var/lib/dc/node/jobs\n";
 
-fn parse(text: &str) -> Result<Config, ConfigError> {
-    Config::parse(text.as_bytes())
+fn parse(text: &str) -> Result<DcExecConfig, DcExecConfigError> {
+    DcExecConfig::parse(text.as_bytes())
 }
 
 #[test]
-fn the_least_and_all_of_it() {
-    let least = parse(LEAST).unwrap();
+fn minimal_and_full_configs_parse() {
+    let least = parse(MINIMAL_CONFIG).unwrap();
     assert_eq!((least.uid_min, least.no_new_privs, least.cgroup.clone()), (1000, true, None));
     assert_eq!((&least.allow_users, &least.deny_groups), (&None, &vec![]));
     let all = parse(&format!(
-        "# dc\n\n  {LEAST}uid_min = 5000\nallow_users= ann  7001\nallow_groups =hpc\ndeny_users = bob\n\
+        "# dc\n\n  {MINIMAL_CONFIG}uid_min = 5000\nallow_users= ann  7001\nallow_groups =hpc\ndeny_users = bob\n\
          deny_groups = guests 900\nno_new_privs = no\ncgroup = /sys/fs/cgroup/dc\n\
          limit.memlock = unlimited\nlimit.nofile = 4096\n"
     ))
     .unwrap();
-    assert_eq!(all.allow_users, Some(vec![Who::Name("ann".into()), Who::Id(7001)]));
-    assert_eq!(all.deny_groups, [Who::Name("guests".into()), Who::Id(900)]);
+    assert_eq!(all.allow_users, Some(vec![NameOrId::Name("ann".into()), NameOrId::Id(7001)]));
+    assert_eq!(all.deny_groups, [NameOrId::Name("guests".into()), NameOrId::Id(900)]);
     assert_eq!(all.cgroup.as_deref(), Some(Path::new("/sys/fs/cgroup/dc")));
     assert_eq!((all.uid_min, all.no_new_privs), (5000, false));
     let limits: Vec<_> = all.limits.iter().map(|limit| (limit.resource, limit.max)).collect();
     assert_eq!(limits, [(Resource::RLIMIT_MEMLOCK, u64::MAX), (Resource::RLIMIT_NOFILE, 4096)]);
-    assert_eq!(parse(&format!("{LEAST}cgroup = none\n")).unwrap(), least);
+    assert_eq!(parse(&format!("{MINIMAL_CONFIG}cgroup = none\n")).unwrap(), least);
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_key_is_named_in_error() {
     for key in ["caller", "starter", "jobs"] {
         let without: String =
-            LEAST.lines().filter(|line| !line.starts_with(key)).flat_map(|l| [l, "\n"]).collect();
+            MINIMAL_CONFIG.lines().filter(|line| !line.starts_with(key)).flat_map(|l| [l, "\n"]).collect();
         let error = parse(&without).unwrap_err();
         assert_eq!((error.line, error.why), (0, format!("{key} is missing")));
     }
 }
 
 #[test]
-fn whatever_else_is_refused_with_its_line() {
+fn invalid_line_is_rejected_with_its_number() {
     let bad = [
         "color = red",
         "caller = dc",
@@ -71,10 +72,10 @@ fn whatever_else_is_refused_with_its_line() {
         "deny_users = a\tb",
     ];
     for line in bad {
-        let error = parse(&format!("{LEAST}{line}\n")).expect_err(line);
+        let error = parse(&format!("{MINIMAL_CONFIG}{line}\n")).expect_err(line);
         assert_eq!(error.line, 4, "{line}: {error}");
     }
     for bytes in [&b"caller = dc"[..], b"\xff\n", &vec![b'\n'; CONFIG_BYTES_MAX + 1]] {
-        assert_eq!(Config::parse(bytes).unwrap_err().line, 0);
+        assert_eq!(DcExecConfig::parse(bytes).unwrap_err().line, 0);
     }
 }

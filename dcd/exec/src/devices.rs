@@ -1,11 +1,11 @@
 //! Keeps the processes of a control group from opening character devices: GPUs that belong to other jobs.
 
-use crate::calls::{Bpf, bpf, bpf_fd};
-use crate::config::Config;
-use crate::directory::beneath;
-use crate::group::Groups;
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
+use crate::calls::{BpfCommand, bpf, bpf_fd};
+use crate::config::DcExecConfig;
+use crate::directory::open_beneath;
+use crate::group::JobCgroupParent;
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::write;
@@ -21,16 +21,16 @@ const PROGRAMS_MAX: usize = 64;
 
 /// A character device, and whether a job may open it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Access {
+pub struct DeviceAccess {
     pub is_allowed: bool,
     pub major: u32,
     pub minor: u32,
 }
 
-impl Access {
+impl DeviceAccess {
     /// Formats a list as in a request: `+195:0-195:1`.
     #[must_use]
-    pub fn text(list: &[Self]) -> String {
+    pub fn format_list(list: &[Self]) -> String {
         list.iter()
             .map(|it| format!("{}{}:{}", if it.is_allowed { '+' } else { '-' }, it.major, it.minor))
             .collect()
@@ -38,20 +38,24 @@ impl Access {
 
     /// Parses exactly what [`DeviceAccess::format_list`] writes for a non-empty list.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Vec<Self>> {
+    pub fn parse_list(text: &str) -> Option<Vec<Self>> {
         let one = |(sign, numbers): (&str, &str)| {
             let (major, minor) = numbers.split_once(':')?;
             Some(Self { is_allowed: sign == "+", major: major.parse().ok()?, minor: minor.parse().ok()? })
         };
         let list = text.matches(['+', '-']).zip(text.split(['+', '-']).skip(1)).map(one);
-        list.collect::<Option<Vec<_>>>().filter(|list| !list.is_empty() && Self::text(list) == text)
+        list.collect::<Option<Vec<_>>>().filter(|list| !list.is_empty() && Self::format_list(list) == text)
     }
 }
 
 /// Sets a job's access to the request's devices. Does nothing without a configured cgroup that supports it.
-pub fn restrict(config: &Config, request: &Request, caller: u32) -> Result<(), Refused> {
-    let list = Access::parse(&request.name).unwrap_or_default();
-    for groups in Groups::open(config, caller)? {
+pub fn restrict_devices(
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    caller: u32,
+) -> Result<(), DcExecRefusal> {
+    let list = DeviceAccess::parse_list(&request.name).unwrap_or_default();
+    for groups in JobCgroupParent::open(config, caller)? {
         let Some(group) = groups.find(request)? else { continue };
         let done = if groups.is_v2 {
             let denied: Vec<_> =
@@ -60,14 +64,17 @@ pub fn restrict(config: &Config, request: &Request, caller: u32) -> Result<(), R
         } else {
             list.iter().try_for_each(|access| write_rule(group.as_fd(), *access))
         };
-        done.map_err(Refused::by(Stage::Cgroup, "cannot restrict devices"))?;
+        done.map_err(DcExecRefusal::from_errno(Stage::Cgroup, "cannot restrict devices"))?;
     }
     Ok(())
 }
 
 /// Writes a device rule for cgroup v1, where only one hierarchy has these files.
-fn write_rule(group: BorrowedFd<'_>, Access { is_allowed, major, minor }: Access) -> nix::Result<()> {
-    match beneath(group, if is_allowed { "devices.allow" } else { "devices.deny" }, OFlag::O_WRONLY) {
+fn write_rule(
+    group: BorrowedFd<'_>,
+    DeviceAccess { is_allowed, major, minor }: DeviceAccess,
+) -> nix::Result<()> {
+    match open_beneath(group, if is_allowed { "devices.allow" } else { "devices.deny" }, OFlag::O_WRONLY) {
         Err(Errno::ENOENT) => Ok(()),
         file => write(file?, format!("c {major}:{minor} rwm").as_bytes()).map(drop),
     }
@@ -75,34 +82,37 @@ fn write_rule(group: BorrowedFd<'_>, Access { is_allowed, major, minor }: Access
 
 /// Denies exactly these devices, by major and minor number, to a group of version 2 and all below it. Needs root.
 pub fn deny_devices(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> nix::Result<()> {
-    let (group, code, mut ids) = (group.as_raw_fd() as u32, program(denied), [0_u32; PROGRAMS_MAX]);
-    let [low, high] = halves(ids.as_mut_ptr().expose_provenance());
+    let (group, code, mut ids) =
+        (group.as_raw_fd() as u32, device_filter_program(denied), [0_u32; PROGRAMS_MAX]);
+    let [low, high] = split_address(ids.as_mut_ptr().expose_provenance());
     let mut query = [group, ATTACH_CGROUP_DEVICE, 0, 0, low, high, PROGRAMS_MAX as u32];
-    bpf(Bpf::Query, &mut query)?;
-    let ([low, high], [license_low, license_high]) =
-        (halves(code.as_ptr().expose_provenance()), halves(c"MIT".as_ptr().expose_provenance()));
+    bpf(BpfCommand::Query, &mut query)?;
+    let ([low, high], [license_low, license_high]) = (
+        split_address(code.as_ptr().expose_provenance()),
+        split_address(c"MIT".as_ptr().expose_provenance()),
+    );
     let new = bpf_fd(
-        Bpf::Load,
+        BpfCommand::Load,
         &mut [PROG_TYPE_CGROUP_DEVICE, code.len() as u32, low, high, license_low, license_high],
     )?;
     // The new program is attached before the old ones are detached, so there is no moment without a restriction.
-    bpf(Bpf::Attach, &mut [group, new.as_raw_fd() as u32, ATTACH_CGROUP_DEVICE, ALLOW_MULTI])?;
+    bpf(BpfCommand::Attach, &mut [group, new.as_raw_fd() as u32, ATTACH_CGROUP_DEVICE, ALLOW_MULTI])?;
     for id in ids.into_iter().take(query[6] as usize) {
-        let old = bpf_fd(Bpf::FdById, &mut [id])?;
-        bpf(Bpf::Detach, &mut [group, old.as_raw_fd() as u32, ATTACH_CGROUP_DEVICE])?;
+        let old = bpf_fd(BpfCommand::FdById, &mut [id])?;
+        bpf(BpfCommand::Detach, &mut [group, old.as_raw_fd() as u32, ATTACH_CGROUP_DEVICE])?;
     }
     Ok(())
 }
 
 /// An address as the two words of a 64-bit field.
-fn halves(address: usize) -> [u32; 2] {
+fn split_address(address: usize) -> [u32; 2] {
     let (low, high) = (address as u32, (address as u64 >> 32) as u32);
     if cfg!(target_endian = "little") { [low, high] } else { [high, low] }
 }
 
 /// The kernel's `struct bpf_insn`.
 #[repr(C)]
-struct Instruction {
+struct BpfInstruction {
     code: u8,
     registers: u8,
     offset: i16,
@@ -110,24 +120,28 @@ struct Instruction {
 }
 
 /// A program that gets the kind of access, the major and the minor number, and returns 1 to allow it.
-fn program(denied: &[(u32, u32)]) -> Vec<Instruction> {
-    let of = |code, to: u8, from: u8, offset, value| {
+fn device_filter_program(denied: &[(u32, u32)]) -> Vec<BpfInstruction> {
+    let instruction = |code, to: u8, from: u8, offset, value| {
         let registers = if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };
-        Instruction { code, registers, offset, value }
+        BpfInstruction { code, registers, offset, value }
     };
     let (load, and, skip_unless, set, exit) = (0x61, 0x57, 0x55, 0xb7, 0x95);
-    let mut code =
-        vec![of(load, 2, 1, 0, 0), of(and, 2, 0, 0, 0xffff), of(load, 3, 1, 4, 0), of(load, 4, 1, 8, 0)];
+    let mut code = vec![
+        instruction(load, 2, 1, 0, 0),
+        instruction(and, 2, 0, 0, 0xffff),
+        instruction(load, 3, 1, 4, 0),
+        instruction(load, 4, 1, 8, 0),
+    ];
     for (major, minor) in denied {
         code.extend([
-            of(skip_unless, 2, 0, 4, DEVICE_CHAR),
-            of(skip_unless, 3, 0, 3, *major as i32),
-            of(skip_unless, 4, 0, 2, *minor as i32),
-            of(set, 0, 0, 0, 0),
-            of(exit, 0, 0, 0, 0),
+            instruction(skip_unless, 2, 0, 4, DEVICE_CHAR),
+            instruction(skip_unless, 3, 0, 3, *major as i32),
+            instruction(skip_unless, 4, 0, 2, *minor as i32),
+            instruction(set, 0, 0, 0, 0),
+            instruction(exit, 0, 0, 0, 0),
         ]);
     }
-    code.extend([of(set, 0, 0, 0, 1), of(exit, 0, 0, 0, 0)]);
+    code.extend([instruction(set, 0, 0, 0, 1), instruction(exit, 0, 0, 0, 0)]);
     code
 }
 
@@ -136,14 +150,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_has_one_spelling() {
+    fn device_list_accepts_only_canonical_form() {
         let list = [
-            Access { is_allowed: true, major: 195, minor: 0 },
-            Access { is_allowed: false, major: 1, minor: 7 },
+            DeviceAccess { is_allowed: true, major: 195, minor: 0 },
+            DeviceAccess { is_allowed: false, major: 1, minor: 7 },
         ];
-        assert_eq!(Access::parse("+195:0-1:7").unwrap(), list);
+        assert_eq!(DeviceAccess::parse_list("+195:0-1:7").unwrap(), list);
         for text in ["", "+", "1:7", "x+1:7", "+1:07", "+1:7 ", "+1", "+1:7:1", "+-1:7", "+1:4294967296"] {
-            assert_eq!(Access::parse(text), None, "{text:?}");
+            assert_eq!(DeviceAccess::parse_list(text), None, "{text:?}");
         }
     }
 }

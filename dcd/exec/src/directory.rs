@@ -1,11 +1,11 @@
 //! A job's directory: its name is the job's uuid, the user owns it with mode 0700, and only root can create,
 //! rename or remove entries in its parent.
 
-use crate::account::Account;
-use crate::config::Config;
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
-use crate::trusted::{self, Kind, Owners};
+use crate::account::JobUserAccount;
+use crate::config::DcExecConfig;
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
+use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use nix::NixPath;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2, renameat};
@@ -19,25 +19,29 @@ const TRIES_MAX: u32 = 100;
 
 /// The directory of all jobs, opened.
 #[derive(Debug)]
-pub struct Jobs(pub OwnedFd);
+pub struct JobsRootDir(pub OwnedFd);
 
-impl Jobs {
+impl JobsRootDir {
     /// Opens the directory of all jobs. Its parents may be dcd's; the directory itself must be root's.
-    pub fn open(config: &Config, caller: u32) -> Result<Self, Refused> {
-        let owners = Owners { of_parents: caller, of_file: 0 };
-        trusted::open(&config.jobs, Kind::Directory, owners, Stage::Directory).map(Self)
+    pub fn open(config: &DcExecConfig, caller: u32) -> Result<Self, DcExecRefusal> {
+        let owners = TrustedOwners { parent_owner: caller, file_owner: 0 };
+        trusted::open(&config.jobs, TrustedFileKind::Directory, owners, Stage::Directory).map(Self)
     }
 
     /// The job's directory, which must be the user's; `None` if it does not exist or was never finished.
-    pub fn find(&self, request: &Request, user: &Account) -> Result<Option<OwnedFd>, Refused> {
-        match self.look(request)? {
+    pub fn find(
+        &self,
+        request: &DcExecRequest,
+        user: &JobUserAccount,
+    ) -> Result<Option<OwnedFd>, DcExecRefusal> {
+        match self.open_job_dir(request)? {
             Some((fd, stat)) if stat.st_uid == user.uid.as_raw() => {
                 check_mode(&stat)?;
                 Ok(Some(fd))
             }
             Some((_, stat)) if stat.st_uid != 0 => {
-                let why = format!("{} belongs to user {}", request.job_text(), stat.st_uid);
-                Err(Refused::rule(Stage::Directory, why))
+                let why = format!("{} belongs to user {}", request.job_uuid_text(), stat.st_uid);
+                Err(DcExecRefusal::by_policy(Stage::Directory, why))
             }
             _ => Ok(None),
         }
@@ -47,57 +51,67 @@ impl Jobs {
     ///
     /// # Errors
     /// When the directory cannot be created, or the name is taken by something else.
-    pub fn find_or_make(&self, request: &Request, user: &Account) -> Result<OwnedFd, Refused> {
+    pub fn find_or_create(
+        &self,
+        request: &DcExecRequest,
+        user: &JobUserAccount,
+    ) -> Result<OwnedFd, DcExecRefusal> {
         if let Some(found) = self.find(request, user)? {
             return Ok(found);
         }
-        let say = |what: &str| Refused::by(Stage::Directory, format!("cannot {what} {}", request.job_text()));
-        match mkdirat(&self.0, request.job_text().as_str(), Mode::S_IRWXU) {
+        let refusal = |what: &str| {
+            DcExecRefusal::from_errno(Stage::Directory, format!("cannot {what} {}", request.job_uuid_text()))
+        };
+        match mkdirat(&self.0, request.job_uuid_text().as_str(), Mode::S_IRWXU) {
             // A directory that exists and is root's was left by a crash before the change of owner.
             Ok(()) | Err(Errno::EEXIST) => {}
-            Err(errno) => return Err(say("make")(errno)),
+            Err(errno) => return Err(refusal("make")(errno)),
         }
-        let Some((fd, stat)) = self.look(request)? else { return Err(say("open")(Errno::ENOENT)) };
+        let Some((fd, stat)) = self.open_job_dir(request)? else {
+            return Err(refusal("open")(Errno::ENOENT));
+        };
         if stat.st_uid != 0 {
-            return Err(say("make")(Errno::EEXIST));
+            return Err(refusal("make")(Errno::EEXIST));
         }
-        fchmod(&fd, Mode::S_IRWXU).map_err(say("chmod"))?;
-        fchown(&fd, Some(user.uid), Some(user.gid)).map_err(say("chown"))?;
-        let stat = fstat(&fd).map_err(say("look at"))?;
+        fchmod(&fd, Mode::S_IRWXU).map_err(refusal("chmod"))?;
+        fchown(&fd, Some(user.uid), Some(user.gid)).map_err(refusal("chown"))?;
+        let stat = fstat(&fd).map_err(refusal("look at"))?;
         if stat.st_uid != user.uid.as_raw() || stat.st_gid != user.gid.as_raw() {
-            return Err(Refused::rule(
+            return Err(DcExecRefusal::by_policy(
                 Stage::Directory,
-                format!("the owner of {} did not change", request.job_text()),
+                format!("the owner of {} did not change", request.job_uuid_text()),
             ));
         }
         check_mode(&stat)?;
         // Synced here because the user cannot: the entry lies in a directory that is not the user's.
-        fsync(&self.0).map_err(say("sync"))?;
+        fsync(&self.0).map_err(refusal("sync"))?;
         Ok(fd)
     }
 
-    fn look(&self, request: &Request) -> Result<Option<(OwnedFd, FileStat)>, Refused> {
-        let name = request.job_text();
-        match beneath(self.0.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+    fn open_job_dir(&self, request: &DcExecRequest) -> Result<Option<(OwnedFd, FileStat)>, DcExecRefusal> {
+        let name = request.job_uuid_text();
+        match open_beneath(self.0.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(fd) => {
-                let stat = fstat(&fd).map_err(Refused::by(Stage::Directory, name))?;
+                let stat = fstat(&fd).map_err(DcExecRefusal::from_errno(Stage::Directory, name))?;
                 Ok(Some((fd, stat)))
             }
             Err(Errno::ENOENT) => Ok(None),
-            Err(errno) => Err(Refused::by(Stage::Directory, format!("cannot open {name}"))(errno)),
+            Err(errno) => {
+                Err(DcExecRefusal::from_errno(Stage::Directory, format!("cannot open {name}"))(errno))
+            }
         }
     }
 }
 
-fn check_mode(stat: &FileStat) -> Result<(), Refused> {
+fn check_mode(stat: &FileStat) -> Result<(), DcExecRefusal> {
     if stat.st_mode & (libc::S_IFMT | 0o077) != libc::S_IFDIR {
-        return Err(Refused::rule(Stage::Directory, "other users have access to it"));
+        return Err(DcExecRefusal::by_policy(Stage::Directory, "other users have access to it"));
     }
     Ok(())
 }
 
 /// Opens a path below a directory: no symbolic links, no other file system, nothing above the directory.
-pub fn beneath<P: ?Sized + NixPath>(
+pub fn open_beneath<P: ?Sized + NixPath>(
     directory: BorrowedFd<'_>,
     name: &P,
     flags: OFlag,
@@ -110,13 +124,15 @@ pub fn beneath<P: ?Sized + NixPath>(
     // The kernel returns EAGAIN when something was renamed meanwhile.
     let mut tries = (0..TRIES_MAX).map(|_| openat2(directory, name, how));
     match tries.find(|opened| !matches!(opened, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN)) {
-        Err(Errno::ENOSYS) => name.with_nix_path(|name| walk(directory, name.to_bytes(), flags))?,
+        Err(Errno::ENOSYS) => {
+            name.with_nix_path(|name| open_by_components(directory, name.to_bytes(), flags))?
+        }
         opened => opened,
     }
 }
 
 /// The fallback for [`open_beneath`] before Linux 5.6: opens one path component at a time.
-fn walk(directory: BorrowedFd<'_>, path: &[u8], flags: OFlag) -> nix::Result<OwnedFd> {
+fn open_by_components(directory: BorrowedFd<'_>, path: &[u8], flags: OFlag) -> nix::Result<OwnedFd> {
     let (name, rest) = match path.iter().position(|byte| *byte == b'/') {
         Some(at) => (&path[..at], Some(&path[at + 1..])),
         None => (path, None),
@@ -131,7 +147,7 @@ fn walk(directory: BorrowedFd<'_>, path: &[u8], flags: OFlag) -> nix::Result<Own
         return Err(Errno::EXDEV);
     }
     match rest {
-        Some(rest) => walk(fd.as_fd(), rest, flags),
+        Some(rest) => open_by_components(fd.as_fd(), rest, flags),
         None => Ok(fd),
     }
 }
@@ -142,13 +158,15 @@ mod tests {
     use std::fs::{self, File};
 
     #[test]
-    fn the_walk_stays_beneath_like_openat2() {
+    fn fallback_stays_beneath_like_openat2() {
         let top = tempfile::tempdir().unwrap();
         fs::create_dir(top.path().join("in")).unwrap();
         fs::write(top.path().join("in/file"), "").unwrap();
         std::os::unix::fs::symlink("in", top.path().join("way")).unwrap();
         std::os::unix::fs::symlink("file", top.path().join("in/link")).unwrap();
-        let opens = |dir: &File, path: &str| walk(dir.as_fd(), path.as_bytes(), OFlag::O_RDONLY).map(drop);
+        let opens = |dir: &File, path: &str| {
+            open_by_components(dir.as_fd(), path.as_bytes(), OFlag::O_RDONLY).map(drop)
+        };
         let dir = File::open(top.path()).unwrap();
         assert_eq!(opens(&dir, "in/file"), Ok(()));
         for path in ["way/file", "in/link", "..", "in/../..", "/etc", ""] {

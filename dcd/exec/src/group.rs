@@ -2,12 +2,12 @@
 //! before any right is dropped. The starter makes groups of its own in it; none of the job's processes can
 //! leave it.
 
-use crate::account::Account;
-use crate::config::Config;
-use crate::directory::beneath;
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
-use crate::trusted::{self, Kind, Owners};
+use crate::account::JobUserAccount;
+use crate::config::DcExecConfig;
+use crate::directory::open_beneath;
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
+use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use nix::dir::Dir;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -19,31 +19,32 @@ use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The files a user must be able to write to make groups below a delegated one.
-const DELEGATED: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
+const DELEGATED_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
 /// The deepest nesting of groups that is removed.
 const DEPTH_MAX: usize = 32;
 
 /// The opened parent of all jobs' cgroups in one hierarchy.
 #[derive(Debug)]
-pub struct Groups {
+pub struct JobCgroupParent {
     fd: OwnedFd,
     pub is_v2: bool,
 }
 
-impl Groups {
+impl JobCgroupParent {
     /// Opens the configured parent cgroups, one for each hierarchy. They may belong to dcd's user, because systemd
     /// delegates them to dcd.
-    pub fn open(config: &Config, caller: u32) -> Result<Vec<Self>, Refused> {
+    pub fn open(config: &DcExecConfig, caller: u32) -> Result<Vec<Self>, DcExecRefusal> {
         let v2 = config.cgroup.iter().map(|path| (path, 2, CGROUP2_SUPER_MAGIC));
         let v1 = config.cgroups_v1.iter().map(|path| (path, 1, CGROUP_SUPER_MAGIC));
         let mut all = Vec::new();
         for (path, version, magic) in v2.chain(v1) {
-            let owners = Owners { of_parents: caller, of_file: caller };
-            let fd = trusted::open(path, Kind::Directory, owners, Stage::Cgroup)?;
-            let system = fstatfs(&fd).map_err(Refused::by(Stage::Cgroup, path.display().to_string()))?;
+            let owners = TrustedOwners { parent_owner: caller, file_owner: caller };
+            let fd = trusted::open(path, TrustedFileKind::Directory, owners, Stage::Cgroup)?;
+            let system =
+                fstatfs(&fd).map_err(DcExecRefusal::from_errno(Stage::Cgroup, path.display().to_string()))?;
             if system.filesystem_type() != magic {
                 let why = format!("{} is not a control group of version {version}", path.display());
-                return Err(Refused::rule(Stage::Cgroup, why));
+                return Err(DcExecRefusal::by_policy(Stage::Cgroup, why));
             }
             all.push(Self { fd, is_v2: version == 2 });
         }
@@ -54,9 +55,9 @@ impl Groups {
     ///
     /// # Errors
     /// When the cgroup cannot be created, delegated or entered, or is another user's.
-    pub fn enter(&self, request: &Request, user: &Account) -> Result<(), Refused> {
-        let name = name_of(request);
-        let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
+    pub fn enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
+        let name = cgroup_name(request);
+        let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
         // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
         let is_empty =
             |group: OwnedFd| text(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
@@ -65,57 +66,58 @@ impl Groups {
         }
         match mkdirat(&self.fd, name.as_str(), Mode::from_bits_truncate(0o755)) {
             Ok(()) | Err(Errno::EEXIST) => {}
-            Err(errno) => return Err(say("make")(errno)),
+            Err(errno) => return Err(refusal("make")(errno)),
         }
-        let group = beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
-            .map_err(say("open"))?;
-        let owner = fstat(&group).map_err(say("look at"))?.st_uid;
+        let group = open_beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+            .map_err(refusal("open"))?;
+        let owner = fstat(&group).map_err(refusal("look at"))?.st_uid;
         if owner != 0 && owner != user.uid.as_raw() {
-            return Err(Refused::rule(Stage::Cgroup, format!("{name} belongs to user {owner}")));
+            return Err(DcExecRefusal::by_policy(Stage::Cgroup, format!("{name} belongs to user {owner}")));
         }
-        fchmod(&group, Mode::from_bits_truncate(0o755)).map_err(say("chmod"))?;
-        fchown(&group, Some(user.uid), Some(user.gid)).map_err(say("delegate"))?;
-        for file in DELEGATED {
-            match beneath(group.as_fd(), file, OFlag::O_WRONLY) {
-                Ok(file) => fchown(&file, Some(user.uid), Some(user.gid)).map_err(say("delegate"))?,
+        fchmod(&group, Mode::from_bits_truncate(0o755)).map_err(refusal("chmod"))?;
+        fchown(&group, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?;
+        for file in DELEGATED_FILES {
+            match open_beneath(group.as_fd(), file, OFlag::O_WRONLY) {
+                Ok(file) => fchown(&file, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?,
                 // Some kernels lack some of these files.
                 Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(say("delegate")(errno)),
+                Err(errno) => return Err(refusal("delegate")(errno)),
             }
         }
         // A new cpuset of version 1 has no CPUs and no memory.
         for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !self.is_v2) {
             let copied = text(&self.fd, file)
-                .and_then(|all| write(beneath(group.as_fd(), file, OFlag::O_WRONLY)?, &all));
+                .and_then(|all| write(open_beneath(group.as_fd(), file, OFlag::O_WRONLY)?, &all));
             match copied {
                 Ok(_) | Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(say("set up")(errno)),
+                Err(errno) => return Err(refusal("set up")(errno)),
             }
         }
-        let processes = beneath(group.as_fd(), "cgroup.procs", OFlag::O_WRONLY).map_err(say("enter"))?;
-        write(&processes, b"0").map(drop).map_err(say("enter"))
+        let processes =
+            open_beneath(group.as_fd(), "cgroup.procs", OFlag::O_WRONLY).map_err(refusal("enter"))?;
+        write(&processes, b"0").map(drop).map_err(refusal("enter"))
     }
 
     /// The job's group, if there is one and it is the user's.
-    pub fn find(&self, request: &Request) -> Result<Option<OwnedFd>, Refused> {
-        let name = name_of(request);
-        let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
-        match beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+    pub fn find(&self, request: &DcExecRequest) -> Result<Option<OwnedFd>, DcExecRefusal> {
+        let name = cgroup_name(request);
+        let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
+        match open_beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(group) => {
-                let owner = fstat(&group).map_err(say("look at"))?.st_uid;
+                let owner = fstat(&group).map_err(refusal("look at"))?.st_uid;
                 Ok((owner == request.uid).then_some(group))
             }
             Err(Errno::ENOENT) => Ok(None),
-            Err(errno) => Err(say("open")(errno)),
+            Err(errno) => Err(refusal("open")(errno)),
         }
     }
 
     /// Removes the job's group, in which nothing may run any more.
-    pub fn remove(&self, request: &Request) -> Result<(), Refused> {
+    pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
         let Some(group) = self.find(request)? else { return Ok(()) };
-        let name = name_of(request);
+        let name = cgroup_name(request);
         let all = remove_below(group, 0).and_then(|()| remove_one(self.fd.as_fd(), name.as_str()));
-        all.map_err(Refused::by(
+        all.map_err(DcExecRefusal::from_errno(
             Stage::Cgroup,
             format!("cannot remove {name}: what runs in it must end first"),
         ))
@@ -126,7 +128,7 @@ impl Groups {
 pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
     let mut list = String::new();
     // A threaded group lists none, and a group may vanish meanwhile.
-    if let Ok(file) = beneath(group.as_fd(), "cgroup.procs", OFlag::O_RDONLY) {
+    if let Ok(file) = open_beneath(group.as_fd(), "cgroup.procs", OFlag::O_RDONLY) {
         let _ = File::from(file).read_to_string(&mut list);
     }
     let pids = list.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1);
@@ -136,7 +138,7 @@ pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
         if [&b"."[..], b".."].contains(&name.as_bytes()) {
             continue;
         }
-        match beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+        match open_beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(_) if depth == DEPTH_MAX => return Err(Errno::ELOOP),
             Ok(below) => pids.extend(processes(&below, depth + 1)?),
             Err(Errno::ENOTDIR | Errno::ENOENT) => {}
@@ -149,13 +151,13 @@ pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
 /// Reads a short file of a group.
 fn text(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
     let mut bytes = vec![0; 1 << 16];
-    let count = read(beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
+    let count = read(open_beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
     bytes.truncate(count);
     Ok(bytes)
 }
 
-fn name_of(request: &Request) -> String {
-    format!("dc-{}", request.job_text())
+fn cgroup_name(request: &DcExecRequest) -> String {
+    format!("dc-{}", request.job_uuid_text())
 }
 
 fn remove_below(group: OwnedFd, depth: usize) -> nix::Result<()> {
@@ -168,7 +170,7 @@ fn remove_below(group: OwnedFd, depth: usize) -> nix::Result<()> {
         if name.as_bytes().starts_with(b".") {
             continue;
         }
-        match beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
+        match open_beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(below) => {
                 remove_below(below, depth + 1)?;
                 remove_one(group.as_fd(), name.as_c_str())?;

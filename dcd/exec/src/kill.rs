@@ -2,13 +2,13 @@
 //! that the kernel checks the permission. A whole job is killed by its control group, which only root can
 //! make and name.
 
-use crate::account::Account;
+use crate::account::JobUserAccount;
 use crate::calls;
-use crate::config::Config;
-use crate::directory::beneath;
-use crate::group::{Groups, processes};
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
+use crate::config::DcExecConfig;
+use crate::directory::open_beneath;
+use crate::group::{JobCgroupParent, processes};
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -30,21 +30,22 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// # Errors
 /// When there is no process to signal, or the system refuses.
 pub fn kill(
-    config: &Config,
-    request: &Request,
-    user: &Account,
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
     caller: u32,
     pidfd: Option<BorrowedFd<'_>>,
-) -> Result<(), Refused> {
-    let group = match Groups::open(config, caller)?.iter().find(|groups| groups.is_v2) {
+) -> Result<(), DcExecRefusal> {
+    let group = match JobCgroupParent::open(config, caller)?.iter().find(|groups| groups.is_v2) {
         Some(groups) if request.signal == libc::SIGKILL => groups.find(request)?,
         _ => None,
     };
     if let Some(group) = &group {
-        match beneath(group.as_fd(), "cgroup.kill", OFlag::O_WRONLY) {
+        match open_beneath(group.as_fd(), "cgroup.kill", OFlag::O_WRONLY) {
             Err(Errno::ENOENT) => kill_each(config, user, group)?,
             all => {
-                all.and_then(|all| write(all, b"1")).map_err(Refused::by(Stage::Kill, "cgroup.kill"))?;
+                all.and_then(|all| write(all, b"1"))
+                    .map_err(DcExecRefusal::from_errno(Stage::Kill, "cgroup.kill"))?;
             }
         }
     }
@@ -53,12 +54,15 @@ pub fn kill(
         Some(pidfd) => match signal(pidfd, request.signal) {
             // A process that has ended already is a success.
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
-            Err(errno) => Err(Refused::by(Stage::Kill, format!("signal {}", request.signal))(errno)),
+            Err(errno) => {
+                Err(DcExecRefusal::from_errno(Stage::Kill, format!("signal {}", request.signal))(errno))
+            }
         },
         None if group.is_some() => Ok(()),
-        None => {
-            Err(Refused::rule(Stage::Kill, "no control group of the job's, and no pidfd as descriptor 3"))
-        }
+        None => Err(DcExecRefusal::by_policy(
+            Stage::Kill,
+            "no control group of the job's, and no pidfd as descriptor 3",
+        )),
     }
 }
 
@@ -67,7 +71,7 @@ fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
     match calls::pidfd_signal(process, signal) {
         Err(Errno::ENOSYS) if fstatfs(process)?.filesystem_type() == PROC_SUPER_MAGIC => {
             let mut stat = [0; 16];
-            let count = read(beneath(process, "stat", OFlag::O_RDONLY)?, &mut stat)?;
+            let count = read(open_beneath(process, "stat", OFlag::O_RDONLY)?, &mut stat)?;
             let pid =
                 String::from_utf8_lossy(&stat[..count]).split(' ').next().and_then(|pid| pid.parse().ok());
             let pid = pid.filter(|pid| *pid > 1).ok_or(Errno::EBADF)?;
@@ -79,14 +83,14 @@ fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
 
 /// Kills a cgroup's processes one by one, for Linux before 5.14. Root lists them and the user kills them, so a reused
 /// pid harms no other user.
-fn kill_each(config: &Config, user: &Account, group: &OwnedFd) -> Result<(), Refused> {
+fn kill_each(config: &DcExecConfig, user: &JobUserAccount, group: &OwnedFd) -> Result<(), DcExecRefusal> {
     for _ in 0..PASSES_MAX {
-        let pids =
-            processes(group, 0).map_err(Refused::by(Stage::Kill, "cannot list the job's processes"))?;
+        let pids = processes(group, 0)
+            .map_err(DcExecRefusal::from_errno(Stage::Kill, "cannot list the job's processes"))?;
         if pids.is_empty() {
             return Ok(());
         }
-        let killed = calls::in_child(|| {
+        let killed = calls::run_in_child(|| {
             become_user(user, config.no_new_privs).map_or(1, |()| {
                 for pid in &pids {
                     let _ = nix::sys::signal::kill(*pid, Signal::SIGKILL);
@@ -95,9 +99,9 @@ fn kill_each(config: &Config, user: &Account, group: &OwnedFd) -> Result<(), Ref
             })
         });
         if !matches!(killed, Ok(0)) {
-            return Err(Refused::rule(Stage::Kill, "cannot kill the job's processes as its user"));
+            return Err(DcExecRefusal::by_policy(Stage::Kill, "cannot kill the job's processes as its user"));
         }
         std::thread::sleep(PAUSE);
     }
-    Err(Refused::rule(Stage::Kill, "processes of the job's control group do not end"))
+    Err(DcExecRefusal::by_policy(Stage::Kill, "processes of the job's control group do not end"))
 }

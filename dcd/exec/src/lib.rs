@@ -26,11 +26,13 @@ mod user;
 
 pub mod program;
 
-pub use ask::{Asked, Told};
-pub use client::ReplyError;
-pub use config::{CONFIG_BYTES_MAX, CONFIG_PATH, Config, ConfigError, Limit, Who};
-pub use devices::{Access, deny_devices};
-pub use directory::beneath;
-pub use reply::{REPLY_BYTES, Reply, Said};
-pub use request::{NAME_BYTES_MAX, REQUEST_BYTES, Request, RequestError, Verb};
-pub use stage::{Refused, Stage};
+pub use ask::{DcExecCall, DcExecOutcome};
+pub use client::DcExecReplyError;
+pub use config::{
+    CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig, DcExecConfigError, NameOrId, StarterResourceLimit,
+};
+pub use devices::{DeviceAccess, deny_devices};
+pub use directory::open_beneath;
+pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
+pub use request::{DcExecRequest, DcExecRequestError, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
+pub use stage::{DcExecRefusal, Stage};

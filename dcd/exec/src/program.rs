@@ -2,18 +2,18 @@
 
 use crate::account;
 use crate::calls;
-use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, Config};
-use crate::devices::restrict;
-use crate::directory::Jobs;
-use crate::group::Groups;
+use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig};
+use crate::devices::restrict_devices;
+use crate::directory::JobsRootDir;
+use crate::group::JobCgroupParent;
 use crate::hand;
 use crate::kill::{PIDFD, kill};
 use crate::remove::remove;
-use crate::reply::{Reply, Said};
-use crate::request::{NAME_BYTES_MAX, REQUEST_BYTES, Request, Verb};
-use crate::stage::{Refused, Stage};
+use crate::reply::{DcExecReply, DcExecReplyStatus};
+use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
+use crate::stage::{DcExecRefusal, Stage};
 use crate::start::{open_starter, set_limits, start, sweep};
-use crate::trusted::{self, Kind, Owners};
+use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::sys::stat::{Mode, umask};
@@ -27,16 +27,16 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
-const FAILED: u8 = 125;
+const EXIT_FAILED: u8 = 125;
 /// Time limit for everything but the removal of files.
-const SECONDS_MAX: u32 = 30;
+const TIMEOUT_SECONDS: u32 = 30;
 
 /// Where replies go: the original standard output, which the starter never gets.
 #[derive(Debug)]
-pub struct Answer(OwnedFd);
+pub struct DcExecReplyChannel(OwnedFd);
 
-impl Answer {
-    pub fn send(&self, reply: &Reply) -> nix::Result<()> {
+impl DcExecReplyChannel {
+    pub fn send(&self, reply: &DcExecReply) -> nix::Result<()> {
         let bytes = reply.encode();
         let mut rest = &bytes[..];
         while !rest.is_empty() {
@@ -50,8 +50,8 @@ impl Answer {
     }
 
     /// Sends "done" with a descriptor.
-    fn hand(&self, fd: BorrowedFd<'_>) -> nix::Result<()> {
-        let bytes = Reply::of(Said::Done).encode();
+    fn send_fd(&self, fd: BorrowedFd<'_>) -> nix::Result<()> {
+        let bytes = DcExecReply::from_status(DcExecReplyStatus::Done).encode();
         let (fds, slices) = ([fd.as_raw_fd()], [IoSlice::new(&bytes)]);
         let rights = [ControlMessage::ScmRights(&fds)];
         match sendmsg::<()>(self.0.as_raw_fd(), &slices, &rights, MsgFlags::MSG_NOSIGNAL, None)? {
@@ -63,99 +63,114 @@ impl Answer {
 
 #[must_use]
 pub fn main() -> ExitCode {
-    let words: Vec<_> = std::env::args_os().skip(1).take(2).collect();
-    let word = match &words[..] {
+    let args: Vec<_> = std::env::args_os().skip(1).take(2).collect();
+    let word = match &args[..] {
         [word] => word.to_str().unwrap_or_default(),
         _ => "",
     };
-    match (word, Verb::ALL.into_iter().find(|verb| verb.word() == word)) {
+    match (word, DcExecVerb::ALL.into_iter().find(|verb| verb.as_str() == word)) {
         (_, Some(verb)) => serve(verb),
         ("check", _) => check(),
-        ("-h" | "--help", _) => say(USAGE, ExitCode::SUCCESS),
+        ("-h" | "--help", _) => print_and_exit(USAGE, ExitCode::SUCCESS),
         ("-V" | "--version", _) => {
-            say(concat!("dc-exec ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
+            print_and_exit(concat!("dc-exec ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
         }
         _ => {
             let _ = std::io::stderr().write_all(USAGE.as_bytes());
-            ExitCode::from(FAILED)
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
-fn say(text: &str, code: ExitCode) -> ExitCode {
+fn print_and_exit(text: &str, code: ExitCode) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
         Ok(()) => code,
-        Err(_) => ExitCode::from(FAILED),
+        Err(_) => ExitCode::from(EXIT_FAILED),
     }
 }
 
 /// How a request was completed.
-enum End {
+enum VerbCompletion {
     Done,
-    Handed(OwnedFd),
+    PassFd(OwnedFd),
     /// The child that removes files has sent the error already.
-    Answered,
+    AlreadyReplied,
 }
 
-fn serve(verb: Verb) -> ExitCode {
+fn serve(verb: DcExecVerb) -> ExitCode {
     // Before anything is opened: all descriptors open here are the caller's.
-    let (first, pidfd) =
-        if verb == Verb::Kill { (PIDFD as u32 + 1, calls::handed(PIDFD)) } else { (PIDFD as u32, None) };
+    let (first, pidfd) = if verb == DcExecVerb::Kill {
+        (PIDFD as u32 + 1, calls::inherited_fd(PIDFD))
+    } else {
+        (PIDFD as u32, None)
+    };
     let closed = calls::close_from(first, false);
-    let Ok(answer) = std::io::stdout().as_fd().try_clone_to_owned().map(Answer) else {
-        return ExitCode::from(FAILED);
+    let Ok(reply_channel) = std::io::stdout().as_fd().try_clone_to_owned().map(DcExecReplyChannel) else {
+        return ExitCode::from(EXIT_FAILED);
     };
     let end = closed
-        .map_err(Refused::by(Stage::Descriptors, "cannot be closed"))
-        .and_then(|()| try_serve(verb, &answer, pidfd));
+        .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))
+        .and_then(|()| try_serve(verb, &reply_channel, pidfd));
     let sent = match &end {
-        Ok(End::Done) => answer.send(&Reply::of(Said::Done)),
-        Ok(End::Handed(fd)) => answer.hand(fd.as_fd()),
-        Ok(End::Answered) => return ExitCode::from(FAILED),
+        Ok(VerbCompletion::Done) => reply_channel.send(&DcExecReply::from_status(DcExecReplyStatus::Done)),
+        Ok(VerbCompletion::PassFd(fd)) => reply_channel.send_fd(fd.as_fd()),
+        Ok(VerbCompletion::AlreadyReplied) => return ExitCode::from(EXIT_FAILED),
         Err(refused) => {
-            let _ = answer.send(&Reply::from(refused));
-            tell(refused);
-            return ExitCode::from(FAILED);
+            let _ = reply_channel.send(&DcExecReply::from(refused));
+            print_refusal(refused);
+            return ExitCode::from(EXIT_FAILED);
         }
     };
-    if sent.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(FAILED) }
+    if sent.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) }
 }
 
-fn tell(refused: &Refused) {
-    let line = format!("dc-exec: {}\n", refused.line());
+fn print_refusal(refused: &DcExecRefusal) {
+    let line = format!("dc-exec: {}\n", refused.printable_line());
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
-fn try_serve(verb: Verb, answer: &Answer, pidfd: Option<BorrowedFd<'_>>) -> Result<End, Refused> {
+fn try_serve(
+    verb: DcExecVerb,
+    reply_channel: &DcExecReplyChannel,
+    pidfd: Option<BorrowedFd<'_>>,
+) -> Result<VerbCompletion, DcExecRefusal> {
     let uid = getuid();
     become_root()?;
     let config = read_config()?;
     let caller = account::check_caller(&config, uid)?;
     let request = read_request(verb)?;
-    let user = || account::find(&config, request.uid, caller);
+    let user = || account::find_account(&config, request.uid, caller);
     match verb {
-        Verb::Start => start(&config, &request, &user()?, caller, answer).map(|()| End::Done),
-        Verb::Sweep => sweep(&config, &request, &user()?, caller, answer).map(|()| End::Done),
-        Verb::Kill => kill(&config, &request, &user()?, caller, pidfd).map(|()| End::Done),
-        Verb::Remove => {
-            let answered = remove(&config, &request, &user()?, caller, answer)?;
-            Ok(if answered { End::Answered } else { End::Done })
+        DcExecVerb::Start => {
+            start(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
         }
-        Verb::Open => hand::open(&config, &request, &user()?, caller).map(End::Handed),
-        Verb::Connect => hand::connect(&config, &request, &user()?, caller).map(End::Handed),
+        DcExecVerb::Sweep => {
+            sweep(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
+        }
+        DcExecVerb::Kill => kill(&config, &request, &user()?, caller, pidfd).map(|()| VerbCompletion::Done),
+        DcExecVerb::Remove => {
+            let answered = remove(&config, &request, &user()?, caller, reply_channel)?;
+            Ok(if answered { VerbCompletion::AlreadyReplied } else { VerbCompletion::Done })
+        }
+        DcExecVerb::Open => {
+            hand::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
+        }
+        DcExecVerb::Connect => {
+            hand::connect_to_starter(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
+        }
         // dcd's event loop waits for this verb, so no directory service is queried: only a start creates the user's
         // cgroup.
-        Verb::Devices => restrict(&config, &request, caller).map(|()| End::Done),
+        DcExecVerb::Devices => restrict_devices(&config, &request, caller).map(|()| VerbCompletion::Done),
     }
 }
 
 /// Becomes root entirely, so that the caller can neither signal nor limit this process, and resets what the
 /// caller could prepare: variables, signals, directory, umask.
-fn become_root() -> Result<(), Refused> {
-    let by = |what: &str| Refused::by(Stage::Root, what.to_owned());
+fn become_root() -> Result<(), DcExecRefusal> {
+    let by = |what: &str| DcExecRefusal::from_errno(Stage::Root, what.to_owned());
     calls::clear_environment().map_err(by("environment"))?;
     if geteuid().as_raw() != 0 {
-        return Err(Refused::rule(
+        return Err(DcExecRefusal::by_policy(
             Stage::Root,
             "not installed setuid root: chown root:dc, chmod 4750, not on nosuid",
         ));
@@ -166,30 +181,31 @@ fn become_root() -> Result<(), Refused> {
     calls::reset_signals().map_err(by("signals"))?;
     umask(Mode::from_bits_truncate(0o077));
     chdir("/").map_err(by("/"))?;
-    alarm::set(SECONDS_MAX);
+    alarm::set(TIMEOUT_SECONDS);
     Ok(())
 }
 
-fn read_config() -> Result<Config, Refused> {
-    let file = trusted::open(Path::new(CONFIG_PATH), Kind::File, Owners::ROOT, Stage::Config)?;
+fn read_config() -> Result<DcExecConfig, DcExecRefusal> {
+    let file =
+        trusted::open(Path::new(CONFIG_PATH), TrustedFileKind::File, TrustedOwners::ROOT, Stage::Config)?;
     let bytes = read_all(File::from(file), CONFIG_BYTES_MAX, Stage::Config)?;
-    Config::parse(&bytes).map_err(|error| Refused::rule(Stage::Config, error.to_string()))
+    DcExecConfig::parse(&bytes).map_err(|error| DcExecRefusal::by_policy(Stage::Config, error.to_string()))
 }
 
-fn read_request(verb: Verb) -> Result<Request, Refused> {
-    let refuse = |why: &str| Refused::rule(Stage::Request, why);
+fn read_request(verb: DcExecVerb) -> Result<DcExecRequest, DcExecRefusal> {
+    let refuse = |why: &str| DcExecRefusal::by_policy(Stage::Request, why);
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|_| refuse("no standard input"))?;
     let bytes = read_all(File::from(input), REQUEST_BYTES + NAME_BYTES_MAX, Stage::Request)?;
-    let request = Request::decode(&bytes).map_err(|error| refuse(&error.to_string()))?;
+    let request = DcExecRequest::decode(&bytes).map_err(|error| refuse(&error.to_string()))?;
     if request.verb == verb { Ok(request) } else { Err(refuse("its verb differs from the command line's")) }
 }
 
 /// Reads to the end, but at most one byte more than allowed.
-fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, Refused> {
+fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, DcExecRefusal> {
     let mut bytes = Vec::with_capacity(bytes_max + 1);
     let read = file.take(bytes_max as u64 + 1).read_to_end(&mut bytes);
     read.map_err(|error| {
-        Refused::by(stage, "read")(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
+        DcExecRefusal::from_errno(stage, "read")(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
     })?;
     Ok(bytes)
 }
@@ -197,17 +213,17 @@ fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, Refus
 /// For installation: checks everything that can be checked without a request.
 fn check() -> ExitCode {
     match try_check() {
-        Ok(text) => say(&text, ExitCode::SUCCESS),
+        Ok(text) => print_and_exit(&text, ExitCode::SUCCESS),
         Err(refused) => {
-            tell(&refused);
-            ExitCode::from(FAILED)
+            print_refusal(&refused);
+            ExitCode::from(EXIT_FAILED)
         }
     }
 }
 
-fn try_check() -> Result<String, Refused> {
+fn try_check() -> Result<String, DcExecRefusal> {
     let uid = getuid();
-    calls::close_from(3, false).map_err(Refused::by(Stage::Descriptors, "cannot be closed"))?;
+    calls::close_from(3, false).map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))?;
     become_root()?;
     let config = read_config()?;
     // Root may run the check too; it then verifies that the caller's name is known.
@@ -216,8 +232,8 @@ fn try_check() -> Result<String, Refused> {
         other => other?,
     };
     open_starter(&config)?;
-    Jobs::open(&config, caller)?;
-    let groups = match Groups::open(&config, caller)?.first() {
+    JobsRootDir::open(&config, caller)?;
+    let groups = match JobCgroupParent::open(&config, caller)?.first() {
         Some(_) => "a control group each",
         None => "no control groups",
     };

@@ -1,22 +1,22 @@
 //! Removes what a job left. The user made the directory's content and may still change it: it is removed as
 //! the user, below the opened directory. Root only removes the directory itself, which must be empty by then.
 
-use crate::account::Account;
+use crate::account::JobUserAccount;
 use crate::calls;
-use crate::clear::clear;
-use crate::config::Config;
-use crate::directory::Jobs;
-use crate::group::Groups;
-use crate::program::Answer;
-use crate::reply::Reply;
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
+use crate::clear::clear_directory;
+use crate::config::DcExecConfig;
+use crate::directory::JobsRootDir;
+use crate::group::JobCgroupParent;
+use crate::program::DcExecReplyChannel;
+use crate::reply::DcExecReply;
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, alarm, fsync, unlinkat};
 
 /// A cleanup child that takes longer is killed.
-const SECONDS_MAX: u32 = 600;
+const REMOVE_TIMEOUT_SECONDS: u32 = 600;
 
 /// Removes the job's control group and directory. A missing one counts as removed.
 ///
@@ -24,36 +24,43 @@ const SECONDS_MAX: u32 = 600;
 /// When the cgroup or the directory cannot be removed, or is another user's. `Ok(true)` means that the child has
 /// already sent the error reply.
 pub fn remove(
-    config: &Config,
-    request: &Request,
-    user: &Account,
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
     caller: u32,
-    answer: &Answer,
-) -> Result<bool, Refused> {
-    let jobs = Jobs::open(config, caller)?;
+    reply_channel: &DcExecReplyChannel,
+) -> Result<bool, DcExecRefusal> {
+    let jobs = JobsRootDir::open(config, caller)?;
     let found = jobs.find(request, user)?;
-    for groups in Groups::open(config, caller)? {
+    for groups in JobCgroupParent::open(config, caller)? {
         groups.remove(request)?;
     }
     alarm::cancel();
     if let Some(directory) = found {
-        let status = calls::in_child(|| {
-            alarm::set(SECONDS_MAX);
-            let cleared = become_user(user, config.no_new_privs)
-                .and_then(|()| clear(&directory).map_err(Refused::by(Stage::Remove, request.job_text())));
-            cleared.map_or_else(|refused| answer.send(&Reply::from(&refused)).map_or(2, |()| 1), |()| 0)
+        let status = calls::run_in_child(|| {
+            alarm::set(REMOVE_TIMEOUT_SECONDS);
+            let cleared = become_user(user, config.no_new_privs).and_then(|()| {
+                clear_directory(&directory)
+                    .map_err(DcExecRefusal::from_errno(Stage::Remove, request.job_uuid_text()))
+            });
+            cleared.map_or_else(
+                |refused| reply_channel.send(&DcExecReply::from(&refused)).map_or(2, |()| 1),
+                |()| 0,
+            )
         });
         match status {
             Ok(0) => {}
             Ok(1) => return Ok(true),
-            Ok(_) => return Err(Refused::rule(Stage::Remove, "the cleanup process was killed")),
-            Err(_) => return Err(Refused::rule(Stage::Remove, "cannot start the cleanup process")),
+            Ok(_) => return Err(DcExecRefusal::by_policy(Stage::Remove, "the cleanup process was killed")),
+            Err(_) => {
+                return Err(DcExecRefusal::by_policy(Stage::Remove, "cannot start the cleanup process"));
+            }
         }
     }
-    match unlinkat(&jobs.0, request.job_text().as_str(), UnlinkatFlags::RemoveDir) {
+    match unlinkat(&jobs.0, request.job_uuid_text().as_str(), UnlinkatFlags::RemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => {}
-        Err(errno) => return Err(Refused::by(Stage::Remove, request.job_text())(errno)),
+        Err(errno) => return Err(DcExecRefusal::from_errno(Stage::Remove, request.job_uuid_text())(errno)),
     }
-    fsync(&jobs.0).map_err(Refused::by(Stage::Remove, "cannot sync the directory of jobs"))?;
+    fsync(&jobs.0).map_err(DcExecRefusal::from_errno(Stage::Remove, "cannot sync the directory of jobs"))?;
     Ok(false)
 }

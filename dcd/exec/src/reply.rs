@@ -13,7 +13,7 @@
 //! A start replies "about to execute"; then the end of the file, which the exec causes, means success, and a
 //! "refused" means that the exec failed. The end of the file alone means that dc-exec itself died.
 
-use crate::stage::{Refused, Stage};
+use crate::stage::{DcExecRefusal, Stage};
 use nix::errno::Errno;
 
 pub const REPLY_BYTES: usize = 256;
@@ -22,40 +22,40 @@ pub(crate) const MAGIC: &[u8; 4] = b"DCXA";
 pub(crate) const VERSION: u16 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Said {
+pub enum DcExecReplyStatus {
     Done,
     /// Nothing was done, or only a part; with the step that failed.
     Refused(Stage),
     /// The exec of the starter comes next.
-    Going,
+    AboutToExec,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Reply {
-    pub said: Said,
+pub struct DcExecReply {
+    pub status: DcExecReplyStatus,
     /// The system's error; 0 is none.
     pub errno: i32,
     /// A message for people, in printable ASCII.
     pub text: String,
 }
 
-impl From<&Refused> for Reply {
-    fn from(refused: &Refused) -> Self {
-        let mut text = refused.line();
+impl From<&DcExecRefusal> for DcExecReply {
+    fn from(refused: &DcExecRefusal) -> Self {
+        let mut text = refused.printable_line();
         text.truncate(REPLY_BYTES - TEXT_AT);
         Self {
-            said: Said::Refused(refused.stage),
+            status: DcExecReplyStatus::Refused(refused.stage),
             errno: refused.errno.map_or(0, |errno: Errno| errno as i32),
             text,
         }
     }
 }
 
-impl Reply {
+impl DcExecReply {
     /// A reply without error or text.
     #[must_use]
-    pub fn of(said: Said) -> Self {
-        Self { said, errno: 0, text: String::new() }
+    pub fn from_status(status: DcExecReplyStatus) -> Self {
+        Self { status, errno: 0, text: String::new() }
     }
 
     /// Encodes the reply; a text that is too long is cut.
@@ -64,10 +64,10 @@ impl Reply {
         let mut bytes = [0; REPLY_BYTES];
         bytes[..4].copy_from_slice(MAGIC);
         bytes[4..6].copy_from_slice(&VERSION.to_le_bytes());
-        (bytes[6], bytes[7]) = match self.said {
-            Said::Done => (0, 0),
-            Said::Refused(stage) => (1, stage as u8),
-            Said::Going => (2, 0),
+        (bytes[6], bytes[7]) = match self.status {
+            DcExecReplyStatus::Done => (0, 0),
+            DcExecReplyStatus::Refused(stage) => (1, stage as u8),
+            DcExecReplyStatus::AboutToExec => (2, 0),
         };
         bytes[8..12].copy_from_slice(&self.errno.to_le_bytes());
         let text = &self.text.as_bytes()[..self.text.len().min(REPLY_BYTES - TEXT_AT)];
@@ -80,32 +80,35 @@ impl Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::ReplyError;
+    use crate::client::DcExecReplyError;
 
     #[test]
-    fn golden_bytes_and_back() {
-        let refused = Refused { stage: Stage::Gid, errno: Some(Errno::EPERM), why: "x\n".into() };
-        let reply = Reply::from(&refused);
+    fn reply_matches_golden_bytes_and_round_trips() {
+        let refused = DcExecRefusal { stage: Stage::Gid, errno: Some(Errno::EPERM), why: "x\n".into() };
+        let reply = DcExecReply::from(&refused);
         let bytes = reply.encode();
         assert_eq!(bytes[..16], *b"DCXA\x01\x00\x01\x0c\x01\x00\x00\x00\x26\x00\x00\x00");
         assert_eq!(bytes[16..54], *b"setresgid: x?: Operation not permitted");
         assert!(bytes[54..].iter().all(|byte| *byte == 0));
-        assert_eq!(Reply::decode(&bytes), Ok(reply));
-        for said in [Said::Done, Said::Going] {
-            assert_eq!(Reply::decode(&Reply::of(said).encode()), Ok(Reply::of(said)));
+        assert_eq!(DcExecReply::decode(&bytes), Ok(reply));
+        for status in [DcExecReplyStatus::Done, DcExecReplyStatus::AboutToExec] {
+            assert_eq!(
+                DcExecReply::decode(&DcExecReply::from_status(status).encode()),
+                Ok(DcExecReply::from_status(status))
+            );
         }
     }
 
     #[test]
-    fn a_long_text_is_cut_and_other_bytes_are_no_reply() {
-        let refused = Refused::rule(Stage::Config, "ö".repeat(500));
-        assert_eq!(Reply::from(&refused).text.len(), 240);
-        let good = Reply::of(Said::Done).encode();
+    fn long_text_is_truncated_and_invalid_bytes_rejected() {
+        let refused = DcExecRefusal::by_policy(Stage::Config, "ö".repeat(500));
+        assert_eq!(DcExecReply::from(&refused).text.len(), 240);
+        let good = DcExecReply::from_status(DcExecReplyStatus::Done).encode();
         for (at, value) in [(0, b'X'), (4, 2), (6, 3), (7, 1), (12, 241), (255, 1), (15, 1)] {
             let mut bytes = good;
             bytes[at] = value;
-            assert_eq!(Reply::decode(&bytes), Err(ReplyError), "byte {at}");
+            assert_eq!(DcExecReply::decode(&bytes), Err(DcExecReplyError), "byte {at}");
         }
-        assert_eq!(Reply::decode(&good[..255]), Err(ReplyError));
+        assert_eq!(DcExecReply::decode(&good[..255]), Err(DcExecReplyError));
     }
 }

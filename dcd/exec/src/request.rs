@@ -20,7 +20,7 @@ use std::fmt;
 /// Bytes before the name.
 pub const REQUEST_BYTES: usize = 72;
 pub const NAME_BYTES_MAX: usize = 160;
-const PARTS_MAX: usize = 4;
+const PATH_COMPONENTS_MAX: usize = 4;
 pub(crate) const MAGIC: &[u8; 4] = b"DCXR";
 pub(crate) const VERSION: u16 = 1;
 /// The only supported kind of proof. The field is reserved for a MUNGE credential.
@@ -28,7 +28,7 @@ pub(crate) const PROOF_NONE: u8 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Verb {
+pub enum DcExecVerb {
     /// Creates the job's directory and starts its starter there.
     Start = 1,
     /// Signals the job.
@@ -45,13 +45,13 @@ pub enum Verb {
     Devices = 7,
 }
 
-impl Verb {
+impl DcExecVerb {
     pub const ALL: [Self; 7] =
         [Self::Start, Self::Kill, Self::Remove, Self::Open, Self::Connect, Self::Sweep, Self::Devices];
 
     /// The verb as it appears on the command line.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Kill => "kill",
@@ -65,8 +65,8 @@ impl Verb {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Request {
-    pub verb: Verb,
+pub struct DcExecRequest {
+    pub verb: DcExecVerb,
     pub uid: u32,
     /// For kill: SIGTERM, SIGKILL, SIGCONT or SIGSTOP; for sweep: SIGKILL, or 0 to only look; else 0.
     pub signal: i32,
@@ -81,13 +81,13 @@ pub struct Request {
 
 /// Why bytes are not a valid request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RequestError {
+pub enum DcExecRequestError {
     /// The length is wrong.
     Length,
     Magic,
     /// The version is unknown.
     Version(u16),
-    Verb(u8),
+    DcExecVerb(u8),
     /// A kind of proof that cannot be checked.
     Proof(u8),
     /// A signal that is not allowed, or one for a verb that takes none.
@@ -95,10 +95,10 @@ pub enum RequestError {
     /// An invalid name, or one for a verb that takes none.
     Name,
     /// A field that must be zero is not.
-    Rest,
+    ReservedNotZero,
 }
 
-impl fmt::Display for RequestError {
+impl fmt::Display for DcExecRequestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Length => write!(f, "wrong length"),
@@ -110,68 +110,70 @@ impl fmt::Display for RequestError {
                      dcd and dc-exec"
                 )
             }
-            Self::Verb(other) => write!(f, "verb {other} is not known"),
+            Self::DcExecVerb(other) => write!(f, "verb {other} is not known"),
             Self::Proof(other) => write!(f, "proof of kind {other} cannot be checked"),
             Self::Signal => write!(f, "a signal that is not passed on"),
             Self::Name => write!(f, "not a file's name below a job's directory"),
-            Self::Rest => write!(f, "a reserved field is not zero"),
+            Self::ReservedNotZero => write!(f, "a reserved field is not zero"),
         }
     }
 }
 
-impl std::error::Error for RequestError {}
+impl std::error::Error for DcExecRequestError {}
 
-impl Request {
+impl DcExecRequest {
     /// Decodes a request, which must take up all of `bytes`.
-    pub fn decode(bytes: &[u8]) -> Result<Self, RequestError> {
-        let (head, name) = bytes.split_first_chunk::<REQUEST_BYTES>().ok_or(RequestError::Length)?;
+    pub fn decode(bytes: &[u8]) -> Result<Self, DcExecRequestError> {
+        let (head, name) = bytes.split_first_chunk::<REQUEST_BYTES>().ok_or(DcExecRequestError::Length)?;
         let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
         if head[..4] != MAGIC[..] {
-            return Err(RequestError::Magic);
+            return Err(DcExecRequestError::Magic);
         }
         let version = u16::from_le_bytes([head[4], head[5]]);
         if version != VERSION {
-            return Err(RequestError::Version(version));
+            return Err(DcExecRequestError::Version(version));
         }
         if name.len() > NAME_BYTES_MAX || name.len() != word(64) as usize {
-            return Err(RequestError::Length);
+            return Err(DcExecRequestError::Length);
         }
-        let verb =
-            Verb::ALL.into_iter().find(|verb| *verb as u8 == head[6]).ok_or(RequestError::Verb(head[6]))?;
+        let verb = DcExecVerb::ALL
+            .into_iter()
+            .find(|verb| *verb as u8 == head[6])
+            .ok_or(DcExecRequestError::DcExecVerb(head[6]))?;
         if head[7] != PROOF_NONE {
-            return Err(RequestError::Proof(head[7]));
+            return Err(DcExecRequestError::Proof(head[7]));
         }
-        let signal = i32::try_from(word(12)).map_err(|_| RequestError::Signal)?;
+        let signal = i32::try_from(word(12)).map_err(|_| DcExecRequestError::Signal)?;
         let signal_belongs = match verb {
-            Verb::Kill => is_passed_on(signal),
-            Verb::Sweep => [0, nix::libc::SIGKILL].contains(&signal),
+            DcExecVerb::Kill => is_allowed_signal(signal),
+            DcExecVerb::Sweep => [0, nix::libc::SIGKILL].contains(&signal),
             _ => signal == 0,
         };
         if !signal_belongs {
-            return Err(RequestError::Signal);
+            return Err(DcExecRequestError::Signal);
         }
-        let name = std::str::from_utf8(name).map_err(|_| RequestError::Name)?;
+        let name = std::str::from_utf8(name).map_err(|_| DcExecRequestError::Name)?;
         let name_belongs = match verb {
-            Verb::Open => is_name(name),
-            Verb::Devices => crate::Access::parse(name).is_some(),
+            DcExecVerb::Open => is_valid_file_name(name),
+            DcExecVerb::Devices => crate::DeviceAccess::parse_list(name).is_some(),
             _ => name.is_empty(),
         };
         if !name_belongs {
-            return Err(RequestError::Name);
+            return Err(DcExecRequestError::Name);
         }
         let (mut job, mut digest) = ([0; 16], [0; 32]);
         job.copy_from_slice(&head[16..32]);
         digest.copy_from_slice(&head[32..64]);
         let first_lease_ms = word(68);
-        if verb != Verb::Start && (first_lease_ms != 0 || digest != [0; 32]) {
-            return Err(RequestError::Rest);
+        if verb != DcExecVerb::Start && (first_lease_ms != 0 || digest != [0; 32]) {
+            return Err(DcExecRequestError::ReservedNotZero);
         }
         Ok(Self { verb, uid: word(8), signal, job, digest, first_lease_ms, name: name.to_owned() })
     }
 
     /// The job's uuid as text: the name of its directory.
     #[must_use]
-    pub fn job_text(&self) -> String {
+    pub fn job_uuid_text(&self) -> String {
         let mut text = String::with_capacity(36);
         for (at, byte) in self.job.iter().enumerate() {
             if matches!(at, 4 | 6 | 8 | 10) {
@@ -186,20 +188,20 @@ impl Request {
 }
 
 /// The signals that dcd needs: terminate, kill, stop, continue.
-fn is_passed_on(signal: i32) -> bool {
+fn is_allowed_signal(signal: i32) -> bool {
     use nix::libc::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
     [SIGTERM, SIGKILL, SIGSTOP, SIGCONT].contains(&signal)
 }
 
 /// Whether a name has one to four components of letters, digits, dots, underscores and hyphens, none starting with a
 /// dot or a hyphen.
-fn is_name(name: &str) -> bool {
+fn is_valid_file_name(name: &str) -> bool {
     let is_part = |part: &str| {
         !part.is_empty()
             && !part.starts_with(['.', '-'])
             && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     };
-    name.split('/').count() <= PARTS_MAX && name.split('/').all(is_part)
+    name.split('/').count() <= PATH_COMPONENTS_MAX && name.split('/').all(is_part)
 }
 
 #[cfg(test)]

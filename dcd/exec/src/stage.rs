@@ -38,7 +38,7 @@ stages! {
     Account = 5, "account";
     Starter = 6, "starter's file";
     Directory = 7, "job's directory";
-    Surroundings = 8, "session, umask, keyring";
+    ProcessSetup = 8, "session, umask, keyring";
     Cgroup = 9, "control group";
     Limits = 10, "resource limits";
     Groups = 11, "setgroups";
@@ -57,7 +57,7 @@ stages! {
 
 /// Why a request failed, completely or in part.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refused {
+pub struct DcExecRefusal {
     pub stage: Stage,
     /// The system's error; `None` where dc-exec itself refuses.
     pub errno: Option<Errno>,
@@ -65,25 +65,25 @@ pub struct Refused {
     pub why: String,
 }
 
-impl Refused {
-    pub fn rule(stage: Stage, why: impl Into<String>) -> Self {
+impl DcExecRefusal {
+    pub fn by_policy(stage: Stage, why: impl Into<String>) -> Self {
         Self { stage, errno: None, why: why.into() }
     }
 
     /// The message as one line of printable ASCII, whatever characters a name had.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn printable_line(&self) -> String {
         let is_plain = |c: &char| c.is_ascii_graphic() || *c == ' ';
         self.to_string().chars().map(|c| if is_plain(&c) { c } else { '?' }).collect()
     }
 
     /// Builds the error for a failed system call; for `map_err`.
-    pub fn by(stage: Stage, what: impl Into<String>) -> impl FnOnce(Errno) -> Self {
+    pub fn from_errno(stage: Stage, what: impl Into<String>) -> impl FnOnce(Errno) -> Self {
         move |errno| Self { stage, errno: Some(errno), why: what.into() }
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for DcExecRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.stage.text(), self.why)?;
         match self.errno {
@@ -93,14 +93,14 @@ impl fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for DcExecRefusal {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_dense_and_go_both_ways() {
+    fn stage_numbers_are_dense_and_round_trip() {
         for (at, stage) in Stage::ALL.iter().enumerate() {
             assert_eq!(*stage as usize, at + 1);
             assert_eq!(Stage::from_number(*stage as u8), Some(*stage));

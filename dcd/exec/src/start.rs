@@ -1,16 +1,16 @@
 //! Starts the starter by exec. The starter inherits nothing of the caller's but standard error, the control group where
 //! none is configured, and resource limits that the configuration does not set.
 
-use crate::account::Account;
+use crate::account::JobUserAccount;
 use crate::calls;
-use crate::config::Config;
-use crate::directory::Jobs;
-use crate::group::Groups;
-use crate::program::Answer;
-use crate::reply::{Reply, Said};
-use crate::request::Request;
-use crate::stage::{Refused, Stage};
-use crate::trusted::{self, Kind, Owners};
+use crate::config::DcExecConfig;
+use crate::directory::JobsRootDir;
+use crate::group::JobCgroupParent;
+use crate::program::DcExecReplyChannel;
+use crate::reply::{DcExecReply, DcExecReplyStatus};
+use crate::request::DcExecRequest;
+use crate::stage::{DcExecRefusal, Stage};
+use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, open};
@@ -24,97 +24,100 @@ use std::os::unix::ffi::OsStrExt;
 /// The starter's PATH; a rank has the job's own.
 const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// The starter's option before the milliseconds of its first lease.
-const FIRST_LEASE: &str = "--first-lease-ms";
+const FIRST_LEASE_OPTION: &str = "--first-lease-ms";
 /// The file that sets the process's protection from the OOM killer.
-const OOM: &str = "/proc/self/oom_score_adj";
+const OOM_SCORE_ADJ_PATH: &str = "/proc/self/oom_score_adj";
 
 /// Becomes the job's starter. Does not return on success.
 pub fn start(
-    config: &Config,
-    request: &Request,
-    user: &Account,
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
     caller: u32,
-    answer: &Answer,
-) -> Result<(), Refused> {
+    reply_channel: &DcExecReplyChannel,
+) -> Result<(), DcExecRefusal> {
     let starter = open_starter(config)?;
-    let groups = Groups::open(config, caller)?;
-    Jobs::open(config, caller)?.find_or_make(request, user)?;
-    let directory = config.jobs.join(request.job_text());
+    let groups = JobCgroupParent::open(config, caller)?;
+    JobsRootDir::open(config, caller)?.find_or_create(request, user)?;
+    let directory = config.jobs.join(request.job_uuid_text());
     let lease = request.first_lease_ms.to_string();
     let first = [
         "dc-starter".as_ref(),
         "serve".as_ref(),
         directory.as_os_str(),
-        FIRST_LEASE.as_ref(),
+        FIRST_LEASE_OPTION.as_ref(),
         lease.as_ref(),
     ];
     let argv: Vec<_> =
-        first.into_iter().map(word).take(if request.first_lease_ms == 0 { 3 } else { 5 }).collect();
+        first.into_iter().map(c_string).take(if request.first_lease_ms == 0 { 3 } else { 5 }).collect();
     let environment = environment(request, user, directory.as_os_str());
     let before = || groups.iter().try_for_each(|groups| groups.enter(request, user));
-    become_starter(config, user, answer, &starter, (&argv, &environment), before)
+    become_starter(config, user, reply_channel, &starter, (&argv, &environment), before)
 }
 
 /// Runs the starter's program as the job's user, to inspect the job's directory or to kill what a starter
 /// left: only that user can read the environment by which the job's processes are recognised. Returns `Ok`
 /// where the job has no directory; otherwise does not return on success.
 pub fn sweep(
-    config: &Config,
-    request: &Request,
-    user: &Account,
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
     caller: u32,
-    answer: &Answer,
-) -> Result<(), Refused> {
+    reply_channel: &DcExecReplyChannel,
+) -> Result<(), DcExecRefusal> {
     let starter = open_starter(config)?;
-    if Jobs::open(config, caller)?.find(request, user)?.is_none() {
+    if JobsRootDir::open(config, caller)?.find(request, user)?.is_none() {
         return Ok(());
     }
-    let (directory, job) = (config.jobs.join(request.job_text()), request.job_text());
-    let words: [&OsStr; 5] =
+    let (directory, job) = (config.jobs.join(request.job_uuid_text()), request.job_uuid_text());
+    let args: [&OsStr; 5] =
         ["dc-starter".as_ref(), "sweep".as_ref(), directory.as_os_str(), job.as_ref(), "kill".as_ref()];
-    let argv: Vec<_> = words.into_iter().map(word).take(if request.signal == 0 { 4 } else { 5 }).collect();
+    let argv: Vec<_> = args.into_iter().map(c_string).take(if request.signal == 0 { 4 } else { 5 }).collect();
     // Without the job's tag: with it, this process would be among those to be killed.
-    let environment = [word(OsStr::from_bytes(&[b"PATH=", PATH.as_bytes()].concat()))];
+    let environment = [c_string(OsStr::from_bytes(&[b"PATH=", PATH.as_bytes()].concat()))];
     // Version 1 cannot kill a group at once: the sweep kills the ranks' groups, which it finds below its own.
-    let groups = if request.signal == 0 { Vec::new() } else { Groups::open(config, caller)? };
+    let groups = if request.signal == 0 { Vec::new() } else { JobCgroupParent::open(config, caller)? };
     let before = || groups.iter().filter(|it| !it.is_v2).try_for_each(|groups| groups.enter(request, user));
-    become_starter(config, user, answer, &starter, (&argv, &environment), before)
+    become_starter(config, user, reply_channel, &starter, (&argv, &environment), before)
 }
 
 fn become_starter(
-    config: &Config,
-    user: &Account,
-    answer: &Answer,
+    config: &DcExecConfig,
+    user: &JobUserAccount,
+    reply_channel: &DcExecReplyChannel,
     starter: &OwnedFd,
     (argv, environment): (&[CString], &[CString]),
-    before: impl FnOnce() -> Result<(), Refused>,
-) -> Result<(), Refused> {
+    before: impl FnOnce() -> Result<(), DcExecRefusal>,
+) -> Result<(), DcExecRefusal> {
     let null = open("/dev/null", OFlag::O_RDWR | OFlag::O_CLOEXEC, Mode::empty())
-        .map_err(Refused::by(Stage::Descriptors, "/dev/null"))?;
+        .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "/dev/null"))?;
 
-    surroundings()?;
+    detach_from_caller()?;
     before()?;
     set_limits(config)?;
     become_user(user, config.no_new_privs)?;
-    let descriptors = || Refused::by(Stage::Descriptors, "cannot be replaced");
+    let descriptors = || DcExecRefusal::from_errno(Stage::Descriptors, "cannot be replaced");
     dup2_stdin(&null).map_err(descriptors())?;
     dup2_stdout(&null).map_err(descriptors())?;
     calls::close_from(3, true).map_err(descriptors())?;
-    calls::reset_signals().map_err(Refused::by(Stage::Exec, "signals"))?;
+    calls::reset_signals().map_err(DcExecRefusal::from_errno(Stage::Exec, "signals"))?;
     alarm::cancel();
-    answer.send(&Reply::of(Said::Going)).map_err(Refused::by(Stage::Exec, "cannot answer"))?;
+    reply_channel
+        .send(&DcExecReply::from_status(DcExecReplyStatus::AboutToExec))
+        .map_err(DcExecRefusal::from_errno(Stage::Exec, "cannot answer"))?;
     let Err(errno) = execveat(starter, c"", argv, environment, AtFlags::AT_EMPTY_PATH);
-    Err(Refused::by(Stage::Exec, config.starter.display().to_string())(errno))
+    Err(DcExecRefusal::from_errno(Stage::Exec, config.starter.display().to_string())(errno))
 }
 
 /// Sets the configured limits for this process and its descendants.
 ///
 /// # Errors
 /// The limit that cannot be set: root in a container may not be allowed to raise limits.
-pub fn set_limits(config: &Config) -> Result<(), Refused> {
+pub fn set_limits(config: &DcExecConfig) -> Result<(), DcExecRefusal> {
     config.limits.iter().try_for_each(|limit| {
         let what = format!("{:?}", limit.resource);
-        setrlimit(limit.resource, limit.max, limit.max).map_err(Refused::by(Stage::Limits, what))
+        setrlimit(limit.resource, limit.max, limit.max)
+            .map_err(DcExecRefusal::from_errno(Stage::Limits, what))
     })
 }
 
@@ -122,24 +125,25 @@ pub fn set_limits(config: &Config) -> Result<(), Refused> {
 ///
 /// # Errors
 /// When anybody but root could change the file, or it is setuid or setgid.
-pub fn open_starter(config: &Config) -> Result<OwnedFd, Refused> {
-    let file = trusted::open(&config.starter, Kind::File, Owners::ROOT, Stage::Starter)?;
-    let say = |why: &str| Refused::rule(Stage::Starter, format!("{} {why}", config.starter.display()));
-    let mode = fstat(&file).map_err(Refused::by(Stage::Starter, "fstat"))?.st_mode;
+pub fn open_starter(config: &DcExecConfig) -> Result<OwnedFd, DcExecRefusal> {
+    let file = trusted::open(&config.starter, TrustedFileKind::File, TrustedOwners::ROOT, Stage::Starter)?;
+    let refusal =
+        |why: &str| DcExecRefusal::by_policy(Stage::Starter, format!("{} {why}", config.starter.display()));
+    let mode = fstat(&file).map_err(DcExecRefusal::from_errno(Stage::Starter, "fstat"))?.st_mode;
     if mode & 0o6000 != 0 {
-        return Err(say("is setuid or setgid: chmod 755"));
+        return Err(refusal("is setuid or setgid: chmod 755"));
     }
     if mode & 0o001 == 0 {
-        return Err(say("is not executable by everybody: chmod 755"));
+        return Err(refusal("is not executable by everybody: chmod 755"));
     }
     Ok(file)
 }
 
 /// The starter's environment, built from scratch. The job's own variables travel to the starter, which sets
 /// them at the last exec.
-fn environment(request: &Request, user: &Account, directory: &OsStr) -> Vec<CString> {
+fn environment(request: &DcExecRequest, user: &JobUserAccount, directory: &OsStr) -> Vec<CString> {
     let entry = |name: &str, value: &OsStr| {
-        word(OsStr::from_bytes(&[name.as_bytes(), b"=", value.as_bytes()].concat()))
+        c_string(OsStr::from_bytes(&[name.as_bytes(), b"=", value.as_bytes()].concat()))
     };
     vec![
         entry("PATH", PATH.as_ref()),
@@ -147,34 +151,36 @@ fn environment(request: &Request, user: &Account, directory: &OsStr) -> Vec<CStr
         entry("USER", user.name.as_ref()),
         entry("LOGNAME", user.name.as_ref()),
         entry("SHELL", user.shell.as_os_str()),
-        entry("DC_JOB_UUID", request.job_text().as_ref()),
+        entry("DC_JOB_UUID", request.job_uuid_text().as_ref()),
         entry("DC_SPOOL", directory),
     ]
 }
 
 /// A C string of text without zero bytes, such as from the system's accounts.
-fn word(text: &OsStr) -> CString {
+fn c_string(text: &OsStr) -> CString {
     CString::new(text.as_bytes()).unwrap_or_default()
 }
 
 /// Starts a new session, drops the caller's keys, and drops dcd's protection from the out-of-memory killer.
-fn surroundings() -> Result<(), Refused> {
-    let say = |what: &str| Refused::by(Stage::Surroundings, what.to_owned());
+fn detach_from_caller() -> Result<(), DcExecRefusal> {
+    let refusal = |what: &str| DcExecRefusal::from_errno(Stage::ProcessSetup, what.to_owned());
     let leads = || getsid(None).is_ok_and(|session: Pid| session == getpid());
     match setsid() {
         Ok(_) => {}
         Err(Errno::EPERM) if leads() => {}
-        Err(errno) => return Err(say("setsid")(errno)),
+        Err(errno) => return Err(refusal("setsid")(errno)),
     }
     match calls::join_new_keyring() {
         // The kernel has no keys, or a sandbox hides them: then none are inherited either.
         Ok(()) | Err(Errno::ENOSYS | Errno::EPERM) => {}
-        Err(errno) => return Err(say("keyring")(errno)),
+        Err(errno) => return Err(refusal("keyring")(errno)),
     }
-    let failed = |error: std::io::Error| say(OOM)(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw));
-    let protected = std::fs::read_to_string(OOM).map_err(failed)?;
+    let failed = |error: std::io::Error| {
+        refusal(OOM_SCORE_ADJ_PATH)(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
+    };
+    let protected = std::fs::read_to_string(OOM_SCORE_ADJ_PATH).map_err(failed)?;
     if protected.starts_with('-') {
-        std::fs::write(OOM, "0").map_err(failed)?;
+        std::fs::write(OOM_SCORE_ADJ_PATH, "0").map_err(failed)?;
     }
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! Becomes the user, irrevocably. The order is fixed, each step is checked, and any failure is final.
 
-use crate::account::Account;
+use crate::account::JobUserAccount;
 use crate::calls;
-use crate::stage::{Refused, Stage};
+use crate::stage::{DcExecRefusal, Stage};
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, getgroups, getresgid, getresuid, setgroups, setresgid, setresuid, setuid};
 
@@ -10,41 +10,48 @@ use nix::unistd::{Gid, Uid, getgroups, getresgid, getresuid, setgroups, setresgi
 ///
 /// # Errors
 /// The step that failed. The process must exit then, as some steps may be done.
-pub fn become_user(user: &Account, no_new_privs: bool) -> Result<(), Refused> {
+pub fn become_user(user: &JobUserAccount, no_new_privs: bool) -> Result<(), DcExecRefusal> {
     let (uid, gid) = (user.uid, user.gid);
-    setgroups(&user.groups).map_err(Refused::by(Stage::Groups, format!("{} groups", user.groups.len())))?;
-    setresgid(gid, gid, gid).map_err(Refused::by(Stage::Gid, format!("gid {gid}")))?;
-    setresuid(uid, uid, uid).map_err(Refused::by(Stage::Uid, format!("uid {uid}")))?;
-    verify(user)?;
-    calls::clear_capabilities().map_err(Refused::by(Stage::Capabilities, "cannot be dropped"))?;
-    if !calls::has_no_capabilities().map_err(Refused::by(Stage::Capabilities, "cannot be read"))? {
-        return Err(Refused::rule(Stage::Capabilities, "some are left"));
+    setgroups(&user.groups)
+        .map_err(DcExecRefusal::from_errno(Stage::Groups, format!("{} groups", user.groups.len())))?;
+    setresgid(gid, gid, gid).map_err(DcExecRefusal::from_errno(Stage::Gid, format!("gid {gid}")))?;
+    setresuid(uid, uid, uid).map_err(DcExecRefusal::from_errno(Stage::Uid, format!("uid {uid}")))?;
+    verify_dropped(user)?;
+    calls::clear_capabilities()
+        .map_err(DcExecRefusal::from_errno(Stage::Capabilities, "cannot be dropped"))?;
+    if !calls::has_no_capabilities()
+        .map_err(DcExecRefusal::from_errno(Stage::Capabilities, "cannot be read"))?
+    {
+        return Err(DcExecRefusal::by_policy(Stage::Capabilities, "some are left"));
     }
     if no_new_privs {
-        prctl::set_no_new_privs().map_err(Refused::by(Stage::NoNewPrivs, "cannot be set"))?;
-        if !prctl::get_no_new_privs().map_err(Refused::by(Stage::NoNewPrivs, "cannot be read"))? {
-            return Err(Refused::rule(Stage::NoNewPrivs, "was set, but has no effect"));
+        prctl::set_no_new_privs().map_err(DcExecRefusal::from_errno(Stage::NoNewPrivs, "cannot be set"))?;
+        if !prctl::get_no_new_privs()
+            .map_err(DcExecRefusal::from_errno(Stage::NoNewPrivs, "cannot be read"))?
+        {
+            return Err(DcExecRefusal::by_policy(Stage::NoNewPrivs, "was set, but has no effect"));
         }
     }
-    prctl::set_dumpable(false).map_err(Refused::by(Stage::Descriptors, "cannot be made undumpable"))
+    prctl::set_dumpable(false)
+        .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be made undumpable"))
 }
 
 /// Verifies the IDs and groups with the kernel, whatever the calls returned.
-fn verify(user: &Account) -> Result<(), Refused> {
-    let by = |what: &str| Refused::by(Stage::Verify, what.to_owned());
+fn verify_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
+    let by = |what: &str| DcExecRefusal::from_errno(Stage::Verify, what.to_owned());
     let uids = getresuid().map_err(by("getresuid"))?;
     if [uids.real, uids.effective, uids.saved] != [user.uid; 3] {
-        return Err(Refused::rule(Stage::Verify, "a user id is not the user's"));
+        return Err(DcExecRefusal::by_policy(Stage::Verify, "a user id is not the user's"));
     }
     let gids = getresgid().map_err(by("getresgid"))?;
     if [gids.real, gids.effective, gids.saved] != [user.gid; 3] {
-        return Err(Refused::rule(Stage::Verify, "a group id is not the user's"));
+        return Err(DcExecRefusal::by_policy(Stage::Verify, "a group id is not the user's"));
     }
     if sorted(&getgroups().map_err(by("getgroups"))?) != sorted(&user.groups) {
-        return Err(Refused::rule(Stage::Verify, "the groups are not the user's"));
+        return Err(DcExecRefusal::by_policy(Stage::Verify, "the groups are not the user's"));
     }
     if setuid(Uid::from_raw(0)).is_ok() {
-        return Err(Refused::rule(Stage::Verify, "root privileges can still be regained"));
+        return Err(DcExecRefusal::by_policy(Stage::Verify, "root privileges can still be regained"));
     }
     Ok(())
 }

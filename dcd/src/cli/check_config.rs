@@ -1,22 +1,22 @@
 //! `dcd --check-config`: reads dc.toml and prints this node's effective settings.
 
-use super::Failed;
+use super::CliError;
 use super::node::NodeArgs;
 use dc_model::exit;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::io::Write;
 use std::path::PathBuf;
 
 /// Prints the settings in the format of dc.toml; mistakes in the file are returned as an error that lists
 /// them.
-pub fn run(args: &NodeArgs, named: Option<PathBuf>, out: &mut dyn Write) -> Result<u8, Failed> {
+pub fn run(args: &NodeArgs, named: Option<PathBuf>, out: &mut dyn Write) -> Result<u8, CliError> {
     let args = NodeArgs { config: named, ..args.clone() };
     let config = args.load()?;
-    let node = args.of(&config)?;
+    let node = args.node_config(&config)?;
     match &config.file {
-        Some(path) => writeln!(out, "# {} is good", shown(path))?,
+        Some(path) => writeln!(out, "# {} is good", escaped(path))?,
         None => writeln!(out, "# there is no dc.toml; these are the defaults")?,
     }
-    out.write_all(config.written(Some(&node)).as_bytes())?;
+    out.write_all(config.to_toml(Some(&node)).as_bytes())?;
     Ok(exit::OK)
 }

@@ -1,20 +1,20 @@
 //! `dcd doctor`: checks what this host can and cannot do as a node.
 
-use super::Failed;
+use super::CliError;
 use super::node::NodeArgs;
 use super::topology::source;
-use dc_host::abilities::Abilities;
+use dc_host::abilities::HostCapabilities;
 use dc_model::cluster::node::KillMode;
 use dc_model::exit;
-use dcd::doctor::{self, Facts, Finding};
+use dcd::doctor::{self, DoctorFinding, DoctorHostFacts};
 use serde_json::json;
 use std::io::Write;
 
 /// Exit status if a requirement is not met.
-const UNFIT: u8 = 1;
+const EXIT_UNFIT: u8 = 1;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DcdDoctorArgs {
     #[command(flatten)]
     node: NodeArgs,
     /// Print JSON
@@ -23,20 +23,20 @@ pub struct Args {
 }
 
 /// Runs the checks and prints the findings. Must be called while the process has only one thread.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let node = args.node.of(&args.node.load()?)?;
+pub fn run(args: &DcdDoctorArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let node = args.node.node_config(&args.node.load()?)?;
     dc_net::become_owner(&node.state)?;
     let source = source(&node.topology);
     let path = std::env::var_os("PATH");
     let facts = doctor::probe(&node, &source, path.as_deref());
-    let findings = doctor::all(&facts);
+    let findings = doctor::run_checks(&facts);
     let is_fit = doctor::is_fit(&findings);
     if args.json {
-        writeln!(out, "{}", object(node.name.as_str(), &facts, &findings, is_fit))?;
+        writeln!(out, "{}", findings_json(node.name.as_str(), &facts, &findings, is_fit))?;
     } else {
         let width = findings.iter().map(|finding| finding.check.len()).max().unwrap_or(0);
         for finding in &findings {
-            writeln!(out, "{:<4}  {:<width$}  {}", finding.level.text(), finding.check, finding.says)?;
+            writeln!(out, "{:<4}  {:<width$}  {}", finding.level.text(), finding.check, finding.message)?;
             if let Some(remedy) = &finding.remedy {
                 writeln!(out, "      {:<width$}  -> {remedy}", "")?;
             }
@@ -44,12 +44,17 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
         let verdict = if is_fit { "all requirements are met" } else { "fix the checks that are marked bad" };
         writeln!(out, "node {}: {verdict}", node.name)?;
     }
-    Ok(if is_fit { exit::OK } else { UNFIT })
+    Ok(if is_fit { exit::OK } else { EXIT_UNFIT })
 }
 
 /// The findings as JSON; dcd(8) lists the fields.
-fn object(name: &str, facts: &Facts, findings: &[Finding], is_fit: bool) -> serde_json::Value {
-    let abilities = Abilities::of(&facts.groups);
+fn findings_json(
+    name: &str,
+    facts: &DoctorHostFacts,
+    findings: &[DoctorFinding],
+    is_fit: bool,
+) -> serde_json::Value {
+    let abilities = HostCapabilities::from_probe(&facts.groups);
     let kill = match abilities.kill {
         KillMode::Subreaper => "subreaper",
         KillMode::Cgroup1 => "cgroup1",
@@ -61,7 +66,7 @@ fn object(name: &str, facts: &Facts, findings: &[Finding], is_fit: bool) -> serd
             json!({
                 "check": finding.check,
                 "level": finding.level.text(),
-                "says": finding.says,
+                "says": finding.message,
                 "remedy": finding.remedy,
             })
         })

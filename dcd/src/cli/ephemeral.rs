@@ -1,17 +1,17 @@
 //! `dcd ephemeral`: a node of a private cluster, which its scheduler has started through srun, ssh or PBS.
 
-use super::{Failed, log};
+use super::{CliError, log};
 use dc_model::exit;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DcdEphemeralArgs {
     /// Read the scheduler's message from this file instead of standard input, and end when it is removed
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
 }
 
-pub(super) fn run(args: &Args) -> Result<u8, Failed> {
+pub(super) fn run(args: &DcdEphemeralArgs) -> Result<u8, CliError> {
     if std::env::var_os("DC_LOG").is_some() {
         log::start();
     }

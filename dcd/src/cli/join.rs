@@ -1,15 +1,16 @@
 //! `dcd join`: adds this node, a user's commands or a submit host to a cluster.
 
-use super::member::{Member, MemberArgs};
-use super::{Failed, say};
-use dc_config::{HostPort, Place, are_several};
-use dc_leader::{Failure, Found, Missed, Search, now_ns};
+use super::member::{JoiningMember, MemberArgs};
+use super::{CliError, print_message};
+use dc_config::{HostPort, ServiceEndpoint, are_several_schedulers};
+use dc_leader::{LeaderConnection, LeaderSearch, LeaderSearchError, SchedulerDialError, now_ns};
 use dc_model::exit;
 use dc_net::{
-    ClusterWord, Conn, Endpoint, Event, Fingerprint, JoinRefused, Joined, LinkError, Refused, Rules, Session,
-    Settings, Token, UnixSeconds, key_or_make, know_scheduler, may_know,
+    ClusterLocator, FrameRules, JoinGrant, JoinRefusal, JoinToken, KeyFingerprint, KeyRejection, LinkConn,
+    LinkError, LinkEvent, LinkSession, LinkSettings, TlsEndpoint, UnixSeconds, check_peers_file_cluster,
+    read_or_create_key, trust_scheduler,
 };
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::convert::Infallible;
 use std::io::{BufRead, Write};
@@ -20,7 +21,7 @@ use std::sync::Arc;
 const TOKEN_BYTES_MAX: u64 = 1024;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DcdJoinArgs {
     #[command(flatten)]
     member: MemberArgs,
     /// Where the scheduler is; several with commas between them [default: as dc.toml says]
@@ -32,144 +33,155 @@ pub struct Args {
     token: String,
 }
 
-struct Given {
-    token: Token,
+struct JoinCredential {
+    token: JoinToken,
     /// True if the input was the public word of `dcsched trust`, not a secret token: the key is already trusted.
     is_word: bool,
 }
 
 /// Joins the cluster, and writes the peers file.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let given = read_token(&args.token)?;
+pub fn run(args: &DcdJoinArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let credential = read_token(&args.token)?;
     let member = args.member.member()?;
-    let places = places(args, &member)?;
-    let key = key_or_make(&member.key)?;
-    let endpoint =
-        Endpoint::new(&key).map_err(|error| Failed::own(format!("the key cannot be used: {error}")))?;
-    let token = given.token;
+    let addresses = scheduler_addresses(args, &member)?;
+    let key = read_or_create_key(&member.key)?;
+    let endpoint = TlsEndpoint::new(&key)
+        .map_err(|error| CliError::message(format!("the key cannot be used: {error}")))?;
+    let token = credential.token;
     let cluster = token.cluster();
     // Checked before the token is used up. A failure leaves nothing behind that would prevent joining with
     // the right token.
-    may_know(&member.peers, cluster)?;
+    check_peers_file_cluster(&member.peers, cluster)?;
 
     let session = |settings, now_ns| {
         // A session consumes its token, but there may be several addresses to try.
-        let token = Token::parse(&token.reveal()).map_err(|_| LinkError::NoJoin)?;
-        Session::join(&endpoint, token, member.name.clone(), settings, now_ns, UnixSeconds::now())
+        let token = JoinToken::parse(&token.reveal()).map_err(|_| LinkError::NoJoin)?;
+        LinkSession::join(&endpoint, token, member.name.clone(), settings, now_ns, UnixSeconds::now())
     };
-    let settings = settings(are_several(&places))?;
-    let ask = || match Search::new(&places, settings.clone()).run(|| Ok::<_, Infallible>(&session)) {
-        Ok(Found { conn, place }) => serve(conn).map_err(|error| (place.to_string(), Ended::Link(error))),
-        Err(Missed::At(place, Failure::Link(error))) if !error.is_transient() => {
-            Err((place.to_string(), Ended::Link(error)))
+    let settings = settings(are_several_schedulers(&addresses))?;
+    let ask = || match LeaderSearch::new(&addresses, settings.clone()).run(|| Ok::<_, Infallible>(&session)) {
+        Ok(LeaderConnection { conn, place }) => {
+            await_join_reply(conn).map_err(|error| (place.to_string(), JoinFailure::Link(error)))
         }
-        Err(Missed::At(place, failure)) => Err((place.to_string(), Ended::Own(failure.to_string()))),
-        Err(missed) => Err((dc_config::joined(&places), Ended::Own(missed.to_string()))),
+        Err(LeaderSearchError::At(place, SchedulerDialError::Link(error))) if !error.is_transient() => {
+            Err((place.to_string(), JoinFailure::Link(error)))
+        }
+        Err(LeaderSearchError::At(place, failure)) => {
+            Err((place.to_string(), JoinFailure::Other(failure.to_string())))
+        }
+        Err(missed) => Err((dc_config::format_endpoints(&addresses), JoinFailure::Other(missed.to_string()))),
     };
     let mut joined = ask();
     let is_lost = |error: &LinkError| {
-        matches!(error, LinkError::Lost { .. }) || are_several(&places) && error.is_transient()
+        matches!(error, LinkError::Lost { .. }) || are_several_schedulers(&addresses) && error.is_transient()
     };
-    if matches!(&joined, Err((_, Ended::Link(error))) if is_lost(error)) {
+    if matches!(&joined, Err((_, JoinFailure::Link(error))) if is_lost(error)) {
         // Perhaps only the answer was lost: the same key may ask again.
         joined = ask();
     }
     let joined = match joined {
         Ok(joined) => Some(joined),
-        Err((_, Ended::Link(LinkError::JoinRefused(JoinRefused::KeyTaken)))) => None,
+        Err((_, JoinFailure::Link(LinkError::JoinRefused(JoinRefusal::KeyTaken)))) => None,
         Err((address, error)) => {
-            let by_hand = given.is_word.then(|| member.trusted_by(key.fingerprint()));
-            return Err(Failed::own(format!("{address}: {}", error.told(by_hand))));
+            let trust_command = credential.is_word.then(|| member.trust_command(key.fingerprint()));
+            return Err(CliError::message(format!("{address}: {}", error.into_message(trust_command))));
         }
     };
-    know_scheduler(&member.peers, cluster, token.scheduler())?;
+    trust_scheduler(&member.peers, cluster, token.scheduler())?;
     match &joined {
         Some(joined) => writeln!(out, "joined cluster {cluster} as {} {}", joined.role, joined.name)?,
         None => writeln!(out, "this key is in cluster {cluster} already")?,
     }
     out.flush()?;
-    say(&format!("the scheduler's key is in {}", shown(&member.peers)));
+    print_message(&format!("the scheduler's key is in {}", escaped(&member.peers)));
     if let Some(joined) = joined.filter(|joined| joined.role != member.role) {
-        return Err(Failed::own(wrong_role(&joined, &member, key.fingerprint())));
+        return Err(CliError::message(wrong_role_message(&joined, &member, key.fingerprint())));
     }
     Ok(exit::OK)
 }
 
-fn wrong_role(joined: &Joined, member: &Member, key: Fingerprint) -> String {
+fn wrong_role_message(joined: &JoinGrant, member: &JoiningMember, key: KeyFingerprint) -> String {
     let (is, wanted) = (joined.role, member.role);
     format!(
         "the token was for a {is}, so the key {} cannot be used for a {wanted}; on the scheduler's host: \
          dcsched untrust {key}, then dcsched token --role {wanted} for another token",
-        shown(&member.key)
+        escaped(&member.key)
     )
 }
 
-fn places(args: &Args, member: &Member) -> Result<Vec<Place>, Failed> {
+fn scheduler_addresses(args: &DcdJoinArgs, member: &JoiningMember) -> Result<Vec<ServiceEndpoint>, CliError> {
     if let Some(text) = &args.scheduler {
-        let places: Result<_, _> = text.split(',').map(|one| HostPort::parse(one).map(Place::Tcp)).collect();
-        return places.map_err(|_| Failed::own(format!("--scheduler {}: wanted HOST:PORT", shown(text))));
+        let scheduler_addresses: Result<_, _> =
+            text.split(',').map(|one| HostPort::parse(one).map(ServiceEndpoint::Tcp)).collect();
+        return scheduler_addresses
+            .map_err(|_| CliError::message(format!("--scheduler {}: wanted HOST:PORT", escaped(text))));
     }
-    let places: Vec<_> = member.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
-    if places.is_empty() {
-        return Err(Failed::own(
+    let scheduler_addresses: Vec<_> =
+        member.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
+    if scheduler_addresses.is_empty() {
+        return Err(CliError::message(
             "the scheduler's network address is not configured: give --scheduler HOST:PORT",
         ));
     }
-    Ok(places)
+    Ok(scheduler_addresses)
 }
 
-fn read_token(text: &str) -> Result<Given, Failed> {
+fn read_token(text: &str) -> Result<JoinCredential, CliError> {
     let mut line = text.to_owned();
     if text == "-" {
         line.clear();
         let mut input = std::io::Read::take(std::io::stdin().lock(), TOKEN_BYTES_MAX);
-        input.read_line(&mut line).map_err(|error| Failed::own(format!("standard input: {error}")))?;
+        input.read_line(&mut line).map_err(|error| CliError::message(format!("standard input: {error}")))?;
     }
     let line = line.trim();
-    if let Some(word) = ClusterWord::parse(line) {
-        return Ok(Given { token: word.probe()?, is_word: true });
+    if let Some(word) = ClusterLocator::parse(line) {
+        return Ok(JoinCredential { token: word.probe_token()?, is_word: true });
     }
-    let token = Token::parse(line).map_err(|error| Failed::own(error.to_string()))?;
-    Ok(Given { token, is_word: false })
+    let token = JoinToken::parse(line).map_err(|error| CliError::message(error.to_string()))?;
+    Ok(JoinCredential { token, is_word: false })
 }
 
 /// Why joining failed.
-enum Ended {
+enum JoinFailure {
     Link(LinkError),
-    Own(String),
+    Other(String),
 }
 
-impl Ended {
+impl JoinFailure {
     /// Formats the error. `trust_command`: the command that makes the scheduler trust the key, if no token was given.
-    fn told(self, by_hand: Option<String>) -> String {
-        match (self, by_hand) {
-            (Self::Link(LinkError::JoinRefused(JoinRefused::NotAccepted)), Some(by_hand)) => {
-                format!("the scheduler does not trust this key yet; on its host: {by_hand}")
+    fn into_message(self, trust_command: Option<String>) -> String {
+        match (self, trust_command) {
+            (Self::Link(LinkError::JoinRefused(JoinRefusal::NotAccepted)), Some(trust_command)) => {
+                format!("the scheduler does not trust this key yet; on its host: {trust_command}")
             }
-            (Self::Link(LinkError::Refused(Refused::Pinned { .. })), _) => {
+            (Self::Link(LinkError::Refused(KeyRejection::Pinned { .. })), _) => {
                 "the scheduler there is not the one that the token names: the token is another cluster's, or this is the wrong \
                  address (--scheduler HOST:PORT)"
                     .to_owned()
             }
             (Self::Link(error), _) => error.to_string(),
-            (Self::Own(text), _) => text,
+            (Self::Other(text), _) => text,
         }
     }
 }
 
-fn settings(has_successor: bool) -> Result<Settings, Failed> {
-    let rules = Rules::new(&[]).map_err(|error| Failed::own(error.to_string()))?;
-    let usual = Settings::new(dc_model::VERSIONS, Arc::new(rules));
+fn settings(has_successor: bool) -> Result<LinkSettings, CliError> {
+    let rules = FrameRules::new(&[]).map_err(|error| CliError::message(error.to_string()))?;
+    let defaults = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
     // A leader that falls silent after its handshake is soon replaced.
-    Ok(if has_successor { Settings { idle_ns: usual.handshake_ns, ..usual } } else { usual })
+    Ok(if has_successor {
+        LinkSettings { idle_timeout_ns: defaults.handshake_timeout_ns, ..defaults }
+    } else {
+        defaults
+    })
 }
 
-fn serve(mut conn: Conn) -> Result<Joined, LinkError> {
+fn await_join_reply(mut conn: LinkConn) -> Result<JoinGrant, LinkError> {
     loop {
         while let Some(event) = conn.next_event()? {
             match event {
-                Event::Joined(joined) => return Ok(joined),
-                Event::Ended { .. } => return Err(LinkError::Lost { partial: false }),
+                LinkEvent::Joined(joined) => return Ok(joined),
+                LinkEvent::Ended { .. } => return Err(LinkError::Lost { partial: false }),
                 _ => {}
             }
         }

@@ -3,10 +3,10 @@
 use tracing_subscriber::EnvFilter;
 
 /// The environment variable with the log filter, such as `debug`; default `info`.
-const VARIABLE: &str = "DC_LOG";
+const LOG_FILTER_VARIABLE: &str = "DC_LOG";
 
 pub fn start() {
-    let filter = std::env::var_os(VARIABLE).map(|filter| filter.to_string_lossy().into_owned());
+    let filter = std::env::var_os(LOG_FILTER_VARIABLE).map(|filter| filter.to_string_lossy().into_owned());
     let filter = EnvFilter::try_new(filter.as_deref().unwrap_or("info"));
     let filter = filter.unwrap_or_else(|_| EnvFilter::new("trace"));
     // A closed standard error must not end the daemon.

@@ -1,11 +1,11 @@
 //! Selects the key that `keygen` and `join` use: this node's, this user's, or this host's as a submit host that vouches
 //! for its users.
 
-use super::Failed;
-use super::node::{NodeArgs, host};
-use dc_config::{Config, Place};
-use dc_net::{Name, Role};
-use dc_sys::files::shown;
+use super::CliError;
+use super::node::{NodeArgs, host_name};
+use dc_config::{ServiceEndpoint, SiteConfig};
+use dc_net::{PeerName, PeerRole};
+use dc_sys::files::escaped;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
@@ -22,46 +22,52 @@ pub struct MemberArgs {
 
 /// The node, user or submit host that is about to join the cluster.
 #[derive(Debug)]
-pub struct Member {
-    pub role: Role,
-    pub name: Name,
+pub struct JoiningMember {
+    pub role: PeerRole,
+    pub name: PeerName,
     pub key: PathBuf,
     pub peers: PathBuf,
     /// The schedulers' addresses in dc.toml.
-    pub schedulers: Vec<Place>,
+    pub schedulers: Vec<ServiceEndpoint>,
 }
 
 impl MemberArgs {
     /// Determines the member. Root continues as the user who owns the key files.
-    pub fn member(&self) -> Result<Member, Failed> {
+    pub fn member(&self) -> Result<JoiningMember, CliError> {
         let config = self.node.load()?;
         let member = match (self.client, self.submit) {
-            (true, _) => self.client(config)?,
-            (_, true) => Member {
-                role: Role::Submit,
-                name: self.node.name_of_node()?,
+            (true, _) => self.client_member(config)?,
+            (_, true) => JoiningMember {
+                role: PeerRole::Submit,
+                name: self.node.node_name()?,
                 schedulers: config.scheduler.addresses,
                 key: config.submit.key,
                 peers: config.submit.peers,
             },
             _ => {
-                let node = config.node(&self.node.name_of_node()?, &host())?;
+                let node = config.node(&self.node.node_name()?, &host_name())?;
                 let schedulers = node.schedulers;
-                Member { role: Role::Node, name: node.name, key: node.key, peers: node.peers, schedulers }
+                JoiningMember {
+                    role: PeerRole::Node,
+                    name: node.name,
+                    key: node.key,
+                    peers: node.peers,
+                    schedulers,
+                }
             }
         };
         dc_net::become_owner(&member.key)?;
         Ok(member)
     }
 
-    fn client(&self, config: Config) -> Result<Member, Failed> {
+    fn client_member(&self, config: SiteConfig) -> Result<JoiningMember, CliError> {
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).ok().flatten();
         let user = user.map_or_else(String::new, |user| user.name);
-        let name = Name::parse(self.node.name.as_deref().unwrap_or(&user))
-            .map_err(|error| Failed::own(format!("{} is {error}; give --name NAME", shown(&user))))?;
+        let name = PeerName::parse(self.node.name.as_deref().unwrap_or(&user))
+            .map_err(|error| CliError::message(format!("{} is {error}; give --name NAME", escaped(&user))))?;
         let client = config.client;
-        Ok(Member {
-            role: Role::Client,
+        Ok(JoiningMember {
+            role: PeerRole::Client,
             name,
             key: client.key,
             peers: client.peers,
@@ -70,10 +76,11 @@ impl MemberArgs {
     }
 }
 
-impl Member {
+impl JoiningMember {
     /// The command that makes the scheduler trust this key, to be run on the scheduler's host.
-    pub fn trusted_by(&self, key: dc_net::Fingerprint) -> String {
-        let owner = if self.role == Role::Client { format!(" --owner {}", self.name) } else { String::new() };
+    pub fn trust_command(&self, key: dc_net::KeyFingerprint) -> String {
+        let owner =
+            if self.role == PeerRole::Client { format!(" --owner {}", self.name) } else { String::new() };
         format!("dcsched trust{owner} {} {} {key}", self.role, self.name)
     }
 }

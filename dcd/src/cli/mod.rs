@@ -13,7 +13,7 @@ mod run;
 mod topology;
 
 use clap::{Parser, Subcommand};
-use dc_cli::Failed;
+use dc_cli::CliError;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ const NAME: &str = "dcd";
     after_help = "Without a command: run. See dcd(8) and dc.toml(5).",
     args_conflicts_with_subcommands = true
 )]
-pub struct Cli {
+pub struct DcdCli {
     #[command(flatten)]
     node: node::NodeArgs,
     /// Check this dc.toml or the default one, print this node's settings, and exit
@@ -46,53 +46,53 @@ pub struct Cli {
     #[arg(long, requires = "print_topology")]
     json: bool,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<DcdCommand>,
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
+enum DcdCommand {
     /// Serve as this node, until SIGTERM; what dcd does without a command
-    Run(run::Args),
+    Run(run::DcdRunArgs),
     /// Make this node's key, and print its fingerprint
-    Keygen(keygen::Args),
+    Keygen(keygen::DcdKeygenArgs),
     /// Join a cluster by a token
-    Join(join::Args),
+    Join(join::DcdJoinArgs),
     /// Check this host's setup, and suggest fixes
-    Doctor(doctor::Args),
+    Doctor(doctor::DcdDoctorArgs),
     /// Run a command that becomes the parent of the orphans among its descendants
-    Adopt(adopt::Args),
+    Adopt(adopt::DcdAdoptArgs),
     /// Serve as a node of a private cluster, until standard input ends; dcsched starts this
-    Ephemeral(ephemeral::Args),
+    Ephemeral(ephemeral::DcdEphemeralArgs),
 }
 
 /// Parses the arguments, or returns the exit status.
 ///
 /// # Errors
 /// The exit status; all messages were already printed.
-pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_cli::parse(NAME, args)
+pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcdCli, ExitCode> {
+    dc_cli::parse_args(NAME, args)
 }
 
 /// Runs the command and returns the exit status. Call it while there is only one thread.
-pub fn run(cli: Cli) -> ExitCode {
+pub fn run(cli: DcdCli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {
-        Some(Command::Run(args)) => run::run(&args.node),
-        Some(Command::Keygen(args)) => keygen::run(&args, &mut out),
-        Some(Command::Join(args)) => join::run(&args, &mut out),
-        Some(Command::Doctor(args)) => doctor::run(&args, &mut out),
-        Some(Command::Adopt(args)) => adopt::run(&args),
-        Some(Command::Ephemeral(args)) => ephemeral::run(&args),
+        Some(DcdCommand::Run(args)) => run::run(&args.node),
+        Some(DcdCommand::Keygen(args)) => keygen::run(&args, &mut out),
+        Some(DcdCommand::Join(args)) => join::run(&args, &mut out),
+        Some(DcdCommand::Doctor(args)) => doctor::run(&args, &mut out),
+        Some(DcdCommand::Adopt(args)) => adopt::run(&args),
+        Some(DcdCommand::Ephemeral(args)) => ephemeral::run(&args),
         None if cli.print_topology => topology::run(&cli.node, cli.topology.as_deref(), cli.json, &mut out),
         None => match cli.check_config {
             Some(named) => check_config::run(&cli.node, named, &mut out),
             None => run::run(&cli.node),
         },
     };
-    dc_cli::end(NAME, &mut out, ended)
+    dc_cli::finish_command(NAME, &mut out, ended)
 }
 
 /// Prints a line to standard error.
-fn say(line: &str) {
-    dc_cli::say(NAME, line);
+fn print_message(line: &str) {
+    dc_cli::print_error_line(NAME, line);
 }

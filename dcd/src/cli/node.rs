@@ -1,9 +1,9 @@
 //! Determines this node's name, and its settings in dc.toml.
 
-use super::Failed;
-use dc_config::{Config, Node, Surroundings};
-use dc_net::Name;
-use dc_sys::files::shown;
+use super::CliError;
+use dc_config::{NodeConfigSettings, SiteConfig, UserDirs};
+use dc_net::PeerName;
+use dc_sys::files::escaped;
 use std::path::{Path, PathBuf};
 
 /// Raw arguments of every command.
@@ -19,25 +19,27 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Reads the whole configuration.
-    pub fn load(&self) -> Result<Config, Failed> {
+    pub fn load(&self) -> Result<SiteConfig, CliError> {
         load(self.config.as_deref())
     }
 
     /// This node's part of the configuration.
-    pub fn of(&self, config: &Config) -> Result<Node, Failed> {
-        Ok(config.node(&self.name_of_node()?, &host())?)
+    pub fn node_config(&self, config: &SiteConfig) -> Result<NodeConfigSettings, CliError> {
+        Ok(config.node(&self.node_name()?, &host_name())?)
     }
 
-    pub fn name_of_node(&self) -> Result<Name, Failed> {
-        let host = host();
+    pub fn node_name(&self) -> Result<PeerName, CliError> {
+        let host = host_name();
         match &self.name {
-            Some(text) => {
-                Name::parse(text).map_err(|error| Failed::own(format!("--name {} is {error}", shown(text))))
-            }
+            Some(text) => PeerName::parse(text)
+                .map_err(|error| CliError::message(format!("--name {} is {error}", escaped(text)))),
             None => {
                 let short = host.split('.').next().unwrap_or_default();
-                Name::parse(short).map_err(|error| {
-                    Failed::own(format!("this host's name, {}, is {error}; give --name NAME", shown(short)))
+                PeerName::parse(short).map_err(|error| {
+                    CliError::message(format!(
+                        "this host's name, {}, is {error}; give --name NAME",
+                        escaped(short)
+                    ))
                 })
             }
         }
@@ -45,14 +47,14 @@ impl NodeArgs {
 }
 
 /// Reads the configuration from the named file, or from the default places.
-pub fn load(named: Option<&Path>) -> Result<Config, Failed> {
-    let surroundings = Surroundings::of_environment();
+pub fn load(named: Option<&Path>) -> Result<SiteConfig, CliError> {
+    let process_env = UserDirs::from_environment();
     Ok(match named {
-        Some(path) => dc_config::read(path, &surroundings),
-        None => dc_config::load(&surroundings),
+        Some(path) => dc_config::read_config_file(path, &process_env),
+        None => dc_config::load(&process_env),
     }?)
 }
 
-pub fn host() -> String {
+pub fn host_name() -> String {
     nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }

@@ -1,34 +1,35 @@
 //! `dcd run`: runs the daemon with the settings of dc.toml.
 
 use super::node::NodeArgs;
-use super::{Failed, log, topology};
-use dc_host::abilities::Abilities;
+use super::{CliError, log, topology};
+use dc_host::abilities::HostCapabilities;
 use dc_model::exit;
-use dcd::daemon::{Daemon, Ending, Settings};
+use dcd::daemon::{NodeDaemon, NodeDaemonExit, NodeSettings};
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DcdRunArgs {
     #[command(flatten)]
     pub node: NodeArgs,
 }
 
 /// Runs the daemon until a signal stops it.
-pub(super) fn run(args: &NodeArgs) -> Result<u8, Failed> {
+pub(super) fn run(args: &NodeArgs) -> Result<u8, CliError> {
     let config = args.load()?;
-    let node = args.of(&config)?;
+    let node = args.node_config(&config)?;
     dc_net::become_owner(&node.state)?;
-    Abilities::detect().choose(node.kill).map_err(Failed::own)?;
+    HostCapabilities::detect().choose_kill_mode(node.kill).map_err(CliError::message)?;
     let source = topology::source(&node.topology);
-    let found = topology::found(&source, node.cpus.as_ref())?;
-    let settings = Settings::of_node(&node, !source.is_here()).with_checkpoints(&config.checkpoints);
+    let found = topology::discover_usable(&source, node.cpus.as_ref())?;
+    let settings =
+        NodeSettings::from_config(&node, !source.is_local_machine()).with_checkpoints(&config.checkpoints);
     log::start();
     let again = args.clone();
     let read = move || {
-        let config = again.load().and_then(|config| again.of(&config));
+        let config = again.load().and_then(|config| again.node_config(&config));
         config.map_err(|failed| failed.to_string().replace('\n', "; "))
     };
-    match Daemon::begin(settings, found)?.reloading(node, read).serve() {
-        Ending::Asked(_) => Ok(exit::OK),
-        Ending::Broken(_) => Ok(exit::DC_ERROR),
+    match NodeDaemon::start(settings, found)?.with_reload(node, read).serve() {
+        NodeDaemonExit::Signalled(_) => Ok(exit::OK),
+        NodeDaemonExit::PollFailed(_) => Ok(exit::DC_ERROR),
     }
 }

@@ -3,24 +3,24 @@
 //! If the connection to dcsched is lost the queue is dropped, like all orders that have not reached a
 //! starter.
 
-use super::uplink::Identities;
-use super::workers::ResultSender;
-use super::{Answer, Daemon, Settings, StateDir, System};
-use crate::data::copies::{Copies, CopyEvent, CopyTarget, FinishedResult, Store};
-use crate::data::nodes::Nodes;
-use dc_config::{Keep, Partner};
-use dc_model::wire::{FromStarter, Launch, ToStarter};
+use super::uplink::NodeCredentials;
+use super::workers::PoolResultSender;
+use super::{NodeDaemon, NodeSettings, NodeStateDir, NodeSystem, WorkerMessage};
+use crate::data::copies::{CopyEvent, CopyService, CopyStore, CopyTarget, FinishedResult};
+use crate::data::nodes::KnownNodes;
+use dc_config::{CheckpointStorage, PartnerSetting};
+use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_starter::client::JobDirs;
+use dc_starter::client::NodeJobDirs;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
-    by_job: BTreeMap<JobUuid, Queue>,
-    numbers: u64,
+pub(super) struct DeferredLaunches {
+    by_job: BTreeMap<JobUuid, DeferredOrderQueue>,
+    last_fetch_number: u64,
     /// Resumed and preempted jobs: their checkpoints are fetched from other nodes even if no copies are made.
     pub resumed: BTreeSet<JobUuid>,
     /// Attempts that have failed here: no other node has a newer checkpoint for the next one.
@@ -28,20 +28,20 @@ pub(super) struct Waiting {
 }
 
 #[derive(Debug)]
-struct Queue {
+struct DeferredOrderQueue {
     /// The number of the fetch that the queue waits for.
-    number: u64,
+    fetch_number: u64,
     /// How many orders at the front of the queue this fetch is for.
-    first: usize,
+    covered_orders: usize,
     orders: VecDeque<ToStarter>,
-    hurry: Arc<AtomicBool>,
+    cancel_fetch: Arc<AtomicBool>,
 }
 
-impl Waiting {
+impl DeferredLaunches {
     /// Drops all waiting orders.
     pub fn clear(&mut self) {
         for (_, queue) in std::mem::take(&mut self.by_job) {
-            queue.hurry.store(true, Ordering::Relaxed);
+            queue.cancel_fetch.store(true, Ordering::Relaxed);
         }
     }
 
@@ -50,13 +50,15 @@ impl Waiting {
         self.resumed.remove(&job);
         self.failed_here.remove(&job);
         if let Some(queue) = self.by_job.remove(&job) {
-            queue.hurry.store(true, Ordering::Relaxed);
+            queue.cancel_fetch.store(true, Ordering::Relaxed);
         }
     }
 
     /// The launches in an order whose checkpoints may be on other nodes.
     fn restarts_from_elsewhere(&mut self, job: JobUuid, order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
-        let of = |launch: &Launch| (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt));
+        let of = |launch: &AttemptLaunch| {
+            (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt))
+        };
         let mut failed = self.failed_here.get_mut(&job);
         let follows_none = |(subtask, attempt): &(SubtaskId, Attempt)| {
             !failed.as_mut().is_some_and(|failed| failed.remove(&(*subtask, Attempt(attempt.0 - 1))))
@@ -70,63 +72,72 @@ impl Waiting {
 }
 
 /// Starts the thread that copies checkpoints and results to other nodes.
-pub(super) fn begin(
-    settings: &Settings,
-    state: &StateDir,
-    job_dirs: JobDirs,
-    own: Option<&Identities>,
-    answers: ResultSender<Answer>,
-) -> Copies {
-    let target = match (settings.keep, &settings.partner) {
-        (Keep::Shared, _) => None,
-        (Keep::Local, _) => Some(CopyTarget::Nowhere("checkpoints.keep is \"local\" in dc.toml")),
-        (Keep::Partner, Partner::None) => Some(CopyTarget::Nowhere("node.partner is \"none\" in dc.toml")),
-        (Keep::Partner, Partner::Auto) => Some(CopyTarget::NextNode),
-        (Keep::Partner, Partner::Named(name)) => Some(CopyTarget::Named(name.as_str().to_owned())),
+pub(super) fn start_replicator(
+    settings: &NodeSettings,
+    state: &NodeStateDir,
+    job_dirs: NodeJobDirs,
+    own: Option<&NodeCredentials>,
+    answers: PoolResultSender<WorkerMessage>,
+) -> CopyService {
+    let target = match (settings.checkpoint_storage, &settings.partner) {
+        (CheckpointStorage::Shared, _) => None,
+        (CheckpointStorage::Local, _) => {
+            Some(CopyTarget::Nowhere("checkpoints.keep is \"local\" in dc.toml"))
+        }
+        (CheckpointStorage::PartnerSetting, PartnerSetting::None) => {
+            Some(CopyTarget::Nowhere("node.partner is \"none\" in dc.toml"))
+        }
+        (CheckpointStorage::PartnerSetting, PartnerSetting::Auto) => Some(CopyTarget::NextNode),
+        (CheckpointStorage::PartnerSetting, PartnerSetting::Named(name)) => {
+            Some(CopyTarget::Named(name.as_str().to_owned()))
+        }
     };
     let tls = own.map(|own| (own.endpoint.clone(), own.trust.clone()));
     let notify = Box::new(move |job, event| {
         answers.send(match event {
-            CopyEvent::Notice(text) => Answer::Notice { job, text },
-            CopyEvent::SetCopied(part) => Answer::SetCopied { job, part },
+            CopyEvent::Notice(text) => WorkerMessage::Notice { job, text },
+            CopyEvent::SetCopied(part) => WorkerMessage::SetCopied { job, part },
         });
     });
-    Copies::begin(Nodes::new(&settings.name, tls), state.path(), job_dirs, target, notify)
+    CopyService::start(KnownNodes::new(&settings.name, tls), state.path(), job_dirs, target, notify)
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Handles a finished checkpoint fetch: forwards the orders that waited for it.
-    pub(super) fn on_brought(&mut self, job: JobUuid, number: u64, now: u64) {
-        if self.system.waiting.by_job.get(&job).is_none_or(|queue| queue.number != number) {
+    pub(super) fn on_checkpoints_fetched(&mut self, job: JobUuid, number: u64, now: u64) {
+        if self.system.deferred_launches.by_job.get(&job).is_none_or(|queue| queue.fetch_number != number) {
             return;
         }
-        let Some(mut queue) = self.system.waiting.by_job.remove(&job) else { return };
-        let later = queue.orders.split_off(queue.first.min(queue.orders.len()));
-        self.agent.pass_on(&mut self.system, job, queue.orders.into(), now);
+        let Some(mut queue) = self.system.deferred_launches.by_job.remove(&job) else { return };
+        let later = queue.orders.split_off(queue.covered_orders.min(queue.orders.len()));
+        self.agent.forward_orders(&mut self.system, job, queue.orders.into(), now);
         if !later.is_empty() {
-            self.agent.on_ordered(&mut self.system, job, later.into(), now);
+            self.agent.on_orders(&mut self.system, job, later.into(), now);
         }
     }
 }
 
-impl System {
+impl NodeSystem {
     /// The shared directory for checkpoints and results, if they are kept there.
     pub(super) fn shared_dir(&self) -> Option<PathBuf> {
-        self.settings.shared_dir.clone().filter(|_| self.settings.keep == Keep::Shared)
+        self.settings
+            .shared_dir
+            .clone()
+            .filter(|_| self.settings.checkpoint_storage == CheckpointStorage::Shared)
     }
 
     /// The store of copies kept for other nodes.
-    pub(super) fn copy_store(&self) -> Store {
+    pub(super) fn copy_store(&self) -> CopyStore {
         self.copies.store().clone()
     }
 
     /// Queues a successful attempt's result for copying, or records a failed attempt.
-    pub(super) fn note_ended(&mut self, job: JobUuid, report: &FromStarter) {
+    pub(super) fn record_attempt_end(&mut self, job: JobUuid, report: &FromStarter) {
         let FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, .. } = *report else { return };
-        if outcome.success() {
+        if outcome.is_success() {
             self.copies.on_result(job, FinishedResult { subtask, attempt, ran_ns });
         } else if !stopped && !outcome.is_start_failure() {
-            self.waiting.failed_here.entry(job).or_default().insert((subtask, attempt));
+            self.deferred_launches.failed_here.entry(job).or_default().insert((subtask, attempt));
         }
     }
 
@@ -141,14 +152,14 @@ impl System {
                 self.copies.on_gang(job, gang.ranks.iter().flatten().map(|launch| launch.subtask).collect());
             }
         }
-        if let Some(queue) = self.waiting.by_job.get_mut(&job) {
+        if let Some(queue) = self.deferred_launches.by_job.get_mut(&job) {
             // Launches, and what belongs to them, can wait; orders that end something should not.
             let waits = |order: &ToStarter| {
                 matches!(
                     order,
                     ToStarter::Launch(_)
                         | ToStarter::Gang(_)
-                        | ToStarter::Remark { .. }
+                        | ToStarter::StderrNotice { .. }
                         | ToStarter::Save { .. }
                         | ToStarter::Nodes { .. }
                         | ToStarter::FenceWanted(_)
@@ -156,25 +167,35 @@ impl System {
                 )
             };
             if !orders.iter().all(waits) {
-                queue.hurry.store(true, Ordering::Relaxed);
+                queue.cancel_fetch.store(true, Ordering::Relaxed);
             }
             queue.orders.extend(orders);
             return None;
         }
-        let launches: Vec<_> =
-            orders.iter().flat_map(|order| self.waiting.restarts_from_elsewhere(job, order)).collect();
-        let bring =
-            if launches.is_empty() { None } else { self.copies.bring(self.waiting.resumed.contains(&job)) };
-        let Some(bring) = bring else { return Some(orders) };
-        self.waiting.numbers += 1;
-        let number = self.waiting.numbers;
-        let hurry = Arc::new(AtomicBool::new(false));
+        let launches: Vec<_> = orders
+            .iter()
+            .flat_map(|order| self.deferred_launches.restarts_from_elsewhere(job, order))
+            .collect();
+        let fetcher = if launches.is_empty() {
+            None
+        } else {
+            self.copies.checkpoint_fetcher(self.deferred_launches.resumed.contains(&job))
+        };
+        let Some(fetcher) = fetcher else { return Some(orders) };
+        self.deferred_launches.last_fetch_number += 1;
+        let fetch_number = self.deferred_launches.last_fetch_number;
+        let cancel_fetch = Arc::new(AtomicBool::new(false));
         let all = orders.iter().any(|order| matches!(order, ToStarter::Gang(_)));
-        let queue = Queue { number, first: orders.len(), orders: orders.into(), hurry: Arc::clone(&hurry) };
-        self.waiting.by_job.insert(job, queue);
+        let queue = DeferredOrderQueue {
+            fetch_number,
+            covered_orders: orders.len(),
+            orders: orders.into(),
+            cancel_fetch: Arc::clone(&cancel_fetch),
+        };
+        self.deferred_launches.by_job.insert(job, queue);
         self.workers.start(move || {
-            bring.bring(job, &launches, all, &hurry);
-            Answer::Brought { job, number }
+            fetcher.fetch(job, &launches, all, &cancel_fetch);
+            WorkerMessage::CheckpointsFetched { job, number: fetch_number }
         });
         None
     }

@@ -2,86 +2,99 @@
 //! heartbeat.
 
 use super::clock::boottime_ns;
-use super::settings::Settings;
-use super::state_dir::StateDir;
-use dc_host::abilities::Abilities;
+use super::settings::NodeSettings;
+use super::state_dir::NodeStateDir;
+use dc_host::abilities::HostCapabilities;
 use dc_host::cgroup::homes;
-use dc_host::devices::{self, Inventory};
-use dc_host::topology::Found;
+use dc_host::devices::{self, DeviceInventory};
+use dc_host::topology::DiscoveredTopology;
 use dc_model::CpuSet;
-use dc_model::cluster::node::{Incarnation, LimitModes, Register};
+use dc_model::cluster::node::{CgroupLimitSupport, NodeIncarnation, NodeRegisterMessage};
 use std::collections::BTreeSet;
 use std::fs;
 
 /// Properties of this node that do not change while dcd runs.
 #[derive(Clone, Debug)]
-pub struct Facts {
-    found: Found,
-    incarnation: Incarnation,
-    abilities: Abilities,
-    pub inventory: Inventory,
+pub struct NodeHostFacts {
+    discovered: DiscoveredTopology,
+    incarnation: NodeIncarnation,
+    abilities: HostCapabilities,
+    pub inventory: DeviceInventory,
 }
 
 /// The kernel's boot ID cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("cannot read {BOOT_ID}: {0}; see that /proc is mounted")]
-pub struct NoBootId(String);
+#[error("cannot read {BOOT_ID_PATH}: {0}; see that /proc is mounted")]
+pub struct BootIdError(String);
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-impl Facts {
+impl NodeHostFacts {
     /// Collects the facts of this host.
-    pub fn look(found: Found, state: &StateDir, settings: &Settings) -> Result<Self, NoBootId> {
-        let mut inventory = devices::find(&settings.resources);
-        inventory.host.enforced = homes::of_node(settings.enforce, settings.exec.is_some());
+    pub fn collect(
+        discovered: DiscoveredTopology,
+        state: &NodeStateDir,
+        settings: &NodeSettings,
+    ) -> Result<Self, BootIdError> {
+        let mut inventory = devices::discover_devices(&settings.resources);
+        inventory.host.enforced = homes::enforceable_on_node(settings.enforce, settings.exec.is_some());
         Ok(Self {
             inventory,
-            found,
-            incarnation: Incarnation { boot: boot_id()?, start: state.start(), home: state.home() },
-            abilities: Abilities::detect(),
+            discovered,
+            incarnation: NodeIncarnation {
+                boot_id: boot_id()?,
+                start_count: state.start_count(),
+                state_dir_id: state.home_id(),
+            },
+            abilities: HostCapabilities::detect(),
         })
     }
 
     /// CPUs that ranks may be bound to.
     #[must_use]
-    pub fn allowed(&self) -> CpuSet {
-        self.found.topology.cpus()
+    pub fn allowed_cpus(&self) -> CpuSet {
+        self.discovered.topology.cpus()
     }
 
     /// Identifies this run of dcd.
     #[must_use]
-    pub fn incarnation(&self) -> Incarnation {
+    pub fn incarnation(&self) -> NodeIncarnation {
         self.incarnation
     }
 
     /// Builds the registration, the first message to a scheduler.
     #[must_use]
-    pub fn register(&self, settings: &Settings, address: &str, state: &StateDir) -> Register {
-        let topology = self.found.topology.clone();
+    pub fn registration(
+        &self,
+        settings: &NodeSettings,
+        address: &str,
+        state: &NodeStateDir,
+    ) -> NodeRegisterMessage {
+        let topology = self.discovered.topology.clone();
         let threads = topology.cores.iter().map(|core| core.cpus.len()).sum::<usize>();
-        let hidden = self.found.left_out.len();
-        let threads_a_core = topology.cores.iter().map(|core| core.cpus.len()).max().unwrap_or(1).max(1);
+        let hidden = self.discovered.unused_cpus.len();
+        let threads_per_core = topology.cores.iter().map(|core| core.cpus.len()).max().unwrap_or(1).max(1);
         let packages: BTreeSet<u32> = topology.cores.iter().map(|core| core.package).collect();
         let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
         let enforced = self.inventory.host.enforced;
-        Register {
+        NodeRegisterMessage {
             name: settings.name.clone(),
             incarnation: self.incarnation,
             up_ns: boottime_ns(),
             epoch_seen: state.epoch_seen(),
             position: state.position(),
             address: address.to_owned(),
-            threads_all: number(threads + hidden),
+            total_threads: number(threads + hidden),
             // hwloc does not say which cores the hidden hardware threads belong to.
-            cores_all: number(topology.cores.len() + hidden.div_ceil(threads_a_core)),
+            total_cores: number(topology.cores.len() + hidden.div_ceil(threads_per_core)),
             packages: number(packages.len()),
             topology,
             synthetic: settings.synthetic,
             speed_permille: settings.speed_permille,
             memory_max_bytes: settings.memory_max_bytes,
             // The kill mode's availability was checked at startup.
-            kill: self.abilities.choose(settings.kill).unwrap_or(self.abilities.kill),
-            limits: LimitModes {
+            kill: self.abilities.choose_kill_mode(settings.kill).unwrap_or(self.abilities.kill),
+            limits: CgroupLimitSupport {
                 memory: enforced.memory,
                 pids: false,
                 cpuset: enforced.cores,
@@ -90,14 +103,14 @@ impl Facts {
             devices: self.inventory.devices.clone(),
             load_centi: load_centi(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            keys: [0; 32],
+            keys_digest: [0; 32],
         }
     }
 }
 
-fn boot_id() -> Result<[u8; 16], NoBootId> {
-    let text = fs::read_to_string(BOOT_ID).map_err(|error| NoBootId(error.to_string()))?;
-    parse_uuid(&text).ok_or_else(|| NoBootId("it holds no number".to_owned()))
+fn boot_id() -> Result<[u8; 16], BootIdError> {
+    let text = fs::read_to_string(BOOT_ID_PATH).map_err(|error| BootIdError(error.to_string()))?;
+    parse_uuid(&text).ok_or_else(|| BootIdError("it holds no number".to_owned()))
 }
 
 /// Parses 32 hexadecimal digits with hyphens.
@@ -138,9 +151,9 @@ fn parse_available(text: &str) -> Option<u64> {
 }
 
 /// Starts sampling how full a directory's disk is, in percent.
-pub fn watch_disk(dir: std::path::PathBuf) -> dc_sys::files::Sampler<u8> {
+pub fn watch_disk(dir: std::path::PathBuf) -> dc_sys::files::BackgroundSampler<u8> {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
-    dc_sys::files::Sampler::start(INTERVAL, move || dc_sys::files::used_percent(&dir))
+    dc_sys::files::BackgroundSampler::start(INTERVAL, move || dc_sys::files::used_percent(&dir))
 }
 
 #[cfg(test)]
@@ -148,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_files_are_read() {
+    fn proc_files_are_parsed() {
         let id = parse_uuid("00112233-4455-6677-8899-aabbccddeeff\n").unwrap();
         assert_eq!((id[0], id[1], id[15]), (0, 0x11, 0xff));
         assert_eq!(parse_uuid("0011"), None);

@@ -1,9 +1,11 @@
 //! Runs one of the operator's hook programs until it exits or times out.
 
-use dc_host::launch::{Launcher, Plan};
-use dc_host::process::calls::{End, PidFd, Whose, bytes_readable, reap, reap_blocking, signal_group};
+use dc_host::launch::{ProcessLaunchPlan, ProcessLauncher};
+use dc_host::process::calls::{
+    PidFd, ProcessTermination, WaitTarget, bytes_readable, reap, reap_blocking, signal_group,
+};
 use dc_model::CpuSet;
-use dc_model::shown::shown;
+use dc_model::shown::escaped;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::unistd::Pid;
@@ -20,7 +22,7 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 const TAIL_BYTES: usize = 300;
 
 #[derive(Debug)]
-pub struct Hook {
+pub struct HookCommand {
     /// The hook's name in messages.
     pub name: String,
     pub program: PathBuf,
@@ -29,41 +31,41 @@ pub struct Hook {
     pub timeout: Duration,
 }
 
-impl Hook {
+impl HookCommand {
     /// # Errors
     /// How the hook failed, with the last line of its output.
     pub fn run(&self) -> Result<(), String> {
         let mut tail = Vec::new();
         let how = match self.supervise(&mut tail) {
-            Ok(Some(End::Exited(0))) => return Ok(()),
-            Ok(Some(End::Exited(status))) => format!("exit status {status}"),
-            Ok(Some(End::Signalled(signal))) => format!("killed by signal {signal}"),
+            Ok(Some(ProcessTermination::Exited(0))) => return Ok(()),
+            Ok(Some(ProcessTermination::Exited(status))) => format!("exit status {status}"),
+            Ok(Some(ProcessTermination::Signalled(signal))) => format!("killed by signal {signal}"),
             Ok(None) => format!("killed after {} s (hook_timeout)", self.timeout.as_secs_f64()),
-            Err(error) => format!("cannot run {:.300}: {error}", shown(&self.program).to_string()),
+            Err(error) => format!("cannot run {:.300}: {error}", escaped(&self.program).to_string()),
         };
         let tail = String::from_utf8_lossy(&tail);
-        let last = tail.trim_end().lines().last().map(|line| format!(": {}", shown(line)));
+        let last = tail.trim_end().lines().last().map(|line| format!(": {}", escaped(line)));
         Err(format!("{}: {how}{}", self.name, last.unwrap_or_default()))
     }
 
     /// Launches the hook and waits for it. Returns `None` on timeout.
-    fn supervise(&self, tail: &mut Vec<u8>) -> io::Result<Option<End>> {
+    fn supervise(&self, tail: &mut Vec<u8>) -> io::Result<Option<ProcessTermination>> {
         let (mut output, input) = io::pipe()?;
         let argv = [CString::new(self.program.as_os_str().as_bytes())?];
         let env = self.env.iter().map(String::as_str).chain([PATH]).map(CString::new);
         let null = File::open("/dev/null")?;
-        let launched = Launcher::new()?.launch(&Plan {
+        let launched = ProcessLauncher::new()?.launch(&ProcessLaunchPlan {
             program: &argv[0],
             argv: [&argv, &[]],
             env: [&env.collect::<Result<Vec<_>, _>>()?, &[]],
             cwd: Some(c"/"),
-            groups: &[],
+            cgroup_join_files: &[],
             cpus: &CpuSet::new(),
             numa: None,
             stdin: Some(null.as_fd()),
             stdout: input.as_fd(),
             stderr: input.as_fd(),
-            mask: &SigSet::empty(),
+            signal_mask: &SigSet::empty(),
             files_max: None,
             pmi: None,
         });
@@ -77,7 +79,12 @@ impl Hook {
         end
     }
 
-    fn wait(&self, pid: Pid, output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<Option<End>> {
+    fn wait(
+        &self,
+        pid: Pid,
+        output: &mut PipeReader,
+        tail: &mut Vec<u8>,
+    ) -> io::Result<Option<ProcessTermination>> {
         let (process, deadline) = (PidFd::open(pid)?, Instant::now() + self.timeout);
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let mut fds = [process.as_fd(), output.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -88,7 +95,7 @@ impl Hook {
                 read_tail(output, tail)?;
             }
             if has_ended {
-                return Ok(reap(Whose::Pid(pid))?.map(|(_, end)| end));
+                return Ok(reap(WaitTarget::Pid(pid))?.map(|(_, end)| end));
             }
         }
         Ok(None)

@@ -1,11 +1,11 @@
 //! When the prolog, the epilog and the health check run, and how a failure reaches dcsched, which drains the
 //! node. docs/design/node-states.md has the table.
 
-use super::hook::Hook;
-use super::{Answer, Daemon, System};
+use super::hook::HookCommand;
+use super::{NodeDaemon, NodeSystem, WorkerMessage};
 use dc_model::JobUuid;
 use dc_spool::layout::{DIR_MODE, FILE_MODE};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use nix::unistd::User;
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,24 +14,24 @@ use std::time::Duration;
 use tracing::warn;
 
 /// The directory with a file for each job whose epilog is still to run; it holds the job's variables.
-const EPILOGS: &str = "epilogs";
+const EPILOGS_DIR: &str = "epilogs";
 
 #[derive(Clone, Copy, Debug)]
-pub enum Purpose {
+pub enum HookKind {
     Prolog(JobUuid),
     Epilog(JobUuid),
     Health,
 }
 
 #[derive(Debug, Default)]
-pub struct State {
+pub struct HookState {
     is_checking: bool,
     /// When the last health check ended.
     checked_ns: Option<u64>,
     epilogs: BTreeSet<JobUuid>,
 }
 
-impl State {
+impl HookState {
     pub fn awaits_first_check(&self) -> bool {
         self.is_checking && self.checked_ns.is_none()
     }
@@ -41,41 +41,43 @@ impl State {
     }
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Runs the epilogs of jobs that ended while no dcd ran.
     pub(super) fn run_missed_epilogs(&mut self) {
-        for note in fs::read_dir(self.system.state.path().join(EPILOGS)).into_iter().flatten().flatten() {
-            let job = note.file_name().to_str().and_then(JobUuid::parse);
+        for marker_file in
+            fs::read_dir(self.system.state.path().join(EPILOGS_DIR)).into_iter().flatten().flatten()
+        {
+            let job = marker_file.file_name().to_str().and_then(JobUuid::parse);
             if let Some(job) = job.filter(|job| !self.agent.jobs.contains_key(job)) {
                 self.system.run_epilog(job);
             }
         }
     }
 
-    pub(super) fn on_hooked(&mut self, purpose: Purpose, ended: Result<(), String>, now: u64) {
+    pub(super) fn on_hook_ended(&mut self, kind: HookKind, ended: Result<(), String>, now: u64) {
         if let Err(reason) = &ended {
             warn!("{reason}");
             self.agent.on_unfit(&mut self.system, reason.clone(), now);
         }
-        match (purpose, ended) {
-            (Purpose::Prolog(_), Ok(())) => {}
-            (Purpose::Prolog(job), Err(reason)) => {
+        match (kind, ended) {
+            (HookKind::Prolog(_), Ok(())) => {}
+            (HookKind::Prolog(job), Err(reason)) => {
                 self.agent.on_opened(&mut self.system, job, Err(reason.into()), now);
             }
-            (Purpose::Epilog(job), _) => {
+            (HookKind::Epilog(job), _) => {
                 self.system.hooks.epilogs.remove(&job);
                 self.agent.open_again(&mut self.system, job, now);
             }
-            (Purpose::Health, _) => {
+            (HookKind::Health, _) => {
                 (self.system.hooks.is_checking, self.system.hooks.checked_ns) = (false, Some(now))
             }
         }
     }
 }
 
-impl System {
-    fn hook(&self, name: String, program: Option<&PathBuf>) -> Option<Hook> {
-        Some(Hook {
+impl NodeSystem {
+    fn hook(&self, name: String, program: Option<&PathBuf>) -> Option<HookCommand> {
+        Some(HookCommand {
             name,
             program: program?.clone(),
             env: vec![format!("DC_NODELIST={}", self.settings.name)],
@@ -89,7 +91,7 @@ impl System {
         job: JobUuid,
         id: u64,
         uid: u32,
-        open: impl FnOnce() -> Answer + Send + 'static,
+        open: impl FnOnce() -> WorkerMessage + Send + 'static,
     ) {
         let prolog = self.hook(format!("prolog of job {id}"), self.settings.hooks.prolog.as_ref());
         let state = self.settings.hooks.epilog.is_some().then(|| self.state.path().to_owned());
@@ -97,12 +99,12 @@ impl System {
             return self.workers.start(open);
         }
         self.workers.start_long(move || {
-            let env = variables(id, uid);
-            let noted = state.map_or(Ok(()), |state| note_epilog(&state, job, &env));
-            let noted = noted.map_err(|error| format!("epilog of job {id}: {error}"));
-            match noted.and_then(|()| prolog.map_or(Ok(()), |prolog| run_with(prolog, &env))) {
+            let env = job_variables(id, uid);
+            let recorded = state.map_or(Ok(()), |state| record_pending_epilog(&state, job, &env));
+            let recorded = recorded.map_err(|error| format!("epilog of job {id}: {error}"));
+            match recorded.and_then(|()| prolog.map_or(Ok(()), |prolog| run_with(prolog, &env))) {
                 Ok(()) => open(),
-                failed => Answer::Hooked(Purpose::Prolog(job), failed),
+                failed => WorkerMessage::HookEnded(HookKind::Prolog(job), failed),
             }
         });
     }
@@ -116,14 +118,14 @@ impl System {
         if !self.hooks.epilogs.insert(job) {
             return;
         }
-        let note = self.state.path().join(EPILOGS).join(job.to_string());
+        let marker_file = self.state.path().join(EPILOGS_DIR).join(job.to_string());
         self.workers.start_long(move || {
-            let ended = fs::read_to_string(&note).map_or(Ok(()), |env| {
+            let ended = fs::read_to_string(&marker_file).map_or(Ok(()), |env| {
                 epilog.name.extend(env.lines().find_map(|line| line.strip_prefix("DC_JOB_ID=")));
                 run_with(epilog, &env)
             });
-            let _ = fs::remove_file(note);
-            Answer::Hooked(Purpose::Epilog(job), ended)
+            let _ = fs::remove_file(marker_file);
+            WorkerMessage::HookEnded(HookKind::Epilog(job), ended)
         });
     }
 
@@ -138,24 +140,24 @@ impl System {
             && let Some(check) = self.hook("health check".to_owned(), self.settings.hooks.health.as_ref())
         {
             self.hooks.is_checking = true;
-            self.workers.start_long(move || Answer::Hooked(Purpose::Health, check.run()));
+            self.workers.start_long(move || WorkerMessage::HookEnded(HookKind::Health, check.run()));
         }
     }
 }
 
 /// A job's variables for hooks, one per line. The job's user controls none of their values.
-fn variables(id: u64, uid: u32) -> String {
+fn job_variables(id: u64, uid: u32) -> String {
     let user = User::from_uid(uid.into()).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
     format!("DC_JOB_ID={id}\nDC_JOB_UID={uid}\nDC_JOB_USER={user}\n")
 }
 
-fn run_with(mut hook: Hook, variables: &str) -> Result<(), String> {
-    hook.env.extend(variables.lines().map(str::to_owned));
+fn run_with(mut hook: HookCommand, job_variables: &str) -> Result<(), String> {
+    hook.env.extend(job_variables.lines().map(str::to_owned));
     hook.run()
 }
 
-fn note_epilog(state: &Path, job: JobUuid, variables: &str) -> Result<(), FileError> {
-    let mut file = Dir::open(state)?.subdir_or_make(EPILOGS, DIR_MODE)?.new_file(FILE_MODE)?;
-    file.append(variables.as_bytes())?;
+fn record_pending_epilog(state: &Path, job: JobUuid, job_variables: &str) -> Result<(), FileError> {
+    let mut file = OpenDir::open(state)?.open_or_create_subdir(EPILOGS_DIR, DIR_MODE)?.new_file(FILE_MODE)?;
+    file.append(job_variables.as_bytes())?;
     file.commit(job.to_string())
 }

@@ -2,15 +2,15 @@
 //! into the job's directory before its ranks start, and the ranks get their paths. In another user's directory the
 //! job's starter stores them.
 
-use super::System;
-use crate::data::broadcast::{Blobs, have};
-use crate::data::nodes::Nodes;
-use dc_model::cluster::files::{DOMAIN_NAME, JobFile};
-use dc_model::wire::Hello;
-use dc_starter::client::JobDir;
-use dc_starter::transfer::job_files::{JOB_FILES, job_files};
+use super::NodeSystem;
+use crate::data::broadcast::{BlobStore, ensure_local};
+use crate::data::nodes::KnownNodes;
+use dc_model::cluster::files::{JobFile, PIPED_DOMAIN_FILE_NAME};
+use dc_model::wire::StarterHello;
+use dc_starter::client::NodeJobDir;
+use dc_starter::transfer::job_files::{JOB_FILES_DIR, open_job_files_dir};
 use dc_starter::transfer::put_files;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -19,16 +19,16 @@ use std::time::{Duration, Instant};
 const NODES_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the files that a job needs, and rewrites `hello` with their future paths.
-pub(super) fn take(hello: &mut Hello, job: &Path) -> Vec<JobFile> {
+pub(super) fn localize_paths(hello: &mut StarterHello, job: &Path) -> Vec<JobFile> {
     let files = hello.options.broadcast.clone();
-    let dir = job.join(JOB_FILES);
+    let dir = job.join(JOB_FILES_DIR);
     if let Some(kernel) = files.iter().find(|file| file.is_kernel) {
         hello.program = dir.join(&kernel.name).as_os_str().as_bytes().to_vec();
     }
-    if files.iter().any(|file| file.name == DOMAIN_NAME) {
+    if files.iter().any(|file| file.name == PIPED_DOMAIN_FILE_NAME) {
         const DOMAIN: &[u8] = b"DC_DOMAIN=";
         hello.env.retain(|var| !var.starts_with(DOMAIN));
-        hello.env.push([DOMAIN, dir.join(DOMAIN_NAME).as_os_str().as_bytes()].concat());
+        hello.env.push([DOMAIN, dir.join(PIPED_DOMAIN_FILE_NAME).as_os_str().as_bytes()].concat());
     }
     hello.broadcast_dir = (!files.is_empty()).then(|| dir.as_os_str().as_bytes().to_vec());
     files
@@ -36,13 +36,13 @@ pub(super) fn take(hello: &mut Hello, job: &Path) -> Vec<JobFile> {
 
 /// Puts a job's files in place, outside the loop.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(super) struct JobBroadcastFiles {
     list: Vec<JobFile>,
-    blobs: Blobs,
-    known_nodes: Nodes,
+    blobs: BlobStore,
+    known_nodes: KnownNodes,
 }
 
-impl Files {
+impl JobBroadcastFiles {
     /// Fetches missing files to this node; returns their total size in bytes.
     pub fn fetch(&self) -> Result<u64, String> {
         let mut bytes = 0;
@@ -54,24 +54,25 @@ impl Files {
             {
                 std::thread::sleep(Duration::from_millis(20));
             }
-            have(&self.blobs, &self.known_nodes, &file.hash)?;
+            ensure_local(&self.blobs, &self.known_nodes, &file.hash)?;
             bytes += self.blobs.open(&file.hash).map_or(0, |file| file.len_bytes());
         }
         Ok(bytes)
     }
 
     /// Puts the files into the job's directory. If that is another user's, its starter must be running.
-    pub fn place(&self, job_dir: &JobDir) -> Result<(), String> {
+    pub fn install(&self, job_dir: &NodeJobDir) -> Result<(), String> {
         if self.list.is_empty() {
             return Ok(());
         }
-        if job_dir.is_other_users() {
+        if job_dir.belongs_to_other_user() {
             let files = self.list.iter().map(|file| (file.name.as_str(), self.blobs.open(&file.hash)));
             return put_files(job_dir, files)
                 .map_err(|error| format!("its starter does not take a file: {error}"));
         }
-        let dir =
-            Dir::open(job_dir.dir()).and_then(|job| job_files(&job)).map_err(|error| error.to_string())?;
+        let dir = OpenDir::open(job_dir.dir())
+            .and_then(|job| open_job_files_dir(&job))
+            .map_err(|error| error.to_string())?;
         for file in &self.list {
             self.blobs.link(&file.hash, &dir, &file.name).map_err(|error| error.to_string())?;
         }
@@ -79,13 +80,17 @@ impl Files {
     }
 }
 
-impl System {
+impl NodeSystem {
     /// This node's store of files by content.
-    pub(super) fn blobs(&self) -> Blobs {
-        Blobs::new(self.state.path(), self.settings.blobs_bytes_max, self.exec.is_some())
+    pub(super) fn blobs(&self) -> BlobStore {
+        BlobStore::new(self.state.path(), self.settings.blobs_bytes_max, self.exec.is_some())
     }
 
-    pub(super) fn files_of(&self, list: Vec<JobFile>, uid: u32) -> Files {
-        Files { list, blobs: self.blobs().of(uid), known_nodes: self.copies.known_nodes().clone() }
+    pub(super) fn broadcast_files(&self, list: Vec<JobFile>, uid: u32) -> JobBroadcastFiles {
+        JobBroadcastFiles {
+            list,
+            blobs: self.blobs().for_user(uid),
+            known_nodes: self.copies.known_nodes().clone(),
+        }
     }
 }

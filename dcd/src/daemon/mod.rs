@@ -24,37 +24,37 @@ mod uplink;
 mod vouch;
 mod workers;
 
-pub use error::DaemonError;
-pub use settings::{PeerPort, Settings};
-pub use state_dir::{StateDir, StateError};
-pub use turn::Ending;
+pub use error::NodeDaemonError;
+pub use settings::{NodeSettings, PeerPortSettings};
+pub use state_dir::{NodeStateDir, NodeStateDirError};
+pub use turn::NodeDaemonExit;
 
-use crate::data::PortEvent;
-use crate::data::copies::Copies;
-use agent::{Agent, Inherited};
-use dc_host::topology::Found;
+use crate::data::PeerPortEvent;
+use crate::data::copies::CopyService;
+use agent::{InheritedStarter, NodeAgent};
+use dc_host::topology::DiscoveredTopology;
 use dc_model::JobUuid;
-use dc_net::Name;
+use dc_net::PeerName;
 use dc_node_client::clock;
 use dc_starter::client;
-use dc_starter::client::privileged::Privileged;
-use dc_starter::client::{ConnectError, JobDirs, Life};
-use facts::Facts;
+use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::{NodeJobDirs, StarterConnectError, StarterLiveness};
+use facts::NodeHostFacts;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use streams::Streams;
-use uplink::{Identities, Uplink};
-use workers::Workers;
+use streams::AttachedCommands;
+use uplink::{NodeCredentials, SchedulerUplink};
+use workers::BlockingPool;
 
 /// Results and messages from other threads to the loop.
 #[derive(Debug)]
-enum Answer {
+enum WorkerMessage {
     /// Opening a job has succeeded or failed.
     Opened {
         job: JobUuid,
-        opened: Result<u64, agent::Refusal>,
+        opened: Result<u64, agent::JobOpenRefusal>,
     },
     /// Cleaning up after a starter has succeeded or failed.
     CleanedUp {
@@ -65,22 +65,22 @@ enum Answer {
         ends: Vec<dc_model::wire::FromStarter>,
     },
     /// Connecting to a starter has succeeded or failed.
-    Reached {
+    StarterConnected {
         job: JobUuid,
-        reached: Result<OwnedFd, ConnectError>,
+        reached: Result<OwnedFd, StarterConnectError>,
     },
-    Peer(PortEvent),
+    FromPeerPort(PeerPortEvent),
     /// A hook has ended; an error is the reason to drain the node.
-    Hooked(hooks::Purpose, Result<(), String>),
+    HookEnded(hooks::HookKind, Result<(), String>),
     /// The search for checkpoints on other nodes has finished.
-    Brought {
+    CheckpointsFetched {
         job: JobUuid,
         number: u64,
     },
     /// The checkpoints offered in this part of a gang's exchange are copied, or need no copies.
     SetCopied {
         job: JobUuid,
-        part: dc_model::wire::Fence,
+        part: dc_model::wire::MpiFence,
     },
     /// A message for a job's user.
     Notice {
@@ -88,72 +88,72 @@ enum Answer {
         text: String,
     },
     /// A search for the scheduler has ended.
-    Searched(Box<uplink::Searched>),
+    SchedulerSearched(Box<uplink::UplinkSearchResult>),
     /// The loop of an ephemeral node has an event of its own.
-    Woken,
+    EphemeralEvent,
 }
 
 #[derive(Debug)]
-pub struct Daemon {
-    agent: Agent<System>,
-    system: System,
-    configured: Option<reload::Configured>,
+pub struct NodeDaemon {
+    agent: NodeAgent<NodeSystem>,
+    system: NodeSystem,
+    reloadable_config: Option<reload::ReloadableNodeConfig>,
     signals: SignalFd,
 }
 
 /// The node's files, sockets and threads: the real implementation of [`agent::AgentHost`].
 #[derive(Debug)]
-struct System {
-    settings: Settings,
-    state: StateDir,
-    facts: Facts,
+struct NodeSystem {
+    settings: NodeSettings,
+    state: NodeStateDir,
+    facts: NodeHostFacts,
     starter: PathBuf,
     /// dc-exec, which acts for other users' jobs where this process has no permission.
-    exec: Option<Privileged>,
-    identities: Option<Identities>,
-    uplink: Uplink,
-    workers: Workers<Answer>,
-    hooks: hooks::State,
-    streams: Streams,
-    copies: Copies,
+    exec: Option<DcExecClient>,
+    identities: Option<NodeCredentials>,
+    uplink: SchedulerUplink,
+    workers: BlockingPool<WorkerMessage>,
+    hooks: hooks::HookState,
+    streams: AttachedCommands,
+    copies: CopyService,
     /// Launches that wait for checkpoints.
-    waiting: copies::Waiting,
+    deferred_launches: copies::DeferredLaunches,
     /// Address of the peer port.
     address: String,
     /// The environment variable that points jobs to the service of `vouch.rs`.
-    vouch: Option<String>,
-    spool_percent: dc_sys::files::Sampler<u8>,
+    vouch_variable: Option<String>,
+    spool_percent: dc_sys::files::BackgroundSampler<u8>,
     /// Set on an ephemeral node.
-    guest: Option<ephemeral::Guest>,
+    ephemeral_host: Option<ephemeral::EphemeralHost>,
 }
 
 /// The signals that dcd handles.
-const SIGNALS: [Signal; 5] =
+const HANDLED_SIGNALS: [Signal; 5] =
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGUSR1];
 
-impl Daemon {
+impl NodeDaemon {
     /// Opens the state directory and finds running starters. Blocks the handled signals in this thread, so
     /// call it before other threads are started.
     ///
     /// # Errors
     /// [`NodeDaemonError`]; nothing was changed then except the count of starts.
-    pub fn begin(settings: Settings, found: Found) -> Result<Self, DaemonError> {
-        let os = |what| move |source: std::io::Error| DaemonError::Os { what, source };
-        Name::parse(&settings.name)
-            .map_err(|_| DaemonError::Name { name: settings.name.escape_debug().to_string() })?;
+    pub fn start(settings: NodeSettings, found: DiscoveredTopology) -> Result<Self, NodeDaemonError> {
+        let os = |what| move |source: std::io::Error| NodeDaemonError::Os { what, source };
+        PeerName::parse(&settings.name)
+            .map_err(|_| NodeDaemonError::Name { name: settings.name.escape_debug().to_string() })?;
         let starter = match &settings.starter {
             Some(path) => path.clone(),
             None => dc_starter::spawn::find_starter()?,
         };
-        let exec = exec_of(&settings)?;
-        let state = StateDir::take(&settings.state_dir, &settings.jobs_dir)?;
+        let exec = configured_exec(&settings)?;
+        let state = NodeStateDir::open_and_lock(&settings.state_dir, &settings.jobs_dir)?;
         let is_local = settings.schedulers.iter().all(|place| place.tcp().is_none());
         let identities = match is_local && settings.peer.is_none() {
             true => None,
-            false => Some(Identities::read(&settings.key, &settings.peers)?),
+            false => Some(NodeCredentials::read(&settings.key, &settings.peers)?),
         };
-        let facts = Facts::look(found, &state, &settings)?;
-        let mut mask: SigSet = SIGNALS.into_iter().collect();
+        let facts = NodeHostFacts::collect(found, &state, &settings)?;
+        let mut mask: SigSet = HANDLED_SIGNALS.into_iter().collect();
         // A script that runs dcd in a Slurm job ignores it, so that dcd stays while the ranks save.
         if dc_host::process::ignored_signals().contains(Signal::SIGTERM) {
             mask.remove(Signal::SIGTERM);
@@ -164,18 +164,19 @@ impl Daemon {
         let incarnation = facts.incarnation();
         // Only has to differ between nodes and starts.
         let seed =
-            settings.name.bytes().fold(incarnation.start, |seed, b| seed.rotate_left(5) ^ u64::from(b))
+            settings.name.bytes().fold(incarnation.start_count, |seed, b| seed.rotate_left(5) ^ u64::from(b))
                 ^ u64::from(std::process::id()) << 32
                 ^ clock::boottime_ns();
-        let uplink = Uplink::new(&settings, seed)?;
-        let workers = Workers::new().map_err(os("create an eventfd"))?;
-        let job_dirs = JobDirs::new(state.jobs(), exec.as_ref());
-        let copies = copies::begin(&settings, &state, job_dirs, identities.as_ref(), workers.sender());
-        let vouch = vouch::start(&settings, state.path());
+        let uplink = SchedulerUplink::new(&settings, seed)?;
+        let workers = BlockingPool::new().map_err(os("create an eventfd"))?;
+        let job_dirs = NodeJobDirs::new(state.jobs_dir(), exec.as_ref());
+        let copies =
+            copies::start_replicator(&settings, &state, job_dirs, identities.as_ref(), workers.sender());
+        let vouch_variable = vouch::start(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
-        let agent = Agent::new(state.start(), facts.allowed(), close_wait_ns);
-        let spool_percent = facts::watch_disk(state.jobs().to_owned());
-        let mut system = System {
+        let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
+        let spool_percent = facts::watch_disk(state.jobs_dir().to_owned());
+        let mut system = NodeSystem {
             settings,
             state,
             facts,
@@ -184,69 +185,71 @@ impl Daemon {
             identities,
             uplink,
             workers,
-            hooks: hooks::State::default(),
-            streams: Streams::default(),
+            hooks: hooks::HookState::default(),
+            streams: AttachedCommands::default(),
             copies,
-            waiting: copies::Waiting::default(),
+            deferred_launches: copies::DeferredLaunches::default(),
             address: String::new(),
-            vouch,
+            vouch_variable,
             spool_percent,
-            guest: None,
+            ephemeral_host: None,
         };
         system.address = system.open_port()?;
-        let mut daemon = Self { agent, system, configured: None, signals };
-        daemon.find_starters()?;
+        let mut daemon = Self { agent, system, reloadable_config: None, signals };
+        daemon.recover_starters()?;
         daemon.run_missed_epilogs();
         Ok(daemon)
     }
 
-    fn find_starters(&mut self) -> Result<(), DaemonError> {
+    fn recover_starters(&mut self) -> Result<(), NodeDaemonError> {
         let Self { agent, system, .. } = self;
-        let found = client::find_with(system.state.jobs(), system.exec.as_ref())
-            .map_err(|source| DaemonError::Jobs { path: blocking::escaped(system.state.jobs()), source })?;
-        blocking::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs());
+        let found =
+            client::find_starters_with(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
+                NodeDaemonError::Jobs { path: blocking::escaped(system.state.jobs_dir()), source }
+            })?;
+        blocking::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs_dir());
         let now = clock::boottime_ns();
-        for client::Found { job, job_dir, life } in found {
-            system.copies.on_inherited(&job_dir, life == Life::Alive);
-            let starter = match life {
-                Life::Absent => {
-                    system.forget_reader(job);
+        for client::DiscoveredJobDir { job, job_dir, liveness } in found {
+            system.copies.on_inherited(&job_dir, liveness == StarterLiveness::Alive);
+            let starter = match liveness {
+                StarterLiveness::Absent => {
+                    system.remove_reader_marker(job);
                     let ends = client::ends::load(&job_dir);
                     let has_number = blocking::number(&job_dir, &system.state.numbers_dir()).is_some();
                     if has_number || !ends.is_empty() {
-                        Inherited::Absent(ends)
+                        InheritedStarter::Absent(ends)
                     } else {
-                        Inherited::NeverStarted
+                        InheritedStarter::NeverStarted
                     }
                 }
-                Life::Alive => Inherited::Alive {
+                StarterLiveness::Alive => InheritedStarter::Alive {
                     number: blocking::number(&job_dir, &system.state.numbers_dir()),
-                    had_reader: system.reader_note(job).exists(),
+                    had_reader: system.reader_marker_path(job).exists(),
                 },
-                Life::Dead => Inherited::Dead,
+                StarterLiveness::Dead => InheritedStarter::Dead,
             };
-            agent.inherit(system, job_dir, starter, now);
+            agent.recover_job(system, job_dir, starter, now);
         }
         Ok(())
     }
 }
 
 /// The configured dc-exec. Not allowed with a synthetic topology, which is for one user's experiments.
-fn exec_of(settings: &Settings) -> Result<Option<Privileged>, DaemonError> {
+fn configured_exec(settings: &NodeSettings) -> Result<Option<DcExecClient>, NodeDaemonError> {
     let Some(path) = &settings.exec else { return Ok(None) };
     if settings.synthetic {
-        return Err(DaemonError::Exec("node.exec cannot be combined with a synthetic node.topology"));
+        return Err(NodeDaemonError::Exec("node.exec cannot be combined with a synthetic node.topology"));
     }
     if settings.shared_dir.is_some() {
-        return Err(DaemonError::Exec(
+        return Err(NodeDaemonError::Exec(
             "node.exec cannot be combined with checkpoints.keep = \"shared\": the directories there would \
              not belong to the users",
         ));
     }
     if nix::unistd::geteuid().is_root() {
-        return Err(DaemonError::Exec(
+        return Err(NodeDaemonError::Exec(
             "node.exec is for a dcd that runs as a user of its own, and this one runs as root: start it as user dc, or leave node.exec out",
         ));
     }
-    Ok(Some(Privileged::new(path)))
+    Ok(Some(DcExecClient::new(path)))
 }

@@ -1,57 +1,64 @@
 //! Rereads dc.toml and the peers file at SIGHUP: applies what can change while dcd runs, and logs the names
 //! of other changed settings.
 
-use super::{Daemon, Settings};
-use dc_config::{Diff, Node};
+use super::{NodeDaemon, NodeSettings};
+use dc_config::{ConfigDiff, NodeConfigSettings};
 use tracing::{info, warn};
 
 /// Rereads dc.toml.
-type Read = Box<dyn FnMut() -> Result<Node, String>>;
+type ReadNodeConfigFn = Box<dyn FnMut() -> Result<NodeConfigSettings, String>>;
 
 /// The effective dc.toml settings, and how to reread them.
-pub(super) struct Configured {
-    node: Node,
-    read: Read,
+pub(super) struct ReloadableNodeConfig {
+    node: NodeConfigSettings,
+    read: ReadNodeConfigFn,
 }
 
-impl std::fmt::Debug for Configured {
+impl std::fmt::Debug for ReloadableNodeConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Configured").field("node", &self.node).finish_non_exhaustive()
     }
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Enables rereading the configuration; `node` is the one dcd was started with.
     #[must_use]
-    pub fn reloading(mut self, node: Node, read: impl FnMut() -> Result<Node, String> + 'static) -> Self {
-        self.configured = Some(Configured { node, read: Box::new(read) });
+    pub fn with_reload(
+        mut self,
+        node: NodeConfigSettings,
+        read: impl FnMut() -> Result<NodeConfigSettings, String> + 'static,
+    ) -> Self {
+        self.reloadable_config = Some(ReloadableNodeConfig { node, read: Box::new(read) });
         self
     }
 
     /// Reads the peers file again.
     fn reload_peers(&mut self, now: u64) {
         let Some(identities) = &mut self.system.identities else { return };
-        match identities.peers.maybe_reload() {
+        match identities.peers.reload_if_changed() {
             Ok(has_changed) => info!(has_changed, "read the peers file"),
             Err(error) => return warn!("the peers file was not reloaded: {error}"),
         }
         let mut events = Vec::new();
-        self.system.uplink.recheck(identities, now, &mut events);
-        self.on_up_events(events, now);
+        self.system.uplink.recheck_scheduler_key(identities, now, &mut events);
+        self.on_uplink_events(events, now);
     }
 
     pub(super) fn reload(&mut self, now: u64) {
         self.reload_peers(now);
-        let Some(configured) = &mut self.configured else { return };
+        let Some(configured) = &mut self.reloadable_config else { return };
         let node = match (configured.read)() {
             Ok(node) => node,
             Err(error) => {
-                return warn!("the configuration was not reloaded: {}", dc_model::shown::plain(&error));
+                return warn!(
+                    "the configuration was not reloaded: {}",
+                    dc_model::shown::escape_controls(&error)
+                );
             }
         };
-        let diff = Diff::of(&configured.node.entries, &node.entries);
-        if !diff.restart.is_empty() {
-            warn!("to take effect when dcd is started again: {}", diff.restart.join(", "));
+        let diff = ConfigDiff::between(&configured.node.entries, &node.entries);
+        if !diff.needs_restart.is_empty() {
+            warn!("to take effect when dcd is started again: {}", diff.needs_restart.join(", "));
         }
         // Changes that need a restart are logged at every reload until they are in force.
         let is_live = |name: &String| diff.live.contains(name);
@@ -66,16 +73,16 @@ impl Daemon {
             "read the configuration; changed: {}",
             if diff.live.is_empty() { "nothing".to_owned() } else { diff.live.join(", ") }
         );
-        let new = Settings::of_node(&node, self.system.settings.synthetic);
-        let is_told = (self.system.settings.speed_permille, self.system.settings.memory_max_bytes)
+        let new = NodeSettings::from_config(&node, self.system.settings.synthetic);
+        let needs_registration = (self.system.settings.speed_permille, self.system.settings.memory_max_bytes)
             != (new.speed_permille, new.memory_max_bytes);
         self.system.settings.speed_permille = new.speed_permille;
         self.system.settings.memory_max_bytes = new.memory_max_bytes;
         self.system.settings.retry_max = new.retry_max;
         self.system.uplink.set_retry_max(new.retry_max);
         self.system.settings.hooks = new.hooks;
-        if is_told {
-            self.agent.lose(
+        if needs_registration {
+            self.agent.disconnect(
                 &mut self.system,
                 "reconnecting to report this node's new configuration".to_owned(),
                 now,

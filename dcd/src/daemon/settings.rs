@@ -1,25 +1,28 @@
 //! dcd's settings, from the node part of dc.toml.
 
-use dc_config::{Checkpoints, Hooks, Keep, Kill, Node, Partner, Place};
-use dc_model::Counts;
-use dc_model::wire::Enforced;
+use dc_config::{
+    CheckpointSettings, CheckpointStorage, KillSetting, NodeConfigSettings, NodeHookSettings, PartnerSetting,
+    ServiceEndpoint,
+};
+use dc_model::GresCounts;
+use dc_model::wire::EnforcedLimits;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The port on which other nodes and commands reach this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PeerPort {
+pub struct PeerPortSettings {
     /// Addresses to listen on: the first one that works is used; port 0: any free port.
     pub listen: Vec<SocketAddr>,
     /// The host name announced to others.
-    pub told_host: String,
+    pub advertised_host: String,
     /// The port announced to others, if it differs from the listening port.
-    pub told_port: Option<u16>,
+    pub advertised_port: Option<u16>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct NodeSettings {
     /// The node's name in the cluster.
     pub name: String,
     /// The state directory, created if missing.
@@ -29,24 +32,24 @@ pub struct Settings {
     pub key: PathBuf,
     pub peers: PathBuf,
     /// The schedulers' addresses. One at a Unix socket must run as this process's user, or as root.
-    pub schedulers: Vec<Place>,
+    pub schedulers: Vec<ServiceEndpoint>,
     /// The peer port; `None`: remote commands cannot attach to streams on this node.
-    pub peer: Option<PeerPort>,
+    pub peer: Option<PeerPortSettings>,
     /// True if the topology is synthetic: bindings are recorded but not applied.
     pub synthetic: bool,
     /// Speed in thousandths of a typical node's; 0: to be measured.
     pub speed_permille: u32,
     /// Memory limit for all ranks together, in bytes; 0: all of the node's.
     pub memory_max_bytes: u64,
-    pub resources: Counts,
-    pub enforce: Enforced,
+    pub resources: GresCounts,
+    pub enforce: EnforcedLimits,
     /// How ranks are to be killed.
-    pub kill: Kill,
-    pub keep: Keep,
+    pub kill: KillSetting,
+    pub checkpoint_storage: CheckpointStorage,
     /// The shared directory, if checkpoints are kept there.
     pub shared_dir: Option<PathBuf>,
     /// The node that gets copies of checkpoints and results.
-    pub partner: Partner,
+    pub partner: PartnerSetting,
     /// Size limit of the store of files by content, in bytes.
     pub blobs_bytes_max: u64,
     /// Path of dc-exec, if dcd runs as a user of its own and jobs as their users.
@@ -55,15 +58,15 @@ pub struct Settings {
     pub starter: Option<PathBuf>,
     /// The longest delay before redialling dcsched.
     pub retry_max: Duration,
-    pub hooks: Hooks,
+    pub hooks: NodeHookSettings,
     /// How long the output of an ended job is kept while no command is attached to fetch it.
     pub close_wait: Duration,
 }
 
-impl Settings {
+impl NodeSettings {
     /// Settings with defaults for everything optional.
     #[must_use]
-    pub fn new(name: &str, state_dir: PathBuf, schedulers: Vec<Place>) -> Self {
+    pub fn new(name: &str, state_dir: PathBuf, schedulers: Vec<ServiceEndpoint>) -> Self {
         Self {
             name: name.to_owned(),
             jobs_dir: state_dir.join("jobs"),
@@ -75,28 +78,28 @@ impl Settings {
             synthetic: false,
             speed_permille: 0,
             memory_max_bytes: 0,
-            resources: Counts::NONE,
-            enforce: Enforced::default(),
-            kill: Kill::Auto,
-            keep: Keep::Partner,
+            resources: GresCounts::NONE,
+            enforce: EnforcedLimits::default(),
+            kill: KillSetting::Auto,
+            checkpoint_storage: CheckpointStorage::PartnerSetting,
             shared_dir: None,
-            partner: Partner::Auto,
+            partner: PartnerSetting::Auto,
             blobs_bytes_max: 16 << 30,
             exec: None,
             starter: None,
             retry_max: Duration::from_secs(5),
-            hooks: Hooks::default(),
+            hooks: NodeHookSettings::default(),
             close_wait: Duration::from_secs(3600),
         }
     }
 
     /// Settings from a node's part of dc.toml.
     #[must_use]
-    pub fn of_node(node: &Node, is_synthetic: bool) -> Self {
-        let peer = PeerPort {
+    pub fn from_config(node: &NodeConfigSettings, is_synthetic: bool) -> Self {
+        let peer = PeerPortSettings {
             listen: node.listen.addresses(),
-            told_host: node.told_host.clone(),
-            told_port: node.told_port,
+            advertised_host: node.advertised_host.clone(),
+            advertised_port: node.advertised_port,
         };
         Self {
             jobs_dir: node.spool.clone(),
@@ -108,7 +111,7 @@ impl Settings {
             speed_permille: node.speed_permille,
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
             resources: node.resources.clone(),
-            enforce: Enforced { cores: node.enforce.cores && !is_synthetic, ..node.enforce },
+            enforce: EnforcedLimits { cores: node.enforce.cores && !is_synthetic, ..node.enforce },
             kill: node.kill,
             partner: node.partner.clone(),
             exec: node.exec.clone(),
@@ -120,7 +123,7 @@ impl Settings {
 
     /// Adds the checkpoint settings of dc.toml.
     #[must_use]
-    pub fn with_checkpoints(self, checkpoints: &Checkpoints) -> Self {
-        Self { keep: checkpoints.keep, shared_dir: checkpoints.shared_dir.clone(), ..self }
+    pub fn with_checkpoints(self, checkpoints: &CheckpointSettings) -> Self {
+        Self { checkpoint_storage: checkpoints.keep, shared_dir: checkpoints.shared_dir.clone(), ..self }
     }
 }

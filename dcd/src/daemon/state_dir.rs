@@ -3,21 +3,21 @@
 
 use super::facts::parse_uuid;
 use dc_model::JobUuid;
-use dc_model::cluster::Position;
-use dc_model::codec::{Reader, Writer};
+use dc_model::cluster::SchedulerPosition;
+use dc_model::codec::{ByteReader, ByteWriter};
 use dc_spool::Spool;
-use dc_spool::lock::{Lock, LockError};
-use dc_sys::files::{Dir, FileError, Op, Reason, shown};
+use dc_spool::lock::{JobLock, JobLockError};
+use dc_sys::files::{FileError, FileErrorCause, FileOp, OpenDir, escaped};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-const HOME: &str = "home";
-const START: &str = "start";
-const EPOCH: &str = "epoch";
-const POSITION: &str = "position";
-const WORDS: &str = "starters";
+const HOME_FILE: &str = "home";
+const START_COUNT_FILE: &str = "start";
+const EPOCH_FILE: &str = "epoch";
+const POSITION_FILE: &str = "position";
+const STARTER_NUMBERS_DIR: &str = "starters";
 /// Size limit of a file that holds a number.
 const NUMBER_BYTES_MAX: u64 = 64;
 /// Each read returns a new random UUID.
@@ -25,10 +25,10 @@ const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// Why the state directory cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum StateError {
+pub enum NodeStateDirError {
     #[error(
         "{} is in use by another dcd{}: stop that one, or give this one a state directory of its own",
-        shown(.dir), by(*.pid)
+        escaped(.dir), by(*.pid)
     )]
     InUse {
         dir: PathBuf,
@@ -37,7 +37,7 @@ pub enum StateError {
     },
     /// The file's content is no number. Guessing one could make two runs of dcd look like one, or obey an
     /// outdated scheduler.
-    #[error("{} holds no number: restore it, or remove {} when no job of this node runs", shown(.path), shown(.dir))]
+    #[error("{} holds no number: restore it, or remove {} when no job of this node runs", escaped(.path), escaped(.dir))]
     NoNumber { path: PathBuf, dir: PathBuf },
     #[error(transparent)]
     File(#[from] FileError),
@@ -48,63 +48,65 @@ fn by(pid: Option<u32>) -> String {
 }
 
 /// Takes the lock. Retries for a second: a child of a killed dcd may hold it until its exec.
-fn take_lock(dir: &Dir) -> Result<Lock, StateError> {
+fn take_lock(dir: &OpenDir) -> Result<JobLock, NodeStateDirError> {
     const WAIT_MAX: Duration = Duration::from_secs(1);
     const PAUSE: Duration = Duration::from_millis(10);
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        match Lock::take(dir) {
+        match JobLock::acquire(dir) {
             Ok(lock) => return Ok(lock),
-            Err(LockError::Held { .. }) if began.elapsed() < WAIT_MAX => std::thread::sleep(PAUSE),
-            Err(LockError::Held { dir, pid }) => return Err(StateError::InUse { dir, pid }),
-            Err(LockError::File(error)) => return Err(error.into()),
+            Err(JobLockError::Held { .. }) if started.elapsed() < WAIT_MAX => std::thread::sleep(PAUSE),
+            Err(JobLockError::Held { dir, pid }) => return Err(NodeStateDirError::InUse { dir, pid }),
+            Err(JobLockError::File(error)) => return Err(error.into()),
         }
     }
 }
 
 #[derive(Debug)]
-pub struct StateDir {
-    dir: Dir,
-    jobs: PathBuf,
-    home: [u8; 16],
-    start: u64,
+pub struct NodeStateDir {
+    dir: OpenDir,
+    jobs_dir: PathBuf,
+    home_id: [u8; 16],
+    start_count: u64,
     epoch_seen: u32,
-    _lock: Lock,
+    _lock: JobLock,
 }
 
-impl StateDir {
+impl NodeStateDir {
     /// Opens the directory, creating it if missing, and counts this start.
-    pub fn take(path: &Path, jobs: &Path) -> Result<Self, StateError> {
+    pub fn open_and_lock(path: &Path, jobs_dir: &Path) -> Result<Self, NodeStateDirError> {
         // `make_parents` creates all but the last component.
-        Spool::make_parents(&path.join(START))?;
-        Spool::make_parents(&jobs.join(START))?;
-        Spool::make_parents(&path.join(WORDS).join(START))?;
-        let path = std::fs::canonicalize(path).map_err(|error| FileError::io(Op::Open, path, error))?;
-        let dir = Dir::open(&path)?;
+        Spool::make_parents(&path.join(START_COUNT_FILE))?;
+        Spool::make_parents(&jobs_dir.join(START_COUNT_FILE))?;
+        Spool::make_parents(&path.join(STARTER_NUMBERS_DIR).join(START_COUNT_FILE))?;
+        let path = std::fs::canonicalize(path).map_err(|error| FileError::io(FileOp::Open, path, error))?;
+        let dir = OpenDir::open(&path)?;
         let lock = take_lock(&dir)?;
-        dir.sweep_tmp()?;
-        let jobs = std::fs::canonicalize(jobs).map_err(|error| FileError::io(Op::Open, jobs, error))?;
-        let start = read_number(&dir, START)?.unwrap_or(0).saturating_add(1);
-        let epoch = read_number(&dir, EPOCH)?.unwrap_or(0);
-        let no_number = || StateError::NoNumber { path: dir.path_of(EPOCH), dir: dir.path().to_owned() };
+        dir.remove_temp_files()?;
+        let jobs_dir =
+            std::fs::canonicalize(jobs_dir).map_err(|error| FileError::io(FileOp::Open, jobs_dir, error))?;
+        let start_count = read_number(&dir, START_COUNT_FILE)?.unwrap_or(0).saturating_add(1);
+        let epoch = read_number(&dir, EPOCH_FILE)?.unwrap_or(0);
+        let no_number =
+            || NodeStateDirError::NoNumber { path: dir.path_of(EPOCH_FILE), dir: dir.path().to_owned() };
         let epoch_seen = u32::try_from(epoch).map_err(|_| no_number())?;
-        let home = home_of(&dir)?;
-        let state = Self { dir, jobs, home, start, epoch_seen, _lock: lock };
+        let home_id = load_or_create_home_id(&dir)?;
+        let state = Self { dir, jobs_dir, home_id, start_count, epoch_seen, _lock: lock };
         // Written before the number is used: if a power cut took it back, it would be used twice.
-        state.write_number(START, start)?;
+        state.write_number(START_COUNT_FILE, start_count)?;
         Ok(state)
     }
 
     /// The random ID by which a scheduler distinguishes this state directory from others.
     #[must_use]
-    pub fn home(&self) -> [u8; 16] {
-        self.home
+    pub fn home_id(&self) -> [u8; 16] {
+        self.home_id
     }
 
     /// The number of this start of dcd with this directory, from 1.
     #[must_use]
-    pub fn start(&self) -> u64 {
-        self.start
+    pub fn start_count(&self) -> u64 {
+        self.start_count
     }
 
     /// The newest scheduler epoch obeyed; 0: none.
@@ -117,9 +119,9 @@ impl StateDir {
     ///
     /// # Errors
     /// When the epoch cannot be saved: the scheduler must not be obeyed then.
-    pub fn see_epoch(&mut self, epoch: u32) -> Result<(), FileError> {
+    pub fn record_epoch(&mut self, epoch: u32) -> Result<(), FileError> {
         if epoch > self.epoch_seen {
-            self.write_number(EPOCH, u64::from(epoch))?;
+            self.write_number(EPOCH_FILE, u64::from(epoch))?;
             self.epoch_seen = epoch;
         }
         Ok(())
@@ -127,17 +129,20 @@ impl StateDir {
 
     /// The latest position of the scheduler's journal.
     #[must_use]
-    pub fn position(&self) -> Option<Position> {
-        Position::decode(&mut Reader::new(&self.dir.read(POSITION, size_of::<Position>() as u64).ok()?)).ok()
+    pub fn position(&self) -> Option<SchedulerPosition> {
+        SchedulerPosition::decode(&mut ByteReader::new(
+            &self.dir.read(POSITION_FILE, size_of::<SchedulerPosition>() as u64).ok()?,
+        ))
+        .ok()
     }
 
     /// Saves the position of the scheduler's journal. Not synced: a lost position only weakens the check for an old
     /// copy.
-    pub fn see_position(&self, position: Position) -> Result<(), FileError> {
-        let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, Writer::new());
+    pub fn record_position(&self, position: SchedulerPosition) -> Result<(), FileError> {
+        let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, ByteWriter::new());
         position.encode(&mut w);
         file.append(&w.bytes)?;
-        file.commit_hint(POSITION)
+        file.commit_unsynced(POSITION_FILE)
     }
 
     /// The directory's path, absolute.
@@ -148,19 +153,19 @@ impl StateDir {
 
     /// Where the jobs' directories are.
     #[must_use]
-    pub fn jobs(&self) -> &Path {
-        &self.jobs
+    pub fn jobs_dir(&self) -> &Path {
+        &self.jobs_dir
     }
 
     /// The directory with the numbers of other users' starters, one file for each job.
     #[must_use]
     pub fn numbers_dir(&self) -> PathBuf {
-        self.path().join(WORDS)
+        self.path().join(STARTER_NUMBERS_DIR)
     }
 
     #[must_use]
-    pub fn job(&self, job: JobUuid) -> PathBuf {
-        self.jobs.join(job.to_string())
+    pub fn job_dir(&self, job: JobUuid) -> PathBuf {
+        self.jobs_dir.join(job.to_string())
     }
 
     fn write_number(&self, name: &str, number: u64) -> Result<(), FileError> {
@@ -170,10 +175,10 @@ impl StateDir {
 
 /// The directory's random ID, stored with the directory's inode number: a copied directory gets an ID of its
 /// own.
-fn home_of(dir: &Dir) -> Result<[u8; 16], FileError> {
+fn load_or_create_home_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
     let path = dir.path();
-    let inode = std::fs::metadata(path).map_err(|error| FileError::io(Op::Open, path, error))?.ino();
-    let known = dir.read(HOME, NUMBER_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let inode = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.ino();
+    let known = dir.read(HOME_FILE, NUMBER_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let known = known.as_deref().and_then(|text| text.trim_end().split_once(' '));
     if let Some(home) =
         known.filter(|(_, of)| *of == inode.to_string()).and_then(|(home, _)| parse_uuid(home))
@@ -181,20 +186,20 @@ fn home_of(dir: &Dir) -> Result<[u8; 16], FileError> {
         return Ok(home);
     }
     let random = Path::new(RANDOM_UUID);
-    let text = std::fs::read_to_string(random).map_err(|error| FileError::io(Op::Read, random, error))?;
-    let no_number = || FileError::io(Op::Read, random, std::io::ErrorKind::InvalidData.into());
+    let text = std::fs::read_to_string(random).map_err(|error| FileError::io(FileOp::Read, random, error))?;
+    let no_number = || FileError::io(FileOp::Read, random, std::io::ErrorKind::InvalidData.into());
     let home = parse_uuid(&text).ok_or_else(no_number)?;
-    dir.replace(HOME, |file| writeln!(file, "{} {inode}", text.trim_end()))?;
+    dir.replace(HOME_FILE, |file| writeln!(file, "{} {inode}", text.trim_end()))?;
     Ok(home)
 }
 
 /// Reads the number in a file; `None` if the file does not exist.
-fn read_number(dir: &Dir, name: &str) -> Result<Option<u64>, StateError> {
-    let no_number = || StateError::NoNumber { path: dir.path_of(name), dir: dir.path().to_owned() };
+fn read_number(dir: &OpenDir, name: &str) -> Result<Option<u64>, NodeStateDirError> {
+    let no_number = || NodeStateDirError::NoNumber { path: dir.path_of(name), dir: dir.path().to_owned() };
     let bytes = match dir.read(name, NUMBER_BYTES_MAX) {
         Ok(bytes) => bytes,
         Err(error) if error.is_not_found() => return Ok(None),
-        Err(FileError { reason: Reason::TooLarge { .. }, .. }) => return Err(no_number()),
+        Err(FileError { reason: FileErrorCause::TooLarge { .. }, .. }) => return Err(no_number()),
         Err(error) => return Err(error.into()),
     };
     let text = std::str::from_utf8(&bytes).ok().and_then(|text| text.strip_suffix('\n'));
@@ -208,15 +213,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn starts_are_counted_and_epochs_kept() {
+    fn start_count_and_epoch_persist() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("a/state");
-        let mut first = StateDir::take(&path, &path.join("jobs")).unwrap();
-        assert_eq!((first.start(), first.epoch_seen()), (1, 0));
-        first.see_epoch(7).unwrap();
-        first.see_epoch(3).unwrap();
-        match StateDir::take(&path, &path.join("jobs")) {
-            Err(error @ StateError::InUse { .. }) => {
+        let mut first = NodeStateDir::open_and_lock(&path, &path.join("jobs")).unwrap();
+        assert_eq!((first.start_count(), first.epoch_seen()), (1, 0));
+        first.record_epoch(7).unwrap();
+        first.record_epoch(3).unwrap();
+        match NodeStateDir::open_and_lock(&path, &path.join("jobs")) {
+            Err(error @ NodeStateDirError::InUse { .. }) => {
                 let text = error.to_string();
                 assert!(text.contains(&std::process::id().to_string()) && !text.contains("dcrun"), "{text}");
             }
@@ -224,36 +229,36 @@ mod tests {
         }
         // Simulates the child of a killed dcd: the lock is released a moment later.
         let there = path.clone();
-        let second = std::thread::spawn(move || StateDir::take(&there, &there.join("jobs")));
+        let second = std::thread::spawn(move || NodeStateDir::open_and_lock(&there, &there.join("jobs")));
         drop(first);
         let second = second.join().unwrap().unwrap();
-        assert_eq!((second.start(), second.epoch_seen()), (2, 7));
+        assert_eq!((second.start_count(), second.epoch_seen()), (2, 7));
     }
 
     #[test]
-    fn a_directory_keeps_its_number_and_a_copy_has_another() {
+    fn copied_state_dir_gets_a_new_home_id() {
         let tmp = tempfile::tempdir().unwrap();
         let take = |name: &str| {
             let path = tmp.path().join(name);
-            StateDir::take(&path, &path.join("jobs")).unwrap().home()
+            NodeStateDir::open_and_lock(&path, &path.join("jobs")).unwrap().home_id()
         };
         let first = take("a");
         assert_eq!(take("a"), first);
         std::fs::create_dir(tmp.path().join("b")).unwrap();
-        std::fs::copy(tmp.path().join("a").join(HOME), tmp.path().join("b").join(HOME)).unwrap();
+        std::fs::copy(tmp.path().join("a").join(HOME_FILE), tmp.path().join("b").join(HOME_FILE)).unwrap();
         let copy = take("b");
         assert!(copy != first && take("b") == copy && take("a") == first);
-        std::fs::write(tmp.path().join("a").join(HOME), "no number").unwrap();
+        std::fs::write(tmp.path().join("a").join(HOME_FILE), "no number").unwrap();
         assert!(![first, copy].contains(&take("a")));
     }
 
     #[test]
-    fn a_damaged_number_is_not_guessed() {
+    fn damaged_epoch_file_is_an_error() {
         let tmp = tempfile::tempdir().unwrap();
         for bad in ["", "7", "-7\n", "x\n", "99999999999999999999\n", "4294967296\n", &"7".repeat(100)] {
-            std::fs::write(tmp.path().join(EPOCH), bad).unwrap();
-            let error = StateDir::take(tmp.path(), &tmp.path().join("jobs")).unwrap_err();
-            assert!(matches!(error, StateError::NoNumber { .. }), "{bad:?}: {error}");
+            std::fs::write(tmp.path().join(EPOCH_FILE), bad).unwrap();
+            let error = NodeStateDir::open_and_lock(tmp.path(), &tmp.path().join("jobs")).unwrap_err();
+            assert!(matches!(error, NodeStateDirError::NoNumber { .. }), "{bad:?}: {error}");
         }
     }
 }

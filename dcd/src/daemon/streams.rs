@@ -2,13 +2,16 @@
 //! from them. Output does not pass here.
 
 use super::clock;
-use super::{Answer, Daemon, System};
-use crate::data::mailbox::Mailbox;
-use crate::data::{EventSender, Listen, Port, PortError, PortEvent, Serving, ToStream};
+use super::{NodeDaemon, NodeSystem, WorkerMessage};
+use crate::data::mailbox::ThreadMailbox;
+use crate::data::{
+    PeerPortAddress, PeerPortContext, PeerPortError, PeerPortEvent, PeerPortEventSender, RunningPeerPort,
+    StreamNotice,
+};
 use dc_config::HostPort;
 use dc_model::JobUuid;
 use dc_model::wire::FromStarter;
-use dc_net::LocalPolicy;
+use dc_net::LocalSocketPolicy;
 use dc_spool::layout::FILE_MODE;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,37 +24,37 @@ const SOCKET: &str = "peer.sock";
 
 /// The commands attached to each job. The last one gets the streams; the others wait until it disconnects.
 #[derive(Debug, Default)]
-pub(super) struct Streams(BTreeMap<JobUuid, Vec<(u64, Mailbox<ToStream>)>>);
+pub(super) struct AttachedCommands(BTreeMap<JobUuid, Vec<(u64, ThreadMailbox<StreamNotice>)>>);
 
-impl Streams {
+impl AttachedCommands {
     /// Forwards a rank's input request to the command that has the job's streams.
-    pub fn want(&self, job: JobUuid, want: FromStarter) {
+    pub fn forward_input_request(&self, job: JobUuid, request: FromStarter) {
         if let Some((_, to)) = self.0.get(&job).and_then(|attached| attached.last()) {
-            to.send(ToStream::Want(want));
+            to.send(StreamNotice::InputRequest(request));
         }
     }
 
     /// Whether a command is attached to this job.
-    pub fn has(&self, job: JobUuid) -> bool {
+    pub fn is_attached(&self, job: JobUuid) -> bool {
         self.0.contains_key(&job)
     }
 }
 
-impl Daemon {
-    pub(super) fn on_peer(&mut self, ask: PortEvent) {
-        match ask {
-            PortEvent::Attach { job, number, to } => {
+impl NodeDaemon {
+    pub(super) fn on_port_event(&mut self, event: PeerPortEvent) {
+        match event {
+            PeerPortEvent::Attach { job, number, to } => {
                 let attached = self.system.streams.0.entry(job).or_default();
                 if let Some((_, before)) = attached.last() {
-                    before.send(ToStream::Replaced);
+                    before.send(StreamNotice::Replaced);
                 }
                 attached.push((number, to));
                 if self.agent.jobs.contains_key(&job) {
-                    self.system.note_reader(job);
+                    self.system.create_reader_marker(job);
                 }
-                self.ask_again(job);
+                self.repeat_input_requests(job);
             }
-            PortEvent::Detach { job, number } => {
+            PeerPortEvent::Detach { job, number } => {
                 let Some(attached) = self.system.streams.0.get_mut(&job) else { return };
                 let had_streams = attached.last().is_some_and(|(last, _)| *last == number);
                 attached.retain(|(of, _)| *of != number);
@@ -61,13 +64,13 @@ impl Daemon {
                 match attached.last() {
                     None => drop(self.system.streams.0.remove(&job)),
                     Some((_, next)) if had_streams => {
-                        next.send(ToStream::Returned);
-                        self.ask_again(job);
+                        next.send(StreamNotice::Returned);
+                        self.repeat_input_requests(job);
                     }
                     Some(_) => {}
                 }
             }
-            PortEvent::Input { job, input } => {
+            PeerPortEvent::Input { job, input } => {
                 if let Some(job) = self.agent.jobs.get_mut(&job) {
                     job.on_input(&input);
                 }
@@ -76,46 +79,47 @@ impl Daemon {
     }
 
     /// Repeats open input requests to the command that has the streams.
-    fn ask_again(&self, job: JobUuid) {
-        for want in self.agent.jobs.get(&job).into_iter().flat_map(|job| job.wanted()) {
-            self.system.streams.want(job, want.clone());
+    fn repeat_input_requests(&self, job: JobUuid) {
+        for request in self.agent.jobs.get(&job).into_iter().flat_map(|job| job.open_input_requests()) {
+            self.system.streams.forward_input_request(job, request.clone());
         }
     }
 }
 
-impl System {
+impl NodeSystem {
     /// Path of the marker file that shows the next dcd that a command has attached to the job.
-    pub(super) fn reader_note(&self, job: JobUuid) -> PathBuf {
+    pub(super) fn reader_marker_path(&self, job: JobUuid) -> PathBuf {
         self.state.numbers_dir().join(format!("{job}.read"))
     }
 
     /// Creates the reader marker. Without it, the next dcd only keeps the job's last output for longer.
-    pub(super) fn note_reader(&self, job: JobUuid) {
-        let _ = File::options().append(true).create(true).mode(FILE_MODE).open(self.reader_note(job));
+    pub(super) fn create_reader_marker(&self, job: JobUuid) {
+        let _ = File::options().append(true).create(true).mode(FILE_MODE).open(self.reader_marker_path(job));
     }
 
-    pub(super) fn forget_reader(&self, job: JobUuid) {
-        let _ = std::fs::remove_file(self.reader_note(job));
+    pub(super) fn remove_reader_marker(&self, job: JobUuid) {
+        let _ = std::fs::remove_file(self.reader_marker_path(job));
     }
 
     /// Opens the peer port and returns its address for others; empty if there is none.
-    pub(super) fn open_port(&self) -> Result<String, PortError> {
+    pub(super) fn open_port(&self) -> Result<String, PeerPortError> {
         let answers = self.workers.sender();
-        let serving = Serving {
-            jobs: self.state.jobs().to_owned(),
+        let serving = PeerPortContext {
+            jobs: self.state.jobs_dir().to_owned(),
             exec: self.exec.clone(),
             shared: self.shared_dir(),
             copies: self.copy_store(),
             blobs: self.blobs(),
             known_nodes: self.copies.known_nodes().clone(),
             receipts: Default::default(),
-            events: EventSender::new(move |ask| answers.send(Answer::Peer(ask))),
+            events: PeerPortEventSender::new(move |event| answers.send(WorkerMessage::FromPeerPort(event))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {
             let path = self.state.path().join(SOCKET);
             // With dc-exec everyone may connect: access is checked for each job.
-            let policy = if self.exec.is_some() { LocalPolicy::Everyone } else { LocalPolicy::Own };
-            return Ok(match Port::open(Listen::Local(path.clone(), policy), serving) {
+            let policy =
+                if self.exec.is_some() { LocalSocketPolicy::Everyone } else { LocalSocketPolicy::Own };
+            return Ok(match RunningPeerPort::open(PeerPortAddress::Local(path.clone(), policy), serving) {
                 Ok(_) => path.to_str().map(str::to_owned).unwrap_or_default(),
                 Err(error) => {
                     warn!("cannot open the socket for job input and output: {error}");
@@ -124,9 +128,13 @@ impl System {
             });
         };
         let (endpoint, trust) = (identities.endpoint.clone(), identities.trust.clone());
-        let port = Port::open(Listen::Tls { at: peer.listen.clone(), endpoint, trust }, serving)?;
-        let bound = port.at.map_or(0, |at| at.port());
-        let told = HostPort { host: peer.told_host.clone(), port: peer.told_port.unwrap_or(bound) };
-        Ok(told.to_string())
+        let port = RunningPeerPort::open(
+            PeerPortAddress::Tls { at: peer.listen.clone(), endpoint, trust },
+            serving,
+        )?;
+        let bound = port.address.map_or(0, |at| at.port());
+        let advertised =
+            HostPort { host: peer.advertised_host.clone(), port: peer.advertised_port.unwrap_or(bound) };
+        Ok(advertised.to_string())
     }
 }

@@ -1,14 +1,17 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
-use super::agent::{Channel, Cleanup, Host, Refusal};
-use super::{Answer, System, blocking, facts, job_files};
+use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
+use super::{NodeSystem, WorkerMessage, blocking, facts, job_files};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
+use dc_model::wire::{FromStarter, MpiFence, StarterHello, ToStarter};
 use dc_net::PeersChange;
 use dc_starter::client;
-use dc_starter::client::{ConnectError, Control, Event, JobDir, Life, Lost};
+use dc_starter::client::{
+    NodeJobDir, StarterConnectError, StarterControlClient, StarterControlEvent, StarterDisconnect,
+    StarterLiveness,
+};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -16,46 +19,46 @@ use tracing::debug;
 
 /// A job that is ready to be opened.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedNodeJob {
     id: u64,
     uid: u32,
     record: Vec<u8>,
     /// The job's own directory for checkpoints and results, if it has one.
-    named: Option<PathBuf>,
+    own_spool: Option<PathBuf>,
     /// Files that the job needs on this node.
     files: Vec<JobFile>,
 }
 
-impl Channel for Control {
+impl StarterChannel for StarterControlClient {
     fn send(&mut self, message: &ToStarter) {
-        Control::send(self, message);
+        StarterControlClient::send(self, message);
     }
 
     fn waiting_bytes(&self) -> usize {
-        Control::waiting_bytes(self)
+        StarterControlClient::unsent_bytes(self)
     }
 
-    fn next_event(&mut self) -> Result<Option<Event>, Lost> {
-        Control::next_event(self)
+    fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {
+        StarterControlClient::next_event(self)
     }
 }
 
 /// Wraps a control connection on which the starter repeats every report that dcsched has not acknowledged.
-pub fn control(socket: std::os::fd::OwnedFd) -> Control {
-    Control::over(socket, None)
+pub fn control(socket: std::os::fd::OwnedFd) -> StarterControlClient {
+    StarterControlClient::from_socket(socket, None)
 }
 
-impl Host for System {
-    type Channel = Control;
-    type Opening = Prepared;
+impl AgentHost for NodeSystem {
+    type StarterChannel = StarterControlClient;
+    type Opening = PreparedNodeJob;
 
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String> {
         self.uplink.send(message, now)
     }
 
-    fn hang_up(&mut self, why: &str, tells_why: bool, now: u64) {
-        if tells_why {
-            self.uplink.tell_why(why, now);
+    fn disconnect(&mut self, why: &str, sends_reason: bool, now: u64) {
+        if sends_reason {
+            self.uplink.send_close_reason(why, now);
         }
         self.uplink.close(now);
     }
@@ -64,8 +67,8 @@ impl Host for System {
         self.state.epoch_seen()
     }
 
-    fn obey(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String> {
-        self.state.see_epoch(epoch).map_err(|error| error.to_string())?;
+    fn accept_scheduler(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String> {
+        self.state.record_epoch(epoch).map_err(|error| error.to_string())?;
         self.uplink.on_success();
         self.uplink.set_lease_ns(lease_ns);
         Ok(())
@@ -76,22 +79,22 @@ impl Host for System {
         id: u64,
         uid: u32,
         record: Vec<u8>,
-        hello: &mut Hello,
-    ) -> Result<Prepared, Refusal> {
+        hello: &mut StarterHello,
+    ) -> Result<PreparedNodeJob, JobOpenRefusal> {
         let (uuid, own) = (hello.job, nix::unistd::geteuid().as_raw());
         let runs_any_user =
-            self.exec.is_some() || self.guest.as_ref().is_some_and(|guest| guest.runs_any_user);
+            self.exec.is_some() || self.ephemeral_host.as_ref().is_some_and(|guest| guest.runs_any_user);
         if uid != own && !runs_any_user {
             let why = format!(
                 "the job belongs to user {uid}, and this node's dcd runs everything as user {own}: for \
                  jobs of other users it needs node.exec"
             );
-            return Err(Refusal { why, of_user: true });
+            return Err(JobOpenRefusal { why, is_user_denied: true });
         }
-        self.guest.iter().for_each(|guest| guest.localise(&mut hello.env));
-        hello.env.extend(self.vouch.clone().map(String::into_bytes));
+        self.ephemeral_host.iter().for_each(|guest| guest.localize_env(&mut hello.env));
+        hello.env.extend(self.vouch_variable.clone().map(String::into_bytes));
         if hello.options.resumed_job.is_some() {
-            self.waiting.resumed.insert(uuid);
+            self.deferred_launches.resumed.insert(uuid);
         }
         let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
         hello.host.enforced.memory |= asked.enforced.memory;
@@ -101,65 +104,71 @@ impl Host for System {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;
         }
-        let named = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
-        if named.is_none() {
-            let dir = self.state.job(uuid);
+        let own_spool = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
+        if own_spool.is_none() {
+            let dir = self.state.job_dir(uuid);
             let spool = self.shared_dir().map_or(dir, |shared| shared.join(uuid.to_string()));
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
-        let files = job_files::take(hello, &self.state.job(uuid));
-        Ok(Prepared { id, uid, record, named, files })
+        let files = job_files::localize_paths(hello, &self.state.job_dir(uuid));
+        Ok(PreparedNodeJob { id, uid, record, own_spool, files })
     }
 
-    fn open(&mut self, uuid: JobUuid, open: Prepared, number: u64) -> JobDir {
-        if self.streams.has(uuid) {
-            self.note_reader(uuid);
+    fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
+        if self.streams.is_attached(uuid) {
+            self.create_reader_marker(uuid);
         }
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
-        let job_dir = JobDir::new(uuid, self.state.job(uuid), by);
-        let opening = blocking::Opening {
+        let job_dir = NodeJobDir::new(uuid, self.state.job_dir(uuid), by);
+        let opening = blocking::JobOpenParams {
             job_dir: job_dir.clone(),
             numbers_dir: self.state.numbers_dir(),
             record: open.record,
             number,
             exe,
             binds: !self.settings.synthetic,
-            shared: self.shared_dir().filter(|_| open.named.is_none()),
-            named: open.named,
+            shared: self.shared_dir().filter(|_| open.own_spool.is_none()),
+            own_spool: open.own_spool,
         };
         // A job's own directory is shared by all nodes, and needs no copies.
-        let copies = opening.named.is_none().then(|| self.copies.clone());
+        let copies = opening.own_spool.is_none().then(|| self.copies.clone());
         copies.iter().for_each(|copies| copies.on_opening(&job_dir));
-        let files = self.files_of(open.files, open.uid);
+        let files = self.broadcast_files(open.files, open.uid);
         self.after_prolog(uuid, open.id, open.uid, move || {
             let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_record(record));
             let opened = blocking::open(&opening, &files, on_record);
             if let (Ok(_), Some(copies)) = (&opened, &copies) {
                 copies.on_starter(&opening.job_dir);
             }
-            Answer::Opened { job: uuid, opened }
+            WorkerMessage::Opened { job: uuid, opened }
         });
         job_dir
     }
 
-    fn job_dir(&self, job: JobUuid) -> Option<JobDir> {
-        JobDir::of(job, self.state.job(job), self.exec.as_ref()).ok()
+    fn job_dir(&self, job: JobUuid) -> Option<NodeJobDir> {
+        NodeJobDir::from_existing(job, self.state.job_dir(job), self.exec.as_ref()).ok()
     }
 
-    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Control, ConnectError>> {
-        if !job_dir.is_other_users() {
+    fn connect_starter(
+        &mut self,
+        job_dir: NodeJobDir,
+    ) -> Option<Result<StarterControlClient, StarterConnectError>> {
+        if !job_dir.belongs_to_other_user() {
             return Some(job_dir.connect().map(control));
         }
-        self.workers.start(move || Answer::Reached { job: job_dir.job(), reached: job_dir.connect() });
+        self.workers.start(move || WorkerMessage::StarterConnected {
+            job: job_dir.job(),
+            reached: job_dir.connect(),
+        });
         None
     }
 
-    fn is_alive(&self, job_dir: &JobDir) -> bool {
-        client::life(job_dir.dir()).is_ok_and(|life| life == Life::Alive)
+    fn is_alive(&self, job_dir: &NodeJobDir) -> bool {
+        client::liveness(job_dir.dir()).is_ok_and(|life| life == StarterLiveness::Alive)
     }
 
-    fn clean_up(&mut self, cleanup: Cleanup) {
+    fn clean_up(&mut self, cleanup: StarterCleanup) {
         let (numbers_dir, shared) = (self.state.numbers_dir(), self.shared_dir());
         self.workers.start(move || {
             let (job, did_remove) = (cleanup.job_dir.job(), cleanup.remove);
@@ -168,7 +177,7 @@ impl Host for System {
                 blocking::remove_shared(&shared, job);
             }
             let ends = if did_remove { Vec::new() } else { client::ends::load(&cleanup.job_dir) };
-            Answer::CleanedUp { job, did_remove, cleaned, ends }
+            WorkerMessage::CleanedUp { job, did_remove, cleaned, ends }
         });
     }
 
@@ -181,7 +190,7 @@ impl Host for System {
     }
 
     fn spool_percent(&self) -> u8 {
-        self.spool_percent.get().unwrap_or(0)
+        self.spool_percent.latest().unwrap_or(0)
     }
 
     fn unix_ms(&self) -> u64 {
@@ -191,20 +200,20 @@ impl Host for System {
     fn store(&mut self, message: ToNode) -> Result<(), String> {
         match (message, &self.identities) {
             (ToNode::Position(position), _) => {
-                if let Err(error) = self.state.see_position(position) {
+                if let Err(error) = self.state.record_position(position) {
                     debug!("{error}");
                 }
             }
-            (ToNode::Fetch { job }, _) => drop(self.waiting.resumed.insert(job)),
+            (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Peers { mut nodes }, _) => {
-                if let Some(guest) = &mut self.guest {
+                if let Some(guest) = &mut self.ephemeral_host {
                     nodes.iter_mut().for_each(|node| guest.route(node));
                 }
                 self.copies.set_peers(nodes);
             }
-            (ToNode::Keys { all, gone, lines }, Some(own)) => {
-                let told = own.trust.on_told(all, &PeersChange { gone, lines });
-                told.map_err(|why| format!("it sent keys that cannot be read: {why}"))?;
+            (ToNode::Keys { all, revoked: gone, lines }, Some(own)) => {
+                let applied = own.trust.apply_announced(all, &PeersChange { removed: gone, lines });
+                applied.map_err(|why| format!("it sent keys that cannot be read: {why}"))?;
             }
             _ => {}
         }
@@ -216,26 +225,26 @@ impl Host for System {
     }
 
     fn drop_orders(&mut self) {
-        self.waiting.clear();
+        self.deferred_launches.clear();
     }
 
     fn on_ended(&mut self, job: JobUuid, report: &FromStarter) {
-        self.note_ended(job, report);
+        self.record_attempt_end(job, report);
     }
 
-    fn await_copies(&mut self, job: JobUuid, part: Fence) {
+    fn await_copies(&mut self, job: JobUuid, part: MpiFence) {
         if let Some(part) = self.copies.on_set_part(job, part) {
-            self.workers.start(move || Answer::SetCopied { job, part });
+            self.workers.start(move || WorkerMessage::SetCopied { job, part });
         }
     }
 
     fn on_close(&mut self, job: JobUuid, remove: bool) {
-        self.waiting.drop_job(job);
+        self.deferred_launches.drop_job(job);
         self.copies.on_closed(job, remove);
     }
 
     fn on_gone(&mut self, job: JobUuid) {
-        self.forget_reader(job);
+        self.remove_reader_marker(job);
         self.run_epilog(job);
     }
 
@@ -248,10 +257,10 @@ impl Host for System {
     }
 
     fn is_attached(&self, job: JobUuid) -> bool {
-        self.streams.has(job)
+        self.streams.is_attached(job)
     }
 
-    fn want_input(&mut self, job: JobUuid, want: FromStarter) {
-        self.streams.want(job, want);
+    fn request_input(&mut self, job: JobUuid, request: FromStarter) {
+        self.streams.forward_input_request(job, request);
     }
 }

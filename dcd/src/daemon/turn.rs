@@ -1,7 +1,7 @@
 //! The event loop: what it waits for, and how it handles each event.
 
-use super::uplink::UpEvent;
-use super::{Answer, Daemon, System, blocking, clock, system};
+use super::uplink::UplinkEvent;
+use super::{NodeDaemon, NodeSystem, WorkerMessage, blocking, clock, system};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
@@ -10,91 +10,93 @@ use nix::sys::signal::Signal;
 use tracing::{debug, error, info, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ending {
+pub enum NodeDaemonExit {
     /// A signal requested the exit.
-    Asked(Signal),
+    Signalled(Signal),
     /// poll failed.
-    Broken(Errno),
+    PollFailed(Errno),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Who {
+enum NodePollSource {
     Signals,
-    Bell,
+    WorkerPool,
     Uplink,
     Job(JobUuid),
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Runs the event loop until a signal stops it. Starters and ranks keep running.
-    pub fn serve(mut self) -> Ending {
-        info!(node = %self.system.settings.name, state = %blocking::escaped(self.system.state.path()), start = self.system.state.start(), "begins");
+    pub fn serve(mut self) -> NodeDaemonExit {
+        info!(node = %self.system.settings.name, state = %blocking::escaped(self.system.state.path()), start = self.system.state.start_count(), "begins");
         loop {
-            if let Some(ending) = self.turn() {
+            if let Some(ending) = self.run_once() {
                 let jobs = self.agent.jobs.len();
                 match ending {
-                    Ending::Asked(signal @ Signal::SIGUSR1) => {
+                    NodeDaemonExit::Signalled(signal @ Signal::SIGUSR1) => {
                         info!(%signal, jobs, "dcd exits and kills all jobs on this node");
                         self.kill_all();
                     }
-                    Ending::Asked(signal) => {
+                    NodeDaemonExit::Signalled(signal) => {
                         info!(%signal, jobs, "dcd exits; starters and their ranks keep running, and the next dcd takes them over");
                     }
-                    Ending::Broken(errno) => error!("dcd exits: cannot wait for events: {}", errno.desc()),
+                    NodeDaemonExit::PollFailed(errno) => {
+                        error!("dcd exits: cannot wait for events: {}", errno.desc())
+                    }
                 }
                 return ending;
             }
         }
     }
 
-    pub(super) fn turn(&mut self) -> Option<Ending> {
+    pub(super) fn run_once(&mut self) -> Option<NodeDaemonExit> {
         self.on_time(clock::boottime_ns());
         let ready = match self.wait() {
             Ok(ready) => ready,
-            Err(errno) => return Some(Ending::Broken(errno)),
+            Err(errno) => return Some(NodeDaemonExit::PollFailed(errno)),
         };
         let now = clock::boottime_ns();
         let mut ending = None;
         for (who, flags) in ready {
             match who {
-                Who::Signals => ending = ending.or(self.on_signals(now)),
-                Who::Bell => self.on_answers(now),
-                Who::Uplink => {
+                NodePollSource::Signals => ending = ending.or(self.on_signals(now)),
+                NodePollSource::WorkerPool => self.on_worker_messages(now),
+                NodePollSource::Uplink => {
                     let mut events = Vec::new();
                     self.system.uplink.on_ready(flags, now, &mut events);
-                    self.on_up_events(events, now);
+                    self.on_uplink_events(events, now);
                 }
-                Who::Job(uuid) => self.on_starter_ready(uuid, flags, now),
+                NodePollSource::Job(uuid) => self.on_starter_ready(uuid, flags, now),
             }
         }
         ending
     }
 
-    fn wait(&mut self) -> Result<Vec<(Who, PollFlags)>, Errno> {
-        let is_held_up = self.system.uplink.is_congested();
+    fn wait(&mut self) -> Result<Vec<(NodePollSource, PollFlags)>, Errno> {
+        let is_congested = self.system.uplink.is_congested();
         let deadlines = [
             self.system.uplink.deadline_ns(),
             self.agent.deadline_ns(&self.system),
             self.system.health_due_ns(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
-        let mut who = vec![Who::Signals, Who::Bell];
+        let mut who = vec![NodePollSource::Signals, NodePollSource::WorkerPool];
         let mut fds = vec![
             PollFd::new(std::os::fd::AsFd::as_fd(&self.signals), PollFlags::POLLIN),
-            PollFd::new(self.system.workers.bell(), PollFlags::POLLIN),
+            PollFd::new(self.system.workers.wake_fd(), PollFlags::POLLIN),
         ];
-        if let Some((fd, flags)) = self.system.uplink.wants() {
-            who.push(Who::Uplink);
+        if let Some((fd, flags)) = self.system.uplink.poll_interest() {
+            who.push(NodePollSource::Uplink);
             fds.push(PollFd::new(fd, flags));
         }
         for (uuid, control) in self.agent.channels() {
             let mut flags = PollFlags::empty();
-            flags.set(PollFlags::POLLIN, control.want_read() && !is_held_up);
+            flags.set(PollFlags::POLLIN, control.want_read() && !is_congested);
             flags.set(PollFlags::POLLOUT, control.want_write());
-            who.push(Who::Job(uuid));
+            who.push(NodePollSource::Job(uuid));
             fds.push(PollFd::new(control.as_fd(), flags));
         }
-        match poll(&mut fds, timeout(deadline, clock::boottime_ns())) {
+        match poll(&mut fds, poll_timeout(deadline, clock::boottime_ns())) {
             Ok(_) => {}
             Err(Errno::EINTR | Errno::EAGAIN | Errno::ENOMEM) => return Ok(Vec::new()),
             Err(errno) => return Err(errno),
@@ -125,81 +127,88 @@ impl Daemon {
         self.agent.on_received(&mut self.system, uuid, now);
     }
 
-    pub(super) fn on_up_events(&mut self, events: Vec<UpEvent>, now: u64) {
+    pub(super) fn on_uplink_events(&mut self, events: Vec<UplinkEvent>, now: u64) {
         let Self { agent, system, .. } = self;
         for event in events {
             match event {
-                UpEvent::Up(who) => {
+                UplinkEvent::Up(who) => {
                     debug!(%who, "connected to dcsched");
                     agent.on_link_up(now);
                     let mut register =
-                        system.facts.register(&system.settings, &system.address, &system.state);
-                    register.keys =
+                        system.facts.registration(&system.settings, &system.address, &system.state);
+                    register.keys_digest =
                         system.identities.as_ref().map(|own| own.trust.digest()).unwrap_or_default();
                     agent.send(system, &FromNode::Register(Box::new(register)), now);
                 }
-                UpEvent::Message(message) if system.uplink.is_up() => agent.on_message(system, message, now),
+                UplinkEvent::Message(message) if system.uplink.is_up() => {
+                    agent.on_message(system, message, now)
+                }
                 // The message's connection was dropped in the meantime.
-                UpEvent::Message(_) => {}
-                UpEvent::Lost(why) => agent.on_link_lost(system, &why),
+                UplinkEvent::Message(_) => {}
+                UplinkEvent::Lost(why) => agent.on_link_lost(system, &why),
             }
         }
     }
 
     fn on_time(&mut self, now: u64) {
         let mut events = Vec::new();
-        let System { uplink, identities, state, workers, .. } = &mut self.system;
+        let NodeSystem { uplink, identities, state, workers, .. } = &mut self.system;
         if let Some(search) = uplink.on_time(identities.as_ref(), state.epoch_seen(), now, &mut events) {
-            workers.start_long(move || Answer::Searched(Box::new(search.run())));
+            workers.start_long(move || WorkerMessage::SchedulerSearched(Box::new(search.run())));
         }
-        self.on_up_events(events, now);
+        self.on_uplink_events(events, now);
         self.system.maybe_check_health(now);
         self.agent.on_time(&mut self.system, now);
     }
 
-    fn on_signals(&mut self, now: u64) -> Option<Ending> {
+    fn on_signals(&mut self, now: u64) -> Option<NodeDaemonExit> {
         let mut ending = None;
         while let Ok(Some(info)) = self.signals.read_signal() {
             match i32::try_from(info.ssi_signo).ok().and_then(|number| Signal::try_from(number).ok()) {
                 Some(Signal::SIGHUP) => self.reload(now),
-                Some(signal) => ending = Some(Ending::Asked(signal)),
+                Some(signal) => ending = Some(NodeDaemonExit::Signalled(signal)),
                 None => {}
             }
         }
         ending
     }
 
-    fn on_answers(&mut self, now: u64) {
-        self.system.workers.on_bell();
+    fn on_worker_messages(&mut self, now: u64) {
+        self.system.workers.clear_wake_fd();
         while let Some(answer) = self.system.workers.next() {
             match answer {
-                Answer::Opened { job, opened } => self.agent.on_opened(&mut self.system, job, opened, now),
-                Answer::CleanedUp { job, did_remove, cleaned, ends } => {
+                WorkerMessage::Opened { job, opened } => {
+                    self.agent.on_opened(&mut self.system, job, opened, now)
+                }
+                WorkerMessage::CleanedUp { job, did_remove, cleaned, ends } => {
                     self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
-                Answer::Brought { job, number } => self.on_brought(job, number, now),
-                Answer::SetCopied { job, part } => {
+                WorkerMessage::CheckpointsFetched { job, number } => {
+                    self.on_checkpoints_fetched(job, number, now)
+                }
+                WorkerMessage::SetCopied { job, part } => {
                     self.agent.report(&mut self.system, job, &dc_model::wire::FromStarter::Fence(part), now);
                 }
-                Answer::Notice { job, text } => self.agent.notify(&mut self.system, job, text, now),
-                Answer::Reached { job, reached } => {
+                WorkerMessage::Notice { job, text } => self.agent.notify(&mut self.system, job, text, now),
+                WorkerMessage::StarterConnected { job, reached } => {
                     let host = &self.system.facts.inventory.host;
-                    let gate = self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_gate(host));
-                    let reached = reached.map(|socket| system::control(socket).with_gate(gate));
-                    self.agent.on_reached(&mut self.system, job, reached, now);
+                    let gate =
+                        self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_access_controller(host));
+                    let reached = reached.map(|socket| system::control(socket).with_gpu_access(gate));
+                    self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
-                Answer::Woken => {}
-                Answer::Peer(ask) => self.on_peer(ask),
-                Answer::Hooked(purpose, ended) => self.on_hooked(purpose, ended, now),
-                Answer::Searched(searched) => {
+                WorkerMessage::EphemeralEvent => {}
+                WorkerMessage::FromPeerPort(ask) => self.on_port_event(ask),
+                WorkerMessage::HookEnded(purpose, ended) => self.on_hook_ended(purpose, ended, now),
+                WorkerMessage::SchedulerSearched(searched) => {
                     let mut events = Vec::new();
-                    self.system.uplink.on_searched(
+                    self.system.uplink.on_search_done(
                         *searched,
                         self.system.identities.as_ref(),
                         now,
                         &mut events,
                     );
-                    self.on_up_events(events, now);
+                    self.on_uplink_events(events, now);
                 }
             }
         }
@@ -207,7 +216,7 @@ impl Daemon {
 }
 
 /// The poll timeout until `deadline`, rounded up so that poll does not return too early.
-fn timeout(deadline: Option<u64>, now: u64) -> PollTimeout {
+fn poll_timeout(deadline: Option<u64>, now: u64) -> PollTimeout {
     match deadline {
         None => PollTimeout::NONE,
         Some(at) => {

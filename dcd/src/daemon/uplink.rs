@@ -1,16 +1,16 @@
 //! The connection to dcsched: dials and redials it, and switches from a silent scheduler to a new leader. Messages are
 //! decoded here and handled by the daemon.
 
-use super::backoff::Backoff;
+use super::backoff::RedialBackoff;
 use super::clock;
-use super::settings::Settings;
-use crate::data::Trust;
-use dc_config::{Place, are_several};
-use dc_leader::{Found, SILENCE, as_member};
+use super::settings::NodeSettings;
+use crate::data::TrustedKeys;
+use dc_config::{ServiceEndpoint, are_several_schedulers};
+use dc_leader::{LEADER_SILENCE_TIMEOUT, LeaderConnection, tls_as_member};
 use dc_model::cluster::node::{FromNode, TO_NODE, ToNode};
 use dc_net::{
-    Conn, Endpoint, Event, Identity, KeyError, KeyPair, LocalPolicy, Parties, Party, Peers, PeersError,
-    PeersFile, Rule, Rules, UnixSeconds,
+    FrameRule, FrameRules, FrameSender, FrameSenderSet, KeyFileError, KeyPair, LinkConn, LinkEvent,
+    LocalSocketPolicy, PeerIdentity, PeersFile, PeersFileError, TlsEndpoint, TrustedPeers, UnixSeconds,
 };
 use nix::poll::PollFlags;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -25,7 +25,7 @@ const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// Idle timeout until dcsched has announced the length of a lease, in ns.
 const IDLE_NS: u64 = 60_000_000_000;
 /// With several schedulers: how long one search lasts, after which its reason is logged.
-const SEARCH: Duration = Duration::from_secs(6);
+const SEARCH_DURATION: Duration = Duration::from_secs(6);
 /// With several schedulers: the longest delay before the next search.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
@@ -33,55 +33,55 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, Error)]
 pub enum UplinkError {
     #[error(transparent)]
-    Key(#[from] KeyError),
+    Key(#[from] KeyFileError),
     #[error(transparent)]
-    Peers(#[from] PeersError),
+    Peers(#[from] PeersFileError),
     /// The TLS library refuses the key.
     #[error("the key in {path} cannot be used for TLS: {why}")]
     Tls { path: String, why: String },
     /// A bug: the message table is inconsistent.
     #[error("internal error: inconsistent message table: {0}")]
-    Rules(#[from] dc_net::BadRule),
+    Rules(#[from] dc_net::FrameRuleError),
 }
 
 /// This node's TLS identity, and the keys it trusts.
 #[derive(Debug)]
-pub struct Identities {
-    pub endpoint: Endpoint,
+pub struct NodeCredentials {
+    pub endpoint: TlsEndpoint,
     /// The node's own peers file: decides which scheduler is accepted.
     pub peers: PeersFile,
     /// The keys accepted at this node's peer port.
-    pub trust: Trust,
+    pub trust: TrustedKeys,
 }
 
-impl Identities {
+impl NodeCredentials {
     pub fn read(key: &Path, peers: &Path) -> Result<Self, UplinkError> {
         let pair = KeyPair::read(key)?;
-        let endpoint = Endpoint::new(&pair).map_err(|error| UplinkError::Tls {
+        let endpoint = TlsEndpoint::new(&pair).map_err(|error| UplinkError::Tls {
             path: key.to_string_lossy().escape_debug().to_string(),
             why: error.to_string(),
         })?;
-        let trust = Trust::new(PeersFile::open(peers)?);
+        let trust = TrustedKeys::new(PeersFile::open(peers)?);
         Ok(Self { endpoint, peers: PeersFile::open(peers)?, trust })
     }
 }
 
 /// A scheduler connection after the handshake.
-struct Connected {
-    conn: Conn,
-    place: Place,
+struct UplinkConnection {
+    conn: LinkConn,
+    place: ServiceEndpoint,
     /// When the oldest unanswered registration or heartbeat was sent.
-    asked_ns: Option<u64>,
+    unanswered_since_ns: Option<u64>,
 }
 
-impl std::fmt::Debug for Uplink {
+impl std::fmt::Debug for SchedulerUplink {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Uplink").field("places", &self.places).finish_non_exhaustive()
     }
 }
 
 #[derive(Debug)]
-pub enum UpEvent {
+pub enum UplinkEvent {
     /// The handshake is complete; the peer's identity, for the log.
     Up(String),
     Message(ToNode),
@@ -89,54 +89,55 @@ pub enum UpEvent {
     Lost(String),
 }
 
-pub struct Uplink {
-    places: Vec<Place>,
-    connected: Option<Connected>,
+pub struct SchedulerUplink {
+    places: Vec<ServiceEndpoint>,
+    connected: Option<UplinkConnection>,
     /// Stops the search that is under way.
     search: Option<Arc<AtomicBool>>,
     /// The earliest time for the next search.
-    again_ns: u64,
-    backoff: Backoff,
-    rules: Arc<Rules>,
+    next_search_ns: u64,
+    backoff: RedialBackoff,
+    rules: Arc<FrameRules>,
     idle_ns: u64,
 }
 
 /// A search for the scheduler, to be run outside the loop.
-pub struct Search {
-    places: Vec<Place>,
-    settings: dc_net::Settings,
-    keys: Option<(Endpoint, Arc<Peers>)>,
-    except: Option<Place>,
+pub struct UplinkSearch {
+    places: Vec<ServiceEndpoint>,
+    settings: dc_net::LinkSettings,
+    keys: Option<(TlsEndpoint, Arc<TrustedPeers>)>,
+    except: Option<ServiceEndpoint>,
     epoch_min: u32,
     stop: Arc<AtomicBool>,
 }
 
 /// The outcome of a search, for [`SchedulerUplink::on_search_done`].
-pub struct Searched {
-    found: Result<Found, String>,
+pub struct UplinkSearchResult {
+    found: Result<LeaderConnection, String>,
     stop: Arc<AtomicBool>,
 }
 
-impl std::fmt::Debug for Searched {
+impl std::fmt::Debug for UplinkSearchResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Searched").finish_non_exhaustive()
     }
 }
 
-impl Search {
-    pub fn run(self) -> Searched {
+impl UplinkSearch {
+    pub fn run(self) -> UplinkSearchResult {
         let Self { places, settings, keys, except, epoch_min, stop } = self;
-        let search = dc_leader::Search {
-            policy: || LocalPolicy::Own,
+        let search = dc_leader::LeaderSearch {
+            policy: || LocalSocketPolicy::Own,
             clock: clock::boottime_ns,
-            patience: SEARCH,
-            except: except.as_ref(),
+            search_timeout: SEARCH_DURATION,
+            excluded_address: except.as_ref(),
             epoch_min,
             is_stopped: &|| stop.load(Ordering::Relaxed),
-            ..dc_leader::Search::new(&places, settings)
+            ..dc_leader::LeaderSearch::new(&places, settings)
         };
-        let keys = || keys.map(|(endpoint, peers)| as_member(endpoint, peers)).ok_or("this node has no key");
-        Searched { found: search.run(keys).map_err(|missed| missed.to_string()), stop }
+        let keys =
+            || keys.map(|(endpoint, peers)| tls_as_member(endpoint, peers)).ok_or("this node has no key");
+        UplinkSearchResult { found: search.run(keys).map_err(|missed| missed.to_string()), stop }
     }
 }
 
@@ -144,20 +145,20 @@ fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
-impl Uplink {
-    pub fn new(settings: &Settings, seed: u64) -> Result<Self, UplinkError> {
-        let from = Parties::of(&[Party::Scheduler, Party::Local]);
-        let rules: Vec<Rule> = TO_NODE
+impl SchedulerUplink {
+    pub fn new(settings: &NodeSettings, seed: u64) -> Result<Self, UplinkError> {
+        let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
+        let rules: Vec<FrameRule> = TO_NODE
             .iter()
-            .map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes })
+            .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
         let mut uplink = Self {
             places: settings.schedulers.clone(),
             connected: None,
             search: None,
-            again_ns: 0,
-            backoff: Backoff::new(seed, u64::MAX),
-            rules: Arc::new(Rules::new(&rules)?),
+            next_search_ns: 0,
+            backoff: RedialBackoff::new(seed, u64::MAX),
+            rules: Arc::new(FrameRules::new(&rules)?),
             idle_ns: IDLE_NS,
         };
         uplink.set_retry_max(settings.retry_max);
@@ -172,7 +173,7 @@ impl Uplink {
 
     /// Sets the longest delay before redialling.
     pub fn set_retry_max(&mut self, longest: Duration) {
-        self.backoff.set_longest_ns(ns(if are_several(&self.places) {
+        self.backoff.set_longest_ns(ns(if are_several_schedulers(&self.places) {
             longest.min(RETRY_MAX)
         } else {
             longest
@@ -185,8 +186,8 @@ impl Uplink {
     }
 
     #[must_use]
-    pub fn wants(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
-        let Connected { conn, .. } = self.connected.as_ref()?;
+    pub fn poll_interest(&self) -> Option<(BorrowedFd<'_>, PollFlags)> {
+        let UplinkConnection { conn, .. } = self.connected.as_ref()?;
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, conn.want_read());
         flags.set(PollFlags::POLLOUT, conn.want_write());
@@ -204,8 +205,10 @@ impl Uplink {
     fn search_due_ns(&self) -> Option<u64> {
         match &self.connected {
             _ if self.search.is_some() => None,
-            None => Some(self.again_ns),
-            Some(it) if are_several(&self.places) => Some((it.asked_ns? + ns(SILENCE)).max(self.again_ns)),
+            None => Some(self.next_search_ns),
+            Some(it) if are_several_schedulers(&self.places) => {
+                Some((it.unanswered_since_ns? + ns(LEADER_SILENCE_TIMEOUT)).max(self.next_search_ns))
+            }
             Some(_) => None,
         }
     }
@@ -219,18 +222,18 @@ impl Uplink {
     /// Closes a connection that has timed out. Returns a search to run, if one is due.
     pub fn on_time(
         &mut self,
-        identities: Option<&Identities>,
+        identities: Option<&NodeCredentials>,
         epoch_seen: u32,
         now_ns: u64,
-        events: &mut Vec<UpEvent>,
-    ) -> Option<Search> {
+        events: &mut Vec<UplinkEvent>,
+    ) -> Option<UplinkSearch> {
         if let Some(Err(error)) = self.connected.as_mut().map(|it| it.conn.on_tick(now_ns)) {
-            self.lose(error.to_string(), now_ns, events);
+            self.disconnect(error.to_string(), now_ns, events);
         }
         self.search_due_ns().filter(|due| *due <= now_ns)?;
         // Another address may lead to the silent scheduler too.
-        let newer = self.connected.as_mut().map_or(0, |it| it.conn.session().their_epoch().saturating_add(1));
-        Some(Search {
+        let newer = self.connected.as_mut().map_or(0, |it| it.conn.session().peer_epoch().saturating_add(1));
+        Some(UplinkSearch {
             places: self.places.clone(),
             settings: self.settings(),
             keys: identities.map(|own| (own.endpoint.clone(), own.peers.peers())),
@@ -240,36 +243,39 @@ impl Uplink {
         })
     }
 
-    pub fn on_searched(
+    pub fn on_search_done(
         &mut self,
-        searched: Searched,
-        identities: Option<&Identities>,
+        searched: UplinkSearchResult,
+        identities: Option<&NodeCredentials>,
         now_ns: u64,
-        events: &mut Vec<UpEvent>,
+        events: &mut Vec<UplinkEvent>,
     ) {
         if searched.stop.load(Ordering::Relaxed) {
             return;
         }
         self.search = None;
         match searched.found {
-            Ok(Found { conn, place }) => {
+            Ok(LeaderConnection { conn, place }) => {
                 if let Some(old) = &self.connected {
-                    events.push(UpEvent::Lost(format!("{} does not answer, and {place} leads", old.place)));
+                    events
+                        .push(UplinkEvent::Lost(format!("{} does not answer, and {place} leads", old.place)));
                 }
-                self.connected = Some(Connected { conn, place, asked_ns: None });
+                self.connected = Some(UplinkConnection { conn, place, unanswered_since_ns: None });
                 // The peers file may have changed during the search.
-                identities.into_iter().for_each(|identities| self.recheck(identities, now_ns, events));
+                identities
+                    .into_iter()
+                    .for_each(|identities| self.recheck_scheduler_key(identities, now_ns, events));
                 self.on_ready(PollFlags::empty(), now_ns, events);
             }
-            Err(_) if self.connected.is_some() => self.again_ns = now_ns + self.backoff.wait_ns(),
-            Err(why) => self.lose(why, now_ns, events),
+            Err(_) if self.connected.is_some() => self.next_search_ns = now_ns + self.backoff.next_delay_ns(),
+            Err(why) => self.disconnect(why, now_ns, events),
         }
     }
 
-    fn settings(&self) -> dc_net::Settings {
-        let mut settings = dc_net::Settings::new(dc_model::VERSIONS, Arc::clone(&self.rules));
+    fn settings(&self) -> dc_net::LinkSettings {
+        let mut settings = dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::clone(&self.rules));
         settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
-        settings.idle_ns = self.idle_ns;
+        settings.idle_timeout_ns = self.idle_ns;
         settings
     }
 
@@ -277,50 +283,57 @@ impl Uplink {
     pub fn close(&mut self, now_ns: u64) {
         stop(&mut self.search);
         self.connected = None;
-        self.again_ns = now_ns.saturating_add(self.backoff.wait_ns());
+        self.next_search_ns = now_ns.saturating_add(self.backoff.next_delay_ns());
     }
 
-    fn lose(&mut self, why: String, now_ns: u64, events: &mut Vec<UpEvent>) {
+    fn disconnect(&mut self, why: String, now_ns: u64, events: &mut Vec<UplinkEvent>) {
         self.close(now_ns);
-        events.push(UpEvent::Lost(why));
+        events.push(UplinkEvent::Lost(why));
     }
 
     /// Sends dcsched the reason why the connection is about to be closed.
-    pub fn tell_why(&mut self, why: &str, now_ns: u64) {
-        if let Some(Connected { conn, .. }) = &mut self.connected {
+    pub fn send_close_reason(&mut self, why: &str, now_ns: u64) {
+        if let Some(UplinkConnection { conn, .. }) = &mut self.connected {
             conn.session().close(why);
             let _ = conn.on_writable(now_ns);
         }
     }
 
-    pub fn on_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UpEvent>) {
+    pub fn on_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UplinkEvent>) {
         if let Err(why) = self.try_ready(flags, now_ns, events) {
-            self.lose(why, now_ns, events);
+            self.disconnect(why, now_ns, events);
         }
     }
 
-    fn try_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UpEvent>) -> Result<(), String> {
-        let Some(Connected { conn, asked_ns, .. }) = &mut self.connected else { return Ok(()) };
-        let said = |error: dc_net::LinkError| error.to_string();
+    fn try_ready(
+        &mut self,
+        flags: PollFlags,
+        now_ns: u64,
+        events: &mut Vec<UplinkEvent>,
+    ) -> Result<(), String> {
+        let Some(UplinkConnection { conn, unanswered_since_ns, .. }) = &mut self.connected else {
+            return Ok(());
+        };
+        let describe = |error: dc_net::LinkError| error.to_string();
         if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
-            conn.on_writable(now_ns).map_err(said)?;
+            conn.on_writable(now_ns).map_err(describe)?;
         }
         if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
-            conn.on_readable(now_ns).map_err(said)?;
+            conn.on_readable(now_ns).map_err(describe)?;
         }
         loop {
-            match conn.next_event().map_err(said)? {
+            match conn.next_event().map_err(describe)? {
                 None => return Ok(()),
-                Some(Event::Up(identity)) => events.push(UpEvent::Up(shown(identity))),
-                Some(Event::Frame { kind, body }) => {
-                    *asked_ns = None;
+                Some(LinkEvent::Up(identity)) => events.push(UplinkEvent::Up(describe_identity(identity))),
+                Some(LinkEvent::Frame { kind, body }) => {
+                    *unanswered_since_ns = None;
                     stop(&mut self.search);
                     let message = ToNode::decode(kind, body)
                         .map_err(|error| format!("it sent a message that {error}"))?;
-                    events.push(UpEvent::Message(message));
+                    events.push(UplinkEvent::Message(message));
                 }
-                Some(Event::Ended { text }) => return Err(format!("it said: {text}")),
-                Some(Event::Join(_) | Event::Joined(_)) => {
+                Some(LinkEvent::Ended { text }) => return Err(format!("it said: {text}")),
+                Some(LinkEvent::Join(_) | LinkEvent::Joined(_)) => {
                     return Err("it sent an unexpected join request".to_owned());
                 }
             }
@@ -336,9 +349,11 @@ impl Uplink {
     /// Queues a message and sends what the socket takes. Dropped when the connection is down: the next
     /// connection reports everything anew.
     pub fn send(&mut self, message: &FromNode, now_ns: u64) -> Result<(), String> {
-        let Some(Connected { conn, asked_ns, .. }) = &mut self.connected else { return Ok(()) };
+        let Some(UplinkConnection { conn, unanswered_since_ns, .. }) = &mut self.connected else {
+            return Ok(());
+        };
         if matches!(message, FromNode::Register(_) | FromNode::Heartbeat { .. }) {
-            asked_ns.get_or_insert(now_ns);
+            unanswered_since_ns.get_or_insert(now_ns);
         }
         let sent = conn.send(message.kind(), &message.body()).map_err(|error| error.to_string());
         let sent = sent.and_then(|()| conn.on_writable(now_ns).map_err(|error| error.to_string()));
@@ -346,12 +361,17 @@ impl Uplink {
     }
 
     /// After a change of the peers file: closes the connection if the scheduler's key is no longer accepted.
-    pub fn recheck(&mut self, identities: &Identities, now_ns: u64, events: &mut Vec<UpEvent>) {
-        let Some(Connected { conn, .. }) = &mut self.connected else { return };
+    pub fn recheck_scheduler_key(
+        &mut self,
+        identities: &NodeCredentials,
+        now_ns: u64,
+        events: &mut Vec<UplinkEvent>,
+    ) {
+        let Some(UplinkConnection { conn, .. }) = &mut self.connected else { return };
         if let Err(error) = conn.session().recheck(&identities.peers.peers(), UnixSeconds::now()) {
             // Try to send the reason.
             let _ = conn.on_writable(now_ns);
-            self.lose(error.to_string(), now_ns, events);
+            self.disconnect(error.to_string(), now_ns, events);
         }
     }
 }
@@ -362,10 +382,10 @@ fn stop(search: &mut Option<Arc<AtomicBool>>) {
     }
 }
 
-fn shown(identity: &Identity) -> String {
+fn describe_identity(identity: &PeerIdentity) -> String {
     match identity {
-        Identity::Peer(peer) => format!("{} {}", peer.role.text(), peer.name.as_str()),
-        Identity::Local(who) => format!("process {} of user {}", who.pid, who.uid),
-        Identity::Joiner(_) => "a joiner".to_owned(),
+        PeerIdentity::Peer(peer) => format!("{} {}", peer.role.as_str(), peer.name.as_str()),
+        PeerIdentity::Local(who) => format!("process {} of user {}", who.pid, who.uid),
+        PeerIdentity::Joiner(_) => "a joiner".to_owned(),
     }
 }

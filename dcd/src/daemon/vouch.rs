@@ -1,26 +1,28 @@
 //! The node vouches for the users of its jobs: a command in a batch script gets a key that lasts as long as the job.
 
-use super::Settings;
-use dc_net::LocalPolicy;
-use dc_vouch::{Asking, Service, VOUCH_VARIABLE};
+use super::NodeSettings;
+use dc_net::LocalSocketPolicy;
+use dc_vouch::{EnrolmentProxy, OneShotSchedulerClient, VOUCH_VARIABLE};
 use std::path::Path;
 use std::time::Duration;
 use tracing::warn;
 
 const SOCKET: &str = "vouch.sock";
 /// The delay after a failed accept, as when descriptors have run out.
-const PAUSE: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Starts the service, and returns the environment variable for jobs. The scheduler's own host needs none.
-pub(super) fn start(settings: &Settings, state: &Path) -> Option<String> {
-    let places: Vec<_> = settings.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
-    if places.is_empty() {
+pub(super) fn start(settings: &NodeSettings, state: &Path) -> Option<String> {
+    let addresses: Vec<_> =
+        settings.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
+    if addresses.is_empty() {
         return None;
     }
-    let place = dc_config::joined(&places);
-    let asking = Asking { places, key: settings.key.clone(), peers: settings.peers.clone() };
-    let policy = if settings.exec.is_some() { LocalPolicy::Everyone } else { LocalPolicy::Own };
-    let started = Service::open(&state.join(SOCKET), policy, asking).and_then(|service| {
+    let place = dc_config::format_endpoints(&addresses);
+    let asking =
+        OneShotSchedulerClient { addresses, key: settings.key.clone(), peers: settings.peers.clone() };
+    let policy = if settings.exec.is_some() { LocalSocketPolicy::Everyone } else { LocalSocketPolicy::Own };
+    let started = EnrolmentProxy::open(&state.join(SOCKET), policy, asking).and_then(|service| {
         let variable = format!("{VOUCH_VARIABLE}={place} {}", service.path().display());
         let thread = std::thread::Builder::new().name("vouch".to_owned());
         thread.spawn(move || serve(&service)).map(|_| variable).map_err(|error| error.to_string())
@@ -28,11 +30,11 @@ pub(super) fn start(settings: &Settings, state: &Path) -> Option<String> {
     started.inspect_err(|why| warn!("batch scripts need their users' own keys on this node: {why}")).ok()
 }
 
-fn serve(service: &Service) {
+fn serve(service: &EnrolmentProxy) {
     loop {
-        if let Err(error) = service.turn(None) {
+        if let Err(error) = service.accept_once(None) {
             warn!("{error}");
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(ACCEPT_RETRY_DELAY);
         }
     }
 }

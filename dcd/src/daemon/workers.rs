@@ -13,144 +13,149 @@ const THREADS_MAX: usize = 8;
 
 /// Sends results to the loop, from any thread.
 #[derive(Debug)]
-pub struct ResultSender<T> {
+pub struct PoolResultSender<T> {
     queue: Sender<T>,
-    bell: Arc<EventFd>,
+    wake_fd: Arc<EventFd>,
 }
 
-impl<T> Clone for ResultSender<T> {
+impl<T> Clone for PoolResultSender<T> {
     fn clone(&self) -> Self {
-        Self { queue: self.queue.clone(), bell: Arc::clone(&self.bell) }
+        Self { queue: self.queue.clone(), wake_fd: Arc::clone(&self.wake_fd) }
     }
 }
 
-impl<T> ResultSender<T> {
+impl<T> PoolResultSender<T> {
     /// Queues a result for the loop. Dropped if the loop has ended.
     pub fn send(&self, item: T) {
         let _ = self.queue.send(item);
         // Fails when the counter is full, and then the loop is awake anyway.
-        let _ = self.bell.write(1);
+        let _ = self.wake_fd.write(1);
     }
 }
 
-type Act<T> = Box<dyn FnOnce() -> T + Send>;
+type PoolTaskFn<T> = Box<dyn FnOnce() -> T + Send>;
 
 #[derive(Debug)]
-struct Waiting<T> {
-    acts: VecDeque<ActOf<T>>,
+struct PoolQueue<T> {
+    tasks: VecDeque<PoolTask<T>>,
     idle: usize,
     threads: usize,
 }
 
-struct ActOf<T>(Act<T>);
+struct PoolTask<T>(PoolTaskFn<T>);
 
-impl<T> std::fmt::Debug for ActOf<T> {
+impl<T> std::fmt::Debug for PoolTask<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Act")
     }
 }
 
 #[derive(Debug)]
-struct Shared<T> {
-    waiting: Mutex<Waiting<T>>,
-    more: Condvar,
+struct PoolShared<T> {
+    waiting: Mutex<PoolQueue<T>>,
+    task_added: Condvar,
 }
 
-impl<T> Shared<T> {
-    fn waiting(&self) -> MutexGuard<'_, Waiting<T>> {
+impl<T> PoolShared<T> {
+    fn waiting(&self) -> MutexGuard<'_, PoolQueue<T>> {
         // Tasks run without the lock, so a panic cannot leave the queue inconsistent.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Debug)]
-pub struct Workers<T> {
-    shared: Arc<Shared<T>>,
-    sender: ResultSender<T>,
-    answers: Receiver<T>,
+pub struct BlockingPool<T> {
+    shared: Arc<PoolShared<T>>,
+    sender: PoolResultSender<T>,
+    results: Receiver<T>,
 }
 
-impl<T: Send + 'static> Workers<T> {
+impl<T: Send + 'static> BlockingPool<T> {
     pub fn new() -> io::Result<Self> {
-        let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        let (queue, answers) = channel();
-        let waiting = Waiting { acts: VecDeque::new(), idle: 0, threads: 0 };
-        let shared = Shared { waiting: Mutex::new(waiting), more: Condvar::new() };
-        Ok(Self { shared: Arc::new(shared), sender: ResultSender { queue, bell: Arc::new(bell) }, answers })
+        let wake_fd = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+        let (queue, results) = channel();
+        let waiting = PoolQueue { tasks: VecDeque::new(), idle: 0, threads: 0 };
+        let shared = PoolShared { waiting: Mutex::new(waiting), task_added: Condvar::new() };
+        Ok(Self {
+            shared: Arc::new(shared),
+            sender: PoolResultSender { queue, wake_fd: Arc::new(wake_fd) },
+            results,
+        })
     }
 
     /// A sender for other threads.
     #[must_use]
-    pub fn sender(&self) -> ResultSender<T> {
+    pub fn sender(&self) -> PoolResultSender<T> {
         self.sender.clone()
     }
 
     /// The eventfd, to be polled for reading.
     #[must_use]
-    pub fn bell(&self) -> BorrowedFd<'_> {
-        self.sender.bell.as_fd()
+    pub fn wake_fd(&self) -> BorrowedFd<'_> {
+        self.sender.wake_fd.as_fd()
     }
 
     /// Runs `task` on a worker thread; [`BlockingPool::next`] returns its result.
-    pub fn start(&self, act: impl FnOnce() -> T + Send + 'static) {
+    pub fn start(&self, task: impl FnOnce() -> T + Send + 'static) {
         let mut waiting = self.shared.waiting();
-        waiting.acts.push_back(ActOf(Box::new(act)));
-        if waiting.idle >= waiting.acts.len() || waiting.threads >= THREADS_MAX {
-            self.shared.more.notify_one();
+        waiting.tasks.push_back(PoolTask(Box::new(task)));
+        if waiting.idle >= waiting.tasks.len() || waiting.threads >= THREADS_MAX {
+            self.shared.task_added.notify_one();
             return;
         }
         let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
-        match std::thread::Builder::new().name("work".to_owned()).spawn(move || serve(&shared, &sender)) {
+        match std::thread::Builder::new().name("work".to_owned()).spawn(move || run_worker(&shared, &sender))
+        {
             Ok(_) => waiting.threads += 1,
             // The existing threads will take it; if there are none it runs here, late rather than never.
-            Err(_) if waiting.threads > 0 => self.shared.more.notify_one(),
+            Err(_) if waiting.threads > 0 => self.shared.task_added.notify_one(),
             Err(_) => {
-                let act = waiting.acts.pop_back();
+                let task = waiting.tasks.pop_back();
                 drop(waiting);
-                if let Some(ActOf(act)) = act {
-                    self.sender.send(act());
+                if let Some(PoolTask(task)) = task {
+                    self.sender.send(task());
                 }
             }
         }
     }
 
     /// Like [`BlockingPool::start`], for a task that may take minutes: it gets a thread outside of the pool.
-    pub fn start_long(&self, act: impl FnOnce() -> T + Send + 'static) {
-        let (give, take) = channel::<Act<T>>();
+    pub fn start_long(&self, task: impl FnOnce() -> T + Send + 'static) {
+        let (give, take) = channel::<PoolTaskFn<T>>();
         let sender = self.sender();
-        let run = move || take.into_iter().for_each(|act| sender.send(act()));
+        let run = move || take.into_iter().for_each(|task| sender.send(task()));
         match std::thread::Builder::new().name("long work".to_owned()).spawn(run) {
-            Ok(_) => drop(give.send(Box::new(act))),
-            Err(_) => self.start(act),
+            Ok(_) => drop(give.send(Box::new(task))),
+            Err(_) => self.start(task),
         }
     }
 
     /// Clears the eventfd; then take all results with [`BlockingPool::next`].
-    pub fn on_bell(&self) {
-        let _ = self.sender.bell.read();
+    pub fn clear_wake_fd(&self) {
+        let _ = self.sender.wake_fd.read();
     }
 
     /// The next result, if one is ready.
     #[must_use]
     pub fn next(&self) -> Option<T> {
-        self.answers.try_recv().ok()
+        self.results.try_recv().ok()
     }
 }
 
-fn serve<T>(shared: &Shared<T>, sender: &ResultSender<T>) {
+fn run_worker<T>(shared: &PoolShared<T>, sender: &PoolResultSender<T>) {
     loop {
-        let act = {
+        let task = {
             let mut waiting = shared.waiting();
             loop {
-                if let Some(act) = waiting.acts.pop_front() {
-                    break act;
+                if let Some(task) = waiting.tasks.pop_front() {
+                    break task;
                 }
                 waiting.idle += 1;
-                waiting = shared.more.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+                waiting = shared.task_added.wait(waiting).unwrap_or_else(PoisonError::into_inner);
                 waiting.idle -= 1;
             }
         };
-        sender.send(act.0());
+        sender.send(task.0());
     }
 }
 
@@ -160,8 +165,8 @@ mod tests {
     use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
     #[test]
-    fn answers_wake_the_loop_and_a_slow_act_holds_up_nobody() {
-        let workers = Workers::new().unwrap();
+    fn results_wake_the_loop_and_a_slow_task_blocks_no_others() {
+        let workers = BlockingPool::new().unwrap();
         let (go, wait) = channel::<()>();
         workers.start(move || {
             wait.recv().unwrap();
@@ -172,9 +177,9 @@ mod tests {
         }
         let mut got = Vec::new();
         while got.len() < 20 {
-            let mut fds = [PollFd::new(workers.bell(), PollFlags::POLLIN)];
+            let mut fds = [PollFd::new(workers.wake_fd(), PollFlags::POLLIN)];
             assert_eq!(poll(&mut fds, PollTimeout::from(20_000u16)), Ok(1), "an answer in time");
-            workers.on_bell();
+            workers.clear_wake_fd();
             got.extend(std::iter::from_fn(|| workers.next()));
         }
         got.sort_unstable();

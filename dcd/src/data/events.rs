@@ -1,19 +1,19 @@
 //! Events from connections to the daemon's loop, so that this module need not depend on the daemon.
 
-use super::mailbox::Mailbox;
-use super::stream::ToStream;
+use super::mailbox::ThreadMailbox;
+use super::stream::StreamNotice;
 use dc_model::JobUuid;
 use dc_model::wire::ToStarter;
 use std::sync::Arc;
 
 /// A message from a connection's thread to the daemon's loop.
 #[derive(Debug)]
-pub(crate) enum PortEvent {
+pub(crate) enum PeerPortEvent {
     /// The connection has attached to this job; `to` receives the input requests.
     Attach {
         job: JobUuid,
         number: u64,
-        to: Mailbox<ToStream>,
+        to: ThreadMailbox<StreamNotice>,
     },
     Detach {
         job: JobUuid,
@@ -27,19 +27,19 @@ pub(crate) enum PortEvent {
 
 /// Sends messages to the daemon's loop.
 #[derive(Clone)]
-pub struct EventSender(Arc<dyn Fn(PortEvent) + Send + Sync>);
+pub struct PeerPortEventSender(Arc<dyn Fn(PeerPortEvent) + Send + Sync>);
 
-impl EventSender {
-    pub(crate) fn new(send: impl Fn(PortEvent) + Send + Sync + 'static) -> Self {
+impl PeerPortEventSender {
+    pub(crate) fn new(send: impl Fn(PeerPortEvent) + Send + Sync + 'static) -> Self {
         Self(Arc::new(send))
     }
 
-    pub(super) fn send(&self, ask: PortEvent) {
-        (self.0)(ask);
+    pub(super) fn send(&self, event: PeerPortEvent) {
+        (self.0)(event);
     }
 }
 
-impl std::fmt::Debug for EventSender {
+impl std::fmt::Debug for PeerPortEventSender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EventSender").finish_non_exhaustive()
     }

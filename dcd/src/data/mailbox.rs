@@ -7,46 +7,46 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// A queue that can be polled. Clones share the queue.
 #[derive(Debug)]
-pub struct Mailbox<T>(Arc<Inner<T>>);
+pub struct ThreadMailbox<T>(Arc<ThreadMailboxInner<T>>);
 
 #[derive(Debug)]
-struct Inner<T> {
+struct ThreadMailboxInner<T> {
     queue: Mutex<Vec<T>>,
-    bell: EventFd,
+    wake_fd: EventFd,
 }
 
-impl<T> Clone for Mailbox<T> {
+impl<T> Clone for ThreadMailbox<T> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<T> Mailbox<T> {
+impl<T> ThreadMailbox<T> {
     pub fn new() -> io::Result<Self> {
-        let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        Ok(Self(Arc::new(Inner { queue: Mutex::new(Vec::new()), bell })))
+        let wake_fd = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+        Ok(Self(Arc::new(ThreadMailboxInner { queue: Mutex::new(Vec::new()), wake_fd })))
     }
 
     pub fn send(&self, item: T) {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner).push(item);
         // Fails when the counter is full, and then the reader is awake anyway.
-        let _ = self.0.bell.write(1);
+        let _ = self.0.wake_fd.write(1);
     }
 
     /// Number of messages in the queue.
-    pub fn waiting(&self) -> usize {
+    pub fn queued_count(&self) -> usize {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
     #[must_use]
     pub fn take(&self) -> Vec<T> {
-        let _ = self.0.bell.read();
+        let _ = self.0.wake_fd.read();
         std::mem::take(&mut self.0.queue.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The eventfd, to be polled for reading.
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.bell.as_fd()
+        self.0.wake_fd.as_fd()
     }
 }

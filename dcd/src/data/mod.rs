@@ -23,9 +23,9 @@ mod stream;
 mod trust;
 mod visit;
 
-pub use events::EventSender;
-pub(crate) use events::PortEvent;
-pub use port::{Listen, Port, PortError};
-pub use serve::Serving;
-pub(crate) use stream::ToStream;
-pub use trust::Trust;
+pub(crate) use events::PeerPortEvent;
+pub use events::PeerPortEventSender;
+pub use port::{PeerPortAddress, PeerPortError, RunningPeerPort};
+pub use serve::PeerPortContext;
+pub(crate) use stream::StreamNotice;
+pub use trust::TrustedKeys;

@@ -1,39 +1,44 @@
 //! The other nodes of the cluster, as announced by dcsched, and how to dial them.
 
-use super::trust::Trust;
+use super::trust::TrustedKeys;
 use dc_model::cluster::data::NodeAddress;
-use dc_net::{Endpoint, Fingerprint, Role, UnixSeconds};
-use dc_node_client::client::NodeAt;
+use dc_net::{KeyFingerprint, PeerRole, TlsEndpoint, UnixSeconds};
+use dc_node_client::client::NodeDialTarget;
 use std::net::ToSocketAddrs;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How long to wait for an unknown node to be announced: a command may hear of a new node slightly earlier
 /// than this node does.
-const TOLD_SOON: Duration = Duration::from_secs(1);
+const ANNOUNCE_WAIT: Duration = Duration::from_secs(1);
 
 /// The other nodes of the cluster, shared by everything that dials them.
 #[derive(Clone, Debug)]
-pub(crate) struct Nodes(Arc<Inner>);
+pub(crate) struct KnownNodes(Arc<KnownNodesInner>);
 
-struct Inner {
+struct KnownNodesInner {
     name: String,
     /// This node's key, and the accepted keys.
-    tls: Option<(Endpoint, Trust)>,
+    tls: Option<(TlsEndpoint, TrustedKeys)>,
     nodes: Mutex<Vec<NodeAddress>>,
-    news: Condvar,
+    updated: Condvar,
 }
 
-impl std::fmt::Debug for Inner {
+impl std::fmt::Debug for KnownNodesInner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Reach").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Nodes {
+impl KnownNodes {
     /// `name` is this node's. Without a key only Unix sockets are dialled.
-    pub fn new(name: &str, tls: Option<(Endpoint, Trust)>) -> Self {
-        Self(Arc::new(Inner { name: name.to_owned(), tls, nodes: Mutex::default(), news: Condvar::new() }))
+    pub fn new(name: &str, tls: Option<(TlsEndpoint, TrustedKeys)>) -> Self {
+        Self(Arc::new(KnownNodesInner {
+            name: name.to_owned(),
+            tls,
+            nodes: Mutex::default(),
+            updated: Condvar::new(),
+        }))
     }
 
     pub fn own_name(&self) -> &str {
@@ -50,7 +55,7 @@ impl Nodes {
         nodes.retain(|node| !node.address.is_empty());
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         *self.nodes() = nodes;
-        self.0.news.notify_all();
+        self.0.updated.notify_all();
     }
 
     /// All other nodes, in a ring sorted by name that starts after this node.
@@ -65,24 +70,24 @@ impl Nodes {
     }
 
     /// The node of this name, waiting briefly for dcsched to announce it.
-    fn told(&self, name: &str) -> Option<NodeAddress> {
+    fn await_announced(&self, name: &str) -> Option<NodeAddress> {
         let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);
-        let waited = self.0.news.wait_timeout_while(self.nodes(), TOLD_SOON, is_missing);
+        let waited = self.0.updated.wait_timeout_while(self.nodes(), ANNOUNCE_WAIT, is_missing);
         let (nodes, _) = waited.unwrap_or_else(PoisonError::into_inner);
         nodes.iter().find(|node| node.name == name).cloned()
     }
 
     /// How to dial a node; `None` if it is unknown or its key is not accepted. Only the name is used from
     /// `node`: addresses come from dcsched, so a command cannot make this node connect to anything else.
-    pub fn at(&self, node: &NodeAddress) -> Option<NodeAt> {
-        let node = self.told(&node.name)?;
+    pub fn dial_target(&self, node: &NodeAddress) -> Option<NodeDialTarget> {
+        let node = self.await_announced(&node.name)?;
         if node.address.starts_with('/') {
-            return Some(NodeAt::Local(node.address.into(), Vec::new()));
+            return Some(NodeDialTarget::Local(node.address.into(), Vec::new()));
         }
         let (endpoint, trust) = self.0.tls.as_ref()?;
-        let key = Fingerprint::parse(&node.fingerprint).ok()?;
-        trust.peers().check(key, &[Role::Node], UnixSeconds::now()).ok()?;
+        let key = KeyFingerprint::parse(&node.fingerprint).ok()?;
+        trust.peers().check(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
         let to = node.address.to_socket_addrs().ok()?.next()?;
-        Some(NodeAt::Tls { to, endpoint: endpoint.clone(), key })
+        Some(NodeDialTarget::Tls { to, endpoint: endpoint.clone(), key })
     }
 }

@@ -1,16 +1,17 @@
 //! The listener: one thread accepts connections, waits for each to authenticate, and then gives it a thread
 //! of its own. No message is decoded before that.
 
-use super::serve::{Serving, serve};
-use super::trust::Trust;
-use dc_model::cluster::Kind;
+use super::serve::{PeerPortContext, serve};
+use super::trust::TrustedKeys;
+use dc_model::cluster::MessageKindSpec;
 use dc_model::cluster::data::FROM_DATA;
 use dc_model::cluster::peer::FROM_PEER;
 use dc_net::{
-    AcceptError, Acceptor, Admission, BadRule, Caps, Conn, Endpoint, Event, Gate, Identity, LinkError,
-    LocalError, LocalListener, LocalPolicy, Role, Session, Settings, Socket, UnixSeconds,
+    AcceptError, ConnectionLimiter, ConnectionLimits, FrameRuleError, KeyAdmission, LinkConn, LinkError,
+    LinkEvent, LinkSession, LinkSettings, LocalListener, LocalSocketError, LocalSocketPolicy, PeerIdentity,
+    PeerRole, StreamSocket, TlsAcceptor, TlsEndpoint, UnixSeconds,
 };
-use dc_node_client::{DIALLERS, clock, settings};
+use dc_node_client::{PEER_PORT_CLIENTS, clock, peer_port_settings};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -24,99 +25,106 @@ use tracing::{debug, warn};
 /// Limit of connections: each takes a thread and up to 2 MiB.
 const CONNECTIONS_MAX: usize = 512;
 /// Longest wait in poll, in ms: keys may expire, and the peers file may change.
-const LOOK_AGAIN_MS: u16 = 1000;
+const RECHECK_INTERVAL_MS: u16 = 1000;
 /// How long a connection with an unknown key is held, in ns: a command can reach the node sooner than the
 /// scheduler's message with its new key. Shorter than the handshake's timeout.
 const KEY_WAIT_NS: u64 = 3_000_000_000;
 /// How often the key of a held connection is looked up, in ms.
-const KEY_LOOK_MS: u16 = 10;
-const ROLES: &[Role] = &[Role::Client, Role::Submit, Role::Node];
+const KEY_POLL_INTERVAL_MS: u16 = 10;
+const ROLES: &[PeerRole] = &[PeerRole::Client, PeerRole::Submit, PeerRole::Node];
 
 /// Why the port cannot be opened.
 #[derive(Debug, Error)]
-pub enum PortError {
+pub enum PeerPortError {
     /// None of the addresses can be listened on.
     #[error("cannot listen at {at}: {source}; choose another node.listen, or stop the program that uses it")]
-    Listen { at: String, source: io::Error },
+    PeerPortAddress { at: String, source: io::Error },
     /// The Unix socket failed.
     #[error(transparent)]
-    Local(#[from] LocalError),
+    Local(#[from] LocalSocketError),
     #[error("cannot start a thread for the peer port: {0}")]
     Thread(io::Error),
     /// A bug: the message table is inconsistent.
     #[error("internal error: inconsistent message table: {0}")]
-    Rules(#[from] BadRule),
+    Rules(#[from] FrameRuleError),
 }
 
 #[derive(Debug)]
-pub enum Listen {
+pub enum PeerPortAddress {
     /// TLS, on the first of these addresses that works.
-    Tls { at: Vec<SocketAddr>, endpoint: Endpoint, trust: Trust },
+    Tls { at: Vec<SocketAddr>, endpoint: TlsEndpoint, trust: TrustedKeys },
     /// A Unix socket, and whose processes may connect.
-    Local(PathBuf, LocalPolicy),
+    Local(PathBuf, LocalSocketPolicy),
 }
 
-enum Listener {
-    Tls { acceptor: Acceptor, endpoint: Endpoint, trust: Trust },
+enum PeerPortListener {
+    Tls { acceptor: TlsAcceptor, endpoint: TlsEndpoint, trust: TrustedKeys },
     Local(LocalListener),
 }
 
 /// The peer port. It stays open until the process ends.
 #[derive(Debug)]
-pub struct Port {
+pub struct RunningPeerPort {
     /// The listening address; `None` for a Unix socket.
-    pub at: Option<SocketAddr>,
+    pub address: Option<SocketAddr>,
 }
 
-impl Port {
+impl RunningPeerPort {
     /// Starts listening and serving, in threads of its own.
-    pub fn open(listen: Listen, serving: Serving) -> Result<Self, PortError> {
-        let kinds: Vec<Kind> = FROM_PEER.iter().chain(FROM_DATA).copied().collect();
-        let settings = settings(DIALLERS, &kinds)?;
-        let (listener, at) = match listen {
-            Listen::Tls { at, endpoint, trust } => {
+    pub fn open(listen: PeerPortAddress, serving: PeerPortContext) -> Result<Self, PeerPortError> {
+        let kinds: Vec<MessageKindSpec> = FROM_PEER.iter().chain(FROM_DATA).copied().collect();
+        let settings = peer_port_settings(PEER_PORT_CLIENTS, &kinds)?;
+        let (listener, address) = match listen {
+            PeerPortAddress::Tls { at: address, endpoint, trust } => {
                 let failed = |source| {
-                    let at = at.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
-                    PortError::Listen { at, source }
+                    let address = address.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(", ");
+                    PeerPortError::PeerPortAddress { at: address, source }
                 };
-                let listener = TcpListener::bind(&at[..]).map_err(failed)?;
-                let caps = Caps {
+                let listener = TcpListener::bind(&address[..]).map_err(failed)?;
+                let caps = ConnectionLimits {
                     connections_max: CONNECTIONS_MAX,
-                    unproved_max: 64,
+                    unauthenticated_max: 64,
                     per_user_max: CONNECTIONS_MAX / 2,
-                    unproved_per_address_max: 16,
+                    unauthenticated_per_address_max: 16,
                 };
-                let acceptor = Acceptor::new(listener, Gate::new(caps)).map_err(failed)?;
+                let acceptor = TlsAcceptor::new(listener, ConnectionLimiter::new(caps)).map_err(failed)?;
                 let bound = acceptor.local_addr().map_err(failed)?;
-                (Listener::Tls { acceptor, endpoint, trust }, Some(bound))
+                (PeerPortListener::Tls { acceptor, endpoint, trust }, Some(bound))
             }
-            Listen::Local(path, policy) => (Listener::Local(LocalListener::bind(&path, policy)?), None),
+            PeerPortAddress::Local(path, policy) => {
+                (PeerPortListener::Local(LocalListener::bind(&path, policy)?), None)
+            }
         };
-        let accept_loop =
-            AcceptLoop { listener, settings, unproved: Vec::new(), serving, threads: Arc::default() };
+        let accept_loop = PeerAcceptLoop {
+            listener,
+            settings,
+            unauthenticated: Vec::new(),
+            serving,
+            threads: Arc::default(),
+        };
         let spawned =
             std::thread::Builder::new().name("peer port".to_owned()).spawn(move || accept_loop.run());
-        spawned.map_err(PortError::Thread)?;
-        Ok(Self { at })
+        spawned.map_err(PeerPortError::Thread)?;
+        Ok(Self { address })
     }
 }
 
-struct AcceptLoop {
-    listener: Listener,
-    settings: Settings,
-    unproved: Vec<Unproved>,
-    serving: Serving,
+struct PeerAcceptLoop {
+    listener: PeerPortListener,
+    settings: LinkSettings,
+    unauthenticated: Vec<UnauthenticatedPeer>,
+    serving: PeerPortContext,
     threads: Arc<AtomicUsize>,
 }
 
-struct Unproved {
-    conn: Conn,
+struct UnauthenticatedPeer {
+    conn: LinkConn,
     accepted_ns: u64,
     /// The peer authenticated with a key that is not known yet: nothing is read or sent.
     is_held: bool,
 }
 
-impl Listener {
+impl PeerPortListener {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tls { acceptor, .. } => acceptor.as_fd(),
@@ -124,7 +132,7 @@ impl Listener {
         }
     }
 
-    fn trust(&self) -> Option<&Trust> {
+    fn trust(&self) -> Option<&TrustedKeys> {
         match self {
             Self::Tls { trust, .. } => Some(trust),
             Self::Local(_) => None,
@@ -132,27 +140,32 @@ impl Listener {
     }
 }
 
-impl AcceptLoop {
+impl PeerAcceptLoop {
     fn run(mut self) {
-        let mut look_ns = 0;
+        let mut recheck_ns = 0;
         loop {
             let now = clock::boottime_ns();
-            let may_accept = self.threads.load(Ordering::Relaxed) + self.unproved.len() < CONNECTIONS_MAX
+            let may_accept = self.threads.load(Ordering::Relaxed) + self.unauthenticated.len()
+                < CONNECTIONS_MAX
                 && match &self.listener {
-                    Listener::Tls { acceptor, .. } => acceptor.want_accept(now),
-                    Listener::Local(_) => true,
+                    PeerPortListener::Tls { acceptor, .. } => acceptor.want_accept(now),
+                    PeerPortListener::Local(_) => true,
                 };
             let mut flags = PollFlags::empty();
             flags.set(PollFlags::POLLIN, may_accept);
             let mut fds = vec![PollFd::new(self.listener.as_fd(), flags)];
-            for Unproved { conn, is_held, .. } in &self.unproved {
+            for UnauthenticatedPeer { conn, is_held, .. } in &self.unauthenticated {
                 let mut flags = PollFlags::empty();
                 flags.set(PollFlags::POLLIN, conn.want_read() && !is_held);
                 flags.set(PollFlags::POLLOUT, conn.want_write() && !is_held);
                 fds.push(PollFd::new(conn.as_fd(), flags));
             }
             // Handshake timeouts are some seconds, so checking them at this interval is enough.
-            let wait_ms = if self.unproved.iter().any(|it| it.is_held) { KEY_LOOK_MS } else { LOOK_AGAIN_MS };
+            let wait_ms = if self.unauthenticated.iter().any(|it| it.is_held) {
+                KEY_POLL_INTERVAL_MS
+            } else {
+                RECHECK_INTERVAL_MS
+            };
             let polled = poll(&mut fds, PollTimeout::from(wait_ms));
             let ready: Vec<PollFlags> = match polled {
                 Ok(_) => fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect(),
@@ -160,12 +173,12 @@ impl AcceptLoop {
             };
             let now = clock::boottime_ns();
             if let Some(trust) = self.listener.trust()
-                && now >= look_ns
+                && now >= recheck_ns
             {
-                look_ns = now.saturating_add(u64::from(LOOK_AGAIN_MS) * 1_000_000);
-                trust.look_again();
+                recheck_ns = now.saturating_add(u64::from(RECHECK_INTERVAL_MS) * 1_000_000);
+                trust.recheck_connections();
             }
-            self.on_unproved(&ready[1..], now);
+            self.advance_handshakes(&ready[1..], now);
             if ready[0].contains(PollFlags::POLLIN) {
                 self.accept(now);
             }
@@ -174,19 +187,22 @@ impl AcceptLoop {
 
     fn accept(&mut self, now: u64) {
         match &mut self.listener {
-            Listener::Tls { acceptor, endpoint, trust } => {
-                let admission = Admission::of(trust.peers(), ROLES).or_joiners(true);
+            PeerPortListener::Tls { acceptor, endpoint, trust } => {
+                let admission = KeyAdmission::from_peers(trust.peers(), ROLES).or_joiners(true);
                 match acceptor.accept(endpoint, &admission, &self.settings, now, UnixSeconds::now()) {
-                    Ok(Some((conn, _))) => self.unproved.push(Unproved::new(conn, now)),
+                    Ok(Some((conn, _))) => self.unauthenticated.push(UnauthenticatedPeer::new(conn, now)),
                     Ok(None) => {}
-                    Err(AcceptError::TurnedAway { from, why }) => debug!("{from} was refused: {why}"),
+                    Err(AcceptError::OverLimit { from, why }) => debug!("{from} was refused: {why}"),
                     Err(error) => warn!("peer port: {error}"),
                 }
             }
-            Listener::Local(listener) => match listener.accept() {
+            PeerPortListener::Local(listener) => match listener.accept() {
                 Ok(Some((stream, who))) => {
-                    let session = Session::local(who, self.settings.clone(), now);
-                    self.unproved.push(Unproved::new(Conn::new(Socket::Unix(stream), session), now));
+                    let session = LinkSession::local(who, self.settings.clone(), now);
+                    self.unauthenticated.push(UnauthenticatedPeer::new(
+                        LinkConn::new(StreamSocket::Unix(stream), session),
+                        now,
+                    ));
                 }
                 Ok(None) => {}
                 Err(error) => warn!("peer port: {error}"),
@@ -194,24 +210,24 @@ impl AcceptLoop {
         }
     }
 
-    fn on_unproved(&mut self, ready: &[PollFlags], now: u64) {
-        let mut kept = Vec::new();
+    fn advance_handshakes(&mut self, ready: &[PollFlags], now: u64) {
+        let mut still_pending = Vec::new();
         let flags = ready.iter().copied().chain(std::iter::repeat(PollFlags::empty()));
-        for (mut unproved, flags) in std::mem::take(&mut self.unproved).into_iter().zip(flags) {
-            match unproved.try_prove(self.listener.trust(), flags, now) {
-                Ok(false) => kept.push(unproved),
-                Ok(true) => self.hand_over(unproved.conn),
+        for (mut unauthenticated, flags) in std::mem::take(&mut self.unauthenticated).into_iter().zip(flags) {
+            match unauthenticated.try_authenticate(self.listener.trust(), flags, now) {
+                Ok(false) => still_pending.push(unauthenticated),
+                Ok(true) => self.spawn_connection_thread(unauthenticated.conn),
                 Err(error) => debug!("peer port: {error}"),
             }
         }
-        self.unproved = kept;
+        self.unauthenticated = still_pending;
     }
 
-    fn hand_over(&self, mut conn: Conn) {
+    fn spawn_connection_thread(&self, mut conn: LinkConn) {
         let (serving, threads) = (self.serving.clone(), Arc::clone(&self.threads));
         threads.fetch_add(1, Ordering::Relaxed);
-        let count = Counted(threads);
-        let served = self.listener.trust().and_then(|trust| trust.serve(&mut conn));
+        let count = PeerThreadCountGuard(threads);
+        let served = self.listener.trust().and_then(|trust| trust.register_connection(&mut conn));
         let spawned = std::thread::Builder::new().name("peer".to_owned()).spawn(move || {
             let _held = (count, served);
             serve(conn, &serving);
@@ -223,21 +239,26 @@ impl AcceptLoop {
 }
 
 /// Counts a connection's thread until it ends, even by a panic.
-struct Counted(Arc<AtomicUsize>);
+struct PeerThreadCountGuard(Arc<AtomicUsize>);
 
-impl Drop for Counted {
+impl Drop for PeerThreadCountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Unproved {
-    fn new(conn: Conn, accepted_ns: u64) -> Self {
+impl UnauthenticatedPeer {
+    fn new(conn: LinkConn, accepted_ns: u64) -> Self {
         Self { conn, accepted_ns, is_held: false }
     }
 
     /// Advances the handshake; returns whether the connection is up.
-    fn try_prove(&mut self, trust: Option<&Trust>, flags: PollFlags, now: u64) -> Result<bool, LinkError> {
+    fn try_authenticate(
+        &mut self,
+        trust: Option<&TrustedKeys>,
+        flags: PollFlags,
+        now: u64,
+    ) -> Result<bool, LinkError> {
         let conn = &mut self.conn;
         conn.on_tick(now)?;
         if self.is_held && !flags.is_empty() {
@@ -249,7 +270,7 @@ impl Unproved {
         if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
             conn.on_readable(now)?;
         }
-        if let (Some(&Identity::Joiner(key)), Some(trust)) = (conn.session().identity(), trust) {
+        if let (Some(&PeerIdentity::Joiner(key)), Some(trust)) = (conn.session().identity(), trust) {
             let (peers, today) = (trust.peers(), UnixSeconds::now());
             let is_early = now < self.accepted_ns.saturating_add(KEY_WAIT_NS);
             self.is_held = is_early && peers.check(key, ROLES, today).is_err();
@@ -259,6 +280,6 @@ impl Unproved {
             conn.admit_joiner(&peers, ROLES, today, now)?;
         }
         // Takes only the first event: later frames are left for the connection's thread.
-        Ok(matches!(conn.next_event()?, Some(Event::Up(_))))
+        Ok(matches!(conn.next_event()?, Some(LinkEvent::Up(_))))
     }
 }

@@ -35,7 +35,7 @@ impl OutputReceipts {
     }
 
     /// The job's streams that connections other than this one have fetched.
-    pub(super) fn of_others(&self, job: JobUuid, connection: u64) -> Vec<StreamEnd> {
+    pub(super) fn fetched_by_others(&self, job: JobUuid, connection: u64) -> Vec<StreamEnd> {
         self.lock()
             .iter()
             .filter(|it| it.job == job && it.connection != connection)

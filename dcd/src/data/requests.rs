@@ -1,208 +1,233 @@
 //! A connection for data transfers: handles one request after another until it is closed.
 
-use super::access::{is_node, may_have, may_have_files_of, owner_of_file};
-use super::copies::{ResultOwner, Store, StoredCopy};
-use super::serve::{Over, Serving};
+use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file};
+use super::copies::{CopyStore, ResultOwner, StoredCopy};
+use super::serve::{PeerConnectionEnd, PeerPortContext};
 use super::{broadcast, results, visit};
-use dc_model::cluster::data::{FROM_DATA, FromData, ToData};
+use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_net::{Conn, Identity};
-use dc_node_client::line::{Line, LineError};
+use dc_net::{LinkConn, PeerIdentity};
+use dc_node_client::line::{BlockingConn, BlockingConnError};
 use dc_spool::layout;
-use dc_starter::client::JobDir;
+use dc_starter::client::NodeJobDir;
 use dc_starter::transfer::answers;
-use dc_starter::transfer::location::Location;
+use dc_starter::transfer::location::CheckpointLocation;
 use tracing::warn;
 
 /// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
-const REQUEST_NS: u64 = 600_000_000_000;
+const REQUEST_TIMEOUT_NS: u64 = 600_000_000_000;
 
 /// How many checkpoints of a subtask are kept as copies, besides the held ones.
-const KEPT: usize = 2;
+const COPIES_RETAINED: usize = 2;
 
 /// Whether this message kind belongs to data transfers.
-pub(super) fn is_data(kind: u8) -> bool {
+pub(super) fn is_data_request(kind: u8) -> bool {
     FROM_DATA.iter().any(|row| row.0 == kind)
 }
 
 pub(super) fn serve(
-    conn: &mut Conn,
-    who: &Identity,
+    conn: &mut LinkConn,
+    who: &PeerIdentity,
     first: (u8, Vec<u8>),
-    serving: &Serving,
-) -> Result<(), Over> {
-    let mut line = Line::accepted(conn, first);
+    serving: &PeerPortContext,
+) -> Result<(), PeerConnectionEnd> {
+    let mut channel = BlockingConn::accepted(conn, first);
     loop {
-        let message = line.hear(REQUEST_NS).map_err(over)?;
-        answer(&mut line, who, message, serving).map_err(over)?;
+        let message = channel.receive(REQUEST_TIMEOUT_NS).map_err(to_connection_end)?;
+        handle_request(&mut channel, who, message, serving).map_err(to_connection_end)?;
     }
 }
 
-fn answer(
-    line: &mut Line<'_>,
-    who: &Identity,
-    message: FromData,
-    serving: &Serving,
-) -> Result<(), LineError> {
+fn handle_request(
+    channel: &mut BlockingConn<'_>,
+    who: &PeerIdentity,
+    message: DataRequest,
+    serving: &PeerPortContext,
+) -> Result<(), BlockingConnError> {
     match message {
-        FromData::FetchResults { job, wanted } => {
+        DataRequest::FetchResults { job, results } => {
             let dir = serving.jobs.join(job.to_string());
-            let job_dir = JobDir::of(job, dir, serving.exec.as_ref()).ok();
-            if job_dir.as_ref().is_some_and(|job_dir| !may_have(who, job_dir.dir(), serving.exec.is_some())) {
-                return line.say(&ToData::No(format!("job {job} belongs to another user")));
+            let job_dir = NodeJobDir::from_existing(job, dir, serving.exec.as_ref()).ok();
+            if job_dir
+                .as_ref()
+                .is_some_and(|job_dir| !may_access_job(who, job_dir.dir(), serving.exec.is_some()))
+            {
+                return channel.send(&DataReply::Refused(format!("job {job} belongs to another user")));
             }
-            let shared =
-                serving.shared.as_ref().map(|shared| JobDir::new(job, shared.join(job.to_string()), None));
+            let shared = serving
+                .shared
+                .as_ref()
+                .map(|shared| NodeJobDir::new(job, shared.join(job.to_string()), None));
             let copies = serving.copies.results_of(job).filter(|(copies, owner)| match owner {
-                ResultOwner::User(uid) => may_have_files_of(who, *uid, true),
-                ResultOwner::OnlyUser => may_have(who, copies.dir(), serving.exec.is_some()),
+                ResultOwner::User(uid) => may_access_files_of(who, *uid, true),
+                ResultOwner::OnlyUser => may_access_job(who, copies.dir(), serving.exec.is_some()),
             });
-            let job_dirs: Vec<JobDir> =
+            let job_dirs: Vec<NodeJobDir> =
                 job_dir.into_iter().chain(shared).chain(copies.map(|it| it.0)).collect();
             if job_dirs.is_empty() {
-                return line.say(&ToData::No("the job is not on this node".to_owned()));
+                return channel.send(&DataReply::Refused("the job is not on this node".to_owned()));
             }
-            results::serve(line, &job_dirs, job, &wanted)
+            results::serve(channel, &job_dirs, job, &results)
         }
-        FromData::PutCopy { .. }
-        | FromData::PutResult { .. }
-        | FromData::ListCopies { .. }
-        | FromData::GetCopy { .. }
-        | FromData::Forget { .. }
+        DataRequest::PutCopy { .. }
+        | DataRequest::PutResult { .. }
+        | DataRequest::ListCopies { .. }
+        | DataRequest::GetCopy { .. }
+        | DataRequest::DropCopies { .. }
             if !is_node(who) =>
         {
-            Err(LineError::Refused("only nodes may exchange checkpoint copies".to_owned()))
+            Err(BlockingConnError::Refused("only nodes may exchange checkpoint copies".to_owned()))
         }
-        FromData::PutCopy { job, subtask, restart, bytes, from, held, is_passed_on } => {
-            if !held.is_empty()
-                && let Err(error) = serving.copies.hold(job, subtask, held, is_passed_on)
+        DataRequest::PutCopy { job, subtask, restart, bytes, from, retained, is_forwarded } => {
+            if !retained.is_empty()
+                && let Err(error) = serving.copies.hold(job, subtask, retained, is_forwarded)
             {
-                return line.say(&ToData::No(error.to_string()));
+                return channel.send(&DataReply::Refused(error.to_string()));
             }
-            serving.copies.pair(job, StoredCopy::Checkpoints(subtask), &from);
-            keep(line, &serving.copies, job, subtask, restart, bytes)
+            serving.copies.record_other_holder(job, StoredCopy::Checkpoints(subtask), &from);
+            store_checkpoint_copy(channel, &serving.copies, job, subtask, restart, bytes)
         }
-        FromData::PutResult { job, subtask, attempt, uid, bytes, from } => {
-            serving.copies.pair(job, StoredCopy::Result(subtask, attempt), &from);
+        DataRequest::PutResult { job, subtask, attempt, uid, bytes, from } => {
+            serving.copies.record_other_holder(job, StoredCopy::Result(subtask, attempt), &from);
             let owner = uid.map_or(ResultOwner::OnlyUser, ResultOwner::User);
-            keep_result(line, &serving.copies, (job, owner), subtask, attempt, bytes)
+            store_result_copy(channel, &serving.copies, (job, owner), subtask, attempt, bytes)
         }
-        FromData::ListCopies { job, below } => {
+        DataRequest::ListCopies { job, below } => {
             serving.copies.touch(job);
             let mut conn = None;
-            answers::list(line, &mut places(serving, job, &mut conn), &below)
+            answers::list_checkpoints(channel, &mut checkpoint_locations(serving, job, &mut conn), &below)
         }
-        FromData::GetCopy { job, subtask, restart } => {
+        DataRequest::GetCopy { job, subtask, restart } => {
             let mut conn = None;
-            answers::send(line, &mut places(serving, job, &mut conn), subtask, restart)
+            answers::send_checkpoint(
+                channel,
+                &mut checkpoint_locations(serving, job, &mut conn),
+                subtask,
+                restart,
+            )
         }
-        FromData::Forget { job } => {
-            serving.copies.forget(job);
-            line.say(&ToData::Done)
+        DataRequest::DropCopies { job } => {
+            serving.copies.remove_job(job);
+            channel.send(&DataReply::Done)
         }
-        FromData::PushFile { hash, bytes, uid, below } => {
-            let uid = whose(who, uid, serving)?;
-            broadcast::take(line, &serving.blobs.of(uid), &serving.known_nodes, hash, bytes, &below)
+        DataRequest::PushFile { hash, bytes, uid, below } => {
+            let uid = file_owner(who, uid, serving)?;
+            broadcast::receive_and_forward(
+                channel,
+                &serving.blobs.for_user(uid),
+                &serving.known_nodes,
+                hash,
+                bytes,
+                &below,
+            )
         }
-        FromData::GetFile { hash, uid } => {
-            broadcast::send(line, &serving.blobs.of(whose(who, uid, serving)?), &hash)
+        DataRequest::GetFile { hash, uid } => {
+            broadcast::send(channel, &serving.blobs.for_user(file_owner(who, uid, serving)?), &hash)
         }
-        FromData::PutFile { .. } | FromData::WatchCopies { .. } => {
-            Err(LineError::Refused("only a starter accepts this request".to_owned()))
+        DataRequest::PutFile { .. } | DataRequest::WatchCopies { .. } => {
+            Err(BlockingConnError::Refused("only a starter accepts this request".to_owned()))
         }
-        FromData::Stacks { job } | FromData::Run { job, .. } | FromData::Items { job, .. } => {
-            visit::serve(line, who, job, &message, serving)
+        DataRequest::Stacks { job } | DataRequest::Run { job, .. } | DataRequest::Items { job, .. } => {
+            visit::serve(channel, who, job, &message, serving)
         }
-        FromData::Piece(_) | FromData::Signal(_) | FromData::Written => {
-            Err(DecodeError::Impossible("data chunk outside a transfer").into())
+        DataRequest::Chunk(_) | DataRequest::Signal(_) | DataRequest::Written => {
+            Err(DecodeError::Invalid("data chunk outside a transfer").into())
         }
     }
 }
 
 /// All places on this node that may hold checkpoints of a job.
-fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Vec<Location<'a>> {
-    let job_dir = JobDir::of(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
-    job_dir.iter().filter(|job_dir| job_dir.is_other_users()).for_each(await_starter);
-    let own = job_dir.ok().and_then(|job_dir| Location::of(&job_dir, conn).ok());
-    own.into_iter().chain(serving.copies.of(job).map(Location::Local)).collect()
+fn checkpoint_locations<'a>(
+    serving: &PeerPortContext,
+    job: JobUuid,
+    conn: &'a mut Option<LinkConn>,
+) -> Vec<CheckpointLocation<'a>> {
+    let job_dir = NodeJobDir::from_existing(job, serving.jobs.join(job.to_string()), serving.exec.as_ref());
+    job_dir.iter().filter(|job_dir| job_dir.belongs_to_other_user()).for_each(await_starter);
+    let own = job_dir.ok().and_then(|job_dir| CheckpointLocation::from_job_dir(&job_dir, conn).ok());
+    own.into_iter().chain(serving.copies.checkpoints_of(job).map(CheckpointLocation::Local)).collect()
 }
 
 /// Waits briefly for a job's starter: the starters of a resumed job start on all its nodes at the same time.
-fn await_starter(job_dir: &JobDir) {
-    const LOOKS_MAX: u32 = 30;
-    const LOOK: std::time::Duration = std::time::Duration::from_millis(100);
-    for _ in (0..LOOKS_MAX).take_while(|_| job_dir.connect().is_err()) {
-        std::thread::sleep(LOOK);
+fn await_starter(job_dir: &NodeJobDir) {
+    const POLLS_MAX: u32 = 30;
+    const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+    for _ in (0..POLLS_MAX).take_while(|_| job_dir.connect().is_err()) {
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// The owner of a file that is sent or requested.
-fn whose(who: &Identity, said: u32, serving: &Serving) -> Result<u32, LineError> {
-    owner_of_file(who, said, serving.exec.is_some())
-        .ok_or_else(|| LineError::Refused("this node does not know whose these files are".to_owned()))
+fn file_owner(
+    who: &PeerIdentity,
+    claimed_uid: u32,
+    serving: &PeerPortContext,
+) -> Result<u32, BlockingConnError> {
+    owner_of_file(who, claimed_uid, serving.exec.is_some())
+        .ok_or_else(|| BlockingConnError::Refused("this node does not know whose these files are".to_owned()))
 }
 
-fn over(error: LineError) -> Over {
+fn to_connection_end(error: BlockingConnError) -> PeerConnectionEnd {
     match error {
-        LineError::Link(error) => Over::Link(error),
-        LineError::Message(error) => Over::Message(error),
-        LineError::Ended(_) => Over::Ended,
-        other => Over::Refused(other.to_string()),
+        BlockingConnError::Link(error) => PeerConnectionEnd::Link(error),
+        BlockingConnError::TransferMessage(error) => PeerConnectionEnd::Message(error),
+        BlockingConnError::Ended(_) => PeerConnectionEnd::Ended,
+        other => PeerConnectionEnd::Refused(other.to_string()),
     }
 }
 
 /// Stores a checkpoint copy for another node.
-fn keep(
-    line: &mut Line<'_>,
-    store: &Store,
+fn store_checkpoint_copy(
+    channel: &mut BlockingConn<'_>,
+    store: &CopyStore,
     job: JobUuid,
     subtask: SubtaskId,
     restart: Restart,
     bytes: u64,
-) -> Result<(), LineError> {
-    if store.has(job, subtask, restart) {
+) -> Result<(), BlockingConnError> {
+    if store.has_checkpoint(job, subtask, restart) {
         store.touch(job);
-        return line.say(&ToData::Length(None));
+        return channel.send(&DataReply::Length(None));
     }
-    match store.take(job, subtask, restart, bytes) {
+    match store.receive_checkpoint(job, subtask, restart, bytes) {
         Ok((copies, incoming)) => {
-            answers::take(line, incoming, bytes)?;
+            answers::store(channel, incoming, bytes)?;
             // Damaged checkpoints are not counted, so at least this many valid ones stay.
-            let _ = copies.prune(subtask, KEPT, false);
+            let _ = copies.prune(subtask, COPIES_RETAINED, false);
             Ok(())
         }
         Err(error) => {
             warn!(%job, "cannot store a checkpoint copy: {error}");
-            line.say(&ToData::No(error.to_string()))
+            channel.send(&DataReply::Refused(error.to_string()))
         }
     }
 }
 
 /// Stores a result's copy for another node. It is not synced, as that would slow down the syncs of this node's ranks:
 /// the result is durable on its own node, and whoever fetches the copy verifies it.
-fn keep_result(
-    line: &mut Line<'_>,
-    store: &Store,
+fn store_result_copy(
+    channel: &mut BlockingConn<'_>,
+    store: &CopyStore,
     (job, owner): (JobUuid, ResultOwner),
     subtask: SubtaskId,
     attempt: Attempt,
     bytes: u64,
-) -> Result<(), LineError> {
-    let mut file = match store.take_result(job, owner, bytes) {
+) -> Result<(), BlockingConnError> {
+    let mut file = match store.receive_result(job, owner, bytes) {
         Ok(file) => file,
-        Err(error) => return line.say(&ToData::No(error.to_string())),
+        Err(error) => return channel.send(&DataReply::Refused(error.to_string())),
     };
-    line.say(&ToData::Length(Some(bytes)))?;
+    channel.send(&DataReply::Length(Some(bytes)))?;
     let mut appended = Ok(());
-    line.hear_pieces::<FromData>(bytes, answers::PIECE_NS, |piece| {
+    channel.receive_pieces::<DataRequest>(bytes, answers::PIECE_TIMEOUT_NS, |chunk| {
         if appended.is_ok() {
-            appended = file.append(&piece);
+            appended = file.append(&chunk);
         }
         Ok(())
     })?;
-    match appended.and_then(|()| file.commit_hint(layout::result(subtask, attempt))) {
-        Ok(()) => line.say(&ToData::Done),
-        Err(error) => line.say(&ToData::No(error.to_string())),
+    match appended.and_then(|()| file.commit_unsynced(layout::result(subtask, attempt))) {
+        Ok(()) => channel.send(&DataReply::Done),
+        Err(error) => channel.send(&DataReply::Refused(error.to_string())),
     }
 }

@@ -3,98 +3,104 @@
 //! counts as missing.
 
 use dc_model::JobUuid;
-use dc_model::cluster::data::{PIECE_BYTES_MAX, ToData, WantedResult};
-use dc_node_client::line::{Line, LineError};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, ResultRequest};
+use dc_node_client::line::{BlockingConn, BlockingConnError};
 use dc_spool::layout;
-use dc_spool::result::Reader;
-use dc_starter::client::JobDir;
+use dc_spool::result::ResultReader;
+use dc_starter::client::NodeJobDir;
 use std::io;
 use std::path::Path;
 
 /// Sends these results, one after another.
 pub(super) fn serve(
-    line: &mut Line<'_>,
-    job_dirs: &[JobDir],
+    channel: &mut BlockingConn<'_>,
+    job_dirs: &[NodeJobDir],
     job: JobUuid,
-    wanted: &[WantedResult],
-) -> Result<(), LineError> {
+    wanted: &[ResultRequest],
+) -> Result<(), BlockingConnError> {
     let why_not = "the job is not on this node";
-    let mut piece = vec![0; PIECE_BYTES_MAX];
+    let mut chunk = vec![0; CHUNK_BYTES_MAX];
     for (index, one) in (0u32..).zip(wanted) {
-        send(line, (job, job_dirs), index, one, &mut piece, why_not)?;
+        send_result(channel, (job, job_dirs), index, one, &mut chunk, why_not)?;
     }
-    line.say(&ToData::Done)
+    channel.send(&DataReply::Done)
 }
 
-fn send(
-    line: &mut Line<'_>,
-    (job, job_dirs): (JobUuid, &[JobDir]),
+fn send_result(
+    channel: &mut BlockingConn<'_>,
+    (job, job_dirs): (JobUuid, &[NodeJobDir]),
     index: u32,
-    one: &WantedResult,
-    piece: &mut [u8],
+    one: &ResultRequest,
+    chunk: &mut [u8],
     why_not: &str,
-) -> Result<(), LineError> {
+) -> Result<(), BlockingConnError> {
     let mut why = why_not.to_owned();
     for job_dir in job_dirs {
-        let name = format!("{}/{}", layout::RESULT, layout::result(one.subtask, one.attempt));
+        let name = format!("{}/{}", layout::RESULT_DIR, layout::result(one.subtask, one.attempt));
         let named = job_dir.dir().join(&name);
-        let reader =
-            match job_dir.open_in_job(&name).map_err(|error| no_file(&named, &error)).and_then(|file| {
-                let reader = Reader::of_file(file, &named, job, one.subtask, one.attempt);
+        let reader = match job_dir
+            .open_in_job(&name)
+            .map_err(|error| describe_open_error(&named, &error))
+            .and_then(|file| {
+                let reader = ResultReader::from_file(file, &named, job, one.subtask, one.attempt);
                 reader.map_err(|error| error.to_string())
             }) {
-                Ok(reader) if reader.meta() == one.meta && one.at <= one.meta.len => reader,
-                Ok(_) => {
-                    why = "the result does not match the journal".to_owned();
-                    continue;
-                }
-                Err(error) => {
-                    why = error;
-                    continue;
-                }
-            };
-        let (head, mut at) = (reader.head(), one.at);
+            Ok(reader) if reader.meta() == one.meta && one.offset <= one.meta.len => reader,
+            Ok(_) => {
+                why = "the result does not match the journal".to_owned();
+                continue;
+            }
+            Err(error) => {
+                why = error;
+                continue;
+            }
+        };
+        let (head, mut at) = (reader.format(), one.offset);
         let mut is_first = true;
         while is_first || at < one.meta.len {
             let left = usize::try_from(one.meta.len - at).unwrap_or(usize::MAX);
-            let Some(room) = piece.get_mut(..left.min(PIECE_BYTES_MAX)) else { break };
-            if let Err(error) = reader.read_at(at, room) {
+            let Some(buffer) = chunk.get_mut(..left.min(CHUNK_BYTES_MAX)) else { break };
+            if let Err(error) = reader.read_at(at, buffer) {
                 if is_first {
-                    return no(line, index, error.to_string());
+                    return send_no_result(channel, index, error.to_string());
                 }
                 // The announced data cannot be sent, so the connection has to end.
-                return Err(LineError::Refused(error.to_string()));
+                return Err(BlockingConnError::Refused(error.to_string()));
             }
-            at += room.len() as u64;
-            let bytes = room.to_vec();
-            line.say(&if is_first {
-                ToData::Result {
+            at += buffer.len() as u64;
+            let bytes = buffer.to_vec();
+            channel.send(&if is_first {
+                DataReply::Result {
                     index,
                     dtype: head.dtype as u8,
                     layout: head.layout as u8,
                     values_per_cell: head.values_per_cell,
-                    bytes: one.meta.len - one.at,
-                    piece: bytes,
+                    bytes: one.meta.len - one.offset,
+                    chunk: bytes,
                 }
             } else {
-                ToData::Piece(bytes)
+                DataReply::Chunk(bytes)
             })?;
             is_first = false;
         }
         return Ok(());
     }
-    no(line, index, why)
+    send_no_result(channel, index, why)
 }
 
-fn no_file(named: &Path, error: &io::Error) -> String {
+fn describe_open_error(named: &Path, error: &io::Error) -> String {
     format!("{}: {error}", named.to_string_lossy().escape_debug())
 }
 
-fn no(line: &mut Line<'_>, index: u32, mut why: String) -> Result<(), LineError> {
+fn send_no_result(
+    channel: &mut BlockingConn<'_>,
+    index: u32,
+    mut why: String,
+) -> Result<(), BlockingConnError> {
     let mut end = why.len().min(1000);
     while !why.is_char_boundary(end) {
         end -= 1;
     }
     why.truncate(end);
-    line.say(&ToData::NoResult { index, why })
+    channel.send(&DataReply::NoResult { index, why })
 }

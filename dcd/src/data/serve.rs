@@ -1,17 +1,17 @@
 //! Handles one authenticated connection: its first request decides its purpose.
 
-use super::access::counted_for;
-use super::broadcast::Blobs;
-use super::copies::Store;
-use super::events::EventSender;
-use super::nodes::Nodes;
+use super::access::connection_limit_key;
+use super::broadcast::BlobStore;
+use super::copies::CopyStore;
+use super::events::PeerPortEventSender;
+use super::nodes::KnownNodes;
 use super::receipts::OutputReceipts;
 use super::requests;
-use super::stream::{self, Attached};
+use super::stream::{self, AttachRequest};
 use dc_model::cluster::peer::{FromPeer, ToPeer};
-use dc_net::{Conn, Event, Identity, LinkError};
-use dc_node_client::{ALIVE_NS, clock};
-use dc_starter::client::privileged::Privileged;
+use dc_net::{LinkConn, LinkError, LinkEvent, PeerIdentity};
+use dc_node_client::{KEEP_ALIVE_INTERVAL_NS, clock};
+use dc_starter::client::privileged::DcExecClient;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
@@ -19,24 +19,24 @@ use tracing::debug;
 
 /// The daemon's resources that peer connections use.
 #[derive(Clone, Debug)]
-pub struct Serving {
+pub struct PeerPortContext {
     /// Where the jobs' directories are.
     pub jobs: PathBuf,
     /// The shared directory for checkpoints and results, if they are kept there.
     pub shared: Option<PathBuf>,
-    pub(crate) copies: Store,
-    pub(crate) blobs: Blobs,
-    pub(crate) known_nodes: Nodes,
+    pub(crate) copies: CopyStore,
+    pub(crate) blobs: BlobStore,
+    pub(crate) known_nodes: KnownNodes,
     pub(crate) receipts: OutputReceipts,
     /// dc-exec, for access to other users' jobs.
-    pub exec: Option<Privileged>,
+    pub exec: Option<DcExecClient>,
     /// Sends messages to the daemon's loop.
-    pub events: EventSender,
+    pub events: PeerPortEventSender,
 }
 
 /// Why a connection has ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Over {
+pub(super) enum PeerConnectionEnd {
     #[error(transparent)]
     Link(#[from] LinkError),
     /// A message that is invalid or not allowed in this state.
@@ -50,22 +50,22 @@ pub(super) enum Over {
 }
 
 /// The main function of a connection's thread.
-pub(super) fn serve(mut conn: Conn, serving: &Serving) {
-    let over = match try_serve(&mut conn, serving) {
+pub(super) fn serve(mut conn: LinkConn, serving: &PeerPortContext) {
+    let end = match try_serve(&mut conn, serving) {
         Ok(()) => return,
-        Err(over) => over,
+        Err(end) => end,
     };
-    debug!("a peer's connection has closed: {over}");
-    if let Over::Refused(text) = over {
+    debug!("a peer's connection has closed: {end}");
+    if let PeerConnectionEnd::Refused(text) = end {
         let refused = ToPeer::Refused { text };
         let _ = conn.send(refused.kind(), &refused.body());
         conn.session().close("");
-        finish(&mut conn);
+        flush_briefly(&mut conn);
     }
 }
 
 /// Sends what is queued, for at most a second.
-fn finish(conn: &mut Conn) {
+fn flush_briefly(conn: &mut LinkConn) {
     let end = clock::boottime_ns().saturating_add(1_000_000_000);
     while !conn.is_finished() && clock::boottime_ns() < end {
         if conn.on_writable(clock::boottime_ns()).is_err() {
@@ -76,24 +76,25 @@ fn finish(conn: &mut Conn) {
     }
 }
 
-fn try_serve(conn: &mut Conn, serving: &Serving) -> Result<(), Over> {
-    let who = conn.session().identity().cloned().ok_or(Over::Ended)?;
-    if let Identity::Peer(peer) = &who {
-        conn.count_for(&counted_for(peer)).map_err(|why| Over::Refused(why.to_string()))?;
+fn try_serve(conn: &mut LinkConn, serving: &PeerPortContext) -> Result<(), PeerConnectionEnd> {
+    let who = conn.session().identity().cloned().ok_or(PeerConnectionEnd::Ended)?;
+    if let PeerIdentity::Peer(peer) = &who {
+        conn.count_for_user(&connection_limit_key(peer))
+            .map_err(|why| PeerConnectionEnd::Refused(why.to_string()))?;
     }
     loop {
         if let Some((kind, body)) = next_frame(conn)? {
-            if requests::is_data(kind) {
+            if requests::is_data_request(kind) {
                 return requests::serve(conn, &who, (kind, body), serving);
             }
             return match FromPeer::decode(kind, &body)? {
-                FromPeer::Attach { job, have } => {
+                FromPeer::Attach { job, received } => {
                     let dir = serving.jobs.join(job.to_string());
-                    stream::serve(conn, Attached { job, dir, have, who }, serving)
+                    stream::serve(conn, AttachRequest { job, dir, have: received, who }, serving)
                 }
-                FromPeer::Alive => continue,
-                FromPeer::Taken { .. } | FromPeer::Input(_) | FromPeer::JobEnded => {
-                    Err(Over::Refused("attach to a job first".to_owned()))
+                FromPeer::KeepAlive => continue,
+                FromPeer::AckOutput { .. } | FromPeer::Input(_) | FromPeer::JobEnded => {
+                    Err(PeerConnectionEnd::Refused("attach to a job first".to_owned()))
                 }
             };
         }
@@ -102,25 +103,25 @@ fn try_serve(conn: &mut Conn, serving: &Serving) -> Result<(), Over> {
 }
 
 /// The next frame, of any kind.
-fn next_frame(conn: &mut Conn) -> Result<Option<(u8, Vec<u8>)>, Over> {
+fn next_frame(conn: &mut LinkConn) -> Result<Option<(u8, Vec<u8>)>, PeerConnectionEnd> {
     match conn.next_event()? {
-        None | Some(Event::Up(_)) => Ok(None),
-        Some(Event::Frame { kind, body }) => Ok(Some((kind, body.to_vec()))),
-        Some(Event::Ended { .. }) => Err(Over::Ended),
-        Some(Event::Join(_) | Event::Joined(_)) => {
-            Err(Over::Refused("joining works only at the scheduler".to_owned()))
+        None | Some(LinkEvent::Up(_)) => Ok(None),
+        Some(LinkEvent::Frame { kind, body }) => Ok(Some((kind, body.to_vec()))),
+        Some(LinkEvent::Ended { .. }) => Err(PeerConnectionEnd::Ended),
+        Some(LinkEvent::Join(_) | LinkEvent::Joined(_)) => {
+            Err(PeerConnectionEnd::Refused("joining works only at the scheduler".to_owned()))
         }
     }
 }
 
 /// The next message, if one has arrived.
-pub(super) fn next(conn: &mut Conn) -> Result<Option<FromPeer>, Over> {
+pub(super) fn next_message(conn: &mut LinkConn) -> Result<Option<FromPeer>, PeerConnectionEnd> {
     match conn.next_event()? {
-        None | Some(Event::Up(_)) => Ok(None),
-        Some(Event::Frame { kind, body }) => Ok(Some(FromPeer::decode(kind, body)?)),
-        Some(Event::Ended { .. }) => Err(Over::Ended),
-        Some(Event::Join(_) | Event::Joined(_)) => {
-            Err(Over::Refused("joining works only at the scheduler".to_owned()))
+        None | Some(LinkEvent::Up(_)) => Ok(None),
+        Some(LinkEvent::Frame { kind, body }) => Ok(Some(FromPeer::decode(kind, body)?)),
+        Some(LinkEvent::Ended { .. }) => Err(PeerConnectionEnd::Ended),
+        Some(LinkEvent::Join(_) | LinkEvent::Joined(_)) => {
+            Err(PeerConnectionEnd::Refused("joining works only at the scheduler".to_owned()))
         }
     }
 }
@@ -128,14 +129,16 @@ pub(super) fn next(conn: &mut Conn) -> Result<Option<FromPeer>, Over> {
 /// Waits until the connection or one of `others` is ready, or until `until_ns`; then does the connection's
 /// I/O.
 pub(super) fn wait(
-    conn: &mut Conn,
+    conn: &mut LinkConn,
     others: &mut [(BorrowedFd<'_>, PollFlags)],
     until_ns: Option<u64>,
-) -> Result<(), Over> {
+) -> Result<(), PeerConnectionEnd> {
     let now = clock::boottime_ns();
     let deadline = [conn.deadline_ns(), until_ns].into_iter().flatten().min();
-    let ms =
-        deadline.map_or(ALIVE_NS, |at| at.saturating_sub(now)).div_ceil(1_000_000).min(ALIVE_NS / 1_000_000);
+    let ms = deadline
+        .map_or(KEEP_ALIVE_INTERVAL_NS, |at| at.saturating_sub(now))
+        .div_ceil(1_000_000)
+        .min(KEEP_ALIVE_INTERVAL_NS / 1_000_000);
     let mut flags = PollFlags::empty();
     flags.set(PollFlags::POLLIN, conn.want_read());
     flags.set(PollFlags::POLLOUT, conn.want_write());

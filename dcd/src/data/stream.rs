@@ -3,73 +3,75 @@
 //! The starter bounds the data in transit: it keeps unacknowledged output and blocks its ranks when there is
 //! too much.
 
-use super::access::may_have;
-use super::events::PortEvent;
-use super::mailbox::Mailbox;
+use super::access::may_access_job;
+use super::events::PeerPortEvent;
+use super::mailbox::ThreadMailbox;
 use super::receipts::OutputReceipts;
-use super::serve::{Over, Serving, next, wait};
-use dc_model::cluster::peer::{FETCHED_MAX, FromPeer, StreamEnd, ToPeer};
-use dc_model::wire::{FromStarter, OutputAt, ToStarter};
+use super::serve::{PeerConnectionEnd, PeerPortContext, next_message, wait};
+use dc_model::cluster::peer::{FETCHED_STREAMS_MAX, FromPeer, StreamEnd, ToPeer};
+use dc_model::wire::{FromStarter, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_net::{Conn, Identity};
-use dc_node_client::{ALIVE_NS, clock};
-use dc_starter::client::privileged::Privileged;
-use dc_starter::client::{ConnectError, JobDir, Life, OutputEvent, OutputReader};
+use dc_net::{LinkConn, PeerIdentity};
+use dc_node_client::{KEEP_ALIVE_INTERVAL_NS, clock};
+use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::{
+    NodeJobDir, StarterConnectError, StarterLiveness, StarterOutputEvent, StarterOutputReader,
+};
 use nix::poll::PollFlags;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// First and longest interval between attempts to connect to a missing starter, in ns.
-const LOOK_NS: [u64; 2] = [20_000_000, 500_000_000];
+const CONNECT_RETRY_NS: [u64; 2] = [20_000_000, 500_000_000];
 
 /// Limit of open input requests: more than the ranks of a node.
-const WANTED_MAX: usize = 1 << 16;
+const INPUT_REQUESTS_MAX: usize = 1 << 16;
 
 /// A command's request to attach, and its identity.
 #[derive(Debug)]
-pub(crate) struct Attached {
+pub(crate) struct AttachRequest {
     pub job: JobUuid,
     pub dir: PathBuf,
-    pub have: Option<OutputAt>,
-    pub who: Identity,
+    pub have: Option<OutputPosition>,
+    pub who: PeerIdentity,
 }
 
 #[derive(Debug)]
-pub(crate) enum ToStream {
-    Want(FromStarter),
+pub(crate) enum StreamNotice {
+    InputRequest(FromStarter),
     /// Another command has attached to the job and gets its streams.
     Replaced,
     /// The other command has disconnected: this one gets the streams again.
     Returned,
 }
 
-static NUMBERS: AtomicU64 = AtomicU64::new(1);
+static NEXT_CONNECTION_NUMBER: AtomicU64 = AtomicU64::new(1);
 
 /// Sends a detach event to the loop on drop, however the thread ends.
-struct Registered<'a> {
-    serving: &'a Serving,
+struct AttachmentGuard<'a> {
+    serving: &'a PeerPortContext,
     job: JobUuid,
     number: u64,
 }
 
-impl Drop for Registered<'_> {
+impl Drop for AttachmentGuard<'_> {
     fn drop(&mut self) {
-        self.serving.events.send(PortEvent::Detach { job: self.job, number: self.number });
+        self.serving.events.send(PeerPortEvent::Detach { job: self.job, number: self.number });
     }
 }
 
-struct Stream<'a> {
-    conn: &'a mut Conn,
-    at: Attached,
-    exec: Option<Privileged>,
-    output: Option<OutputReader>,
+struct JobStreamSession<'a> {
+    conn: &'a mut LinkConn,
+    request: AttachRequest,
+    exec: Option<DcExecClient>,
+    output: Option<StarterOutputReader>,
     starter_inc: Option<u64>,
-    look_at_ns: u64,
-    look_ns: u64,
-    said_ns: u64,
+    connect_at_ns: u64,
+    connect_delay_ns: u64,
+    last_sent_ns: u64,
     /// Open input requests: input that answers none of them is dropped.
-    wanted: BTreeMap<(SubtaskId, Attempt), u64>,
+    input_requests: BTreeMap<(SubtaskId, Attempt), u64>,
     /// The job is here, and the peer may access its streams.
     is_allowed: bool,
     /// Another command has the streams.
@@ -80,26 +82,31 @@ struct Stream<'a> {
     number: u64,
     receipts: OutputReceipts,
     /// Last frames that were sent and are not acknowledged yet, each with its end.
-    unacknowledged: VecDeque<(OutputAt, StreamEnd)>,
+    unacknowledged: VecDeque<(OutputPosition, StreamEnd)>,
     /// Receipts still to be sent before [`ToPeer::Nothing`]; `None` unless that is due.
     unsent_receipts: Option<Vec<StreamEnd>>,
 }
 
-pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<(), Over> {
-    let mailbox = Mailbox::new().map_err(|error| Over::Refused(format!("no descriptor is left: {error}")))?;
+pub(super) fn serve(
+    conn: &mut LinkConn,
+    request: AttachRequest,
+    serving: &PeerPortContext,
+) -> Result<(), PeerConnectionEnd> {
+    let mailbox = ThreadMailbox::new()
+        .map_err(|error| PeerConnectionEnd::Refused(format!("no descriptor is left: {error}")))?;
     let now = clock::boottime_ns();
-    let (look_ns, job) = (LOOK_NS[0], at.job);
-    let (number, mut registered) = (NUMBERS.fetch_add(1, Ordering::Relaxed), None);
-    let mut stream = Stream {
+    let (connect_delay_ns, job) = (CONNECT_RETRY_NS[0], request.job);
+    let (number, mut registered) = (NEXT_CONNECTION_NUMBER.fetch_add(1, Ordering::Relaxed), None);
+    let mut stream = JobStreamSession {
         conn,
-        at,
+        request,
         exec: serving.exec.clone(),
         output: None,
         starter_inc: None,
-        look_at_ns: now,
-        look_ns,
-        said_ns: now,
-        wanted: BTreeMap::new(),
+        connect_at_ns: now,
+        connect_delay_ns,
+        last_sent_ns: now,
+        input_requests: BTreeMap::new(),
         is_allowed: false,
         is_elsewhere: false,
         job_ended: false,
@@ -109,201 +116,215 @@ pub(super) fn serve(conn: &mut Conn, at: Attached, serving: &Serving) -> Result<
         unsent_receipts: None,
     };
     loop {
-        stream.look(clock::boottime_ns())?;
+        stream.connect_if_due(clock::boottime_ns())?;
         // Only after the access check, as it takes the streams from the command attached so far.
         if stream.is_allowed && registered.is_none() {
-            registered = Some(Registered { serving, job, number });
-            serving.events.send(PortEvent::Attach { job, number, to: mailbox.clone() });
+            registered = Some(AttachmentGuard { serving, job, number });
+            serving.events.send(PeerPortEvent::Attach { job, number, to: mailbox.clone() });
         }
-        stream.pass_output()?;
-        stream.pass_receipts()?;
-        for came in mailbox.take() {
-            match came {
-                ToStream::Want(want) => stream.want(want)?,
-                ToStream::Replaced => stream.on_replaced()?,
-                ToStream::Returned => {
+        stream.forward_output()?;
+        stream.send_receipts()?;
+        for notice in mailbox.take() {
+            match notice {
+                StreamNotice::InputRequest(want) => stream.forward_input_request(want)?,
+                StreamNotice::Replaced => stream.on_replaced()?,
+                StreamNotice::Returned => {
                     stream.is_elsewhere = false;
-                    stream.look_soon();
+                    stream.reset_connect_delay();
                 }
             }
         }
-        while let Some(message) = next(stream.conn)? {
+        while let Some(message) = next_message(stream.conn)? {
             match message {
-                FromPeer::Taken { at } => stream.on_taken(at),
+                FromPeer::AckOutput { at: request } => stream.on_output_acknowledged(request),
                 FromPeer::Input(input) => {
-                    if stream.is_wanted(&input) {
-                        serving.events.send(PortEvent::Input { job, input });
+                    if stream.take_input_request(&input) {
+                        serving.events.send(PeerPortEvent::Input { job, input });
                     }
                 }
                 FromPeer::JobEnded => {
                     stream.job_ended = true;
-                    stream.look_soon();
+                    stream.reset_connect_delay();
                 }
-                FromPeer::Alive => {}
-                FromPeer::Attach { .. } => return Err(Over::Refused("it is attached already".to_owned())),
+                FromPeer::KeepAlive => {}
+                FromPeer::Attach { .. } => {
+                    return Err(PeerConnectionEnd::Refused("it is attached already".to_owned()));
+                }
             }
         }
         stream.wait(&mailbox)?;
     }
 }
 
-impl Stream<'_> {
-    fn say(&mut self, message: &ToPeer) -> Result<(), Over> {
+impl JobStreamSession<'_> {
+    fn send(&mut self, message: &ToPeer) -> Result<(), PeerConnectionEnd> {
         let now = clock::boottime_ns();
-        self.said_ns = now;
-        self.conn.send(message.kind(), &message.body()).map_err(|error| Over::Refused(error.to_string()))?;
+        self.last_sent_ns = now;
+        self.conn
+            .send(message.kind(), &message.body())
+            .map_err(|error| PeerConnectionEnd::Refused(error.to_string()))?;
         Ok(self.conn.on_writable(now)?)
     }
 
-    fn want(&mut self, want: FromStarter) -> Result<(), Over> {
+    fn forward_input_request(&mut self, want: FromStarter) -> Result<(), PeerConnectionEnd> {
         if let FromStarter::WantInput { subtask, attempt, at, .. } = &want {
-            if self.wanted.len() == WANTED_MAX {
-                self.wanted.pop_first();
+            if self.input_requests.len() == INPUT_REQUESTS_MAX {
+                self.input_requests.pop_first();
             }
-            self.wanted.insert((*subtask, *attempt), *at);
+            self.input_requests.insert((*subtask, *attempt), *at);
         }
-        self.say(&ToPeer::WantInput(want))
+        self.send(&ToPeer::WantInput(want))
     }
 
     /// Whether this input answers an open request; closes the request.
-    fn is_wanted(&mut self, input: &ToStarter) -> bool {
+    fn take_input_request(&mut self, input: &ToStarter) -> bool {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return false };
         let key = (*subtask, *attempt);
-        let is_wanted = self.wanted.get(&key) == Some(at);
-        if is_wanted {
-            self.wanted.remove(&key);
+        let take_input_request = self.input_requests.get(&key) == Some(at);
+        if take_input_request {
+            self.input_requests.remove(&key);
         }
-        is_wanted
+        take_input_request
     }
 
-    fn on_replaced(&mut self) -> Result<(), Over> {
+    fn on_replaced(&mut self) -> Result<(), PeerConnectionEnd> {
         (self.is_elsewhere, self.output) = (true, None);
-        self.wanted.clear();
-        self.say(&ToPeer::Elsewhere)
+        self.input_requests.clear();
+        self.send(&ToPeer::Superseded)
     }
 
-    fn look_soon(&mut self) {
-        (self.look_at_ns, self.look_ns) = (clock::boottime_ns(), LOOK_NS[0]);
+    fn reset_connect_delay(&mut self) {
+        (self.connect_at_ns, self.connect_delay_ns) = (clock::boottime_ns(), CONNECT_RETRY_NS[0]);
     }
 
     /// Connects to the starter when it is time.
-    fn look(&mut self, now: u64) -> Result<(), Over> {
-        if now.saturating_sub(self.said_ns) >= ALIVE_NS {
-            self.say(&ToPeer::Alive)?;
+    fn connect_if_due(&mut self, now: u64) -> Result<(), PeerConnectionEnd> {
+        if now.saturating_sub(self.last_sent_ns) >= KEEP_ALIVE_INTERVAL_NS {
+            self.send(&ToPeer::KeepAlive)?;
         }
-        if self.output.is_some() || self.is_elsewhere || now < self.look_at_ns {
+        if self.output.is_some() || self.is_elsewhere || now < self.connect_at_ns {
             return Ok(());
         }
-        self.look_at_ns = now.saturating_add(self.look_ns);
-        self.look_ns = (self.look_ns * 2).min(LOOK_NS[1]);
-        if !self.at.dir.exists() {
-            return self.on_nothing();
+        self.connect_at_ns = now.saturating_add(self.connect_delay_ns);
+        self.connect_delay_ns = (self.connect_delay_ns * 2).min(CONNECT_RETRY_NS[1]);
+        if !self.request.dir.exists() {
+            return self.on_no_starter();
         }
-        if !may_have(&self.at.who, &self.at.dir, self.exec.is_some()) {
-            return Err(Over::Refused("the job is another user's".to_owned()));
+        if !may_access_job(&self.request.who, &self.request.dir, self.exec.is_some()) {
+            return Err(PeerConnectionEnd::Refused("the job is another user's".to_owned()));
         }
         if !std::mem::replace(&mut self.is_allowed, true) {
             // Register first, so that the command attached so far stops reading: otherwise both would take
             // the output from each other for a while.
-            self.look_at_ns = now;
+            self.connect_at_ns = now;
             return Ok(());
         }
-        let Some(job_dir) = self.job_dir() else { return self.on_nothing() };
+        let Some(job_dir) = self.job_dir() else { return self.on_no_starter() };
         match job_dir.connect() {
             Ok(socket) => {
-                self.output = Some(OutputReader::over(socket, self.at.have));
-                self.look_ns = LOOK_NS[0];
+                self.output = Some(StarterOutputReader::from_socket(socket, self.request.have));
+                self.connect_delay_ns = CONNECT_RETRY_NS[0];
                 Ok(())
             }
             // A starter closes its connections a moment before it ends.
-            Err(ConnectError::Dead { .. } | ConnectError::NotYet { .. }) if self.job_ended => {
-                match job_dir.life() {
-                    Ok(Life::Dead | Life::Absent) => self.on_nothing(),
-                    Ok(Life::Alive) | Err(_) => Ok(()),
+            Err(StarterConnectError::Dead { .. } | StarterConnectError::NotReady { .. })
+                if self.job_ended =>
+            {
+                match job_dir.liveness() {
+                    Ok(StarterLiveness::Dead | StarterLiveness::Absent) => self.on_no_starter(),
+                    Ok(StarterLiveness::Alive) | Err(_) => Ok(()),
                 }
             }
-            Err(ConnectError::Dead { .. } | ConnectError::NotYet { .. }) => Ok(()),
-            Err(error) => Err(Over::Refused(error.to_string())),
+            Err(StarterConnectError::Dead { .. } | StarterConnectError::NotReady { .. }) => Ok(()),
+            Err(error) => Err(PeerConnectionEnd::Refused(error.to_string())),
         }
     }
 
-    fn job_dir(&self) -> Option<JobDir> {
-        JobDir::of(self.at.job, self.at.dir.clone(), self.exec.as_ref()).ok()
+    fn job_dir(&self) -> Option<NodeJobDir> {
+        NodeJobDir::from_existing(self.request.job, self.request.dir.clone(), self.exec.as_ref()).ok()
     }
 
     /// Handles a job that has no starter here. Until the job has ended one may still appear.
-    fn on_nothing(&mut self) -> Result<(), Over> {
+    fn on_no_starter(&mut self) -> Result<(), PeerConnectionEnd> {
         if std::mem::take(&mut self.job_ended) {
-            let versions = self.conn.session().theirs();
+            let versions = self.conn.session().peer_versions();
             let reads_receipts = versions.is_some_and(|it| it.newest >= dc_model::VERSION_7);
-            let receipts = reads_receipts.then(|| self.receipts.of_others(self.at.job, self.number));
+            let receipts =
+                reads_receipts.then(|| self.receipts.fetched_by_others(self.request.job, self.number));
             self.unsent_receipts = Some(receipts.unwrap_or_default());
         }
         Ok(())
     }
 
     /// Sends the receipts that are due as long as the peer reads them, then [`ToPeer::Nothing`].
-    fn pass_receipts(&mut self) -> Result<(), Over> {
+    fn send_receipts(&mut self) -> Result<(), PeerConnectionEnd> {
         while !self.conn.session().is_congested()
             && let Some(mut receipts) = self.unsent_receipts.take()
         {
             if receipts.is_empty() {
-                return self.say(&ToPeer::Nothing);
+                return self.send(&ToPeer::NoMoreOutput);
             }
-            self.say(&ToPeer::Fetched(receipts.split_off(receipts.len().saturating_sub(FETCHED_MAX))))?;
+            self.send(&ToPeer::Fetched(
+                receipts.split_off(receipts.len().saturating_sub(FETCHED_STREAMS_MAX)),
+            ))?;
             self.unsent_receipts = Some(receipts);
         }
         Ok(())
     }
 
     /// Forwards the starter's output as long as the peer reads it.
-    fn pass_output(&mut self) -> Result<(), Over> {
+    fn forward_output(&mut self) -> Result<(), PeerConnectionEnd> {
         while !self.conn.session().is_congested() {
             let Some(output) = &mut self.output else { return Ok(()) };
             match output.next_event() {
                 Ok(None) => return Ok(()),
-                Ok(Some(OutputEvent::From(at))) => {
-                    self.starter_inc = Some(at.starter_inc);
+                Ok(Some(StarterOutputEvent::StartOffset(at))) => {
+                    self.starter_inc = Some(at.starter_incarnation);
                     // The starter sends these frames again.
-                    self.unacknowledged
-                        .retain(|(end, _)| end.starter_inc != at.starter_inc || end.offset <= at.offset);
-                    self.say(&ToPeer::From(at))?;
+                    self.unacknowledged.retain(|(end, _)| {
+                        end.starter_incarnation != at.starter_incarnation || end.offset <= at.offset
+                    });
+                    self.send(&ToPeer::OutputStart(at))?;
                 }
-                Ok(Some(OutputEvent::Frame { frame, end })) => {
-                    if let Some(starter_inc) = self.starter_inc.filter(|_| frame.last) {
-                        self.unacknowledged
-                            .push_back((OutputAt { starter_inc, offset: end }, (&frame).into()));
+                Ok(Some(StarterOutputEvent::Frame { frame, end })) => {
+                    if let Some(starter_incarnation) = self.starter_inc.filter(|_| frame.is_last) {
+                        self.unacknowledged.push_back((
+                            OutputPosition { starter_incarnation, offset: end },
+                            (&frame).into(),
+                        ));
                     }
-                    self.say(&ToPeer::Output { end, frame })?;
+                    self.send(&ToPeer::Output { end, frame })?;
                 }
                 Err(_) => {
                     self.output = None;
-                    self.look_soon();
+                    self.reset_connect_delay();
                 }
             }
         }
         Ok(())
     }
 
-    fn on_taken(&mut self, at: OutputAt) {
-        self.at.have = Some(at);
+    fn on_output_acknowledged(&mut self, at: OutputPosition) {
+        self.request.have = Some(at);
         while let Some((sent, end)) = self.unacknowledged.front().copied()
-            && (sent.starter_inc, sent.offset) <= (at.starter_inc, at.offset)
+            && (sent.starter_incarnation, sent.offset) <= (at.starter_incarnation, at.offset)
         {
             self.unacknowledged.pop_front();
-            self.receipts.add(self.at.job, self.number, end);
+            self.receipts.add(self.request.job, self.number, end);
         }
-        if let Some(output) = self.output.as_mut().filter(|_| self.starter_inc == Some(at.starter_inc)) {
+        if let Some(output) =
+            self.output.as_mut().filter(|_| self.starter_inc == Some(at.starter_incarnation))
+        {
             output.ack(at.offset);
         }
     }
 
-    fn wait(&mut self, mailbox: &Mailbox<ToStream>) -> Result<(), Over> {
+    fn wait(&mut self, mailbox: &ThreadMailbox<StreamNotice>) -> Result<(), PeerConnectionEnd> {
         let is_congested = self.conn.session().is_congested();
-        let mut until = self.said_ns.saturating_add(ALIVE_NS);
+        let mut until = self.last_sent_ns.saturating_add(KEEP_ALIVE_INTERVAL_NS);
         let mut others = vec![(mailbox.as_fd(), PollFlags::POLLIN)];
         match &self.output {
-            None => until = until.min(self.look_at_ns),
+            None => until = until.min(self.connect_at_ns),
             Some(output) => {
                 let mut flags = PollFlags::empty();
                 flags.set(PollFlags::POLLIN, output.want_read() && !is_congested);

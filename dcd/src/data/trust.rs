@@ -1,7 +1,7 @@
 //! The keys accepted by this node: those announced by dcsched, or those of the node's own peers file until
 //! dcsched has announced any since dcd started. Connections whose key is no longer accepted are closed.
 
-use dc_net::{Conn, Identity, Peer, Peers, PeersChange, PeersFile, UnixSeconds};
+use dc_net::{LinkConn, PeerIdentity, PeersChange, PeersFile, TrustedPeer, TrustedPeers, UnixSeconds};
 use nix::sys::socket::{Shutdown, shutdown};
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -10,93 +10,98 @@ use tracing::{info, warn};
 
 /// The keys that this node accepts, shared by the peer port, everything that dials other nodes, and the daemon's loop.
 #[derive(Clone, Debug)]
-pub struct Trust(Arc<Mutex<State>>);
+pub struct TrustedKeys(Arc<Mutex<TrustedKeysState>>);
 
 #[derive(Debug)]
-struct State {
+struct TrustedKeysState {
     file: PeersFile,
-    told: Option<Arc<Peers>>,
+    announced: Option<Arc<TrustedPeers>>,
     /// Open connections: peer and socket.
-    served: BTreeMap<u64, (Peer, OwnedFd)>,
-    last: u64,
+    connections: BTreeMap<u64, (TrustedPeer, OwnedFd)>,
+    last_connection_id: u64,
 }
 
 /// Registration of an open connection; ends when dropped.
 #[derive(Debug)]
-pub(super) struct Served(Trust, u64);
+pub(super) struct TrustedConnectionGuard(TrustedKeys, u64);
 
-impl Trust {
+impl TrustedKeys {
     /// Starts with the keys of a peers file.
     #[must_use]
     pub fn new(file: PeersFile) -> Self {
-        Self(Arc::new(Mutex::new(State { file, told: None, served: BTreeMap::new(), last: 0 })))
+        Self(Arc::new(Mutex::new(TrustedKeysState {
+            file,
+            announced: None,
+            connections: BTreeMap::new(),
+            last_connection_id: 0,
+        })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TrustedKeysState> {
         // No panic while locked can leave the state inconsistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     #[must_use]
-    pub fn peers(&self) -> Arc<Peers> {
+    pub fn peers(&self) -> Arc<TrustedPeers> {
         self.state().peers()
     }
 
     /// Digest of the keys announced by dcsched; zeros if there are none yet.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
-        self.state().told.as_ref().map(|told| told.digest()).unwrap_or_default()
+        self.state().announced.as_ref().map(|announced| announced.digest()).unwrap_or_default()
     }
 
     /// Applies keys announced by dcsched: the full list (`all`) or a change.
     ///
     /// # Errors
     /// Why the keys cannot be read; the previous ones stay in force.
-    pub fn on_told(&self, all: bool, change: &PeersChange) -> Result<(), String> {
+    pub fn apply_announced(&self, all: bool, change: &PeersChange) -> Result<(), String> {
         let mut state = self.state();
-        let old = match &state.told {
-            _ if all => Arc::new(Peers::new(state.file.peers().cluster())),
-            Some(told) => Arc::clone(told),
+        let old = match &state.announced {
+            _ if all => Arc::new(TrustedPeers::new(state.file.peers().cluster())),
+            Some(announced) => Arc::clone(announced),
             None => return Err("an update arrived before the full list of keys".to_owned()),
         };
-        state.told = Some(Arc::new(old.changed(change)?));
-        state.end_refused();
+        state.announced = Some(Arc::new(old.with_change(change)?));
+        state.close_untrusted();
         Ok(())
     }
 
     /// Closes connections whose key has expired or was removed from the peers file.
-    pub(super) fn look_again(&self) {
-        self.state().end_refused();
+    pub(super) fn recheck_connections(&self) {
+        self.state().close_untrusted();
     }
 
     /// Registers a connection to be closed when its key is no longer accepted; `None` for a local process.
-    pub(super) fn serve(&self, conn: &mut Conn) -> Option<Served> {
-        let Some(Identity::Peer(peer)) = conn.session().identity().cloned() else { return None };
+    pub(super) fn register_connection(&self, conn: &mut LinkConn) -> Option<TrustedConnectionGuard> {
+        let Some(PeerIdentity::Peer(peer)) = conn.session().identity().cloned() else { return None };
         let socket = conn.as_fd().try_clone_to_owned().ok()?;
         let mut state = self.state();
-        state.last += 1;
-        let number = state.last;
-        state.served.insert(number, (peer, socket));
+        state.last_connection_id += 1;
+        let number = state.last_connection_id;
+        state.connections.insert(number, (peer, socket));
         // The keys may have changed since the handshake.
-        state.end_refused();
-        Some(Served(self.clone(), number))
+        state.close_untrusted();
+        Some(TrustedConnectionGuard(self.clone(), number))
     }
 }
 
-impl State {
-    fn peers(&mut self) -> Arc<Peers> {
-        if let Some(told) = &self.told {
-            return Arc::clone(told);
+impl TrustedKeysState {
+    fn peers(&mut self) -> Arc<TrustedPeers> {
+        if let Some(announced) = &self.announced {
+            return Arc::clone(announced);
         }
-        if let Err(error) = self.file.maybe_reload() {
+        if let Err(error) = self.file.reload_if_changed() {
             warn!("the peers file was not reloaded: {error}");
         }
         self.file.peers()
     }
 
-    fn end_refused(&mut self) {
+    fn close_untrusted(&mut self) {
         let (peers, now) = (self.peers(), UnixSeconds::now());
-        self.served.retain(|_, (peer, socket)| {
+        self.connections.retain(|_, (peer, socket)| {
             let is_good = peers.check(peer.fingerprint, &[peer.role], now).is_ok_and(|found| found == peer);
             if !is_good {
                 info!(
@@ -111,8 +116,8 @@ impl State {
     }
 }
 
-impl Drop for Served {
+impl Drop for TrustedConnectionGuard {
     fn drop(&mut self) {
-        self.0.state().served.remove(&self.1);
+        self.0.state().connections.remove(&self.1);
     }
 }

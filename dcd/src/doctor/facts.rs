@@ -1,19 +1,19 @@
 //! The facts about a host, as plain values: [`super::probe`] collects them, [`super::run_checks`] evaluates them.
 
-use dc_host::abilities::GroupFacts;
+use dc_host::abilities::CgroupProbe;
 use dc_model::CpuSet;
 use std::path::PathBuf;
 
 /// Everything that `dcd doctor` measures on a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Facts {
+pub struct DoctorHostFacts {
     pub uid: u32,
     pub kernel: String,
-    pub groups: GroupFacts,
+    pub groups: CgroupProbe,
     /// The kill mode set in dc.toml.
-    pub kill: dc_config::Kill,
+    pub kill: dc_config::KillSetting,
     /// Whether this user may create namespaces.
-    pub namespaces: Namespaces,
+    pub namespaces: NamespaceSupport,
     pub has_pidfd: bool,
     /// Whether `clone3` works.
     pub has_clone3: bool,
@@ -25,30 +25,30 @@ pub struct Facts {
     pub processes_max: Option<u64>,
     /// Current number of the user's threads.
     pub processes: u64,
-    pub shm: Result<Space, String>,
+    pub shm: Result<FileSystemSpace, String>,
     pub overcommit: Option<u32>,
-    pub spool: Disk,
+    pub spool: SpoolDiskFacts,
     /// The state directory; `None` if it does not exist yet.
-    pub state: Option<Owned>,
+    pub state: Option<DirOwnership>,
     pub state_path: PathBuf,
     /// The key: its fingerprint, `None` if there is no key yet, or why it cannot be used.
     pub key: Result<Option<String>, String>,
-    pub port: Port,
+    pub port: PortAvailability,
     /// Paths of the installed MPI launchers.
     pub launchers: Vec<PathBuf>,
-    pub cores: Result<Cores, String>,
+    pub cores: Result<CoreFacts, String>,
 }
 
 /// Size and free space of a file system, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Space {
+pub struct FileSystemSpace {
     pub total_bytes: u64,
     pub free_bytes: u64,
 }
 
 /// Whether user namespaces can be created, and with them PID namespaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Namespaces {
+pub enum NamespaceSupport {
     Allowed,
     /// Forbidden by this kernel setting.
     Forbidden(&'static str),
@@ -56,27 +56,27 @@ pub enum Namespaces {
 
 /// The spool directory, and whether files can be written there safely.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Disk {
+pub struct SpoolDiskFacts {
     /// The directory named in dc.toml.
     pub path: PathBuf,
     /// The directory itself, or its nearest existing parent.
-    pub found: PathBuf,
+    pub probed_dir: PathBuf,
     /// The file system's name, such as `ext4`, or its number.
     pub kind: String,
     /// Shared with other hosts.
     pub is_network: bool,
     /// In memory, so lost at a reboot.
     pub is_memory: bool,
-    pub space: Option<Space>,
+    pub space: Option<FileSystemSpace>,
     /// Whether a test file could be written, synced, renamed without replacing, and removed; or which step failed.
-    pub rules: Result<(), String>,
+    pub write_test: Result<(), String>,
     /// Path of `node.exec`, if only that program writes there; `write_test` is then the result of its `check`.
     pub exec: Option<PathBuf>,
 }
 
 /// A directory's owner and mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Owned {
+pub struct DirOwnership {
     pub is_dir: bool,
     pub uid: u32,
     pub mode: u32,
@@ -84,15 +84,15 @@ pub struct Owned {
 
 /// Whether the port can be listened on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Port {
+pub enum PortAvailability {
     Free(String),
     /// In use by a process, perhaps dcd itself.
     InUse(String),
-    Not(String, String),
+    Unavailable(String, String),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Cores {
+pub struct CoreFacts {
     /// Number of usable cores.
     pub cores: u32,
     pub threads: u32,
@@ -103,5 +103,5 @@ pub struct Cores {
     /// Number of NUMA domains with unknown memory size.
     pub domains_without_memory: u32,
     /// Whether the topology is synthetic: nothing is bound then.
-    pub is_described: bool,
+    pub is_synthetic: bool,
 }

@@ -1,17 +1,17 @@
 //! Checks of kernel features: killing, limits, namespaces, system calls, clocks.
 
-use super::{Facts, Finding, Namespaces};
-use dc_host::abilities::{Abilities, CPUSET, FREEZER, MEMORY, PIDS};
+use super::{DoctorFinding, DoctorHostFacts, NamespaceSupport};
+use dc_host::abilities::{CPUSET, FREEZER, HostCapabilities, MEMORY, PIDS};
 use dc_model::cluster::node::KillMode;
 
 /// The remedy for a user who has no control group of their own.
-const DELEGATE: &str = "start dcd by systemd with Delegate=yes (contrib/systemd), or by `systemd-run --user --scope -p Delegate=yes`";
+const DELEGATE_REMEDY: &str = "start dcd by systemd with Delegate=yes (contrib/systemd), or by `systemd-run --user --scope -p Delegate=yes`";
 
-pub(super) fn kill(facts: &Facts) -> Finding {
+pub(super) fn check_kill_mode(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "kill";
-    let abilities = Abilities::of(&facts.groups);
-    if let Err(why) = abilities.choose(facts.kill) {
-        return Finding::bad(
+    let abilities = HostCapabilities::from_probe(&facts.groups);
+    if let Err(why) = abilities.choose_kill_mode(facts.kill) {
+        return DoctorFinding::bad(
             CHECK,
             why,
             "set kill = \"auto\" for this node in dc.toml, or see below what is missing",
@@ -19,8 +19,10 @@ pub(super) fn kill(facts: &Facts) -> Finding {
     }
     let v2 = facts.groups.v2.as_ref();
     match abilities.kill {
-        KillMode::Cgroup2 => Finding::good(CHECK, "cgroup2: all that a job has started is killed in one go"),
-        KillMode::Cgroup1 if v2.is_some_and(|v2| v2.can_make) => Finding::weak(
+        KillMode::Cgroup2 => {
+            DoctorFinding::good(CHECK, "cgroup2: all that a job has started is killed in one go")
+        }
+        KillMode::Cgroup1 if v2.is_some_and(|v2| v2.can_create) => DoctorFinding::weak(
             CHECK,
             format!(
                 "cgroup1: Linux {} has no cgroup.kill, so groups are held and killed one process after another",
@@ -28,21 +30,21 @@ pub(super) fn kill(facts: &Facts) -> Finding {
             ),
             "use Linux 5.14 or newer",
         ),
-        KillMode::Cgroup1 => Finding::weak(
+        KillMode::Cgroup1 => DoctorFinding::weak(
             CHECK,
             "cgroup1: the freezer holds a group while its processes are killed one after another",
             "mount control groups of version 2 too (systemd.unified_cgroup_hierarchy=1 on the kernel's command line)",
         ),
         KillMode::Subreaper => {
             let (why, remedy) = match v2 {
-                Some(_) => ("this user cannot create child cgroups", DELEGATE),
+                Some(_) => ("this user cannot create child cgroups", DELEGATE_REMEDY),
                 None if facts.groups.v1.iter().any(|v1| v1.controller == FREEZER) => (
                     "this user cannot create freezer cgroups",
                     "have root give a group of each controller to this user",
                 ),
                 None => ("no control groups are mounted", "mount cgroup2 at /sys/fs/cgroup"),
             };
-            Finding::weak(
+            DoctorFinding::weak(
                 CHECK,
                 format!(
                     "subreaper: ranks are found as descendants, and one that forks fast enough may escape ({why})"
@@ -53,8 +55,8 @@ pub(super) fn kill(facts: &Facts) -> Finding {
     }
 }
 
-pub(super) fn memory(facts: &Facts) -> Finding {
-    limit(
+pub(super) fn check_memory_limit(facts: &DoctorHostFacts) -> DoctorFinding {
+    check_controller(
         facts,
         "memory",
         MEMORY,
@@ -62,22 +64,27 @@ pub(super) fn memory(facts: &Facts) -> Finding {
     )
 }
 
-pub(super) fn pids(facts: &Facts) -> Finding {
-    limit(facts, "pids", PIDS, "a rank that forks without end is limited only by ulimit -u")
+pub(super) fn check_pids_limit(facts: &DoctorHostFacts) -> DoctorFinding {
+    check_controller(facts, "pids", PIDS, "a rank that forks without end is limited only by ulimit -u")
 }
 
-pub(super) fn cpuset(facts: &Facts) -> Finding {
-    limit(facts, "cpuset", CPUSET, "ranks are bound by their affinity, which they could change")
+pub(super) fn check_cpuset_limit(facts: &DoctorHostFacts) -> DoctorFinding {
+    check_controller(facts, "cpuset", CPUSET, "ranks are bound by their affinity, which they could change")
 }
 
-fn limit(facts: &Facts, check: &'static str, controller: &str, without: &str) -> Finding {
+fn check_controller(
+    facts: &DoctorHostFacts,
+    check: &'static str,
+    controller: &str,
+    without: &str,
+) -> DoctorFinding {
     let groups = &facts.groups;
     let v2 = groups.v2.as_ref();
-    if v2.is_some_and(|v2| v2.limits(controller)) {
-        return Finding::good(check, "limited by control groups of version 2");
+    if v2.is_some_and(|v2| v2.can_limit(controller)) {
+        return DoctorFinding::good(check, "limited by control groups of version 2");
     }
-    if groups.can_make_v1(controller) {
-        return Finding::good(check, "limited by control groups of version 1");
+    if groups.can_create_v1(controller) {
+        return DoctorFinding::good(check, "limited by control groups of version 1");
     }
     let v1 = groups.v1.iter().any(|v1| v1.controller == controller);
     let (why, remedy) = match v2 {
@@ -87,19 +94,21 @@ fn limit(facts: &Facts, check: &'static str, controller: &str, without: &str) ->
         }
         Some(v2) if !v2.controllers.contains(controller) => (
             format!("{controller} is not delegated to this process's group"),
-            format!("{DELEGATE}; for a user also Delegate={controller} in user@.service"),
+            format!("{DELEGATE_REMEDY}; for a user also Delegate={controller} in user@.service"),
         ),
-        Some(_) => (format!("{controller} is there, and this user may not use it"), DELEGATE.to_owned()),
+        Some(_) => {
+            (format!("{controller} is there, and this user may not use it"), DELEGATE_REMEDY.to_owned())
+        }
         None => ("no control groups are mounted".to_owned(), "mount cgroup2 at /sys/fs/cgroup".to_owned()),
     };
-    Finding::weak(check, format!("no limit ({why}): {without}"), remedy)
+    DoctorFinding::weak(check, format!("no limit ({why}): {without}"), remedy)
 }
 
-pub(super) fn namespaces(facts: &Facts) -> Finding {
+pub(super) fn check_namespaces(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "namespaces";
     match facts.namespaces {
-        Namespaces::Allowed => Finding::good(CHECK, "user and process namespaces can be made"),
-        Namespaces::Forbidden(setting) => Finding::weak(
+        NamespaceSupport::Allowed => DoctorFinding::good(CHECK, "user and process namespaces can be made"),
+        NamespaceSupport::Forbidden(setting) => DoctorFinding::weak(
             CHECK,
             format!("no user or process namespace can be made ({setting}): nothing needs one now"),
             format!("have root change {setting}"),
@@ -107,35 +116,42 @@ pub(super) fn namespaces(facts: &Facts) -> Finding {
     }
 }
 
-pub(super) fn pidfd(facts: &Facts) -> Finding {
+pub(super) fn check_pidfd(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "pidfd";
     if facts.has_pidfd {
-        return Finding::good(CHECK, "processes are tracked by pidfd, so a reused pid does no harm");
+        return DoctorFinding::good(CHECK, "processes are tracked by pidfd, so a reused pid does no harm");
     }
-    let says =
+    let message =
         format!("Linux {} has no pidfd_open, so ends of processes are polled for in /proc", facts.kernel);
-    Finding::weak(
+    DoctorFinding::weak(
         CHECK,
-        says,
+        message,
         "use Linux 5.3 or newer; in a container allow pidfd_open in its seccomp profile",
     )
 }
 
-pub(super) fn clone3(facts: &Facts) -> Finding {
+pub(super) fn check_clone3(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "clone3";
     if facts.has_clone3 {
-        return Finding::good(CHECK, "a process can be made in its control group");
+        return DoctorFinding::good(CHECK, "a process can be made in its control group");
     }
-    let says = "a process is moved into its control group after it was made (no clone3)";
-    Finding::weak(CHECK, says, "use Linux 5.7 or newer; in a container allow clone3 in its seccomp profile")
+    let message = "a process is moved into its control group after it was made (no clone3)";
+    DoctorFinding::weak(
+        CHECK,
+        message,
+        "use Linux 5.7 or newer; in a container allow clone3 in its seccomp profile",
+    )
 }
 
-pub(super) fn clock(facts: &Facts) -> Finding {
+pub(super) fn check_boottime_clock(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "clock";
     if facts.has_boottime {
-        return Finding::good(CHECK, "leases end by CLOCK_BOOTTIME, which goes on while the host sleeps");
+        return DoctorFinding::good(
+            CHECK,
+            "leases end by CLOCK_BOOTTIME, which goes on while the host sleeps",
+        );
     }
-    Finding::bad(
+    DoctorFinding::bad(
         CHECK,
         "no timer of CLOCK_BOOTTIME can be made",
         "use Linux 3.15 or newer, and allow timerfd_create",

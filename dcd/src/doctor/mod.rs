@@ -10,11 +10,14 @@ mod probe_disk;
 mod resources;
 mod syscalls;
 
-pub use facts::{Cores, Disk, Facts, Namespaces, Owned, Port, Space};
+pub use facts::{
+    CoreFacts, DirOwnership, DoctorHostFacts, FileSystemSpace, NamespaceSupport, PortAvailability,
+    SpoolDiskFacts,
+};
 pub use probe::probe;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub enum FindingLevel {
     Good,
     /// Works, but with restrictions.
     Weak,
@@ -22,7 +25,7 @@ pub enum Level {
     Bad,
 }
 
-impl Level {
+impl FindingLevel {
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -34,63 +37,63 @@ impl Level {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
+pub struct DoctorFinding {
     /// Name of the check: one word.
     pub check: &'static str,
-    pub level: Level,
+    pub level: FindingLevel,
     /// What was found, in one line.
-    pub says: String,
+    pub message: String,
     /// The remedy, in one line; present unless the level is good.
     pub remedy: Option<String>,
 }
 
-impl Finding {
-    fn good(check: &'static str, says: impl Into<String>) -> Self {
-        Self { check, level: Level::Good, says: says.into(), remedy: None }
+impl DoctorFinding {
+    fn good(check: &'static str, message: impl Into<String>) -> Self {
+        Self { check, level: FindingLevel::Good, message: message.into(), remedy: None }
     }
 
-    fn weak(check: &'static str, says: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { check, level: Level::Weak, says: says.into(), remedy: Some(remedy.into()) }
+    fn weak(check: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { check, level: FindingLevel::Weak, message: message.into(), remedy: Some(remedy.into()) }
     }
 
-    fn bad(check: &'static str, says: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { check, level: Level::Bad, says: says.into(), remedy: Some(remedy.into()) }
+    fn bad(check: &'static str, message: impl Into<String>, remedy: impl Into<String>) -> Self {
+        Self { check, level: FindingLevel::Bad, message: message.into(), remedy: Some(remedy.into()) }
     }
 }
 
-type Check = fn(&Facts) -> Finding;
+type DoctorCheckFn = fn(&DoctorHostFacts) -> DoctorFinding;
 
 /// All checks, in the order of the report.
-const CHECKS: [Check; 18] = [
-    kernel::kill,
-    kernel::memory,
-    kernel::pids,
-    kernel::cpuset,
-    kernel::namespaces,
-    kernel::pidfd,
-    kernel::clone3,
-    kernel::clock,
-    resources::files,
-    resources::processes,
-    resources::shm,
-    resources::overcommit,
-    files::spool,
-    files::state,
-    files::key,
-    outside::port,
-    outside::topology,
-    outside::launchers,
+const CHECKS: [DoctorCheckFn; 18] = [
+    kernel::check_kill_mode,
+    kernel::check_memory_limit,
+    kernel::check_pids_limit,
+    kernel::check_cpuset_limit,
+    kernel::check_namespaces,
+    kernel::check_pidfd,
+    kernel::check_clone3,
+    kernel::check_boottime_clock,
+    resources::check_open_files,
+    resources::check_processes,
+    resources::check_shared_memory,
+    resources::check_overcommit,
+    files::check_spool,
+    files::check_state_dir,
+    files::check_key,
+    outside::check_port,
+    outside::check_topology,
+    outside::check_mpi_launchers,
 ];
 
 #[must_use]
-pub fn all(facts: &Facts) -> Vec<Finding> {
+pub fn run_checks(facts: &DoctorHostFacts) -> Vec<DoctorFinding> {
     CHECKS.iter().map(|check| check(facts)).collect()
 }
 
 /// Whether all requirements are met.
 #[must_use]
-pub fn is_fit(findings: &[Finding]) -> bool {
-    findings.iter().all(|finding| finding.level < Level::Bad)
+pub fn is_fit(findings: &[DoctorFinding]) -> bool {
+    findings.iter().all(|finding| finding.level < FindingLevel::Bad)
 }
 
 #[cfg(test)]

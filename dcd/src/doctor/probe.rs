@@ -1,12 +1,14 @@
 //! Collects the facts about this host. Failures are recorded as facts, not returned as errors.
 
-use super::{Cores, Facts, Namespaces, Owned, Port, probe_disk, syscalls};
-use dc_config::Node;
+use super::{
+    CoreFacts, DirOwnership, DoctorHostFacts, NamespaceSupport, PortAvailability, probe_disk, syscalls,
+};
+use dc_config::NodeConfigSettings;
 use dc_host::abilities;
 use dc_host::process::calls::pidfd_open;
-use dc_host::topology::{Source, discover};
+use dc_host::topology::{TopologySource, discover_topology};
 use dc_model::CpuSet;
-use dc_net::{KeyError, KeyPair};
+use dc_net::{KeyFileError, KeyPair};
 use nix::errno::Errno;
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
@@ -22,13 +24,13 @@ const LAUNCHERS: [&str; 5] = ["mpirun.openmpi", "mpirun.mpich", "mpiexec.hydra",
 
 /// Collects all facts for a node with this configuration. `source` selects the machine whose cores are read.
 #[must_use]
-pub fn probe(node: &Node, source: &Source, path: Option<&OsStr>) -> Facts {
+pub fn probe(node: &NodeConfigSettings, source: &TopologySource, path: Option<&OsStr>) -> DoctorHostFacts {
     let uid = geteuid().as_raw();
-    Facts {
+    DoctorHostFacts {
         uid,
         kernel: nix::sys::utsname::uname()
             .map_or_else(|_| String::new(), |name| name.release().to_string_lossy().into_owned()),
-        groups: abilities::probe(),
+        groups: abilities::probe_cgroups(),
         kill: node.kill,
         namespaces: namespaces(uid),
         has_pidfd: pidfd_open(Pid::this()).is_ok(),
@@ -36,11 +38,11 @@ pub fn probe(node: &Node, source: &Source, path: Option<&OsStr>) -> Facts {
         has_boottime: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC).is_ok(),
         files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft),
         processes_max: processes_max(uid),
-        processes: processes_of(uid),
+        processes: count_user_threads(uid),
         shm: shm(),
-        overcommit: number("/proc/sys/vm/overcommit_memory"),
+        overcommit: read_number("/proc/sys/vm/overcommit_memory"),
         spool: probe_disk::probe(&node.spool, node.exec.as_deref()),
-        state: fs::metadata(&node.state).ok().map(|metadata| Owned {
+        state: fs::metadata(&node.state).ok().map(|metadata| DirOwnership {
             is_dir: metadata.is_dir(),
             uid: metadata.uid(),
             mode: metadata.mode() & 0o7777,
@@ -53,16 +55,16 @@ pub fn probe(node: &Node, source: &Source, path: Option<&OsStr>) -> Facts {
     }
 }
 
-fn number(path: &str) -> Option<u32> {
+fn read_number(path: &str) -> Option<u32> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 /// Name, file, and a test for the values that forbid namespaces.
-type Setting = (&'static str, &'static str, fn(u32) -> bool);
+type NamespaceSysctl = (&'static str, &'static str, fn(u32) -> bool);
 
 /// Checks the kernel settings that forbid namespaces; those for unprivileged users do not apply to root.
-fn namespaces(uid: u32) -> Namespaces {
-    let settings: [Setting; 4] = [
+fn namespaces(uid: u32) -> NamespaceSupport {
+    let settings: [NamespaceSysctl; 4] = [
         ("user.max_user_namespaces", "/proc/sys/user/max_user_namespaces", |n| n == 0),
         ("user.max_pid_namespaces", "/proc/sys/user/max_pid_namespaces", |n| n == 0),
         ("kernel.unprivileged_userns_clone", "/proc/sys/kernel/unprivileged_userns_clone", |n| n == 0),
@@ -73,8 +75,8 @@ fn namespaces(uid: u32) -> Namespaces {
         ),
     ];
     let of_root = if uid == 0 { &settings[..2] } else { &settings[..] };
-    let forbids = of_root.iter().find(|(_, path, forbids)| number(path).is_some_and(forbids));
-    forbids.map_or(Namespaces::Allowed, |(name, ..)| Namespaces::Forbidden(name))
+    let forbids = of_root.iter().find(|(_, path, forbids)| read_number(path).is_some_and(forbids));
+    forbids.map_or(NamespaceSupport::Allowed, |(name, ..)| NamespaceSupport::Forbidden(name))
 }
 
 /// The user's process limit; `None` if unlimited, and for root, to whom it does not apply.
@@ -84,7 +86,7 @@ fn processes_max(uid: u32) -> Option<u64> {
 }
 
 /// Counts the user's threads in /proc.
-fn processes_of(uid: u32) -> u64 {
+fn count_user_threads(uid: u32) -> u64 {
     let mut threads = 0;
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let is_process = entry.file_name().to_string_lossy().bytes().all(|byte| byte.is_ascii_digit());
@@ -95,7 +97,7 @@ fn processes_of(uid: u32) -> u64 {
     threads
 }
 
-fn shm() -> Result<super::Space, String> {
+fn shm() -> Result<super::FileSystemSpace, String> {
     let path = Path::new("/dev/shm");
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if !metadata.is_dir() {
@@ -111,30 +113,30 @@ fn key(path: &Path) -> Result<Option<String>, String> {
     }
     match KeyPair::read(path) {
         Ok(key) => Ok(Some(key.fingerprint().to_string())),
-        Err(KeyError::Missing(_)) => Ok(None),
+        Err(KeyFileError::Missing(_)) => Ok(None),
         Err(error) => Err(error.to_string()),
     }
 }
 
-fn port(node: &Node) -> Port {
-    let place = node.listen.to_string();
+fn port(node: &NodeConfigSettings) -> PortAvailability {
+    let location = node.listen.to_string();
     let mut addresses = node.listen.addresses();
     if addresses.is_empty() {
         match (node.listen.host.as_str(), node.listen.port).to_socket_addrs() {
             Ok(found) => addresses = found.collect(),
-            Err(error) => return Port::Not(place, error.to_string()),
+            Err(error) => return PortAvailability::Unavailable(location, error.to_string()),
         }
     }
-    let mut last = Port::Not(place.clone(), "the host has no address".to_owned());
+    let mut last = PortAvailability::Unavailable(location.clone(), "the host has no address".to_owned());
     let every: Vec<SocketAddr> = addresses;
     for address in every {
         match TcpListener::bind(address) {
             // One address is enough: for `*` the first one covers both IPv4 and IPv6 where available.
-            Ok(_) => return Port::Free(place),
+            Ok(_) => return PortAvailability::Free(location),
             Err(error) if error.raw_os_error() == Some(Errno::EADDRINUSE as i32) => {
-                return Port::InUse(place);
+                return PortAvailability::InUse(location);
             }
-            Err(error) => last = Port::Not(place.clone(), error.to_string()),
+            Err(error) => last = PortAvailability::Unavailable(location.clone(), error.to_string()),
         }
     }
     last
@@ -160,20 +162,20 @@ fn launchers(path: Option<&OsStr>) -> Vec<PathBuf> {
     out
 }
 
-fn cores(source: &Source, cpus: Option<&CpuSet>) -> Result<Cores, String> {
-    let found = discover(source).and_then(|found| match cpus {
-        Some(cpus) => found.restricted(cpus),
+fn cores(source: &TopologySource, cpus: Option<&CpuSet>) -> Result<CoreFacts, String> {
+    let found = discover_topology(source).and_then(|found| match cpus {
+        Some(cpus) => found.restricted_to(cpus),
         None => Ok(found),
     });
     let found = found.map_err(|error| error.to_string())?;
     let topology = &found.topology;
     let has = |name: &str| Path::new("/sys/devices").join(name).join("cpus").exists();
-    Ok(Cores {
+    Ok(CoreFacts {
         cores: topology.cores.len() as u32,
         threads: topology.cpus().len() as u32,
-        is_hybrid: source.is_here() && has("cpu_core") && has("cpu_atom"),
+        is_hybrid: source.is_local_machine() && has("cpu_core") && has("cpu_atom"),
         domains_without_memory: topology.numa.iter().filter(|numa| numa.memory_bytes == 0).count() as u32,
-        is_described: found.described_by.is_some(),
-        left_out: found.left_out,
+        is_synthetic: found.described_by.is_some(),
+        left_out: found.unused_cpus,
     })
 }

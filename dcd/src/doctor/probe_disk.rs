@@ -1,14 +1,14 @@
 //! Finds out a directory's file system, and whether files can be written there safely.
 
-use super::{Disk, Space};
-use dc_sys::files::Dir;
+use super::{FileSystemSpace, SpoolDiskFacts};
+use dc_sys::files::OpenDir;
 use nix::sys::statfs::statfs;
 use nix::sys::statvfs::statvfs;
 use std::path::Path;
 use std::process::Command;
 
 /// File systems by their statfs(2) number: name, shared with other hosts, in memory.
-const KINDS: [(u32, &str, bool, bool); 18] = [
+const FILE_SYSTEMS: [(u32, &str, bool, bool); 18] = [
     (0xef53, "ext4", false, false),
     (0x5846_5342, "xfs", false, false),
     (0x9123_683e, "btrfs", false, false),
@@ -30,46 +30,46 @@ const KINDS: [(u32, &str, bool, bool); 18] = [
 ];
 
 /// Examines a directory, or its nearest existing parent.
-pub(super) fn probe(path: &Path, exec: Option<&Path>) -> Disk {
-    let found = path.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/")).to_owned();
-    let number = statfs(&found).ok().map(|stat| stat.filesystem_type().0 as u32);
-    let known = number.and_then(|number| KINDS.iter().find(|kind| kind.0 == number));
+pub(super) fn probe(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
+    let probed_dir = path.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/")).to_owned();
+    let number = statfs(&probed_dir).ok().map(|stat| stat.filesystem_type().0 as u32);
+    let known = number.and_then(|number| FILE_SYSTEMS.iter().find(|kind| kind.0 == number));
     let kind = match (known, number) {
         (Some((_, name, ..)), _) => (*name).to_owned(),
         (None, Some(number)) => format!("a file system of the kind {number:#x}"),
         (None, None) => "a file system that cannot be looked at".to_owned(),
     };
-    Disk {
+    SpoolDiskFacts {
         path: path.to_owned(),
         kind,
         is_network: known.is_some_and(|kind| kind.2),
         is_memory: known.is_some_and(|kind| kind.3),
-        space: space(&found),
-        rules: exec.map_or_else(|| rules(&found), check),
+        space: space(&probed_dir),
+        write_test: exec.map_or_else(|| test_durable_write(&probed_dir), run_exec_check),
         exec: exec.map(Path::to_owned),
-        found,
+        probed_dir,
     }
 }
 
 /// Size and free space of a file system.
-pub(super) fn space(path: &Path) -> Option<Space> {
+pub(super) fn space(path: &Path) -> Option<FileSystemSpace> {
     let stat = statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
-    Some(Space { total_bytes: bytes(stat.blocks()), free_bytes: bytes(stat.blocks_available()) })
+    Some(FileSystemSpace { total_bytes: bytes(stat.blocks()), free_bytes: bytes(stat.blocks_available()) })
 }
 
 /// Runs dc-exec's own check of its configuration, permissions and directories.
-fn check(exec: &Path) -> Result<(), String> {
+fn run_exec_check(exec: &Path) -> Result<(), String> {
     let ended = Command::new(exec).arg("check").output().map_err(|error| error.to_string())?;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    if ended.status.success() { Ok(()) } else { Err(said.lines().last().unwrap_or("no answer").to_owned()) }
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    if ended.status.success() { Ok(()) } else { Err(stderr.lines().last().unwrap_or("no answer").to_owned()) }
 }
 
 /// Writes, commits and removes a test file.
-fn rules(dir: &Path) -> Result<(), String> {
+fn test_durable_write(dir: &Path) -> Result<(), String> {
     let name = format!("dc-doctor-{}", std::process::id());
     let steps = || {
-        let dir = Dir::open(dir)?;
+        let dir = OpenDir::open(dir)?;
         let mut file = dir.new_file(0o600)?;
         file.append(b"dcd doctor\n")?;
         let committed = file.commit_noreplace(&name);

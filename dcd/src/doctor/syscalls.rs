@@ -17,7 +17,7 @@ pub(super) fn has_clone3() -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn asking_makes_no_process() {
+    fn clone3_probe_creates_no_process() {
         let before = std::process::id();
         let _ = super::has_clone3();
         assert_eq!(std::process::id(), before);

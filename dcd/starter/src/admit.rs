@@ -2,122 +2,132 @@
 //! subtask; none while too many reports are unacknowledged; none without a lease.
 
 use super::Starter;
-use super::control::Gone;
-use super::link::known;
-use super::table::{Report, ended};
-use dc_model::wire::{Gang, KnownPhase, Launch};
+use super::control::ClientGone;
+use super::link::attempt_summary;
+use super::table::{AttemptEndReport, end_message};
+use dc_model::wire::{AttemptLaunch, GangLaunch, StarterAttemptPhase};
 use dc_model::{Attempt, Outcome, SubtaskId};
 use nix::libc::SIGKILL;
 use std::collections::{HashMap, VecDeque};
 
 /// Launches that may wait for acknowledgements. A client that sends more is disconnected.
-const LATE_MAX: usize = 32 << 10;
+const DEFERRED_LAUNCHES_MAX: usize = 32 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(super) struct LaunchAdmission {
     /// The highest attempt number requested on this node for each subtask.
-    fences: HashMap<SubtaskId, Attempt>,
+    highest_attempts: HashMap<SubtaskId, Attempt>,
     /// Launches that wait until reports are acknowledged.
-    late: VecDeque<Box<Launch>>,
+    deferred: VecDeque<Box<AttemptLaunch>>,
     /// Launches that wait for the end of an older attempt of the same subtask.
-    behind: HashMap<SubtaskId, Box<Launch>>,
+    blocked_by_older: HashMap<SubtaskId, Box<AttemptLaunch>>,
     /// A gang that waits for acknowledgements or for older attempts.
-    late_gang: Option<Box<Gang>>,
+    deferred_gang: Option<Box<GangLaunch>>,
 }
 
-impl Admission {
+impl LaunchAdmission {
     /// Launches that are accepted but not yet started.
-    pub fn waiting(&self) -> impl Iterator<Item = &Launch> {
-        let gang = self.late_gang.iter().flat_map(|gang| gang.ranks.iter().flatten());
-        self.late.iter().chain(self.behind.values()).map(|launch| &**launch).chain(gang)
+    pub fn pending_launches(&self) -> impl Iterator<Item = &AttemptLaunch> {
+        let gang = self.deferred_gang.iter().flat_map(|gang| gang.ranks.iter().flatten());
+        self.deferred.iter().chain(self.blocked_by_older.values()).map(|launch| &**launch).chain(gang)
     }
 }
 
 impl Starter {
     /// Handles a new launch; returns it if it is to be started at once.
-    pub(super) fn admit(&mut self, launch: Box<Launch>) -> Result<Option<Box<Launch>>, Gone> {
+    pub(super) fn admit(
+        &mut self,
+        launch: Box<AttemptLaunch>,
+    ) -> Result<Option<Box<AttemptLaunch>>, ClientGone> {
         let is_full = self.control.is_full();
-        if is_full && self.admission.late.len() >= LATE_MAX {
-            return Err(self.refuse("too many launches while reports are unacknowledged"));
+        if is_full && self.admission.deferred.len() >= DEFERRED_LAUNCHES_MAX {
+            return Err(self.reject_client("too many launches while reports are unacknowledged"));
         }
-        if !self.pass_fence(&launch) {
+        if !self.accept_attempt(&launch) {
             return Ok(None);
         }
         // Launches keep their order.
-        if is_full || !self.admission.late.is_empty() {
-            self.admission.late.push_back(launch);
+        if is_full || !self.admission.deferred.is_empty() {
+            self.admission.deferred.push_back(launch);
             return Ok(None);
         }
-        Ok(self.take_place(launch))
+        Ok(self.supersede_older_attempt(launch))
     }
 
     /// Records the attempt number; returns whether it is new and the lease is valid.
-    fn pass_fence(&mut self, launch: &Launch) -> bool {
-        let Launch { subtask, attempt, .. } = *launch;
-        let fence = self.admission.fences.entry(subtask).or_insert(Attempt(0));
+    fn accept_attempt(&mut self, launch: &AttemptLaunch) -> bool {
+        let AttemptLaunch { subtask, attempt, .. } = *launch;
+        let fence = self.admission.highest_attempts.entry(subtask).or_insert(Attempt(0));
         if attempt <= *fence {
-            self.control.repeat_end(subtask, attempt);
+            self.control.resend_end_report(subtask, attempt);
             return false;
         }
         *fence = attempt;
         if !self.use_lease() {
-            self.end_unlaunched(launch, SIGKILL as u8);
+            self.report_unlaunched(launch, SIGKILL as u8);
             return false;
         }
         true
     }
 
     /// Kills an older attempt of the same subtask first; returns the launch if there is none.
-    fn take_place(&mut self, launch: Box<Launch>) -> Option<Box<Launch>> {
-        let Some(older) = self.table.key_of(launch.subtask) else { return Some(launch) };
-        let replaced = self.admission.behind.insert(launch.subtask, launch);
+    fn supersede_older_attempt(&mut self, launch: Box<AttemptLaunch>) -> Option<Box<AttemptLaunch>> {
+        let Some(older) = self.table.find_by_subtask(launch.subtask) else { return Some(launch) };
+        let replaced = self.admission.blocked_by_older.insert(launch.subtask, launch);
         if let Some(replaced) = replaced {
-            self.end_unlaunched(&replaced, SIGKILL as u8);
+            self.report_unlaunched(&replaced, SIGKILL as u8);
         }
-        self.stop_by(older, SIGKILL as u8);
+        self.stop_with_signal(older, SIGKILL as u8);
         None
     }
 
     /// Handles a new gang; returns it if it is to be started at once.
-    pub(super) fn admit_gang(&mut self, gang: Box<Gang>) -> Result<Option<Box<Gang>>, Gone> {
+    pub(super) fn admit_gang(
+        &mut self,
+        gang: Box<GangLaunch>,
+    ) -> Result<Option<Box<GangLaunch>>, ClientGone> {
         if self.job.is_none() {
-            return Err(self.refuse("a gang was to be launched before the job was known"));
+            return Err(self.reject_client("a gang was to be launched before the job was known"));
         }
         // A gang is launched completely or not at all.
-        let (news, known): (Vec<_>, Vec<_>) =
-            gang.ranks.iter().flatten().partition(|launch| self.pass_fence(launch));
+        let (accepted, known): (Vec<_>, Vec<_>) =
+            gang.ranks.iter().flatten().partition(|launch| self.accept_attempt(launch));
         if !known.is_empty() {
-            news.into_iter().for_each(|launch| self.end_unlaunched(launch, SIGKILL as u8));
+            accepted.into_iter().for_each(|launch| self.report_unlaunched(launch, SIGKILL as u8));
             return Ok(None);
         }
-        let busy: Vec<_> =
-            gang.ranks.iter().flatten().filter_map(|launch| self.table.key_of(launch.subtask)).collect();
+        let busy: Vec<_> = gang
+            .ranks
+            .iter()
+            .flatten()
+            .filter_map(|launch| self.table.find_by_subtask(launch.subtask))
+            .collect();
         let is_late = self.control.is_full() || !busy.is_empty();
         if !is_late {
             return Ok(Some(gang));
         }
-        let replaced = self.admission.late_gang.replace(gang);
+        let replaced = self.admission.deferred_gang.replace(gang);
         for launch in replaced.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-            self.end_unlaunched(launch, SIGKILL as u8);
+            self.report_unlaunched(launch, SIGKILL as u8);
         }
         for key in busy {
-            self.stop_by(key, SIGKILL as u8);
+            self.stop_with_signal(key, SIGKILL as u8);
         }
         Ok(None)
     }
 
     /// Queues the launch that waited for an older attempt of this subtask to end.
     pub(super) fn on_subtask_free(&mut self, subtask: SubtaskId) {
-        if let Some(launch) = self.admission.behind.remove(&subtask) {
-            self.admission.late.push_back(launch);
+        if let Some(launch) = self.admission.blocked_by_older.remove(&subtask) {
+            self.admission.deferred.push_back(launch);
         }
     }
 
     /// Pops the next deferred launch, unless too many reports are unacknowledged.
-    pub(super) fn next_late(&mut self) -> Option<Box<Launch>> {
+    pub(super) fn next_deferred_launch(&mut self) -> Option<Box<AttemptLaunch>> {
         while !self.control.is_full() {
-            let launch = self.admission.late.pop_front()?;
-            if let Some(launch) = self.take_place(launch) {
+            let launch = self.admission.deferred.pop_front()?;
+            if let Some(launch) = self.supersede_older_attempt(launch) {
                 return Some(launch);
             }
         }
@@ -125,57 +135,67 @@ impl Starter {
     }
 
     /// Takes the deferred gang, if it can start.
-    pub(super) fn next_late_gang(&mut self) -> Option<Box<Gang>> {
-        let gang = self.admission.late_gang.as_ref()?;
-        let is_busy = gang.ranks.iter().flatten().any(|launch| self.table.key_of(launch.subtask).is_some());
+    pub(super) fn next_deferred_gang(&mut self) -> Option<Box<GangLaunch>> {
+        let gang = self.admission.deferred_gang.as_ref()?;
+        let is_busy =
+            gang.ranks.iter().flatten().any(|launch| self.table.find_by_subtask(launch.subtask).is_some());
         if is_busy || self.control.is_full() {
             return None;
         }
-        self.admission.late_gang.take()
+        self.admission.deferred_gang.take()
     }
 
     /// Stops an attempt that is not launched yet; returns whether there was one.
-    pub(super) fn stop_late(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) -> bool {
-        let is_it = |launch: &Launch| (launch.subtask, launch.attempt) == (subtask, attempt);
-        if let Some(at) = self.admission.late.iter().position(|launch| is_it(launch)) {
-            if let Some(launch) = self.admission.late.remove(at) {
-                self.end_unlaunched(&launch, signal);
+    pub(super) fn cancel_deferred_launch(
+        &mut self,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        signal: u8,
+    ) -> bool {
+        let is_it = |launch: &AttemptLaunch| (launch.subtask, launch.attempt) == (subtask, attempt);
+        if let Some(at) = self.admission.deferred.iter().position(|launch| is_it(launch)) {
+            if let Some(launch) = self.admission.deferred.remove(at) {
+                self.report_unlaunched(&launch, signal);
             }
             return true;
         }
-        if self.admission.behind.get(&subtask).is_some_and(|launch| is_it(launch)) {
-            if let Some(launch) = self.admission.behind.remove(&subtask) {
-                self.end_unlaunched(&launch, signal);
+        if self.admission.blocked_by_older.get(&subtask).is_some_and(|launch| is_it(launch)) {
+            if let Some(launch) = self.admission.blocked_by_older.remove(&subtask) {
+                self.report_unlaunched(&launch, signal);
             }
             return true;
         }
         let in_gang =
-            self.admission.late_gang.as_ref().is_some_and(|gang| gang.ranks.iter().flatten().any(is_it));
+            self.admission.deferred_gang.as_ref().is_some_and(|gang| gang.ranks.iter().flatten().any(is_it));
         if in_gang {
-            let gang = self.admission.late_gang.take();
+            let gang = self.admission.deferred_gang.take();
             for launch in gang.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-                self.end_unlaunched(launch, signal);
+                self.report_unlaunched(launch, signal);
             }
         }
         in_gang
     }
 
     /// Drops all waiting launches, and reports them as ended.
-    pub(super) fn end_late(&mut self) {
-        let late = std::mem::take(&mut self.admission.late);
+    pub(super) fn cancel_all_deferred(&mut self) {
+        let late = std::mem::take(&mut self.admission.deferred);
         let behind: std::collections::BTreeMap<_, _> =
-            std::mem::take(&mut self.admission.behind).into_iter().collect();
-        let gang = self.admission.late_gang.take();
+            std::mem::take(&mut self.admission.blocked_by_older).into_iter().collect();
+        let gang = self.admission.deferred_gang.take();
         for launch in late.iter().chain(behind.values()) {
-            self.end_unlaunched(launch, SIGKILL as u8);
+            self.report_unlaunched(launch, SIGKILL as u8);
         }
         for launch in gang.iter().flat_map(|gang| gang.ranks.iter().flatten()) {
-            self.end_unlaunched(launch, SIGKILL as u8);
+            self.report_unlaunched(launch, SIGKILL as u8);
         }
     }
 
-    fn end_unlaunched(&mut self, launch: &Launch, signal: u8) {
-        let report = Report { stopped: true, ..Report::bare(Outcome::Signalled(signal)) };
-        self.control.tell_end(&ended(launch, &report), known(launch, KnownPhase::Ended, None));
+    fn report_unlaunched(&mut self, launch: &AttemptLaunch, signal: u8) {
+        let report =
+            AttemptEndReport { stopped: true, ..AttemptEndReport::from_outcome(Outcome::Signalled(signal)) };
+        self.control.send_end_report(
+            &end_message(launch, &report),
+            attempt_summary(launch, StarterAttemptPhase::Ended, None),
+        );
     }
 }

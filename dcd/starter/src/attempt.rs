@@ -4,7 +4,7 @@
 use super::named_enum::named_enum;
 
 named_enum! {
-    State {
+    AttemptState {
         /// The attempt waits for its predecessor to end, and then takes over its rank slot and cores.
         Following = "following",
         /// Like `Following`, but the process is prelaunched: it is held before exec and resumes by itself.
@@ -31,7 +31,7 @@ named_enum! {
 
 named_enum! {
     /// Input of the attempt state machine.
-    Event {
+    AttemptEvent {
         /// The process was prelaunched and is held before exec.
         Made = "made",
         /// The prelaunched process could not run on the CPUs it was bound to, and is gone.
@@ -69,14 +69,14 @@ named_enum! {
 
 named_enum! {
     /// Output of the attempt state machine, which the starter carries out.
-    Act {
+    AttemptAction {
         /// Choose the checkpoint to restart from.
         Pick = "pick",
         Launch = "launch",
         /// Check whether the exec succeeded.
         AwaitExec = "await exec",
         /// Report to dcrun that the attempt is running.
-        TellStarted = "tell started",
+        ReportStarted = "tell started",
         /// Send the stop signal and SIGCONT to the attempt's processes, and request a checkpoint.
         Signal = "signal",
         /// Send SIGTERM too, where the first signal was SIGINT.
@@ -89,9 +89,9 @@ named_enum! {
         /// Check the leftover processes every second.
         Watch = "watch",
         /// List the idle leftover processes for the user.
-        TellIdle = "tell idle",
+        ReportIdle = "tell idle",
         /// List the busy leftover processes for the user, and fail the attempt.
-        TellOverdue = "tell overdue",
+        ReportOverdue = "tell overdue",
         /// Reap the main process if necessary, and kill the leftover processes.
         CleanUp = "clean up",
         /// Look up the attempt's result or checkpoint.
@@ -99,33 +99,33 @@ named_enum! {
         /// Kill the prelaunched process, so that it does not exec.
         Revoke = "revoke",
         /// Record that the attempt never ran.
-        NoteUnlaunched = "note unlaunched",
+        RecordUnlaunched = "note unlaunched",
         /// Report the attempt's end to dcrun, and remove it from the table.
-        TellEnded = "tell ended",
+        ReportEnded = "tell ended",
     }
 }
 
 /// Returns the next state and the actions to take. An unexpected event (a late timer, a repeated message from dcrun)
 /// changes nothing.
 #[must_use]
-pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
-    use Act as A;
-    use Event as E;
-    use State as S;
+pub fn transition(state: AttemptState, event: AttemptEvent) -> (AttemptState, &'static [AttemptAction]) {
+    use AttemptAction as A;
+    use AttemptEvent as E;
+    use AttemptState as S;
     match (state, event) {
         (S::Following, E::Freed) => (S::Picking, &[A::Pick]),
         (S::Following, E::Made) => (S::Held, &[]),
         (S::Held, E::Freed) => (S::Launching, &[A::AwaitExec]),
         // The caller has made sure that the held process has not continued.
-        (S::Held, E::Stop | E::Kill) => (S::Over, &[A::Revoke, A::NoteUnlaunched, A::TellEnded]),
+        (S::Held, E::Stop | E::Kill) => (S::Over, &[A::Revoke, A::RecordUnlaunched, A::ReportEnded]),
         (S::Held, E::Unmade) => (S::Following, &[]),
         (S::Launching, E::Unmade) => (S::Picking, &[A::Pick]),
         (S::Picking, E::Picked) => (S::Launching, &[A::Launch]),
-        (S::Following | S::Picking, E::Stop | E::Kill) => (S::Over, &[A::NoteUnlaunched, A::TellEnded]),
+        (S::Following | S::Picking, E::Stop | E::Kill) => (S::Over, &[A::RecordUnlaunched, A::ReportEnded]),
         (S::Launching, E::Early) => (S::Following, &[]),
         (S::Running, E::Passed) => (S::Looking, &[A::CleanUp, A::LookUp]),
-        (S::Launching, E::Started) => (S::Running, &[A::TellStarted]),
-        (S::Held | S::Launching | S::Stopping | S::Killing, E::Refused) => (S::Over, &[A::TellEnded]),
+        (S::Launching, E::Started) => (S::Running, &[A::ReportStarted]),
+        (S::Held | S::Launching | S::Stopping | S::Killing, E::Refused) => (S::Over, &[A::ReportEnded]),
         (S::Launching | S::Running, E::Stop) => (S::Stopping, &[A::Signal, A::StartGrace]),
         // A further signal does not restart the grace period.
         (S::Stopping, E::Stop) => (S::Stopping, &[A::Signal]),
@@ -139,14 +139,14 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
         (S::Launching | S::Running, E::Left) => (S::Lingering, &[A::Reap, A::Watch]),
         (S::Stopping, E::Left) => (S::Leaving, &[A::Reap]),
         (S::Lingering, E::Stop) => (S::Leaving, &[A::Signal, A::StartGrace]),
-        (S::Lingering, E::Idle) => (S::Looking, &[A::TellIdle, A::CleanUp, A::LookUp]),
-        (S::Lingering, E::Overdue) => (S::Looking, &[A::TellOverdue, A::CleanUp, A::LookUp]),
+        (S::Lingering, E::Idle) => (S::Looking, &[A::ReportIdle, A::CleanUp, A::LookUp]),
+        (S::Lingering, E::Overdue) => (S::Looking, &[A::ReportOverdue, A::CleanUp, A::LookUp]),
         (S::Leaving, E::Stop) => (S::Leaving, &[A::Signal]),
         (S::Leaving, E::HalfGraceOver) => (S::Leaving, &[A::Insist]),
         (S::Lingering | S::Leaving, E::Kill | E::Exited) | (S::Leaving, E::GraceOver) => {
             (S::Looking, &[A::CleanUp, A::LookUp])
         }
-        (S::Looking, E::Found) => (S::Over, &[A::TellEnded]),
+        (S::Looking, E::Found) => (S::Over, &[A::ReportEnded]),
         (S::Lingering, E::GraceOver)
         | (S::Lingering | S::Leaving, E::Picked | E::Started | E::Refused | E::Found)
         | (S::Following, E::Picked)
@@ -165,7 +165,7 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
     }
 }
 
-impl State {
+impl AttemptState {
     /// Whether the attempt still occupies its rank slot and cores.
     #[must_use]
     pub fn holds_cores(self) -> bool {
@@ -180,7 +180,7 @@ impl State {
 
     /// Whether the main process has ended while processes that it started still run.
     #[must_use]
-    pub fn is_left(self) -> bool {
+    pub fn has_leftovers(self) -> bool {
         matches!(self, Self::Lingering | Self::Leaving)
     }
 }

@@ -2,24 +2,24 @@
 
 use super::*;
 
-const PAGE: &str = include_str!("../../../docs/design/starter-states.md");
+const STATES_DOC: &str = include_str!("../../../docs/design/starter-states.md");
 
 /// The lines of the table, generated from the code.
-fn written() -> Vec<String> {
+fn generated_table_rows() -> Vec<String> {
     let mut lines = Vec::new();
-    for state in State::ALL {
-        for event in Event::ALL {
-            let (after, acts) = next(*state, *event);
-            if after == *state && acts.is_empty() {
+    for state in AttemptState::ALL {
+        for event in AttemptEvent::ALL {
+            let (after, actions) = transition(*state, *event);
+            if after == *state && actions.is_empty() {
                 continue;
             }
-            let acts: Vec<&str> = acts.iter().map(|act| act.word()).collect();
+            let actions: Vec<&str> = actions.iter().map(|action| action.word()).collect();
             lines.push(format!(
                 "| {} | {} | {} | {} |",
                 state.word(),
                 event.word(),
                 after.word(),
-                acts.join(", ")
+                actions.join(", ")
             ));
         }
     }
@@ -27,40 +27,42 @@ fn written() -> Vec<String> {
 }
 
 #[test]
-fn the_page_and_the_code_say_the_same() {
-    let (_, after) = PAGE.split_once("| state | event | next | acts |\n").expect("the table's head");
+fn documented_transitions_match_code() {
+    let (_, after) = STATES_DOC.split_once("| state | event | next | acts |\n").expect("the table's head");
     let (_, rows) = after.split_once('\n').expect("the line below the head");
     let page: Vec<&str> = rows.lines().take_while(|line| line.starts_with('|')).collect();
-    assert_eq!(page, written(), "the page on the left, the code on the right");
+    assert_eq!(page, generated_table_rows(), "the page on the left, the code on the right");
 }
 
 #[test]
-fn the_page_explains_every_word() {
-    let words = State::ALL.iter().map(|s| s.word());
-    let words = words.chain(Event::ALL.iter().map(|e| e.word())).chain(Act::ALL.iter().map(|a| a.word()));
+fn docs_explain_every_state_event_and_action() {
+    let words = AttemptState::ALL.iter().map(|s| s.word());
+    let words = words
+        .chain(AttemptEvent::ALL.iter().map(|e| e.word()))
+        .chain(AttemptAction::ALL.iter().map(|a| a.word()));
     for word in words {
-        assert!(PAGE.contains(&format!("- **{word}**: ")), "{word} is not explained");
+        assert!(STATES_DOC.contains(&format!("- **{word}**: ")), "{word} is not explained");
     }
 }
 
 #[test]
-fn every_life_ends_and_is_told_once() {
-    for state in State::ALL {
-        for event in Event::ALL {
-            let (after, acts) = next(*state, *event);
-            let told = acts.iter().filter(|act| **act == Act::TellEnded).count();
-            let ends = after == State::Over && *state != State::Over;
-            assert_eq!(told, usize::from(ends), "{} on {}", state.word(), event.word());
+fn attempt_end_is_reported_exactly_once() {
+    for state in AttemptState::ALL {
+        for event in AttemptEvent::ALL {
+            let (after, actions) = transition(*state, *event);
+            let reported = actions.iter().filter(|action| **action == AttemptAction::ReportEnded).count();
+            let ends = after == AttemptState::Over && *state != AttemptState::Over;
+            assert_eq!(reported, usize::from(ends), "{} on {}", state.word(), event.word());
         }
     }
 }
 
 #[test]
-fn a_group_is_killed_before_its_leader_is_reaped() {
-    for state in State::ALL.iter().filter(|state| !state.is_left()) {
-        let (_, acts) = next(*state, Event::Exited);
-        if let Some(clean_up) = acts.iter().position(|act| *act == Act::CleanUp) {
-            assert_eq!(acts[..clean_up], [Act::KillGroup], "{}", state.word());
+fn process_group_is_killed_before_leader_is_reaped() {
+    for state in AttemptState::ALL.iter().filter(|state| !state.has_leftovers()) {
+        let (_, actions) = transition(*state, AttemptEvent::Exited);
+        if let Some(clean_up) = actions.iter().position(|action| *action == AttemptAction::CleanUp) {
+            assert_eq!(actions[..clean_up], [AttemptAction::KillGroup], "{}", state.word());
         }
     }
 }

@@ -4,33 +4,36 @@
 use std::time::{Duration, Instant};
 
 /// How long a message may wait to be sent together with others.
-const DELAY_MAX: Duration = Duration::from_millis(2);
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Tracks when the queued bytes of one socket must be flushed.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Batching {
+pub struct SendBatching {
     urgent: bool,
-    since: Option<Instant>,
+    queued_since: Option<Instant>,
 }
 
-impl Batching {
+impl SendBatching {
     pub fn add(&mut self, urgent: bool) {
         self.urgent |= urgent;
-        if !self.urgent && self.since.is_none() {
-            self.since = Some(Instant::now());
+        if !self.urgent && self.queued_since.is_none() {
+            self.queued_since = Some(Instant::now());
         }
     }
 
     /// Whether the queued bytes must be sent at once. Bytes left from an earlier flush are always due.
     #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
-        self.urgent || self.since.is_none_or(|since| now.saturating_duration_since(since) >= DELAY_MAX)
+        self.urgent
+            || self
+                .queued_since
+                .is_none_or(|queued_since| now.saturating_duration_since(queued_since) >= BATCH_DELAY_MAX)
     }
 
     /// Time until the queued bytes are due, if nothing urgent is added.
     #[must_use]
-    pub fn wait(&self, now: Instant) -> Option<Duration> {
-        self.since.map(|since| (since + DELAY_MAX).saturating_duration_since(now))
+    pub fn time_until_due(&self, now: Instant) -> Option<Duration> {
+        self.queued_since.map(|queued_since| (queued_since + BATCH_DELAY_MAX).saturating_duration_since(now))
     }
 
     /// Resets the timer after a flush, even if the socket did not take all bytes.
@@ -44,16 +47,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urgent_goes_at_once_and_the_rest_in_a_moment() {
-        let mut batching = Batching::default();
+    fn only_non_urgent_messages_are_delayed() {
+        let mut batching = SendBatching::default();
         let now = Instant::now();
-        assert!(batching.wait(now).is_none());
+        assert!(batching.time_until_due(now).is_none());
         batching.add(false);
-        assert!(!batching.is_due(now) && batching.wait(now).is_some());
-        assert!(batching.is_due(now + 2 * DELAY_MAX));
+        assert!(!batching.is_due(now) && batching.time_until_due(now).is_some());
+        assert!(batching.is_due(now + 2 * BATCH_DELAY_MAX));
         batching.add(true);
         assert!(batching.is_due(now));
         batching.clear();
-        assert!(batching.is_due(now) && batching.wait(now).is_none(), "what is left is stuck");
+        assert!(batching.is_due(now) && batching.time_until_due(now).is_none(), "what is left is stuck");
     }
 }

@@ -1,21 +1,21 @@
 //! Lets scripts and their steps find srun and Slurm's other commands, which are links to dcrun.
 
-use dc_model::slurm::COMMANDS;
+use dc_model::slurm::EMULATED_COMMANDS;
 use dc_spool::layout;
 use std::ffi::CString;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-const NAME: &[u8] = b"PATH=";
+const PATH_PREFIX: &[u8] = b"PATH=";
 const PATH_DEFAULT: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
 
 /// Returns the directory of Slurm's commands: that of this installation, or else one created in the spool.
-pub fn directory(spool: &Path) -> io::Result<PathBuf> {
-    directory_of(&std::env::current_exe()?, spool)
+pub fn commands_dir(spool: &Path) -> io::Result<PathBuf> {
+    commands_dir_for_program(&std::env::current_exe()?, spool)
 }
 
-fn directory_of(program: &Path, spool: &Path) -> io::Result<PathBuf> {
+fn commands_dir_for_program(program: &Path, spool: &Path) -> io::Result<PathBuf> {
     let mut installed = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("libexec/dc/slurm"));
     let dcrun = program.with_file_name("dcrun");
     // A build tree may be below the prefix of another installation.
@@ -28,27 +28,30 @@ fn directory_of(program: &Path, spool: &Path) -> io::Result<PathBuf> {
     if !dcrun.exists() {
         return Err(io::Error::other(format!("{} is missing", dcrun.display())));
     }
-    let made = spool.join(layout::COMMANDS);
+    let made = spool.join(layout::SLURM_COMMANDS_DIR);
     let unless_there =
         |error: io::Error| if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) };
     std::fs::create_dir(&made).or_else(unless_there)?;
-    for name in COMMANDS {
+    for name in EMULATED_COMMANDS {
         std::os::unix::fs::symlink(&dcrun, made.join(name)).or_else(unless_there)?;
     }
     Ok(made)
 }
 
 /// Prepends `directory` to PATH, and removes the command directories of other jobs.
-pub fn add_path(vars: &mut Vec<CString>, directory: &Path) {
-    let directory = directory.as_os_str().as_bytes();
-    let at = vars.iter().position(|var| var.as_bytes().starts_with(NAME));
-    let path =
-        at.map_or_else(|| PATH_DEFAULT.to_vec(), |at| vars.remove(at).into_bytes().split_off(NAME.len()));
+pub fn prepend_to_path(vars: &mut Vec<CString>, commands_dir: &Path) {
+    let commands_dir = commands_dir.as_os_str().as_bytes();
+    let at = vars.iter().position(|var| var.as_bytes().starts_with(PATH_PREFIX));
+    let path = at.map_or_else(
+        || PATH_DEFAULT.to_vec(),
+        |at| vars.remove(at).into_bytes().split_off(PATH_PREFIX.len()),
+    );
     let others = path.split(|byte| *byte == b':');
-    let others = others.filter(|other| *other != directory && !other.ends_with(layout::COMMANDS.as_bytes()));
-    let path = [directory].into_iter().chain(others).collect::<Vec<_>>().join(&b':');
+    let others = others
+        .filter(|other| *other != commands_dir && !other.ends_with(layout::SLURM_COMMANDS_DIR.as_bytes()));
+    let path = [commands_dir].into_iter().chain(others).collect::<Vec<_>>().join(&b':');
     // Neither a variable nor a path holds a zero byte.
-    vars.extend(CString::new([NAME, &path].concat()));
+    vars.extend(CString::new([PATH_PREFIX, &path].concat()));
 }
 
 #[cfg(test)]
@@ -56,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_commands_go_first_and_once() {
+    fn commands_dir_is_prepended_to_path_once() {
         let mut vars = vec![c"PATH=/old/slurm-commands:/bin:/p".to_owned()];
-        add_path(&mut vars, Path::new("/p"));
+        prepend_to_path(&mut vars, Path::new("/p"));
         assert_eq!(vars, [c"PATH=/p:/bin"]);
     }
 
     #[test]
-    fn an_installation_has_its_own_directory() {
+    fn installed_commands_dir_is_preferred() {
         let dir = tempfile::tempdir().unwrap();
         let at = |path: &str| dir.path().canonicalize().unwrap().join(path);
         ["bin", "libexec/dc/slurm", "build", "job"]
@@ -71,7 +74,7 @@ mod tests {
             .for_each(|it| std::fs::create_dir_all(at(it)).unwrap());
         ["bin/dcrun", "build/dcrun"].iter().for_each(|it| std::fs::write(at(it), "").unwrap());
         std::os::unix::fs::symlink("../../../bin/dcrun", at("libexec/dc/slurm/srun")).unwrap();
-        let of = |program: &str| directory_of(&at(program), &at("job")).unwrap();
+        let of = |program: &str| commands_dir_for_program(&at(program), &at("job")).unwrap();
         assert_eq!(
             [of("libexec/dc/dc-starter"), of("bin/dcrun")],
             [at("libexec/dc/slurm"), at("libexec/dc/slurm")]

@@ -3,109 +3,116 @@
 use super::Starter;
 use super::table::AttemptKey;
 use dc_host::cgroup::homes::{self, DEVICES};
-use dc_host::cgroup::ranks::{Limits, RankGroup, RankGroups};
+use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
 use dc_model::resources::GPU;
-use dc_model::wire::{Enforced, Hello, Host, Launch};
+use dc_model::wire::{AttemptLaunch, EnforcedLimits, StarterHello, StarterHost};
 
 /// Memory that a debugger needs, however little the ranks have.
-const DEBUGGER_BYTES: u64 = 512 << 20;
+const DEBUGGER_MEM_BYTES_MIN: u64 = 512 << 20;
 
 #[derive(Debug)]
-pub struct Confinement {
-    pub groups: RankGroups,
-    host: Host,
+pub struct RankConfinement {
+    pub groups: RankCgroupPool,
+    host: StarterHost,
     has_failed: bool,
 }
 
-impl Confinement {
+impl RankConfinement {
     /// The memory limit of a rank; 0 means no limit.
-    fn mem_bytes(&self, launch: &Launch) -> u64 {
+    fn mem_bytes(&self, launch: &AttemptLaunch) -> u64 {
         let own = launch.resources.mem_bytes;
         if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
     }
 
     /// Creates a cgroup for an extra process next to `count` ranks, whose combined resources are `all`.
-    pub(super) fn group_beside(&mut self, all: &Launch, count: u64) -> std::io::Result<RankGroup> {
+    pub(super) fn cgroup_for_exec_session(
+        &mut self,
+        all: &AttemptLaunch,
+        count: u64,
+    ) -> std::io::Result<RankCgroup> {
         let limits = self.limits(all);
         let shared = limits.mem_bytes.saturating_mul(count);
-        let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_BYTES) };
-        self.groups.take(Limits { mem_bytes, ..limits })
+        let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_MEM_BYTES_MIN) };
+        self.groups.acquire(RankCgroupLimits { mem_bytes, ..limits })
     }
 
-    fn limits(&self, launch: &Launch) -> Limits {
+    fn limits(&self, launch: &AttemptLaunch) -> RankCgroupLimits {
         let (given, host) = (&launch.resources, &self.host);
         let own: Vec<u32> = given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index).collect();
-        let hides = (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.file.is_some());
+        let hides =
+            (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.device_number.is_some());
         let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));
-        Limits {
-            cpus: launch.cpus.or(&given.within),
+        RankCgroupLimits {
+            cpus: launch.cpus.union(&given.allowed_cpus),
             mem_bytes: self.mem_bytes(launch),
-            denied: others.filter_map(|(_, gpu)| gpu.file).collect(),
+            denied_devices: others.filter_map(|(_, gpu)| gpu.device_number).collect(),
         }
     }
 }
 
 impl Starter {
     /// Determines where the ranks' cgroups can be created. Called once the job is known.
-    pub(super) fn begin_confinement(&mut self, hello: &Hello) {
-        let wanted = Enforced { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
-        if wanted == Enforced::default() {
+    pub(super) fn init_confinement(&mut self, hello: &StarterHello) {
+        let requested = EnforcedLimits { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
+        if requested == EnforcedLimits::default() {
             return;
         }
-        let mut controllers = homes::controllers(wanted);
+        let mut controllers = homes::controllers(requested);
         // Only root may deny devices.
         controllers
             .extend(hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES));
-        let homes = homes::prepare(&controllers, self.serve.is_none().then(nix::unistd::getppid));
-        let had = homes::enforced(&homes, wanted);
-        let lacks_memory = (had.memory, had.scripts) != (wanted.memory, wanted.scripts);
+        let homes = homes::prepare_parents(&controllers, self.serve.is_none().then(nix::unistd::getppid));
+        let had = homes::enforceable_limits(&homes, requested);
+        let lacks_memory = (had.memory, had.scripts) != (requested.memory, requested.scripts);
         for (what, _) in
-            [("cores", had.cores != wanted.cores), ("memory", lacks_memory)].iter().filter(|it| it.1)
+            [("cores", had.cores != requested.cores), ("memory", lacks_memory)].iter().filter(|it| it.1)
         {
-            self.control.notice(format!(
+            self.control.send_notice(format!(
                 "ranks are not limited to their {what}: no control group can be \
                  made for that; see ENFORCEMENT in dc-placement(7)"
             ));
         }
         let mut groups =
-            RankGroups::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
+            RankCgroupPool::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
         if had.scripts
-            && let Err(error) = groups.limit_all(hello.host.step_bytes)
+            && let Err(error) = groups.set_joint_memory_limit(hello.host.step_bytes)
         {
             self.control
-                .notice(format!("the script's --mem limits each rank, and not all together: {error}"));
+                .send_notice(format!("the script's --mem limits each rank, and not all together: {error}"));
         }
-        self.confinement = Some(Confinement { groups, host: hello.host.clone(), has_failed: false });
+        self.confinement = Some(RankConfinement { groups, host: hello.host.clone(), has_failed: false });
     }
 
     /// Acquires the cgroup for the attempt's process. On failure the process runs without one.
-    pub(super) fn confine(&mut self, key: AttemptKey) {
+    pub(super) fn assign_cgroup(&mut self, key: AttemptKey) {
         let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
             return;
         };
-        let group = confinement.groups.take(confinement.limits(&entry.launch));
+        let group = confinement.groups.acquire(confinement.limits(&entry.launch));
         if let Err(error) = &group
             && !std::mem::replace(&mut confinement.has_failed, true)
         {
-            self.control.notice(format!("rank {} runs without a control group: {error}", entry.launch.rank));
+            self.control
+                .send_notice(format!("rank {} runs without a control group: {error}", entry.launch.rank));
         }
         if let Some(errno) = group.as_ref().ok().and_then(|group| group.devices_error)
             && !std::mem::replace(&mut confinement.has_failed, true)
         {
-            self.control.notice(format!("ranks can open other GPUs than their own: bpf: {}", errno.desc()));
+            self.control
+                .send_notice(format!("ranks can open other GPUs than their own: bpf: {}", errno.desc()));
         }
-        entry.group = group.ok();
+        entry.cgroup = group.ok();
     }
 
     /// Releases the cgroup of an attempt whose processes have ended.
-    pub(super) fn release_group(&mut self, key: AttemptKey) {
+    pub(super) fn release_cgroup(&mut self, key: AttemptKey) {
         let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
             return;
         };
         if let Some(group) =
-            entry.group.take().filter(|_| entry.report.is_some_and(|it| it.outcome.success()))
+            entry.cgroup.take().filter(|_| entry.report.is_some_and(|it| it.outcome.is_success()))
         {
-            confinement.groups.give_back(group);
+            confinement.groups.release(group);
         }
     }
 

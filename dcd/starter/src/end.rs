@@ -1,8 +1,8 @@
 //! Shutdown of the starter: kills every rank and all its descendants, even those that have detached.
 
 use super::Starter;
-use super::lookups::Answer;
-use super::table::Report;
+use super::lookups::HelperEvent;
+use super::table::AttemptEndReport;
 use dc_host::process::calls::signal_group;
 use dc_host::sweep::kill_descendants;
 use dc_model::Outcome;
@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 /// How long dcrun may take to read the last messages.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Starter {
     /// Kills everything that runs. Returns whether no process of the job is left: one that is stuck in the
@@ -33,37 +33,42 @@ impl Starter {
     }
 
     /// Waits briefly until the output of killed ranks is written to their files.
-    pub(super) fn finish_files(&mut self) {
+    pub(super) fn flush_output_files(&mut self) {
         self.drains.on_all_ended();
-        let end = Instant::now() + LAST_WORDS;
+        let end = Instant::now() + FINAL_FLUSH_TIMEOUT;
         while !self.drains.is_empty() && Instant::now() < end {
             let left = end.saturating_duration_since(Instant::now()).as_millis();
-            let mut bell = [PollFd::new(self.lookups.bell().as_fd(), PollFlags::POLLIN)];
-            let _ = poll(&mut bell, u16::try_from(left).unwrap_or(u16::MAX));
-            for answer in self.lookups.take() {
+            let mut wakeup = [PollFd::new(self.lookups.wakeup().as_fd(), PollFlags::POLLIN)];
+            let _ = poll(&mut wakeup, u16::try_from(left).unwrap_or(u16::MAX));
+            for answer in self.lookups.take_events() {
                 // Nothing is launched any more.
-                if !matches!(answer, Answer::Picked { .. } | Answer::PickedSets(_)) {
-                    self.on_answer(answer);
+                if !matches!(answer, HelperEvent::Picked { .. } | HelperEvent::PickedSets(_)) {
+                    self.on_helper_event(answer);
                 }
             }
         }
     }
 
     /// Reports all killed attempts to dcrun, if it still listens.
-    pub(super) fn tell_all_killed(&mut self) {
-        self.finish_files();
+    pub(super) fn report_all_killed(&mut self) {
+        self.flush_output_files();
         for mut entry in self.table.drain() {
-            let killed = Report { stopped: true, ..Report::bare(Outcome::Signalled(SIGKILL as u8)) };
+            let killed = AttemptEndReport {
+                stopped: true,
+                ..AttemptEndReport::from_outcome(Outcome::Signalled(SIGKILL as u8))
+            };
             entry.report.get_or_insert(killed);
-            entry.ended().iter().for_each(|message| self.control.tell(message));
+            entry.end_message().iter().for_each(|message| self.control.send(message));
         }
-        let end = Instant::now() + LAST_WORDS;
+        let end = Instant::now() + FINAL_FLUSH_TIMEOUT;
         loop {
             self.streams.on_readable(&mut self.output);
             self.control.flush();
             self.output.flush();
             let left = end.saturating_duration_since(Instant::now());
-            let all_sent = self.streams.is_empty() && !self.output.is_waiting() && !self.control.is_waiting();
+            let all_sent = self.streams.is_empty()
+                && !self.output.has_unsent_bytes()
+                && !self.control.has_unsent_bytes();
             if all_sent || left.is_zero() || self.wait(Some(left)).is_err() {
                 return;
             }

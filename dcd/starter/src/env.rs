@@ -2,18 +2,18 @@
 //! list.
 
 use super::compat;
-use super::position::Position;
+use super::position::NodePosition;
 use super::python;
-use dc_host::devices::{INTEL_SELECTOR, SELECTORS, selector};
+use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
 use dc_model::resources::GPU;
-use dc_model::wire::{Hello, Host, Launch, OpenMp, Resources};
+use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello, StarterHost};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Variables that are set for each subtask: values in the shared part are left out.
-const OWN: &[&str] = &[
+const PER_SUBTASK_VARS: &[&str] = &[
     "DC_JOB_ID",
     "DC_JOB_UUID",
     "DC_RANK",
@@ -41,11 +41,11 @@ const OWN: &[&str] = &[
 ];
 
 /// An environment variable with a numeric value.
-pub(super) type Var = (&'static str, u32);
+pub(super) type NumericVar = (&'static str, u32);
 
 /// The checkpoint from which a rank restarts, as passed in its environment.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Origin {
+pub struct RestartCheckpoint {
     /// The checkpoint to restart from.
     pub from: Restart,
     pub path: PathBuf,
@@ -55,30 +55,31 @@ pub struct Origin {
 
 /// The job-wide inputs to the environment of the ranks on this node.
 #[derive(Debug)]
-pub struct Environment {
+pub struct RankEnvironment {
     shared: Vec<CString>,
-    here: Position,
-    allowed: CpuSet,
-    openmp: OpenMp,
+    position: NodePosition,
+    allowed_cpus: CpuSet,
+    openmp: OpenMpSetup,
     /// Whether other launchers' variables are set too.
     compat: bool,
-    host: Host,
+    host: StarterHost,
     /// The user's own GPU selection variables, of any runtime. Passed to ranks that are assigned no GPU.
-    selection: Vec<CString>,
+    user_gpu_selection: Vec<CString>,
 }
 
-impl Environment {
+impl RankEnvironment {
     /// Builds the environment from dcrun's `Hello`; `allowed` are the CPUs that an unbound rank may use.
     ///
     /// # Errors
     /// When a string holds a zero byte.
-    pub fn new(hello: &Hello, host: &str, pid: u32, allowed: CpuSet) -> Result<Self, NulError> {
+    pub fn new(hello: &StarterHello, host: &str, pid: u32, allowed_cpus: CpuSet) -> Result<Self, NulError> {
         let (compat, env) = (hello.options.compat_env, hello.variables());
         let is_own = |var: &&Vec<u8>| {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
-            OWN.iter().any(|own| own.as_bytes() == name) || compat && compat::is_any(name)
+            PER_SUBTASK_VARS.iter().any(|own| own.as_bytes() == name) || compat && compat::is_compat_var(name)
         };
-        let of_node = hello.place.as_ref().map(|place| super::slurm::localised(&env, hello, place));
+        let of_node =
+            hello.placement.as_ref().map(|place| super::slurm::with_local_slurm_vars(&env, hello, place));
         let mut shared: Vec<CString> = of_node
             .as_ref()
             .unwrap_or(&env)
@@ -87,56 +88,65 @@ impl Environment {
             .map(|var| CString::new(&var[..]))
             .collect::<Result<_, _>>()?;
         let is_users = hello.env.iter().any(|var| sets_openmp(var));
-        let openmp = if is_users { OpenMp::Untold } else { hello.openmp };
-        let here = Position::new(hello, host);
-        let place = here.place();
+        let openmp = if is_users { OpenMpSetup::Unchanged } else { hello.openmp };
+        let position = NodePosition::new(hello, host);
+        let place = position.place();
         for text in [
             format!("DC_JOB_ID={}", place.job),
             format!("DC_JOB_UUID={}", hello.job),
             format!("DC_NTASKS={}", hello.ranks),
             format!("DC_NODEID={}", place.node),
             format!("DC_LOCAL_NTASKS={}", place.ranks_max),
-            format!("DC_PROGRESS=/proc/{pid}/fd/{}", super::inherited::PROGRESS),
+            format!("DC_PROGRESS=/proc/{pid}/fd/{}", super::inherited::PROGRESS_FD),
         ] {
             shared.push(CString::new(text)?);
         }
         shared.push(CString::new([b"DC_SPOOL=", &hello.spool[..]].concat())?);
         if compat {
-            for (name, value) in compat::shared(hello.ranks, place) {
+            for (name, value) in compat::shared_vars(hello.ranks, place) {
                 shared.push(CString::new(format!("{name}={value}"))?);
             }
         }
         let selects = |var: &CString| {
-            !hello.host.gpus.is_empty() && SELECTORS.iter().any(|name| value(var, name).is_some())
+            !hello.host.gpus.is_empty()
+                && GPU_SELECTOR_VARIABLES.iter().any(|name| value(var, name).is_some())
         };
-        let (selection, shared) = shared.into_iter().partition(selects);
-        Ok(Self { host: hello.host.clone(), selection, shared, here, allowed, openmp, compat })
+        let (user_gpu_selection, shared) = shared.into_iter().partition(selects);
+        Ok(Self {
+            host: hello.host.clone(),
+            user_gpu_selection,
+            shared,
+            position,
+            allowed_cpus,
+            openmp,
+            compat,
+        })
     }
 
     /// The CPUs that an unbound rank may use.
-    pub fn allowed(&self) -> &CpuSet {
-        &self.allowed
+    pub fn allowed_cpus(&self) -> &CpuSet {
+        &self.allowed_cpus
     }
 
     /// The CPUs that a rank may use.
-    pub fn cpus<'a>(&'a self, launch: &'a Launch) -> &'a CpuSet {
-        if launch.cpus.is_empty() { &self.allowed } else { &launch.cpus }
+    pub fn cpus<'a>(&'a self, launch: &'a AttemptLaunch) -> &'a CpuSet {
+        if launch.cpus.is_empty() { &self.allowed_cpus } else { &launch.cpus }
     }
 
     /// Replaces or removes a variable of all ranks.
     pub fn set_shared(&mut self, name: &str, path: Option<&Path>) {
         self.shared.retain(|var| var.as_bytes().split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
-        self.shared.extend(path.and_then(|path| of_path(name, path)));
+        self.shared.extend(path.and_then(|path| path_var(name, path)));
     }
 
     /// Lets ranks find Python modules in this directory too.
-    pub fn add_modules(&mut self, directory: &Path) {
-        python::add_path(&mut self.shared, directory);
+    pub fn add_python_path(&mut self, directory: &Path) {
+        python::append_to_pythonpath(&mut self.shared, directory);
     }
 
     /// Puts Slurm's commands first on the ranks' PATH.
-    pub fn add_commands(&mut self, directory: &Path) {
-        super::commands::add_path(&mut self.shared, directory);
+    pub fn add_slurm_commands(&mut self, directory: &Path) {
+        super::commands::prepend_to_path(&mut self.shared, directory);
     }
 
     /// Preloads the library that measures time outside MPI; the error is a message for the user.
@@ -148,8 +158,8 @@ impl Environment {
     pub fn set_ranks(&mut self, ranks: u32) {
         for var in &mut self.shared {
             let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
-            let is_count =
-                matches!(name, "DC_NTASKS" | "DC_LOCAL_NTASKS") || self.compat && compat::is_count(name);
+            let is_count = matches!(name, "DC_NTASKS" | "DC_LOCAL_NTASKS")
+                || self.compat && compat::is_rank_count_var(name);
             if let (true, Ok(new)) = (is_count, CString::new(format!("{name}={ranks}"))) {
                 *var = new;
             }
@@ -157,13 +167,13 @@ impl Environment {
     }
 
     /// Sets the names of the job's nodes from `first` on, for further launches.
-    pub fn on_nodes(&mut self, first: u32, names: Vec<Vec<u8>>) {
-        self.here.on_nodes(first, names);
+    pub fn set_node_names(&mut self, first: u32, names: Vec<Vec<u8>>) {
+        self.position.set_node_names(first, names);
     }
 
     #[must_use]
     pub fn node_name(&self) -> &[u8] {
-        &self.here.place().host
+        &self.position.place().host
     }
 
     /// Whether other launchers' variables are set too.
@@ -179,12 +189,12 @@ impl Environment {
     }
 
     /// Adds the variables about memory, time and devices.
-    fn add_given(&self, given: &Resources, own: &mut Vec<CString>) -> Result<(), NulError> {
+    fn add_resource_vars(&self, given: &LaunchResources, own: &mut Vec<CString>) -> Result<(), NulError> {
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         if given.mem_bytes > 0 {
             set(format!("DC_MEM={}", given.mem_bytes >> 20))?;
         }
-        if let Some(seconds) = given.time_s {
+        if let Some(seconds) = given.time_limit_s {
             set(format!("DC_SUBTASK_TIME={seconds}"))?;
         }
         for same in given.devices.chunk_by(|a, b| a.kind == b.kind) {
@@ -199,16 +209,16 @@ impl Environment {
         // The other selection variables are omitted: a runtime would apply them on top of the first.
         if self.host.hides_gpus || !among(&ids).is_empty() {
             // Intel's cards are known by number only.
-            let outer = self.selection.iter().find_map(|var| value(var, INTEL_SELECTOR));
+            let outer = self.user_gpu_selection.iter().find_map(|var| value(var, INTEL_SELECTOR_VARIABLE));
             let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
             let of_intel =
                 outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
             if let Some(all) = of_intel.or(numbers).filter(|_| !gpus.is_empty() && !self.host.are_gpus_amd) {
-                set(format!("{INTEL_SELECTOR}={}", among(&all)))?;
+                set(format!("{INTEL_SELECTOR_VARIABLE}={}", among(&all)))?;
             }
-            return set(format!("{}={}", selector(self.host.are_gpus_amd), among(&ids)));
+            return set(format!("{}={}", gpu_selector_variable(self.host.are_gpus_amd), among(&ids)));
         }
-        own.extend_from_slice(&self.selection);
+        own.extend_from_slice(&self.user_gpu_selection);
         Ok(())
     }
 
@@ -216,22 +226,22 @@ impl Environment {
     ///
     /// # Errors
     /// When a path holds a zero byte.
-    pub fn own(
+    pub fn launch_vars(
         &self,
-        launch: &Launch,
+        launch: &AttemptLaunch,
         local: u32,
-        origin: Option<&Origin>,
+        origin: Option<&RestartCheckpoint>,
     ) -> Result<Vec<CString>, NulError> {
         let bound = !launch.cpus.is_empty();
         let cpus = self.cpus(launch);
-        let local = self.here.local(launch.rank, local);
+        let local = self.position.local_rank(launch.rank, local);
         let mut own = Vec::with_capacity(18);
-        own.extend(self.here.list().cloned());
-        self.add_given(&launch.resources, &mut own)?;
+        own.extend(self.position.nodelist_var().cloned());
+        self.add_resource_vars(&launch.resources, &mut own)?;
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         set(format!("DC_RANK={}", launch.rank))?;
         set(format!("DC_LOCALID={local}"))?;
-        set(format!("DC_NNODES={}", self.here.nodes()))?;
+        set(format!("DC_NNODES={}", self.position.nodes()))?;
         set(format!("DC_SUBTASK={}", launch.subtask))?;
         set(format!("DC_ATTEMPT={}", launch.attempt))?;
         set(format!("DC_CELLS={}", launch.cells))?;
@@ -240,19 +250,19 @@ impl Environment {
             set(format!("DC_BLOCK={block}"))?;
         }
         if self.compat {
-            for (name, value) in compat::own(launch.rank.0, local, launch.cores, self.here.nodes()) {
+            for (name, value) in compat::own(launch.rank.0, local, launch.cores, self.position.nodes()) {
                 set(format!("{name}={value}"))?;
             }
             // How many ranks other nodes can have is not known here: taken to be as many.
-            let nodes = self.here.nodes() as usize;
-            compat::of_nodes(std::iter::repeat_n(self.here.place().ranks_max, nodes))
+            let nodes = self.position.nodes() as usize;
+            compat::tasks_per_node_vars(std::iter::repeat_n(self.position.place().ranks_max, nodes))
                 .into_iter()
                 .try_for_each(&mut set)?;
         }
-        if self.openmp != OpenMp::Untold {
+        if self.openmp != OpenMpSetup::Unchanged {
             set(format!("OMP_NUM_THREADS={}", launch.cores.max(1)))?;
             if bound {
-                set(format!("OMP_PLACES={}", places(cpus, launch.cores, self.openmp)))?;
+                set(format!("OMP_PLACES={}", omp_places(cpus, launch.cores, self.openmp)))?;
                 set("OMP_PROC_BIND=close".to_owned())?;
             }
         }
@@ -268,7 +278,7 @@ impl Environment {
 }
 
 /// Builds the variable `name=path`.
-pub(super) fn of_path(name: &str, path: &Path) -> Option<CString> {
+pub(super) fn path_var(name: &str, path: &Path) -> Option<CString> {
     CString::new([name.as_bytes(), b"=", path.as_os_str().as_bytes()].concat()).ok()
 }
 
@@ -284,8 +294,8 @@ fn sets_openmp(var: &[u8]) -> bool {
 
 /// The value of OMP_PLACES, one place per core: CPU numbers where each core has one CPU, otherwise left to
 /// the runtime. If other ranks have the same CPUs, all of them are one place.
-fn places(cpus: &CpuSet, cores: u32, openmp: OpenMp) -> String {
-    if openmp == OpenMp::OnePlace {
+fn omp_places(cpus: &CpuSet, cores: u32, openmp: OpenMpSetup) -> String {
+    if openmp == OpenMpSetup::OnePlace {
         return format!("{{{}}}", cpus.iter().map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
     }
     if cpus.len() != cores as usize {

@@ -1,10 +1,10 @@
 //! Tests of the variables in a rank's environment.
 
 use super::*;
-use dc_model::{Attempt, Block, JobUuid, Rank, SubtaskId};
+use dc_model::{Attempt, GridBlock, JobUuid, Rank, SubtaskId};
 
-fn hello(env: &[&str], openmp: OpenMp) -> Hello {
-    Hello {
+fn hello(env: &[&str], openmp: OpenMpSetup) -> StarterHello {
+    StarterHello {
         job: JobUuid([0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]),
         spool: b"/spool/job".to_vec(),
         cwd: b"/".to_vec(),
@@ -16,15 +16,15 @@ fn hello(env: &[&str], openmp: OpenMp) -> Hello {
         openmp,
         streams: dc_model::wire::StreamPlan::default(),
         limits: None,
-        place: None,
+        placement: None,
         options: Default::default(),
         broadcast_dir: None,
         host: Default::default(),
     }
 }
 
-fn launch(cpus: &str, cores: u32) -> Launch {
-    Launch {
+fn launch(cpus: &str, cores: u32) -> AttemptLaunch {
+    AttemptLaunch {
         subtask: SubtaskId(9),
         attempt: Attempt(2),
         rank: Rank(3),
@@ -32,29 +32,30 @@ fn launch(cpus: &str, cores: u32) -> Launch {
         cores,
         numa: None,
         cells: 1234,
-        block: Some(Block { x0: 1, y0: 2, x1: 3, y1: 4 }),
+        block: Some(GridBlock { x0: 1, y0: 2, x1: 3, y1: 4 }),
         args: Vec::new(),
-        before: None,
-        after: None,
+        resume_before: None,
+        predecessor: None,
         resources: Default::default(),
     }
 }
 
-fn all(hello: &Hello, launch: &Launch, origin: Option<&Origin>) -> Vec<String> {
-    let env = Environment::new(hello, "node7", 77, CpuSet::parse("0-7").unwrap()).unwrap();
-    let own = env.own(launch, 0, origin).unwrap();
+fn rank_env(hello: &StarterHello, launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) -> Vec<String> {
+    let env = RankEnvironment::new(hello, "node7", 77, CpuSet::parse("0-7").unwrap()).unwrap();
+    let own = env.launch_vars(launch, 0, origin).unwrap();
     env.shared().iter().chain(&own).map(|var| var.to_str().unwrap().to_owned()).collect()
 }
 
 #[test]
-fn every_variable_is_there_once() {
-    let hello = hello(&["HOME=/home/u", "DC_JOB_NAME=sst", "DC_RANK=17", "DC_SPOOL=/outer"], OpenMp::Untold);
-    let origin = Origin {
+fn every_variable_is_set_once() {
+    let hello =
+        hello(&["HOME=/home/u", "DC_JOB_NAME=sst", "DC_RANK=17", "DC_SPOOL=/outer"], OpenMpSetup::Unchanged);
+    let origin = RestartCheckpoint {
         from: Restart { attempt: Attempt(1), step: 5 },
         path: "/spool/job/ckpt/x".into(),
         older: Some("/spool/job/ckpt/w".into()),
     };
-    let mut vars = all(&hello, &launch("2,3", 2), Some(&origin));
+    let mut vars = rank_env(&hello, &launch("2,3", 2), Some(&origin));
     vars.sort();
     let expected = [
         "DC_ATTEMPT=2",
@@ -83,13 +84,14 @@ fn every_variable_is_there_once() {
         vars.iter().filter_map(|var| var.split('=').next()).map(str::to_owned).collect()
     };
     for name in names(&expected).iter().filter(|name| name.starts_with("DC_") && *name != "DC_JOB_NAME") {
-        assert!(OWN.contains(&name.as_str()), "{name} of an outer job is not stripped");
+        assert!(PER_SUBTASK_VARS.contains(&name.as_str()), "{name} of an outer job is not stripped");
     }
 }
 
 #[test]
-fn what_does_not_apply_is_not_set() {
-    let vars = all(&hello(&[], OpenMp::Untold), &Launch { block: None, ..launch("", 1) }, None);
+fn inapplicable_variables_are_not_set() {
+    let vars =
+        rank_env(&hello(&[], OpenMpSetup::Unchanged), &AttemptLaunch { block: None, ..launch("", 1) }, None);
     for name in ["DC_BLOCK=", "DC_RESTART_FROM", "OMP_"] {
         assert!(!vars.iter().any(|var| var.starts_with(name)), "{name}: {vars:?}");
     }
@@ -97,15 +99,15 @@ fn what_does_not_apply_is_not_set() {
 }
 
 #[test]
-fn openmp_is_told_of_the_cores_unless_the_user_has() {
+fn openmp_vars_are_set_unless_user_set_them() {
     let omp = |env: &[&str], cpus, cores| -> Vec<String> {
-        let vars = all(&hello(env, OpenMp::Places), &launch(cpus, cores), None);
+        let vars = rank_env(&hello(env, OpenMpSetup::Places), &launch(cpus, cores), None);
         vars.into_iter().filter(|var| var.starts_with("OMP_")).collect()
     };
     assert_eq!(omp(&[], "2,3", 2), ["OMP_NUM_THREADS=2", "OMP_PLACES={2},{3}", "OMP_PROC_BIND=close"]);
     assert_eq!(omp(&[], "0-3", 2), ["OMP_NUM_THREADS=2", "OMP_PLACES=cores", "OMP_PROC_BIND=close"]);
     assert_eq!(omp(&[], "", 2), ["OMP_NUM_THREADS=2"]);
-    let domain = all(&hello(&[], OpenMp::OnePlace), &launch("0-3", 2), None);
+    let domain = rank_env(&hello(&[], OpenMpSetup::OnePlace), &launch("0-3", 2), None);
     for var in ["OMP_NUM_THREADS=2", "OMP_PLACES={0,1,2,3}", "OMP_PROC_BIND=close"] {
         assert!(domain.contains(&var.to_owned()), "{domain:?}");
     }
@@ -114,18 +116,18 @@ fn openmp_is_told_of_the_cores_unless_the_user_has() {
 }
 
 #[test]
-fn a_zero_byte_is_refused() {
-    let mut hello = hello(&[], OpenMp::Untold);
+fn nul_byte_is_rejected() {
+    let mut hello = hello(&[], OpenMpSetup::Unchanged);
     hello.spool = b"/a\0b".to_vec();
-    assert!(Environment::new(&hello, "n", 1, CpuSet::new()).is_err());
+    assert!(RankEnvironment::new(&hello, "n", 1, CpuSet::new()).is_err());
 }
 
 #[test]
-fn other_launchers_variables_are_set_where_they_are_asked_for() {
+fn compat_vars_are_set_only_on_request() {
     let outer = ["SLURM_CPUS_PER_TASK=64", "SLURM_NNODES=9", "SLURM_JOB_ID=7"];
-    let mut asked = hello(&outer, OpenMp::Untold);
+    let mut asked = hello(&outer, OpenMpSetup::Unchanged);
     asked.options.compat_env = true;
-    let vars = all(&asked, &launch("2,3", 2), None);
+    let vars = rank_env(&asked, &launch("2,3", 2), None);
     for var in [
         "SLURM_PROCID=3",
         "SLURM_NTASKS=4",
@@ -152,6 +154,6 @@ fn other_launchers_variables_are_set_where_they_are_asked_for() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), count, "each is set once: {vars:?}");
-    let plain = all(&hello(&outer, OpenMp::Untold), &launch("2,3", 2), None);
+    let plain = rank_env(&hello(&outer, OpenMpSetup::Unchanged), &launch("2,3", 2), None);
     assert!(plain.contains(&"SLURM_NNODES=9".to_owned()) && !plain.iter().any(|var| var.starts_with("PMI_")));
 }

@@ -2,11 +2,11 @@
 //! ends, so that the core is idle only for one wake-up. The starter notices that afterwards.
 
 use super::Starter;
-use super::attempt::{Event, State};
-use super::supervise::Made;
-use super::table::{AttemptKey, Process, Report};
-use dc_host::launch::{Fate, Refused};
-use dc_host::process::calls::{Whose, reap, signal_process};
+use super::attempt::{AttemptEvent, AttemptState};
+use super::supervise::PreparedLaunch;
+use super::table::{AttemptEndReport, AttemptKey, RankProcess};
+use dc_host::launch::{HeldLaunchState, ProcessLaunchError};
+use dc_host::process::calls::{WaitTarget, reap, signal_process};
 use dc_model::{Attempt, Outcome};
 use nix::libc::SIGKILL;
 use nix::unistd::Pid;
@@ -14,52 +14,56 @@ use std::time::Instant;
 
 /// How to handle the exit of a process that may have been prelaunched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Settled {
+pub(super) enum PrelaunchExit {
     /// Handle the exit as a rank's end.
     Exited,
     /// Nothing is left to do: the process never became a rank.
-    Over,
+    NeverStarted,
 }
 
 impl Starter {
     /// Prelaunches the attempt's process. If that fails, the attempt is launched normally when its turn comes.
-    pub(super) fn try_hold(&mut self, key: AttemptKey, forerunner: Pid) -> bool {
+    pub(super) fn try_prelaunch(&mut self, key: AttemptKey, predecessor: Pid) -> bool {
         // Later attempts have to pick a checkpoint first.
-        if self.table.get(key).is_none_or(|entry| entry.launch.attempt > Attempt(1)) || !self.has_room() {
+        if self.table.get(key).is_none_or(|entry| entry.launch.attempt > Attempt(1)) || !self.has_free_fds() {
             return false;
         }
         let subtask = self.table.get(key).map(|entry| entry.launch.subtask);
-        let has_no_files = |subtask| self.job.as_ref().is_some_and(|job| job.files.are_none_for(subtask));
-        if self.has_memory_limit(key) || self.stayers.has(forerunner) {
+        let has_no_files = |subtask| self.job.as_ref().is_some_and(|job| job.files.uses_no_files(subtask));
+        if self.has_memory_limit(key) || self.persistent_workers.contains(predecessor) {
             return false;
         }
         if !subtask.is_some_and(has_no_files) {
             // An attempt's files are opened only when the previous attempt has ended.
             return false;
         }
-        let Ok(made) = self.make(key, |launcher, plan| launcher.hold(plan, forerunner)) else { return false };
-        let Made { it: pid, ends, strings } = made;
-        let streams = ends.streams;
-        self.launcher.keep(pid, strings.into_iter().flatten());
-        self.streams.hold(streams);
-        self.table.set_process(key, Process { pid, since: Instant::now(), streams });
-        self.maybe_freeze(key);
+        let Ok(made) = self.prepare_and_launch(key, |launcher, plan| launcher.launch_held(plan, predecessor))
+        else {
+            return false;
+        };
+        let PreparedLaunch { process: pid, stdio, strings } = made;
+        let streams = stdio.streams;
+        self.launcher.keep_strings(pid, strings.into_iter().flatten());
+        self.streams.mark_prelaunched(streams);
+        self.table.set_process(key, RankProcess { pid, started_at: Instant::now(), streams });
+        self.freeze_if_job_frozen(key);
         true
     }
 
     /// Prepares a stop: prevents a prelaunched process from calling exec, or records that it has already resumed.
-    pub(super) fn keep_from_exec(&mut self, key: AttemptKey) {
-        let Some((State::Held, pid)) = self.table.get(key).and_then(|e| Some((e.state, e.process?.pid)))
+    pub(super) fn prevent_exec(&mut self, key: AttemptKey) {
+        let Some((AttemptState::Held, pid)) =
+            self.table.get(key).and_then(|e| Some((e.state, e.process?.pid)))
         else {
             return;
         };
         if !self.launcher.try_revoke(pid) {
-            self.on_event(key, Event::Freed);
+            self.on_attempt_event(key, AttemptEvent::Freed);
         }
     }
 
     /// Kills a prelaunched process and forgets it; it is reaped like an orphan.
-    pub(super) fn revoke(&mut self, key: AttemptKey) {
+    pub(super) fn kill_prelaunched(&mut self, key: AttemptKey) {
         let Some(process) = self.table.get_mut(key).and_then(|entry| entry.process.take()) else { return };
         let _ = signal_process(process.pid, SIGKILL as u8);
         self.table.forget_pid(process.pid);
@@ -67,77 +71,84 @@ impl Starter {
     }
 
     /// Waits for the exec of a prelaunched process that has resumed. Usually the exec is already done.
-    pub(super) fn await_exec(&mut self, key: AttemptKey) -> Option<Event> {
-        if self.note_executed(key) {
-            return Some(Event::Started);
+    pub(super) fn await_exec(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
+        if self.confirm_exec(key) {
+            return Some(AttemptEvent::Started);
         }
-        self.executing.push(key);
+        self.awaiting_exec.push(key);
         None
     }
 
     /// Checks the processes that are about to exec.
-    pub(super) fn look_at_executing(&mut self) {
-        for key in std::mem::take(&mut self.executing) {
+    pub(super) fn poll_pending_execs(&mut self) {
+        for key in std::mem::take(&mut self.awaiting_exec) {
             match self.table.get(key).map(|entry| entry.state) {
-                Some(State::Launching) if self.note_executed(key) => self.on_event(key, Event::Started),
-                Some(State::Launching) => self.executing.push(key),
+                Some(AttemptState::Launching) if self.confirm_exec(key) => {
+                    self.on_attempt_event(key, AttemptEvent::Started)
+                }
+                Some(AttemptState::Launching) => self.awaiting_exec.push(key),
                 _ => {}
             }
         }
     }
 
     /// Returns whether the process has called exec; if so, frees its launch memory.
-    fn note_executed(&mut self, key: AttemptKey) -> bool {
+    fn confirm_exec(&mut self, key: AttemptKey) -> bool {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return false };
-        let Some(Fate::Executed(launched, since)) = self.launcher.fate(pid) else { return false };
+        let Some(HeldLaunchState::Executed(launched, since)) = self.launcher.held_state(pid) else {
+            return false;
+        };
         if let Some(process) = self.table.get_mut(key).and_then(|entry| entry.process.as_mut()) {
-            process.since = since;
-            self.streams.let_go(process.streams, &mut self.output);
+            process.started_at = since;
+            self.streams.mark_executed(process.streams, &mut self.output);
         }
         self.on_launched(key, &launched);
-        self.launcher.forget(pid);
+        self.launcher.release_context(pid);
         true
     }
 
     /// Handles the end of a process whose exec may not have been noticed yet.
-    pub(super) fn settle_held(&mut self, key: AttemptKey) -> Settled {
+    pub(super) fn resolve_prelaunched_exit(&mut self, key: AttemptKey) -> PrelaunchExit {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else {
-            return Settled::Exited;
+            return PrelaunchExit::Exited;
         };
-        match self.launcher.fate(pid) {
-            None | Some(Fate::Inside | Fate::Never) => Settled::Exited,
-            Some(Fate::Refused(refused)) => {
+        match self.launcher.held_state(pid) {
+            None | Some(HeldLaunchState::BeforeExec | HeldLaunchState::EndedWhileHeld) => {
+                PrelaunchExit::Exited
+            }
+            Some(HeldLaunchState::Failed(refused)) => {
                 let is_stopped = self.table.get(key).is_some_and(|entry| entry.state.is_stopped_by_dc());
-                let event = match !is_stopped && self.maybe_move(key, refused) {
-                    true => Event::Unmade,
-                    false => Event::Refused,
+                let event = match !is_stopped && self.rebind_if_cpus_gone(key, refused) {
+                    true => AttemptEvent::Unmade,
+                    false => AttemptEvent::Refused,
                 };
                 self.reap_unlaunched(key, pid);
-                if let Some(entry) = self.table.get_mut(key).filter(|_| event == Event::Refused) {
-                    let Refused { stage, errno } = refused;
-                    entry.report = Some(Report::bare(Outcome::NotLaunched { stage, errno }));
+                if let Some(entry) = self.table.get_mut(key).filter(|_| event == AttemptEvent::Refused) {
+                    let ProcessLaunchError { stage, errno } = refused;
+                    entry.report =
+                        Some(AttemptEndReport::from_outcome(Outcome::NotLaunched { stage, errno }));
                 }
-                self.on_event(key, event);
-                Settled::Over
+                self.on_attempt_event(key, event);
+                PrelaunchExit::NeverStarted
             }
-            Some(Fate::Executed(..)) => {
+            Some(HeldLaunchState::Executed(..)) => {
                 // The predecessor's process has ended too, and is handled later.
-                self.on_event(key, Event::Freed);
-                if self.note_executed(key) {
-                    self.on_event(key, Event::Started);
+                self.on_attempt_event(key, AttemptEvent::Freed);
+                if self.confirm_exec(key) {
+                    self.on_attempt_event(key, AttemptEvent::Started);
                 }
-                if self.table.get(key).is_some_and(|entry| !entry.told_started) {
-                    self.tell_started(key);
+                if self.table.get(key).is_some_and(|entry| !entry.is_start_reported) {
+                    self.report_started(key);
                 }
-                Settled::Exited
+                PrelaunchExit::Exited
             }
         }
     }
 
     fn reap_unlaunched(&mut self, key: AttemptKey, pid: Pid) {
-        let _ = reap(Whose::Pid(pid));
+        let _ = reap(WaitTarget::Pid(pid));
         self.table.forget_pid(pid);
-        self.launcher.forget(pid);
+        self.launcher.release_context(pid);
         if let Some(process) = self.table.get_mut(key).and_then(|entry| entry.process.take()) {
             self.streams.discard(process.streams);
         }

@@ -11,25 +11,26 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
-pub const CONTROL: RawFd = 3;
-pub const OUTPUT: RawFd = 4;
+pub const CONTROL_FD: RawFd = 3;
+pub const OUTPUT_FD: RawFd = 4;
 /// The progress file's descriptor number; ranks open it by this number in the starter's /proc entry.
-pub const PROGRESS: RawFd = 5;
+pub const PROGRESS_FD: RawFd = 5;
 
 #[derive(Debug)]
-pub struct Inherited {
+pub struct InheritedFds {
     pub control: UnixStream,
     pub output: UnixStream,
     pub progress: OwnedFd,
 }
 
-impl Inherited {
+impl InheritedFds {
     /// Takes ownership of the three descriptors, redirects stdin to /dev/null, and closes all other inherited ones.
     ///
     /// # Errors
     /// When the descriptors are missing or of the wrong type.
     pub fn take() -> io::Result<Self> {
-        let kinds = [(CONTROL, SFlag::S_IFSOCK), (OUTPUT, SFlag::S_IFSOCK), (PROGRESS, SFlag::S_IFREG)];
+        let kinds =
+            [(CONTROL_FD, SFlag::S_IFSOCK), (OUTPUT_FD, SFlag::S_IFSOCK), (PROGRESS_FD, SFlag::S_IFREG)];
         for (fd, kind) in kinds {
             // SAFETY: borrowed for two calls that fail when it is not open.
             let borrowed = unsafe { BorrowedFd::borrow_raw(fd) };
@@ -42,15 +43,15 @@ impl Inherited {
             }
             fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
         }
-        close_from(PROGRESS + 1)?;
+        close_from(PROGRESS_FD + 1)?;
         let null = File::open("/dev/null")?;
         // SAFETY: standard input is open (Rust's runtime sees to it) and nothing here reads it.
         let mut stdin = std::mem::ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(0) });
         nix::unistd::dup2(&null, &mut stdin)?;
-        debug_assert!(null.as_raw_fd() > PROGRESS);
+        debug_assert!(null.as_raw_fd() > PROGRESS_FD);
         // SAFETY: open, checked above, and owned by nobody else in this new process.
         let [control, output, progress] =
-            [CONTROL, OUTPUT, PROGRESS].map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
+            [CONTROL_FD, OUTPUT_FD, PROGRESS_FD].map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
         let (control, output) = (UnixStream::from(control), UnixStream::from(output));
         control.set_nonblocking(true)?;
         output.set_nonblocking(true)?;

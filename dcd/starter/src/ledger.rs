@@ -1,61 +1,63 @@
 //! The log of reliable reports, numbered from 1 and retained until they are acknowledged. When the log is full,
 //! launches pause, and notices for the user are dropped and counted.
 
-use dc_model::wire::{FromStarter, Known};
+use dc_model::wire::{FromStarter, StarterAttempt};
 use dc_model::{Attempt, SubtaskId};
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 
 /// Unacknowledged reports above which nothing more is launched. Attempts that run by then add a few each.
-pub const REPORTS_MAX: usize = 32 << 10;
+pub const UNACKED_REPORTS_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
-struct Kept {
+struct UnackedReport {
     frame: Vec<u8>,
-    ended: Option<Known>,
+    ended: Option<StarterAttempt>,
     /// The end of an attempt that dc did not stop: losing this report would lose work.
-    own_end: Option<(FromStarter, Instant)>,
+    natural_end: Option<(FromStarter, Instant)>,
 }
 
-impl Kept {
+impl UnackedReport {
     /// The end report with its age, in whole seconds: a shorter delay is not worth correcting in the accounting.
     fn aged_end(&self) -> Option<FromStarter> {
-        self.own_end.clone().map(|(end, since)| end.aged(since.elapsed().as_secs() * 1_000_000_000))
+        self.natural_end
+            .clone()
+            .map(|(end, since)| end.with_added_age(since.elapsed().as_secs() * 1_000_000_000))
     }
 }
 
 #[derive(Default, Debug)]
-pub struct Ledger {
-    kept: VecDeque<Kept>,
+pub struct ReportLog {
+    unacked: VecDeque<UnackedReport>,
     /// The report number of each attempt's end.
     ends: HashMap<(SubtaskId, Attempt), u64>,
     acked_seq: u64,
-    lines_lost: u64,
+    dropped_notices: u64,
 }
 
 /// An acknowledgement of a report that was never made.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NeverTold;
+pub struct AckOutOfRange;
 
-impl Ledger {
+impl ReportLog {
     /// Whether this kind of message is retained until it is acknowledged.
     #[must_use]
-    pub fn keeps(message: &FromStarter) -> bool {
+    pub fn needs_ack(message: &FromStarter) -> bool {
         matches!(
             message,
             FromStarter::Started { .. }
                 | FromStarter::Ended { .. }
-                | FromStarter::Rebound { .. }
-                | FromStarter::Grouped { .. }
+                | FromStarter::BindingChanged { .. }
+                | FromStarter::CgroupCreated { .. }
                 | FromStarter::Notice { .. }
         )
     }
 
     /// Appends a report, and returns its frame. `ended` is set if it reports an attempt's end. A notice is dropped
     /// (`None`) when the log is full.
-    pub fn keep(&mut self, report: &FromStarter, ended: Option<Known>) -> Option<&[u8]> {
+    pub fn append(&mut self, report: &FromStarter, ended: Option<StarterAttempt>) -> Option<&[u8]> {
         if matches!(report, FromStarter::Notice { .. }) && self.is_full() {
-            self.lines_lost += 1;
+            self.dropped_notices += 1;
             return None;
         }
         let seq = self.next_seq();
@@ -65,38 +67,38 @@ impl Ledger {
             self.ends.insert((known.subtask, known.attempt), seq);
         }
         let is_own_end = matches!(report, FromStarter::Ended { stopped: false, .. });
-        self.kept.push_back(Kept {
+        self.unacked.push_back(UnackedReport {
             frame,
             ended,
-            own_end: is_own_end.then(|| (report.clone(), Instant::now())),
+            natural_end: is_own_end.then(|| (report.clone(), Instant::now())),
         });
-        self.kept.back().map(|kept| &kept.frame[..])
+        self.unacked.back().map(|kept| &kept.frame[..])
     }
 
     /// Whether so many reports are kept that nothing more may be launched.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.kept.len() >= REPORTS_MAX
+        self.unacked.len() >= UNACKED_REPORTS_MAX
     }
 
     /// Whether the log holds the end of an attempt that dc did not stop.
     #[must_use]
-    pub fn has_own_end(&self) -> bool {
-        self.kept.iter().any(|kept| kept.own_end.is_some())
+    pub fn has_natural_end(&self) -> bool {
+        self.unacked.iter().any(|report| report.natural_end.is_some())
     }
 
-    pub fn own_ends(&self) -> impl Iterator<Item = FromStarter> {
-        self.kept.iter().filter_map(Kept::aged_end)
+    pub fn natural_ends(&self) -> impl Iterator<Item = FromStarter> {
+        self.unacked.iter().filter_map(UnackedReport::aged_end)
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.unacked.is_empty()
     }
 
     #[must_use]
     pub fn next_seq(&self) -> u64 {
-        self.acked_seq + self.kept.len() as u64 + 1
+        self.acked_seq + self.unacked.len() as u64 + 1
     }
 
     /// The highest acknowledged sequence number.
@@ -107,24 +109,24 @@ impl Ledger {
 
     /// Acknowledges reports up to this number. Returns how many lines were dropped, once that can be
     /// reported.
-    pub fn ack(&mut self, seq: u64) -> Result<Option<u64>, NeverTold> {
+    pub fn ack(&mut self, seq: u64) -> Result<Option<u64>, AckOutOfRange> {
         if seq >= self.next_seq() {
-            return Err(NeverTold);
+            return Err(AckOutOfRange);
         }
         while self.acked_seq < seq {
             self.acked_seq += 1;
-            if let Some(known) = self.kept.pop_front().and_then(|kept| kept.ended) {
+            if let Some(known) = self.unacked.pop_front().and_then(|report| report.ended) {
                 self.ends.remove(&(known.subtask, known.attempt));
             }
         }
-        let can_say = self.lines_lost > 0 && !self.is_full();
-        Ok(can_say.then(|| std::mem::take(&mut self.lines_lost)))
+        let can_say = self.dropped_notices > 0 && !self.is_full();
+        Ok(can_say.then(|| std::mem::take(&mut self.dropped_notices)))
     }
 
     /// The frames of all unacknowledged reports, in order.
     pub fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
-        (self.acked_seq + 1..).zip(&self.kept).map(|(seq, kept)| {
-            let Some(end) = kept.aged_end() else { return kept.frame.clone() };
+        (self.acked_seq + 1..).zip(&self.unacked).map(|(seq, report)| {
+            let Some(end) = report.aged_end() else { return report.frame.clone() };
             let mut frame = Vec::new();
             FromStarter::Numbered { seq, report: Box::new(end) }.encode(&mut frame);
             frame
@@ -132,37 +134,37 @@ impl Ledger {
     }
 
     /// The attempts whose end reports are unacknowledged.
-    pub fn ended(&self) -> impl Iterator<Item = &Known> {
-        self.kept.iter().filter_map(|kept| kept.ended.as_ref())
+    pub fn ended(&self) -> impl Iterator<Item = &StarterAttempt> {
+        self.unacked.iter().filter_map(|report| report.ended.as_ref())
     }
 
     /// The frame of an attempt's end report, if it is unacknowledged.
     #[must_use]
-    pub fn end_of(&self, subtask: SubtaskId, attempt: Attempt) -> Option<&[u8]> {
+    pub fn end_frame(&self, subtask: SubtaskId, attempt: Attempt) -> Option<&[u8]> {
         let seq = *self.ends.get(&(subtask, attempt))?;
         let at = usize::try_from(seq - self.acked_seq - 1).ok()?;
-        self.kept.get(at).map(|kept| &kept.frame[..])
+        self.unacked.get(at).map(|report| &report.frame[..])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_model::wire::{FrameBuffer, KnownPhase};
+    use dc_model::wire::{FrameBuffer, StarterAttemptPhase};
     use dc_model::{CpuSet, Rank};
 
     fn notice(n: usize) -> FromStarter {
         FromStarter::Notice { text: n.to_string() }
     }
 
-    fn known(subtask: u32) -> Known {
+    fn known(subtask: u32) -> StarterAttempt {
         let (subtask, attempt) = (SubtaskId(subtask), Attempt(1));
-        Known {
+        StarterAttempt {
             subtask,
             attempt,
             rank: Rank(0),
             cpus: CpuSet::new(),
-            phase: KnownPhase::Ended,
+            phase: StarterAttemptPhase::Ended,
             from: None,
             devices: Vec::new(),
         }
@@ -182,32 +184,32 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_acknowledged_stays_in_order() {
-        let mut ledger = Ledger::default();
+    fn unacked_reports_are_retained_in_order() {
+        let mut ledger = ReportLog::default();
         assert_eq!((ledger.acked_seq(), ledger.next_seq()), (0, 1));
         for n in 1..=5 {
-            ledger.keep(&notice(n), (n == 4).then(|| known(7))).unwrap();
+            ledger.append(&notice(n), (n == 4).then(|| known(7))).unwrap();
         }
-        assert_eq!(ledger.ack(6), Err(NeverTold));
+        assert_eq!(ledger.ack(6), Err(AckOutOfRange));
         assert_eq!(ledger.ack(2), Ok(None));
         assert_eq!(ledger.ack(1), Ok(None), "an older word changes nothing");
         assert_eq!(numbers(ledger.frames().collect::<Vec<_>>().iter().map(Vec::as_slice)), [3, 4, 5]);
         assert_eq!(ledger.ended().collect::<Vec<_>>(), [&known(7)]);
-        assert_eq!(numbers(ledger.end_of(SubtaskId(7), Attempt(1)).into_iter()), [4]);
+        assert_eq!(numbers(ledger.end_frame(SubtaskId(7), Attempt(1)).into_iter()), [4]);
         assert_eq!(ledger.ack(5), Ok(None));
-        assert!(ledger.is_empty() && ledger.end_of(SubtaskId(7), Attempt(1)).is_none());
+        assert!(ledger.is_empty() && ledger.end_frame(SubtaskId(7), Attempt(1)).is_none());
         assert_eq!(ledger.next_seq(), 6);
     }
 
     #[test]
-    fn when_too_much_waits_lines_are_counted_and_ends_kept() {
-        let mut ledger = Ledger::default();
-        for n in 0..REPORTS_MAX {
-            assert!(ledger.keep(&notice(n), None).is_some());
+    fn full_log_drops_notices_but_keeps_end_reports() {
+        let mut ledger = ReportLog::default();
+        for n in 0..UNACKED_REPORTS_MAX {
+            assert!(ledger.append(&notice(n), None).is_some());
         }
         assert!(ledger.is_full());
-        assert!(ledger.keep(&notice(0), None).is_none() && ledger.keep(&notice(0), None).is_none());
-        assert!(ledger.keep(&FromStarter::Grouped { dir: Vec::new() }, Some(known(1))).is_some());
+        assert!(ledger.append(&notice(0), None).is_none() && ledger.append(&notice(0), None).is_none());
+        assert!(ledger.append(&FromStarter::CgroupCreated { dir: Vec::new() }, Some(known(1))).is_some());
         assert_eq!(ledger.ack(1), Ok(None), "still full");
         assert_eq!(ledger.ack(2), Ok(Some(2)));
         assert_eq!(ledger.ack(3), Ok(None));

@@ -68,57 +68,59 @@ pub mod transfer;
 mod unseen_mpi;
 pub mod visit;
 
-use attempt::Event;
-use batching::Batching;
-use control::{Control, Gone};
-use dc_host::cgroup::group::Group;
-use dc_host::launch::Launcher;
-use drains::Drains;
-use feeds::Feeds;
-pub use gang::STEP_FAILS;
-use inherited::Inherited;
-pub use inherited::{CONTROL, OUTPUT, PROGRESS};
-use job::Job;
-use lookups::Lookups;
-use memory::Memory;
+use attempt::AttemptEvent;
+use batching::SendBatching;
+use control::{ClientGone, ControlSocket};
+use dc_host::cgroup::group::JobCgroup;
+use dc_host::launch::ProcessLauncher;
+use drains::OutputDrains;
+use feeds::StdinFeeds;
+pub use gang::STEP_FAILED_NOTICE;
+use inherited::InheritedFds;
+pub use inherited::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD};
+use job::StarterJob;
+use lookups::CheckpointLookups;
+use memory::OomDetector;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use orphans::Orphans;
+use orphans::OrphanTracker;
 use output::OutputSocket;
-pub use program::{ROLE_WORD, main};
+pub use program::{STARTER_ROLE_ARG, main};
 pub use serve::serve;
 
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
-pub fn is_urgent(notice: &str) -> bool {
-    notice == unseen_mpi::LOADED || notice.starts_with(gang::SPAWN_FAILS)
+pub fn is_urgent_notice(notice: &str) -> bool {
+    notice == unseen_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
 }
 
 /// The parts of a starter that the cluster simulator runs.
 pub mod rules {
-    pub use super::ledger::Ledger;
-    pub use super::serve::lease::{Act, Event, STORY_LEASES, State, next};
+    pub use super::ledger::ReportLog;
+    pub use super::serve::lease::{
+        REPORT_RETENTION_LEASES, StarterLeaseAction, StarterLeaseEvent, StarterLeaseState, transition,
+    };
 }
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use streams::Streams;
-use table::{AttemptKey, Table};
-use timers::Timers;
+use streams::OutputPipes;
+use table::{AttemptKey, AttemptTable};
+use timers::StarterTimers;
 
 /// Launches per loop iteration: each blocks the loop until the exec is done.
-const LAUNCHES_A_TURN_MAX: usize = 4;
+const LAUNCHES_PER_ITERATION_MAX: usize = 4;
 
 /// Polling interval for prelaunched processes that are about to exec.
-const EXEC_LOOK: Duration = Duration::from_millis(5);
+const EXEC_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Ending {
+enum StarterExitReason {
     /// dcrun sent `Bye`, and all reports and output are delivered.
-    Served,
+    Finished,
     /// dcrun asked to kill everything.
     KillAll,
     /// The lease expired, or the client sent `Close`.
@@ -127,11 +129,11 @@ enum Ending {
 
 #[derive(Debug)]
 struct Starter {
-    control: Control,
-    link: link::Link,
-    admission: admit::Admission,
+    control: ControlSocket,
+    link: link::ControlLinkArgs,
+    admission: admit::LaunchAdmission,
     /// The job description, kept to compare a repeated `Hello` with.
-    hello: Option<dc_model::wire::Hello>,
+    hello: Option<dc_model::wire::StarterHello>,
     output: OutputSocket,
     /// The progress file. Stays open because ranks open it through this process's /proc entry.
     progress: OwnedFd,
@@ -139,50 +141,50 @@ struct Starter {
     /// Ended children are not reaped before this time, because Slurm may be signalling all processes.
     reap_at: Option<Instant>,
     rank_mask: SigSet,
-    launcher: Launcher,
-    streams: Streams,
-    drains: Drains,
-    feeds: Feeds,
-    table: Table,
-    timers: Timers,
-    lookups: Lookups,
-    orphans: Orphans,
+    launcher: ProcessLauncher,
+    streams: OutputPipes,
+    drains: OutputDrains,
+    feeds: StdinFeeds,
+    table: AttemptTable,
+    timers: StarterTimers,
+    lookups: CheckpointLookups,
+    orphans: OrphanTracker,
     /// Set while attempts of a job that protects its files run.
-    writes: Option<footprint::WriteWatch>,
-    scripts: script::Scripts,
-    visits: visit::Visits,
-    stayers: next::Stayers,
-    job: Option<Job>,
+    write_watch: Option<footprint::FileWriteWatch>,
+    scripts: script::BatchScriptState,
+    exec_sessions: visit::ExecSessions,
+    persistent_workers: next::PersistentWorkers,
+    job: Option<StarterJob>,
     /// Detects OOM kills; set once the first rank is launched.
-    memory: Option<Memory>,
+    oom_detector: Option<OomDetector>,
     /// The control group of everything the starter launches, once it is created.
-    group: Option<Group>,
-    confinement: Option<confine::Confinement>,
+    group: Option<JobCgroup>,
+    confinement: Option<confine::RankConfinement>,
     /// The ranks of an MPI job, and their launcher.
-    gang: Option<gang::Gang>,
-    gangs: u64,
-    fence_parts: gang::Parts,
-    bye: bool,
+    gang: Option<gang::LocalGang>,
+    gang_count: u64,
+    fence_parts: gang::FenceContributions,
+    has_received_bye: bool,
     /// Whether ranks are bound to their CPUs. If not, the CPUs only appear in their environment.
-    binds: bool,
+    binds_cpus: bool,
     /// Ranks are stopped by SIGSTOP, because dcrun is stopped by its terminal.
     is_frozen: bool,
     /// How many notices about idle leftover processes were sent.
-    left_told: u32,
+    leftover_notice_count: u32,
     has_watched_for_mpi: bool,
-    launcher_watch: footprint::LauncherWatch,
+    launcher_watch: footprint::MpiLauncherWatch,
     /// Attempts whose predecessor has ended. They are launched once its leftover processes are killed.
-    freed: Vec<AttemptKey>,
+    unblocked_attempts: Vec<AttemptKey>,
     /// Attempts deferred by the limit on open files.
-    waiting: fd_budget::Waiting,
+    deferred_launches: fd_budget::FdWaitQueue,
     /// Prelaunched attempts that were released and are about to exec.
-    executing: Vec<AttemptKey>,
+    awaiting_exec: Vec<AttemptKey>,
     /// Set in a serving starter, which outlives its clients.
-    serve: Option<Box<serve::Serve>>,
+    serve: Option<Box<serve::ServingState>>,
 }
 
 fn serve_dcrun() -> ExitCode {
-    match Starter::begin() {
+    match Starter::from_inherited_fds() {
         Ok(starter) => {
             starter.serve();
             ExitCode::SUCCESS
@@ -197,12 +199,12 @@ fn serve_dcrun() -> ExitCode {
 }
 
 impl Starter {
-    fn begin() -> io::Result<Self> {
-        let Inherited { control, output, progress } = Inherited::take()?;
-        Self::new(Control::new(Some(control)), OutputSocket::new(Some(output), 0), progress)
+    fn from_inherited_fds() -> io::Result<Self> {
+        let InheritedFds { control, output, progress } = InheritedFds::take()?;
+        Self::new(ControlSocket::new(Some(control)), OutputSocket::new(Some(output), 0), progress)
     }
 
-    fn new(control: Control, output: OutputSocket, progress: OwnedFd) -> io::Result<Self> {
+    fn new(control: ControlSocket, output: OutputSocket, progress: OwnedFd) -> io::Result<Self> {
         // Signals from a terminal, or for the whole job, are handled by dcrun; `read_signals` has the exceptions.
         let rank_mask = SigSet::thread_get_mask()?;
         let all = SigSet::all();
@@ -213,42 +215,42 @@ impl Starter {
         nix::sys::prctl::set_child_subreaper(true)?;
         Ok(Self {
             control,
-            link: link::Link::default(),
-            admission: admit::Admission::default(),
+            link: link::ControlLinkArgs::default(),
+            admission: admit::LaunchAdmission::default(),
             hello: None,
             output,
             progress,
             signals,
             reap_at: None,
             rank_mask,
-            launcher: Launcher::new()?,
-            streams: Streams::new()?,
-            drains: Drains::default(),
-            feeds: Feeds::default(),
-            table: Table::default(),
-            timers: Timers::default(),
-            lookups: Lookups::new()?,
-            orphans: Orphans::new(),
-            writes: None,
-            scripts: script::Scripts::default(),
-            visits: visit::Visits::default(),
-            stayers: next::Stayers::default(),
+            launcher: ProcessLauncher::new()?,
+            streams: OutputPipes::new()?,
+            drains: OutputDrains::default(),
+            feeds: StdinFeeds::default(),
+            table: AttemptTable::default(),
+            timers: StarterTimers::default(),
+            lookups: CheckpointLookups::new()?,
+            orphans: OrphanTracker::new(),
+            write_watch: None,
+            scripts: script::BatchScriptState::default(),
+            exec_sessions: visit::ExecSessions::default(),
+            persistent_workers: next::PersistentWorkers::default(),
             job: None,
-            memory: None,
+            oom_detector: None,
             group: None,
             confinement: None,
             gang: None,
-            gangs: 0,
-            fence_parts: gang::Parts::default(),
-            bye: false,
-            binds: true,
+            gang_count: 0,
+            fence_parts: gang::FenceContributions::default(),
+            has_received_bye: false,
+            binds_cpus: true,
             is_frozen: false,
-            left_told: 0,
+            leftover_notice_count: 0,
             has_watched_for_mpi: false,
-            launcher_watch: footprint::LauncherWatch::default(),
-            freed: Vec::new(),
-            waiting: fd_budget::Waiting::default(),
-            executing: Vec::new(),
+            launcher_watch: footprint::MpiLauncherWatch::default(),
+            unblocked_attempts: Vec::new(),
+            deferred_launches: fd_budget::FdWaitQueue::default(),
+            awaiting_exec: Vec::new(),
             serve: None,
         })
     }
@@ -256,35 +258,35 @@ impl Starter {
     /// Runs the loop in a thread of its own, which is the parent of everything it launches. Orphans are
     /// reparented to the process's first thread, so that its list of children contains only them.
     fn serve(self) {
-        std::thread::scope(|scope| scope.spawn(move || self.serve_here()).join())
+        std::thread::scope(|scope| scope.spawn(move || self.run_event_loop()).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
 
-    fn serve_here(mut self) {
+    fn run_event_loop(mut self) {
         let ending = loop {
-            match self.turn() {
+            match self.run_iteration() {
                 Ok(None) => {}
                 Ok(Some(ending)) => break ending,
-                Err(Gone) => break Ending::Closed,
+                Err(ClientGone) => break StarterExitReason::Closed,
             }
         };
         let is_all_gone = self.kill_all();
         self.confinement.take().into_iter().for_each(|confinement| confinement.groups.remove());
         match ending {
-            Ending::Served => {
+            StarterExitReason::Finished => {
                 if let Some(job) = self.job.take() {
                     job.pruner.finish();
                 }
                 if self.is_serving() {
-                    self.leave_group();
+                    self.remove_job_cgroup();
                 }
             }
-            Ending::Closed => {
-                self.finish_files();
-                self.leave_group();
+            StarterExitReason::Closed => {
+                self.flush_output_files();
+                self.remove_job_cgroup();
             }
-            Ending::KillAll => {
-                self.tell_all_killed();
+            StarterExitReason::KillAll => {
+                self.report_all_killed();
             }
         }
         self.remove_tmpdirs();
@@ -295,56 +297,56 @@ impl Starter {
     }
 
     /// One iteration of the event loop: waits for events and handles them.
-    fn turn(&mut self) -> Result<Option<Ending>, Gone> {
+    fn run_iteration(&mut self) -> Result<Option<StarterExitReason>, ClientGone> {
         let more = match self.on_messages() {
-            Ok(Taken::Ending(ending)) => return Ok(Some(ending)),
-            Ok(Taken::All) => false,
-            Ok(Taken::Some) => true,
-            Err(Gone) => {
-                self.on_link(link::Event::Refused);
+            Ok(MessageProgress::Exit(ending)) => return Ok(Some(ending)),
+            Ok(MessageProgress::All) => false,
+            Ok(MessageProgress::Partial) => true,
+            Err(ClientGone) => {
+                self.on_control_link_event(link::ControlLinkEvent::Refused);
                 false
             }
         };
-        self.launch_late();
+        self.launch_deferred();
         // An attempt's leftover processes are killed before its end is reported to dcrun.
-        while self.orphans.take_look() {
-            self.look_at_orphans();
+        while self.orphans.take_scan_request() {
+            self.scan_orphans();
         }
-        while let Some(key) = self.freed.pop() {
-            self.on_event(key, Event::Freed);
+        while let Some(key) = self.unblocked_attempts.pop() {
+            self.on_attempt_event(key, AttemptEvent::Freed);
         }
-        self.launch_waiting();
-        self.look_at_executing();
+        self.launch_fd_waiters();
+        self.poll_pending_execs();
         let now = Instant::now();
         let (control, output) = (self.control.batching(), self.output.batching());
-        if self.control.is_waiting() && (control.is_due(now) || self.bye) {
+        if self.control.has_unsent_bytes() && (control.is_due(now) || self.has_received_bye) {
             self.control.flush();
         }
-        if self.output.is_waiting() && (output.is_due(now) || self.bye) {
+        if self.output.has_unsent_bytes() && (output.is_due(now) || self.has_received_bye) {
             self.output.flush();
         }
         let all_over = self.table.is_empty()
             && self.streams.is_empty()
             && self.drains.is_empty()
             && self.gang.is_none()
-            && self.admission.waiting().next().is_none();
-        let is_output_done = self.output.is_empty() || self.is_given_up();
-        if self.bye && all_over && is_output_done && self.control.is_all_taken() {
-            return Ok(Some(Ending::Served));
+            && self.admission.pending_launches().next().is_none();
+        let is_output_done = self.output.is_empty() || self.is_abandoned();
+        if self.has_received_bye && all_over && is_output_done && self.control.is_all_acknowledged() {
+            return Ok(Some(StarterExitReason::Finished));
         }
-        if let Some(ending) = self.lease_ending(all_over) {
+        if let Some(ending) = self.lease_exit_reason(all_over) {
             return Ok(Some(ending));
         }
-        if self.memory.is_none() && !self.table.is_empty() {
-            self.memory = Some(Memory::watch());
+        if self.oom_detector.is_none() && !self.table.is_empty() {
+            self.oom_detector = Some(OomDetector::watch());
         }
         let waits = [
-            self.timers.wait(now),
-            self.control.batching().wait(now),
-            self.output.batching().wait(now),
-            (!self.executing.is_empty() && !self.is_frozen).then_some(EXEC_LOOK),
+            self.timers.time_until_next(now),
+            self.control.batching().time_until_due(now),
+            self.output.batching().time_until_due(now),
+            (!self.awaiting_exec.is_empty() && !self.is_frozen).then_some(EXEC_POLL_INTERVAL),
             self.reap_at.map(|at| at.saturating_duration_since(now)),
-            self.is_cut_off().then_some(serve::SOCKET_LOOK),
+            self.is_cut_off().then_some(serve::SOCKET_CHECK_INTERVAL),
         ];
         let timeout = if more { Some(Duration::ZERO) } else { waits.into_iter().flatten().min() };
         let ready = self.wait(timeout)?;
@@ -356,111 +358,115 @@ impl Starter {
         if ready.signals || self.reap_at.is_some() {
             self.on_signals();
         }
-        if ready.answers {
-            self.on_answers();
+        if ready.helper_events {
+            self.on_helper_events();
         }
         let now = Instant::now();
-        while let Some(timer) = self.timers.due(now) {
+        while let Some(timer) = self.timers.pop_due(now) {
             self.on_timer(timer, now);
         }
         if ready.gang {
             self.on_gang_ready();
         }
-        if ready.stayers {
-            self.on_stayers_ready();
+        if ready.persistent_workers {
+            self.on_workers_ready();
         }
         if ready.pipes {
             self.streams.on_readable(&mut self.output);
         }
         // Messages already received are handled before more are read.
         if ready.control && !more && self.control.receive().is_err() {
-            self.on_link(link::Event::Lost);
+            self.on_control_link_event(link::ControlLinkEvent::Lost);
         }
         if ready.serve {
             self.on_serve_ready();
-            self.accept_visit();
+            self.accept_exec_session();
         }
         Ok(None)
     }
 
     /// Waits for events. A timeout of zero means that received messages are still unhandled: then no more are
     /// read from the socket.
-    fn wait<'a>(&'a self, timeout: Option<Duration>) -> Result<Ready, Gone> {
+    fn wait<'a>(&'a self, timeout: Option<Duration>) -> Result<ReadyDescriptors, ClientGone> {
         let readable = PollFlags::POLLIN;
         let mut control = PollFlags::empty();
         // poll(2) reports a hangup whatever events are requested.
         control.set(PollFlags::POLLIN, timeout != Some(Duration::ZERO));
-        let is_stuck = |waits: bool, batching: Batching| waits && batching.wait(Instant::now()).is_none();
-        control.set(PollFlags::POLLOUT, is_stuck(self.control.is_waiting(), self.control.batching()));
+        let is_stuck =
+            |waits: bool, batching: SendBatching| waits && batching.time_until_due(Instant::now()).is_none();
+        control.set(PollFlags::POLLOUT, is_stuck(self.control.has_unsent_bytes(), self.control.batching()));
         let mut output = PollFlags::empty();
-        output.set(PollFlags::POLLOUT, is_stuck(self.output.is_waiting(), self.output.batching()));
+        output.set(PollFlags::POLLOUT, is_stuck(self.output.has_unsent_bytes(), self.output.batching()));
         output.set(PollFlags::POLLIN, self.output.is_resumable());
         let mut pipes = PollFlags::empty();
         pipes.set(PollFlags::POLLIN, !self.output.is_full());
         // A missing descriptor is replaced by the eventfd with no events requested: cheaper than building a list.
-        let bell = self.lookups.bell().as_fd();
+        let wakeup = self.lookups.wakeup().as_fd();
         let maybe = |fd: Option<BorrowedFd<'a>>, flags| match fd {
             Some(fd) => PollFd::new(fd, flags),
-            None => PollFd::new(bell, PollFlags::empty()),
+            None => PollFd::new(wakeup, PollFlags::empty()),
         };
         let mut fds = [
             maybe(self.control.socket().map(AsFd::as_fd), control),
             PollFd::new(self.signals.as_fd(), readable),
-            PollFd::new(bell, readable),
+            PollFd::new(wakeup, readable),
             PollFd::new(self.streams.epoll().0.as_fd(), pipes),
             maybe(self.gang.as_ref().map(|gang| gang.listener().0.as_fd()), readable),
             maybe(self.output.socket().map(AsFd::as_fd), output),
-            maybe(self.serve.as_ref().map(|serve| serve.bell().0.as_fd()).or(self.visits.socket()), readable),
-            maybe(self.stayers.bell(), readable),
+            maybe(
+                self.serve.as_ref().map(|serve| serve.wakeup().0.as_fd()).or(self.exec_sessions.socket()),
+                readable,
+            ),
+            maybe(self.persistent_workers.wakeup(), readable),
         ];
-        match poll(&mut fds, rounded_up(timeout)) {
+        match poll(&mut fds, poll_timeout(timeout)) {
             Ok(_) | Err(Errno::EINTR | Errno::EAGAIN | Errno::ENOMEM) => {}
-            Err(_) => return Err(Gone),
+            Err(_) => return Err(ClientGone),
         }
         let events = fds.map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
         let gone = PollFlags::POLLHUP | PollFlags::POLLERR;
         // A serving starter still reads what was sent before the hangup.
         if events[0].intersects(gone) && !self.is_serving() {
-            return Err(Gone);
+            return Err(ClientGone);
         }
-        Ok(Ready {
+        Ok(ReadyDescriptors {
             control: events[0].intersects(readable | gone),
             signals: events[1].contains(readable),
-            answers: events[2].contains(readable),
+            helper_events: events[2].contains(readable),
             pipes: events[3].contains(readable),
             gang: events[4].contains(readable),
             output: self.output.is_resumable() && events[5].contains(readable),
             reader_gone: events[5].intersects(gone),
             serve: events[6].contains(readable),
-            stayers: events[7].contains(readable),
+            persistent_workers: events[7].contains(readable),
         })
     }
 }
 
 /// How many of the received messages were handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Taken {
+enum MessageProgress {
     All,
     /// The limit for one loop iteration was reached; more messages may be pending.
-    Some,
-    Ending(Ending),
+    Partial,
+    Exit(StarterExitReason),
 }
 
 /// The descriptors that poll(2) found ready.
-struct Ready {
+struct ReadyDescriptors {
     control: bool,
     signals: bool,
-    answers: bool,
+    helper_events: bool,
     pipes: bool,
     gang: bool,
     output: bool,
     reader_gone: bool,
     serve: bool,
-    stayers: bool,
+    persistent_workers: bool,
 }
 
 /// Rounds up to milliseconds, so that poll(2) does not return just before the timer is due.
-fn rounded_up(wait: Option<Duration>) -> PollTimeout {
+fn poll_timeout(wait: Option<Duration>) -> PollTimeout {
     match wait {
         None => PollTimeout::NONE,
         Some(Duration::ZERO) => PollTimeout::ZERO,

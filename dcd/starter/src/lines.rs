@@ -5,13 +5,13 @@ use dc_model::wire::LINE_BYTES_MAX;
 
 /// Splits a stream into lines, buffering the unterminated rest.
 #[derive(Default, Debug)]
-pub struct Lines {
+pub struct LineSplitter {
     partial: Vec<u8>,
     /// The last whole line ended with CR LF, so a CR at the end of the bytes is probably half of a line's end.
     has_crlf: bool,
 }
 
-impl Lines {
+impl LineSplitter {
     /// Adds bytes, and passes on whole lines, in pieces of at most [`LINE_BYTES_MAX`] bytes that end at a
     /// line's end, unless a single line is longer.
     pub fn push(&mut self, bytes: &[u8], mut piece: impl FnMut(&[u8])) {
@@ -29,10 +29,10 @@ impl Lines {
         };
         let (whole, rest) = bytes.split_at(end + 1);
         if self.partial.is_empty() {
-            pieces(whole, &mut piece);
+            split_into_chunks(whole, &mut piece);
         } else {
             self.partial.extend_from_slice(whole);
-            pieces(&self.partial, &mut piece);
+            split_into_chunks(&self.partial, &mut piece);
             self.partial.clear();
         }
         self.partial.extend_from_slice(rest);
@@ -60,7 +60,7 @@ impl Lines {
 }
 
 /// Splits whole lines into pieces: as many lines as fit, or a part of a longer one.
-fn pieces(mut whole: &[u8], piece: &mut impl FnMut(&[u8])) {
+fn split_into_chunks(mut whole: &[u8], piece: &mut impl FnMut(&[u8])) {
     while !whole.is_empty() {
         let window = &whole[..whole.len().min(LINE_BYTES_MAX)];
         let cut = window.iter().rposition(|b| *b == b'\n').map_or(window.len(), |at| at + 1);
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn run(input: &[u8], chunk: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         let mut out = Vec::new();
         for part in input.chunks(chunk) {
             lines.push(part, |piece| out.push(piece.to_vec()));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_end_where_lines_do() {
+    fn chunks_end_at_line_boundaries() {
         let input = b"one\ntwo\nthree\n\nfour";
         for chunk in 1..=input.len() {
             let (out, rest) = run(input, chunk);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_lines_are_not_kept_back() {
+    fn progress_lines_are_not_buffered() {
         assert_eq!(run(b"1%\r2%\r3", 3), (vec![b"1%\r".to_vec(), b"2%\r".to_vec()], b"3".to_vec()));
         assert_eq!(
             run(b"a\r\nbc\r\n1%\r2", 3).0,

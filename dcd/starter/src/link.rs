@@ -1,21 +1,23 @@
 //! The control connection: one at a time. The table is in docs/design/starter-states.md, and a test compares the two.
 
 use super::Starter;
-use super::control::Gone;
-use super::table::Entry;
+use super::control::ClientGone;
+use super::table::AttemptEntry;
 use crate::named_enum::named_enum;
-use dc_model::wire::{FrameBuffer, FromStarter, Known, KnownPhase, Launch, StarterState};
+use dc_model::wire::{
+    AttemptLaunch, FrameBuffer, FromStarter, StarterAttempt, StarterAttemptPhase, StarterState,
+};
 use std::os::unix::net::UnixStream;
 
 named_enum! {
-    State {
+    ControlLinkState {
         Alone = "alone",
         Joined = "joined",
     }
 }
 
 named_enum! {
-    Event {
+    ControlLinkEvent {
         /// A new control connection was opened.
         Opened = "opened",
         /// The client has closed the connection.
@@ -26,107 +28,129 @@ named_enum! {
 }
 
 named_enum! {
-    Act {
-        TellWhy = "tell why",
+    ControlLinkAction {
+        SendRefusal = "tell why",
         /// Close the connection; received but unhandled messages are dropped.
         Drop = "drop",
         /// Take over the new connection, and send it the starter's state.
-        TellState = "tell state",
+        SendState = "tell state",
         /// Send all unacknowledged reports again, in order, and ask again for input.
         Repeat = "repeat",
     }
 }
 
 #[must_use]
-pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
+pub fn transition(
+    state: ControlLinkState,
+    event: ControlLinkEvent,
+) -> (ControlLinkState, &'static [ControlLinkAction]) {
     match (state, event) {
-        (State::Alone, Event::Opened) => (State::Joined, &[Act::TellState, Act::Repeat]),
-        (State::Joined, Event::Opened) => (State::Joined, &[Act::Drop, Act::TellState, Act::Repeat]),
-        (State::Joined, Event::Lost) => (State::Alone, &[Act::Drop]),
-        (State::Joined, Event::Refused) => (State::Alone, &[Act::TellWhy, Act::Drop]),
-        (State::Alone, Event::Lost | Event::Refused) => (State::Alone, &[]),
+        (ControlLinkState::Alone, ControlLinkEvent::Opened) => {
+            (ControlLinkState::Joined, &[ControlLinkAction::SendState, ControlLinkAction::Repeat])
+        }
+        (ControlLinkState::Joined, ControlLinkEvent::Opened) => (
+            ControlLinkState::Joined,
+            &[ControlLinkAction::Drop, ControlLinkAction::SendState, ControlLinkAction::Repeat],
+        ),
+        (ControlLinkState::Joined, ControlLinkEvent::Lost) => {
+            (ControlLinkState::Alone, &[ControlLinkAction::Drop])
+        }
+        (ControlLinkState::Joined, ControlLinkEvent::Refused) => {
+            (ControlLinkState::Alone, &[ControlLinkAction::SendRefusal, ControlLinkAction::Drop])
+        }
+        (ControlLinkState::Alone, ControlLinkEvent::Lost | ControlLinkEvent::Refused) => {
+            (ControlLinkState::Alone, &[])
+        }
     }
 }
 
 /// Pending arguments for the actions of the connection state machine.
 #[derive(Debug, Default)]
-pub struct Link {
+pub struct ControlLinkArgs {
     /// The new connection, and the bytes that followed its first message.
-    pub came: Option<(UnixStream, FrameBuffer)>,
+    pub new_connection: Option<(UnixStream, FrameBuffer)>,
     /// Why the client is refused.
-    pub why: String,
+    pub refusal_reason: String,
 }
 
 impl Starter {
     /// Handles an event of the control connection.
-    pub(super) fn on_link(&mut self, event: Event) {
-        let state = if self.control.socket().is_some() { State::Joined } else { State::Alone };
-        let (_, acts) = next(state, event);
-        for act in acts {
-            match act {
-                Act::TellWhy => self.tell_why(),
-                Act::Drop => self.control.leave(),
-                Act::TellState => self.tell_state(),
-                Act::Repeat => self.repeat(),
+    pub(super) fn on_control_link_event(&mut self, event: ControlLinkEvent) {
+        let state =
+            if self.control.socket().is_some() { ControlLinkState::Joined } else { ControlLinkState::Alone };
+        let (_, actions) = transition(state, event);
+        for action in actions {
+            match action {
+                ControlLinkAction::SendRefusal => self.send_refusal(),
+                ControlLinkAction::Drop => self.control.disconnect(),
+                ControlLinkAction::SendState => self.send_state(),
+                ControlLinkAction::Repeat => self.resend_pending(),
             }
         }
     }
 
     /// Records why the control connection is refused.
-    pub(super) fn refuse(&mut self, why: impl Into<String>) -> Gone {
-        self.link.why = why.into();
-        Gone
+    pub(super) fn reject_client(&mut self, why: impl Into<String>) -> ClientGone {
+        self.link.refusal_reason = why.into();
+        ClientGone
     }
 
-    fn tell_why(&mut self) {
-        let text = std::mem::take(&mut self.link.why);
-        self.control.tell(&FromStarter::Refused { text });
+    fn send_refusal(&mut self) {
+        let text = std::mem::take(&mut self.link.refusal_reason);
+        self.control.send(&FromStarter::Refused { text });
         self.control.flush();
     }
 
-    fn tell_state(&mut self) {
-        let Some((socket, frames)) = self.link.came.take() else { return };
-        let late = self.admission.waiting().map(|launch| known(launch, KnownPhase::Waiting, None));
-        let attempts = self.table.values().map(Entry::known).chain(late).collect();
+    fn send_state(&mut self) {
+        let Some((socket, frames)) = self.link.new_connection.take() else { return };
+        let late = self
+            .admission
+            .pending_launches()
+            .map(|launch| attempt_summary(launch, StarterAttemptPhase::Waiting, None));
+        let attempts = self.table.values().map(AttemptEntry::summary).chain(late).collect();
         let state = StarterState {
-            starter_inc: self.output.starter_inc(),
+            starter_incarnation: self.output.starter_inc(),
             pid: std::process::id(),
             job: self.job.as_ref().map(|job| job.uuid),
-            lease_over: self.is_lease_over(),
+            is_lease_expired: self.is_lease_over(),
             attempts,
             acked_seq: 0,
             next_seq: 1,
         };
-        self.control.join(socket, frames, self.pause_report(), state);
+        self.control.attach_client(socket, frames, self.pause_report(), state);
         if self.job.is_some() {
-            self.owe_progress();
+            self.send_progress_fd();
         }
     }
 
     /// Attaches the ranks' progress file to the next message to the client.
-    pub(super) fn owe_progress(&mut self) {
+    pub(super) fn send_progress_fd(&mut self) {
         if let Ok(progress) = self.progress.try_clone() {
-            self.control.owe(progress);
+            self.control.attach_fd(progress);
         }
     }
 
-    fn repeat(&mut self) {
-        self.control.repeat();
-        let hungry: Vec<_> = self
+    fn resend_pending(&mut self) {
+        self.control.resend_unacked();
+        let awaiting_input: Vec<_> = self
             .table
             .values()
             .filter_map(|entry| Some((entry.launch.subtask, entry.launch.attempt, entry.wants_input_at?)))
             .collect();
-        for (subtask, attempt, at) in hungry {
+        for (subtask, attempt, at) in awaiting_input {
             let room = dc_model::wire::INPUT_BYTES_MAX;
-            self.control.tell(&FromStarter::WantInput { subtask, attempt, at, room });
+            self.control.send(&FromStarter::WantInput { subtask, attempt, at, room });
         }
     }
 }
 
 /// Describes an attempt for the state that is sent to a new client.
-pub(super) fn known(launch: &Launch, phase: KnownPhase, from: Option<dc_model::Restart>) -> Known {
-    Known {
+pub(super) fn attempt_summary(
+    launch: &AttemptLaunch,
+    phase: StarterAttemptPhase,
+    from: Option<dc_model::Restart>,
+) -> StarterAttempt {
+    StarterAttempt {
         subtask: launch.subtask,
         attempt: launch.attempt,
         rank: launch.rank,

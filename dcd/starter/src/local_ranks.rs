@@ -5,19 +5,19 @@ use std::collections::{BTreeSet, HashMap};
 
 /// The node-local rank numbers in use.
 #[derive(Default, Debug)]
-pub struct LocalRanks {
+pub struct LocalRankAllocator {
     /// Each rank's local number and its count of live attempts; one attempt may wait for another.
-    lanes: HashMap<Rank, (u32, u32)>,
+    by_rank: HashMap<Rank, (u32, u32)>,
     /// How many ranks share each local number: a successor with another rank inherits its predecessor's.
-    sharing: HashMap<u32, u32>,
+    share_counts: HashMap<u32, u32>,
     free: BTreeSet<u32>,
     next: u32,
 }
 
-impl LocalRanks {
+impl LocalRankAllocator {
     /// Registers a new attempt of `rank`, and returns its local number. `ahead` is the predecessor's local number.
-    pub fn take(&mut self, rank: Rank, ahead: Option<u32>) -> u32 {
-        if let Some((number, attempts)) = self.lanes.get_mut(&rank) {
+    pub fn acquire(&mut self, rank: Rank, ahead: Option<u32>) -> u32 {
+        if let Some((number, attempts)) = self.by_rank.get_mut(&rank) {
             *attempts += 1;
             return *number;
         }
@@ -25,19 +25,19 @@ impl LocalRanks {
             self.next += 1;
             self.next - 1
         });
-        self.lanes.insert(rank, (number, 1));
-        *self.sharing.entry(number).or_default() += 1;
+        self.by_rank.insert(rank, (number, 1));
+        *self.share_counts.entry(number).or_default() += 1;
         number
     }
 
-    pub fn give_back(&mut self, rank: Rank) {
-        let Some((number, attempts)) = self.lanes.get_mut(&rank) else { return };
+    pub fn release(&mut self, rank: Rank) {
+        let Some((number, attempts)) = self.by_rank.get_mut(&rank) else { return };
         *attempts -= 1;
         if *attempts == 0 {
-            let lanes = self.sharing.entry(*number).or_insert(1);
-            *lanes -= 1;
-            self.free.extend((*lanes == 0).then_some(*number));
-            self.lanes.remove(&rank);
+            let sharers = self.share_counts.entry(*number).or_insert(1);
+            *sharers -= 1;
+            self.free.extend((*sharers == 0).then_some(*number));
+            self.by_rank.remove(&rank);
         }
     }
 }
@@ -47,19 +47,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lane_keeps_its_number_and_the_lowest_free_one_is_the_next() {
-        let mut local_ranks = LocalRanks::default();
-        assert_eq!([7, 3, 9].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 2]);
+    fn local_rank_is_stable_and_lowest_free_is_reused() {
+        let mut local_ranks = LocalRankAllocator::default();
+        assert_eq!([7, 3, 9].map(|rank| local_ranks.acquire(Rank(rank), None)), [0, 1, 2]);
         // A second attempt that waits for another of the same rank.
-        assert_eq!(local_ranks.take(Rank(3), None), 1);
-        local_ranks.give_back(Rank(3));
-        local_ranks.give_back(Rank(7));
-        assert_eq!([5, 3, 8].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 3]);
-        [3, 3, 9, 9].into_iter().for_each(|rank| local_ranks.give_back(Rank(rank)));
-        assert_eq!([1, 2].map(|rank| local_ranks.take(Rank(rank), None)), [1, 2]);
+        assert_eq!(local_ranks.acquire(Rank(3), None), 1);
+        local_ranks.release(Rank(3));
+        local_ranks.release(Rank(7));
+        assert_eq!([5, 3, 8].map(|rank| local_ranks.acquire(Rank(rank), None)), [0, 1, 3]);
+        [3, 3, 9, 9].into_iter().for_each(|rank| local_ranks.release(Rank(rank)));
+        assert_eq!([1, 2].map(|rank| local_ranks.acquire(Rank(rank), None)), [1, 2]);
         // A successor with another rank keeps its predecessor's number in use.
-        assert_eq!(local_ranks.take(Rank(20), Some(1)), 1);
-        local_ranks.give_back(Rank(1));
-        assert_eq!(local_ranks.take(Rank(21), None), 4);
+        assert_eq!(local_ranks.acquire(Rank(20), Some(1)), 1);
+        local_ranks.release(Rank(1));
+        assert_eq!(local_ranks.acquire(Rank(21), None), 4);
     }
 }

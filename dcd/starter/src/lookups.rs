@@ -1,14 +1,14 @@
 //! Checkpoint lookups in a helper thread, so that a hanging disk or the verification of a large checkpoint does not
 //! block the event loop. The thread starts with the first request.
 
-use super::drains::Failed;
-use super::env::Origin;
-use super::safe_sets::SetPart;
+use super::drains::OutputStoreError;
+use super::env::RestartCheckpoint;
+use super::safe_sets::SafeSetContribution;
 use super::table::AttemptKey;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Choice, Found};
+use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, ValidCheckpoint};
 use dc_spool::layout;
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,18 +20,18 @@ pub const CHECKPOINTS_KEPT: usize = 2;
 
 /// What a helper thread reports to the loop.
 #[derive(Debug)]
-pub enum Answer {
+pub enum HelperEvent {
     /// The checkpoint from which an attempt restarts.
     Picked {
         key: AttemptKey,
         /// `None`: the attempt starts from the beginning.
-        origin: Option<Origin>,
+        origin: Option<RestartCheckpoint>,
     },
     /// The sets of checkpoints from which a gang can continue, the newest first.
-    PickedSets(Vec<PickedSet>),
+    PickedSets(Vec<PickedCheckpointSet>),
     /// This node's contribution to the agreement on the gang's safe checkpoint set.
-    SetPart { attempt: Attempt, part: SetPart },
-    Left {
+    SetPart { attempt: Attempt, part: SafeSetContribution },
+    LastCheckpoint {
         key: AttemptKey,
         checkpoint: Option<Restart>,
         /// Time since the checkpoint was written.
@@ -41,16 +41,16 @@ pub enum Answer {
     Drained {
         key: AttemptKey,
         /// Why the output could not be stored completely.
-        failed: Option<Failed>,
+        failed: Option<OutputStoreError>,
     },
     /// An attempt has read all the standard input it was given.
-    Hungry {
+    InputConsumed {
         key: AttemptKey,
         /// How many bytes the attempt has read.
         at: u64,
     },
     /// The search for written files has ended.
-    Searched {
+    WriteSearchDone {
         /// Identifies the search.
         deadline: std::time::Instant,
         is_found: bool,
@@ -60,166 +60,178 @@ pub enum Answer {
 }
 
 /// A set of checkpoints, with each subtask's files.
-pub type PickedSet = (Restart, Vec<(AttemptKey, Origin)>);
+pub type PickedCheckpointSet = (Restart, Vec<(AttemptKey, RestartCheckpoint)>);
 
 /// Sends events from helper threads to the event loop: a queue, and an eventfd that wakes the loop.
 #[derive(Clone, Debug)]
-pub struct Answers {
-    queue: Sender<Answer>,
-    bell: Arc<EventFd>,
+pub struct HelperEventSender {
+    queue: Sender<HelperEvent>,
+    wakeup: Arc<EventFd>,
 }
 
-impl Answers {
+impl HelperEventSender {
     /// Queues an event, or drops it if the loop has ended.
-    pub fn send(&self, answer: Answer) {
+    pub fn send(&self, answer: HelperEvent) {
         let _ = self.queue.send(answer);
-        let _ = self.bell.write(1);
+        let _ = self.wakeup.write(1);
     }
 }
 
 #[derive(Debug)]
-enum Question {
+enum CheckpointQuery {
     Pick { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, before: Option<Restart> },
-    Left { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, is_of_gang: bool },
+    LastCheckpoint { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, is_of_gang: bool },
     PickSet { of: Vec<(AttemptKey, SubtaskId)>, attempt: Attempt, before: Option<Restart> },
 }
 
 /// The event loop's handle of the lookup thread and of the queue of helper events.
 #[derive(Debug)]
-pub struct Lookups {
-    received: Receiver<Answer>,
-    answers: Answers,
-    questions: Option<Sender<Question>>,
+pub struct CheckpointLookups {
+    received: Receiver<HelperEvent>,
+    helper_events: HelperEventSender,
+    queries: Option<Sender<CheckpointQuery>>,
 }
 
-impl Lookups {
+impl CheckpointLookups {
     /// Does not start the thread yet: most jobs never need it.
     pub fn new() -> nix::Result<Self> {
-        let bell = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
+        let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (queue, received) = channel();
-        Ok(Self { received, answers: Answers { queue, bell }, questions: None })
+        Ok(Self { received, helper_events: HelperEventSender { queue, wakeup }, queries: None })
     }
 
     /// An eventfd that is readable when helper events are pending.
     #[must_use]
-    pub fn bell(&self) -> &EventFd {
-        &self.answers.bell
+    pub fn wakeup(&self) -> &EventFd {
+        &self.helper_events.wakeup
     }
 
     /// A sender for another helper thread.
     #[must_use]
-    pub fn way_back(&self) -> Answers {
-        self.answers.clone()
+    pub fn event_sender(&self) -> HelperEventSender {
+        self.helper_events.clone()
     }
 
     /// Takes all pending helper events.
-    pub fn take(&mut self) -> Vec<Answer> {
-        let _ = self.answers.bell.read();
+    pub fn take_events(&mut self) -> Vec<HelperEvent> {
+        let _ = self.helper_events.wakeup.read();
         self.received.try_iter().collect()
     }
 
     /// Requests the checkpoint from which an attempt restarts; [`HelperEvent::Picked`] follows.
-    pub fn pick(
+    pub fn request_restart_checkpoint(
         &mut self,
         (spool, job): (&Path, JobUuid),
         key: AttemptKey,
         (subtask, attempt): (SubtaskId, Attempt),
         before: Option<Restart>,
     ) {
-        self.ask((spool, job), Question::Pick { key, subtask, attempt, before });
+        self.submit_query((spool, job), CheckpointQuery::Pick { key, subtask, attempt, before });
     }
 
     /// Requests an attempt's newest checkpoint; [`HelperEvent::LastCheckpoint`] follows.
-    pub fn left(
+    pub fn request_last_checkpoint(
         &mut self,
         (spool, job): (&Path, JobUuid),
         key: AttemptKey,
         (subtask, attempt): (SubtaskId, Attempt),
         is_of_gang: bool,
     ) {
-        self.ask((spool, job), Question::Left { key, subtask, attempt, is_of_gang });
+        self.submit_query(
+            (spool, job),
+            CheckpointQuery::LastCheckpoint { key, subtask, attempt, is_of_gang },
+        );
     }
 
     /// Requests the checkpoint sets from which a gang can restart; [`HelperEvent::PickedSets`] follows.
-    pub fn pick_set(
+    pub fn request_restart_sets(
         &mut self,
         (spool, job): (&Path, JobUuid),
         of: Vec<(AttemptKey, SubtaskId)>,
         attempt: Attempt,
         before: Option<Restart>,
     ) {
-        self.ask((spool, job), Question::PickSet { of, attempt, before });
+        self.submit_query((spool, job), CheckpointQuery::PickSet { of, attempt, before });
     }
 
-    fn ask(&mut self, (spool, job): (&Path, JobUuid), question: Question) {
-        if self.questions.is_none() {
+    fn submit_query(&mut self, (spool, job): (&Path, JobUuid), query: CheckpointQuery) {
+        if self.queries.is_none() {
             let (send, receive) = channel();
-            let (spool, answers) = (spool.to_owned(), self.answers.clone());
+            let (spool, helper_events) = (spool.to_owned(), self.helper_events.clone());
             let thread = std::thread::Builder::new().name("lookups".to_owned());
-            if thread.spawn(move || answer_all(&spool, job, &receive, &answers)).is_ok() {
-                self.questions = Some(send);
+            if thread.spawn(move || run_lookup_thread(&spool, job, &receive, &helper_events)).is_ok() {
+                self.queries = Some(send);
             }
         }
-        let unsent = match &self.questions {
-            Some(questions) => questions.send(question).err().map(|e| e.0),
-            None => Some(question),
+        let unsent = match &self.queries {
+            Some(queries) => queries.send(query).err().map(|e| e.0),
+            None => Some(query),
         };
-        if let Some(question) = unsent {
-            self.answers
-                .send(Answer::Notice("cannot start a thread to read checkpoints: none is used".to_owned()));
-            self.answers.send(nothing(&question));
+        if let Some(query) = unsent {
+            self.helper_events.send(HelperEvent::Notice(
+                "cannot start a thread to read checkpoints: none is used".to_owned(),
+            ));
+            self.helper_events.send(empty_reply(&query));
         }
     }
 }
 
 /// The answer when nothing was found.
-fn nothing(question: &Question) -> Answer {
-    match question {
-        Question::Pick { key, .. } => Answer::Picked { key: *key, origin: None },
-        Question::PickSet { .. } => Answer::PickedSets(Vec::new()),
-        Question::Left { key, .. } => Answer::Left { key: *key, checkpoint: None, age: None },
+fn empty_reply(query: &CheckpointQuery) -> HelperEvent {
+    match query {
+        CheckpointQuery::Pick { key, .. } => HelperEvent::Picked { key: *key, origin: None },
+        CheckpointQuery::PickSet { .. } => HelperEvent::PickedSets(Vec::new()),
+        CheckpointQuery::LastCheckpoint { key, .. } => {
+            HelperEvent::LastCheckpoint { key: *key, checkpoint: None, age: None }
+        }
     }
 }
 
-fn answer_all(spool: &Path, job: JobUuid, questions: &Receiver<Question>, answers: &Answers) {
-    for question in questions {
-        // Tried twice: a transient error must not make a rank start from scratch.
-        let found = try_answer(spool, job, &question, answers)
-            .or_else(|_| try_answer(spool, job, &question, answers));
-        let found = found.unwrap_or_else(|e| {
-            answers.send(Answer::Notice(format!("checkpoints cannot be read: {e}")));
-            nothing(&question)
-        });
-        answers.send(found);
-    }
-}
-
-fn try_answer(
+fn run_lookup_thread(
     spool: &Path,
     job: JobUuid,
-    question: &Question,
-    answers: &Answers,
-) -> Result<Answer, FileError> {
-    let checkpoints = Checkpoints::open(&Dir::open(spool)?, job)?;
-    if let Question::PickSet { of, attempt, before } = question {
-        return pick_set(spool, &checkpoints, of, *attempt, *before, answers);
+    queries: &Receiver<CheckpointQuery>,
+    helper_events: &HelperEventSender,
+) {
+    for query in queries {
+        // Tried twice: a transient error must not make a rank start from scratch.
+        let found = run_query(spool, job, &query, helper_events)
+            .or_else(|_| run_query(spool, job, &query, helper_events));
+        let found = found.unwrap_or_else(|e| {
+            helper_events.send(HelperEvent::Notice(format!("checkpoints cannot be read: {e}")));
+            empty_reply(&query)
+        });
+        helper_events.send(found);
     }
-    match *question {
-        Question::PickSet { .. } => Ok(nothing(question)),
-        Question::Pick { key, subtask, attempt, before } => {
+}
+
+fn run_query(
+    spool: &Path,
+    job: JobUuid,
+    query: &CheckpointQuery,
+    helper_events: &HelperEventSender,
+) -> Result<HelperEvent, FileError> {
+    let checkpoints = CheckpointStore::open(&OpenDir::open(spool)?, job)?;
+    if let CheckpointQuery::PickSet { of, attempt, before } = query {
+        return pick_set(spool, &checkpoints, of, *attempt, *before, helper_events);
+    }
+    match *query {
+        CheckpointQuery::PickSet { .. } => Ok(empty_reply(query)),
+        CheckpointQuery::Pick { key, subtask, attempt, before } => {
             // No attempt of the subtask is alive, so that its half-written files can be removed. Pruning
             // comes first, so that it cannot remove the checkpoint that is picked.
             if let Err(e) = checkpoints.prune(subtask, CHECKPOINTS_KEPT, true) {
-                answers
-                    .send(Answer::Notice(format!("checkpoints of subtask {subtask} were not pruned: {e}")));
+                helper_events.send(HelperEvent::Notice(format!(
+                    "checkpoints of subtask {subtask} were not pruned: {e}"
+                )));
             }
             let choice = checkpoints.newest_valid(subtask, before, attempt)?;
-            for line in &choice.passed_over {
-                answers.send(Answer::Notice(format!("subtask {subtask}: {line}")));
+            for line in &choice.skipped {
+                helper_events.send(HelperEvent::Notice(format!("subtask {subtask}: {line}")));
             }
-            Ok(Answer::Picked { key, origin: origin(spool, choice) })
+            Ok(HelperEvent::Picked { key, origin: origin(spool, choice) })
         }
-        Question::Left { key, subtask, attempt, is_of_gang } => {
+        CheckpointQuery::LastCheckpoint { key, subtask, attempt, is_of_gang } => {
             // Most attempts write none, and listing names is cheap compared to verifying checkpoints.
             let is_own = |restart: &Restart| restart.attempt == attempt;
             let mut checkpoint = checkpoints.list(subtask)?.into_iter().rfind(is_own);
@@ -229,11 +241,11 @@ fn try_answer(
                 let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
                 checkpoint = choice.from.map(|found| found.restart).filter(is_own);
             }
-            let dir = spool.join(layout::CKPT).join(layout::subtask_dir(subtask));
+            let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(subtask));
             let written =
                 checkpoint.and_then(|at| dir.join(layout::checkpoint(at)).metadata().ok()?.modified().ok());
             let age = written.map(|at| at.elapsed().unwrap_or_default());
-            Ok(Answer::Left { key, checkpoint, age })
+            Ok(HelperEvent::LastCheckpoint { key, checkpoint, age })
         }
     }
 }
@@ -241,34 +253,35 @@ fn try_answer(
 /// All ranks of a gang continue from one set, or all start from the beginning.
 fn pick_set(
     spool: &Path,
-    checkpoints: &Checkpoints,
+    checkpoints: &CheckpointStore,
     of: &[(AttemptKey, SubtaskId)],
     attempt: Attempt,
     before: Option<Restart>,
-    answers: &Answers,
-) -> Result<Answer, FileError> {
+    helper_events: &HelperEventSender,
+) -> Result<HelperEvent, FileError> {
     let subtasks: Vec<SubtaskId> = of.iter().map(|(_, subtask)| *subtask).collect();
     // No set is pruned: any may be the only one that all nodes have.
-    if let Err(e) = checkpoints.sweep(&subtasks) {
-        answers.send(Answer::Notice(format!("checkpoints were not pruned: {e}")));
+    if let Err(e) = checkpoints.remove_temp_files(&subtasks) {
+        helper_events.send(HelperEvent::Notice(format!("checkpoints were not pruned: {e}")));
     }
     let found = checkpoints.newest_sets(&subtasks, before, attempt)?;
-    for line in found.passed_over {
-        answers.send(Answer::Notice(line));
+    for line in found.skipped {
+        helper_events.send(HelperEvent::Notice(line));
     }
     // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
-    let origin = |from| origin(spool, Choice { from: Some(from), older: None, passed_over: Vec::new() });
-    let of_set = |(restart, files): (Restart, Vec<Found>)| {
+    let origin =
+        |from| origin(spool, CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() });
+    let of_set = |(restart, files): (Restart, Vec<ValidCheckpoint>)| {
         let origins = of.iter().zip(files).filter_map(|((key, _), from)| Some((*key, origin(from)?)));
         (restart, origins.collect())
     };
-    Ok(Answer::PickedSets(found.sets.into_iter().map(of_set).collect()))
+    Ok(HelperEvent::PickedSets(found.sets.into_iter().map(of_set).collect()))
 }
 
-fn origin(spool: &Path, choice: Choice) -> Option<Origin> {
+fn origin(spool: &Path, choice: CheckpointChoice) -> Option<RestartCheckpoint> {
     let absolute = |path: PathBuf| if path.is_absolute() { path } else { spool.join(path) };
     let from = choice.from?;
-    Some(Origin {
+    Some(RestartCheckpoint {
         from: from.restart,
         path: absolute(from.path),
         older: choice.older.map(|found| absolute(found.path)),

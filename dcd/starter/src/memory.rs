@@ -2,7 +2,7 @@
 //! first; the counter of this process's cgroup; and the kernel log, which names the process, if it is readable. They
 //! are checked only when a rank died of a SIGKILL that dc did not send.
 
-use dc_host::cgroup::own::{Hierarchy, directory};
+use dc_host::cgroup::own::{CgroupVersion, own_cgroup_dir};
 use dc_host::cgroup::ranks::oom_kills;
 use nix::unistd::Pid;
 use std::fs::File;
@@ -12,111 +12,118 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 /// Lines of the log that are read at once.
-const LINES_MAX: usize = 10_000;
+const LOG_LINES_PER_READ_MAX: usize = 10_000;
 /// How many OOM victims from the kernel log are remembered.
-const NAMED_MAX: usize = 1000;
+const LOGGED_VICTIMS_MAX: usize = 1000;
 /// The initial pid namespace, whose numbers the log uses.
-const FIRST_NAMESPACE: &str = "pid:[4026531836]";
+const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Evidence that a process was killed by the OOM killer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Evidence {
+pub enum OomEvidence {
     /// No process was OOM-killed.
     Nothing,
     /// Some process on this node was OOM-killed while this one ran.
-    Somebody,
+    OtherProcess,
     /// This process, or one that it had started, was OOM-killed.
-    This,
+    ThisProcess,
 }
 
 /// A kernel counter of OOM kills; each increment explains one death.
 #[derive(Debug)]
-struct Count {
+struct OomCounter {
     explained: u64,
     last: u64,
-    risen: Instant,
+    increased_at: Instant,
 }
 
-impl Count {
+impl OomCounter {
     fn new(now: u64) -> Self {
-        Self { explained: now, last: now, risen: Instant::now() }
+        Self { explained: now, last: now, increased_at: Instant::now() }
     }
 
     /// Takes the current value; returns whether an unexplained increment was seen after `since`.
-    fn has_risen(&mut self, now: u64, since: Instant) -> bool {
+    fn has_increased(&mut self, now: u64, since: Instant) -> bool {
         if now > self.last {
             self.last = now;
-            self.risen = Instant::now();
+            self.increased_at = Instant::now();
         }
-        self.last > self.explained && since <= self.risen
+        self.last > self.explained && since <= self.increased_at
     }
 
-    fn explain(&mut self) {
+    fn consume_one(&mut self) {
         self.explained = (self.explained + 1).min(self.last);
     }
 }
 
 /// The three sources of OOM evidence, with baselines from the launch of the first rank.
 #[derive(Debug)]
-pub struct Memory {
-    node: Option<Count>,
-    group: Option<(PathBuf, Count)>,
+pub struct OomDetector {
+    node: Option<OomCounter>,
+    group: Option<(PathBuf, OomCounter)>,
     log: Option<File>,
-    named: Vec<i32>,
+    logged_victims: Vec<i32>,
 }
 
-impl Memory {
+impl OomDetector {
     #[must_use]
     pub fn watch() -> Self {
-        let group = group_file().and_then(|path| {
+        let group = cgroup_oom_file().and_then(|path| {
             let count = oom_kills(&path)?;
-            Some((path, Count::new(count)))
+            Some((path, OomCounter::new(count)))
         });
-        Self { node: node_kills().map(Count::new), group, log: open_log(), named: Vec::new() }
+        Self {
+            node: node_oom_kills().map(OomCounter::new),
+            group,
+            log: open_kernel_log(),
+            logged_victims: Vec::new(),
+        }
     }
 
     /// Looks for OOM evidence about a process that started at `since` and died of SIGKILL. `died` is `None` if the
     /// victim was one of its descendants.
-    pub fn explain(&mut self, died: Option<Pid>, since: Instant) -> Evidence {
-        if let (Some(node), Some(now)) = (&mut self.node, node_kills())
-            && !node.has_risen(now, since)
+    pub fn find_evidence(&mut self, died: Option<Pid>, since: Instant) -> OomEvidence {
+        if let (Some(node), Some(now)) = (&mut self.node, node_oom_kills())
+            && !node.has_increased(now, since)
         {
-            return Evidence::Nothing;
+            return OomEvidence::Nothing;
         }
         self.read_log();
-        let at = died.and_then(|pid| self.named.iter().position(|named| *named == pid.as_raw()));
+        let at = died.and_then(|pid| {
+            self.logged_victims.iter().position(|logged_victim| *logged_victim == pid.as_raw())
+        });
         let in_group = match &mut self.group {
-            Some((path, count)) => oom_kills(path).is_some_and(|now| count.has_risen(now, since)),
+            Some((path, count)) => oom_kills(path).is_some_and(|now| count.has_increased(now, since)),
             None => false,
         };
         // A log that names only other processes is counter-evidence; one that names none may have lost lines.
-        let is_other_users = died.is_some() && at.is_none() && !self.named.is_empty();
+        let is_other_users = died.is_some() && at.is_none() && !self.logged_victims.is_empty();
         if at.is_none() && (!in_group || is_other_users) {
-            return if self.node.is_some() { Evidence::Somebody } else { Evidence::Nothing };
+            return if self.node.is_some() { OomEvidence::OtherProcess } else { OomEvidence::Nothing };
         }
         // An exit status of a shell is taken to be about the process that the log named last.
         match (at, died) {
-            (Some(at), _) => drop(self.named.swap_remove(at)),
-            (None, None) => drop(self.named.pop()),
+            (Some(at), _) => drop(self.logged_victims.swap_remove(at)),
+            (None, None) => drop(self.logged_victims.pop()),
             _ => {}
         }
-        self.node.iter_mut().for_each(Count::explain);
-        self.group.iter_mut().for_each(|(_, count)| count.explain());
-        Evidence::This
+        self.node.iter_mut().for_each(OomCounter::consume_one);
+        self.group.iter_mut().for_each(|(_, count)| count.consume_one());
+        OomEvidence::ThisProcess
     }
 
     fn read_log(&mut self) {
         let Some(log) = &mut self.log else { return };
         let mut line = [0; 8192];
-        for _ in 0..LINES_MAX {
+        for _ in 0..LOG_LINES_PER_READ_MAX {
             match log.read(&mut line) {
                 Ok(0) => return,
                 Ok(bytes) => {
                     let text = String::from_utf8_lossy(&line[..bytes]);
-                    if let Some(pid) = named(&text).filter(|pid| !self.named.contains(pid))
-                        && self.named.len() < NAMED_MAX
+                    if let Some(pid) = logged_victim(&text).filter(|pid| !self.logged_victims.contains(pid))
+                        && self.logged_victims.len() < LOGGED_VICTIMS_MAX
                     {
-                        self.named.push(pid);
+                        self.logged_victims.push(pid);
                     }
                 }
                 // Lines were lost: reading continues with the next one.
@@ -129,7 +136,7 @@ impl Memory {
 }
 
 /// Parses the pid of an OOM victim from a line of the kernel log.
-fn named(line: &str) -> Option<i32> {
+fn logged_victim(line: &str) -> Option<i32> {
     let number = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         text[..end].parse().ok()
@@ -143,9 +150,9 @@ fn named(line: &str) -> Option<i32> {
 }
 
 /// Opens the kernel log at its end, if it is readable and uses this process's pid namespace.
-fn open_log() -> Option<File> {
+fn open_kernel_log() -> Option<File> {
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
-    if namespace.as_os_str() != FIRST_NAMESPACE {
+    if namespace.as_os_str() != INITIAL_PID_NAMESPACE {
         return None;
     }
     let mut log = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg").ok()?;
@@ -153,16 +160,16 @@ fn open_log() -> Option<File> {
     Some(log)
 }
 
-fn node_kills() -> Option<u64> {
+fn node_oom_kills() -> Option<u64> {
     oom_kills("/proc/vmstat".as_ref())
 }
 
 /// The file with the OOM counter of this process's cgroup, or of the nearest ancestor that accounts memory.
-fn group_file() -> Option<PathBuf> {
-    if let Some((group, _)) = directory(Hierarchy::V1("memory")) {
+fn cgroup_oom_file() -> Option<PathBuf> {
+    if let Some((group, _)) = own_cgroup_dir(CgroupVersion::V1("memory")) {
         return Some(group.join("memory.oom_control"));
     }
-    let (group, top) = directory(Hierarchy::V2)?;
+    let (group, top) = own_cgroup_dir(CgroupVersion::V2)?;
     let groups = group.ancestors().take_while(|group| group.starts_with(&top));
     groups.map(|group| group.join("memory.events")).find(|path| path.exists())
 }
@@ -173,40 +180,40 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn the_log_names_who_was_killed() {
+    fn oom_victim_is_parsed_from_kernel_log() {
         let line = "3,1017,95,-;Memory cgroup out of memory: Killed process 4242 (hog) total-vm:9kB, UID:0";
-        assert_eq!(named(line), Some(4242));
+        assert_eq!(logged_victim(line), Some(4242));
         let line =
             "6,9,5,-;oom-kill:constraint=CONSTRAINT_MEMCG,cpuset=/,task_memcg=/x,task=a,pid=7,pid=77,uid=0";
-        assert_eq!(named(line), Some(77));
+        assert_eq!(logged_victim(line), Some(77));
         for line in ["", "6,1,2,-;eth0: link up, pid=9", "6,1,2,-;Killed process x", "no semicolon pid=3"] {
-            assert_eq!(named(line), None, "{line}");
+            assert_eq!(logged_victim(line), None, "{line}");
         }
     }
 
     #[test]
-    fn each_rise_explains_one_death() {
-        let mut count = Count::new(5);
+    fn each_counter_increment_explains_one_kill() {
+        let mut count = OomCounter::new(5);
         let since = Instant::now();
-        assert!(!count.has_risen(5, since));
-        assert!(count.has_risen(7, since));
-        count.explain();
-        assert!(count.has_risen(7, since), "two rises, one death");
+        assert!(!count.has_increased(5, since));
+        assert!(count.has_increased(7, since));
+        count.consume_one();
+        assert!(count.has_increased(7, since), "two rises, one death");
         let later = Instant::now() + Duration::from_secs(1);
-        assert!(!count.has_risen(7, later), "who came later did not die of it");
-        count.explain();
-        assert!(!count.has_risen(7, since));
+        assert!(!count.has_increased(7, later), "who came later did not die of it");
+        count.consume_one();
+        assert!(!count.has_increased(7, since));
     }
 
     #[test]
-    fn a_death_by_others_is_not_for_want_of_memory() {
-        let mut memory = Memory::watch();
+    fn external_sigkill_is_not_reported_as_oom() {
+        let mut memory = OomDetector::watch();
         if memory.node.is_none() {
             dc_test_support::skip!("this kernel does not count who is killed for want of memory");
             return;
         }
         let since = Instant::now();
-        let evidence = memory.explain(Some(nix::unistd::getpid()), since);
-        assert_ne!(evidence, Evidence::This);
+        let evidence = memory.find_evidence(Some(nix::unistd::getpid()), since);
+        assert_ne!(evidence, OomEvidence::ThisProcess);
     }
 }

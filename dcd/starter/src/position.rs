@@ -2,60 +2,60 @@
 //! single machine there is only one node.
 
 use dc_model::Rank;
-use dc_model::wire::{Hello, Place};
+use dc_model::wire::{StarterHello, StarterPlacement};
 use std::ffi::CString;
 
 /// The longest list of node names for ranks, in bytes: Linux allows no variable of 128 KiB.
-const LIST_BYTES_MAX: usize = 120_000;
+const NODELIST_BYTES_MAX: usize = 120_000;
 
 #[derive(Debug)]
-pub struct Position {
-    place: Place,
+pub struct NodePosition {
+    place: StarterPlacement,
     is_in_cluster: bool,
     nodes: Vec<Vec<u8>>,
     /// `DC_NODELIST`, if it is not too long.
-    list: Option<CString>,
+    nodelist_var: Option<CString>,
 }
 
-impl Position {
+impl NodePosition {
     /// Builds the position from dcrun's `Hello`; `host` is the name of this host.
     #[must_use]
-    pub fn new(hello: &Hello, host: &str) -> Self {
-        let one_machine = || Place {
-            job: hello.job.number(),
+    pub fn new(hello: &StarterHello, host: &str) -> Self {
+        let one_machine = || StarterPlacement {
+            job: hello.job.short_id(),
             host: host.as_bytes().to_vec(),
             node: 0,
             ranks_max: hello.ranks,
         };
-        let place = hello.place.clone().unwrap_or_else(one_machine);
+        let place = hello.placement.clone().unwrap_or_else(one_machine);
         let nodes = vec![place.host.clone()];
-        let mut here = Self { place, is_in_cluster: hello.place.is_some(), nodes, list: None };
-        here.make_list();
+        let mut here = Self { place, is_in_cluster: hello.placement.is_some(), nodes, nodelist_var: None };
+        here.rebuild_nodelist();
         here
     }
 
     /// Sets the names of the job's nodes from `first` on.
-    pub fn on_nodes(&mut self, first: u32, names: Vec<Vec<u8>>) {
+    pub fn set_node_names(&mut self, first: u32, names: Vec<Vec<u8>>) {
         self.nodes.truncate(first as usize);
         self.nodes.extend(names);
-        self.make_list();
+        self.rebuild_nodelist();
     }
 
-    fn make_list(&mut self) {
+    fn rebuild_nodelist(&mut self) {
         let bytes = [b"DC_NODELIST=", &self.nodes.join(&b',')[..]].concat();
-        self.list =
-            Some(bytes).filter(|bytes| bytes.len() <= LIST_BYTES_MAX).and_then(|b| CString::new(b).ok());
+        self.nodelist_var =
+            Some(bytes).filter(|bytes| bytes.len() <= NODELIST_BYTES_MAX).and_then(|b| CString::new(b).ok());
     }
 
     /// The node-local rank number; on a single machine the rank itself.
     #[must_use]
-    pub fn local(&self, rank: Rank, local: u32) -> u32 {
+    pub fn local_rank(&self, rank: Rank, local: u32) -> u32 {
         if self.is_in_cluster { local } else { rank.0 }
     }
 
     /// The job's number, this node's name, its index and how many ranks it can have at once.
     #[must_use]
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &StarterPlacement {
         &self.place
     }
 
@@ -67,7 +67,7 @@ impl Position {
 
     /// The `DC_NODELIST` variable.
     #[must_use]
-    pub fn list(&self) -> Option<&CString> {
-        self.list.as_ref()
+    pub fn nodelist_var(&self) -> Option<&CString> {
+        self.nodelist_var.as_ref()
     }
 }

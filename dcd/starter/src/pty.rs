@@ -4,9 +4,9 @@
 //! Standard input carries frames: a length u8 and as many typed bytes, or 0 and the window's rows and columns, u16 each,
 //! little-endian. The first frame has the window.
 
-use dc_host::process::calls::{lead_session, set_window};
+use dc_host::process::calls::{make_session_leader, set_terminal_size};
 use dc_model::exit;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::pty::openpty;
@@ -18,30 +18,34 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode};
 
 /// The argument that makes the starter's program act as this rank.
-pub const WORD: &str = "pty";
+pub const PTY_ROLE_ARG: &str = "pty";
 /// Interval at which the program's exit is checked while the terminal has no output.
-const LOOK_MS: u8 = 100;
+const EXIT_POLL_MS: u8 = 100;
 /// Maximum reads after the program's exit: more than a terminal buffers, but a background process cannot keep writing
 /// for ever.
-const LAST_READS: u32 = 64;
+const READS_AFTER_EXIT_MAX: u32 = 64;
 
 #[must_use]
-pub fn keys_frames(keys: &[u8]) -> Vec<u8> {
+pub fn encode_keystrokes(keys: &[u8]) -> Vec<u8> {
     keys.chunks(u8::MAX.into()).flat_map(|keys| [&[keys.len() as u8], keys].concat()).collect()
 }
 
 #[must_use]
-pub fn window_frame(rows: u16, columns: u16) -> Vec<u8> {
+pub fn encode_window_size(rows: u16, columns: u16) -> Vec<u8> {
     [&[0][..], &rows.to_le_bytes(), &columns.to_le_bytes()].concat()
 }
 
-fn pass_frame(mut terminal: &File) -> io::Result<()> {
-    fn next<const N: usize>() -> io::Result<[u8; N]> {
+fn forward_input_frame(mut terminal: &File) -> io::Result<()> {
+    fn read_array<const N: usize>() -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         io::stdin().read_exact(&mut bytes).map(|()| bytes)
     }
-    match next::<1>()? {
-        [0] => Ok(set_window(terminal.as_fd(), u16::from_le_bytes(next()?), u16::from_le_bytes(next()?))?),
+    match read_array::<1>()? {
+        [0] => Ok(set_terminal_size(
+            terminal.as_fd(),
+            u16::from_le_bytes(read_array()?),
+            u16::from_le_bytes(read_array()?),
+        )?),
         [length] => {
             let mut keys = vec![0; length.into()];
             io::stdin().read_exact(&mut keys)?;
@@ -50,13 +54,16 @@ fn pass_frame(mut terminal: &File) -> io::Result<()> {
     }
 }
 
-pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-    let program = words.next().unwrap_or_default();
+pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let program = args.next().unwrap_or_default();
     let mut command = Command::new(&program);
-    command.args(words);
-    ExitCode::from(start(command).and_then(|(child, terminal)| show(child, &terminal)).unwrap_or_else(
+    command.args(args);
+    ExitCode::from(spawn_on_pty(command).and_then(|(child, terminal)| show(child, &terminal)).unwrap_or_else(
         |error| {
-            dc_cli::say("dcrun", &format!("cannot run {} on a terminal: {error}", shown(&program)));
+            dc_cli::print_error_line(
+                "dcrun",
+                &format!("cannot run {} on a terminal: {error}", escaped(&program)),
+            );
             match error.kind() {
                 io::ErrorKind::NotFound => exit::NOT_FOUND,
                 io::ErrorKind::PermissionDenied => exit::CANNOT_EXECUTE,
@@ -67,7 +74,7 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 /// Returns the program's process, and the master side of its terminal.
-fn start(mut command: Command) -> io::Result<(Child, File)> {
+fn spawn_on_pty(mut command: Command) -> io::Result<(Child, File)> {
     // A new attempt would be sent all input again, and would repeat every command that was typed.
     if std::env::var_os("DC_ATTEMPT").is_some_and(|attempt| attempt != "1") {
         return Err(io::Error::other("the session was interrupted, and is not repeated"));
@@ -77,21 +84,21 @@ fn start(mut command: Command) -> io::Result<(Child, File)> {
         fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
     }
     let terminal = File::from(pair.master);
-    pass_frame(&terminal)?;
+    forward_input_frame(&terminal)?;
     command.stdin(pair.slave.try_clone()?).stdout(pair.slave.try_clone()?).stderr(pair.slave);
-    lead_session(&mut command);
+    make_session_leader(&mut command);
     let (child, keys) = (command.spawn()?, terminal.try_clone()?);
-    std::thread::Builder::new().spawn(move || while pass_frame(&keys).is_ok() {})?;
+    std::thread::Builder::new().spawn(move || while forward_input_frame(&keys).is_ok() {})?;
     Ok((child, terminal))
 }
 
 /// Copies the terminal's output until the program has ended; returns its status.
 fn show(mut child: Child, mut terminal: &File) -> io::Result<u8> {
-    let (mut bytes, mut reads_left) = ([0; 4096], LAST_READS);
+    let (mut bytes, mut reads_left) = ([0; 4096], READS_AFTER_EXIT_MAX);
     while reads_left > 0 {
         let has_ended = child.try_wait()?.is_some();
         reads_left -= u32::from(has_ended);
-        if poll(&mut [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)], LOOK_MS) == Ok(1) {
+        if poll(&mut [PollFd::new(terminal.as_fd(), PollFlags::POLLIN)], EXIT_POLL_MS) == Ok(1) {
             // The read fails when no process has the terminal open any more.
             let Ok(count @ 1..) = terminal.read(&mut bytes) else { break };
             io::stdout().write_all(&bytes[..count])?;

@@ -4,27 +4,28 @@ use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-const NAME: &[u8] = b"PYTHONPATH=";
+const PYTHONPATH_PREFIX: &[u8] = b"PYTHONPATH=";
 
 /// The module's directory in the installation of `program`: PREFIX/bin/dcrun or PREFIX/libexec/dc/dc-starter.
 #[must_use]
-pub fn directory(program: &Path) -> Option<PathBuf> {
+pub fn module_dir(program: &Path) -> Option<PathBuf> {
     let mut places = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("lib/dc/python"));
-    places.find(|directory| directory.join("dcspool.py").is_file())
+    places.find(|module_dir| module_dir.join("dcspool.py").is_file())
 }
 
 /// Appends the directory to PYTHONPATH, after those that the user has chosen.
-pub fn add_path(vars: &mut Vec<CString>, directory: &Path) {
-    let directory = directory.as_os_str().as_bytes();
-    let at = vars.iter().position(|var| var.as_bytes().starts_with(NAME));
-    let mut path = at.map_or_else(Vec::new, |at| vars.swap_remove(at).into_bytes().split_off(NAME.len()));
-    if !path.split(|byte| *byte == b':').any(|given| given == directory) {
+pub fn append_to_pythonpath(vars: &mut Vec<CString>, module_dir: &Path) {
+    let module_dir = module_dir.as_os_str().as_bytes();
+    let at = vars.iter().position(|var| var.as_bytes().starts_with(PYTHONPATH_PREFIX));
+    let mut path =
+        at.map_or_else(Vec::new, |at| vars.swap_remove(at).into_bytes().split_off(PYTHONPATH_PREFIX.len()));
+    if !path.split(|byte| *byte == b':').any(|given| given == module_dir) {
         // An empty entry would mean the working directory.
         path.extend(if path.is_empty() { &b""[..] } else { b":" });
-        path.extend(directory);
+        path.extend(module_dir);
     }
     // Neither a variable nor a path holds a zero byte.
-    vars.extend(CString::new([NAME, &path].concat()));
+    vars.extend(CString::new([PYTHONPATH_PREFIX, &path].concat()));
 }
 
 #[cfg(test)]
@@ -32,10 +33,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_users_directories_go_first() {
+    fn user_entries_precede_dc_in_pythonpath() {
         let added = |given: &[&str]| {
             let mut vars: Vec<CString> = given.iter().map(|var| CString::new(*var).unwrap()).collect();
-            add_path(&mut vars, Path::new("/p"));
+            append_to_pythonpath(&mut vars, Path::new("/p"));
             vars.iter().map(|var| var.to_str().unwrap().to_owned()).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(added(&["A=1"]), "A=1 PYTHONPATH=/p");
@@ -45,10 +46,10 @@ mod tests {
     }
 
     #[test]
-    fn the_module_is_that_of_the_installation() {
+    fn module_dir_is_found_in_own_installation() {
         let dir = tempfile::tempdir().unwrap();
         let module = dir.path().join("lib/dc/python");
-        let from = |program: &str| directory(&dir.path().join(program));
+        let from = |program: &str| module_dir(&dir.path().join(program));
         assert_eq!(from("bin/dcrun"), None);
         std::fs::create_dir_all(&module).unwrap();
         std::fs::write(module.join("dcspool.py"), "").unwrap();

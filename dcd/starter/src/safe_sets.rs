@@ -1,15 +1,15 @@
 //! How the nodes of a gang agree on a *safe* set of checkpoints: one that every node has, and has copied. A node keeps
 //! it until a newer one is safe, however far its ranks run ahead. No I/O; docs/design/starter-states.md has the states.
 
-use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
+use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, Restart, SubtaskId};
 
 /// The fence group that these exchanges use, among those of a gang.
-pub const SAFE_SETS: u64 = u64::MAX - 1;
+pub const SAFE_SET_FENCE_GROUP: u64 = u64::MAX - 1;
 
 /// One node's contribution to an exchange about the safe checkpoint set.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SetPart {
+pub struct SafeSetContribution {
     /// The set that the node offers, or its newest one.
     pub set: Restart,
     pub safe: Option<Restart>,
@@ -17,33 +17,33 @@ pub struct SetPart {
     pub subtasks: Vec<SubtaskId>,
 }
 
-struct ExchangeFormat;
-impl Format for ExchangeFormat {}
+struct SafeSetFormat;
+impl ByteFormat for SafeSetFormat {}
 
-dc_model::layouts! { ExchangeFormat;
-    struct SetPart { set, safe, subtasks }
+dc_model::layouts! { SafeSetFormat;
+    struct SafeSetContribution { set, safe, subtasks }
 }
 
-impl SetPart {
+impl SafeSetContribution {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
-        ExchangeFormat::put(self, &mut w);
+        let mut w = ByteWriter::new();
+        SafeSetFormat::put(self, &mut w);
         w.bytes
     }
 
     /// Decodes concatenated contributions.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
-        let (r, mut parts) = (&mut Reader::new(bytes), Vec::new());
+        let (r, mut parts) = (&mut ByteReader::new(bytes), Vec::new());
         while !r.rest().is_empty() {
-            parts.push(ExchangeFormat::get(r)?);
+            parts.push(SafeSetFormat::get(r)?);
         }
         Ok(parts)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum AgreementPhase {
+enum SafeSetPhase {
     /// The ranks restart from this set, which has to be copied from their new nodes.
     Resumed(Restart),
     /// Waits for the attempt's first set after the given one, to offer it next.
@@ -56,57 +56,57 @@ enum AgreementPhase {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct SetAgreement {
+pub struct SafeSetAgreement {
     pub attempt: Attempt,
     safe: Option<Restart>,
-    phase: AgreementPhase,
+    phase: SafeSetPhase,
 }
 
-impl SetAgreement {
+impl SafeSetAgreement {
     /// `from` is the checkpoint set from which the attempt restarts.
     #[must_use]
     pub fn new(attempt: Attempt, from: Option<Restart>) -> Self {
-        Self {
-            attempt,
-            safe: from,
-            phase: from.map_or(AgreementPhase::Waiting(None), AgreementPhase::Resumed),
-        }
+        Self { attempt, safe: from, phase: from.map_or(SafeSetPhase::Waiting(None), SafeSetPhase::Resumed) }
     }
 
     /// Returns this node's contribution to the next exchange, if one is due. `sets` are the complete local sets, oldest
     /// first.
-    pub fn on_sets(
+    pub fn next_contribution(
         &mut self,
         subtasks: &[SubtaskId],
         sets: &[Restart],
         is_valid: impl Fn(Restart) -> bool,
-    ) -> Option<SetPart> {
+    ) -> Option<SafeSetContribution> {
         let set = match self.phase {
-            AgreementPhase::Resumed(set) => set,
-            AgreementPhase::Waiting(after) => self.later(sets, after).find(|set| is_valid(*set))?,
-            AgreementPhase::Answered(offered) => {
-                let newest = self.later(sets, Some(offered)).last().unwrap_or(offered);
-                self.phase = AgreementPhase::Comparing(newest);
-                return Some(SetPart { set: newest, safe: None, subtasks: Vec::new() });
+            SafeSetPhase::Resumed(set) => set,
+            SafeSetPhase::Waiting(after) => self.sets_after(sets, after).find(|set| is_valid(*set))?,
+            SafeSetPhase::Answered(offered) => {
+                let newest = self.sets_after(sets, Some(offered)).last().unwrap_or(offered);
+                self.phase = SafeSetPhase::Comparing(newest);
+                return Some(SafeSetContribution { set: newest, safe: None, subtasks: Vec::new() });
             }
-            AgreementPhase::Offered(_) | AgreementPhase::Comparing(_) => return None,
+            SafeSetPhase::Offered(_) | SafeSetPhase::Comparing(_) => return None,
         };
-        self.phase = AgreementPhase::Offered(set);
-        Some(SetPart { set, safe: self.safe.filter(|safe| *safe != set), subtasks: subtasks.to_vec() })
+        self.phase = SafeSetPhase::Offered(set);
+        Some(SafeSetContribution {
+            set,
+            safe: self.safe.filter(|safe| *safe != set),
+            subtasks: subtasks.to_vec(),
+        })
     }
 
     /// Handles the contributions of all nodes.
-    pub fn on_answer(&mut self, parts: &[SetPart]) {
+    pub fn on_answer(&mut self, parts: &[SafeSetContribution]) {
         match self.phase {
-            AgreementPhase::Offered(set) => {
+            SafeSetPhase::Offered(set) => {
                 if parts.iter().all(|part| part.set == set) {
                     self.safe = Some(set);
                 }
-                self.phase = AgreementPhase::Answered(set);
+                self.phase = SafeSetPhase::Answered(set);
             }
             // No node has pruned a set that the fastest one has yet to write.
-            AgreementPhase::Comparing(_) => {
-                self.phase = AgreementPhase::Waiting(parts.iter().map(|part| part.set).max());
+            SafeSetPhase::Comparing(_) => {
+                self.phase = SafeSetPhase::Waiting(parts.iter().map(|part| part.set).max());
             }
             _ => {}
         }
@@ -114,10 +114,10 @@ impl SetAgreement {
 
     /// The sets that must not be pruned: the safe one, and the one that may become safe next.
     #[must_use]
-    pub fn held(&self, sets: &[Restart]) -> Vec<Restart> {
+    pub fn protected_sets(&self, sets: &[Restart]) -> Vec<Restart> {
         let next = match self.phase {
-            AgreementPhase::Offered(set) => Some(set),
-            AgreementPhase::Comparing(newest) => self.later(sets, Some(newest)).next(),
+            SafeSetPhase::Offered(set) => Some(set),
+            SafeSetPhase::Comparing(newest) => self.sets_after(sets, Some(newest)).next(),
             _ => None,
         };
         self.safe.into_iter().chain(next).collect()
@@ -126,10 +126,10 @@ impl SetAgreement {
     /// Whether any of the latest sets may turn out to be the next one to offer.
     #[must_use]
     pub fn is_comparing(&self) -> bool {
-        matches!(self.phase, AgreementPhase::Comparing(_))
+        matches!(self.phase, SafeSetPhase::Comparing(_))
     }
 
-    fn later<'a>(
+    fn sets_after<'a>(
         &self,
         sets: &'a [Restart],
         after: Option<Restart>,
@@ -149,21 +149,24 @@ mod tests {
 
     /// Simulates nodes that save a set at these intervals, and keep two besides the held ones. Returns the last safe
     /// set.
-    fn run(intervals: [u64; 2], damaged: u64) -> Option<Restart> {
-        let mut nodes = intervals.map(|every| (every, SetAgreement::new(Attempt(1), None), Vec::new(), None));
+    fn simulate_agreement(intervals: [u64; 2], damaged: u64) -> Option<Restart> {
+        let mut nodes =
+            intervals.map(|every| (every, SafeSetAgreement::new(Attempt(1), None), Vec::new(), None));
         for tick in 1..=2000 {
             for (index, (every, agreement, sets, part)) in nodes.iter_mut().enumerate() {
                 sets.extend((tick % *every == 0).then(|| at(tick / *every)));
                 let is_valid = |set| index == 0 || set != at(damaged);
-                *part = agreement.on_sets(&[SubtaskId(0)], sets, is_valid).or(part.take());
-                let (held, newest) = (agreement.held(sets), sets.iter().nth_back(1).copied());
+                *part = agreement.next_contribution(&[SubtaskId(0)], sets, is_valid).or(part.take());
+                let (held, newest) = (agreement.protected_sets(sets), sets.iter().nth_back(1).copied());
                 sets.retain(|set| held.contains(set) || Some(*set) >= newest);
                 assert!(sets.len() <= 4);
             }
             if nodes.iter().all(|node| node.3.is_some()) {
                 let bytes: Vec<u8> =
                     nodes.iter_mut().flat_map(|node| node.3.take().unwrap().encode()).collect();
-                nodes.iter_mut().for_each(|node| node.1.on_answer(&SetPart::decode_all(&bytes).unwrap()));
+                nodes
+                    .iter_mut()
+                    .for_each(|node| node.1.on_answer(&SafeSetContribution::decode_all(&bytes).unwrap()));
             }
             let safe = nodes[0].1.safe;
             assert_ne!(safe, Some(at(damaged)));
@@ -173,12 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn the_safe_set_follows_nodes_in_step_also_past_a_damaged_one() {
-        assert_eq!([0, 7].map(|damaged| run([10, 10], damaged)), [Some(at(200)); 2]);
+    fn safe_set_advances_past_damaged_set() {
+        assert_eq!([0, 7].map(|damaged| simulate_agreement([10, 10], damaged)), [Some(at(200)); 2]);
     }
 
     #[test]
-    fn the_safe_set_advances_while_one_node_runs_ever_further_ahead() {
-        assert!(run([1, 5], 0) > Some(at(100)));
+    fn safe_set_advances_while_one_node_runs_ahead() {
+        assert!(simulate_agreement([1, 5], 0) > Some(at(100)));
     }
 }

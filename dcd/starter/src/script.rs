@@ -2,15 +2,15 @@
 //! TMPDIR.
 
 use super::Starter;
-use super::attempt::State;
+use super::attempt::AttemptState;
 use super::table::AttemptKey;
-use super::timers::Timer;
-use super::tmpdir::{self, TmpDirs};
+use super::timers::StarterTimer;
+use super::tmpdir::{self, ScriptTmpDirs};
 use crate::client::ends;
-use dc_host::launch::Refused;
+use dc_host::launch::ProcessLaunchError;
 use dc_model::SubtaskId;
-use dc_model::job::OpenMode;
-use dc_model::wire::Hello;
+use dc_model::job::OutputOpenMode;
+use dc_model::wire::StarterHello;
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::fs::File;
@@ -19,13 +19,13 @@ use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
 /// Delay before a script's end is saved to disk. Most ends are acknowledged sooner, and then cost no write.
-const SAVE_AFTER: Duration = Duration::from_millis(20);
+const END_SAVE_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
-pub struct Scripts {
+pub struct BatchScriptState {
     /// Messages for reruns that are about to be launched.
     remarks: HashMap<SubtaskId, String>,
-    pub(super) tmpdirs: Option<TmpDirs>,
+    pub(super) tmpdirs: Option<ScriptTmpDirs>,
 }
 
 impl Starter {
@@ -35,10 +35,10 @@ impl Starter {
 
     pub(super) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
         // Reap first, so that an attempt that has already ended gets no message about being stopped.
-        self.on_children();
-        match self.table.of_subtask(subtask, attempt) {
+        self.reap_exited_children();
+        match self.table.find_attempt(subtask, attempt) {
             Some(key) if self.is_lingering_script(key) => {}
-            Some(key) => self.remark(key, &text),
+            Some(key) => self.write_remark(key, &text),
             None => drop(self.scripts.remarks.insert(subtask, text)),
         }
     }
@@ -47,7 +47,7 @@ impl Starter {
     pub(super) fn is_lingering_script(&self, key: AttemptKey) -> bool {
         self.is_script()
             && !self.is_frozen
-            && self.table.get(key).is_some_and(|it| it.state == State::Lingering)
+            && self.table.get(key).is_some_and(|it| it.state == AttemptState::Lingering)
     }
 
     /// Whether this is a script's first run. Its attempt may have any number, after failures to start.
@@ -61,19 +61,19 @@ impl Starter {
         let is_script = self.is_script();
         // A truncated file has no earlier run to separate from.
         let is_emptied =
-            self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OpenMode::Truncate));
+            self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OutputOpenMode::Truncate));
         let Some(entry) = self.table.get_mut(key) else { return };
         let text = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied);
         if is_script || text.is_some() {
             entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
         }
-        text.into_iter().for_each(|text| self.remark(key, &text));
+        text.into_iter().for_each(|text| self.write_remark(key, &text));
         if let Some(entry) = self.table.get_mut(key).filter(|_| !is_script) {
             entry.stderr = None;
         }
     }
 
-    pub(super) fn remark(&self, key: AttemptKey, text: &str) {
+    pub(super) fn write_remark(&self, key: AttemptKey, text: &str) {
         if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
             // A failed write is harmless: the job's state and the accounting record the same fact.
             let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
@@ -82,39 +82,50 @@ impl Starter {
 
     /// For a script, records where its temporary directories are. For a step, creates its script's directory on this
     /// node.
-    pub(super) fn prepare_tmpdirs(&mut self, hello: &Hello) {
+    pub(super) fn prepare_tmpdirs(&mut self, hello: &StarterHello) {
         let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
-        self.scripts.tmpdirs = TmpDirs::new(hello, &serve.dir);
-        self.scripts.tmpdirs.iter().flat_map(TmpDirs::names).for_each(|name| job.env.set_shared(name, None));
-        match tmpdir::of_step(hello) {
+        self.scripts.tmpdirs = ScriptTmpDirs::new(hello, &serve.dir);
+        self.scripts
+            .tmpdirs
+            .iter()
+            .flat_map(ScriptTmpDirs::variable_names)
+            .for_each(|name| job.env.set_shared(name, None));
+        match tmpdir::create_for_step(hello) {
             Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared(name, Some(&dir))),
-            Err(error) => self.control.notice(format!("cannot make the job's TMPDIR: {error}")),
+            Err(error) => self.control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
         }
     }
 
     /// Creates the TMPDIR of a script's attempt; returns the variables that name it.
-    pub(super) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, Refused> {
+    pub(super) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, ProcessLaunchError> {
         let (Some(dirs), Some(entry)) = (&self.scripts.tmpdirs, self.table.get(key)) else {
             return Ok(Vec::new());
         };
-        match dirs.begin(&entry.launch) {
-            Ok(dir) => Ok(dirs.names().filter_map(|name| super::env::of_path(name, &dir)).collect()),
+        match dirs.create_for_attempt(&entry.launch) {
+            Ok(dir) => {
+                Ok(dirs.variable_names().filter_map(|name| super::env::path_var(name, &dir)).collect())
+            }
             Err(error) => {
-                self.control.notice(format!("cannot make the job's TMPDIR: {error}"));
-                Err(Refused { stage: dc_model::LaunchStage::Files, errno: error.raw_os_error().unwrap_or(0) })
+                self.control.send_notice(format!("cannot make the job's TMPDIR: {error}"));
+                Err(ProcessLaunchError {
+                    stage: dc_model::LaunchStage::Files,
+                    errno: error.raw_os_error().unwrap_or(0),
+                })
             }
         }
     }
 
     pub(super) fn remove_tmpdirs(&mut self) {
-        self.scripts.tmpdirs.take().into_iter().for_each(TmpDirs::finish);
+        self.scripts.tmpdirs.take().into_iter().for_each(ScriptTmpDirs::finish);
     }
 
     /// Schedules saving the newest report, which is the end of an attempt that ended by itself.
-    pub(super) fn want_ends_saved(&mut self) {
+    pub(super) fn schedule_save_ends(&mut self) {
         if self.is_script() {
-            self.timers
-                .set(Instant::now() + SAVE_AFTER, Timer::SaveEnds(self.control.ledger().next_seq() - 1));
+            self.timers.set(
+                Instant::now() + END_SAVE_DELAY,
+                StarterTimer::SaveEnds(self.control.ledger().next_seq() - 1),
+            );
         }
     }
 
@@ -125,8 +136,8 @@ impl Starter {
             return;
         }
         serve.saved_seq = ledger.next_seq() - 1;
-        if let Err(error) = ends::save(&serve.dir, ledger.own_ends()) {
-            self.control.notice(format!(
+        if let Err(error) = ends::save(&serve.dir, ledger.natural_ends()) {
+            self.control.send_notice(format!(
                 "the script's exit status is not saved, and a reboot would lose it: {error}"
             ));
         }

@@ -1,8 +1,10 @@
 //! Starts the starter process for dcrun: finds its program, starts it and connects its sockets.
 
-use super::{CONTROL, OUTPUT, PROGRESS, ROLE_WORD};
-use crate::client::{FIRST_LEASE_WORD, RECORD_BINDINGS_WORD, SERVE_WORD};
-use dc_host::process::calls::{End, Whose, peek, reap, reap_blocking, signal_process};
+use super::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD, STARTER_ROLE_ARG};
+use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
+use dc_host::process::calls::{
+    ProcessTermination, WaitTarget, peek_exited_child, reap, reap_blocking, signal_process,
+};
 use dc_host::process::tag;
 use dc_model::JobUuid;
 use nix::libc;
@@ -24,7 +26,7 @@ pub const STARTER_VARIABLE: &str = "DC_STARTER";
 
 /// Why the starter cannot be started.
 #[derive(Debug, Error)]
-pub enum SpawnError {
+pub enum StarterSpawnError {
     #[error(
         "cannot find {STARTER_NAME} beside this program or in ../libexec/dc: install it there, or set {STARTER_VARIABLE} to its path"
     )]
@@ -49,7 +51,7 @@ pub enum SpawnError {
 /// A running starter, from its parent's view. Dropping it closes the sockets: the starter then kills all
 /// ranks and exits.
 #[derive(Debug)]
-pub struct Starter {
+pub struct StarterProcess {
     /// Messages in both directions; blocking by default.
     pub control: UnixStream,
     /// Output frames from the starter; blocking by default.
@@ -58,21 +60,21 @@ pub struct Starter {
     pub pid: Pid,
 }
 
-impl Starter {
+impl StarterProcess {
     /// Starts a starter in a new session, with an empty signal mask and no ignored signals (ranks inherit both),
     /// sharing standard error. The starter carries the job's tag, so that [`dc_host::sweep::sweep_job`] finds it too:
     /// one that briefly outlives dcrun must not launch anything while the next run is starting.
-    pub fn spawn(exe: &Path, progress: BorrowedFd<'_>, job: JobUuid) -> Result<Self, SpawnError> {
-        let pair = || UnixStream::pair().map_err(SpawnError::Sockets);
-        let ((control, its_control), (output, its_output)) = (pair()?, pair()?);
+    pub fn spawn(exe: &Path, progress: BorrowedFd<'_>, job: JobUuid) -> Result<Self, StarterSpawnError> {
+        let pair = || UnixStream::pair().map_err(StarterSpawnError::Sockets);
+        let ((control, child_control), (output, child_output)) = (pair()?, pair()?);
         // Moved above the target descriptors, so that no dup2 overwrites the source of another.
-        let its_progress = progress.try_clone_to_owned().map_err(SpawnError::Sockets)?;
+        let child_progress = progress.try_clone_to_owned().map_err(StarterSpawnError::Sockets)?;
         let sources = [
-            (above(its_control.into())?, CONTROL),
-            (above(its_output.into())?, OUTPUT),
-            (above(its_progress)?, PROGRESS),
+            (move_above_reserved_fds(child_control.into())?, CONTROL_FD),
+            (move_above_reserved_fds(child_output.into())?, OUTPUT_FD),
+            (move_above_reserved_fds(child_progress)?, PROGRESS_FD),
         ];
-        let pid = try_spawn(exe, &sources, job).map_err(|errno| SpawnError::Exec {
+        let pid = try_spawn(exe, &sources, job).map_err(|errno| StarterSpawnError::Exec {
             path: exe.to_string_lossy().escape_debug().to_string(),
             source: errno.into(),
         })?;
@@ -82,14 +84,14 @@ impl Starter {
     /// How the starter has ended, if it has. Does not reap it, so that its process ID is not reused. Never
     /// blocks.
     #[must_use]
-    pub fn peek(&self) -> Option<End> {
-        peek(Whose::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
+    pub fn peek_exit(&self) -> Option<ProcessTermination> {
+        peek_exited_child(WaitTarget::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
     }
 
     /// Reaps the starter if it has ended. Never blocks.
     #[must_use]
-    pub fn try_reap(&self) -> Option<End> {
-        reap(Whose::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
+    pub fn try_reap(&self) -> Option<ProcessTermination> {
+        reap(WaitTarget::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
     }
 
     /// Waits for the starter to end, and reaps it.
@@ -104,11 +106,11 @@ impl Starter {
 }
 
 /// Duplicates a descriptor to a number above those that a starter is given.
-fn above(fd: OwnedFd) -> Result<OwnedFd, SpawnError> {
+fn move_above_reserved_fds(fd: OwnedFd) -> Result<OwnedFd, StarterSpawnError> {
     let mut below = Vec::new();
     let mut fd = fd;
-    while fd.as_raw_fd() <= PROGRESS {
-        let next = fd.try_clone().map_err(SpawnError::Sockets)?;
+    while fd.as_raw_fd() <= PROGRESS_FD {
+        let next = fd.try_clone().map_err(StarterSpawnError::Sockets)?;
         below.push(std::mem::replace(&mut fd, next));
     }
     Ok(fd)
@@ -127,22 +129,22 @@ fn try_spawn(exe: &Path, sources: &[(OwnedFd, i32)], job: JobUuid) -> nix::Resul
     for (source, number) in sources {
         actions.add_dup2(source.as_raw_fd(), *number)?;
     }
-    let attributes = attributes()?;
-    let words = [c_string(exe.as_os_str())?, c_string(ROLE_WORD.as_ref())?];
-    posix_spawn(exe, &actions, &attributes, &words, &environment(job, None))
+    let attributes = spawn_attributes()?;
+    let args = [c_string(exe.as_os_str())?, c_string(STARTER_ROLE_ARG.as_ref())?];
+    posix_spawn(exe, &actions, &attributes, &args, &tagged_environment(job, None))
 }
 
 /// Spawn attributes: a new session, an empty signal mask, no ignored signals.
-fn attributes() -> nix::Result<PosixSpawnAttr> {
-    let mut attributes = PosixSpawnAttr::init()?;
+fn spawn_attributes() -> nix::Result<PosixSpawnAttr> {
+    let mut spawn_attributes = PosixSpawnAttr::init()?;
     let session = PosixSpawnFlags::from_bits_retain(i32::from(libc::POSIX_SPAWN_SETSID));
-    attributes.set_flags(
+    spawn_attributes.set_flags(
         session | PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
     )?;
-    attributes.set_sigmask(&SigSet::empty())?;
+    spawn_attributes.set_sigmask(&SigSet::empty())?;
     // Signals ignored by dcrun's caller would be ignored by all ranks: SIGTERM could then not stop a kernel.
-    attributes.set_sigdefault(&SigSet::all())?;
-    Ok(attributes)
+    spawn_attributes.set_sigdefault(&SigSet::all())?;
+    Ok(spawn_attributes)
 }
 
 fn c_string(text: &OsStr) -> nix::Result<CString> {
@@ -151,32 +153,33 @@ fn c_string(text: &OsStr) -> nix::Result<CString> {
 
 /// Starts a starter that serves a directory (see [`crate::starter::client::start`]). Its output before it serves goes
 /// to the given descriptor.
-pub(crate) fn spawn_server(
+pub(crate) fn spawn_serving_starter(
     exe: &Path,
     job: JobUuid,
     dir: &Path,
     (first_lease, binds): (Duration, bool),
-    said: &OwnedFd,
+    output: &OwnedFd,
 ) -> nix::Result<Pid> {
     let mut actions = PosixSpawnFileActions::init()?;
     let read_only = nix::fcntl::OFlag::O_RDONLY;
     actions.add_open(libc::STDIN_FILENO, c"/dev/null", read_only, nix::sys::stat::Mode::empty())?;
     // Needs a different number: dup2 onto the same descriptor would leave it close-on-exec.
-    let said = above(said.try_clone().map_err(errno)?).map_err(|_| nix::errno::Errno::EMFILE)?;
-    actions.add_dup2(said.as_raw_fd(), libc::STDOUT_FILENO)?;
-    actions.add_dup2(said.as_raw_fd(), libc::STDERR_FILENO)?;
+    let output =
+        move_above_reserved_fds(output.try_clone().map_err(errno)?).map_err(|_| nix::errno::Errno::EMFILE)?;
+    actions.add_dup2(output.as_raw_fd(), libc::STDOUT_FILENO)?;
+    actions.add_dup2(output.as_raw_fd(), libc::STDERR_FILENO)?;
     let first_lease_ms = first_lease.as_millis().to_string();
-    let mut words = vec![
+    let mut args = vec![
         c_string(exe.as_os_str())?,
-        c_string(SERVE_WORD.as_ref())?,
+        c_string(SERVE_ROLE_ARG.as_ref())?,
         c_string(dir.as_os_str())?,
-        c_string(FIRST_LEASE_WORD.as_ref())?,
+        c_string(FIRST_LEASE_OPTION.as_ref())?,
         c_string(first_lease_ms.as_ref())?,
     ];
     if !binds {
-        words.push(c_string(RECORD_BINDINGS_WORD.as_ref())?);
+        args.push(c_string(RECORD_BINDINGS_OPTION.as_ref())?);
     }
-    posix_spawn(exe, &actions, &attributes()?, &words, &environment(job, Some(dir)))
+    posix_spawn(exe, &actions, &spawn_attributes()?, &args, &tagged_environment(job, Some(dir)))
 }
 
 fn errno(error: io::Error) -> nix::errno::Errno {
@@ -185,17 +188,17 @@ fn errno(error: io::Error) -> nix::errno::Errno {
 
 /// This process's environment with the job's tag, which replaces the tag of an outer job. With `dir` it also
 /// names the job's directory, for hosts where a job may have several.
-fn environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
+fn tagged_environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
     let entry = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
         CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()).ok()
     };
     let is_outer = |name: &OsStr| {
-        tag::NAMES.iter().any(|tag| name == *tag)
-            || dir.is_some() && (name == tag::SPOOL || name == tag::NODE_SPOOL)
+        tag::TAG_VARIABLES.iter().any(|tag| name == *tag)
+            || dir.is_some() && (name == tag::SPOOL_VARIABLE || name == tag::NODE_SPOOL_VARIABLE)
     };
     let others = std::env::vars_os().filter(|(name, _)| !is_outer(name));
-    let own = [(tag::JOB.into(), job.to_string().into())];
-    let dir = dir.map(|dir| (tag::SPOOL.into(), dir.as_os_str().to_owned()));
+    let own = [(tag::JOB_UUID_VARIABLE.into(), job.to_string().into())];
+    let dir = dir.map(|dir| (tag::SPOOL_VARIABLE.into(), dir.as_os_str().to_owned()));
     others.chain(own).chain(dir).filter_map(entry).collect()
 }
 
@@ -203,24 +206,24 @@ fn environment(job: JobUuid, dir: Option<&Path>) -> Vec<CString> {
 ///
 /// # Errors
 /// When it is in none of these places, or /proc is not mounted.
-pub fn find_starter() -> Result<PathBuf, SpawnError> {
+pub fn find_starter() -> Result<PathBuf, StarterSpawnError> {
     if !Path::new("/proc/self/fd").exists() {
-        return Err(SpawnError::NoProc);
+        return Err(StarterSpawnError::NoProc);
     }
     let named = std::env::var_os(STARTER_VARIABLE);
     let beside = std::env::current_exe().ok();
-    find_in(named.as_deref(), beside.as_deref()).ok_or(SpawnError::NotFound)
+    locate_starter(named.as_deref(), beside.as_deref()).ok_or(StarterSpawnError::NotFound)
 }
 
 /// Like [`find_starter`], for dcrun, which can act as the starter itself if none is installed.
-pub fn find_starter_or_self() -> Result<PathBuf, SpawnError> {
+pub fn find_starter_or_self() -> Result<PathBuf, StarterSpawnError> {
     match find_starter() {
-        Err(SpawnError::NotFound) => std::env::current_exe().map_err(|_| SpawnError::NotFound),
+        Err(StarterSpawnError::NotFound) => std::env::current_exe().map_err(|_| StarterSpawnError::NotFound),
         found => found,
     }
 }
 
-fn find_in(named: Option<&OsStr>, this_program: Option<&Path>) -> Option<PathBuf> {
+fn locate_starter(named: Option<&OsStr>, this_program: Option<&Path>) -> Option<PathBuf> {
     if let Some(named) = named.filter(|named| !named.is_empty()) {
         // The user's choice is taken unchecked: if it cannot be run, the error names the file.
         return Some(PathBuf::from(named));
@@ -236,25 +239,25 @@ mod tests {
     use std::os::fd::AsFd;
 
     #[test]
-    fn the_named_program_goes_first_then_the_one_beside() {
+    fn starter_lookup_prefers_variable_then_sibling() {
         let dir = tempfile::tempdir().unwrap();
         let bin = dir.path().join("bin");
         let libexec = dir.path().join("libexec/dc");
         std::fs::create_dir_all(&bin).unwrap();
         std::fs::create_dir_all(&libexec).unwrap();
         let dcrun = bin.join("dcrun");
-        assert_eq!(find_in(None, Some(&dcrun)), None);
+        assert_eq!(locate_starter(None, Some(&dcrun)), None);
         std::fs::write(libexec.join(STARTER_NAME), "").unwrap();
-        assert_eq!(find_in(None, Some(&dcrun)), Some(bin.join("../libexec/dc").join(STARTER_NAME)));
+        assert_eq!(locate_starter(None, Some(&dcrun)), Some(bin.join("../libexec/dc").join(STARTER_NAME)));
         std::fs::write(bin.join(STARTER_NAME), "").unwrap();
-        assert_eq!(find_in(Some(OsStr::new("")), Some(&dcrun)), Some(bin.join(STARTER_NAME)));
-        assert_eq!(find_in(Some(OsStr::new("/x/s")), Some(&dcrun)), Some(PathBuf::from("/x/s")));
+        assert_eq!(locate_starter(Some(OsStr::new("")), Some(&dcrun)), Some(bin.join(STARTER_NAME)));
+        assert_eq!(locate_starter(Some(OsStr::new("/x/s")), Some(&dcrun)), Some(PathBuf::from("/x/s")));
     }
 
     #[test]
-    fn descriptors_move_above_those_a_starter_is_given() {
+    fn descriptors_move_above_reserved_numbers() {
         let file = std::fs::File::open("/dev/null").unwrap();
-        let fd = above(file.as_fd().try_clone_to_owned().unwrap()).unwrap();
-        assert!(fd.as_raw_fd() > PROGRESS);
+        let fd = move_above_reserved_fds(file.as_fd().try_clone_to_owned().unwrap()).unwrap();
+        assert!(fd.as_raw_fd() > PROGRESS_FD);
     }
 }

@@ -7,16 +7,16 @@ use nix::unistd::Pid;
 
 /// Name prefixes of MPI launchers and their daemons. These kill their ranks a second after a signal, or after the end
 /// of one rank.
-const LAUNCHERS: [&str; 8] =
+const MPI_LAUNCHER_PREFIXES: [&str; 8] =
     ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
 
 /// Programs that forward the signal to their children. A launcher among the children would cut its ranks' grace period
 /// short.
-const FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
+const SIGNAL_FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
 
 #[must_use]
 pub fn is_mpi_launcher(process_name: &str) -> bool {
-    LAUNCHERS.iter().any(|name| process_name.starts_with(name))
+    MPI_LAUNCHER_PREFIXES.iter().any(|name| process_name.starts_with(name))
 }
 
 /// Filters that buffer data until their input ends. They catch a signal only to clean up, and then die of it.
@@ -24,7 +24,7 @@ const BUFFERING_FILTERS: [&str; 9] =
     ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StopAction {
+pub enum ProcessStopAction {
     Signal,
     /// Send no signal: the process ends after the one that it serves, or its parent forwards the signal.
     Spare,
@@ -36,17 +36,17 @@ pub enum StopAction {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StopPlan {
     /// The action for each process of the tree.
-    pub actions: Vec<StopAction>,
+    pub process_actions: Vec<ProcessStopAction>,
     /// The programs behind suspended wrappers.
-    pub awaited: Vec<Pid>,
+    pub awaited_programs: Vec<Pid>,
 }
 
 impl StopPlan {
     /// Plans the stop of a process tree; `group` is the rank's process group.
     #[must_use]
-    pub fn of(tree: &[TreeProcess], group: Pid) -> Self {
+    pub fn new(tree: &[TreeProcess], group: Pid) -> Self {
         let is_filter = |at: usize| BUFFERING_FILTERS.contains(&&*tree[at].name);
-        let survives = |at: usize| tree[at].survives && !is_filter(at);
+        let survives = |at: usize| tree[at].survives_signal && !is_filter(at);
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
         let mut is_launcher = vec![false; tree.len()];
         for at in tree.iter().filter_map(|process| process.parent) {
@@ -56,7 +56,7 @@ impl StopPlan {
 
         let mut forwards_to_launcher = vec![false; tree.len()];
         for at in (0..tree.len()).filter(|at| is_launcher[*at]).flat_map(ancestors) {
-            forwards_to_launcher[at] = FORWARDERS.contains(&&*tree[at].name);
+            forwards_to_launcher[at] = SIGNAL_FORWARDERS.contains(&&*tree[at].name);
         }
 
         // A program that handles the signal is responsible for its children outside the rank's group, as timeout(1)
@@ -69,18 +69,23 @@ impl StopPlan {
             let known = above.iter().position(|at| is_launcher[*at] && tree[*at].group == group);
             tree[at].group == group || !above[..known.unwrap_or(above.len())].iter().any(|at| passes_on(*at))
         };
-        let action =
-            |at| if is_reached(at) && !is_launcher[at] { StopAction::Signal } else { StopAction::Spare };
-        let mut actions: Vec<_> = (0..tree.len()).map(action).collect();
+        let action = |at| {
+            if is_reached(at) && !is_launcher[at] {
+                ProcessStopAction::Signal
+            } else {
+                ProcessStopAction::Spare
+            }
+        };
+        let mut process_actions: Vec<_> = (0..tree.len()).map(action).collect();
 
         let survivors = || (0..tree.len()).filter(|at| survives(*at));
         let mut writers: Vec<usize> = survivors().collect();
         while let Some(writer) = writers.pop() {
             for (at, reader) in tree.iter().enumerate().filter(|(at, _)| !survives(*at)) {
-                let is_fed = reader.reads.is_some_and(|pipe| tree[writer].writes.contains(&pipe));
+                let is_fed = reader.stdin_pipe.is_some_and(|pipe| tree[writer].write_pipes.contains(&pipe));
                 let is_ranks_input = is_launcher[writer] && is_launched(at);
-                if is_fed && !is_ranks_input && actions[at] == StopAction::Signal {
-                    actions[at] = StopAction::Spare;
+                if is_fed && !is_ranks_input && process_actions[at] == ProcessStopAction::Signal {
+                    process_actions[at] = ProcessStopAction::Spare;
                     writers.push(at);
                 }
             }
@@ -88,40 +93,46 @@ impl StopPlan {
 
         // A writer that dies of the signal ends the filter's input, and the filter then writes what it holds.
         for at in (0..tree.len()).filter(|at| is_filter(*at)) {
-            if tree[at].reads.is_some_and(|pipe| tree.iter().any(|writer| writer.writes.contains(&pipe))) {
-                actions[at] = StopAction::Spare;
+            if tree[at]
+                .stdin_pipe
+                .is_some_and(|pipe| tree.iter().any(|writer| writer.write_pipes.contains(&pipe)))
+            {
+                process_actions[at] = ProcessStopAction::Spare;
             }
         }
 
-        let mut awaited = Vec::new();
+        let mut awaited_programs = Vec::new();
         for program in survivors().filter(|at| !is_launcher[*at] && !forwards_to_launcher[*at]).rev() {
-            if actions[program] == StopAction::Suspend {
+            if process_actions[program] == ProcessStopAction::Suspend {
                 continue;
             }
             // The program's output may pass through filters first.
             let filter = |at: &usize| {
-                let printed = tree[*at].prints?;
-                (0..tree.len())
-                    .find(|next| tree[*next].reads == Some(printed) && actions[*next] == StopAction::Spare)
+                let printed = tree[*at].stdout_pipe?;
+                (0..tree.len()).find(|next| {
+                    tree[*next].stdin_pipe == Some(printed)
+                        && process_actions[*next] == ProcessStopAction::Spare
+                })
             };
             let last =
                 std::iter::successors(Some(program), filter).take(tree.len()).last().unwrap_or(program);
             let collects = |at: usize| {
-                let feeds = tree[program].reads.is_some_and(|pipe| tree[at].writes.contains(&pipe));
+                let feeds = tree[program].stdin_pipe.is_some_and(|pipe| tree[at].write_pipes.contains(&pipe));
                 !survives(at)
                     && !feeds
-                    && tree[last].prints.is_some_and(|pipe| tree[at].collects.contains(&pipe))
+                    && tree[last].stdout_pipe.is_some_and(|pipe| tree[at].read_pipes.contains(&pipe))
             };
             let wrappers = ancestors(program).filter(|at| {
                 is_launched(*at) && !is_launcher[*at] && !passes_on(*at)
                     || is_launched(program) && forwards_to_launcher[*at]
                     || collects(*at)
             });
-            let wrappers: Vec<_> = wrappers.filter(|at| actions[*at] != StopAction::Spare).collect();
-            awaited.extend(wrappers.first().map(|_| tree[program].pid));
-            wrappers.into_iter().for_each(|at| actions[at] = StopAction::Suspend);
+            let wrappers: Vec<_> =
+                wrappers.filter(|at| process_actions[*at] != ProcessStopAction::Spare).collect();
+            awaited_programs.extend(wrappers.first().map(|_| tree[program].pid));
+            wrappers.into_iter().for_each(|at| process_actions[at] = ProcessStopAction::Suspend);
         }
-        Self { actions, awaited }
+        Self { process_actions, awaited_programs }
     }
 }
 
@@ -132,7 +143,7 @@ mod tests {
     /// Each process is `NAME[!] PARENT GROUP [<PIPE] [>PIPE] [$PIPE]`, with `!` if it survives the signal; its pid is
     /// its index, its first `>` is its standard output, and `$` is another pipe that it reads. Returns the exceptions:
     /// `-NAME` if spared, `~NAME` if suspended, `+NAME` if awaited.
-    fn exceptions(processes: &str) -> String {
+    fn describe_plan(processes: &str) -> String {
         let process = |(at, line): (usize, &str)| {
             let words: Vec<_> = line.split_whitespace().collect();
             let pipes =
@@ -143,25 +154,27 @@ mod tests {
                 group: Pid::from_raw(words[2].parse().unwrap()),
                 name: words[0].trim_end_matches('!').to_owned(),
                 is_shell: words[0].starts_with("sh"),
-                survives: words[0].ends_with('!'),
-                reads: pipes('<').next(),
-                writes: pipes('>').collect(),
-                prints: pipes('>').next(),
-                collects: pipes('$').collect(),
+                survives_signal: words[0].ends_with('!'),
+                stdin_pipe: pipes('<').next(),
+                write_pipes: pipes('>').collect(),
+                stdout_pipe: pipes('>').next(),
+                read_pipes: pipes('$').collect(),
             }
         };
         let tree: Vec<_> = processes.split(',').enumerate().map(process).collect();
-        let plan = StopPlan::of(&tree, Pid::from_raw(0));
-        let word = |(process, action): (&TreeProcess, &StopAction)| match action {
-            StopAction::Spare => Some(format!("-{}", process.name)),
-            StopAction::Suspend => Some(format!("~{}", process.name)),
-            StopAction::Signal => plan.awaited.contains(&process.pid).then(|| format!("+{}", process.name)),
+        let plan = StopPlan::new(&tree, Pid::from_raw(0));
+        let word = |(process, action): (&TreeProcess, &ProcessStopAction)| match action {
+            ProcessStopAction::Spare => Some(format!("-{}", process.name)),
+            ProcessStopAction::Suspend => Some(format!("~{}", process.name)),
+            ProcessStopAction::Signal => {
+                plan.awaited_programs.contains(&process.pid).then(|| format!("+{}", process.name))
+            }
         };
-        tree.iter().zip(&plan.actions).filter_map(word).collect::<Vec<_>>().join(" ")
+        tree.iter().zip(&plan.process_actions).filter_map(word).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn the_signal_reaches_the_program_and_leaves_it_what_it_needs() {
+    fn stop_signal_reaches_program_and_spares_its_helpers() {
         for (processes, expected) in [
             ("sh - 0, sh 0 0, model! 1 0", ""),
             ("sh - 0, model! 0 0 >1, grep 0 0 <1 >2, tee 0 0 <2", "-grep -tee"),
@@ -188,7 +201,7 @@ mod tests {
             ("orted! - 0, sh! 0 1, time 1 1, model! 2 1 >1, tee 1 1 <1", "-orted ~sh ~time +model -tee"),
             ("mpiexec.hydra! - 0, hydra_pmi_proxy 0 1, sh 1 2, model 2 2", "-mpiexec.hydra -hydra_pmi_proxy"),
         ] {
-            assert_eq!(exceptions(processes), expected, "{processes}");
+            assert_eq!(describe_plan(processes), expected, "{processes}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Sends the stop signal to an attempt's processes, according to `stop_plan`.
 
 use super::Starter;
-use super::stop_plan::{StopAction, StopPlan};
+use super::stop_plan::{ProcessStopAction, StopPlan};
 use super::table::AttemptKey;
-use super::timers::Timer;
+use super::timers::StarterTimer;
 use dc_host::process::calls::{signal_group, signal_process};
 use dc_host::process::{tree, work};
 use nix::libc::{SIGCONT, SIGSTOP};
@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
 /// Interval at which the programs behind suspended wrappers are checked.
-const PERIOD: Duration = Duration::from_millis(50);
+const WRAPPER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The wrappers of an attempt that get their signal when their programs have ended.
 #[derive(Default, Debug)]
@@ -29,48 +29,57 @@ impl Starter {
     /// Signals the processes of an attempt, except MPI-spawned ones. `group` is its rank's process group.
     pub(super) fn signal_processes(&mut self, key: AttemptKey, group: Pid, signal: u8) {
         let spawned = self.spawned_pids(key);
-        let mut roots = self.processes_of(key);
+        let mut roots = self.attempt_processes(key);
         roots.retain(|pid| !spawned.contains(pid));
-        let tree = if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot(&roots, signal) };
-        let StopPlan { actions, awaited } = StopPlan::of(&tree, group);
-        let with = |wanted: StopAction| {
+        let tree =
+            if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot_tree(&roots, signal) };
+        let StopPlan { process_actions, awaited_programs } = StopPlan::new(&tree, group);
+        let with = |requested: ProcessStopAction| {
             tree.iter()
-                .zip(&actions)
-                .filter(move |(_, action)| **action == wanted)
+                .zip(&process_actions)
+                .filter(move |(_, action)| **action == requested)
                 .map(|(process, _)| process)
         };
-        let wrappers: Vec<Pid> = with(StopAction::Suspend).map(|process| process.pid).collect();
+        let wrappers: Vec<Pid> = with(ProcessStopAction::Suspend).map(|process| process.pid).collect();
         wrappers.iter().for_each(|pid| _ = signal_process(*pid, SIGSTOP as u8));
         // A signal to the group also reaches processes that are newer than the snapshot.
-        let is_whole = with(StopAction::Spare).chain(with(StopAction::Suspend)).all(|it| it.group != group);
-        if is_whole && self.table.of_pid(group) == Some(key) {
+        let is_whole = with(ProcessStopAction::Spare)
+            .chain(with(ProcessStopAction::Suspend))
+            .all(|it| it.group != group);
+        if is_whole && self.table.find_by_pid(group) == Some(key) {
             let _ = signal_group(group, signal).and_then(|()| signal_group(group, SIGCONT as u8));
         } else if is_whole {
-            self.signal_left(key, &[signal, SIGCONT as u8]);
+            self.signal_leftovers(key, &[signal, SIGCONT as u8]);
         }
-        for process in with(StopAction::Signal).filter(|process| !is_whole || process.group != group) {
+        for process in with(ProcessStopAction::Signal).filter(|process| !is_whole || process.group != group) {
             signal_and_continue(process.pid, signal);
         }
         // Only stopped processes get SIGCONT: mpirun forwards it, also to suspended wrappers.
-        for process in with(StopAction::Spare).filter(|it| it.group == group && work::is_stopped(it.pid)) {
+        for process in
+            with(ProcessStopAction::Spare).filter(|it| it.group == group && work::is_stopped(it.pid))
+        {
             let _ = signal_process(process.pid, SIGCONT as u8);
         }
         if !wrappers.is_empty() {
-            self.timers.set(Instant::now() + PERIOD, Timer::Wrappers(key));
+            self.timers.set(Instant::now() + WRAPPER_CHECK_INTERVAL, StarterTimer::CheckWrappers(key));
         }
         if let Some(entry) = self.table.get_mut(key) {
-            entry.suspended = SuspendedWrappers { wrappers, programs: awaited };
+            entry.suspended_wrappers = SuspendedWrappers { wrappers, programs: awaited_programs };
         }
     }
 
     /// Signals and resumes the suspended wrappers, if their programs have ended.
-    pub(super) fn on_look_at_wrappers(&mut self, key: AttemptKey, now: Instant) {
+    pub(super) fn check_suspended_wrappers(&mut self, key: AttemptKey, now: Instant) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state.holds_cores()) else { return };
-        entry.suspended.programs.retain(|pid| tree::is_alive(*pid));
-        if entry.suspended.programs.is_empty() {
-            entry.suspended.wrappers.drain(..).for_each(|pid| signal_and_continue(pid, entry.signal));
+        entry.suspended_wrappers.programs.retain(|pid| tree::is_alive(*pid));
+        if entry.suspended_wrappers.programs.is_empty() {
+            entry
+                .suspended_wrappers
+                .wrappers
+                .drain(..)
+                .for_each(|pid| signal_and_continue(pid, entry.stop_signal));
         } else {
-            self.timers.set(now + PERIOD, Timer::Wrappers(key));
+            self.timers.set(now + WRAPPER_CHECK_INTERVAL, StarterTimer::CheckWrappers(key));
         }
     }
 }

@@ -1,40 +1,45 @@
 //! Feeds events to the attempt state machine, and carries out the actions that it returns.
 
 use super::Starter;
-use super::attempt::{Act, Event, State, next};
-use super::connect::RankEnds;
-use super::held::Settled;
-use super::job::not_a_string;
-use super::lookups::Answer;
-use super::memory::{Evidence, Memory};
-use super::next::Outputs;
-use super::streams::DRAIN_MAX;
-use super::table::{AttemptKey, Process, Report};
-use super::timers::Timer;
-use dc_host::launch::{Launched, Launcher, Plan, Refused};
-use dc_host::process::calls::{End, Whose, peek, reap, signal_group, signal_process, usage};
-use dc_model::args::Entry;
-use dc_model::wire::{FileFootprint, FromStarter, Known, KnownPhase, Launch, Usage};
+use super::attempt::{AttemptAction, AttemptEvent, AttemptState, transition};
+use super::connect::RankStdio;
+use super::held::PrelaunchExit;
+use super::job::nul_byte_error;
+use super::lookups::HelperEvent;
+use super::memory::{OomDetector, OomEvidence};
+use super::next::OutputIdentities;
+use super::streams::DRAIN_TIMEOUT;
+use super::table::{AttemptEndReport, AttemptKey, RankProcess};
+use super::timers::StarterTimer;
+use dc_host::launch::{LaunchedProcess, ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
+use dc_host::process::calls::{
+    ProcessTermination, WaitTarget, child_usage, peek_exited_child, reap, signal_group, signal_process,
+};
+use dc_model::args::SubtaskArgEntry;
+use dc_model::wire::{
+    AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
+};
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use std::ffi::CString;
 use std::time::Instant;
 
-const GONE: Refused = Refused { stage: LaunchStage::Clone, errno: nix::errno::Errno::EINVAL as i32 };
+const UNKNOWN_ATTEMPT_ERROR: ProcessLaunchError =
+    ProcessLaunchError { stage: LaunchStage::Clone, errno: nix::errno::Errno::EINVAL as i32 };
 
 /// A prepared launch.
 #[derive(Debug)]
-pub(super) struct Made<T> {
-    pub it: T,
-    pub ends: RankEnds,
+pub(super) struct PreparedLaunch<T> {
+    pub process: T,
+    pub stdio: RankStdio,
     /// The launch's own environment and arguments.
     pub strings: [Vec<CString>; 2],
 }
 
 /// What a launch adds to the job's environment and command line.
 #[derive(Debug)]
-pub(super) struct Strings {
+pub(super) struct LaunchStrings {
     pub variables: Vec<CString>,
     args: Vec<CString>,
     /// Overrides the job's program.
@@ -43,241 +48,265 @@ pub(super) struct Strings {
 
 impl Starter {
     /// Handles an event of an attempt, and all events that follow from it.
-    pub(super) fn on_event(&mut self, key: AttemptKey, event: Event) {
-        let mut happened = Some(event);
-        while let Some(event) = happened.take() {
+    pub(super) fn on_attempt_event(&mut self, key: AttemptKey, event: AttemptEvent) {
+        let mut pending_event = Some(event);
+        while let Some(event) = pending_event.take() {
             let Some(entry) = self.table.get_mut(key) else { return };
             let was = entry.state;
-            let (state, acts) = next(was, event);
+            let (state, actions) = transition(was, event);
             entry.state = state;
             if let Some(report) = entry.report.as_mut().filter(|_| state != was) {
                 report.stopped |= match event {
-                    Event::Exited | Event::Left | Event::GraceOver => was.is_stopped_by_dc(),
-                    event => event == Event::Kill,
+                    AttemptEvent::Exited | AttemptEvent::Left | AttemptEvent::GraceOver => {
+                        was.is_stopped_by_dc()
+                    }
+                    event => event == AttemptEvent::Kill,
                 };
                 // Stopped for running too long: this counts as the attempt's own failure.
-                report.stopped &= !entry.is_late;
-                if let (State::Lingering, Event::Exited, Some(process)) = (was, event, entry.process) {
+                report.stopped &= !entry.is_over_time_limit;
+                if let (AttemptState::Lingering, AttemptEvent::Exited, Some(process)) =
+                    (was, event, entry.process)
+                {
                     // The leftover processes count towards the attempt's run time.
-                    report.ran_ns = u64::try_from(process.since.elapsed().as_nanos()).unwrap_or(u64::MAX);
+                    report.ran_ns =
+                        u64::try_from(process.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 }
             }
-            let left = entry.report.filter(|_| was == State::Leaving && state != was);
-            for act in acts {
-                happened = self.act(key, *act).or(happened);
+            let left = entry.report.filter(|_| was == AttemptState::Leaving && state != was);
+            for action in actions {
+                pending_event = self.perform_action(key, *action).or(pending_event);
             }
-            left.into_iter().for_each(|report| self.on_gang_rank_left(key, report));
+            left.into_iter().for_each(|report| self.on_gang_rank_leftovers_ended(key, report));
         }
     }
 
     /// Carries out one action; returns the event that follows from it immediately, if any.
-    fn act(&mut self, key: AttemptKey, act: Act) -> Option<Event> {
-        match act {
-            Act::Pick => return self.pick(key),
+    fn perform_action(&mut self, key: AttemptKey, action: AttemptAction) -> Option<AttemptEvent> {
+        match action {
+            AttemptAction::Pick => return self.pick_checkpoint(key),
             // The ranks of a gang are launched together, when all are ready.
-            Act::Launch => return (!self.is_of_gang(key)).then(|| self.launch(key)),
-            Act::AwaitExec => return self.await_exec(key),
-            Act::TellStarted => self.tell_started(key),
-            Act::Signal => {
+            AttemptAction::Launch => return (!self.is_gang_member(key)).then(|| self.launch(key)),
+            AttemptAction::AwaitExec => return self.await_exec(key),
+            AttemptAction::ReportStarted => self.report_started(key),
+            AttemptAction::Signal => {
                 self.sample_usage(key);
-                self.signal(key);
-                self.dismiss(key);
+                self.send_stop_signal(key);
+                self.dismiss_worker(key);
             }
-            Act::Insist => self.insist(key),
-            Act::StartGrace => {
+            AttemptAction::Insist => self.escalate_to_sigterm(key),
+            AttemptAction::StartGrace => {
                 if let Some(job) = &self.job {
                     let now = Instant::now();
                     let granted = self.table.get(key).and_then(|entry| entry.grace_end);
-                    self.timers.set(granted.unwrap_or(now).max(now + job.grace), Timer::Grace(key));
-                    self.timers.set(now + job.grace / 2, Timer::HalfGrace(key));
+                    self.timers.set(granted.unwrap_or(now).max(now + job.grace), StarterTimer::Grace(key));
+                    self.timers.set(now + job.grace / 2, StarterTimer::HalfGrace(key));
                 }
             }
-            Act::KillGroup => {
-                if self.table.get(key).is_some_and(|entry| entry.state == State::Killing) {
+            AttemptAction::KillGroup => {
+                if self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Killing) {
                     self.sample_usage(key);
                 }
-                self.kill_group(key);
+                self.kill_process_group(key);
             }
-            Act::Reap => self.reap_leader(key),
-            Act::Watch => self.watch_left(key),
-            Act::TellIdle => self.tell_idle(key),
-            Act::TellOverdue => self.tell_overdue(key),
-            Act::CleanUp => self.clean_up(key),
-            Act::LookUp => return self.look_up(key),
-            Act::Revoke => self.revoke(key),
-            Act::NoteUnlaunched => {
+            AttemptAction::Reap => self.reap_leader(key),
+            AttemptAction::Watch => self.watch_leftovers(key),
+            AttemptAction::ReportIdle => self.report_idle_leftovers(key),
+            AttemptAction::ReportOverdue => self.report_overdue_leftovers(key),
+            AttemptAction::CleanUp => self.clean_up_attempt(key),
+            AttemptAction::LookUp => return self.collect_outcome(key),
+            AttemptAction::Revoke => self.kill_prelaunched(key),
+            AttemptAction::RecordUnlaunched => {
                 if let Some(entry) = self.table.get_mut(key) {
-                    let outcome = Outcome::Signalled(entry.signal);
-                    entry.report = Some(Report { stopped: true, ..Report::bare(outcome) });
+                    let outcome = Outcome::Signalled(entry.stop_signal);
+                    entry.report =
+                        Some(AttemptEndReport { stopped: true, ..AttemptEndReport::from_outcome(outcome) });
                 }
             }
-            Act::TellEnded => self.tell_ended(key),
+            AttemptAction::ReportEnded => self.report_ended(key),
         }
         None
     }
 
     /// Requests the checkpoint to restart from. A first attempt has none.
-    fn pick(&mut self, key: AttemptKey) -> Option<Event> {
-        let is_of_gang = self.is_of_gang(key);
+    fn pick_checkpoint(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
+        let is_of_gang = self.is_gang_member(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &mut self.job) else { return None };
-        let Launch { subtask, attempt, before, .. } = *entry.launch;
-        if is_of_gang || self.waiting.has_last(key) {
+        let AttemptLaunch { subtask, attempt, resume_before, .. } = *entry.launch;
+        if is_of_gang || self.deferred_launches.is_last_deferred(key) {
             return None;
         }
         if attempt <= Attempt(1) {
-            return Some(Event::Picked);
+            return Some(AttemptEvent::Picked);
         }
-        job.wake_keeper(self.lookups.way_back());
-        self.lookups.pick(job.place(), key, (subtask, attempt), before);
+        job.start_pruner(self.lookups.event_sender());
+        self.lookups.request_restart_checkpoint(job.spool_and_uuid(), key, (subtask, attempt), resume_before);
         None
     }
 
-    fn launch(&mut self, key: AttemptKey) -> Event {
-        if let Some(event) = self.launch_in_forerunner(key) {
+    fn launch(&mut self, key: AttemptKey) -> AttemptEvent {
+        if let Some(event) = self.launch_in_predecessor(key) {
             return event;
         }
-        if !self.has_room() {
-            return self.put_off(key);
+        if !self.has_free_fds() {
+            return self.defer_for_fds(key);
         }
         let mut tried = self.try_launch(key);
-        if matches!(tried, Err(refused) if self.maybe_move(key, refused)) {
+        if matches!(tried, Err(refused) if self.rebind_if_cpus_gone(key, refused)) {
             tried = self.try_launch(key);
         }
         match tried {
             Ok(process) => {
                 self.table.set_process(key, process);
-                self.maybe_freeze(key);
-                Event::Started
+                self.freeze_if_job_frozen(key);
+                AttemptEvent::Started
             }
-            Err(refused) => self.note_refused(key, refused),
+            Err(refused) => self.record_launch_failure(key, refused),
         }
     }
 
-    pub(super) fn note_refused(&mut self, key: AttemptKey, Refused { stage, errno }: Refused) -> Event {
+    pub(super) fn record_launch_failure(
+        &mut self,
+        key: AttemptKey,
+        ProcessLaunchError { stage, errno }: ProcessLaunchError,
+    ) -> AttemptEvent {
         if let Some(entry) = self.table.get_mut(key) {
-            entry.report = Some(Report::bare(Outcome::NotLaunched { stage, errno }));
+            entry.report = Some(AttemptEndReport::from_outcome(Outcome::NotLaunched { stage, errno }));
         }
-        Event::Refused
+        AttemptEvent::Refused
     }
 
-    fn try_launch(&mut self, key: AttemptKey) -> Result<Process, Refused> {
-        let made = self.make(key, |launcher, plan| launcher.launch(plan))?;
-        let process = Process { pid: made.it.pid, since: Instant::now(), streams: made.ends.streams };
+    fn try_launch(&mut self, key: AttemptKey) -> Result<RankProcess, ProcessLaunchError> {
+        let made = self.prepare_and_launch(key, |launcher, plan| launcher.launch(plan))?;
+        let process =
+            RankProcess { pid: made.process.pid, started_at: Instant::now(), streams: made.stdio.streams };
         if let Some(entry) = self.table.get_mut(key) {
-            entry.own_files = made.ends.own;
+            entry.direct_files = made.stdio.direct_files;
         }
-        self.want_first_input(key);
-        self.on_launched(key, &made.it);
+        self.request_first_input(key);
+        self.on_launched(key, &made.process);
         Ok(process)
     }
 
-    pub(super) fn strings_of(&self, key: AttemptKey) -> Result<Strings, Refused> {
-        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(GONE) };
+    pub(super) fn launch_strings(&self, key: AttemptKey) -> Result<LaunchStrings, ProcessLaunchError> {
+        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
+            return Err(UNKNOWN_ATTEMPT_ERROR);
+        };
         let launch = &entry.launch;
-        let mut own = job.env.own(launch, entry.local, entry.origin.as_ref()).map_err(not_a_string)?;
+        let mut own = job
+            .env
+            .launch_vars(launch, entry.local_rank, entry.restart_checkpoint.as_ref())
+            .map_err(nul_byte_error)?;
         let mut args = Vec::with_capacity(launch.args.len());
         let mut program = None;
         for entry in &launch.args {
-            match Entry::from(&entry[..]) {
-                Entry::Argument(text) => args.push(CString::new(text).map_err(not_a_string)?),
-                Entry::Variable(text) => own.push(CString::new(text).map_err(not_a_string)?),
-                Entry::Program { path, .. } => program = Some(job.program_at(path).map_err(not_a_string)?),
+            match SubtaskArgEntry::from(&entry[..]) {
+                SubtaskArgEntry::Argument(text) => args.push(CString::new(text).map_err(nul_byte_error)?),
+                SubtaskArgEntry::Variable(text) => own.push(CString::new(text).map_err(nul_byte_error)?),
+                SubtaskArgEntry::Program { path, .. } => {
+                    program = Some(job.resolve_program(path).map_err(nul_byte_error)?)
+                }
             }
         }
-        Ok(Strings { variables: own, args, program })
+        Ok(LaunchStrings { variables: own, args, program })
     }
 
     /// Prepares the pipes and everything else that a launch needs, and passes the plan to `how`.
-    pub(super) fn make<T>(
+    pub(super) fn prepare_and_launch<T>(
         &mut self,
         key: AttemptKey,
-        how: impl FnOnce(&mut Launcher, &Plan<'_>) -> Result<T, Refused>,
-    ) -> Result<Made<T>, Refused> {
+        how: impl FnOnce(&mut ProcessLauncher, &ProcessLaunchPlan<'_>) -> Result<T, ProcessLaunchError>,
+    ) -> Result<PreparedLaunch<T>, ProcessLaunchError> {
         let tmpdir = self.make_tmpdir(key)?;
-        let Strings { variables: mut own, mut args, program } = self.strings_of(key)?;
+        let LaunchStrings { variables: mut own, mut args, program } = self.launch_strings(key)?;
         own.extend(tmpdir);
-        let ends = self.connect(key)?;
-        self.table.get_mut(key).into_iter().for_each(|entry| entry.outputs = Outputs::of(&ends));
-        self.keep_stderr(key, ends.stderr());
-        self.confine(key);
+        let stdio = self.set_up_stdio(key)?;
+        self.table
+            .get_mut(key)
+            .into_iter()
+            .for_each(|entry| entry.outputs = OutputIdentities::from_stdio(&stdio));
+        self.keep_stderr(key, stdio.stderr());
+        self.assign_cgroup(key);
         self.watch_writes(key);
-        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return Err(GONE) };
+        let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
+            return Err(UNKNOWN_ATTEMPT_ERROR);
+        };
         let launch = &entry.launch;
         let unbound = CpuSet::new();
-        let plan = Plan {
+        let plan = ProcessLaunchPlan {
             program: program.as_ref().unwrap_or(&job.program),
             argv: [if program.is_some() { &[] } else { &job.argv }, &args],
             env: [job.env.shared(), &own],
             cwd: job.cwd.as_deref(),
-            groups: entry.group.as_ref().map_or(&[], |group| &group.entrances),
-            cpus: if self.binds { &launch.cpus } else { &unbound },
-            numa: launch.numa.filter(|_| job.prefers_memory && self.binds),
-            stdin: ends.stdin(),
-            stdout: ends.stdout(),
-            stderr: ends.stderr(),
-            mask: &self.rank_mask,
-            files_max: job.files_max,
+            cgroup_join_files: entry.cgroup.as_ref().map_or(&[], |group| &group.join_files),
+            cpus: if self.binds_cpus { &launch.cpus } else { &unbound },
+            numa: launch.numa.filter(|_| job.prefers_memory && self.binds_cpus),
+            stdin: stdio.stdin(),
+            stdout: stdio.stdout(),
+            stderr: stdio.stderr(),
+            signal_mask: &self.rank_mask,
+            files_max: job.rank_nofile_limits,
             pmi: None,
         };
         match how(&mut self.launcher, &plan) {
-            Ok(it) => {
+            Ok(process) => {
                 args.extend(program);
-                Ok(Made { it, ends, strings: [own, args] })
+                Ok(PreparedLaunch { process, stdio, strings: [own, args] })
             }
             Err(refused) => {
-                self.disconnect(key, ends.streams);
+                self.discard_stdio(key, stdio.streams);
                 Err(refused)
             }
         }
     }
 
     /// Reports problems found during the launch: a refused NUMA policy, or a different CPU binding.
-    pub(super) fn on_launched(&mut self, key: AttemptKey, launched: &Launched) {
+    pub(super) fn on_launched(&mut self, key: AttemptKey, launched: &LaunchedProcess) {
         let Some(entry) = self.table.get_mut(key) else { return };
         let launch = &mut entry.launch;
-        if let (Some(errno), Some(job)) = (launched.memory_refused, &mut self.job) {
+        if let (Some(errno), Some(job)) = (launched.mempolicy_errno, &mut self.job) {
             // The system's answer is the same for all ranks: reported once, and not tried again.
             job.prefers_memory = false;
             let why = std::io::Error::from_raw_os_error(errno);
-            self.control.notice(format!("cannot set the ranks' NUMA memory policy: {why}"));
+            self.control.send_notice(format!("cannot set the ranks' NUMA memory policy: {why}"));
         }
-        if let Some(found) = &launched.bound
+        if let Some(found) = &launched.bound_cpus
             && *found != launch.cpus
         {
             // The actual CPUs become the binding, so that the difference is reported only once.
-            let wanted = std::mem::replace(&mut launch.cpus, found.clone());
+            let requested = std::mem::replace(&mut launch.cpus, found.clone());
             let (subtask, rank, found) = (launch.subtask, launch.rank, found.clone());
-            self.control.tell(&FromStarter::Rebound { subtask, rank, wanted, found });
+            self.control.send(&FromStarter::BindingChanged { subtask, rank, wanted: requested, found });
         }
     }
 
-    pub(super) fn tell_started(&mut self, key: AttemptKey) {
-        self.want_first_look(key);
+    pub(super) fn report_started(&mut self, key: AttemptKey) {
+        self.schedule_binding_check(key);
         self.watch_for_mpi(key);
         if self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers) {
-            self.launcher_watch.begin(&mut self.timers);
+            self.launcher_watch.start(&mut self.timers);
         }
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
-        entry.told_started = true;
-        self.control.tell(&FromStarter::Started {
+        entry.is_start_reported = true;
+        self.control.send(&FromStarter::Started {
             subtask: entry.launch.subtask,
             attempt: entry.launch.attempt,
             pid: process.pid.as_raw().unsigned_abs(),
-            from: entry.origin.as_ref().map(|origin| origin.from),
+            from: entry.restart_checkpoint.as_ref().map(|origin| origin.from),
         });
-        self.limit_time(key);
+        self.arm_time_limit(key);
     }
 
-    pub(super) fn signal(&mut self, key: AttemptKey) {
-        let Some((pid, signal)) = self.table.get(key).and_then(|e| Some((e.process?.pid, e.signal))) else {
+    pub(super) fn send_stop_signal(&mut self, key: AttemptKey) {
+        let Some((pid, signal)) = self.table.get(key).and_then(|e| Some((e.process?.pid, e.stop_signal)))
+        else {
             return;
         };
         if let (Some(entry), Some(slots)) =
-            (self.table.get(key), self.job.as_ref().and_then(|j| j.slots.as_ref()))
+            (self.table.get(key), self.job.as_ref().and_then(|j| j.progress_slots.as_ref()))
         {
             // The rank's dcspool library then reports that a checkpoint is due.
-            slots.want_checkpoint(entry.launch.rank, entry.launch.subtask, entry.launch.attempt);
+            slots.request_checkpoint(entry.launch.rank, entry.launch.subtask, entry.launch.attempt);
         }
         self.signal_spawned(key, signal);
         self.signal_spawned(key, SIGCONT as u8);
@@ -285,19 +314,20 @@ impl Starter {
     }
 
     /// Sends SIGTERM to a process that ignores SIGINT, as shells make background processes do.
-    fn insist(&mut self, key: AttemptKey) {
-        let Some(entry) = self.table.get_mut(key).filter(|entry| i32::from(entry.signal) == SIGINT) else {
+    fn escalate_to_sigterm(&mut self, key: AttemptKey) {
+        let Some(entry) = self.table.get_mut(key).filter(|entry| i32::from(entry.stop_signal) == SIGINT)
+        else {
             return;
         };
-        entry.signal = SIGTERM as u8;
-        self.signal(key);
+        entry.stop_signal = SIGTERM as u8;
+        self.send_stop_signal(key);
     }
 
-    pub(super) fn kill_group(&mut self, key: AttemptKey) {
+    pub(super) fn kill_process_group(&mut self, key: AttemptKey) {
         let Some(entry) = self.table.get(key) else { return };
         // Once the process is reaped its pid may belong to another process.
-        let is_its_own = |process: &Process| self.table.of_pid(process.pid) == Some(key);
-        let Some(Process { pid, .. }) = entry.process.filter(is_its_own) else { return };
+        let is_its_own = |process: &RankProcess| self.table.find_by_pid(process.pid) == Some(key);
+        let Some(RankProcess { pid, .. }) = entry.process.filter(is_its_own) else { return };
         let _ = signal_group(pid, SIGKILL as u8);
         if entry.report.is_none() {
             // The process may have left its group.
@@ -305,114 +335,120 @@ impl Starter {
         }
     }
 
-    fn clean_up(&mut self, key: AttemptKey) {
+    fn clean_up_attempt(&mut self, key: AttemptKey) {
         let Some(process) = self.table.get(key).and_then(|entry| entry.process) else { return };
         // Once the process is reaped its pid may belong to another process.
-        if self.table.of_pid(process.pid) == Some(key) {
-            let _ = reap(Whose::Pid(process.pid));
+        if self.table.find_by_pid(process.pid) == Some(key) {
+            let _ = reap(WaitTarget::Pid(process.pid));
             self.table.forget_pid(process.pid);
-            self.launcher.forget(process.pid);
+            self.launcher.release_context(process.pid);
         }
         self.table.forget_group(process.pid, key);
-        self.end_hosting(key);
-        self.release_group(key);
+        self.kill_hosted_processes(key);
+        self.release_cgroup(key);
         if let Some(entry) = self.table.get_mut(key) {
             entry.stderr = None;
         }
-        self.free_follower(key);
-        self.orphans.want_look();
+        self.unblock_successor(key);
+        self.orphans.request_scan();
         let now = Instant::now();
         for stream in process.streams.into_iter().flatten() {
             self.streams.on_rank_ended(stream, now, &mut self.output, &mut self.timers);
         }
         self.end_input(key);
-        if self.drains.holds(key) {
+        if self.drains.is_draining(key) {
             let entry = self.table.get(key);
             let counts = entry.is_some_and(|entry| {
-                entry.verdict.is_none() && entry.report.is_some_and(|r| r.outcome.success() && !r.stopped)
+                entry.forced_failure.is_none()
+                    && entry.report.is_some_and(|r| r.outcome.is_success() && !r.stopped)
             });
             self.drains.on_rank_ended(key, counts);
-            if counts && self.drains.may_vacate(key) {
-                self.tell_vacated(key);
+            if counts && self.drains.try_release_early(key) {
+                self.report_cores_released(key);
             }
-            self.timers.set(now + DRAIN_MAX, Timer::DrainOver(key));
+            self.timers.set(now + DRAIN_TIMEOUT, StarterTimer::ThreadDrainTimeout(key));
         }
     }
 
     /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Checkpoints are
     /// looked up by a helper thread.
-    pub(super) fn look_up(&mut self, key: AttemptKey) -> Option<Event> {
-        if self.drains.holds(key) || self.awaits_footprint(key) {
+    pub(super) fn collect_outcome(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
+        if self.drains.is_draining(key) || self.awaits_footprint(key) {
             // The lookup is repeated when the output is completely written, or the footprint is known.
             return None;
         }
         let (Some(entry), Some(job)) = (self.table.get_mut(key), &mut self.job) else { return None };
-        let Launch { subtask, attempt, rank, .. } = *entry.launch;
-        let own_files = std::mem::take(&mut entry.own_files);
+        let AttemptLaunch { subtask, attempt, rank, .. } = *entry.launch;
+        let own_files = std::mem::take(&mut entry.direct_files);
         let report = entry.report.as_mut()?;
-        if let Some(trouble) = own_files.iter().find_map(|file| file.check_room().err()) {
+        if let Some(error) = own_files.iter().find_map(|file| file.check_disk_space().err()) {
             // An attempt that failed by itself keeps its outcome: the full disk may be why it failed.
-            if report.outcome.success() {
-                entry.verdict.get_or_insert((LaunchStage::Output, trouble.errno as i32));
+            if report.outcome.is_success() {
+                entry.forced_failure.get_or_insert((LaunchStage::Output, error.errno as i32));
             }
-            self.control.notice(trouble.text);
+            self.control.send_notice(error.text);
         }
-        if let (Some((stage, errno)), false) = (entry.verdict, report.stopped) {
+        if let (Some((stage, errno)), false) = (entry.forced_failure, report.stopped) {
             report.outcome = Outcome::NotLaunched { stage, errno };
         }
-        if let Some(slots) = job.slots.as_ref().filter(|_| !job.gang.is_empty()) {
+        if let Some(slots) = job.progress_slots.as_ref().filter(|_| !job.gang_subtasks.is_empty()) {
             report.usage.worked_ns = slots.worked_ns(rank, attempt);
         }
-        let progress = job.slots.as_ref().and_then(|slots| slots.read(rank));
+        let progress = job.progress_slots.as_ref().and_then(|slots| slots.read(rank));
         if let Some(progress) = progress.filter(|p| (p.subtask, p.attempt) == (subtask, attempt)) {
             report.progress_cells = progress.cells;
             if progress.checkpoints > 0 {
-                job.wake_keeper(self.lookups.way_back());
+                job.start_pruner(self.lookups.event_sender());
             }
         }
-        if !report.outcome.success() {
-            self.lookups.left(job.place(), key, (subtask, attempt), !job.gang.is_empty());
+        if !report.outcome.is_success() {
+            self.lookups.request_last_checkpoint(
+                job.spool_and_uuid(),
+                key,
+                (subtask, attempt),
+                !job.gang_subtasks.is_empty(),
+            );
             return None;
         }
         match job.results.as_ref().map_or(Ok(None), |results| results.meta(subtask, attempt)) {
             Ok(result) => report.result = result,
-            Err(e) => self.control.notice(format!("subtask {subtask}: its result cannot be used: {e}")),
+            Err(e) => self.control.send_notice(format!("subtask {subtask}: its result cannot be used: {e}")),
         }
-        job.pruner.on_at_rest(subtask);
-        Some(Event::Found)
+        job.pruner.on_subtask_idle(subtask);
+        Some(AttemptEvent::Found)
     }
 
     /// Unblocks the successor that waits for this attempt's cores.
-    fn free_follower(&mut self, key: AttemptKey) {
-        self.freed.extend(self.table.take_follower(key));
+    fn unblock_successor(&mut self, key: AttemptKey) {
+        self.unblocked_attempts.extend(self.table.take_successor(key));
     }
 
     /// Reports that another subtask may use the cores while the result is still being synced.
-    fn tell_vacated(&mut self, key: AttemptKey) {
+    fn report_cores_released(&mut self, key: AttemptKey) {
         if let Some(launch) = self.table.get(key).map(|entry| &entry.launch) {
             let (subtask, attempt) = (launch.subtask, launch.attempt);
-            self.control.tell(&FromStarter::Vacated { subtask, attempt, stays: false });
+            self.control.send(&FromStarter::Vacated { subtask, attempt, is_persistent: false });
         }
     }
 
-    fn tell_ended(&mut self, key: AttemptKey) {
-        self.free_follower(key);
+    fn report_ended(&mut self, key: AttemptKey) {
+        self.unblock_successor(key);
         let Some(mut entry) = self.table.remove(key) else { return };
         if entry.process.is_none() && self.protects_files() {
             entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }
-        self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.end(&entry.launch));
-        let ended = || Known { phase: KnownPhase::Ended, ..entry.known() };
-        entry.ended().iter().for_each(|message| self.control.tell_end(message, ended()));
+        self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.remove_for_attempt(&entry.launch));
+        let ended = || StarterAttempt { phase: StarterAttemptPhase::Ended, ..entry.summary() };
+        entry.end_message().iter().for_each(|message| self.control.send_end_report(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {
-            self.output.on_own_end();
-            self.want_ends_saved();
+            self.output.on_natural_end();
+            self.schedule_save_ends();
         }
         self.on_subtask_free(entry.launch.subtask);
     }
 
     /// Handles all children that have ended: ranks, and orphans reparented to the starter.
-    pub(super) fn on_children(&mut self) {
+    pub(super) fn reap_exited_children(&mut self) {
         self.read_signals();
         self.reap_children(false);
     }
@@ -427,159 +463,175 @@ impl Starter {
 
     fn reap_children(&mut self, may_wait: bool) {
         self.reap_at = None;
-        while let Ok(Some((pid, end))) = peek(Whose::Any) {
-            if may_wait && let Some(wait) = self.wait_for_sigterm(pid, end) {
+        while let Ok(Some((pid, end))) = peek_exited_child(WaitTarget::Any) {
+            if may_wait && let Some(wait) = self.reap_delay(pid, end) {
                 self.reap_at = Some(Instant::now() + wait);
                 return;
             }
-            match self.table.of_pid(pid) {
-                Some(key) => self.on_rank_exited(key, end, usage(pid)),
+            match self.table.find_by_pid(pid) {
+                Some(key) => self.on_rank_exited(key, end, child_usage(pid)),
                 None if self.on_launcher_exited(pid, end) || self.on_spawned_exited(pid, end) => {}
                 None => self.on_orphan_exited(pid),
             }
         }
     }
 
-    pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: End, usage: Usage) {
-        self.dismiss(key);
-        if self.settle_held(key) == Settled::Over {
+    pub(super) fn on_rank_exited(&mut self, key: AttemptKey, end: ProcessTermination, usage: AttemptUsage) {
+        self.dismiss_worker(key);
+        if self.resolve_prelaunched_exit(key) == PrelaunchExit::NeverStarted {
             return;
         }
         // The lease's watchdog may kill a rank before this loop sees the lease end: that is no failure of the rank.
-        let runs = self.table.get(key).is_some_and(|entry| entry.state == State::Running);
-        if runs && end == End::Signalled(SIGKILL as u8) && self.may_watch_have_killed() {
-            self.stop_by(key, SIGKILL as u8);
+        let runs = self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Running);
+        if runs && end == ProcessTermination::Signalled(SIGKILL as u8) && self.may_watchdog_have_killed() {
+            self.stop_with_signal(key, SIGKILL as u8);
         }
-        let (late, is_script, now) = (self.late_outcome(key), self.is_script(), self.rank_clock());
+        let (late, is_script, now) = (self.timeout_outcome(key), self.is_script(), self.rank_clock());
         let exited = match end {
-            End::Exited(status) => Outcome::Exited(status),
-            End::Signalled(signal) => Outcome::Signalled(signal),
+            ProcessTermination::Exited(status) => Outcome::Exited(status),
+            ProcessTermination::Signalled(signal) => Outcome::Signalled(signal),
         };
         let in_gang = Some(self.outcome_in_gang(key, exited)).filter(|outcome| *outcome != exited);
         if let Some(entry) = self.table.get_mut(key) {
             let is_free = !entry.state.is_stopped_by_dc();
-            let memory = self.memory.as_mut().filter(|_| is_free);
+            let memory = self.oom_detector.as_mut().filter(|_| is_free);
             let (outcome, memory_short) = outcome(end, entry.process, memory);
             // A shell continues after one of its commands was killed.
             let has_run_out = is_free
-                && (is_script || !outcome.success())
-                && entry.group.as_ref().is_some_and(|it| it.has_run_out());
+                && (is_script || !outcome.is_success())
+                && entry.cgroup.as_ref().is_some_and(|it| it.was_oom_killed());
             let outcome = if has_run_out { Outcome::OutOfMemory } else { outcome };
-            let outcome = if entry.is_late { late } else { in_gang.filter(|_| is_free).unwrap_or(outcome) };
-            let ran =
-                entry.process.map(|process| now.saturating_duration_since(process.since)).unwrap_or_default();
+            let outcome =
+                if entry.is_over_time_limit { late } else { in_gang.filter(|_| is_free).unwrap_or(outcome) };
+            let ran = entry
+                .process
+                .map(|process| now.saturating_duration_since(process.started_at))
+                .unwrap_or_default();
             let ran_ns = u64::try_from(ran.as_nanos()).unwrap_or(u64::MAX);
-            entry.report = Some(Report { ran_ns, memory_short, usage, ..Report::bare(outcome) });
+            entry.report = Some(AttemptEndReport {
+                ran_ns,
+                memory_short,
+                usage,
+                ..AttemptEndReport::from_outcome(outcome)
+            });
         }
         let report = self.table.get(key).and_then(|entry| entry.report);
         if report.is_some_and(|report| report.outcome == Outcome::OutOfMemory) {
-            self.remark(key, "out of memory: a process of the script was killed; raise --mem");
+            self.write_remark(key, "out of memory: a process of the script was killed; raise --mem");
         }
-        let event = if self.has_left(key) { Event::Left } else { Event::Exited };
-        self.on_event(key, event);
-        if let Some(report) = report.filter(|_| self.gang.is_some() && !self.is_leaving(key)) {
+        let event = if self.has_leftovers_to_await(key) { AttemptEvent::Left } else { AttemptEvent::Exited };
+        self.on_attempt_event(key, event);
+        if let Some(report) = report.filter(|_| self.gang.is_some() && !self.has_stopping_leftovers(key)) {
             self.on_gang_rank_exited(key, report);
-            self.maybe_gang_over();
+            self.finish_gang_if_done();
         }
     }
 
     /// Whether the programs behind an attempt's dead shell are still in their grace period.
-    pub(super) fn is_leaving(&self, key: AttemptKey) -> bool {
-        self.table.get(key).is_some_and(|entry| entry.state == State::Leaving)
+    pub(super) fn has_stopping_leftovers(&self, key: AttemptKey) -> bool {
+        self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Leaving)
     }
 
     fn on_orphan_exited(&mut self, pid: Pid) {
-        let _ = reap(Whose::Pid(pid));
-        self.launcher.forget(pid);
+        let _ = reap(WaitTarget::Pid(pid));
+        self.launcher.release_context(pid);
         self.orphans.forget(pid);
-        self.visits.forget(pid);
+        self.exec_sessions.forget(pid);
     }
 
-    pub(super) fn on_timer(&mut self, timer: Timer, now: Instant) {
+    pub(super) fn on_timer(&mut self, timer: StarterTimer, now: Instant) {
         match timer {
-            Timer::Grace(key) => self.on_event(key, Event::GraceOver),
-            Timer::HalfGrace(key) => self.on_event(key, Event::HalfGraceOver),
-            Timer::Late(key) => self.on_late(key),
-            Timer::Unanswered(key) => self.dismiss(key),
-            Timer::Group => self.enter_group(),
-            Timer::Save(asked) => self.on_look_for_save(asked, now),
-            Timer::SaveEnds(seq) => self.save_ends(seq),
-            Timer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
-            Timer::Look(key) => self.on_look(key, now),
-            Timer::Launchers => self.launcher_watch.search(&mut self.table, &mut self.timers, now),
-            Timer::Libraries(key) => self.on_look_for_mpi(key, now),
-            Timer::Left(key) => self.on_look_at_left(key, now),
-            Timer::Wrappers(key) => self.on_look_at_wrappers(key, now),
-            Timer::Footprint => self.on_look_for_footprint(now),
-            Timer::Drain(key) => self.streams.on_drain_over(key, &mut self.output),
-            Timer::DrainOver(key) => self.on_drains_over(key, now),
+            StarterTimer::Grace(key) => self.on_attempt_event(key, AttemptEvent::GraceOver),
+            StarterTimer::HalfGrace(key) => self.on_attempt_event(key, AttemptEvent::HalfGraceOver),
+            StarterTimer::TimeLimit(key) => self.on_time_limit_reached(key),
+            StarterTimer::WorkerWaitTimeout(key) => self.dismiss_worker(key),
+            StarterTimer::CreateCgroup => self.enter_job_cgroup(),
+            StarterTimer::CheckCheckpoint(asked) => self.poll_checkpoint_request(asked, now),
+            StarterTimer::SaveEnds(seq) => self.save_ends(seq),
+            StarterTimer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
+            StarterTimer::CheckBinding(key) => self.check_binding(key, now),
+            StarterTimer::CheckMpiLaunchers => {
+                self.launcher_watch.search(&mut self.table, &mut self.timers, now)
+            }
+            StarterTimer::CheckMpiLibraries(key) => self.check_for_mpi_library(key, now),
+            StarterTimer::CheckLeftovers(key) => self.check_leftovers(key, now),
+            StarterTimer::CheckWrappers(key) => self.check_suspended_wrappers(key, now),
+            StarterTimer::Footprint => self.poll_footprint(now),
+            StarterTimer::PipeDrainTimeout(key) => self.streams.on_drain_timeout(key, &mut self.output),
+            StarterTimer::ThreadDrainTimeout(key) => self.on_drain_timeout(key, now),
         }
     }
 
     /// Handles the events from helper threads.
-    pub(super) fn on_answers(&mut self) {
-        for answer in self.lookups.take() {
-            self.on_answer(answer);
+    pub(super) fn on_helper_events(&mut self) {
+        for answer in self.lookups.take_events() {
+            self.on_helper_event(answer);
         }
     }
 
-    pub(super) fn on_answer(&mut self, answer: Answer) {
+    pub(super) fn on_helper_event(&mut self, answer: HelperEvent) {
         match answer {
-            Answer::Picked { key, origin } => {
+            HelperEvent::Picked { key, origin } => {
                 if let Some(entry) = self.table.get_mut(key) {
-                    entry.origin = origin;
+                    entry.restart_checkpoint = origin;
                 }
-                self.on_event(key, Event::Picked);
+                self.on_attempt_event(key, AttemptEvent::Picked);
             }
-            Answer::SetPart { attempt, part } => self.on_set_part(attempt, &part),
-            Answer::PickedSets(sets) => self.on_sets_picked(sets),
-            Answer::Left { key, checkpoint, age } => {
+            HelperEvent::SetPart { attempt, part } => self.send_safe_set_contribution(attempt, &part),
+            HelperEvent::PickedSets(sets) => self.on_sets_picked(sets),
+            HelperEvent::LastCheckpoint { key, checkpoint, age } => {
                 if let Some(report) = self.table.get_mut(key).and_then(|entry| entry.report.as_mut()) {
                     report.checkpoint = checkpoint;
-                    report.usage.kept_ns =
+                    report.usage.checkpointed_ns =
                         age.map_or(0, |age| report.ran_ns.saturating_sub(age.as_nanos() as u64));
                 }
-                self.on_event(key, Event::Found);
+                self.on_attempt_event(key, AttemptEvent::Found);
             }
-            Answer::Drained { key, failed } => {
+            HelperEvent::Drained { key, failed } => {
                 let is_last = self.drains.on_drained(key);
-                if let Some(next) = self.drains.next_vacated() {
-                    self.tell_vacated(next);
+                if let Some(next) = self.drains.next_early_release() {
+                    self.report_cores_released(next);
                 }
                 failed.into_iter().for_each(|failed| self.on_stream_failed(key, failed));
-                let is_over = self.table.get(key).is_some_and(|entry| entry.state == State::Looking);
+                let is_over = self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking);
                 if is_last
                     && is_over
-                    && let Some(event) = self.look_up(key)
+                    && let Some(event) = self.collect_outcome(key)
                 {
-                    self.on_event(key, event);
+                    self.on_attempt_event(key, event);
                 }
             }
-            Answer::Hungry { key, at } => self.on_hungry(key, at),
-            Answer::Searched { deadline, is_found } => self.on_searched(deadline, is_found),
-            Answer::Notice(text) => self.control.notice(text),
+            HelperEvent::InputConsumed { key, at } => self.request_more_input(key, at),
+            HelperEvent::WriteSearchDone { deadline, is_found } => {
+                self.on_write_search_done(deadline, is_found)
+            }
+            HelperEvent::Notice(text) => self.control.send_notice(text),
         }
     }
 }
 
 /// Returns an attempt's outcome, and whether some other OOM kill happened meanwhile. A shell whose command was killed
 /// exits with 128 + 9, and so do programs that imitate shells.
-fn outcome(end: End, process: Option<Process>, memory: Option<&mut Memory>) -> (Outcome, bool) {
+fn outcome(
+    end: ProcessTermination,
+    process: Option<RankProcess>,
+    memory: Option<&mut OomDetector>,
+) -> (Outcome, bool) {
     const KILLED: u8 = SIGKILL as u8;
     const COMMAND_KILLED: u8 = dc_model::exit::SIGNAL_BASE + KILLED;
     let plain = match end {
-        End::Exited(status) => Outcome::Exited(status),
-        End::Signalled(signal) => Outcome::Signalled(signal),
+        ProcessTermination::Exited(status) => Outcome::Exited(status),
+        ProcessTermination::Signalled(signal) => Outcome::Signalled(signal),
     };
     let (Some(memory), Some(process)) = (memory, process) else { return (plain, false) };
     let evidence = match end {
-        End::Signalled(KILLED) => memory.explain(Some(process.pid), process.since),
-        End::Exited(COMMAND_KILLED) => memory.explain(None, process.since),
+        ProcessTermination::Signalled(KILLED) => memory.find_evidence(Some(process.pid), process.started_at),
+        ProcessTermination::Exited(COMMAND_KILLED) => memory.find_evidence(None, process.started_at),
         _ => return (plain, false),
     };
     match evidence {
-        Evidence::Nothing => (plain, false),
-        Evidence::Somebody => (plain, true),
-        Evidence::This => (Outcome::OutOfMemory, false),
+        OomEvidence::Nothing => (plain, false),
+        OomEvidence::OtherProcess => (plain, true),
+        OomEvidence::ThisProcess => (Outcome::OutOfMemory, false),
     }
 }

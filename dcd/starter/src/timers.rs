@@ -1,6 +1,6 @@
 //! A heap of timers. A timer whose object is gone is ignored when it fires.
 
-use super::gang::Deadline;
+use super::gang::GangDeadline;
 use super::streams::StreamKey;
 use super::table::AttemptKey;
 use std::cmp::Reverse;
@@ -9,53 +9,53 @@ use std::time::{Duration, Instant};
 
 /// The purpose of a timer in the starter's event loop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Timer {
+pub enum StarterTimer {
     /// The grace period of a stopped attempt is over.
     Grace(AttemptKey),
     /// Half of the grace period is over.
     HalfGrace(AttemptKey),
     /// The job has lasted long enough to get a control group.
-    Group,
+    CreateCgroup,
     /// The time limit of an attempt has passed.
-    Late(AttemptKey),
+    TimeLimit(AttemptKey),
     /// A process has waited in `dc_next` for too long.
-    Unanswered(AttemptKey),
+    WorkerWaitTimeout(AttemptKey),
     /// Check the CPU binding of a running attempt.
-    Look(AttemptKey),
+    CheckBinding(AttemptKey),
     /// Check whether a running attempt has loaded an MPI library.
-    Libraries(AttemptKey),
+    CheckMpiLibraries(AttemptKey),
     /// Check the processes of all running attempts for an MPI launcher.
-    Launchers,
+    CheckMpiLaunchers,
     /// Check an attempt's leftover processes.
-    Left(AttemptKey),
+    CheckLeftovers(AttemptKey),
     /// Check the programs behind an attempt's suspended wrappers.
-    Wrappers(AttemptKey),
+    CheckWrappers(AttemptKey),
     /// Check whether ended attempts have written files.
     Footprint,
     /// A deadline of a gang, given by its serial.
-    Gang(u64, Deadline),
+    Gang(u64, GangDeadline),
     /// Close a stream whose rank has ended.
-    Drain(StreamKey),
+    PipeDrainTimeout(StreamKey),
     /// Close the streams of an ended rank that threads are draining.
-    DrainOver(AttemptKey),
+    ThreadDrainTimeout(AttemptKey),
     /// Check whether an attempt has written the requested checkpoint.
-    Save(super::save::Asked),
+    CheckCheckpoint(super::save::PendingCheckpointRequest),
     /// Save the report with this number, unless it is acknowledged.
     SaveEnds(u64),
 }
 
 #[derive(Default, Debug)]
-pub struct Timers {
-    heap: BinaryHeap<Reverse<(Instant, Timer)>>,
+pub struct StarterTimers {
+    heap: BinaryHeap<Reverse<(Instant, StarterTimer)>>,
 }
 
-impl Timers {
-    pub fn set(&mut self, at: Instant, timer: Timer) {
+impl StarterTimers {
+    pub fn set(&mut self, at: Instant, timer: StarterTimer) {
         self.heap.push(Reverse((at, timer)));
     }
 
     /// Removes and returns the next timer that is due.
-    pub fn due(&mut self, now: Instant) -> Option<Timer> {
+    pub fn pop_due(&mut self, now: Instant) -> Option<StarterTimer> {
         let Reverse((at, timer)) = *self.heap.peek()?;
         (at <= now).then(|| {
             self.heap.pop();
@@ -65,10 +65,16 @@ impl Timers {
 
     /// Removes and returns the timers of running attempts, for a pause.
     pub fn suspend(&mut self) -> Self {
-        let goes_on = |timer| {
-            matches!(timer, Timer::Drain(_) | Timer::DrainOver(_) | Timer::SaveEnds(_) | Timer::Footprint)
+        let keeps_running = |timer| {
+            matches!(
+                timer,
+                StarterTimer::PipeDrainTimeout(_)
+                    | StarterTimer::ThreadDrainTimeout(_)
+                    | StarterTimer::SaveEnds(_)
+                    | StarterTimer::Footprint
+            )
         };
-        let (kept, heap) = self.heap.drain().partition(|Reverse((_, timer))| goes_on(*timer));
+        let (kept, heap) = self.heap.drain().partition(|Reverse((_, timer))| keeps_running(*timer));
         self.heap = kept;
         Self { heap }
     }
@@ -80,7 +86,7 @@ impl Timers {
 
     /// Time until the next timer.
     #[must_use]
-    pub fn wait(&self, now: Instant) -> Option<Duration> {
+    pub fn time_until_next(&self, now: Instant) -> Option<Duration> {
         self.heap.peek().map(|Reverse((at, _))| at.saturating_duration_since(now))
     }
 }

@@ -3,28 +3,28 @@
 
 use super::Starter;
 use super::table::AttemptKey;
-use super::timers::Timer;
+use super::timers::StarterTimer;
 use dc_host::process::children::descendants;
-use dc_model::job::NodeMpi;
+use dc_model::job::NodeMpiHint;
 use std::time::{Duration, Instant};
 
-pub const LOADED: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as one \
+pub const UNEXPECTED_MPI_NOTICE: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as one \
                           MPI job, --mpi=none says that they are meant to be alone";
-const FIRST_LOOK: Duration = Duration::from_millis(20);
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-const LIBRARIES: [&str; 4] = ["/libmpi.so", "/libmpich.so", "/libmpi_abi.so", "/libmpi_cray.so"];
+const MPI_LIBRARIES: [&str; 4] = ["/libmpi.so", "/libmpich.so", "/libmpi_abi.so", "/libmpi_cray.so"];
 /// Programs that start MPI jobs of their own.
-const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "dcrun", "dcmpiexec"];
+const MPI_LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "dcrun", "dcmpiexec"];
 
 impl Starter {
     pub(super) fn watch_for_mpi(&mut self, key: AttemptKey) {
-        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.mpi == NodeMpi::Unexpected);
+        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.mpi == NodeMpiHint::Unexpected);
         if is_wanted && !std::mem::replace(&mut self.has_watched_for_mpi, true) {
-            self.timers.set(Instant::now() + FIRST_LOOK, Timer::Libraries(key));
+            self.timers.set(Instant::now() + FIRST_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
         }
     }
 
-    pub(super) fn on_look_for_mpi(&mut self, key: AttemptKey, now: Instant) {
+    pub(super) fn check_for_mpi_library(&mut self, key: AttemptKey, now: Instant) {
         let running = self.table.get(key).filter(|entry| entry.report.is_none());
         let Some(process) = running.and_then(|entry| entry.process) else { return };
         let pids = [vec![process.pid], descendants(process.pid)].concat();
@@ -35,15 +35,19 @@ impl Starter {
         if pids
             .iter()
             .map(|pid| read(*pid, "comm"))
-            .any(|name| LAUNCHERS.iter().any(|it| name.starts_with(it)))
+            .any(|name| MPI_LAUNCHERS.iter().any(|it| name.starts_with(it)))
         {
             return;
         }
-        if pids.iter().map(|pid| read(*pid, "maps")).any(|maps| LIBRARIES.iter().any(|it| maps.contains(it)))
+        if pids
+            .iter()
+            .map(|pid| read(*pid, "maps"))
+            .any(|maps| MPI_LIBRARIES.iter().any(|it| maps.contains(it)))
         {
-            return self.control.notice(LOADED);
+            return self.control.send_notice(UNEXPECTED_MPI_NOTICE);
         }
-        let interval = (now.saturating_duration_since(process.since) / 4).clamp(FIRST_LOOK, INTERVAL_MAX);
-        self.timers.set(now + interval, Timer::Libraries(key));
+        let interval =
+            (now.saturating_duration_since(process.started_at) / 4).clamp(FIRST_CHECK_DELAY, INTERVAL_MAX);
+        self.timers.set(now + interval, StarterTimer::CheckMpiLibraries(key));
     }
 }

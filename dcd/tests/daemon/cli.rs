@@ -27,7 +27,7 @@ fn json(home: &Path, args: &[&str]) -> (Value, Option<i32>) {
 }
 
 #[test]
-fn a_described_machine_is_drawn() {
+fn synthetic_topology_is_printed() {
     let tmp = tempfile::tempdir().unwrap();
     let args = ["--print-topology", "--topology", "synthetic:pack:2 numa:2 l3:1 core:2 pu:2"];
     let output = run(tmp.path(), &args);
@@ -50,7 +50,7 @@ fn a_described_machine_is_drawn() {
 }
 
 #[test]
-fn the_page_lists_the_fields_of_the_topology() {
+fn man_page_lists_the_topology_json_fields() {
     let tmp = tempfile::tempdir().unwrap();
     let (machine, _) = json(tmp.path(), &["--print-topology", "--json"]);
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../man/dcd.8")).unwrap();
@@ -75,7 +75,7 @@ fn the_page_lists_the_fields_of_the_topology() {
 }
 
 #[test]
-fn no_machine_is_no_picture() {
+fn invalid_topology_is_rejected() {
     let tmp = tempfile::tempdir().unwrap();
     for (topology, wanted) in [
         ("synthetic:pack:2 core:x", "hwloc cannot parse it"),
@@ -90,7 +90,7 @@ fn no_machine_is_no_picture() {
 }
 
 #[test]
-fn the_doctor_says_whether_a_host_is_fit() {
+fn doctor_reports_whether_the_host_is_fit() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
     fs::write(home.join("dc.toml"), "[node]\nstate = \"node\"\n").unwrap();
@@ -113,27 +113,27 @@ fn the_doctor_says_whether_a_host_is_fit() {
     assert!(run(home, &["keygen"]).status.success());
     fs::set_permissions(home.join("node/key"), fs::Permissions::from_mode(0o644)).unwrap();
     let output = run(home, &["doctor"]);
-    let said = text(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    let line = said.lines().position(|line| line.starts_with("bad   key ")).unwrap();
-    assert!(said.lines().nth(line).unwrap().contains("chmod 600"), "{said}");
-    assert!(said.lines().nth(line + 1).unwrap().contains("-> "), "{said}");
+    let printed = text(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
+    let line = printed.lines().position(|line| line.starts_with("bad   key ")).unwrap();
+    assert!(printed.lines().nth(line).unwrap().contains("chmod 600"), "{printed}");
+    assert!(printed.lines().nth(line + 1).unwrap().contains("-> "), "{printed}");
 }
 
 #[test]
-fn a_configuration_is_checked_for_this_node() {
+fn check_config_prints_this_nodes_settings() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
     fs::write(home.join("c.toml"), "[node]\nspool = \"/s/%n\"\n[[nodes]]\nname = \"n[1-9]\"\nspeed = 2\n")
         .unwrap();
     let output = run(home, &["--check-config", "c.toml", "--name", "n7"]);
-    let said = text(&output.stdout);
+    let printed = text(&output.stdout);
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(
-        said.contains("name = \"n7\"\n")
-            && said.contains("spool = \"/s/n7\"\n")
-            && said.contains("speed = 2\n"),
-        "{said}"
+        printed.contains("name = \"n7\"\n")
+            && printed.contains("spool = \"/s/n7\"\n")
+            && printed.contains("speed = 2\n"),
+        "{printed}"
     );
     // The daemon does not start with a kill mode that is unavailable or unknown.
     fs::write(home.join("c.toml"), "[node]\nkill = \"cgroup3\"\n").unwrap();

@@ -4,46 +4,48 @@
 use crate::cluster::*;
 use dc_model::Outcome;
 use dc_model::cluster::node::ToNode;
-use dc_node_client::client::{NodeAt, Stream, StreamEvent};
-use dc_test_support::process::lives;
+use dc_node_client::client::{JobStreamClient, JobStreamEvent, NodeDialTarget};
+use dc_test_support::process::is_alive;
 use std::process::Command;
 
 /// Takes the 20 s for which output waits for a command that was attached.
 #[test]
-fn only_output_that_no_command_has_seen_keeps_a_starter() {
-    let mut sched = Sched::local();
+fn only_unread_output_keeps_a_starter_alive() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
     let [unread, read] = [(); 2].map(|()| {
-        let job = TestJob::new(tmp.path());
-        talk.open(&job);
-        talk.order(job.uuid, &[shell(0, 1, "echo out")]);
-        talk.ended(job.uuid, 0, 1);
+        let job = NodeTestJob::new(tmp.path());
+        session.open(&job);
+        session.order(job.uuid, &[shell(0, 1, "echo out")]);
+        session.wait_for_end(job.uuid, 0, 1);
         job.uuid
     });
-    let mut stream = Stream::dial(&NodeAt::Local(register.address.into(), Vec::new()), read, None).unwrap();
-    while !matches!(stream.wait(DEADLINE).unwrap().unwrap(), StreamEvent::Output { .. }) {}
-    let note = node.state.join(format!("starters/{read}.read"));
-    until("the attachment is noted", || note.exists());
+    let mut stream =
+        JobStreamClient::dial(&NodeDialTarget::Local(register.address.into(), Vec::new()), read, None)
+            .unwrap();
+    while !matches!(stream.wait(DEADLINE).unwrap().unwrap(), JobStreamEvent::Output { .. }) {}
+    let marker = node.state.join(format!("starters/{read}.read"));
+    until("the attachment is noted", || marker.exists());
     node.kill();
-    drop((stream, talk));
+    drop((stream, session));
 
-    node.again();
-    let (mut talk, ..) = sched.settle(1);
-    let starters = [unread, read].map(|job| starter_of(&node.job(job)));
-    talk.send(&ToNode::Close { job: unread, remove: true });
-    talk.close(read, true);
-    until("the starter and the note are gone", || !lives(starters[1]) && !note.exists());
-    assert!(lives(starters[0]));
+    node.restart();
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let starters = [unread, read].map(|job| starter_of(&node.job_dir(job)));
+    session.send(&ToNode::Close { job: unread, remove: true });
+    session.close(read, true);
+    until("the starter and the note are gone", || !is_alive(starters[1]) && !marker.exists());
+    assert!(is_alive(starters[0]));
 }
 
 #[test]
 fn a_starter_that_wins_the_lock_serves_the_job() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start_with(&sched, tmp.path(), "n", "");
-    let _first = sched.settle(1);
+    let mut node = DcdProcess::start_with(&sched, tmp.path(), "n", "");
+    let _first = sched.accept_and_settle(1);
     node.kill();
     // The first of the two starters stands for that of a dcd that has died.
     let (text, twice) = (tmp.path().join("text"), tmp.path().join("twice"));
@@ -57,9 +59,9 @@ fn a_starter_that_wins_the_lock_serves_the_job() {
         .spawn()
         .unwrap();
 
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::quiet(tmp.path());
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "exit 7")]);
-    assert_eq!(talk.ended(job.uuid, 0, 1).2, Outcome::Exited(7));
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::quiet(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "exit 7")]);
+    assert_eq!(session.wait_for_end(job.uuid, 0, 1).2, Outcome::Exited(7));
 }

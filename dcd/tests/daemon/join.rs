@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use dc_net::{
-    Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, Name, PeersFile, Role, Rules,
-    Settings, TokensFile, UnixSeconds, found,
+    ClusterId, ConnectionLimiter, ConnectionLimits, FrameRules, KeyAdmission, KeyPair, LinkConn, LinkEvent,
+    LinkSettings, PeerName, PeerRole, PeersFile, TlsAcceptor, TlsEndpoint, TokensFile, UnixSeconds, found,
 };
 use dc_test_support::text;
 use dc_test_support::wait::DEADLINE;
@@ -17,14 +17,14 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 /// A fake scheduler that only handles joining.
-struct Scheduler {
+struct FakeJoinScheduler {
     tmp: tempfile::TempDir,
 }
 
-impl Scheduler {
+impl FakeJoinScheduler {
     fn new() -> Self {
         let this = Self { tmp: tempfile::tempdir().unwrap() };
-        found(ClusterId([5; 16]), &Name::parse("s").unwrap(), &this.at("s/key"), &this.at("s/peers"))
+        found(ClusterId([5; 16]), &PeerName::parse("s").unwrap(), &this.at("s/key"), &this.at("s/peers"))
             .unwrap();
         this
     }
@@ -45,9 +45,10 @@ impl Scheduler {
         KeyPair::read(&self.at("s/key")).unwrap()
     }
 
-    fn token(&self, role: Role) -> String {
+    fn token(&self, role: PeerRole) -> String {
         let now = UnixSeconds::now();
-        let token = self.tokens().try_make(self.key().fingerprint(), role, None, now.plus_s(600), None, now);
+        let token =
+            self.tokens().issue_token(self.key().fingerprint(), role, None, now.plus_s(600), None, now);
         token.unwrap().reveal().to_string()
     }
 
@@ -56,45 +57,48 @@ impl Scheduler {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let (endpoint, mut peers, tokens) =
-            (Endpoint::new(&self.key()).unwrap(), self.peers(), self.tokens());
-        let mut acceptor = Acceptor::new(listener, Gate::new(Caps::default())).unwrap();
+            (TlsEndpoint::new(&self.key()).unwrap(), self.peers(), self.tokens());
+        let mut acceptor =
+            TlsAcceptor::new(listener, ConnectionLimiter::new(ConnectionLimits::default())).unwrap();
         let thread = std::thread::spawn(move || {
-            let settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&[]).unwrap()));
-            let begun = Instant::now();
+            let settings =
+                LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&[]).unwrap()));
+            let started_at = Instant::now();
             for _ in 0..connections {
-                let admission = Admission::of(peers.peers(), &[Role::Node, Role::Client]).or_joiners(true);
-                wait(acceptor.as_fd(), PollFlags::POLLIN, begun);
+                let admission = KeyAdmission::from_peers(peers.peers(), &[PeerRole::Node, PeerRole::Client])
+                    .or_joiners(true);
+                wait(acceptor.as_fd(), PollFlags::POLLIN, started_at);
                 let (mut conn, _) = acceptor
                     .accept(&endpoint, &admission, &settings, 0, UnixSeconds::now())
                     .unwrap()
                     .unwrap();
-                let _ = serve(&mut conn, &mut peers, &tokens, is_mute, begun);
+                let _ = serve(&mut conn, &mut peers, &tokens, is_mute, started_at);
             }
         });
         (address, thread)
     }
 }
 
-fn wait(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, begun: Instant) {
-    let left = DEADLINE.saturating_sub(begun.elapsed());
+fn wait(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, started_at: Instant) {
+    let left = DEADLINE.saturating_sub(started_at.elapsed());
     let mut fds = [PollFd::new(fd, flags)];
     let ready = poll(&mut fds, PollTimeout::try_from(left.as_millis() as i32).unwrap()).unwrap();
     assert!(ready > 0, "nothing came in {DEADLINE:?}");
 }
 
 fn serve(
-    conn: &mut Conn,
+    conn: &mut LinkConn,
     peers: &mut PeersFile,
     tokens: &TokensFile,
     is_mute: bool,
-    begun: Instant,
+    started_at: Instant,
 ) -> Result<(), dc_net::LinkError> {
     let mut request = None;
     loop {
         while let Some(event) = conn.next_event()? {
             match event {
-                Event::Join(asked) => request = Some(asked),
-                Event::Ended { .. } => return Ok(()),
+                LinkEvent::Join(asked) => request = Some(asked),
+                LinkEvent::Ended { .. } => return Ok(()),
                 _ => {}
             }
         }
@@ -103,7 +107,7 @@ fn serve(
             if is_mute {
                 return Ok(());
             }
-            let answer = answer.map_err(|error| error.to_tell());
+            let answer = answer.map_err(|error| error.to_refusal());
             conn.session().answer_join(answer.as_ref().map_err(|code| *code));
         }
         if conn.is_finished() {
@@ -112,7 +116,7 @@ fn serve(
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, conn.want_read());
         flags.set(PollFlags::POLLOUT, conn.want_write());
-        wait(conn.as_fd(), flags, begun);
+        wait(conn.as_fd(), flags, started_at);
         if conn.want_write() {
             conn.on_writable(0)?;
         }
@@ -131,7 +135,7 @@ fn run(home: &Path, args: &[&str]) -> Output {
 }
 
 #[test]
-fn a_key_is_made_once() {
+fn keygen_creates_the_key_once() {
     let tmp = tempfile::tempdir().unwrap();
     let first = run(tmp.path(), &["keygen", "--name", "n1"]);
     assert!(first.status.success(), "{}", text(&first.stderr));
@@ -151,9 +155,9 @@ fn a_key_is_made_once() {
 
 #[test]
 fn a_node_joins_by_a_token() {
-    let scheduler = Scheduler::new();
+    let scheduler = FakeJoinScheduler::new();
     let home = tempfile::tempdir().unwrap();
-    let token = scheduler.token(Role::Node);
+    let token = scheduler.token(PeerRole::Node);
     let (address, thread) = scheduler.serve(1, false);
     let joined = run(home.path(), &["join", "--name", "n1", "--scheduler", &address.to_string(), &token]);
     thread.join().unwrap();
@@ -163,7 +167,7 @@ fn a_node_joins_by_a_token() {
     let key = KeyPair::read(&state.join("key")).unwrap().fingerprint();
     assert_eq!(scheduler.peers().peers().get(key).map(|peer| peer.name.to_string()).as_deref(), Some("n1"));
     let peers = PeersFile::open(&state.join("peers")).unwrap().peers();
-    assert_eq!(peers.get(scheduler.key().fingerprint()).map(|peer| peer.role), Some(Role::Scheduler));
+    assert_eq!(peers.get(scheduler.key().fingerprint()).map(|peer| peer.role), Some(PeerRole::Scheduler));
 
     // The token is refused for another key; for the same key, the node is already a member.
     let (address, thread) = scheduler.serve(2, false);
@@ -177,8 +181,8 @@ fn a_node_joins_by_a_token() {
 }
 
 #[test]
-fn a_lost_answer_is_no_failure_and_the_token_may_come_by_standard_input() {
-    let scheduler = Scheduler::new();
+fn join_survives_a_lost_answer_and_reads_the_token_from_stdin() {
+    let scheduler = FakeJoinScheduler::new();
     let home = tempfile::tempdir().unwrap();
     let config = format!("[scheduler]\nlisten = \"{}\"\n", "127.0.0.1:9");
     std::fs::write(home.path().join("dc.toml"), config).unwrap();
@@ -190,20 +194,20 @@ fn a_lost_answer_is_no_failure_and_the_token_may_come_by_standard_input() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let token = scheduler.token(Role::Client) + "\n";
+    let token = scheduler.token(PeerRole::Client) + "\n";
     std::io::Write::write_all(&mut child.stdin.take().unwrap(), token.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     thread.join().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("already"), "{}", text(&output.stdout));
     let key = KeyPair::read(&home.path().join(".local/state/dc/client/key")).unwrap().fingerprint();
-    assert_eq!(scheduler.peers().peers().get(key).map(|peer| peer.role), Some(Role::Client));
+    assert_eq!(scheduler.peers().peers().get(key).map(|peer| peer.role), Some(PeerRole::Client));
 }
 
 #[test]
-fn mistakes_are_told_before_anything_is_dialled() {
+fn usage_errors_are_reported_before_dialling() {
     let home = tempfile::tempdir().unwrap();
-    let token = Scheduler::new().token(Role::Node);
+    let token = FakeJoinScheduler::new().token(PeerRole::Node);
     for (args, wanted) in [
         (&["join", "dcjoin1.x"][..], "not a join token"),
         (&["join", &token], "give --scheduler HOST:PORT"),

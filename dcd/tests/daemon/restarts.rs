@@ -5,8 +5,8 @@ use crate::cluster::*;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::FromStarter;
-use dc_test_support::process::lives;
-use dc_test_support::sample::new_job;
+use dc_test_support::process::is_alive;
+use dc_test_support::sample::unique_job_uuid;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};
@@ -15,10 +15,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Reads reports until `count` subtasks have ended; a repeated end must have the same outcome.
-fn ends(talk: &mut Talk, job: dc_model::JobUuid, count: usize) -> Vec<(u32, Outcome)> {
+fn collect_outcomes(
+    session: &mut FakeSchedulerSession,
+    job: dc_model::JobUuid,
+    count: usize,
+) -> Vec<(u32, Outcome)> {
     let mut seen = std::collections::BTreeMap::new();
     while seen.len() < count {
-        if let (_, _, FromStarter::Ended { subtask, outcome, .. }) = talk.report(job)
+        if let (_, _, FromStarter::Ended { subtask, outcome, .. }) = session.report(job)
             && let Some(before) = seen.insert(subtask.0, outcome)
         {
             assert_eq!(before, outcome, "subtask {subtask}");
@@ -29,15 +33,15 @@ fn ends(talk: &mut Talk, job: dc_model::JobUuid, count: usize) -> Vec<(u32, Outc
 
 #[test]
 fn a_killed_dcd_loses_nothing() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
     // One subtask ends before dcd dies, two while it is dead, one after.
     let wait = |file: &str| format!("while ! test -e {file}; do sleep 0.01; done;");
-    talk.order(
+    session.order(
         job.uuid,
         &[
             shell(0, 1, "exit 10"),
@@ -46,20 +50,20 @@ fn a_killed_dcd_loses_nothing() {
             shell(3, 1, &(wait("end") + "exit 13")),
         ],
     );
-    let first = talk.ended(job.uuid, 0, 1);
+    let first = session.wait_for_end(job.uuid, 0, 1);
     assert_eq!(first.2, Outcome::Exited(10));
     node.kill();
-    drop(talk);
+    drop(session);
     std::fs::write(tmp.path().join("go"), "").unwrap();
-    let starter = starter_of(&node.job(job.uuid));
+    let starter = starter_of(&node.job_dir(job.uuid));
     until("the ends of two ranks", || {
         let children = std::fs::read_to_string(format!("/proc/{starter}/task/{starter}/children")).unwrap();
-        children.split_whitespace().filter(|pid| lives(pid.parse().unwrap())).count() <= 1
+        children.split_whitespace().filter(|pid| is_alive(pid.parse().unwrap())).count() <= 1
     });
-    node.again();
-    let (mut talk, register, told) = sched.settle(1);
-    assert_eq!(register.incarnation.start, 2);
-    let (number, held) = held(&told, job.uuid).expect("what runs is told");
+    node.restart();
+    let (mut session, register, reported) = sched.accept_and_settle(1);
+    assert_eq!(register.incarnation.start_count, 2);
+    let (number, held) = reported_attempts(&reported, job.uuid).expect("what runs is told");
     assert_eq!(number, first.0, "the same starter");
     let held: Vec<(u32, bool)> = held.iter().map(|held| (held.subtask.0, held.ended)).collect();
     assert_eq!(held, [(0, true), (1, true), (2, true), (3, false)]);
@@ -70,240 +74,240 @@ fn a_killed_dcd_loses_nothing() {
         (2, Outcome::Signalled(9)),
         (3, Outcome::Exited(13)),
     ];
-    assert_eq!(ends(&mut talk, job.uuid, 4), expected);
-    assert_eq!(starter_of(&node.job(job.uuid)), starter);
+    assert_eq!(collect_outcomes(&mut session, job.uuid, 4), expected);
+    assert_eq!(starter_of(&node.job_dir(job.uuid)), starter);
 }
 
 #[test]
-fn a_dcd_that_is_asked_to_end_leaves_its_ranks() {
-    let mut sched = Sched::local();
+fn ranks_survive_sigterm_to_dcd() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "exec sleep 1000")]);
-    let pid = talk.started(job.uuid, 0, 1);
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "exec sleep 1000")]);
+    let pid = session.wait_for_start(job.uuid, 0, 1);
     node.signal(Signal::SIGTERM);
     assert_eq!(node.wait().code(), Some(0));
-    node.says("ranks keep running");
-    assert!(lives(pid));
-    node.again();
-    let (mut talk, _, told) = sched.settle(1);
-    assert_eq!(held(&told, job.uuid).unwrap().1.len(), 1);
-    assert!(lives(pid));
+    node.wait_for_log("ranks keep running");
+    assert!(is_alive(pid));
+    node.restart();
+    let (mut session, _, reported) = sched.accept_and_settle(1);
+    assert_eq!(reported_attempts(&reported, job.uuid).unwrap().1.len(), 1);
+    assert!(is_alive(pid));
     let (subtask, attempt) = (dc_model::SubtaskId(0), dc_model::Attempt(1));
-    talk.order(job.uuid, &[dc_model::wire::ToStarter::Stop { subtask, attempt, signal: 15 }]);
-    assert_eq!(talk.ended(job.uuid, 0, 1).2, Outcome::Signalled(15));
+    session.order(job.uuid, &[dc_model::wire::ToStarter::Stop { subtask, attempt, signal: 15 }]);
+    assert_eq!(session.wait_for_end(job.uuid, 0, 1).2, Outcome::Signalled(15));
 }
 
 #[test]
 fn a_cut_connection_harms_no_rank_and_loses_no_report() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
     nix::unistd::mkfifo(&tmp.path().join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    talk.order(job.uuid, &[shell(0, 1, "exit 1"), shell(1, 1, "read x < fifo; exit 2")]);
-    let (starter, seq, _) = talk.ended(job.uuid, 0, 1);
+    session.order(job.uuid, &[shell(0, 1, "exit 1"), shell(1, 1, "read x < fifo; exit 2")]);
+    let (starter, seq, _) = session.wait_for_end(job.uuid, 0, 1);
     // Acknowledged reports are not sent again; later ones are sent.
-    talk.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
-    talk.idle(Duration::from_millis(100));
-    drop(talk);
+    session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
+    session.idle(Duration::from_millis(100));
+    drop(session);
     std::fs::write(tmp.path().join("fifo"), "x\n").unwrap();
     for epoch in [2, 3] {
-        let (mut talk, _, told) = sched.settle(epoch);
-        let (number, held) = held(&told, job.uuid).unwrap();
+        let (mut session, _, reported) = sched.accept_and_settle(epoch);
+        let (number, held) = reported_attempts(&reported, job.uuid).unwrap();
         assert_eq!((number, held.len(), held[0].subtask.0), (starter, 1, 1), "epoch {epoch}");
-        let (_, _, outcome) = talk.ended(job.uuid, 1, 1);
+        let (_, _, outcome) = session.wait_for_end(job.uuid, 1, 1);
         assert_eq!(outcome, Outcome::Exited(2), "epoch {epoch}");
     }
 }
 
 #[test]
-fn what_was_ordered_before_the_cut_is_not_done_after_it() {
-    let mut sched = Sched::local();
+fn orders_from_a_lost_connection_do_not_run_unreported() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let job = TestJob::new(tmp.path());
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let job = NodeTestJob::new(tmp.path());
     for epoch in 1..=10 {
-        let (mut talk, _, told) = sched.settle(epoch);
-        let known = held(&told, job.uuid).map_or(0, |(_, held)| held.len());
-        talk.open(&job);
-        talk.order(job.uuid, &[shell(epoch, 1, &format!("echo {epoch} >> ran"))]);
+        let (mut session, _, reported) = sched.accept_and_settle(epoch);
+        let known = reported_attempts(&reported, job.uuid).map_or(0, |(_, held)| held.len());
+        session.open(&job);
+        session.order(job.uuid, &[shell(epoch, 1, &format!("echo {epoch} >> ran"))]);
         // The connection is cut while the order may or may not have arrived.
-        drop(talk);
-        let (mut talk, _, told) = sched.settle(epoch);
-        let now = held(&told, job.uuid).map_or(0, |(_, held)| held.len());
-        let came: Vec<FromNode> = talk.idle(Duration::from_millis(100));
+        drop(session);
+        let (mut session, _, reported) = sched.accept_and_settle(epoch);
+        let now = reported_attempts(&reported, job.uuid).map_or(0, |(_, held)| held.len());
+        let received: Vec<FromNode> = session.idle(Duration::from_millis(100));
         let ran = std::fs::read_to_string(tmp.path().join("ran")).unwrap_or_default().lines().count();
-        assert!(ran <= now.max(known), "{ran} ran, {now} were told: {came:?}");
-        drop(talk);
+        assert!(ran <= now.max(known), "{ran} ran, {now} were told: {received:?}");
+        drop(session);
     }
 }
 
 #[test]
 fn ranks_end_with_the_lease_while_dcd_is_dead() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle_with(1, 1500);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "trap '' TERM; while :; do sleep 1000; done")]);
-    let pid = talk.started(job.uuid, 0, 1);
-    let starter = starter_of(&node.job(job.uuid));
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle_with(1, 1500);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "trap '' TERM; while :; do sleep 1000; done")]);
+    let pid = session.wait_for_start(job.uuid, 0, 1);
+    let starter = starter_of(&node.job_dir(job.uuid));
     // Heartbeats are answered: the rank lives well beyond one lease.
-    talk.idle(Duration::from_millis(2500));
-    assert!(lives(pid));
+    session.idle(Duration::from_millis(2500));
+    assert!(is_alive(pid));
     node.kill();
-    drop(talk);
+    drop(session);
     let dead = Instant::now();
-    until("the rank's end", || !lives(pid));
+    until("the rank's end", || !is_alive(pid));
     assert!(dead.elapsed() < Duration::from_millis(1500 + 1000), "{:?}", dead.elapsed());
     // Killed attempts are run again elsewhere, so the starter has nothing left to report and ends.
-    until("the starter's end", || !lives(starter));
-    node.again();
-    let (mut talk, _, told) = sched.settle_with(2, 1500);
-    assert_eq!(held(&told, job.uuid), None, "nothing is said to run");
+    until("the starter's end", || !is_alive(starter));
+    node.restart();
+    let (mut session, _, reported) = sched.accept_and_settle_with(2, 1500);
+    assert_eq!(reported_attempts(&reported, job.uuid), None, "nothing is said to run");
     // The leftover directory is reported, so that it can be removed if the job is over.
     let left = FromNode::Closed { job: job.uuid, asked: false, is_unused: false };
-    assert!(told.contains(&left), "{told:?}");
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 2, "exit 5")]);
-    assert_eq!(talk.ended(job.uuid, 0, 2).2, Outcome::Exited(5));
+    assert!(reported.contains(&left), "{reported:?}");
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 2, "exit 5")]);
+    assert_eq!(session.wait_for_end(job.uuid, 0, 2).2, Outcome::Exited(5));
 }
 
 #[test]
-fn a_scheduler_that_does_not_answer_is_dialled_anew() {
-    let mut sched = Sched::local();
+fn silent_scheduler_is_redialled() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle_with(1, 1000);
-    talk.grants = false;
-    talk.is_refused();
-    node.says("for a whole lease");
-    let _ = sched.settle_with(1, 1000);
+    let node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle_with(1, 1000);
+    session.grants_leases = false;
+    session.wait_for_close();
+    node.wait_for_log("for a whole lease");
+    let _ = sched.accept_and_settle_with(1, 1000);
 }
 
 #[test]
 fn a_killed_starter_takes_its_ranks_with_it_and_is_replaced() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
+    let node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
     // One process has left its rank's session, its group and its parent.
-    talk.order(
+    session.order(
         job.uuid,
         &[shell(0, 1, "setsid sh -c 'echo $$ > escaped; exec sleep 1000' & exec sleep 1000")],
     );
-    let pid = talk.started(job.uuid, 0, 1);
+    let pid = session.wait_for_start(job.uuid, 0, 1);
     let escaped = || std::fs::read_to_string(tmp.path().join("escaped")).unwrap_or_default();
     until("the escape", || escaped().ends_with('\n'));
     let escaped: i32 = escaped().trim().parse().unwrap();
-    kill(Pid::from_raw(starter_of(&node.job(job.uuid))), Signal::SIGKILL).unwrap();
+    kill(Pid::from_raw(starter_of(&node.job_dir(job.uuid))), Signal::SIGKILL).unwrap();
     loop {
-        match talk.next() {
+        match session.next() {
             FromNode::Closed { job: closed, asked, .. } if closed == job.uuid => break assert!(!asked),
             FromNode::Report { .. } => {}
             other => panic!("{other:?}"),
         }
     }
-    assert!(!lives(pid) && !lives(escaped), "nothing runs when that is told");
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 2, "exit 4")]);
-    assert_eq!(talk.ended(job.uuid, 0, 2).2, Outcome::Exited(4));
+    assert!(!is_alive(pid) && !is_alive(escaped), "nothing runs when that is told");
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 2, "exit 4")]);
+    assert_eq!(session.wait_for_end(job.uuid, 0, 2).2, Outcome::Exited(4));
 }
 
 #[test]
-fn starter_and_dcd_killed_together() {
-    let mut sched = Sched::local();
+fn ranks_are_cleaned_up_after_starter_and_dcd_are_killed() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, ..) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    talk.order(
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, ..) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(
         job.uuid,
         &[shell(0, 1, "setsid sh -c 'echo $$ > escaped; exec sleep 1000' & exec sleep 1000")],
     );
-    let pid = talk.started(job.uuid, 0, 1);
+    let pid = session.wait_for_start(job.uuid, 0, 1);
     let escaped = || std::fs::read_to_string(tmp.path().join("escaped")).unwrap_or_default();
     until("the escape", || escaped().ends_with('\n'));
     let escaped: i32 = escaped().trim().parse().unwrap();
-    let starter = starter_of(&node.job(job.uuid));
+    let starter = starter_of(&node.job_dir(job.uuid));
     node.kill();
     kill(Pid::from_raw(starter), Signal::SIGKILL).unwrap();
-    drop(talk);
-    node.again();
-    let (mut talk, _, told) = sched.settle(1);
-    assert_eq!(held(&told, job.uuid), None, "nothing is said to run");
-    assert!(!lives(pid) && !lives(escaped), "and nothing runs when the node is settled");
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 2, "exit 4")]);
-    let (starter, _, outcome) = talk.ended(job.uuid, 0, 2);
+    drop(session);
+    node.restart();
+    let (mut session, _, reported) = sched.accept_and_settle(1);
+    assert_eq!(reported_attempts(&reported, job.uuid), None, "nothing is said to run");
+    assert!(!is_alive(pid) && !is_alive(escaped), "and nothing runs when the node is settled");
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 2, "exit 4")]);
+    let (starter, _, outcome) = session.wait_for_end(job.uuid, 0, 2);
     assert_eq!(outcome, Outcome::Exited(4));
     assert!(starter > 2 << 20, "of the second dcd");
 }
 
 #[test]
-fn dcd_killed_again_and_again_while_ranks_come_and_go() {
-    let mut sched = Sched::local();
+fn repeated_dcd_kills_run_each_subtask_once() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let job = TestJob::new(tmp.path());
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let job = NodeTestJob::new(tmp.path());
     let mut ended = std::collections::BTreeMap::new();
     let mut next = 0;
     let seed = std::process::id();
     println!("seed {seed}");
     let mut random = seed;
     for round in 0..15u32 {
-        let (mut talk, _, told) = sched.settle(1);
-        if held(&told, job.uuid).is_none() {
-            talk.open(&job);
+        let (mut session, _, reported) = sched.accept_and_settle(1);
+        if reported_attempts(&reported, job.uuid).is_none() {
+            session.open(&job);
         }
         for _ in 0..4 {
-            talk.order(job.uuid, &[shell(next, 1, &format!("echo {next} >> ran; exit {}", next % 7))]);
+            session.order(job.uuid, &[shell(next, 1, &format!("echo {next} >> ran; exit {}", next % 7))]);
             next += 1;
         }
         random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        for message in talk.idle(Duration::from_millis(u64::from(random >> 25))) {
+        for message in session.idle(Duration::from_millis(u64::from(random >> 25))) {
             let FromNode::Report { starter, seq, frame, .. } = message else { continue };
             if let FromStarter::Ended { subtask, outcome, .. } = read(&frame) {
                 ended.insert(subtask.0, outcome);
             }
             if round % 2 == 0 {
-                talk.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
+                session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
             }
         }
         node.kill();
-        node.again();
+        node.restart();
     }
     // Attempts that the node does not know are ordered again; the ends of the others arrive by themselves.
-    let (mut talk, _, told) = sched.settle(1);
-    let known: Vec<u32> =
-        held(&told, job.uuid).map_or(Vec::new(), |h| h.1.iter().map(|h| h.subtask.0).collect());
-    if held(&told, job.uuid).is_none() {
-        talk.open(&job);
+    let (mut session, _, reported) = sched.accept_and_settle(1);
+    let known: Vec<u32> = reported_attempts(&reported, job.uuid)
+        .map_or(Vec::new(), |h| h.1.iter().map(|h| h.subtask.0).collect());
+    if reported_attempts(&reported, job.uuid).is_none() {
+        session.open(&job);
     }
     for subtask in 0..next {
         if !ended.contains_key(&subtask) && !known.contains(&subtask) {
-            talk.order(
+            session.order(
                 job.uuid,
                 &[shell(subtask, 1, &format!("echo {subtask} >> ran; exit {}", subtask % 7))],
             );
         }
     }
     while ended.len() < next as usize {
-        let (starter, seq, report) = talk.report(job.uuid);
+        let (starter, seq, report) = session.report(job.uuid);
         if let FromStarter::Ended { subtask, outcome, .. } = report {
             ended.insert(subtask.0, outcome);
         }
-        talk.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
+        session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
     }
     assert!(
         ended.iter().all(|(subtask, outcome)| *outcome == Outcome::Exited((subtask % 7) as u8)),
@@ -316,7 +320,7 @@ fn dcd_killed_again_and_again_while_ranks_come_and_go() {
 }
 
 /// A starter of another protocol version: it holds the lock and the socket, and refuses every connection.
-const OTHER_RELEASE: &str = r#"
+const OTHER_RELEASE_STARTER: &str = r#"
 import fcntl, os, socket, struct, sys
 lock = os.open("starter.lock", os.O_CREAT | os.O_RDWR, 0o600)
 fcntl.fcntl(lock, 37, struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
@@ -331,20 +335,20 @@ while True:
 "#;
 
 #[test]
-fn a_starter_of_another_release_is_ended() {
-    let mut sched = Sched::local();
+fn starter_of_another_release_is_killed() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    drop(sched.settle(1));
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    drop(sched.accept_and_settle(1));
     node.kill();
-    let job = new_job();
-    let dir = node.job(job);
+    let job = unique_job_uuid();
+    let dir = node.job_dir(job);
     std::fs::create_dir_all(&dir).unwrap();
     let mut refused = Vec::new();
     FromStarter::Refused { text: "the first message has an unknown version".to_owned() }.encode(&mut refused);
     let refused: String = refused.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut starter = Command::new("python3")
-        .args(["-c", OTHER_RELEASE, &refused])
+        .args(["-c", OTHER_RELEASE_STARTER, &refused])
         .current_dir(&dir)
         .envs([("DC_JOB_UUID", job.to_string()), ("DC_SPOOL", dir.display().to_string())])
         .stdout(Stdio::piped())
@@ -352,9 +356,9 @@ fn a_starter_of_another_release_is_ended() {
         .unwrap();
     let mut line = String::new();
     BufReader::new(starter.stdout.take().unwrap()).read_line(&mut line).unwrap();
-    node.again();
-    node.says("unknown version: killing the starter and its ranks");
+    node.restart();
+    node.wait_for_log("unknown version: killing the starter and its ranks");
     assert_eq!(starter.wait().unwrap().signal(), Some(9));
-    let (_, _, told) = sched.settle(1);
-    assert!(held(&told, job).is_none_or(|(_, held)| held.is_empty()));
+    let (_, _, reported) = sched.accept_and_settle(1);
+    assert!(reported_attempts(&reported, job).is_none_or(|(_, held)| held.is_empty()));
 }

@@ -4,41 +4,41 @@
 use crate::cluster::*;
 use dc_model::Outcome;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::job::Source;
-use dc_model::wire::{FromStarter, InputThen, OutputAt, ToStarter};
-use dc_net::{Endpoint, KeyPair, LinkError, PeersFile, Role};
-use dc_node_client::client::{NodeAt, Stream, StreamError, StreamEvent};
-use dc_test_support::process::lives;
-use dc_test_support::sample::new_job;
+use dc_model::job::StdinSource;
+use dc_model::wire::{FromStarter, InputContinuation, OutputPosition, ToStarter};
+use dc_net::{KeyPair, LinkError, PeerRole, PeersFile, TlsEndpoint};
+use dc_node_client::client::{JobStreamClient, JobStreamError, JobStreamEvent, NodeDialTarget};
+use dc_test_support::process::is_alive;
+use dc_test_support::sample::unique_job_uuid;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-fn local(address: &str) -> NodeAt {
+fn local(address: &str) -> NodeDialTarget {
     assert!(address.starts_with('/'), "{address}");
-    NodeAt::Local(PathBuf::from(address), Vec::new())
+    NodeDialTarget::Local(PathBuf::from(address), Vec::new())
 }
 
-fn tls(sched: &Sched, address: &str, key: &str) -> NodeAt {
+fn tls(sched: &FakeNodeScheduler, address: &str, key: &str) -> NodeDialTarget {
     let pair = KeyPair::read(&sched.dir.path().join(key)).unwrap();
     let (_, port) = address.rsplit_once(':').unwrap();
     let to = format!("127.0.0.1:{port}").parse().unwrap();
-    NodeAt::Tls { to, endpoint: Endpoint::new(&pair).unwrap(), key: sched.node_key() }
+    NodeDialTarget::Tls { to, endpoint: TlsEndpoint::new(&pair).unwrap(), key: sched.node_key() }
 }
 
 /// Collects text by rank until `ends` streams have ended.
-fn collect(stream: &mut Stream, ends: usize) -> BTreeMap<(u32, bool), String> {
+fn collect(stream: &mut JobStreamClient, ends: usize) -> BTreeMap<(u32, bool), String> {
     let (mut text, mut ended) = (BTreeMap::<_, String>::new(), 0);
     let end = Instant::now() + DEADLINE;
     while ended < ends {
         match stream.wait(DEADLINE).unwrap() {
-            Some(StreamEvent::Output { frame, at }) => {
-                let piece = String::from_utf8(frame.bytes).unwrap();
-                text.entry((frame.subtask.0, frame.stderr)).or_default().push_str(&piece);
-                ended += usize::from(frame.last);
-                stream.taken(at).unwrap();
+            Some(JobStreamEvent::Output { frame, at }) => {
+                let chunk = String::from_utf8(frame.bytes).unwrap();
+                text.entry((frame.subtask.0, frame.is_stderr)).or_default().push_str(&chunk);
+                ended += usize::from(frame.is_last);
+                stream.mark_consumed(at).unwrap();
             }
             Some(_) => {}
             None => panic!("output was to come"),
@@ -46,85 +46,87 @@ fn collect(stream: &mut Stream, ends: usize) -> BTreeMap<(u32, bool), String> {
         assert!(Instant::now() < end);
     }
     // The last acknowledgement is sent when the stream is polled again.
-    assert!(!matches!(stream.wait(Duration::ZERO), Ok(Some(StreamEvent::Output { .. }))));
+    assert!(!matches!(stream.wait(Duration::ZERO), Ok(Some(JobStreamEvent::Output { .. }))));
     text
 }
 
 #[test]
-fn output_comes_over_tls_from_who_has_a_key() {
-    let mut sched = Sched::tls();
+fn output_is_served_over_tls_to_a_trusted_key() {
+    let mut sched = FakeNodeScheduler::tls();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
     assert!(!register.address.is_empty());
-    let job = TestJob::new(tmp.path());
+    let job = NodeTestJob::new(tmp.path());
     // Attached before the job is opened.
-    let mut stream = Stream::dial(&tls(&sched, &register.address, "client.key"), job.uuid, None).unwrap();
+    let mut stream =
+        JobStreamClient::dial(&tls(&sched, &register.address, "client.key"), job.uuid, None).unwrap();
     assert_eq!(stream.wait(Duration::from_millis(100)).unwrap(), None);
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "echo out; echo err >&2"), shell(1, 1, "echo $DC_RANK")]);
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "echo out; echo err >&2"), shell(1, 1, "echo $DC_RANK")]);
     let text = collect(&mut stream, 4);
     assert_eq!(text[&(0, false)], "out\n");
     assert_eq!(text[&(0, true)], "err\n");
     assert_eq!(text[&(1, false)], "1\n");
     for _ in 0..2 {
-        while !matches!(talk.report(job.uuid).2, FromStarter::Ended { .. }) {}
+        while !matches!(session.report(job.uuid).2, FromStarter::Ended { .. }) {}
     }
     // All output is acknowledged: the job closes at once, and the node says that there is no more output.
-    let began = Instant::now();
+    let started_at = Instant::now();
     stream.wait(Duration::from_millis(50)).unwrap();
-    talk.close(job.uuid, true);
-    assert!(began.elapsed() < Duration::from_secs(8), "it did not wait for output to be taken");
+    session.close(job.uuid, true);
+    assert!(started_at.elapsed() < Duration::from_secs(8), "it did not wait for output to be taken");
     stream.job_ended().unwrap();
-    assert_eq!(stream.wait(DEADLINE).unwrap(), Some(StreamEvent::Nothing));
+    assert_eq!(stream.wait(DEADLINE).unwrap(), Some(JobStreamEvent::Exhausted));
 }
 
 /// The node's own peers file is used until dcsched sends the keys; connections of revoked keys are closed.
 #[test]
-fn keys_count_as_dcsched_tells() {
-    let mut sched = Sched::tls();
+fn trusted_keys_follow_dcscheds_announcements() {
+    let mut sched = FakeNodeScheduler::tls();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    assert_eq!(register.keys, [0; 32], "it was told of none");
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    let dial = |sched: &Sched| {
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    assert_eq!(register.keys_digest, [0; 32], "it was told of none");
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    let dial = |sched: &FakeNodeScheduler| {
         let node = tls(sched, &register.address, "client.key");
-        let mut stream = Stream::dial(&node, job.uuid, None).unwrap();
+        let mut stream = JobStreamClient::dial(&node, job.uuid, None).unwrap();
         stream.wait(DEADLINE).map(|event| {
-            assert!(matches!(event, Some(StreamEvent::From(_))), "{event:?}");
+            assert!(matches!(event, Some(JobStreamEvent::OutputStart(_))), "{event:?}");
             stream
         })
     };
-    let refused = |error: StreamError| matches!(error, StreamError::Link(LinkError::Alert { .. }));
+    let refused = |error: JobStreamError| matches!(error, JobStreamError::Link(LinkError::Alert { .. }));
     let mut stream = dial(&sched).unwrap();
-    talk.send(&ToNode::Keys { all: true, gone: vec![], lines: vec![] });
+    session.send(&ToNode::Keys { all: true, revoked: vec![], lines: vec![] });
     assert!(stream.wait(DEADLINE).is_err());
     assert!(dial(&sched).err().is_some_and(refused));
     let peers = PeersFile::open(&sched.dir.path().join("peers")).unwrap().peers();
-    let clients = peers.with_roles(&[Role::Client]);
+    let clients = peers.with_roles(&[PeerRole::Client]);
     let lines = clients.iter().map(ToString::to_string).collect();
     // A command that is faster than the message with its key waits for it.
-    let mut early = Stream::dial(&tls(&sched, &register.address, "client.key"), job.uuid, None).unwrap();
+    let mut early =
+        JobStreamClient::dial(&tls(&sched, &register.address, "client.key"), job.uuid, None).unwrap();
     assert_eq!(early.wait(Duration::from_millis(200)).unwrap(), None);
-    talk.send(&ToNode::Keys { all: false, gone: vec![], lines });
-    assert!(matches!(early.wait(DEADLINE), Ok(Some(StreamEvent::From(_)))));
-    drop((early, talk));
+    session.send(&ToNode::Keys { all: false, revoked: vec![], lines });
+    assert!(matches!(early.wait(DEADLINE), Ok(Some(JobStreamEvent::OutputStart(_)))));
+    drop((early, session));
     // The node keeps the keys, and reports their digest when it registers again.
-    assert_eq!(sched.accept().1.keys, clients.digest());
+    assert_eq!(sched.accept().1.keys_digest, clients.digest());
 }
 
 #[test]
-fn strangers_get_nothing() {
-    let mut sched = Sched::tls();
+fn untrusted_connections_are_refused() {
+    let mut sched = FakeNodeScheduler::tls();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (_talk, register, _) = sched.settle(1);
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (_session, register, _) = sched.accept_and_settle(1);
     KeyPair::generate().unwrap().write_new(&sched.dir.path().join("stranger.key")).unwrap();
     let node = tls(&sched, &register.address, "stranger.key");
-    let mut stream = Stream::dial(&node, new_job(), None).unwrap();
-    assert!(matches!(stream.wait(DEADLINE), Err(StreamError::Link(_))));
+    let mut stream = JobStreamClient::dial(&node, unique_job_uuid(), None).unwrap();
+    assert!(matches!(stream.wait(DEADLINE), Err(JobStreamError::Link(_))));
     // Connections that do not speak TLS, and connections that send nothing.
     let (_, port) = register.address.rsplit_once(':').unwrap();
     let port: u16 = port.parse().unwrap();
@@ -136,15 +138,17 @@ fn strangers_get_nothing() {
     let silent: Vec<_> =
         (0..40).map(|_| std::net::TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
     drop(silent);
-    let mut good = Stream::dial(&tls(&sched, &register.address, "client.key"), new_job(), None).unwrap();
+    let mut good =
+        JobStreamClient::dial(&tls(&sched, &register.address, "client.key"), unique_job_uuid(), None)
+            .unwrap();
     assert_eq!(good.wait(Duration::from_millis(200)).unwrap(), None);
 }
 
 /// A job with a rank that prints `lines` lines.
-fn printing(talk: &mut Talk, dir: &Path, lines: u32) -> TestJob {
-    let job = TestJob::new(dir);
-    talk.open(&job);
-    talk.order(
+fn start_printing_job(session: &mut FakeSchedulerSession, dir: &Path, lines: u32) -> NodeTestJob {
+    let job = NodeTestJob::new(dir);
+    session.open(&job);
+    session.order(
         job.uuid,
         &[shell(0, 1, &format!("i=0; while test $i -lt {lines}; do echo $i; i=$((i+1)); done"))],
     );
@@ -153,21 +157,21 @@ fn printing(talk: &mut Talk, dir: &Path, lines: u32) -> TestJob {
 
 #[test]
 fn nothing_is_lost_or_doubled_over_cut_connections_and_a_killed_dcd() {
-    let mut sched = Sched::local();
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let mut node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
+    let mut node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
     // More than all buffers on the way hold together.
     let lines = 200_000;
-    let job = printing(&mut talk, tmp.path(), lines);
+    let job = start_printing_job(&mut session, tmp.path(), lines);
     let mut text = String::new();
-    let (mut have, mut is_over) = (None::<OutputAt>, false);
+    let (mut have, mut is_over) = (None::<OutputPosition>, false);
     let mut round = 0;
     while !is_over {
         round += 1;
-        let mut stream = match Stream::dial(&local(&register.address), job.uuid, have) {
+        let mut stream = match JobStreamClient::dial(&local(&register.address), job.uuid, have) {
             Ok(stream) => stream,
-            Err(StreamError::Local(_)) => continue,
+            Err(JobStreamError::Local(_)) => continue,
             Err(error) => panic!("{error}"),
         };
         // Reads a part, then closes the connection; sometimes dcd is killed too.
@@ -175,23 +179,23 @@ fn nothing_is_lost_or_doubled_over_cut_connections_and_a_killed_dcd() {
         let before = text.len();
         while text.len() < before + part && !is_over {
             match stream.wait(DEADLINE) {
-                Ok(Some(StreamEvent::Output { frame, at })) => {
-                    is_over = frame.last && !frame.stderr;
+                Ok(Some(JobStreamEvent::Output { frame, at })) => {
+                    is_over = frame.is_last && !frame.is_stderr;
                     text.push_str(std::str::from_utf8(&frame.bytes).unwrap());
-                    stream.taken(at).unwrap();
+                    stream.mark_consumed(at).unwrap();
                 }
                 Ok(Some(_)) => {}
                 Ok(None) => panic!("output was to come"),
                 Err(error) => panic!("{error}"),
             }
         }
-        have = stream.have();
+        have = stream.consumed_until();
         if round % 3 == 0 {
             drop(stream);
             node.kill();
-            drop(talk);
-            node.again();
-            (talk, ..) = sched.settle(1);
+            drop(session);
+            node.restart();
+            (session, ..) = sched.accept_and_settle(1);
         }
     }
     assert!(round > 5);
@@ -201,176 +205,177 @@ fn nothing_is_lost_or_doubled_over_cut_connections_and_a_killed_dcd() {
 }
 
 #[test]
-fn who_does_not_take_holds_up_its_own_job_alone() {
-    let mut sched = Sched::local();
+fn slow_reader_blocks_only_its_own_job() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle_with(1, 2000);
-    let flood = TestJob::new(tmp.path());
-    talk.open(&flood);
-    talk.order(flood.uuid, &[shell(0, 1, "exec yes")]);
-    let pid = talk.started(flood.uuid, 0, 1);
-    let mut slow = Stream::dial(&local(&register.address), flood.uuid, None).unwrap();
+    let node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle_with(1, 2000);
+    let flood = NodeTestJob::new(tmp.path());
+    session.open(&flood);
+    session.order(flood.uuid, &[shell(0, 1, "exec yes")]);
+    let pid = session.wait_for_start(flood.uuid, 0, 1);
+    let mut slow = JobStreamClient::dial(&local(&register.address), flood.uuid, None).unwrap();
     // The reader takes a little, then stops reading from its socket altogether.
     let mut got = 0;
     while got < 100_000 {
-        if let Some(StreamEvent::Output { frame, at }) = slow.wait(DEADLINE).unwrap() {
+        if let Some(JobStreamEvent::Output { frame, at }) = slow.wait(DEADLINE).unwrap() {
             got += frame.bytes.len();
-            slow.taken(at).unwrap();
+            slow.mark_consumed(at).unwrap();
         }
     }
     let rss_kib = || dc_test_support::process::resident_kib(node.pid().as_raw()).unwrap();
     // Heartbeats continue for longer than a lease, and so do another job's streams.
-    let before = talk.heartbeats;
-    talk.idle(Duration::from_millis(2500));
-    assert!(talk.heartbeats > before + 5);
-    assert!(lives(pid));
-    let other = printing(&mut talk, tmp.path(), 100);
-    let mut stream = Stream::dial(&local(&register.address), other.uuid, None).unwrap();
+    let before = session.heartbeats;
+    session.idle(Duration::from_millis(2500));
+    assert!(session.heartbeats > before + 5);
+    assert!(is_alive(pid));
+    let other = start_printing_job(&mut session, tmp.path(), 100);
+    let mut stream = JobStreamClient::dial(&local(&register.address), other.uuid, None).unwrap();
     assert_eq!(collect(&mut stream, 2)[&(0, false)].lines().count(), 100);
     assert!(rss_kib() < 64 << 10, "{} KiB", rss_kib());
     // The output continues when the reader does.
     let before = got;
     while got < before + 1_000_000 {
-        if let Some(StreamEvent::Output { frame, at }) = slow.wait(DEADLINE).unwrap() {
+        if let Some(JobStreamEvent::Output { frame, at }) = slow.wait(DEADLINE).unwrap() {
             got += frame.bytes.len();
-            slow.taken(at).unwrap();
+            slow.mark_consumed(at).unwrap();
         }
     }
 }
 
 #[test]
-fn the_last_to_attach_has_the_streams_until_it_is_gone() {
-    let mut sched = Sched::local();
+fn last_attached_command_has_the_streams_until_it_leaves() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "read x < fifo; echo $x")]);
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "read x < fifo; echo $x")]);
     nix::unistd::mkfifo(&tmp.path().join("fifo"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    let mut first = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
-    assert!(matches!(first.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
-    let mut second = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
-    assert!(matches!(second.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
+    let mut first = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
+    assert!(matches!(first.wait(DEADLINE).unwrap(), Some(JobStreamEvent::OutputStart(_))));
+    let mut second = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
+    assert!(matches!(second.wait(DEADLINE).unwrap(), Some(JobStreamEvent::OutputStart(_))));
     // `first` may attach to the output again before it learns that another command has it.
-    let mut told = std::iter::repeat_with(|| first.wait(DEADLINE).unwrap());
-    let other = told.find(|told| !matches!(told, Some(StreamEvent::From(_))));
-    assert_eq!(other, Some(Some(StreamEvent::Elsewhere)));
+    let mut reported = std::iter::repeat_with(|| first.wait(DEADLINE).unwrap());
+    let other = reported.find(|reported| !matches!(reported, Some(JobStreamEvent::OutputStart(_))));
+    assert_eq!(other, Some(Some(JobStreamEvent::AttachedElsewhere)));
     drop(second);
-    assert!(matches!(first.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
+    assert!(matches!(first.wait(DEADLINE).unwrap(), Some(JobStreamEvent::OutputStart(_))));
     std::fs::write(tmp.path().join("fifo"), "through\n").unwrap();
     assert_eq!(collect(&mut first, 2)[&(0, false)], "through\n");
 }
 
 #[test]
-fn a_node_that_never_had_the_job_says_so_only_after_its_end() {
-    let mut sched = Sched::local();
+fn absent_job_is_reported_only_after_its_end() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    let mut stream = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    let mut stream = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
     assert_eq!(stream.wait(Duration::from_millis(300)).unwrap(), None, "it may still come");
-    talk.open(&job);
-    assert!(matches!(stream.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
-    let mut other = Stream::dial(&local(&register.address), new_job(), None).unwrap();
+    session.open(&job);
+    assert!(matches!(stream.wait(DEADLINE).unwrap(), Some(JobStreamEvent::OutputStart(_))));
+    let mut other = JobStreamClient::dial(&local(&register.address), unique_job_uuid(), None).unwrap();
     other.job_ended().unwrap();
-    assert_eq!(other.wait(DEADLINE).unwrap(), Some(StreamEvent::Nothing));
+    assert_eq!(other.wait(DEADLINE).unwrap(), Some(JobStreamEvent::Exhausted));
 }
 
 #[test]
-fn input_goes_to_the_rank_that_wants_it() {
-    let mut sched = Sched::local();
+fn input_reaches_the_requesting_rank() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let _node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    let mut job = TestJob::new(tmp.path());
-    job.streams.stdin = Source::Relay { only: None };
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "wc -c; exit 6")]);
+    let _node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    let mut job = NodeTestJob::new(tmp.path());
+    job.streams.stdin = StdinSource::Relay { only: None };
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "wc -c; exit 6")]);
     let bytes = vec![b'x'; 1_000_000];
-    let mut stream = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
+    let mut stream = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
     let mut text = String::new();
     let mut cuts = 2;
     while !text.contains('\n') {
         match stream.wait(DEADLINE).unwrap() {
-            Some(StreamEvent::WantInput(FromStarter::WantInput { subtask, attempt, at, room })) => {
+            Some(JobStreamEvent::WantInput(FromStarter::WantInput { subtask, attempt, at, room })) => {
                 let rest = &bytes[at as usize..];
-                let piece = rest[..rest.len().min(room as usize)].to_vec();
-                let then = if piece.len() == rest.len() { InputThen::End } else { InputThen::More };
+                let chunk = rest[..rest.len().min(room as usize)].to_vec();
+                let then =
+                    if chunk.len() == rest.len() { InputContinuation::End } else { InputContinuation::More };
                 // Input that was not requested is dropped.
                 let stray = ToStarter::Input {
                     subtask,
                     attempt,
                     at: at + 1,
                     bytes: vec![b'y'; 9],
-                    then: InputThen::More,
+                    then: InputContinuation::More,
                 };
-                stream.input(stray).unwrap();
-                stream.input(ToStarter::Input { subtask, attempt, at, bytes: piece, then }).unwrap();
+                stream.send_input(stray).unwrap();
+                stream.send_input(ToStarter::Input { subtask, attempt, at, bytes: chunk, then }).unwrap();
                 // The scheduler reconnects in the middle of the input.
                 if at > 200_000 && cuts > 0 {
                     cuts -= 1;
-                    drop(talk);
-                    (talk, ..) = sched.settle(1);
+                    drop(session);
+                    (session, ..) = sched.accept_and_settle(1);
                 }
             }
-            Some(StreamEvent::Output { frame, at }) => {
+            Some(JobStreamEvent::Output { frame, at }) => {
                 text.push_str(std::str::from_utf8(&frame.bytes).unwrap());
-                stream.taken(at).unwrap();
+                stream.mark_consumed(at).unwrap();
             }
             Some(_) => {}
             None => panic!("something was to come: {text:?}"),
         }
     }
     assert_eq!(text.trim(), "1000000");
-    assert_eq!(talk.ended(job.uuid, 0, 1).2, Outcome::Exited(6));
+    assert_eq!(session.wait_for_end(job.uuid, 0, 1).2, Outcome::Exited(6));
 }
 
 #[test]
-fn a_starter_that_is_replaced_begins_anew_on_the_same_connection() {
-    let mut sched = Sched::local();
+fn replacement_starter_streams_on_the_same_connection() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    let job = TestJob::new(tmp.path());
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 1, "echo one; exec sleep 1000")]);
-    let mut stream = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
-    let line = |stream: &mut Stream| loop {
-        if let Some(StreamEvent::Output { frame, at }) = stream.wait(DEADLINE).unwrap() {
-            stream.taken(at).unwrap();
-            return (String::from_utf8(frame.bytes).unwrap(), at.starter_inc);
+    let node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    let job = NodeTestJob::new(tmp.path());
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 1, "echo one; exec sleep 1000")]);
+    let mut stream = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
+    let line = |stream: &mut JobStreamClient| loop {
+        if let Some(JobStreamEvent::Output { frame, at }) = stream.wait(DEADLINE).unwrap() {
+            stream.mark_consumed(at).unwrap();
+            return (String::from_utf8(frame.bytes).unwrap(), at.starter_incarnation);
         }
     };
     let (text, first) = line(&mut stream);
     assert_eq!(text, "one\n");
-    kill(Pid::from_raw(starter_of(&node.job(job.uuid))), Signal::SIGKILL).unwrap();
-    while !matches!(talk.next(), FromNode::Closed { .. }) {}
-    talk.open(&job);
-    talk.order(job.uuid, &[shell(0, 2, "echo two")]);
+    kill(Pid::from_raw(starter_of(&node.job_dir(job.uuid))), Signal::SIGKILL).unwrap();
+    while !matches!(session.next(), FromNode::Closed { .. }) {}
+    session.open(&job);
+    session.order(job.uuid, &[shell(0, 2, "echo two")]);
     let (text, second) = line(&mut stream);
     assert_eq!(text, "two\n");
     assert_ne!(first, second);
 }
 
 #[test]
-fn what_is_not_taken_waits_after_the_jobs_end() {
-    let mut sched = Sched::local();
+fn unread_output_is_kept_after_the_job_ends() {
+    let mut sched = FakeNodeScheduler::local();
     let tmp = tempfile::tempdir().unwrap();
-    let node = Node::start(&sched, tmp.path());
-    let (mut talk, register, _) = sched.settle(1);
-    let job = printing(&mut talk, tmp.path(), 3);
-    let (starter, seq, _) = talk.ended(job.uuid, 0, 1);
-    talk.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
-    talk.send(&ToNode::Close { job: job.uuid, remove: true });
+    let node = DcdProcess::start(&sched, tmp.path());
+    let (mut session, register, _) = sched.accept_and_settle(1);
+    let job = start_printing_job(&mut session, tmp.path(), 3);
+    let (starter, seq, _) = session.wait_for_end(job.uuid, 0, 1);
+    session.send(&ToNode::Acknowledge { job: job.uuid, starter, seq });
+    session.send(&ToNode::Close { job: job.uuid, remove: true });
     // The job has ended long before a command fetches its output.
-    talk.idle(Duration::from_millis(500));
-    let began = Instant::now();
-    let mut stream = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
+    session.idle(Duration::from_millis(500));
+    let started_at = Instant::now();
+    let mut stream = JobStreamClient::dial(&local(&register.address), job.uuid, None).unwrap();
     assert_eq!(collect(&mut stream, 2)[&(0, false)], "0\n1\n2\n");
-    talk.closed(job.uuid);
-    assert!(began.elapsed() < Duration::from_secs(8), "it ends when that is taken");
-    assert!(!node.job(job.uuid).exists());
+    session.wait_for_job_closed(job.uuid);
+    assert!(started_at.elapsed() < Duration::from_secs(8), "it ends when that is taken");
+    assert!(!node.job_dir(job.uuid).exists());
 }

@@ -1,7 +1,7 @@
 //! Ends of attempts: stops with grace, ignored signals, escaped processes, fork loops, the starter's end.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use crate::harness::{Job, proc, shell};
+use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_model::Outcome;
 use dc_model::wire::ToStarter;
 use dc_test_support::process;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Compiles a kernel in C, for what a shell cannot do.
-fn built(job: &Job, source: &str) -> PathBuf {
+fn compile_c_kernel(job: &StarterHarness, source: &str) -> PathBuf {
     let c = job.dir.path().join("kernel.c");
     let program = job.dir.path().join("kernel");
     std::fs::write(&c, source).unwrap();
@@ -20,131 +20,131 @@ fn built(job: &Job, source: &str) -> PathBuf {
 }
 
 /// Starts an orphan in another session, and writes its process id to a file.
-const ESCAPE: &str = "setsid sh -c '(sh -c \"echo \\$\\$ > escaped; exec sleep 600\") & exit 0' & wait; \
+const ESCAPE_SCRIPT: &str = "setsid sh -c '(sh -c \"echo \\$\\$ > escaped; exec sleep 600\") & exit 0' & wait; \
                       while ! test -s escaped; do sleep 0.01; done;";
 
 #[test]
-fn a_stop_is_a_signal_then_the_end() {
-    let mut job = Job::shell();
+fn stop_signals_only_the_named_attempt() {
+    let mut job = StarterHarness::shell();
     job.run(0, "trap 'echo caught; exit 5' TERM; echo ready; while :; do sleep 0.01; done");
-    assert_eq!(job.said(), "ready\n");
+    assert_eq!(job.next_stdout(), "ready\n");
     job.stop(0, 2, 15);
     job.stop(1, 1, 15);
     job.stop(0, 1, 15);
     assert_eq!(job.text(0, false), "caught\n");
-    assert_eq!(job.ended_fully(0), (Outcome::Exited(5), true));
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Exited(5), true));
 }
 
 #[test]
 fn a_stopped_process_is_continued_to_take_its_signal() {
-    let mut job = Job::shell();
+    let mut job = StarterHarness::shell();
     job.run(0, "trap 'exit 6' TERM; kill -STOP $$; while :; do sleep 0.01; done");
-    let pid = job.started(0) as i32;
+    let pid = job.wait_for_start(0) as i32;
     proc::until("the rank to be stopped", || process::state(pid) == Some('T'));
     job.stop(0, 1, 15);
-    assert_eq!(job.ended_fully(0), (Outcome::Exited(6), true));
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Exited(6), true));
 }
 
 #[test]
-fn who_ignores_the_signal_is_killed_after_the_grace() {
-    let mut job = Job::with(|hello| hello.grace_ms = 200);
+fn rank_ignoring_the_signal_is_killed_after_the_grace() {
+    let mut job = StarterHarness::with(|hello| hello.grace_ms = 200);
     job.run(0, "trap '' TERM INT; echo ready; while :; do sleep 0.01; done");
-    assert_eq!(job.said(), "ready\n");
-    let begin = Instant::now();
+    assert_eq!(job.next_stdout(), "ready\n");
+    let start_time = Instant::now();
     job.stop(0, 1, 15);
-    assert_eq!(job.ended_fully(0), (Outcome::Signalled(9), true));
-    assert!(begin.elapsed() >= Duration::from_millis(200), "the grace is its own");
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Signalled(9), true));
+    assert!(start_time.elapsed() >= Duration::from_millis(200), "the grace is its own");
 }
 
 #[test]
-fn a_second_signal_goes_through_and_a_kill_at_once() {
-    let mut job = Job::shell();
+fn second_stop_is_delivered_and_sigkill_is_immediate() {
+    let mut job = StarterHarness::shell();
     job.run(0, "trap 'echo int' INT; trap 'exit 7' TERM; echo ready; while :; do sleep 0.01; done");
-    assert_eq!(job.said(), "ready\n");
+    assert_eq!(job.next_stdout(), "ready\n");
     job.stop(0, 1, 2);
-    assert_eq!(job.said(), "int\n");
+    assert_eq!(job.next_stdout(), "int\n");
     job.stop(0, 1, 15);
-    assert_eq!(job.ended_fully(0), (Outcome::Exited(7), true));
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Exited(7), true));
     job.run(1, "trap '' TERM; echo ready; exec sleep 600");
-    assert_eq!(job.said(), "ready\n");
+    assert_eq!(job.next_stdout(), "ready\n");
     job.stop(1, 1, 15);
     job.stop(1, 1, 9);
-    assert_eq!(job.ended_fully(1), (Outcome::Signalled(9), true));
+    assert_eq!(job.wait_for_end_and_stopped(1), (Outcome::Signalled(9), true));
 }
 
 #[test]
-fn who_ended_by_himself_was_not_stopped() {
-    let mut job = Job::shell();
+fn rank_that_exited_first_is_not_reported_as_stopped() {
+    let mut job = StarterHarness::shell();
     job.run(0, "exit 9");
-    let pid = job.started(0) as i32;
-    proc::until("its end", || !process::lives(pid));
+    let pid = job.wait_for_start(0) as i32;
+    proc::until("its end", || !process::is_alive(pid));
     job.stop(0, 1, 15);
-    assert_eq!(job.ended_fully(0), (Outcome::Exited(9), false));
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Exited(9), false));
 }
 
 #[test]
-fn the_whole_group_goes_with_its_leader() {
-    let mut job = Job::shell();
+fn process_group_is_killed_with_its_leader() {
+    let mut job = StarterHarness::shell();
     job.run(0, "sleep 600 & sleep 600 | cat & exit 0");
-    assert_eq!(job.ended(0), Outcome::Exited(0));
-    proc::until("no process of the job but its starter", || proc::of_job(job.uuid).len() == 1);
+    assert_eq!(job.wait_for_end(0), Outcome::Exited(0));
+    proc::until("no process of the job but its starter", || proc::job_pids(job.uuid).len() == 1);
     // No process holds the pipes open any more: the streams end at once.
     assert_eq!(job.text(0, false), "");
 }
 
 #[test]
-fn escapees_live_while_their_rank_does_and_no_longer() {
-    let mut job = Job::shell();
-    job.run(0, &format!("{ESCAPE} echo escaped; read x < wait"));
+fn escaped_processes_die_with_their_rank() {
+    let mut job = StarterHarness::shell();
+    job.run(0, &format!("{ESCAPE_SCRIPT} echo escaped; read x < wait"));
     nix::unistd::mkfifo(&job.dir.path().join("wait"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    assert_eq!(job.said(), "escaped\n");
+    assert_eq!(job.next_stdout(), "escaped\n");
     let escaped = proc::number_in(&job.dir.path().join("escaped"));
     // The end of another rank does not kill it.
     job.run(1, "true");
-    assert_eq!(job.ended(1), Outcome::Exited(0));
-    assert!(process::lives(escaped));
+    assert_eq!(job.wait_for_end(1), Outcome::Exited(0));
+    assert!(process::is_alive(escaped));
     job.stop(0, 1, 15);
-    job.ended(0);
-    proc::until("the escapee's end", || !process::lives(escaped));
+    job.wait_for_end(0);
+    proc::until("the escapee's end", || !process::is_alive(escaped));
 }
 
 #[test]
-fn an_escapee_without_a_tag_goes_too() {
-    let mut job = Job::shell();
+fn escaped_process_without_dc_variables_is_killed() {
+    let mut job = StarterHarness::shell();
     let script = "env -i /usr/bin/setsid /bin/sh -c '(/bin/sh -c \"echo \\$\\$ > bare; exec sleep 600\") & exit 0' & \
                   wait; while ! test -s bare; do sleep 0.01; done; exit 3";
     job.run(0, script);
-    assert_eq!(job.ended(0), Outcome::Exited(3));
+    assert_eq!(job.wait_for_end(0), Outcome::Exited(3));
     let bare = proc::number_in(&job.dir.path().join("bare"));
-    proc::until("the escapee's end", || !process::lives(bare));
+    proc::until("the escapee's end", || !process::is_alive(bare));
 }
 
 #[test]
-fn dcruns_end_is_the_end_of_all() {
-    let mut job = Job::shell();
+fn losing_dcrun_kills_all_processes() {
+    let mut job = StarterHarness::shell();
     for subtask in 0..4 {
         job.run(
             subtask,
             &format!(
                 "trap '' TERM HUP INT; {} read x < wait",
-                ESCAPE.replace("escaped", &format!("e{subtask}"))
+                ESCAPE_SCRIPT.replace("escaped", &format!("e{subtask}"))
             ),
         );
     }
     nix::unistd::mkfifo(&job.dir.path().join("wait"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let escaped: Vec<i32> =
         (0..4).map(|subtask| proc::number_in(&job.dir.path().join(format!("e{subtask}")))).collect();
-    let begin = Instant::now();
+    let start_time = Instant::now();
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
-    assert!(begin.elapsed() < Duration::from_secs(5), "about a second, on a loaded machine too");
-    assert!(escaped.iter().all(|pid| !process::lives(*pid)));
-    assert_eq!(proc::of_job(job.uuid), [0; 0]);
+    assert!(start_time.elapsed() < Duration::from_secs(5), "about a second, on a loaded machine too");
+    assert!(escaped.iter().all(|pid| !process::is_alive(*pid)));
+    assert_eq!(proc::job_pids(job.uuid), [0; 0]);
 }
 
 /// Forks in a loop, each child in a session of its own and each parent ending at once, so that no pid lives
 /// for long. Bounded by a count, so that it ends even if the starter fails to kill it.
-const HOPPER: &str = r#"
+const FORK_LOOP_SOURCE: &str = r#"
 #include <stdlib.h>
 #include <unistd.h>
 int main(int argc, char **argv) {
@@ -164,32 +164,32 @@ int main(int argc, char **argv) {
 "#;
 
 #[test]
-fn hoppers_lose_when_dcrun_is_gone() {
-    let mut job = Job::shell();
-    let kernel = built(&job, HOPPER);
+fn fork_loops_are_killed_when_dcrun_is_gone() {
+    let mut job = StarterHarness::shell();
+    let kernel = compile_c_kernel(&job, FORK_LOOP_SOURCE);
     job.run(0, &format!("exec {}", kernel.display()));
-    assert_eq!(job.said(), "hopping\n");
+    assert_eq!(job.next_stdout(), "hopping\n");
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
-    assert_eq!(proc::of_job(job.uuid), [0; 0]);
+    assert_eq!(proc::job_pids(job.uuid), [0; 0]);
 }
 
 #[test]
-fn hoppers_lose_when_their_rank_ends() {
-    let mut job = Job::shell();
-    let kernel = built(&job, HOPPER);
+fn fork_loops_are_killed_when_their_rank_ends() {
+    let mut job = StarterHarness::shell();
+    let kernel = compile_c_kernel(&job, FORK_LOOP_SOURCE);
     job.run(0, &format!("exec {}", kernel.display()));
-    assert_eq!(job.said(), "hopping\n");
+    assert_eq!(job.next_stdout(), "hopping\n");
     job.stop(0, 1, 9);
-    assert_eq!(job.ended_fully(0), (Outcome::Signalled(9), true));
-    proc::until("the hoppers' end", || proc::of_job(job.uuid).len() == 1);
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Signalled(9), true));
+    proc::until("the hoppers' end", || proc::job_pids(job.uuid).len() == 1);
     // The starter still works.
     job.run(1, "exit 4");
-    assert_eq!(job.ended(1), Outcome::Exited(4));
+    assert_eq!(job.wait_for_end(1), Outcome::Exited(4));
 }
 
 /// A process tree that grows at every leaf, each process in its own session; bounded in depth.
-const BUSH: &str = r#"
+const FORK_TREE_SOURCE: &str = r#"
 #include <stdlib.h>
 #include <unistd.h>
 static void grow(int depth) {
@@ -208,45 +208,45 @@ int main(void) {
 "#;
 
 #[test]
-fn a_tree_that_grows_while_it_is_felled() {
-    let mut job = Job::shell();
-    let kernel = built(&job, BUSH);
+fn growing_process_tree_is_killed() {
+    let mut job = StarterHarness::shell();
+    let kernel = compile_c_kernel(&job, FORK_TREE_SOURCE);
     job.run(0, &format!("exec {}", kernel.display()));
-    assert_eq!(job.said(), "growing\n");
+    assert_eq!(job.next_stdout(), "growing\n");
     job.starter.control.shutdown(std::net::Shutdown::Both).unwrap();
     job.wait_end();
-    assert_eq!(proc::of_job(job.uuid), [0; 0]);
+    assert_eq!(proc::job_pids(job.uuid), [0; 0]);
 }
 
 #[test]
-fn kill_all_kills_and_tells() {
-    let mut job = Job::shell();
+fn kill_all_kills_and_reports_every_rank() {
+    let mut job = StarterHarness::shell();
     for subtask in 0..3 {
         job.run(subtask, "trap '' TERM; echo here; exec sleep 600");
-        job.started(subtask);
+        job.wait_for_start(subtask);
     }
     job.send(&ToStarter::KillAll);
     for subtask in 0..3 {
-        assert_eq!(job.ended_fully(subtask), (Outcome::Signalled(9), true));
+        assert_eq!(job.wait_for_end_and_stopped(subtask), (Outcome::Signalled(9), true));
     }
-    job.control_ends();
+    job.wait_for_control_close();
     job.wait_end();
 }
 
 #[test]
-fn the_starter_shot_dead_takes_its_ranks_along() {
-    let mut job = Job::shell();
+fn ranks_die_when_the_starter_is_killed() {
+    let mut job = StarterHarness::shell();
     for subtask in 0..4 {
         job.run(subtask, "trap '' TERM HUP; exec sleep 600");
     }
-    let pids: Vec<i32> = (0..4).map(|subtask| job.started(subtask) as i32).collect();
+    let pids: Vec<i32> = (0..4).map(|subtask| job.wait_for_start(subtask) as i32).collect();
     job.starter.kill().unwrap();
-    proc::until("the ranks' end", || pids.iter().all(|pid| !process::lives(*pid)));
+    proc::until("the ranks' end", || pids.iter().all(|pid| !process::is_alive(*pid)));
 }
 
 #[test]
-fn signals_to_the_starter_are_not_its_business() {
-    let mut job = Job::shell();
+fn starter_survives_common_signals() {
+    let mut job = StarterHarness::shell();
     for signal in [1, 2, 3, 13, 15] {
         dc_host::process::calls::signal_process(job.starter.pid, signal).unwrap();
     }
@@ -254,11 +254,11 @@ fn signals_to_the_starter_are_not_its_business() {
 }
 
 #[test]
-fn a_subtask_runs_once_at_a_time() {
-    let mut job = Job::shell();
+fn attempts_of_one_subtask_never_overlap() {
+    let mut job = StarterHarness::shell();
     job.run(0, "exec sleep 600");
-    job.started(0);
-    let mut again = shell(0, "echo twice");
+    job.wait_for_start(0);
+    let mut again = shell_launch(0, "echo twice");
     again.attempt = dc_model::Attempt(2);
     job.launch(again);
     let first = job.wait_for(|m| match m {
@@ -267,16 +267,16 @@ fn a_subtask_runs_once_at_a_time() {
         _ => None,
     });
     assert_eq!(first, Some((1, Outcome::Signalled(9))), "the older attempt ends before the newer one starts");
-    assert_eq!(job.ended_fully(0), (Outcome::Exited(0), false));
+    assert_eq!(job.wait_for_end_and_stopped(0), (Outcome::Exited(0), false));
 }
 
 #[test]
-fn garbage_ends_it_without_harm() {
+fn invalid_message_ends_the_starter_and_its_ranks() {
     use std::io::Write;
-    let mut job = Job::shell();
+    let mut job = StarterHarness::shell();
     job.run(0, "exec sleep 600");
-    let pid = job.started(0) as i32;
+    let pid = job.wait_for_start(0) as i32;
     job.starter.control.write_all(&[1, 0, 0, 0, 99]).unwrap();
     job.wait_end();
-    assert!(!process::lives(pid));
+    assert!(!process::is_alive(pid));
 }

@@ -5,12 +5,14 @@
 //! `STORM_SEED` repeats one storm, `STORM_STEPS` makes it longer.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use crate::harness::{Came, DEADLINE, Job, proc, shell};
+use crate::harness::{DEADLINE, HarnessEvent, StarterHarness, proc, shell_launch};
 use dc_host::process::{calls::signal_process, children};
-use dc_model::job::Source;
-use dc_model::wire::{FromStarter, InputThen, Launch, Output, Sink, StreamPlan, ToStarter};
+use dc_model::job::StdinSource;
+use dc_model::wire::{
+    AttemptLaunch, FromStarter, InputContinuation, OutputFrame, OutputSink, StreamPlan, ToStarter,
+};
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, SubtaskId};
-use dc_test_support::random::Random;
+use dc_test_support::random::TestRng;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1};
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -19,12 +21,12 @@ use std::time::{Duration, Instant};
 const STEPS: u64 = 300;
 const LIVE_MAX: usize = 20;
 const SUBTASKS: u32 = 60;
-const SHELL_HELD_US: &str = "OVERLAP";
+const OVERLAP_MARKER: &str = "OVERLAP";
 
-type Key = (u32, u32);
+type StormAttemptKey = (u32, u32);
 
 #[derive(Debug, Default)]
-struct Attempted {
+struct StormAttemptModel {
     /// The attempt's outcome if nothing disturbs it; `None`: it does not end by itself.
     expected: Option<Outcome>,
     stdout: String,
@@ -37,17 +39,17 @@ struct Attempted {
     ended: Option<(Outcome, bool)>,
     result_len: Option<u64>,
     seen: [String; 2],
-    lasts: [u32; 2],
-    given: String,
+    stream_ends: [u32; 2],
+    input_sent: String,
     input_over: bool,
 }
 
-struct Storm {
-    job: Job,
-    random: Random,
+struct StarterStressTest {
+    job: StarterHarness,
+    random: TestRng,
     plan: StreamPlan,
-    all: BTreeMap<Key, Attempted>,
-    live: Vec<Key>,
+    all: BTreeMap<StormAttemptKey, StormAttemptModel>,
+    live: Vec<StormAttemptKey>,
     newest: HashMap<u32, u32>,
     notices: Vec<String>,
     frozen: bool,
@@ -56,27 +58,27 @@ struct Storm {
 
 /// Where standard output goes and input comes from, derived from the seed.
 fn plan(seed: u64) -> StreamPlan {
-    let file = |name: &str| Sink::File(name.as_bytes().to_vec());
-    let mut plan = StreamPlan { fresh: true, ..StreamPlan::default() };
+    let file = |name: &str| OutputSink::File(name.as_bytes().to_vec());
+    let mut plan = StreamPlan { is_first_open: true, ..StreamPlan::default() };
     match seed % 6 {
         0 | 1 => {}
-        2 => plan.stdin = Source::Relay { only: None },
+        2 => plan.stdin = StdinSource::Relay { only: None },
         3 => plan.stdout = file("all"),
         4 => plan.stdout = file("out.%T"),
-        _ => plan.stdout = Sink::Result,
+        _ => plan.stdout = OutputSink::Result,
     }
     plan
 }
 
-impl Storm {
+impl StarterStressTest {
     fn new(seed: u64) -> Self {
         let plan = plan(seed);
-        let job = Job::with(|hello| {
+        let job = StarterHarness::with(|hello| {
             hello.streams = plan.clone();
             hello.ranks = SUBTASKS;
             hello.grace_ms = 1000;
         });
-        let random = Random::of(seed);
+        let random = TestRng::from_seed(seed);
         let (all, live) = (BTreeMap::new(), Vec::new());
         Self {
             job,
@@ -91,7 +93,7 @@ impl Storm {
         }
     }
 
-    fn any_live(&mut self) -> Option<Key> {
+    fn any_live(&mut self) -> Option<StormAttemptKey> {
         let count = self.live.len() as u64;
         (count > 0).then(|| self.live[self.random.below(count) as usize])
     }
@@ -110,12 +112,12 @@ impl Storm {
             let ahead = format!("pid.{subtask}.{attempt}");
             writeln!(script, "if [ -s {ahead} ]; then read p < {ahead}; read s 2>/dev/null < /proc/$p/stat")
                 .unwrap();
-            writeln!(script, "case $s in ''|*') Z '*|*') X '*) ;; *) echo {SHELL_HELD_US} $s;; esac; fi")
+            writeln!(script, "case $s in ''|*') Z '*|*') X '*) ;; *) echo {OVERLAP_MARKER} $s;; esac; fi")
                 .unwrap();
         }
-        let mut it = Attempted { expected: Some(Outcome::Exited(0)), ..Attempted::default() };
+        let mut it = StormAttemptModel { expected: Some(Outcome::Exited(0)), ..StormAttemptModel::default() };
         let mut args = None;
-        let relays = self.plan.stdin != Source::Null;
+        let relays = self.plan.stdin != StdinSource::Null;
         match self.random.below(if relays { 10 } else { 8 }) {
             0 | 1 => {
                 let (lines, status) = (self.random.below(40), self.random.below(4) as u8);
@@ -161,11 +163,11 @@ impl Storm {
                 it.echoes = true;
             }
         }
-        let mut launch = Launch {
+        let mut launch = AttemptLaunch {
             attempt: Attempt(attempt),
             rank: Rank(subtask),
-            after: after.map(|(subtask, attempt)| (SubtaskId(subtask), Attempt(attempt))),
-            ..shell(subtask, &script)
+            predecessor: after.map(|(subtask, attempt)| (SubtaskId(subtask), Attempt(attempt))),
+            ..shell_launch(subtask, &script)
         };
         launch.args = args.unwrap_or(launch.args);
         self.job.launch(launch);
@@ -174,7 +176,7 @@ impl Storm {
         self.live.push(key);
     }
 
-    fn stop(&mut self, (subtask, attempt): Key, signal: i32) {
+    fn stop(&mut self, (subtask, attempt): StormAttemptKey, signal: i32) {
         self.all.get_mut(&(subtask, attempt)).unwrap().stopped_by_us = true;
         self.job.stop(subtask, attempt, signal);
     }
@@ -219,7 +221,7 @@ impl Storm {
                 });
             }
             72..76 => {
-                let found = children::of(self.job.starter.pid).unwrap();
+                let found = children::children_of(self.job.starter.pid).unwrap();
                 if !found.is_empty() {
                     self.live.iter().for_each(|key| self.all.get_mut(key).unwrap().disturbed = true);
                     let victim = found[self.random.below(found.len() as u64) as usize];
@@ -228,34 +230,34 @@ impl Storm {
             }
             _ => {
                 let wait = Duration::from_millis(self.random.below(8));
-                self.take(wait);
+                self.handle_next_event(wait);
             }
         }
-        while self.take(Duration::ZERO) {}
+        while self.handle_next_event(Duration::ZERO) {}
     }
 
     /// Handles the next event; false on timeout or at the end.
-    fn take(&mut self, limit: Duration) -> bool {
+    fn handle_next_event(&mut self, limit: Duration) -> bool {
         match self.job.next(limit) {
-            None | Some(Came::End) => false,
-            Some(Came::Frame(frame)) => {
+            None | Some(HarnessEvent::End) => false,
+            Some(HarnessEvent::Frame(frame)) => {
                 self.on_frame(frame);
                 true
             }
-            Some(Came::Message(message)) => {
+            Some(HarnessEvent::Message(message)) => {
                 self.on_message(message);
                 true
             }
         }
     }
 
-    fn on_frame(&mut self, frame: Output) {
+    fn on_frame(&mut self, frame: OutputFrame) {
         let key = (frame.subtask.0, frame.attempt.0);
         let it = self.all.get_mut(&key).expect("a launched attempt's output");
-        let which = usize::from(frame.stderr);
-        assert_eq!(it.lasts[which], 0, "{key:?}: nothing comes after the last");
+        let which = usize::from(frame.is_stderr);
+        assert_eq!(it.stream_ends[which], 0, "{key:?}: nothing comes after the last");
         it.seen[which].push_str(&String::from_utf8(frame.bytes).unwrap());
-        it.lasts[which] += u32::from(frame.last);
+        it.stream_ends[which] += u32::from(frame.is_last);
     }
 
     fn on_message(&mut self, message: FromStarter) {
@@ -282,22 +284,22 @@ impl Storm {
         }
     }
 
-    fn feed(&mut self, key: Key, at: u64) {
+    fn feed(&mut self, key: StormAttemptKey, at: u64) {
         let it = self.all.get_mut(&key).unwrap();
-        assert!(it.input_over || at == it.given.len() as u64, "{key:?} asks from {at} on");
+        assert!(it.input_over || at == it.input_sent.len() as u64, "{key:?} asks from {at} on");
         if it.input_over || self.ending {
             return;
         }
-        let then = if self.random.below(3) == 0 { InputThen::End } else { InputThen::More };
-        let piece = format!("{} {}\n", key.0, "x".repeat(1 + self.random.below(3000) as usize));
-        it.given.push_str(&piece);
-        it.input_over = then == InputThen::End;
+        let then = if self.random.below(3) == 0 { InputContinuation::End } else { InputContinuation::More };
+        let chunk = format!("{} {}\n", key.0, "x".repeat(1 + self.random.below(3000) as usize));
+        it.input_sent.push_str(&chunk);
+        it.input_over = then == InputContinuation::End;
         let (subtask, attempt) = (SubtaskId(key.0), Attempt(key.1));
-        self.job.send(&ToStarter::Input { subtask, attempt, at, bytes: piece.into_bytes(), then });
+        self.job.send(&ToStarter::Input { subtask, attempt, at, bytes: chunk.into_bytes(), then });
     }
 
     /// Waits until all attempts have ended; those that do not end by themselves are stopped.
-    fn calm(&mut self) {
+    fn wait_for_all_ends(&mut self) {
         self.job.send(&ToStarter::Signal {
             signal: SIGCONT as u8,
             only: None,
@@ -313,14 +315,14 @@ impl Storm {
         while !self.live.is_empty() {
             let left: Vec<_> = self.live.iter().map(|key| (key, &self.all[key])).collect();
             assert!(Instant::now() < end, "these do not end: {left:?}");
-            self.take(Duration::from_millis(100));
+            self.handle_next_event(Duration::from_millis(100));
         }
     }
 
     fn finish(mut self, seed: u64) {
         match seed / 6 % 3 {
             0 | 1 => {
-                self.calm();
+                self.wait_for_all_ends();
                 self.job.send(&ToStarter::Bye);
             }
             _ => {
@@ -329,13 +331,13 @@ impl Storm {
             }
         }
         let end = Instant::now() + DEADLINE;
-        while self.job.starter.peek().is_none() {
+        while self.job.starter.peek_exit().is_none() {
             assert!(Instant::now() < end, "the starter's end");
-            self.take(Duration::from_millis(10));
+            self.handle_next_event(Duration::from_millis(10));
         }
-        while self.take(Duration::from_millis(10)) {}
+        while self.handle_next_event(Duration::from_millis(10)) {}
         self.job.wait_end();
-        let left = proc::of_job(self.job.uuid);
+        let left = proc::job_pids(self.job.uuid);
         assert_eq!(left, [0; 0], "the job's processes are gone before their starter");
         self.check(seed / 6 % 3 < 2);
     }
@@ -343,33 +345,37 @@ impl Storm {
     /// Compares everything with the model.
     fn check(&mut self, is_served: bool) {
         let own = self.read_files();
-        let shown = self.plan.stdout == Sink::Dcrun;
+        let stress_with_output_to_dcrun = self.plan.stdout == OutputSink::Dcrun;
         for (key, it) in &self.all {
             let Some((outcome, stopped)) = it.ended else { panic!("{key:?} never ended: {it:?}") };
             let is_alone = !it.stopped_by_us && !it.disturbed && is_served;
             assert!(!stopped || !is_alone, "{key:?} was stopped by nobody: {it:?}");
-            let expected = if it.echoes { &it.given } else { &it.stdout };
+            let expected = if it.echoes { &it.input_sent } else { &it.stdout };
             if is_alone {
                 assert_eq!(Some(outcome), it.expected, "{key:?}: {it:?}; {:?}", self.notices);
             }
             let ran = !matches!(outcome, Outcome::NotLaunched { .. });
             let is_whole = is_alone && ran;
-            let stdout = if shown { Some(&it.seen[0]) } else { own.get(key) };
+            let stdout = if stress_with_output_to_dcrun { Some(&it.seen[0]) } else { own.get(key) };
             if let Some(seen) = stdout {
-                assert!(!seen.contains(SHELL_HELD_US), "{key:?} began too early: {seen}");
+                assert!(!seen.contains(OVERLAP_MARKER), "{key:?} began too early: {seen}");
                 assert!(expected.starts_with(&seen[..]), "{key:?}: {seen:?} of {expected:?}");
             }
-            if is_whole && self.plan.stdout != Sink::Result {
+            if is_whole && self.plan.stdout != OutputSink::Result {
                 assert_eq!(stdout.map_or("", |seen| seen), expected, "{key:?}");
             }
-            if is_whole && self.plan.stdout == Sink::Result {
+            if is_whole && self.plan.stdout == OutputSink::Result {
                 let len = (outcome == Outcome::Exited(0)).then_some(expected.len() as u64);
                 assert_eq!(it.result_len, len, "{key:?}");
             }
             if is_served && it.started {
-                assert_eq!(it.lasts, [u32::from(shown), 1], "{key:?}: each stream ends once");
+                assert_eq!(
+                    it.stream_ends,
+                    [u32::from(stress_with_output_to_dcrun), 1],
+                    "{key:?}: each stream ends once"
+                );
             }
-            assert!(it.lasts.iter().all(|lasts| *lasts < 2), "{key:?}");
+            assert!(it.stream_ends.iter().all(|stream_ends| *stream_ends < 2), "{key:?}");
             if ran && is_alone {
                 assert!(it.started, "{key:?} ran, and was told");
             }
@@ -381,9 +387,9 @@ impl Storm {
     }
 
     /// The output of attempts in files, without dc's marker lines. An incomplete line is terminated there.
-    fn read_files(&self) -> HashMap<Key, String> {
-        let mut found: HashMap<Key, String> = HashMap::new();
-        if !matches!(self.plan.stdout, Sink::File(_)) {
+    fn read_files(&self) -> HashMap<StormAttemptKey, String> {
+        let mut found: HashMap<StormAttemptKey, String> = HashMap::new();
+        if !matches!(self.plan.stdout, OutputSink::File(_)) {
             return found;
         }
         for entry in std::fs::read_dir(self.job.dir.path()).unwrap() {
@@ -393,7 +399,7 @@ impl Storm {
                 continue;
             }
             for line in std::fs::read_to_string(&path).unwrap().lines() {
-                assert!(!line.contains(SHELL_HELD_US), "{line}");
+                assert!(!line.contains(OVERLAP_MARKER), "{line}");
                 let tag = line.split(' ').next().unwrap().split_once('.');
                 let key = tag.and_then(|(s, a)| Some((s.parse().ok()?, a.parse().ok()?)));
                 let Some(it) = key.and_then(|key| self.all.get(&key)) else { continue };
@@ -408,44 +414,44 @@ impl Storm {
 
 fn storm(seed: u64, steps: u64) {
     println!("STORM_SEED={seed} STORM_STEPS={steps}");
-    let mut storm = Storm::new(seed);
+    let mut storm = StarterStressTest::new(seed);
     (0..steps).for_each(|_| storm.step());
     println!("{} attempts", storm.all.len());
     storm.finish(seed);
 }
 
 /// A number from the environment.
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-fn storm_of(kind: u64) {
-    let steps = number("STORM_STEPS").unwrap_or(STEPS);
+fn run_storm_kind(kind: u64) {
+    let steps = env_number("STORM_STEPS").unwrap_or(STEPS);
     let drawn = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos();
-    storm(number("STORM_SEED").unwrap_or(u64::from(drawn) / 6 * 6 + kind), steps);
+    storm(env_number("STORM_SEED").unwrap_or(u64::from(drawn) / 6 * 6 + kind), steps);
 }
 
 #[test]
-fn shown() {
-    storm_of(0);
+fn stress_with_output_to_dcrun() {
+    run_storm_kind(0);
 }
 
 #[test]
-fn fed() {
-    storm_of(2);
+fn stress_with_relayed_input() {
+    run_storm_kind(2);
 }
 
 #[test]
-fn into_one_file() {
-    storm_of(3);
+fn stress_with_one_output_file() {
+    run_storm_kind(3);
 }
 
 #[test]
-fn into_files_of_their_own() {
-    storm_of(4);
+fn stress_with_an_output_file_per_subtask() {
+    run_storm_kind(4);
 }
 
 #[test]
-fn into_results() {
-    storm_of(5);
+fn stress_with_output_as_results() {
+    run_storm_kind(5);
 }

@@ -4,5 +4,5 @@
 mod forward;
 
 fn main() -> std::process::ExitCode {
-    forward::to_dcrun("dcbatch")
+    forward::exec_dcrun("dcbatch")
 }

@@ -4,5 +4,5 @@
 mod forward;
 
 fn main() -> std::process::ExitCode {
-    forward::to_dcrun("dcmpiexec")
+    forward::exec_dcrun("dcmpiexec")
 }

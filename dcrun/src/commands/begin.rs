@@ -6,7 +6,7 @@ use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
 
 /// Parses a `--begin` value into nanoseconds since 1970.
-pub fn parse(given: &str, now: &Zoned) -> Result<u64, String> {
+pub fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
     let form = || {
         format!(
             "--begin {}: wanted now+2h, 16:00, or 2026-12-24T20:00 (also with seconds)",
@@ -14,17 +14,17 @@ pub fn parse(given: &str, now: &Zoned) -> Result<u64, String> {
         )
     };
     let at = read(given, now).ok_or_else(form)?;
-    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::DELAY - 1)).map_err(|_| form())
+    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::DELAY_FLAG - 1)).map_err(|_| form())
 }
 
 /// Turns the time of a `now+…` into a delay, since this host's clock may be wrong.
-pub fn as_delay(given: &str, at_ns: u64) -> u64 {
-    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY } else { at_ns }
+pub fn relative_to_delay(given: &str, at_ns: u64) -> u64 {
+    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY_FLAG } else { at_ns }
 }
 
 /// Converts a begin time to the form that a scheduler of this protocol version understands.
-pub fn for_version(begin_ns: u64, version: u16) -> u64 {
-    let delay_ns = begin_ns.checked_sub(Waits::DELAY).filter(|_| version < VERSION_7);
+pub fn encode_for_version(begin_ns: u64, version: u16) -> u64 {
+    let delay_ns = begin_ns.checked_sub(Waits::DELAY_FLAG).filter(|_| version < VERSION_7);
     delay_ns.map_or(begin_ns, |delay_ns| now_ns().saturating_add(delay_ns))
 }
 
@@ -35,7 +35,7 @@ fn now_ns() -> u64 {
 fn read(given: &str, now: &Zoned) -> Option<Zoned> {
     if let Some(rest) = given.strip_prefix("now") {
         return match rest.strip_prefix('+') {
-            Some(span) => now.checked_add(SignedDuration::from_secs(seconds(span)?)).ok(),
+            Some(span) => now.checked_add(SignedDuration::from_secs(parse_seconds(span)?)).ok(),
             None => rest.is_empty().then(|| now.clone()),
         };
     }
@@ -62,7 +62,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
 }
 
 /// Parses a duration into seconds: a plain number, or a number with one of sbatch's or dc's units.
-pub(super) fn seconds(span: &str) -> Option<i64> {
+pub(super) fn parse_seconds(span: &str) -> Option<i64> {
     let digits = span.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = span.split_at(digits);
     let number: i64 = number.parse().ok()?;
@@ -85,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_the_users() {
+    fn begin_times_parse_in_local_time_zone() {
         let now: Zoned = "2026-10-24T15:30:00[Europe/Berlin]".parse().unwrap();
         let read = |given: &str| {
-            let ns = parse(given, &now)?;
+            let ns = parse_begin_time(given, &now)?;
             let at = jiff::Timestamp::from_nanosecond(i128::from(ns)).unwrap();
             Ok::<_, String>(at.to_zoned(now.time_zone().clone()).strftime("%F %T").to_string())
         };

@@ -1,10 +1,13 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
-use super::forget::{self, Forget};
-use super::{Failed, NOT_ALL, Said, SchedArgs, change, filter, members, site, standing, visit};
+use super::forget::{self, ForgetArgs};
+use super::{
+    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, change, filter, members, site, standing,
+    visit,
+};
 use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
-use dc_model::cluster::client::REASON_BYTES_MAX;
+use dc_model::cluster::client::DRAIN_REASON_BYTES_MAX;
 use dc_model::cluster::{FromClient, Hold};
 use std::time::Instant;
 
@@ -15,15 +18,15 @@ use std::time::Instant;
     about = "Runs a cluster: its nodes, its configuration, and why it does what it does",
     after_help = "See dcctl(8)."
 )]
-pub struct Cli {
+pub struct DcctlCli {
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
     #[command(subcommand)]
-    command: Command,
+    command: DcctlSubcommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
+enum DcctlSubcommand {
     /// Start nothing new on nodes; what runs there goes on
     Drain {
         /// Such as n[1-4],n9
@@ -40,7 +43,7 @@ enum Command {
         nodes: Vec<String>,
     },
     /// Take nodes that are gone for good out of all lists
-    Forget(Forget),
+    Forget(ForgetArgs),
     /// Explain why a job waits, or a node's state
     Explain {
         /// A job's number or uuid, or the name of a node or a provider
@@ -140,79 +143,87 @@ enum Command {
 ///
 /// # Errors
 /// Fails if the subcommand had no effect.
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match cli.command {
-        Command::Drain { nodes, reason } => drain(&cli.sched, said, &nodes, true, reason),
-        Command::Resume { nodes } => drain(&cli.sched, said, &nodes, false, String::new()),
-        Command::Forget(given) => forget::run(&cli.sched, said, &given),
-        Command::Explain { what } => explain(&cli.sched, said, what),
-        Command::Stacks { job } => visit::stacks(&cli.sched, said, job),
-        Command::Hold { jobs } => change::hold(&cli.sched, said, &jobs, Hold::ByUser),
-        Command::Release { jobs } => change::hold(&cli.sched, said, &jobs, Hold::No),
-        Command::Requeue { jobs, hold } => change::requeue(&cli.sched, said, &jobs, hold),
-        Command::Update { jobs, settings } => change::update(&cli.sched, said, &[jobs], &settings),
-        Command::Queues { json } => standing::queues(&cli.sched, said, json),
-        Command::Shares { json } => standing::shares(&cli.sched, said, json),
-        Command::Qos { json } => site::qos(&cli.sched, said, json),
-        Command::Licenses { json } => site::licenses(&cli.sched, said, json),
-        Command::Reservations { json } => site::reservations(&cli.sched, said, json),
-        Command::Alarms { json } => super::alarms::run(&cli.sched, said, json),
-        Command::Members { json } => members::list(&cli.sched, said, json),
-        Command::Handover { to } => members::hand_over(&cli.sched, said, to),
-        Command::Reload => {
-            let answer = cli.sched.dial()?.order(|request| FromClient::Reload { request });
-            tell(said, answer)
+        DcctlSubcommand::Drain { nodes, reason } => drain(&cli.sched, printer, &nodes, true, reason),
+        DcctlSubcommand::Resume { nodes } => drain(&cli.sched, printer, &nodes, false, String::new()),
+        DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
+        DcctlSubcommand::Explain { what } => explain(&cli.sched, printer, what),
+        DcctlSubcommand::Stacks { job } => visit::stacks(&cli.sched, printer, job),
+        DcctlSubcommand::Hold { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::ByUser),
+        DcctlSubcommand::Release { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::No),
+        DcctlSubcommand::Requeue { jobs, hold } => change::requeue(&cli.sched, printer, &jobs, hold),
+        DcctlSubcommand::Update { jobs, settings } => change::update(&cli.sched, printer, &[jobs], &settings),
+        DcctlSubcommand::Queues { json } => standing::list_queues(&cli.sched, printer, json),
+        DcctlSubcommand::Shares { json } => standing::list_shares(&cli.sched, printer, json),
+        DcctlSubcommand::Qos { json } => site::list_qos(&cli.sched, printer, json),
+        DcctlSubcommand::Licenses { json } => site::list_licenses(&cli.sched, printer, json),
+        DcctlSubcommand::Reservations { json } => site::list_reservations(&cli.sched, printer, json),
+        DcctlSubcommand::Alarms { json } => super::alarms::list_alarms(&cli.sched, printer, json),
+        DcctlSubcommand::Members { json } => members::list_members(&cli.sched, printer, json),
+        DcctlSubcommand::Handover { to } => members::hand_over(&cli.sched, printer, to),
+        DcctlSubcommand::Reload => {
+            let answer = cli.sched.connect()?.request_text(|request| FromClient::Reload { request });
+            print_answer(printer, answer)
         }
-        Command::Ping => {
-            let mut connection = cli.sched.dial()?;
-            let began = Instant::now();
+        DcctlSubcommand::Ping => {
+            let mut connection = cli.sched.connect()?;
+            let started_at = Instant::now();
             // No job has number 0, so this query has the shortest answer.
-            connection.jobs(vec![0], false, &())?;
-            let ms = began.elapsed().as_secs_f64() * 1000.0;
-            said.line(&format!("the scheduler at {} answers after {ms:.2} ms", connection.place()))?;
+            connection.list_jobs(vec![0], false, &())?;
+            let ms = started_at.elapsed().as_secs_f64() * 1000.0;
+            printer
+                .print_line(&format!("the scheduler at {} answers after {ms:.2} ms", connection.place()))?;
             Ok(0)
         }
     }
 }
 
 fn drain(
-    sched: &SchedArgs,
-    said: &mut Said<'_>,
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
     lists: &[String],
     drain: bool,
     reason: String,
-) -> Result<u8, Failed> {
-    if reason.len() > REASON_BYTES_MAX {
+) -> Result<u8, CliError> {
+    if reason.len() > DRAIN_REASON_BYTES_MAX {
         let bytes = reason.len();
-        return Err(Failed::own(format!(
-            "--reason: the text has {bytes} bytes; {REASON_BYTES_MAX} is the most"
+        return Err(CliError::message(format!(
+            "--reason: the text has {bytes} bytes; {DRAIN_REASON_BYTES_MAX} is the most"
         )));
     }
-    let nodes = filter::hosts(lists)?;
-    let answer = sched.dial()?.order(|request| FromClient::Drain { request, nodes, drain, reason });
-    tell(said, answer)
+    let nodes = filter::expand_hosts(lists)?;
+    let answer = sched.connect()?.request_text(|request| FromClient::Drain { request, nodes, drain, reason });
+    print_answer(printer, answer)
 }
 
-fn explain(sched: &SchedArgs, said: &mut Said<'_>, what: Vec<String>) -> Result<u8, Failed> {
-    let mut connection = sched.dial()?;
+fn explain(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    what: Vec<String>,
+) -> Result<u8, CliError> {
+    let mut connection = sched.connect()?;
     let mut status = 0;
     for what in what {
-        let answer = connection.order(|request| FromClient::Explain { request, what });
-        status = status.max(tell(said, answer)?);
+        let answer = connection.request_text(|request| FromClient::Explain { request, what });
+        status = status.max(print_answer(printer, answer)?);
     }
     Ok(status)
 }
 
 /// Prints the scheduler's answer line by line. A refusal goes to standard error and makes the exit status nonzero.
-pub(super) fn tell(said: &mut Said<'_>, answer: Result<String, ClusterError>) -> Result<u8, Failed> {
+pub(super) fn print_answer(
+    printer: &mut CommandPrinter<'_>,
+    answer: Result<String, ClusterError>,
+) -> Result<u8, CliError> {
     match answer {
         Ok(text) => {
-            text.lines().try_for_each(|line| said.line(line))?;
+            text.lines().try_for_each(|line| printer.print_line(line))?;
             Ok(0)
         }
         Err(ClusterError::Refused { text, .. }) => {
-            text.lines().try_for_each(|line| said.complain(line))?;
-            Ok(NOT_ALL)
+            text.lines().try_for_each(|line| printer.print_error(line))?;
+            Ok(EXIT_PARTIAL_FAILURE)
         }
         Err(error) => Err(error.into()),
     }

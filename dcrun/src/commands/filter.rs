@@ -1,9 +1,9 @@
 //! Parses the options that select rows: host lists, states, users, jobs and array tasks.
 
-use super::Failed;
+use super::CliError;
 use dc_model::hostlist;
 use dc_model::job::Array;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use nix::unistd::{Uid, User, getuid};
 use std::collections::BTreeSet;
 
@@ -11,25 +11,25 @@ use std::collections::BTreeSet;
 const HOSTS_MAX: usize = 65_536;
 
 /// Expands host lists such as `n[1-4],n9`.
-pub(crate) fn hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Vec<String>, Failed> {
+pub(crate) fn expand_hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Vec<String>, CliError> {
     let mut names = Vec::new();
     for list in lists {
         let found = hostlist::parse(list, HOSTS_MAX)
-            .map_err(|error| Failed::own(format!("{}: {error}", shown(list))))?;
+            .map_err(|error| CliError::message(format!("{}: {error}", escaped(list))))?;
         names.extend(found);
     }
     Ok(names)
 }
 
 /// Parses a comma-separated list of states, each of which must be in `known`. `kind` is used in the error message.
-pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, Failed> {
+pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, CliError> {
     let mut found = BTreeSet::new();
     for word in given.split(',').filter(|word| !word.is_empty()) {
         let lower = word.to_ascii_lowercase();
         if !known.contains(&lower.as_str()) {
-            return Err(Failed::own(format!(
+            return Err(CliError::message(format!(
                 "{} is not a {kind} state; there are: {}",
-                shown(word),
+                escaped(word),
                 known.join(", ")
             )));
         }
@@ -39,7 +39,7 @@ pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<
 }
 
 /// Parses a comma-separated list of user names or uids. Returns `None` if no user filter is set.
-pub(crate) fn users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>>, Failed> {
+pub(crate) fn parse_users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>>, CliError> {
     if given.is_none() && !me {
         return Ok(None);
     }
@@ -48,7 +48,7 @@ pub(crate) fn users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32
         let uid = match (User::from_name(name), name.parse()) {
             (Ok(Some(user)), _) => user.uid.as_raw(),
             (_, Ok(number)) => number,
-            _ => return Err(Failed::own(format!("no user is called {}", shown(name)))),
+            _ => return Err(CliError::message(format!("no user is called {}", escaped(name)))),
         };
         uids.insert(uid);
     }
@@ -62,18 +62,18 @@ pub(crate) fn user_name(uid: u32) -> String {
 }
 
 /// Parses a comma-separated list of job numbers.
-pub(super) fn jobs(given: &str) -> Result<Vec<u64>, Failed> {
+pub(super) fn parse_job_ids(given: &str) -> Result<Vec<u64>, CliError> {
     let words = given.split(',').filter(|word| !word.is_empty());
-    words.map(job).collect()
+    words.map(parse_job_id).collect()
 }
 
-pub(super) fn job(given: &str) -> Result<u64, Failed> {
+pub(super) fn parse_job_id(given: &str) -> Result<u64, CliError> {
     let hint = if given.contains('_') { "; dcacct -j shows single tasks of an array" } else { "" };
-    given.parse().map_err(|_| Failed::own(format!("{} is not a job number{hint}", shown(given))))
+    given.parse().map_err(|_| CliError::message(format!("{} is not a job number{hint}", escaped(given))))
 }
 
 /// Splits a list at the commas outside of brackets.
-pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     let mut is_inside = false;
     let separates = move |c| {
         is_inside = c == '[' || is_inside && c != ']';
@@ -83,14 +83,15 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses array tasks such as `12_3` and `12_[3-7]`. Returns `None` if the word names no tasks.
-pub(super) fn tasks(word: &str) -> Result<Option<(u64, Array)>, Failed> {
-    let Some((array, tasks)) = word.split_once('_') else { return Ok(None) };
-    let tasks = Array::parse(tasks).map_err(|error| Failed::own(format!("{}: {error}", shown(word))))?;
-    Ok(Some((job(array)?, tasks)))
+pub(super) fn array_tasks(word: &str) -> Result<Option<(u64, Array)>, CliError> {
+    let Some((array, array_tasks)) = word.split_once('_') else { return Ok(None) };
+    let array_tasks = Array::parse(array_tasks)
+        .map_err(|error| CliError::message(format!("{}: {error}", escaped(word))))?;
+    Ok(Some((parse_job_id(array)?, array_tasks)))
 }
 
 /// Returns a key that sorts `n2` before `n10`.
-pub(crate) fn natural(name: &str) -> Vec<(String, u64, String)> {
+pub(crate) fn natural_sort_key(name: &str) -> Vec<(String, u64, String)> {
     let mut key = Vec::new();
     let mut rest = name;
     while !rest.is_empty() {
@@ -109,23 +110,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_ordered_as_people_count() {
+    fn natural_sort_orders_numbers_by_value() {
         let mut names = ["n10", "n2", "a", "n2b", "n02", "n1"];
-        names.sort_by_key(|name| natural(name));
+        names.sort_by_key(|name| natural_sort_key(name));
         assert_eq!(names, ["a", "n1", "n02", "n2", "n2b", "n10"]);
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        let told = |failed: Failed| match failed {
-            Failed::Own(text) => text.to_string(),
+    fn filter_errors_name_the_bad_value() {
+        let message_of = |failed: CliError| match failed {
+            CliError::Other(text) => text.to_string(),
             _ => String::new(),
         };
-        assert!(told(words("up,broken", "node", &["up", "lost"]).unwrap_err()).contains("broken"));
-        assert!(told(users(Some("no-such-user-here"), false).unwrap_err()).contains("no-such-user-here"));
-        assert!(told(jobs("1,x").unwrap_err()).starts_with("x "));
-        assert_eq!(hosts(&["n[1-2],m".to_owned()]).unwrap(), ["n1", "n2", "m"]);
-        assert_eq!(users(None, false).unwrap(), None);
-        assert_eq!(users(Some("0,4294967294"), false).unwrap().unwrap().len(), 2);
+        assert!(message_of(words("up,broken", "node", &["up", "lost"]).unwrap_err()).contains("broken"));
+        assert!(
+            message_of(parse_users(Some("no-such-user-here"), false).unwrap_err())
+                .contains("no-such-user-here")
+        );
+        assert!(message_of(parse_job_ids("1,x").unwrap_err()).starts_with("x "));
+        assert_eq!(expand_hosts(&["n[1-2],m".to_owned()]).unwrap(), ["n1", "n2", "m"]);
+        assert_eq!(parse_users(None, false).unwrap(), None);
+        assert_eq!(parse_users(Some("0,4294967294"), false).unwrap().unwrap().len(), 2);
     }
 }

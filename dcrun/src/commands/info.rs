@@ -1,18 +1,18 @@
 //! `dcinfo`: lists the cluster's nodes.
 
-use super::{Failed, ListArgs, NOT_ALL, Said, SchedArgs, filter, watch};
+use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, ListOutputArgs, SchedulerArgs, filter, watch};
 use clap::Parser;
-use dc_cli::columns::{Column, choose};
+use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{decimal, memory, span};
+use dc_cli::times::{fixed_point_to_f64, format_duration, format_memory};
 use dc_model::cluster::{NodeRow, NodeState};
-use dc_model::resources::{Counts, GPU};
-use dc_model::wire::Enforced;
-use dc_sys::files::shown;
+use dc_model::resources::{GPU, GresCounts};
+use dc_model::wire::EnforcedLimits;
+use dc_sys::files::escaped;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-const STATES: [NodeState; 7] = [
+const NODE_STATES: [NodeState; 7] = [
     NodeState::Up,
     NodeState::Draining,
     NodeState::Drained,
@@ -30,7 +30,7 @@ const STATES: [NodeState; 7] = [
     disable_help_flag = true,
     after_help = "See dcinfo(1)."
 )]
-pub struct Cli {
+pub struct DcinfoCli {
     /// Only these nodes, such as n[1-4],n9
     #[arg(short, long, value_name = "NODES")]
     nodes: Option<String>,
@@ -44,21 +44,21 @@ pub struct Cli {
     #[arg(short, long)]
     long: bool,
     #[command(flatten)]
-    list: ListArgs,
+    list: ListOutputArgs,
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
     /// Print help
     #[arg(long, action = clap::ArgAction::Help)]
     help: Option<bool>,
 }
 
 /// A node, and its features in the scheduler's dc.toml.
-struct Listed {
+struct NodeWithFeatures {
     row: NodeRow,
     features: Vec<String>,
 }
 
-impl std::ops::Deref for Listed {
+impl std::ops::Deref for NodeWithFeatures {
     type Target = NodeRow;
 
     fn deref(&self) -> &NodeRow {
@@ -66,21 +66,21 @@ impl std::ops::Deref for Listed {
     }
 }
 
-const COLUMNS: &[Column<Listed>] = &[
-    Column::word("name", |n| n.name.clone()),
-    Column::word("state", |n| n.state.word().to_owned()),
-    Column::word("address", |n| n.address.clone()),
-    Column::number("cores", |n| format!("{}/{}", n.cores_used, n.cores)),
-    Column::number("ranks", |n| n.ranks.to_string()),
-    Column::number("done", |n| n.done.to_string()),
-    Column::number("heartbeats", |n| n.heartbeats.to_string()),
-    Column::number("load", |n| format!("{:.2}", decimal(n.load_centi, 100))),
-    Column::number("memory", |n| memory(n.memory_bytes)),
-    Column::number("speed", |n| format!("{:.2}", decimal(n.speed_permille, 1000))),
-    Column::number("silent", |n| span(Some(n.silent_ms))),
-    Column::number("number", |n| n.number.to_string()),
-    Column::word("enforced", |n| n.enforced.map_or("", Enforced::word).to_owned()),
-    Column::word("resources", |n| {
+const NODE_COLUMNS: &[TableColumn<NodeWithFeatures>] = &[
+    TableColumn::left_aligned("name", |n| n.name.clone()),
+    TableColumn::left_aligned("state", |n| n.state.as_str().to_owned()),
+    TableColumn::left_aligned("address", |n| n.address.clone()),
+    TableColumn::numeric("cores", |n| format!("{}/{}", n.cores_used, n.cores)),
+    TableColumn::numeric("ranks", |n| n.ranks.to_string()),
+    TableColumn::numeric("done", |n| n.done.to_string()),
+    TableColumn::numeric("heartbeats", |n| n.heartbeats.to_string()),
+    TableColumn::numeric("load", |n| format!("{:.2}", fixed_point_to_f64(n.load_centi, 100))),
+    TableColumn::numeric("memory", |n| format_memory(n.memory_bytes)),
+    TableColumn::numeric("speed", |n| format!("{:.2}", fixed_point_to_f64(n.speed_permille, 1000))),
+    TableColumn::numeric("silent", |n| format_duration(Some(n.silent_ms))),
+    TableColumn::numeric("number", |n| n.number.to_string()),
+    TableColumn::left_aligned("enforced", |n| n.enforced.map_or("", EnforcedLimits::keyword).to_owned()),
+    TableColumn::left_aligned("resources", |n| {
         let used =
             |kind| n.resources_used.iter().find(|(name, _)| *name == kind).map_or(0, |(_, count)| count);
         n.resources
@@ -89,22 +89,22 @@ const COLUMNS: &[Column<Listed>] = &[
             .collect::<Vec<_>>()
             .join(",")
     }),
-    Column::word("features", |n| n.features.join(",")),
-    Column::word("reason", |n| n.reason.clone()),
-    Column::word("fingerprint", |n| n.fingerprint.clone()),
+    TableColumn::left_aligned("features", |n| n.features.join(",")),
+    TableColumn::left_aligned("reason", |n| n.reason.clone()),
+    TableColumn::left_aligned("fingerprint", |n| n.fingerprint.clone()),
 ];
-const USUAL: &str = "name,state,address,cores,ranks,done,heartbeats,load";
-const LONG: &str = "name,state,address,cores,ranks,done,heartbeats,load,memory,speed,silent,reason";
+const DEFAULT_COLUMNS: &str = "name,state,address,cores,ranks,done,heartbeats,load";
+const LONG_COLUMNS: &str = "name,state,address,cores,ranks,done,heartbeats,load,memory,speed,silent,reason";
 
 /// The output of `dcinfo --json`, as dcinfo(1) documents it.
 #[derive(Serialize)]
-struct Document<'a> {
+struct DcinfoJson<'a> {
     v: u32,
-    nodes: Vec<Node<'a>>,
+    nodes: Vec<DcinfoNodeJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct Node<'a> {
+struct DcinfoNodeJson<'a> {
     name: &'a str,
     number: u32,
     state: &'static str,
@@ -126,12 +126,12 @@ struct Node<'a> {
     features: &'a [String],
 }
 
-impl<'a> Node<'a> {
-    fn of(Listed { row, features }: &'a Listed) -> Self {
+impl<'a> DcinfoNodeJson<'a> {
+    fn from_node(NodeWithFeatures { row, features }: &'a NodeWithFeatures) -> Self {
         Self {
             name: &row.name,
             number: row.number,
-            state: row.state.word(),
+            state: row.state.as_str(),
             reason: &row.reason,
             address: &row.address,
             fingerprint: &row.fingerprint,
@@ -142,9 +142,9 @@ impl<'a> Node<'a> {
             subtasks_done: row.done,
             heartbeats: row.heartbeats,
             silent_ms: row.silent_ms,
-            load: decimal(row.load_centi, 100),
-            speed: decimal(row.speed_permille, 1000),
-            enforced: row.enforced.map(Enforced::word),
+            load: fixed_point_to_f64(row.load_centi, 100),
+            speed: fixed_point_to_f64(row.speed_permille, 1000),
+            enforced: row.enforced.map(EnforcedLimits::keyword),
             resources: row.resources.iter().collect(),
             resources_used: row.resources_used.iter().collect(),
             features,
@@ -156,60 +156,62 @@ impl<'a> Node<'a> {
 ///
 /// # Errors
 /// Fails if the nodes cannot be listed.
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG } else { USUAL });
-    let columns = choose(COLUMNS, names)?;
-    let wanted = filter::hosts(&cli.nodes)?;
-    let known = STATES.map(NodeState::word);
+pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
+    let columns = select_columns(NODE_COLUMNS, names)?;
+    let wanted = filter::expand_hosts(&cli.nodes)?;
+    let known = NODE_STATES.map(NodeState::as_str);
     let states = cli.states.as_deref().map(|given| filter::words(given, "node", &known)).transpose()?;
-    watch::show(&cli.list, said, |said| {
-        let mut connection = cli.sched.dial()?;
-        let (mut nodes, site) = (connection.all_nodes(&())?, connection.site()?);
-        let absent = absent(&wanted, &nodes);
-        absent.iter().try_for_each(|name| said.complain(&format!("no node is called {}", shown(name))))?;
+    watch::show(&cli.list, printer, |printer| {
+        let mut connection = cli.sched.connect()?;
+        let (mut nodes, site) = (connection.all_nodes(&())?, connection.site_policy()?);
+        let absent = unknown_node_names(&wanted, &nodes);
+        absent
+            .iter()
+            .try_for_each(|name| printer.print_error(&format!("no node is called {}", escaped(name))))?;
         let is_wanted = |node: &NodeRow| {
             (cli.nodes.is_none() || wanted.contains(&node.name))
-                && states.as_ref().is_none_or(|states| states.contains(node.state.word()))
+                && states.as_ref().is_none_or(|states| states.contains(node.state.as_str()))
         };
         nodes.retain(is_wanted);
-        nodes.sort_by_cached_key(|node| filter::natural(&node.name));
-        let listed = |row: NodeRow| Listed { features: site.features_of(&row.name).to_vec(), row };
+        nodes.sort_by_cached_key(|node| filter::natural_sort_key(&node.name));
+        let listed = |row: NodeRow| NodeWithFeatures { features: site.features_of(&row.name).to_vec(), row };
         let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
-        let status = if absent.is_empty() { 0 } else { NOT_ALL };
+        let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if cli.list.json {
-            return Ok((json(&nodes)?, status));
+            return Ok((nodes_to_json(&nodes)?, status));
         }
-        let mut text = table::draw(&columns, &nodes, !cli.list.noheader);
+        let mut text = table::render_table(&columns, &nodes, !cli.list.noheader);
         if !cli.list.noheader {
-            text += &sum(&nodes);
+            text += &summary_line(&nodes);
         }
         Ok((text, status))
     })
 }
 
-fn absent<'a>(wanted: &'a [String], nodes: &[NodeRow]) -> Vec<&'a String> {
+fn unknown_node_names<'a>(wanted: &'a [String], nodes: &[NodeRow]) -> Vec<&'a String> {
     let known: BTreeSet<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
     wanted.iter().filter(|name| !known.contains(name.as_str())).collect()
 }
 
-fn json(nodes: &[Listed]) -> Result<String, Failed> {
-    super::document(&Document { v: 1, nodes: nodes.iter().map(Node::of).collect() })
+fn nodes_to_json(nodes: &[NodeWithFeatures]) -> Result<String, CliError> {
+    super::to_json_line(&DcinfoJson { v: 1, nodes: nodes.iter().map(DcinfoNodeJson::from_node).collect() })
 }
 
 /// Formats the summary line with the totals of all nodes.
-fn sum(nodes: &[Listed]) -> String {
+fn summary_line(nodes: &[NodeWithFeatures]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
-    let states = STATES.map(|state| (count(state), state.word()));
+    let states = NODE_STATES.map(|state| (count(state), state.as_str()));
     let (cores, used): (u64, u64) =
-        nodes.iter().filter(|node| !node.state.is_future()).fold((0, 0), |(cores, used), node| {
+        nodes.iter().filter(|node| !node.state.is_placeholder()).fold((0, 0), |(cores, used), node| {
             (cores + u64::from(node.cores), used + u64::from(node.cores_used))
         });
     let ranks: u64 = nodes.iter().map(|node| u64::from(node.ranks)).sum();
     let mut line = format!(
         "{}; {used} of {cores} cores used, {ranks} ranks run",
-        super::sum("node", nodes.len(), &states)
+        super::format_state_summary("node", nodes.len(), &states)
     );
-    let gpus = |of: fn(&NodeRow) -> &Counts| {
+    let gpus = |of: fn(&NodeRow) -> &GresCounts| {
         nodes.iter().filter_map(|node| of(node).get(GPU)).map(u64::from).sum::<u64>()
     };
     if let all @ 1.. = gpus(|node| &node.resources) {
@@ -227,7 +229,7 @@ fn sum(nodes: &[Listed]) -> String {
 mod tests {
     use super::*;
 
-    fn nodes() -> Vec<Listed> {
+    fn nodes() -> Vec<NodeWithFeatures> {
         let node = |name: &str, state, cores_used| NodeRow {
             name: name.to_owned(),
             state,
@@ -241,32 +243,35 @@ mod tests {
         };
         let rows =
             [node("n1", NodeState::Up, 8), node("n2", NodeState::Up, 1), node("n3", NodeState::Lost, 0)];
-        rows.map(|row| Listed { row, features: Vec::new() }).into()
+        rows.map(|row| NodeWithFeatures { row, features: Vec::new() }).into()
     }
 
     #[test]
-    fn the_usual_columns_and_their_sum() {
-        let columns = choose(COLUMNS, USUAL).ok().unwrap();
+    fn dcinfo_prints_default_columns_and_summary() {
+        let columns = select_columns(NODE_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::draw(&columns, &nodes()[..1], true) + &sum(&nodes()),
+            table::render_table(&columns, &nodes()[..1], true) + &summary_line(&nodes()),
             "NAME  STATE  ADDRESS  CORES  RANKS  DONE  HEARTBEATS  LOAD\n\
              n1    up     -          8/8      8     0           0  1.25\n\
              3 nodes: 2 up, 1 lost; 9 of 24 cores used, 9 ranks run\n"
         );
-        assert_eq!(sum(&[]), "0 nodes; 0 of 0 cores used, 0 ranks run\n");
+        assert_eq!(summary_line(&[]), "0 nodes; 0 of 0 cores used, 0 ranks run\n");
     }
 
     #[test]
-    fn every_name_of_a_list_of_columns_is_one() {
-        assert!(choose(COLUMNS, USUAL).is_ok() && choose(COLUMNS, LONG).is_ok());
-        let refused = choose(COLUMNS, "name,\u{1b}[1m").err().unwrap();
-        let text = if let Failed::Own(text) = refused { text.to_string() } else { String::new() };
+    fn column_presets_are_valid_and_unknown_names_rejected() {
+        assert!(
+            select_columns(NODE_COLUMNS, DEFAULT_COLUMNS).is_ok()
+                && select_columns(NODE_COLUMNS, LONG_COLUMNS).is_ok()
+        );
+        let refused = select_columns(NODE_COLUMNS, "name,\u{1b}[1m").err().unwrap();
+        let text = if let CliError::Other(text) = refused { text.to_string() } else { String::new() };
         assert!(text.contains("\\u{1b}") && text.contains("heartbeats"), "{text}");
     }
 
     #[test]
-    fn one_document() {
-        let text = json(&nodes()).ok().unwrap();
+    fn dcinfo_json_is_one_versioned_document() {
+        let text = nodes_to_json(&nodes()).ok().unwrap();
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!((&value["v"], value["nodes"].as_array().unwrap().len()), (&1.into(), 3));
         assert_eq!(value["nodes"][0]["load"], 1.25);

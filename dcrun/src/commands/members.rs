@@ -1,62 +1,75 @@
 //! `dcctl members` and `dcctl handover`.
 
-use super::standing::print;
-use super::{Failed, NOT_ALL, Said, SchedArgs, ctl};
-use dc_cli::columns::Column;
-use dc_model::cluster::members::Member;
+use super::standing::print_table_or_json;
+use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, ctl};
+use dc_cli::columns::TableColumn;
+use dc_model::cluster::members::FailoverMemberRow;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// How long the next leader may take to answer, and the pause between two tries.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const MEMBERS: &[Column<Member>] = &[
-    Column::word("name", |it| it.name.clone()),
-    Column::word("role", |it| it.role().to_owned()),
-    Column::number("record", |it| it.record.to_string()),
-    Column::number("behind", |it| it.behind.to_string()),
-    Column::number("lag_s", |it| format!("{:.1}", it.lag_ms as f64 / 1000.0)),
-    Column::word("version", |it| it.version.clone()),
-    Column::word("config", |it| it.settings().to_owned()),
+const MEMBER_COLUMNS: &[TableColumn<FailoverMemberRow>] = &[
+    TableColumn::left_aligned("name", |it| it.name.clone()),
+    TableColumn::left_aligned("role", |it| it.role().to_owned()),
+    TableColumn::numeric("record", |it| it.last_record.to_string()),
+    TableColumn::numeric("behind", |it| it.records_behind.to_string()),
+    TableColumn::numeric("lag_s", |it| format!("{:.1}", it.lag_ms as f64 / 1000.0)),
+    TableColumn::left_aligned("version", |it| it.version.clone()),
+    TableColumn::left_aligned("config", |it| it.settings_label().to_owned()),
 ];
 
-pub(super) fn list(sched: &SchedArgs, said: &mut Said<'_>, json: bool) -> Result<u8, Failed> {
-    let object = |it: &Member| {
+pub(super) fn list_members(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    json: bool,
+) -> Result<u8, CliError> {
+    let object = |it: &FailoverMemberRow| {
         json!({
-            "name": it.name, "role": it.role(), "record": it.record, "behind": it.behind, "lag_ms": it.lag_ms,
-            "version": it.version, "config": it.settings(),
+            "name": it.name, "role": it.role(), "record": it.last_record, "behind": it.records_behind, "lag_ms": it.lag_ms,
+            "version": it.version, "config": it.settings_label(),
         })
     };
-    print(said, MEMBERS, &sched.dial()?.members()?, json.then_some(("members", object)))
+    print_table_or_json(
+        printer,
+        MEMBER_COLUMNS,
+        &sched.connect()?.failover_members()?,
+        json.then_some(("members", object)),
+    )
 }
 
-pub(super) fn hand_over(sched: &SchedArgs, said: &mut Said<'_>, to: Option<String>) -> Result<u8, Failed> {
+pub(super) fn hand_over(
+    sched: &SchedulerArgs,
+    printer: &mut CommandPrinter<'_>,
+    to: Option<String>,
+) -> Result<u8, CliError> {
     let to = to.unwrap_or_default();
-    if !to.is_empty() && dc_net::Name::parse(&to).is_err() {
-        return Err(Failed::own(format!("{} is not a member's name", dc_sys::files::shown(&to))));
+    if !to.is_empty() && dc_net::PeerName::parse(&to).is_err() {
+        return Err(CliError::message(format!("{} is not a member's name", dc_sys::files::escaped(&to))));
     }
-    let next = match sched.dial()?.hand_over(to) {
+    let next = match sched.connect()?.hand_over(to) {
         Ok(next) => next,
-        refused => return ctl::tell(said, refused),
+        refused => return ctl::print_answer(printer, refused),
     };
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let members = sched.dial().and_then(|mut connection| Ok(connection.members()?));
+        let members = sched.connect().and_then(|mut connection| Ok(connection.failover_members()?));
         match members.map(|members| members.into_iter().find(|it| it.is_leader)) {
             Ok(Some(leader)) if leader.name == next => {
-                said.line(&format!("{next} leads"))?;
+                printer.print_line(&format!("{next} leads"))?;
                 return Ok(0);
             }
             Ok(leader) => {
                 let leader = leader.map_or("another member".to_owned(), |it| it.name);
-                said.complain(&format!(
+                printer.print_error(&format!(
                     "{next} has not taken over, and {leader} leads: see the log of {next}"
                 ))?;
-                return Ok(NOT_ALL);
+                return Ok(EXIT_PARTIAL_FAILURE);
             }
-            Err(error) if began.elapsed() > PATIENCE => return Err(error),
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(error) if started_at.elapsed() > HANDOVER_TIMEOUT => return Err(error),
+            Err(_) => std::thread::sleep(HANDOVER_POLL_INTERVAL),
         }
     }
 }

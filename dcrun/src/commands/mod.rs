@@ -20,18 +20,18 @@ pub mod visit;
 mod watch;
 
 use clap::Parser;
-use dc_cli::{Failed, say};
-use dc_client::{Connection, Named, Target};
-use dc_config::Surroundings;
-use dc_model::shown::plain;
+use dc_cli::{CliError, print_error_line};
+use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
+use dc_config::UserDirs;
+use dc_model::shown::escape_controls;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 
 /// Exit status for partial success: some named items were missing or not processed.
-pub const NOT_ALL: u8 = 1;
+pub const EXIT_PARTIAL_FAILURE: u8 = 1;
 
 #[derive(clap::Args, Clone, Debug, Default)]
-pub struct SchedArgs {
+pub struct SchedulerArgs {
     /// The scheduler's address, instead of DC_SCHED or dc.toml
     #[arg(long, global = true, value_name = "ADDRESS")]
     sched: Option<String>,
@@ -40,22 +40,25 @@ pub struct SchedArgs {
     pub outage_wait: Option<std::time::Duration>,
 }
 
-impl SchedArgs {
+impl SchedulerArgs {
     /// Returns the scheduler address chosen by the option, the environment or dc.toml.
-    pub(crate) fn target(&self) -> Result<Target, Failed> {
-        self.target_in(&Surroundings::of_environment())
+    pub(crate) fn target(&self) -> Result<SchedulerTarget, CliError> {
+        self.target_in(&UserDirs::from_environment())
     }
 
-    fn find(&self, surroundings: &Surroundings) -> Result<Option<Target>, Failed> {
-        let named = self.sched.as_deref().map_or(Named::Elsewhere, Named::Option);
+    fn find_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, CliError> {
+        let named = self
+            .sched
+            .as_deref()
+            .map_or(SchedulerAddressSource::FromEnvOrConfig, SchedulerAddressSource::FromOption);
         let cwd = std::env::current_dir().unwrap_or_else(|_| "/".into());
-        let found = Target::find(named, surroundings, |name| std::env::var_os(name), &cwd)?;
-        Ok(found.map(|target| Target { outage_wait: self.outage_wait, ..target }))
+        let found = SchedulerTarget::find(named, user_dirs, |name| std::env::var_os(name), &cwd)?;
+        Ok(found.map(|target| SchedulerTarget { outage_wait: self.outage_wait, ..target }))
     }
 
-    fn target_in(&self, surroundings: &Surroundings) -> Result<Target, Failed> {
-        self.find(surroundings)?.ok_or_else(|| {
-            Failed::own(
+    fn target_in(&self, user_dirs: &UserDirs) -> Result<SchedulerTarget, CliError> {
+        self.find_target(user_dirs)?.ok_or_else(|| {
+            CliError::message(
                 "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
                  [scheduler], see dc.toml(5)"
                     .to_owned(),
@@ -64,23 +67,23 @@ impl SchedArgs {
     }
 
     /// Connects to the chosen scheduler, else to that of the Slurm allocation.
-    pub(crate) fn dial(&self) -> Result<Connection, Failed> {
-        let surroundings = Surroundings::of_environment();
-        let target = match self.find(&surroundings)? {
+    pub(crate) fn connect(&self) -> Result<SchedulerConnection, CliError> {
+        let user_dirs = UserDirs::from_environment();
+        let target = match self.find_target(&user_dirs)? {
             Some(target) => target,
             None => Self {
-                sched: crate::run::backend::cluster::socket_of_allocation().map_err(Failed::own)?,
+                sched: crate::run::backend::cluster::socket_of_allocation().map_err(CliError::message)?,
                 ..*self
             }
             .target()?,
         };
-        Ok(Connection::dial(&target)?)
+        Ok(SchedulerConnection::connect(&target)?)
     }
 }
 
 /// How a list is shown.
 #[derive(clap::Args, Clone, Debug)]
-struct ListArgs {
+struct ListOutputArgs {
     /// Columns, with commas between
     #[arg(short = 'o', long, value_name = "COLUMNS")]
     output: Option<String>,
@@ -88,7 +91,7 @@ struct ListArgs {
     #[arg(short = 'h', long)]
     noheader: bool,
     /// Show it again every so many seconds, until a signal ends it
-    #[arg(short = 'i', long, value_name = "SECONDS", value_parser = watch::seconds)]
+    #[arg(short = 'i', long, value_name = "SECONDS", value_parser = watch::interval_seconds)]
     iterate: Option<std::time::Duration>,
     /// One JSON document
     #[arg(long, conflicts_with_all = ["output", "noheader"])]
@@ -96,65 +99,68 @@ struct ListArgs {
 }
 
 /// Parses a command's arguments, runs `work`, and turns the result into an exit code.
-fn run<C: Parser>(name: &'static str, work: impl FnOnce(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
-    let cli = match dc_cli::parse(name, std::env::args_os()) {
+fn run_command<C: Parser>(
+    name: &'static str,
+    work: impl FnOnce(C, &mut CommandPrinter<'_>) -> Result<u8, CliError>,
+) -> ExitCode {
+    let cli = match dc_cli::parse_args(name, std::env::args_os()) {
         Ok(cli) => cli,
         Err(status) => return status,
     };
     let mut out = BufWriter::new(io::stdout());
-    let ended = work(cli, &mut Said { name, out: &mut out });
-    dc_cli::end(name, &mut out, ended)
+    let ended = work(cli, &mut CommandPrinter { name, out: &mut out });
+    dc_cli::finish_command(name, &mut out, ended)
 }
 
 /// Runs the command named by `argv[0]`. Returns `None` if no command has that name.
 #[must_use]
 pub fn run_by_name(name: &str) -> Option<ExitCode> {
     Some(match name {
-        "dcacct" => run("dcacct", acct::run),
-        "dcbatch" => run("dcbatch", batch::run),
-        "dccancel" => run("dccancel", cancel::run),
-        "dccron" => run("dccron", cron::run),
-        "dcctl" => run("dcctl", ctl::run),
-        "dcinfo" => run("dcinfo", info::run),
-        "dcqueue" => run("dcqueue", queue::run),
+        "dcacct" => run_command("dcacct", acct::run),
+        "dcbatch" => run_command("dcbatch", batch::run),
+        "dccancel" => run_command("dccancel", cancel::run),
+        "dccron" => run_command("dccron", cron::run),
+        "dcctl" => run_command("dcctl", ctl::run),
+        "dcinfo" => run_command("dcinfo", info::run),
+        "dcqueue" => run_command("dcqueue", queue::run),
         _ => return None,
     })
 }
 
 /// A command's standard output, and the name that prefixes its error messages.
-pub struct Said<'a> {
+pub struct CommandPrinter<'a> {
     name: &'static str,
     pub out: &'a mut dyn Write,
 }
 
-impl Said<'_> {
+impl CommandPrinter<'_> {
     /// Prints a line to standard output, with control characters escaped.
-    pub(crate) fn line(&mut self, text: &str) -> Result<(), Failed> {
-        Ok(writeln!(self.out, "{}", plain(text))?)
+    pub(crate) fn print_line(&mut self, text: &str) -> Result<(), CliError> {
+        Ok(writeln!(self.out, "{}", escape_controls(text))?)
     }
 
     /// Prints text to standard output unescaped, and flushes.
-    pub(crate) fn text(&mut self, text: &str) -> Result<(), Failed> {
+    pub(crate) fn print_raw(&mut self, text: &str) -> Result<(), CliError> {
         self.out.write_all(text.as_bytes())?;
         Ok(self.out.flush()?)
     }
 
     /// Flushes standard output, then prints a line to standard error.
-    pub(crate) fn complain(&mut self, text: &str) -> Result<(), Failed> {
+    pub(crate) fn print_error(&mut self, text: &str) -> Result<(), CliError> {
         self.out.flush()?;
-        say(self.name, text);
+        print_error_line(self.name, text);
         Ok(())
     }
 }
 
 /// Serializes a value as one line of JSON.
-fn document(value: &impl serde::Serialize) -> Result<String, Failed> {
+fn to_json_line(value: &impl serde::Serialize) -> Result<String, CliError> {
     let text = serde_json::to_string(value).map_err(io::Error::from)?;
     Ok(text + "\n")
 }
 
 /// Formats a summary such as `3 nodes: 2 up, 1 lost`. States with a count of 0 are omitted.
-fn sum(what: &str, count: usize, states: &[(usize, &str)]) -> String {
+fn format_state_summary(what: &str, count: usize, states: &[(usize, &str)]) -> String {
     let s = if count == 1 { "" } else { "s" };
     let states = states.iter().filter(|(count, _)| *count > 0);
     let states: Vec<_> = states.map(|(count, word)| format!("{count} {word}")).collect();

@@ -19,7 +19,7 @@ use std::path::PathBuf;
     disable_version_flag = true,
     disable_help_flag = true
 )]
-pub struct Cli {
+pub struct DcrunArgs {
     /// Number of ranks, or the fewest and the most of an MPI job, as in 32-64; without a domain or list also of subtasks [also: -np]
     #[arg(
         short = 'n',
@@ -55,7 +55,7 @@ pub struct Cli {
 
     /// Let the halo wrap around these axes
     #[arg(long, value_name = "x|y|xy", requires = "halo", help_heading = "Work")]
-    pub periodic: Option<dc_domain::Periodic>,
+    pub periodic: Option<dc_domain::PeriodicAxes>,
 
     #[command(flatten)]
     pub cost: cost::CostOptions,
@@ -279,7 +279,7 @@ pub struct Cli {
 
     /// Take a subtask's standard output as its result
     #[arg(long, value_name = "stdout", hide_possible_values = true, help_heading = "Output")]
-    pub result: Option<ResultWord>,
+    pub result: Option<ResultSourceArg>,
 
     /// Merge results: concat:FILE (-: standard output), table:FILE.csv, grid:FILE (.npy, .nc, .raw, .pgm), sum:, mean:, min: or max:FILE.npy, exec:COMMAND; may be repeated
     #[arg(long, value_name = "KIND:FILE", help_heading = "Output")]
@@ -431,12 +431,12 @@ pub struct Cli {
     pub after_dashes: bool,
 }
 
-impl Cli {
+impl DcrunArgs {
     /// Parses a command line that [`crate::launcher_options::translate_options`] has translated.
     ///
     /// # Errors
     /// clap's parse errors, which include requests for help and version.
-    pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
+    pub fn parse_args(args: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut cli = Self::try_parse_from(&args)?;
         let before_kernel = args.len().checked_sub(cli.kernel.len() + 1).and_then(|at| args.get(at));
         cli.after_dashes = before_kernel.is_some_and(|arg| arg == "--");
@@ -446,7 +446,7 @@ impl Cli {
 
 /// The words of `--result`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub enum ResultWord {
+pub enum ResultSourceArg {
     /// Standard output
     Stdout,
 }
@@ -471,26 +471,26 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_command_is_sound() {
-        Cli::command().debug_assert();
+    fn clap_definition_is_valid() {
+        DcrunArgs::command().debug_assert();
     }
 
     #[test]
-    fn dashes_before_the_kernel_are_seen() {
+    fn double_dash_before_kernel_is_detected() {
         for (line, wanted) in [
             ("dcrun -n 4 -- ./k : -n 1 ./l", true),
             ("dcrun -n 4 ./k : -n 1 ./l", false),
             ("dcrun ./k -- : x", false),
             ("dcrun -n 4 --plan", false),
         ] {
-            let cli = Cli::read(line.split(' ').map(OsString::from).collect()).unwrap();
+            let cli = DcrunArgs::parse_args(line.split(' ').map(OsString::from).collect()).unwrap();
             assert_eq!(cli.after_dashes, wanted, "{line}");
         }
     }
 
     #[test]
-    fn json_takes_a_file_only_behind_an_equals_sign() {
-        let json = |given: &str| Cli::try_parse_from(["dcrun", given, "ls"]).unwrap().json;
+    fn json_file_needs_equals_sign() {
+        let json = |given: &str| DcrunArgs::try_parse_from(["dcrun", given, "ls"]).unwrap().json;
         assert_eq!(json("--json"), Some(None));
         assert_eq!(json("--json=out"), Some(Some("out".into())));
     }

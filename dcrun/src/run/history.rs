@@ -1,13 +1,13 @@
 //! The history of a user's jobs: a file of JSON lines beside the job directories. Jobs still run if it cannot be
 //! written.
 
-use super::prepare::{SetupError, Surroundings, read_account, state_directory};
-use dc_client::history::{Line, NAME, add_up};
-pub use dc_client::history::{Past, to_report, to_resume};
-use dc_client::report::{Standing, State};
+use super::prepare::{JobSetupError, ProcessEnv, read_account, state_directory};
+use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
+pub use dc_client::history::{LoggedJob, latest_reportable, latest_resumable};
+use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
 use dc_model::shell::quoted;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use nix::fcntl::{Flock, FlockArg};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -18,22 +18,22 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Above this size, the older half of the history is dropped.
-const BYTES_MAX: u64 = 256 << 10;
+const HISTORY_BYTES_MAX: u64 = 256 << 10;
 /// The longest command that is stored, in characters.
 const COMMAND_CHARS_MAX: usize = 200;
 
 /// Writes one job's entries to the history file.
 #[derive(Debug)]
-pub struct Log {
+pub struct HistoryWriter {
     path: PathBuf,
     uuid: String,
 }
 
-impl Log {
+impl HistoryWriter {
     /// Records the start of a run. Returns `None` if there is no state directory, or if another job's rank started this
     /// job. `id` is the scheduler's job id, if any.
     #[must_use]
-    pub fn begin(record: &JobRecord, spool: &Path, id: Option<u64>, at: &Surroundings) -> Option<Self> {
+    pub fn record_start(record: &JobRecord, spool: &Path, id: Option<u64>, at: &ProcessEnv) -> Option<Self> {
         if at.var("DC_JOB_UUID").is_some() {
             return None;
         }
@@ -47,7 +47,7 @@ impl Log {
             command.push_str(if command.is_empty() { "" } else { " " });
             command.push_str(&word);
         }
-        log.add(&Line::Began {
+        log.append_line(&JobLogLine::Began {
             uuid: log.uuid.clone(),
             unix_s: now_unix_s(),
             host: host(),
@@ -61,19 +61,19 @@ impl Log {
     }
 
     /// Records the end of the run. `is_kept`: the scheduler keeps work that can be resumed.
-    pub fn end(&self, standing: Standing, is_kept: bool) {
-        let Standing { state, done, failed, total } = standing;
+    pub fn record_end(&self, standing: JobRunProgress, is_kept: bool) {
+        let JobRunProgress { state, done, failed, total } = standing;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
-        self.add(&Line::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
+        self.append_line(&JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }
 
     /// Ignores errors: a full disk or a read-only home must not keep a job from running.
-    fn add(&self, line: &Line) {
+    fn append_line(&self, line: &JobLogLine) {
         let _ = append(&self.path, line);
     }
 }
 
-fn append(path: &Path, line: &Line) -> io::Result<()> {
+fn append(path: &Path, line: &JobLogLine) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(line)?;
     bytes.push(b'\n');
     let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
@@ -86,11 +86,11 @@ fn append(path: &Path, line: &Line) -> io::Result<()> {
     })?;
     // A single write keeps lines of concurrent jobs from interleaving.
     file.write_all(&bytes)?;
-    if file.metadata()?.len() > BYTES_MAX { shorten(file) } else { Ok(()) }
+    if file.metadata()?.len() > HISTORY_BYTES_MAX { drop_older_half(file) } else { Ok(()) }
 }
 
 /// Keeps the newer half. A line that another dcrun adds at the same time may be lost.
-fn shorten(file: File) -> io::Result<()> {
+fn drop_older_half(file: File) -> io::Result<()> {
     let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
     let mut text = Vec::new();
     file.rewind()?;
@@ -101,8 +101,8 @@ fn shorten(file: File) -> io::Result<()> {
     file.write_all(text.get(begin..).unwrap_or_default())
 }
 
-fn path(at: &Surroundings) -> Option<PathBuf> {
-    Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(NAME))
+fn path(at: &ProcessEnv) -> Option<PathBuf> {
+    Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(JOB_LOG_FILE))
 }
 
 fn now_unix_s() -> i64 {
@@ -117,41 +117,42 @@ pub fn host() -> String {
 }
 
 /// Returns the job that `choose` picks for dcrun's working directory.
-pub fn latest(
-    at: &Surroundings,
+pub fn latest_job(
+    at: &ProcessEnv,
     purpose: &'static str,
-    choose: for<'a> fn(&'a [Past], &Path) -> Option<&'a Past>,
-) -> Result<Past, SetupError> {
-    let found = choose(&listed(at), &at.cwd).cloned();
-    found.ok_or_else(|| SetupError::NoJobHere { dir: at.cwd.clone(), purpose })
+    choose: for<'a> fn(&'a [LoggedJob], &Path) -> Option<&'a LoggedJob>,
+) -> Result<LoggedJob, JobSetupError> {
+    let found = choose(&list_jobs(at), &at.cwd).cloned();
+    found.ok_or_else(|| JobSetupError::NoJobHere { dir: at.cwd.clone(), purpose })
 }
 
 /// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.
 #[must_use]
-pub fn listed(at: &Surroundings) -> Vec<Past> {
+pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
     let text = path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
     let host = host();
-    let mut jobs = add_up(&String::from_utf8_lossy(&text));
+    let mut jobs = parse_job_log(&String::from_utf8_lossy(&text));
     jobs.retain(|past| past.host == host);
     for past in &mut jobs {
         // Another job may use the path by now.
-        let dir = Dir::open(&past.spool).ok();
+        let dir = OpenDir::open(&past.spool).ok();
         let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
         past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
         if past.id.is_some() {
             // A cluster job may outlive its dcrun: only the scheduler knows.
             let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
-            let running = Standing { state: State::Running, done: 0, failed: 0, total: 0 };
-            past.standing = past.standing.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
+            let running = JobRunProgress { state: JobRunState::Running, done: 0, failed: 0, total: 0 };
+            past.progress = past.progress.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));
             continue;
         }
         // A run that has logged its end has logged its progress, too.
-        if past.has_files && past.standing.is_none() {
+        if past.has_files && past.progress.is_none() {
             let read = read_account(&past.spool, at).ok();
-            past.standing = read.map(|(_, account, is_running)| account.standing(is_running));
+            past.progress = read.map(|(_, account, is_running)| account.progress(is_running));
         }
-        if past.standing.is_none() && past.ended_unix_s.is_none() {
-            past.standing = Some(Standing { state: State::Interrupted, done: 0, failed: 0, total: 0 });
+        if past.progress.is_none() && past.ended_unix_s.is_none() {
+            past.progress =
+                Some(JobRunProgress { state: JobRunState::Interrupted, done: 0, failed: 0, total: 0 });
         }
     }
     jobs

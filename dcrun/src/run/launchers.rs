@@ -3,22 +3,22 @@
 //!
 //! Only exact words of the tables match. Otherwise the rest of the word is a value: `-n4`, `-eerr.txt`.
 
-use super::cli::Cli;
+use super::cli::DcrunArgs;
 use std::ffi::OsString;
 use thiserror::Error;
 
 /// An option of another launcher that dcrun rejects.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum LauncherError {
+pub enum LauncherOptionError {
     /// dcrun has no such option.
     #[error("{given} is an option of mpirun: {instead}")]
-    Other { given: String, instead: &'static str },
+    Unsupported { given: String, instead: &'static str },
     /// An unknown option that would be read as `-h` with a value attached.
     #[error("there is no option {given}; dcrun --help lists the options")]
     Unknown { given: String },
 }
 
-const SAME: &[(&str, &str)] = &[
+const OPTION_ALIASES: &[(&str, &str)] = &[
     ("np", "--ntasks"),
     ("ppn", "--ntasks-per-node"),
     ("perhost", "--ntasks-per-node"),
@@ -45,27 +45,29 @@ const SAME: &[(&str, &str)] = &[
     ("help", "--help"),
 ];
 
-const ALREADY: &[&str] = &["envall", "genvall", "nooversubscribe", "allow-run-as-root"];
+const IMPLIED_OPTIONS: &[&str] = &["envall", "genvall", "nooversubscribe", "allow-run-as-root"];
 
-const HOSTS: &str =
+const HOSTS_HINT: &str =
     "--hostfile FILE names hosts, one a line; -w HOSTS chooses some of them, or nodes of a cluster";
-const ENVIRONMENT: &str = "ranks get dcrun's environment; set variables before it: NAME=VALUE dcrun ...";
-const MAPPING: &str = "-m spreads ranks, -c N gives each N cores, and --bind says what they are bound to";
-const MCA: &str = "set OMPI_MCA_NAME=VALUE in the environment, which ranks and their MPI get";
-const FILES: &str = "-o PATTERN and -e PATTERN write output into files, such as out.%t for each rank";
-const LOOK: &str = "--plan shows where ranks would run, and runs nothing";
-const PROGRAMS: &str = "the programs of an MPI job go on the command line: dcrun -n 2 ./a : -n 1 ./b";
-const UNNEEDED: &str = "dcrun has no equivalent; leave it out";
+const ENVIRONMENT_HINT: &str = "ranks get dcrun's environment; set variables before it: NAME=VALUE dcrun ...";
+const MAPPING_HINT: &str =
+    "-m spreads ranks, -c N gives each N cores, and --bind says what they are bound to";
+const MCA_HINT: &str = "set OMPI_MCA_NAME=VALUE in the environment, which ranks and their MPI get";
+const OUTPUT_FILES_HINT: &str =
+    "-o PATTERN and -e PATTERN write output into files, such as out.%t for each rank";
+const PLAN_HINT: &str = "--plan shows where ranks would run, and runs nothing";
+const MPMD_HINT: &str = "the programs of an MPI job go on the command line: dcrun -n 2 ./a : -n 1 ./b";
+const NO_EQUIVALENT_HINT: &str = "dcrun has no equivalent; leave it out";
 
 /// Options that dcrun does not have, and what to use instead.
-const REFUSED: &[(&str, &[&str])] = &[
+const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     (
-        HOSTS,
+        HOSTS_HINT,
         &["host", "hosts", "hostlist", "machine", "nolocal", "localhost", "order-nodes", "skip-launch-node"],
     ),
-    (ENVIRONMENT, &["env", "envlist", "envnone", "envexcl", "genv", "genvlist", "genvnone", "genvexcl"]),
+    (ENVIRONMENT_HINT, &["env", "envlist", "envnone", "envexcl", "genv", "genvlist", "genvnone", "genvexcl"]),
     (
-        MAPPING,
+        MAPPING_HINT,
         &[
             "map-by",
             "rank-by",
@@ -86,9 +88,9 @@ const REFUSED: &[(&str, &[&str])] = &[
             "binding",
         ],
     ),
-    (MCA, &["mca", "gmca", "am", "tune"]),
+    (MCA_HINT, &["mca", "gmca", "am", "tune"]),
     (
-        FILES,
+        OUTPUT_FILES_HINT,
         &[
             "output-filename",
             "outfile-pattern",
@@ -98,7 +100,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        LOOK,
+        PLAN_HINT,
         &[
             "display-map",
             "display-devel-map",
@@ -111,9 +113,9 @@ const REFUSED: &[(&str, &[&str])] = &[
     ("--bind verbose,core tells each rank's CPUs", &["report-bindings"]),
     ("-t TIME is the job's time limit: -t 30s", &["timeout"]),
     ("--bcast FILE gives nodes of a cluster a copy", &["preload-files", "preload-binary"]),
-    (PROGRAMS, &["configfile", "app"]),
+    (MPMD_HINT, &["configfile", "app"]),
     (
-        UNNEEDED,
+        NO_EQUIVALENT_HINT,
         &[
             "launcher",
             "launch-agent",
@@ -141,16 +143,16 @@ const REFUSED: &[(&str, &[&str])] = &[
 
 /// Replaces other launchers' option names by dcrun's, and `-K0` by `-K=0`. The kernel and its arguments are
 /// left as they are.
-pub fn translate(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherError> {
-    translate_with(args, |_, _| Ok(false))
+pub fn translate_options(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherOptionError> {
+    translate_options_with(args, |_, _| Ok(false))
 }
 
 /// Like [`translate_options`], but first offers each option to `takes`, which may consume it and its arguments.
-pub fn translate_with(
+pub fn translate_options_with(
     args: Vec<OsString>,
-    mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherError>,
-) -> Result<Vec<OsString>, LauncherError> {
-    let command = <Cli as clap::CommandFactory>::command();
+    mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherOptionError>,
+) -> Result<Vec<OsString>, LauncherOptionError> {
+    let command = <DcrunArgs as clap::CommandFactory>::command();
     let own = |is_it: &dyn Fn(&clap::Arg) -> bool| command.get_arguments().find(|arg| is_it(arg));
     let long = |name: &str| {
         own(&|arg| {
@@ -172,9 +174,9 @@ pub fn translate_with(
         }
         let name = text.trim_start_matches('-').split('=').next().unwrap_or_default();
         if !text.starts_with("--") || long(name).is_none() {
-            match foreign(&text)? {
-                Some(Foreign::Already) => continue,
-                Some(Foreign::Named(named)) => arg = named.into(),
+            match translate_foreign_option(&text)? {
+                Some(OptionTranslation::Implied) => continue,
+                Some(OptionTranslation::Renamed(named)) => arg = named.into(),
                 None => {}
             }
         }
@@ -200,31 +202,31 @@ pub fn translate_with(
 }
 
 /// How dcrun accepts another launcher's option.
-enum Foreign {
+enum OptionTranslation {
     /// Replace it with this dcrun option.
-    Named(String),
-    Already,
+    Renamed(String),
+    Implied,
 }
 
-fn foreign(given: &str) -> Result<Option<Foreign>, LauncherError> {
+fn translate_foreign_option(given: &str) -> Result<Option<OptionTranslation>, LauncherOptionError> {
     // As in srun, the value is attached to the letter.
     if let Some(value) = given.strip_prefix("-K").filter(|value| !value.is_empty() && !value.starts_with('='))
     {
-        return Ok(Some(Foreign::Named(format!("-K={value}"))));
+        return Ok(Some(OptionTranslation::Renamed(format!("-K={value}"))));
     }
     let word = given.strip_prefix("--").or_else(|| given.strip_prefix('-')).unwrap_or_default();
     let (name, value) = word.find('=').map_or((word, ""), |at| word.split_at(at));
-    if let Some((_, own)) = SAME.iter().find(|(theirs, _)| *theirs == name) {
-        return Ok(Some(Foreign::Named(format!("{own}{value}"))));
+    if let Some((_, own)) = OPTION_ALIASES.iter().find(|(theirs, _)| *theirs == name) {
+        return Ok(Some(OptionTranslation::Renamed(format!("{own}{value}"))));
     }
-    if ALREADY.contains(&name) {
-        return Ok(Some(Foreign::Already));
+    if IMPLIED_OPTIONS.contains(&name) {
+        return Ok(Some(OptionTranslation::Implied));
     }
-    if let Some((instead, _)) = REFUSED.iter().find(|(_, names)| names.contains(&name)) {
-        return Err(LauncherError::Other { given: given.to_owned(), instead });
+    if let Some((instead, _)) = UNSUPPORTED_OPTIONS.iter().find(|(_, names)| names.contains(&name)) {
+        return Err(LauncherOptionError::Unsupported { given: given.to_owned(), instead });
     }
     if given.starts_with("-h") && given.len() > 2 {
-        return Err(LauncherError::Unknown { given: given.to_owned() });
+        return Err(LauncherOptionError::Unknown { given: given.to_owned() });
     }
     Ok(None)
 }
@@ -238,12 +240,12 @@ mod tests {
         line.split_whitespace().map(OsString::from).collect()
     }
 
-    fn parse(line: &str) -> Cli {
-        Cli::try_parse_from(translate(words(line)).unwrap()).unwrap()
+    fn parse(line: &str) -> DcrunArgs {
+        DcrunArgs::try_parse_from(translate_options(words(line)).unwrap()).unwrap()
     }
 
     #[test]
-    fn what_follows_the_kernel_is_the_kernels() {
+    fn arguments_after_kernel_are_not_translated() {
         for line in
             ["dcrun -n 4 k -n 7 --plan -np 3 -hostfile", "dcrun -np 4 -- k -n 7 --plan -np 3 -hostfile"]
         {
@@ -257,19 +259,19 @@ mod tests {
     }
 
     #[test]
-    fn np_is_n_only_where_an_option_may_stand() {
+    fn np_is_translated_only_in_option_position() {
         for line in
             ["-l -np 4", "--cores 2 -np 4", "--json -np 4", "-lc2 -np 4", "-lc 2 -np 4", "-np=4", "--np 4"]
         {
             assert_eq!(parse(&format!("dcrun {line} ls")).ntasks.as_deref(), Some("4"), "{line}");
         }
         for line in ["dcrun -J -np ls -np", "dcrun --cpu-bind -np ls", "dcrun -o -hostfile ls"] {
-            assert_eq!(translate(words(line)), Ok(words(line)));
+            assert_eq!(translate_options(words(line)), Ok(words(line)));
         }
     }
 
     #[test]
-    fn values_stand_at_their_letters() {
+    fn short_options_take_attached_values() {
         let cli = parse("dcrun -n4 -eerr.txt -ofile -lJname -c2 -t30 -wn1 -mblock ls");
         let texts = [&cli.ntasks, &cli.job_name, &cli.cores, &cli.time, &cli.nodelist, &cli.distribution];
         assert_eq!(texts.map(|text| text.as_deref().unwrap()), ["4", "name", "2", "30", "n1", "block"]);
@@ -283,30 +285,33 @@ mod tests {
     }
 
     #[test]
-    fn other_launchers_words_are_taken() {
+    fn mpirun_options_are_translated() {
         let cli =
             parse("dcrun -np 4 -ppn 2 -bind-to none -oversubscribe -envall -wdir /d -tag-output -verbose ls");
         assert_eq!((cli.ntasks.as_deref(), cli.ntasks_per_node.as_deref()), (Some("4"), Some("2")));
         assert_eq!((cli.bind.as_deref(), cli.chdir), (Some("none"), Some("/d".into())));
         assert!(cli.oversubscribe && cli.label && cli.verbose && cli.error.is_none());
         assert_eq!(cli.kernel, words("ls"));
-        for (theirs, own) in SAME {
-            assert!(translate(words(&format!("dcrun -{theirs}"))).unwrap()[1] == **own, "{theirs}");
+        for (theirs, own) in OPTION_ALIASES {
+            assert!(translate_options(words(&format!("dcrun -{theirs}"))).unwrap()[1] == **own, "{theirs}");
         }
     }
 
     #[test]
-    fn the_rest_is_refused_by_name() {
+    fn unsupported_options_are_rejected_by_name() {
         for line in ["-host n1", "-n 2 -hosts n1,n2", "-genv A 1", "-map-by core", "--host=h", "-mca a b"] {
-            let refused = translate(words(&format!("dcrun {line} ls"))).unwrap_err().to_string();
+            let refused = translate_options(words(&format!("dcrun {line} ls"))).unwrap_err().to_string();
             let option = line.split([' ', '=']).find(|word| word.len() > 2).unwrap();
             assert!(refused.starts_with(option) && refused.contains(": "), "{refused}");
         }
-        assert!(matches!(translate(words("dcrun -hx ls")), Err(LauncherError::Unknown { .. })));
+        assert!(matches!(translate_options(words("dcrun -hx ls")), Err(LauncherOptionError::Unknown { .. })));
         // No option is listed twice, and none is dcrun's own.
-        let refused = REFUSED.iter().flat_map(|(_, names)| names.iter());
-        let mut all: Vec<&str> =
-            refused.chain(ALREADY).copied().chain(SAME.iter().map(|(name, _)| *name)).collect();
+        let refused = UNSUPPORTED_OPTIONS.iter().flat_map(|(_, names)| names.iter());
+        let mut all: Vec<&str> = refused
+            .chain(IMPLIED_OPTIONS)
+            .copied()
+            .chain(OPTION_ALIASES.iter().map(|(name, _)| *name))
+            .collect();
         let count = all.len();
         all.sort_unstable();
         all.dedup();

@@ -23,33 +23,33 @@ pub mod slurm;
 pub mod ui;
 pub mod web;
 
-use crate::error::{self, Error};
-use crate::signals::Signals;
+use crate::error::{self, DcrunError};
+use crate::signals::SignalReceiver;
 use crate::{abort, trace, words};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use cli::Cli;
+use cli::DcrunArgs;
 use dc_model::exit;
-use event_loop::Session;
-use prepare::{Changes, Machine, Resumption, SetupError, Surroundings};
-use request::{Request, RequestError, Sched, Task, Verbosity, View};
+use event_loop::DcrunSession;
+use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
+use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
 use std::process::ExitCode;
 use std::time::Instant;
-use ui::console::{EventFile, Events};
+use ui::console::{EventFile, EventSink};
 
 /// Runs `dcrun --overlap`, which works on a running job as the queue commands do, and returns its exit status.
-pub type Overlap = fn(Cli, &Signals) -> u8;
+pub type Overlap = fn(DcrunArgs, &SignalReceiver) -> u8;
 
 pub fn main(overlap: Overlap) -> ExitCode {
-    abort::tell();
-    let began = Instant::now();
-    let ended = try_main(began, overlap);
-    pty::restore();
+    abort::install_abort_handler();
+    let started_at = Instant::now();
+    let ended = try_main(started_at, overlap);
+    pty::restore_terminal();
     let status = match ended {
         Ok(status) => status,
-        Err(Error::Usage(error)) => tell_usage(&error),
+        Err(DcrunError::Usage(error)) => print_usage_error(&error),
         Err(error) => {
-            words::say(&error.to_string());
-            error::outward(error.status())
+            words::print_message(&error.to_string());
+            error::map_exit_status(error.status())
         }
     };
     backend::cluster::leave_allocation();
@@ -57,127 +57,153 @@ pub fn main(overlap: Overlap) -> ExitCode {
     std::process::exit(i32::from(status));
 }
 
-fn try_main(began: Instant, overlap: Overlap) -> Result<u8, Error> {
+fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
     // Environment and signals must be set up before the first thread starts, and that should be soon.
-    let mut at = Surroundings::now();
-    let source = dc_host::topology::prepare_environment();
-    let signals = Signals::take_over().map_err(|e| SetupError::system("set up signal handling")(e.into()))?;
-    let mut machine = Machine::ask(source, prepare::cache_directory(|name| std::env::var_os(name)))?;
+    let mut at = ProcessEnv::capture();
+    let source = dc_host::topology::prepare_hwloc_environment();
+    let signals =
+        SignalReceiver::install().map_err(|e| JobSetupError::system("set up signal handling")(e.into()))?;
+    let mut machine =
+        LocalMachine::start_discovery(source, prepare::cache_directory(|name| std::env::var_os(name)))?;
 
     let args: Vec<_> = std::env::args_os().collect();
     let cli = match &mut at {
-        Ok(at) if mpiexec::is_called(&args) => mpiexec::read(args, at)?,
-        _ => Cli::read(launchers::translate(args)?)?,
+        Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => mpiexec::parse_mpiexec_args(args, at)?,
+        _ => DcrunArgs::parse_args(launchers::translate_options(args)?)?,
     };
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));
     }
-    let cli = pty::expand(cli)?;
-    trace::maybe_start();
+    let cli = pty::expand_pty_option(cli)?;
+    trace::init_from_env();
     let at = backend::cluster::without_pbs_threads(at?);
-    let Request { view, sched, mut task } =
-        Request::check(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR))?;
-    let is_plan = matches!(task, Task::Plan { .. });
-    if let Task::Plan { job, .. } | Task::Run { job, .. } = &mut task {
-        prepare::find_parts(job, &at, is_plan)?;
+    let DcrunRequest { run_options, sched, mut task } =
+        DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;
+    let is_plan = matches!(task, DcrunTask::Plan { .. });
+    if let DcrunTask::Plan { job, .. } | DcrunTask::Run { job, .. } = &mut task {
+        prepare::find_mpmd_programs(job, &at, is_plan)?;
     }
-    let give_back = |signals: Signals| {
-        signals.give_back().map_err(|e| Error::from(SetupError::system("restore signal handling")(e.into())))
+    let restore_signals = |signals: SignalReceiver| {
+        signals
+            .unblock()
+            .map_err(|e| DcrunError::from(JobSetupError::system("restore signal handling")(e.into())))
     };
     match &task {
-        Task::Plan { job, format } => {
-            give_back(signals)?;
-            return look::plan(job, *format, &sched, &view, &at, &mut machine);
+        DcrunTask::Plan { job, format } => {
+            restore_signals(signals)?;
+            return look::plan(job, *format, &sched, &run_options, &at, &mut machine);
         }
-        Task::Report { spool } => {
-            return give_back(signals).and_then(|()| look::report(spool.as_deref(), &view, &at));
+        DcrunTask::Report { spool } => {
+            return restore_signals(signals).and_then(|()| look::report(spool.as_deref(), &run_options, &at));
         }
-        Task::List => return give_back(signals).and_then(|()| look::list(&view, &at)),
-        Task::MpiList { kernel } => return look::mpis(kernel.as_deref(), &at),
+        DcrunTask::List => {
+            return restore_signals(signals).and_then(|()| look::print_job_list(&run_options, &at));
+        }
+        DcrunTask::MpiList { kernel } => return look::print_mpi_list(kernel.as_deref(), &at),
         _ => {}
     }
-    if view.json == Some(None) {
-        words::become_events();
+    if run_options.json == Some(None) {
+        words::switch_to_json();
     }
-    if view.dies_with_parent || view.json.is_some() || view.verbosity == Verbosity::Verbose {
-        parent::watch(view.dies_with_parent);
+    if run_options.dies_with_parent
+        || run_options.json.is_some()
+        || run_options.verbosity == Verbosity::Verbose
+    {
+        parent::watch_parent(run_options.dies_with_parent);
     }
-    let continues = view.continues;
-    let session = Session { view, events: Events::None, at: &at, signals, began };
-    start(task, &sched, session, &mut machine).or_else(|error| runs_already(error, continues))
+    let continues = run_options.continues;
+    let session = DcrunSession { run_options, events: EventSink::None, at: &at, signals, started_at };
+    run_task(task, &sched, session, &mut machine).or_else(|error| map_already_running(error, continues))
 }
 
 /// Chooses the back end and runs the task on it.
-fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine) -> Result<u8, Error> {
+fn run_task(
+    task: DcrunTask,
+    sched: &SchedulerChoice,
+    session: DcrunSession<'_>,
+    machine: &mut LocalMachine,
+) -> Result<u8, DcrunError> {
     let at = session.at;
-    let lasting = |option| {
-        Ok::<_, Error>(backend::cluster::find(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?)
+    let require_scheduler = |option| {
+        Ok::<_, DcrunError>(
+            backend::cluster::find_scheduler(sched, at)?.ok_or(RequestError::NeedsScheduler { option })?,
+        )
     };
     match task {
-        Task::Run { mut job, spool } => {
-            if let Some(target) = backend::cluster::find_for_job(&job, sched, &session.view, at)? {
-                return backend::cluster::submit(with_events(session)?, target, &job, spool.as_deref());
+        DcrunTask::Run { mut job, spool } => {
+            if let Some(target) =
+                backend::cluster::find_scheduler_for_job(&job, sched, &session.run_options, at)?
+            {
+                return backend::cluster::submit(open_event_stream(session)?, target, &job, spool.as_deref());
             }
-            request::on_one_machine(&mut job, &history::host())?;
-            let session = here(session, machine)?;
-            let ready = prepare::new(&job, spool.as_deref(), &session.view, at, machine)?;
+            request::adapt_to_single_machine(&mut job, &history::host())?;
+            let session = prepare_local_session(session, machine)?;
+            let ready = prepare::new(&job, spool.as_deref(), &session.run_options, at, machine)?;
             backend::local::run(session, ready)
         }
-        Task::Resume { spool: None, force, merges, nodes, typed } => {
-            let past = history::latest(at, "resume", history::to_resume)?;
+        DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
+            let past = history::latest_job(at, "resume", history::latest_resumable)?;
             let task = match past.id {
-                Some(id) if matches!(sched, Sched::On(_)) => {
+                Some(id) if matches!(sched, SchedulerChoice::Hostfile(_)) => {
                     return Err(RequestError::ResumeOnHosts { id }.into());
                 }
-                Some(id) => Task::ResumeJob { id, force, merges, detach: false },
-                None => Task::Resume { spool: Some(past.spool), force, merges, nodes, typed },
+                Some(id) => DcrunTask::ResumeJob { id, force, merges, detach: false },
+                None => DcrunTask::Resume { spool: Some(past.spool), force, merges, nodes, typed },
             };
-            start(task, sched, session, machine)
+            run_task(task, sched, session, machine)
         }
-        Task::Resume { spool: Some(spool), force, merges, nodes, typed } => {
+        DcrunTask::Resume { spool: Some(spool), force, merges, nodes, typed } => {
             typed.iter().try_for_each(|typed| prepare::check_same_job(&spool, typed, at, machine))?;
-            let changes = Changes { force, merges: &merges, files: &nodes.bcast };
-            let is_anywhere = session.view.continues || items::are_in(&at.cwd.join(&spool));
-            let find =
-                if is_anywhere { backend::cluster::find } else { backend::cluster::find_for_directory };
+            let changes = ResumeOverrides { force, merges: &merges, files: &nodes.bcast };
+            let is_anywhere = session.run_options.continues || items::is_items_job(&at.cwd.join(&spool));
+            let find = if is_anywhere {
+                backend::cluster::find_scheduler
+            } else {
+                backend::cluster::find_scheduler_for_resume
+            };
             if let Some(target) = find(sched, at)? {
                 return backend::cluster::resume_directory(
-                    with_events(session)?,
+                    open_event_stream(session)?,
                     target,
                     &spool,
                     changes,
-                    &nodes.wants,
+                    &nodes.node_request,
                 );
             }
-            let mut session = here(session, machine)?;
-            match prepare::resume(&spool, changes, &mut session.view, at, machine)? {
-                Resumption::Ready(ready) => backend::local::run(session, ready),
-                Resumption::Succeeded { name } => Ok(tell_succeeded(&name, &session.view)),
+            let mut session = prepare_local_session(session, machine)?;
+            match prepare::resume(&spool, changes, &mut session.run_options, at, machine)? {
+                ResumeOutcome::Ready(ready) => backend::local::run(session, ready),
+                ResumeOutcome::Succeeded { name } => Ok(print_already_succeeded(&name, &session.run_options)),
             }
         }
-        Task::ResumeJob { id, force, merges, detach } => {
+        DcrunTask::ResumeJob { id, force, merges, detach } => {
             let (target, changes) =
-                (lasting("--resume JOB")?, Changes { force, merges: &merges, files: &[] });
-            backend::cluster::resume_job(with_events(session)?, target, id, changes, detach)
+                (require_scheduler("--resume JOB")?, ResumeOverrides { force, merges: &merges, files: &[] });
+            backend::cluster::resume_job(open_event_stream(session)?, target, id, changes, detach)
         }
-        Task::Attach(which) => {
-            let target = lasting("--attach")?;
-            backend::cluster::attach(with_events(session)?, target, which)
+        DcrunTask::Attach(which) => {
+            let target = require_scheduler("--attach")?;
+            backend::cluster::attach(open_event_stream(session)?, target, which)
         }
-        Task::Plan { .. } | Task::Report { .. } | Task::List | Task::MpiList { .. } => Ok(exit::OK),
+        DcrunTask::Plan { .. } | DcrunTask::Report { .. } | DcrunTask::List | DcrunTask::MpiList { .. } => {
+            Ok(exit::OK)
+        }
     }
 }
 
 /// Prepares this process to run ranks on this machine.
-fn here<'a>(session: Session<'a>, machine: &Machine) -> Result<Session<'a>, SetupError> {
-    machine.must_be_here()?;
-    let session = with_events(session)?;
-    dc_host::sweep::become_subreaper().map_err(SetupError::system("become the parent of orphans"))?;
+fn prepare_local_session<'a>(
+    session: DcrunSession<'a>,
+    machine: &LocalMachine,
+) -> Result<DcrunSession<'a>, JobSetupError> {
+    machine.require_real_machine()?;
+    let session = open_event_stream(session)?;
+    dc_host::sweep::become_subreaper().map_err(JobSetupError::system("become the parent of orphans"))?;
     Ok(session)
 }
 
 /// Prints clap's message and returns dc's exit status for it.
-fn tell_usage(error: &clap::Error) -> u8 {
+fn print_usage_error(error: &clap::Error) -> u8 {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // A closed stdout is not an error for `--help`.
@@ -202,42 +228,42 @@ fn tell_usage(error: &clap::Error) -> u8 {
                 Some(ContextValue::String(like)) => format!("; did you mean {like}?"),
                 _ => String::new(),
             };
-            words::say(&format!("{}{tip}", what.trim_start_matches("error: ")));
-            words::say("dcrun --help lists the options");
-            error::outward(exit::DC_ERROR)
+            words::print_message(&format!("{}{tip}", what.trim_start_matches("error: ")));
+            words::print_message("dcrun --help lists the options");
+            error::map_exit_status(exit::DC_ERROR)
         }
     }
 }
 
 /// Opens the `--json` event stream.
-fn with_events(session: Session<'_>) -> Result<Session<'_>, SetupError> {
-    let events = match &session.view.json {
-        None => Events::None,
-        Some(None) => Events::Stderr,
+fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobSetupError> {
+    let events = match &session.run_options.json {
+        None => EventSink::None,
+        Some(None) => EventSink::Stderr,
         Some(Some(file)) => {
             let path = session.at.cwd.join(file);
-            Events::File(
-                EventFile::create(path.clone()).map_err(|source| SetupError::Events { path, source })?,
+            EventSink::File(
+                EventFile::create(path.clone()).map_err(|source| JobSetupError::Events { path, source })?,
             )
         }
     };
-    Ok(Session { events, ..session })
+    Ok(DcrunSession { events, ..session })
 }
 
 /// With `--continue`, turns the error that the job is still running into its own exit status.
-fn runs_already(error: Error, continues: bool) -> Result<u8, Error> {
+fn map_already_running(error: DcrunError, continues: bool) -> Result<u8, DcrunError> {
     match &error {
-        Error::Setup(running) if continues && running.is_job_running() => {
-            words::say(&running.to_string());
-            Ok(exit::RUNS_ALREADY)
+        DcrunError::Setup(running) if continues && running.is_job_running() => {
+            words::print_message(&running.to_string());
+            Ok(exit::ALREADY_RUNNING)
         }
         _ => Err(error),
     }
 }
 
-fn tell_succeeded(name: &str, view: &View) -> u8 {
-    if view.verbosity > Verbosity::Quiet {
-        words::say(&format!("{name} has succeeded already: there is nothing to resume"));
+fn print_already_succeeded(name: &str, run_options: &RunOptions) -> u8 {
+    if run_options.verbosity > Verbosity::Quiet {
+        words::print_message(&format!("{name} has succeeded already: there is nothing to resume"));
     }
     exit::OK
 }

@@ -1,24 +1,24 @@
 //! dcmpiexec: dcrun with the defaults of an mpiexec, and with its options for the ranks' environment.
 
-use super::cli::Cli;
+use super::cli::DcrunArgs;
 use super::launchers;
-use super::launchers::LauncherError;
-use super::prepare::Surroundings;
-use crate::error::Error;
+use super::launchers::LauncherOptionError;
+use super::prepare::ProcessEnv;
+use crate::error::DcrunError;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-pub fn is_called(args: &[OsString]) -> bool {
+pub fn is_invoked_as_mpiexec(args: &[OsString]) -> bool {
     args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == "dcmpiexec")
 }
 
 /// Parses dcmpiexec's command line and adds the variables that it sets to the environment.
-pub fn read(args: Vec<OsString>, at: &mut Surroundings) -> Result<Cli, Error> {
+pub fn parse_mpiexec_args(args: Vec<OsString>, at: &mut ProcessEnv) -> Result<DcrunArgs, DcrunError> {
     let has_programs = args.iter().any(|arg| arg == ":");
-    let mut cli = Cli::read(launchers::translate_with(args, |option, rest| {
-        let found = variable(option, has_programs, rest)?;
-        if let Some(Variable { name, value: Some(value) }) = found.clone() {
+    let mut cli = DcrunArgs::parse_args(launchers::translate_options_with(args, |option, rest| {
+        let found = parse_env_option(option, has_programs, rest)?;
+        if let Some(EnvAssignment { name, value: Some(value) }) = found.clone() {
             at.vars.retain(|(set, _)| *set != name);
             at.vars.push((name, value));
         }
@@ -36,19 +36,19 @@ pub fn read(args: Vec<OsString>, at: &mut Surroundings) -> Result<Cli, Error> {
 }
 
 #[derive(Clone)]
-struct Variable {
+struct EnvAssignment {
     name: OsString,
     /// `None` keeps the inherited value.
     value: Option<OsString>,
 }
 
 /// Reads the arguments of an option that sets a variable; `None` for another option.
-fn variable(
+fn parse_env_option(
     option: &str,
     has_programs: bool,
     rest: &mut dyn Iterator<Item = OsString>,
-) -> Result<Option<Variable>, LauncherError> {
-    let refused = |instead| LauncherError::Other { given: option.to_owned(), instead };
+) -> Result<Option<EnvAssignment>, LauncherOptionError> {
+    let refused = |instead| LauncherOptionError::Unsupported { given: option.to_owned(), instead };
     let mut next = || rest.next().ok_or_else(|| refused("it needs a name and a value"));
     let (prefix, is_pair) = match option.trim_start_matches('-') {
         "env" if has_programs => {
@@ -68,5 +68,5 @@ fn variable(
         None if is_pair => Some(next()?),
         value => value,
     };
-    Ok(Some(Variable { name, value }))
+    Ok(Some(EnvAssignment { name, value }))
 }

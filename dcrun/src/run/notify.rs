@@ -1,41 +1,48 @@
 //! `--notify` for a job that is not detached: dcrun runs the command itself, after the merge and the output.
 
-use super::request::View;
+use super::request::RunOptions;
 use crate::{signals, words};
 use dc_host::process::calls::PidFd;
 use dc_model::job::JobRecord;
-use dc_model::{EndState, notify};
+use dc_model::{JobEndState, notify};
 use nix::unistd::Pid;
 use std::io;
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
-pub struct Notify {
+pub struct NotifyCommand {
     command: String,
     id: Option<u64>,
     name: String,
     cwd: PathBuf,
 }
 
-impl Notify {
-    pub fn of(view: &View, record: &JobRecord, id: Option<u64>) -> Option<Self> {
-        Some(Self { command: view.notify.clone()?, id, name: record.name.clone(), cwd: record.cwd.clone() })
+impl NotifyCommand {
+    pub fn new(run_options: &RunOptions, record: &JobRecord, id: Option<u64>) -> Option<Self> {
+        Some(Self {
+            command: run_options.notify.clone()?,
+            id,
+            name: record.name.clone(),
+            cwd: record.cwd.clone(),
+        })
     }
 
     /// A failure is reported, and does not change dcrun's status. `of_job`: the job's own status and state; dcrun may have failed after its end.
-    pub fn send(self, status: u8, of_job: Option<(u8, EndState)>) {
-        let state = of_job.filter(|it| it.0 == status).map_or(EndState::of_status(status), |it| it.1);
-        match signals::let_end(|| self.run(status, state)) {
+    pub fn send(self, status: u8, of_job: Option<(u8, JobEndState)>) {
+        let state =
+            of_job.filter(|it| it.0 == status).map_or(JobEndState::from_exit_status(status), |it| it.1);
+        match signals::with_signals_unblocked(|| self.run(status, state)) {
             Ok(Some(end)) if end.success() => {}
-            Ok(Some(end)) => words::say(&format!("the command of --notify failed: {end}")),
-            Ok(None) => {
-                words::say(&format!("the command of --notify was killed after {} s", notify::LIMIT_S))
-            }
-            Err(error) => words::say(&format!("cannot run the command of --notify: {error}")),
+            Ok(Some(end)) => words::print_message(&format!("the command of --notify failed: {end}")),
+            Ok(None) => words::print_message(&format!(
+                "the command of --notify was killed after {} s",
+                notify::NOTIFY_TIME_LIMIT_S
+            )),
+            Err(error) => words::print_message(&format!("cannot run the command of --notify: {error}")),
         }
     }
 
-    fn run(&self, status: u8, state: EndState) -> io::Result<Option<ExitStatus>> {
+    fn run(&self, status: u8, state: JobEndState) -> io::Result<Option<ExitStatus>> {
         let mut shell = Command::new("/bin/sh");
         shell
             .arg("-c")
@@ -47,7 +54,7 @@ impl Notify {
         let Ok(process) = PidFd::open(Pid::from_raw(child.id() as i32)) else {
             return child.wait().map(Some);
         };
-        process.wait_end(notify::LIMIT_S as u16 * 1000);
+        process.wait_for_exit(notify::NOTIFY_TIME_LIMIT_S as u16 * 1000);
         let end = child.try_wait()?;
         if end.is_none() {
             child.kill()?;

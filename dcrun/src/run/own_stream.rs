@@ -7,14 +7,14 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 /// Linux's limit on symbolic links in a path lookup.
-const LINKS_MAX: usize = 40;
+const SYMLINKS_MAX: usize = 40;
 
 /// Returns the descriptor of this process that `path` resolves to, if any.
 #[must_use]
-pub fn number(path: &Path) -> Option<i32> {
+pub fn resolve_descriptor(path: &Path) -> Option<i32> {
     let own = PathBuf::from(format!("/proc/{}/fd", std::process::id()));
     let mut path = path.to_owned();
-    for _ in 0..LINKS_MAX {
+    for _ in 0..SYMLINKS_MAX {
         let (dir, name) = (fs::canonicalize(path.parent()?).ok()?, path.file_name()?);
         if dir == own {
             return name.to_str()?.parse().ok();
@@ -26,8 +26,8 @@ pub fn number(path: &Path) -> Option<i32> {
 
 /// Creates or truncates a file for writing. If the path resolves to a descriptor of this process, writes to that
 /// instead.
-pub fn create(path: &Path) -> io::Result<File> {
-    match number(path) {
+pub fn open_for_writing(path: &Path) -> io::Result<File> {
+    match resolve_descriptor(path) {
         Some(1) => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),
         Some(2) => Ok(io::stderr().as_fd().try_clone_to_owned()?.into()),
         Some(_) => File::options().append(true).open(path),
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_lead_to_descriptors() {
+    fn symlinks_resolve_to_own_descriptors() {
         let dir = tempfile::tempdir().unwrap();
         let link = dir.path().join("link");
         std::os::unix::fs::symlink("/dev/stdout", &link).unwrap();
@@ -53,7 +53,7 @@ mod tests {
             ("/proc/1/fd/1", None),
             ("/none/such", None),
         ] {
-            assert_eq!(number(Path::new(path)), wanted, "{path}");
+            assert_eq!(resolve_descriptor(Path::new(path)), wanted, "{path}");
         }
     }
 }

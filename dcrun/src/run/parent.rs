@@ -7,7 +7,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid, getppid};
 
 /// Prints a message when dcrun's parent exits. With `stops_job`, dcrun then sends itself SIGTERM.
-pub fn watch(ends: bool) {
+pub fn watch_parent(stops_job: bool) {
     let parent = getppid();
     // Without pidfd_open, or in another PID namespace, there is nothing to wait for.
     let Ok(fd) = PidFd::open(parent) else { return };
@@ -16,15 +16,15 @@ pub fn watch(ends: bool) {
             // Errors such as EINTR are ignored: the loop condition decides.
             let _ = poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], PollTimeout::NONE);
         }
-        on_end(parent, ends);
+        on_parent_exit(parent, stops_job);
     };
     let _ = std::thread::Builder::new().name("parent".to_owned()).spawn(wait);
 }
 
-fn on_end(parent: Pid, ends: bool) {
-    let then = if ends { "the job is stopped" } else { "the job goes on" };
-    words::say(&format!("the process that started dcrun ({parent}) has ended: {then}"));
-    if ends {
+fn on_parent_exit(parent: Pid, stops_job: bool) {
+    let then = if stops_job { "the job is stopped" } else { "the job goes on" };
+    words::print_message(&format!("the process that started dcrun ({parent}) has ended: {then}"));
+    if stops_job {
         let _ = kill(getpid(), Signal::SIGTERM);
     }
 }

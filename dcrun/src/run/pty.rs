@@ -1,10 +1,10 @@
 //! `--pty`: a job of one rank, to which the starter gives a pseudo-terminal. dcrun's own terminal is in raw mode only
 //! while that rank runs, so Ctrl-C still ends the wait for cores.
 
-use super::cli::Cli;
+use super::cli::DcrunArgs;
 use super::request::RequestError;
-use dc_starter::ROLE_WORD;
-use dc_starter::pty::{WORD, keys_frames, window_frame};
+use dc_starter::STARTER_ROLE_ARG;
+use dc_starter::pty::{PTY_ROLE_ARG, encode_keystrokes, encode_window_size};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::ffi::OsString;
@@ -13,31 +13,31 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// How often the window's size is checked.
-const LOOK_MS: u8 = 200;
+const RESIZE_POLL_MS: u8 = 200;
 
 /// The process's terminal; `None` without `--pty`.
-static TERMINAL: Mutex<Option<Terminal>> = Mutex::new(None);
+static TERMINAL: Mutex<Option<TerminalState>> = Mutex::new(None);
 
-struct Terminal {
+struct TerminalState {
     /// The terminal mode to restore at exit.
     mode: Termios,
     /// The window size last sent to the rank.
-    window: Option<(u16, u16)>,
+    window_size: Option<(u16, u16)>,
 }
 
-fn terminal() -> MutexGuard<'static, Option<Terminal>> {
+fn terminal() -> MutexGuard<'static, Option<TerminalState>> {
     TERMINAL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Expands `--pty` into the options and the wrapper command that it implies.
-pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
+pub fn expand_pty_option(mut cli: DcrunArgs) -> Result<DcrunArgs, RequestError> {
     if !cli.pty || cli.kernel.is_empty() {
         return Ok(cli);
     }
     if [&cli.ntasks, &cli.nodes].into_iter().flatten().any(|count| count != "1") {
         return Err(RequestError::Pty("runs one rank: ask for its cores with -c"));
     }
-    wrap(&mut cli.kernel, "")?;
+    wrap_in_pty(&mut cli.kernel, "")?;
     cli.job_name.get_or_insert_with(|| "interactive".to_owned());
     (cli.ntasks, cli.restarts) = (Some("1".to_owned()), Some("0".to_owned()));
     (cli.input, cli.mpi) = (Some("0".into()), Some("none".to_owned()));
@@ -49,21 +49,21 @@ pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
 
 /// Wraps a command so that it runs on a pseudo-terminal connected to this process's terminal. `before`: shell commands
 /// that run first.
-pub fn wrap(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
+pub fn wrap_in_pty(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
     let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
-    *terminal() = Some(Terminal { mode, window: None });
+    *terminal() = Some(TerminalState { mode, window_size: None });
     // The rank's parent is the starter, so this finds the starter's executable on any node.
-    let line = format!("{before}exec /proc/$PPID/exe {ROLE_WORD} {WORD} \"$@\"");
+    let line = format!("{before}exec /proc/$PPID/exe {STARTER_ROLE_ARG} {PTY_ROLE_ARG} \"$@\"");
     command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
     Ok(())
 }
 
-pub fn is_on() -> bool {
+pub fn is_enabled() -> bool {
     terminal().is_some()
 }
 
 /// Waits for keystrokes or a window resize and returns them as frames. Returns no bytes at end of input.
-pub fn frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
+pub fn next_input_frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
     let stdin = io::stdin();
     let mut has_keys = false;
     loop {
@@ -71,24 +71,24 @@ pub fn frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>>
             terminal_size::terminal_size_of(&stdin).map_or((0, 0), |(width, height)| (height.0, width.0));
         match terminal().as_mut() {
             None => return Ok(Vec::new()),
-            Some(terminal) if terminal.window != Some(size) => {
+            Some(terminal) if terminal.window_size != Some(size) => {
                 let mut raw = terminal.mode.clone();
                 cfmakeraw(&mut raw);
                 tcsetattr(&stdin, SetArg::TCSANOW, &raw)?;
-                terminal.window = Some(size);
-                return Ok(window_frame(size.0, size.1));
+                terminal.window_size = Some(size);
+                return Ok(encode_window_size(size.0, size.1));
             }
             Some(_) => {}
         }
         if has_keys {
-            return Ok(keys_frames(&keys()?));
+            return Ok(encode_keystrokes(&keys()?));
         }
-        has_keys = poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], LOOK_MS) == Ok(1);
+        has_keys = poll(&mut [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)], RESIZE_POLL_MS) == Ok(1);
     }
 }
 
 /// Restores the terminal's original mode.
-pub fn restore() {
+pub fn restore_terminal() {
     if let Some(terminal) = terminal().take() {
         // Fails only if the terminal is gone.
         let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &terminal.mode);

@@ -8,20 +8,21 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
 
-static PID: OnceLock<Pid> = OnceLock::new();
+static DCWEB_PID: OnceLock<Pid> = OnceLock::new();
 
 /// dcweb's process, which a sweep of this process's descendants must spare.
 pub fn pid() -> Option<Pid> {
-    PID.get().copied()
+    DCWEB_PID.get().copied()
 }
 
 /// Starts dcweb, which exits a few seconds after the returned child is dropped or this process dies.
 pub fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> Option<Child> {
-    let failed = |error| words::say(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"));
-    start(directory, at_scheduler).map_err(failed).ok()
+    let failed =
+        |error| words::print_message(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"));
+    spawn_dcweb(directory, at_scheduler).map_err(failed).ok()
 }
 
-fn start(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::Result<Child> {
+fn spawn_dcweb(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?.with_file_name("dcweb"));
     command.arg("--for-dcrun");
     match at_scheduler {
@@ -31,9 +32,12 @@ fn start(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::
     // dcweb must neither receive the terminal's signals nor hold one of the user's pipes open.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
-    let _ = PID.set(Pid::from_raw(child.id().cast_signed()));
+    let _ = DCWEB_PID.set(Pid::from_raw(child.id().cast_signed()));
     // An empty line follows the link; after an error the pipe is closed.
     let lines = child.stderr.take().into_iter().flat_map(|pipe| BufReader::new(pipe).lines());
-    lines.map_while(Result::ok).take_while(|line| !line.is_empty()).for_each(|line| words::say(&line));
+    lines
+        .map_while(Result::ok)
+        .take_while(|line| !line.is_empty())
+        .for_each(|line| words::print_message(&line));
     Ok(child)
 }

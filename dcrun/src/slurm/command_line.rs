@@ -1,25 +1,25 @@
 //! Command-line handling that srun and salloc share, built on sbatch's options.
 
-use super::sbatch::{error, others, with_others, wrong_option};
-use super::{VERSION, outage};
-use crate::commands::batch::options::{Options, one_line};
+use super::sbatch::{bad_option_error, error, others, with_slurm_only_options};
+use super::{SLURM_VERSION, outage};
+use crate::commands::batch::options::{BatchOptions, clap_error_line};
 use clap::{ArgMatches, Command};
-use dc_cli::Failed;
+use dc_cli::CliError;
 use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
 /// Parses the command line. Returns `None` after printing help, usage or the version.
-pub fn parse(
+pub fn parse_command_line(
     command: Command,
     words: impl IntoIterator<Item = OsString>,
-) -> Result<Option<ArgMatches>, Failed> {
+) -> Result<Option<ArgMatches>, CliError> {
     let mut command =
-        with_others(command).no_binary_name(true).infer_long_args(true).args_override_self(true);
+        with_slurm_only_options(command).no_binary_name(true).infer_long_args(true).args_override_self(true);
     let text = match command.try_get_matches_from_mut(words) {
         Err(help) if !help.use_stderr() => help.render().to_string(),
-        Err(wrong) => return Err(wrong_option(one_line(&wrong))),
-        Ok(matches) if matches.contains_id("version") => VERSION.to_owned(),
+        Err(wrong) => return Err(bad_option_error(clap_error_line(&wrong))),
+        Ok(matches) if matches.contains_id("version") => SLURM_VERSION.to_owned(),
         Ok(matches) if matches.contains_id("usage") => command.render_usage().to_string(),
         Ok(matches) => return Ok(Some(matches)),
     };
@@ -29,22 +29,22 @@ pub fn parse(
 
 /// Rejects options that only a script can have or that dc does not support. Returns warnings for options without
 /// effect.
-pub fn check(matches: &ArgMatches, options: &mut Options) -> Result<Vec<String>, Failed> {
+pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
     if options.array.is_some() {
-        return Err(unsupported("--array"));
+        return Err(unsupported_error("--array"));
     }
-    others::check(matches, options)
+    others::check_options(matches, options)
 }
 
-pub fn unsupported(what: &str) -> Failed {
+pub fn unsupported_error(what: &str) -> CliError {
     error(format!("{what} is not supported by dc: see dc-srun(1)"))
 }
 
 /// Returns the command's exit code. dc's own errors are reworded as Slurm's, prefixed with `failed_action`.
-pub fn end(name: &str, doing: &str, ended: Result<u8, Failed>) -> ExitCode {
+pub fn finish_command(name: &str, failed_action: &str, ended: Result<u8, CliError>) -> ExitCode {
     let ended = ended.map_err(|failed| match failed {
-        Failed::Own(_) => error(format!("{doing}: {}", outage::reason(&failed))),
+        CliError::Other(_) => error(format!("{failed_action}: {}", outage::failure_message(&failed))),
         other => other,
     });
-    dc_cli::end(name, &mut std::io::stdout(), ended)
+    dc_cli::finish_command(name, &mut std::io::stdout(), ended)
 }

@@ -11,12 +11,12 @@ mod srun;
 use std::process::ExitCode;
 
 /// The output of `--version`. Programs choose their options by this Slurm release.
-pub const VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
+pub const SLURM_VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
-type Main = fn() -> ExitCode;
+type CommandMain = fn() -> ExitCode;
 
 /// Each command's name and its main function.
-const COMMANDS: &[(&str, Main)] = &[
+const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("sacct", query::sacct),
     ("sacctmgr", query::sacctmgr),
     ("salloc", salloc::main),
@@ -31,5 +31,5 @@ const COMMANDS: &[(&str, Main)] = &[
 
 /// Runs the command of this name, if it is one of Slurm's.
 pub fn run_by_name(name: &str) -> Option<ExitCode> {
-    COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, main)| main())
+    SLURM_COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, main)| main())
 }

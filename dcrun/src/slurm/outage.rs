@@ -1,17 +1,18 @@
 //! How long the Slurm commands wait for a scheduler that is down, and how they report it. Tools tell an outage from the
 //! end of a job by these messages. Timeouts, messages and statuses match Slurm 22.05 with its controller stopped.
 
-use dc_cli::Failed;
+use dc_cli::CliError;
 use dc_client::ClusterError;
 use std::fmt;
 use std::time::Duration;
 
 /// How long Slurm retries one request.
-pub const WAIT: Duration = Duration::from_secs(9);
+pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(9);
 /// The timeout of commands for which Slurm makes two requests, such as `squeue -j`.
-pub const LONG_WAIT: Duration = WAIT.saturating_mul(2);
+pub const LONG_OUTAGE_TIMEOUT: Duration = OUTAGE_TIMEOUT.saturating_mul(2);
 
-const UNKNOWN_OUTCOME: &str = "the request was sent: check whether it took effect before repeating it";
+const UNKNOWN_OUTCOME_WARNING: &str =
+    "the request was sent: check whether it took effect before repeating it";
 
 /// Why the scheduler has not answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,20 +28,20 @@ impl SchedulerOutage {
     pub const DOWN: Self = Self { is_silent: false, is_outcome_unknown: false };
 
     /// Returns `None` if the failure is not an outage.
-    pub fn of(failed: &Failed) -> Option<Self> {
-        let error = cluster_error(failed)?;
-        let is_outcome_unknown = matches!(error, ClusterError::Unknown(_));
-        error.is_transient().then(|| Self { is_silent: error.is_silence(), is_outcome_unknown })
+    pub fn from_error(failed: &CliError) -> Option<Self> {
+        let error = as_cluster_error(failed)?;
+        let is_outcome_unknown = matches!(error, ClusterError::OutcomeUnknown(_));
+        error.is_transient().then(|| Self { is_silent: error.is_timeout(), is_outcome_unknown })
     }
 
     /// The low byte of Slurm's error number, which scancel uses as its exit status.
-    pub fn code(self) -> u8 {
+    pub fn exit_status(self) -> u8 {
         if self.is_silent { 140 } else { 8 }
     }
 
     /// Returns dc's extra warning, printed after Slurm's message, if the request's outcome is unknown.
-    pub fn caution(self) -> Option<&'static str> {
-        self.is_outcome_unknown.then_some(UNKNOWN_OUTCOME)
+    pub fn unknown_outcome_warning(self) -> Option<&'static str> {
+        self.is_outcome_unknown.then_some(UNKNOWN_OUTCOME_WARNING)
     }
 }
 
@@ -53,18 +54,20 @@ impl fmt::Display for SchedulerOutage {
     }
 }
 
-pub fn cluster_error(failed: &Failed) -> Option<&ClusterError> {
-    let Failed::Own(error) = failed else { return None };
+pub fn as_cluster_error(failed: &CliError) -> Option<&ClusterError> {
+    let CliError::Other(error) = failed else { return None };
     match error.downcast_ref() {
-        Some(crate::error::Error::Cluster(error)) => Some(error),
+        Some(crate::error::DcrunError::Cluster(error)) => Some(error),
         _ => error.downcast_ref(),
     }
 }
 
 /// Formats a failure, with Slurm's wording if it is an outage.
-pub fn reason(failed: &Failed) -> String {
-    match SchedulerOutage::of(failed) {
-        Some(outage) => outage.caution().map_or(outage.to_string(), |caution| format!("{outage}\n{caution}")),
+pub fn failure_message(failed: &CliError) -> String {
+    match SchedulerOutage::from_error(failed) {
+        Some(outage) => outage
+            .unknown_outcome_warning()
+            .map_or(outage.to_string(), |caution| format!("{outage}\n{caution}")),
         None => failed.to_string(),
     }
 }

@@ -1,19 +1,19 @@
 //! `salloc`: holds cores while a command or a shell runs on this host. See dc-srun(1).
 
-use super::command_line::{self, unsupported};
-use super::holder::{self, Holder, Pending};
+use super::command_line::{self, unsupported_error};
+use super::holder::{self, HeldAllocation, PendingAllocation};
 use super::sbatch::{error, variables};
-use crate::commands::batch::options::Options;
-use crate::run::prepare::Surroundings;
-use crate::signals::Signals;
+use crate::commands::batch::options::BatchOptions;
+use crate::run::prepare::ProcessEnv;
+use crate::signals::SignalReceiver;
 use clap::{CommandFactory, FromArgMatches, Parser};
-use dc_cli::Failed;
-use dc_cli::say;
+use dc_cli::CliError;
+use dc_cli::print_error_line;
 use dc_client::ALLOCATION_VARIABLE;
-use dc_client::mailbox::look_again;
+use dc_client::mailbox::mailbox_poll_timeout;
 use dc_host::process::calls::{PidFd, signal_text};
 use dc_model::exit;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, kill};
 use nix::unistd::Pid;
@@ -23,13 +23,13 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, ExitStatus};
 
-const NAME: &str = "salloc";
+const COMMAND_NAME: &str = "salloc";
 
 #[derive(Parser, Debug)]
-#[command(name = NAME, about = "Holds cores while a command or a shell runs", after_help = "See dc-srun(1).")]
-struct Cli {
+#[command(name = COMMAND_NAME, about = "Holds cores while a command or a shell runs", after_help = "See dc-srun(1).")]
+struct SallocCli {
     #[command(flatten)]
-    options: Options,
+    options: BatchOptions,
     /// Fail unless the cores are free within this time
     #[arg(short = 'I', long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "1")]
     immediate: Option<u32>,
@@ -49,24 +49,27 @@ struct Cli {
 }
 
 pub fn main() -> ExitCode {
-    command_line::end(NAME, "Job submit/allocate failed", run())
+    command_line::finish_command(COMMAND_NAME, "Job submit/allocate failed", run())
 }
 
-fn run() -> Result<u8, Failed> {
-    let words = variables::words(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
-    let Some(matches) =
-        command_line::parse(Cli::command(), words.into_iter().chain(std::env::args_os().skip(1)))?
+fn run() -> Result<u8, CliError> {
+    let words = variables::option_words(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
+    let Some(matches) = command_line::parse_command_line(
+        SallocCli::command(),
+        words.into_iter().chain(std::env::args_os().skip(1)),
+    )?
     else {
         return Ok(0);
     };
-    let mut cli = Cli::from_arg_matches(&matches)?;
-    let tell = |text: String| (!matches.contains_id("quiet")).then(|| say(NAME, &text));
-    command_line::check(&matches, &mut cli.options)?
+    let mut cli = SallocCli::from_arg_matches(&matches)?;
+    let notify =
+        |text: String| (!matches.contains_id("quiet")).then(|| print_error_line(COMMAND_NAME, &text));
+    command_line::check_options(&matches, &mut cli.options)?
         .iter()
-        .for_each(|text| _ = tell(format!("Warning: {text}")));
+        .for_each(|text| _ = notify(format!("Warning: {text}")));
     let options = &mut cli.options;
     if [&options.output, &options.error, &options.input, &options.export].into_iter().any(Option::is_some) {
-        return Err(unsupported("-o, -e, -i or --export for salloc"));
+        return Err(unsupported_error("-o, -e, -i or --export for salloc"));
     }
     let on_end =
         cli.kill_command.as_deref().map(|given| crate::run::request::warning(given).map(|it| it.signal));
@@ -75,17 +78,17 @@ fn run() -> Result<u8, Failed> {
     options
         .job_name
         .get_or_insert_with(|| program.map_or("interactive".into(), |it| it.to_string_lossy().into_owned()));
-    let (signals, mut at) = (Signals::take_over()?, Surroundings::now()?);
-    let (mut pending, tasks) = Pending::submit(options, &at, NAME, cli.no_shell)?;
+    let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
+    let (mut pending, tasks) = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
     let (id, mut has_waited) = (pending.id, false);
-    let mut variables = pending.wait(cli.immediate, &signals, || {
-        tell(format!("Pending job allocation {id}"));
-        has_waited = tell(format!("job {id} queued and waiting for resources")).is_some();
+    let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
+        notify(format!("Pending job allocation {id}"));
+        has_waited = notify(format!("job {id} queued and waiting for resources")).is_some();
     })?;
     if has_waited {
-        tell(format!("job {id} has been allocated resources"));
+        notify(format!("job {id} has been allocated resources"));
     }
-    tell(format!("Granted job allocation {id}"));
+    notify(format!("Granted job allocation {id}"));
     if cli.no_shell {
         return Ok(0);
     }
@@ -93,46 +96,48 @@ fn run() -> Result<u8, Failed> {
         [(ALLOCATION_VARIABLE, id), ("DC_NTASKS", tasks.into())]
             .map(|(name, it)| (name.into(), it.to_string().into())),
     );
-    variables.extend(path(&at).map(|path| ("PATH".into(), path)));
-    let holder = pending.keep(variables)?;
-    holder::enter(&mut at, &holder.variables);
+    variables.extend(search_path(&process_env).map(|path| ("PATH".into(), path)));
+    let holder = pending.hold_in_background(variables)?;
+    holder::enter_job_environment(&mut process_env, &holder.variables);
     if cli.command.is_empty() {
-        cli.command.push(at.var("SHELL").unwrap_or("/bin/sh".as_ref()).to_owned());
+        cli.command.push(process_env.var("SHELL").unwrap_or("/bin/sh".as_ref()).to_owned());
     }
     let mut command = Command::new(&cli.command[0]);
     command
         .args(&cli.command[1..])
         .env_clear()
-        .envs(at.vars)
-        .current_dir(at.cwd.join(cli.options.chdir.unwrap_or_default()));
+        .envs(process_env.vars)
+        .current_dir(process_env.cwd.join(cli.options.chdir.unwrap_or_default()));
     let ended = supervise(command, &holder, on_end, &signals);
-    tell(format!("Relinquishing job allocation {id}"));
+    notify(format!("Relinquishing job allocation {id}"));
     holder.release(ended.as_ref().is_ok_and(ExitStatus::success));
     let status = ended
-        .map_err(|why| error(format!("Unable to exec command \"{}\": {why}", shown(&cli.command[0]))))?;
+        .map_err(|why| error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0]))))?;
     status
         .signal()
         .iter()
-        .for_each(|signal| _ = tell(format!("Command terminated: {}", signal_text(*signal as u8))));
+        .for_each(|signal| _ = notify(format!("Command terminated: {}", signal_text(*signal as u8))));
     Ok(status.code().or(status.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal)).unwrap_or(1)
         as u8)
 }
 
 /// Returns PATH with salloc's own directory first, if salloc was called by a path: srun is there too.
-fn path(at: &Surroundings) -> Option<OsString> {
+fn search_path(process_env: &ProcessEnv) -> Option<OsString> {
     let called = std::env::args_os().next()?;
     let directory =
         Path::new(&called).parent().filter(|it| it.join("srun").exists() && *it != Path::new(""))?;
-    std::env::join_paths([at.cwd.join(directory)].into_iter().chain(std::env::split_paths(at.var("PATH")?)))
-        .ok()
+    std::env::join_paths(
+        [process_env.cwd.join(directory)].into_iter().chain(std::env::split_paths(process_env.var("PATH")?)),
+    )
+    .ok()
 }
 
 /// Runs the command until it ends, and forwards signals. Signals from terminal keys reach it directly.
 fn supervise(
     mut command: Command,
-    holder: &Holder,
+    holder: &HeldAllocation,
     on_end: Option<u8>,
-    signals: &Signals,
+    signals: &SignalReceiver,
 ) -> std::io::Result<ExitStatus> {
     // Unblock all signals during the spawn: the command would inherit the mask.
     let blocked = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
@@ -148,10 +153,12 @@ fn supervise(
         if let Some(status) = child.try_wait()? {
             return Ok(status);
         }
-        let bells = [signals.as_fd(), holder.ended.as_fd()].into_iter().chain(end.as_ref().map(AsFd::as_fd));
+        let wake_fds = [signals.as_fd(), holder.exit_status_mailbox.as_fd()]
+            .into_iter()
+            .chain(end.as_ref().map(AsFd::as_fd));
         let _ = poll(
-            &mut bells.map(|bell| PollFd::new(bell, PollFlags::POLLIN)).collect::<Vec<_>>(),
-            look_again(),
+            &mut wake_fds.map(|bell| PollFd::new(bell, PollFlags::POLLIN)).collect::<Vec<_>>(),
+            mailbox_poll_timeout(),
         );
         while let Some(signal) = signals.next() {
             if !is_key(signal) || !crate::signals::has_terminal() {
@@ -159,14 +166,14 @@ fn supervise(
             }
         }
         let mut ended = Vec::new();
-        holder.ended.drain(&mut ended);
+        holder.exit_status_mailbox.drain(&mut ended);
         for status in ended {
             let what = if status == exit::TIME_LIMIT {
                 "has exceeded its time limit and its allocation "
             } else {
                 "allocation "
             };
-            say(NAME, &format!("Job {} {what}has been revoked.", holder.id));
+            print_error_line(COMMAND_NAME, &format!("Job {} {what}has been revoked.", holder.id));
             on_end.into_iter().for_each(|signal| _ = send(signal));
         }
     }

@@ -1,6 +1,6 @@
 //! Copies and checks the database for `dcsched backup` and `dcsched restore`.
 
-use crate::database::{Error, has_table, open};
+use crate::database::{AccountingDbError, has_jobs_table, open};
 use rusqlite::Connection;
 use rusqlite::backup::{Backup, StepResult};
 use std::io;
@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a copy waits for a write of the scheduler to end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Copies a database that may be in use, as of one moment. Writers wait meanwhile.
-pub fn copy(from: &Path, to: &Path) -> Result<(), Error> {
+pub fn copy_database(from: &Path, to: &Path) -> Result<(), AccountingDbError> {
     let (from, mut to) = (open(from)?, Connection::open(to)?);
-    from.busy_timeout(PATIENCE)?;
+    from.busy_timeout(BUSY_TIMEOUT)?;
     // All pages in one step: a write between two steps would restart the copy.
     match Backup::new(&from, &mut to)?.step(-1)? {
         StepResult::Done => Ok(()),
@@ -22,13 +22,13 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), Error> {
 }
 
 /// Checks all pages and indexes of the database. Returns the highest job id, or 0 if there are no jobs.
-pub fn check(path: &Path) -> Result<u64, Error> {
+pub fn check_integrity(path: &Path) -> Result<u64, AccountingDbError> {
     let connection = open(path)?;
     let verdict: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
     if verdict != "ok" {
         return Err(io::Error::other(format!("it is damaged ({})", verdict.replace('\n', " "))).into());
     }
-    if !has_table(&connection)? {
+    if !has_jobs_table(&connection)? {
         return Ok(0);
     }
     let last: i64 = connection.query_row("SELECT coalesce(max(id), 0) FROM jobs", [], |row| row.get(0))?;

@@ -2,7 +2,9 @@
 //!
 //! The database uses a rollback journal, not WAL, so that a query needs no disk space.
 
-use dc_model::cluster::books::{Entry, NOT_ENDED, PAGE_JOBS, Query, Row, Sum};
+use dc_model::cluster::books::{
+    AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED,
+};
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags, params_from_iter};
 use std::fs::File;
@@ -11,47 +13,50 @@ use std::path::Path;
 use thiserror::Error;
 
 /// SQLite's `user_version` of this schema. Version 1 lacks the columns beyond [`Row::FIRST`].
-const VERSION: i64 = 2;
+const SCHEMA_VERSION: i64 = 2;
 /// Maximum number of rows in a usage report.
-const SUMS_MAX: usize = 50_000;
+const REPORT_ROWS_MAX: usize = 50_000;
 
-const INDEXES: &str = "
+const CREATE_INDEXES_SQL: &str = "
     CREATE UNIQUE INDEX by_end ON jobs (ended_ms, id, position);
     CREATE INDEX by_user ON jobs (uid, ended_ms, id, position);
     CREATE INDEX by_id ON jobs (id);
     CREATE INDEX by_parent ON jobs (parent);";
 
 #[derive(Debug, Error)]
-pub enum Error {
+pub enum AccountingDbError {
     #[error(transparent)]
     Sqlite(#[from] rusqlite::Error),
     #[error(transparent)]
     File(#[from] std::io::Error),
-    #[error("it has version {0}, and this dcsched knows version {VERSION}")]
+    #[error("it has version {0}, and this dcsched knows version {SCHEMA_VERSION}")]
     Version(i64),
-    #[error("the report has more than {SUMS_MAX} rows: choose a shorter time, or fewer keys")]
+    #[error("the report has more than {REPORT_ROWS_MAX} rows: choose a shorter time, or fewer keys")]
     TooManySums,
 }
 
 /// Writes entries durably in one transaction, and creates the file if it is missing. Skips entries that are already
 /// stored.
-pub fn write(path: &Path, entries: impl IntoIterator<Item = Entry>) -> Result<(), Error> {
+pub fn write_entries(
+    path: &Path,
+    entries: impl IntoIterator<Item = AccountingEntry>,
+) -> Result<(), AccountingDbError> {
     File::options().create(true).append(true).mode(0o600).open(path)?;
     let mut connection = open(path)?;
     // EXTRA syncs the directory too.
     connection.pragma_update(None, "synchronous", "EXTRA")?;
     let transaction = connection.transaction()?;
-    if !has_table(&transaction)? {
-        create(&transaction, "jobs")?;
-        transaction.execute_batch(INDEXES)?;
+    if !has_jobs_table(&transaction)? {
+        create_table(&transaction, "jobs")?;
+        transaction.execute_batch(CREATE_INDEXES_SQL)?;
     }
     let missing = missing_columns(&transaction)?;
     for (name, kind, default) in &missing {
         transaction
             .execute_batch(&format!("ALTER TABLE jobs ADD {name} {kind} NOT NULL DEFAULT {default}"))?;
     }
-    transaction.pragma_update(None, "user_version", VERSION)?;
-    insert(&transaction, "jobs", entries)?;
+    transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
+    insert_entries(&transaction, "jobs", entries)?;
     Ok(transaction.commit()?)
 }
 
@@ -59,35 +64,35 @@ pub(crate) fn open(path: &Path) -> rusqlite::Result<Connection> {
     Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX)
 }
 
-pub(crate) fn has_table(connection: &Connection) -> Result<bool, Error> {
+pub(crate) fn has_jobs_table(connection: &Connection) -> Result<bool, AccountingDbError> {
     match connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
         0 => Ok(false),
-        1..=VERSION => Ok(true),
-        other => Err(Error::Version(other)),
+        1..=SCHEMA_VERSION => Ok(true),
+        other => Err(AccountingDbError::Version(other)),
     }
 }
 
 /// A column's name, SQL type and default value.
-type Column = (&'static str, &'static str, &'static str);
+type SqlColumn = (&'static str, &'static str, &'static str);
 
-fn columns() -> impl Iterator<Item = Column> {
-    let numbers = Entry::NUMBERS.iter().map(|name| (*name, "INTEGER", "0"));
-    numbers.chain(Entry::TEXTS.iter().map(|name| (*name, "TEXT", "''")))
+fn columns() -> impl Iterator<Item = SqlColumn> {
+    let numbers = AccountingEntry::NUMBERS.iter().map(|name| (*name, "INTEGER", "0"));
+    numbers.chain(AccountingEntry::TEXTS.iter().map(|name| (*name, "TEXT", "''")))
 }
 
 /// Lists all columns for an SQL statement. Each `missing` column is replaced by its default value.
-fn names(missing: &[Column]) -> String {
+fn column_list(missing: &[SqlColumn]) -> String {
     columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
 }
 
 /// The columns that the file of an earlier release lacks.
-fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<Column>> {
+fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<SqlColumn>> {
     let statement = connection.prepare("SELECT * FROM jobs")?;
     let present: Vec<_> = statement.column_names().collect();
     Ok(columns().filter(|it| !present.contains(&it.0)).collect())
 }
 
-fn create(connection: &Connection, table: &'static str) -> rusqlite::Result<()> {
+fn create_table(connection: &Connection, table: &'static str) -> rusqlite::Result<()> {
     let columns =
         columns().map(|(name, kind, _)| format!("{name} {kind} NOT NULL")).collect::<Vec<_>>().join(", ");
     connection.execute_batch(&format!("CREATE TABLE {table} ({columns}, month TEXT)"))
@@ -97,15 +102,17 @@ fn number(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-fn insert(
+fn insert_entries(
     connection: &Connection,
     table: &'static str,
-    entries: impl IntoIterator<Item = Entry>,
+    entries: impl IntoIterator<Item = AccountingEntry>,
 ) -> rusqlite::Result<()> {
-    let marks = "?, ".repeat(Entry::NUMBERS.len() + Entry::TEXTS.len());
+    let marks = "?, ".repeat(AccountingEntry::NUMBERS.len() + AccountingEntry::TEXTS.len());
     let month = "strftime('%Y-%m', ? / 1000, 'unixepoch', 'localtime')";
-    let mut statement = connection
-        .prepare(&format!("INSERT OR IGNORE INTO {table} ({}, month) VALUES ({marks}{month})", names(&[])))?;
+    let mut statement = connection.prepare(&format!(
+        "INSERT OR IGNORE INTO {table} ({}, month) VALUES ({marks}{month})",
+        column_list(&[])
+    ))?;
     for entry in entries {
         let (numbers, texts) = entry.fields();
         let values =
@@ -117,17 +124,20 @@ fn insert(
 
 /// Queries the accounting database together with the recent entries that may be unwritten.
 #[derive(Debug)]
-pub struct View(Connection);
+pub struct AccountingReader(Connection);
 
-impl View {
-    pub fn open(path: &Path, recent: impl IntoIterator<Item = Entry>) -> Result<Self, Error> {
+impl AccountingReader {
+    pub fn open(
+        path: &Path,
+        recent: impl IntoIterator<Item = AccountingEntry>,
+    ) -> Result<Self, AccountingDbError> {
         let connection = if path.try_exists()? { open(path)? } else { Connection::open_in_memory()? };
         connection.execute_batch("PRAGMA temp_store = MEMORY; BEGIN")?;
-        if !has_table(&connection)? {
-            create(&connection, "temp.jobs")?;
+        if !has_jobs_table(&connection)? {
+            create_table(&connection, "temp.jobs")?;
         }
-        create(&connection, "temp.recent")?;
-        insert(&connection, "recent", recent)?;
+        create_table(&connection, "temp.recent")?;
+        insert_entries(&connection, "recent", recent)?;
         connection.execute_batch(
             "DELETE FROM recent WHERE EXISTS (SELECT 1 FROM jobs WHERE ended_ms = recent.ended_ms AND id = recent.id AND position = recent.position)",
         )?;
@@ -135,19 +145,23 @@ impl View {
     }
 
     /// Returns the first [`PAGE_JOBS`] matching jobs, ordered by end time.
-    pub fn jobs(&self, query: &Query) -> Result<Vec<Entry>, Error> {
-        let (selected, values) =
-            select([&names(&missing_columns(&self.0)?), &names(&[])], query, "submitted_ms");
-        self.rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {PAGE_JOBS}"), values)
+    pub fn query_jobs(&self, query: &AccountingQuery) -> Result<Vec<AccountingEntry>, AccountingDbError> {
+        let (selected, values) = build_select(
+            [&column_list(&missing_columns(&self.0)?), &column_list(&[])],
+            query,
+            "submitted_ms",
+        );
+        self.query_rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {JOBS_PER_PAGE}"), values)
     }
 
     /// Totals of ended jobs.
-    pub fn sums(&self, query: &Query) -> Result<Vec<Sum>, Error> {
-        let is_key = |name: &&str| query.by.iter().any(|key| key == name);
-        let keys: Vec<_> = Sum::TEXTS.iter().map(|name| if is_key(name) { name } else { "''" }).collect();
+    pub fn query_sums(&self, query: &AccountingQuery) -> Result<Vec<AccountingTotals>, AccountingDbError> {
+        let is_key = |name: &&str| query.group_by.iter().any(|key| key == name);
+        let keys: Vec<_> =
+            AccountingTotals::TEXTS.iter().map(|name| if is_key(name) { name } else { "''" }).collect();
         let keys = keys.join(", ");
         let total = |column: &str| format!("CAST(total({column}) AS INTEGER)");
-        let totals = Sum::NUMBERS.iter().map(|name| match *name {
+        let totals = AccountingTotals::NUMBERS.iter().map(|name| match *name {
             "jobs" => "count(*)".to_owned(),
             "failed" => total("status != 0"),
             "peak_bytes" => "max(peak_bytes)".to_owned(),
@@ -156,12 +170,19 @@ impl View {
         });
         let totals = totals.collect::<Vec<_>>().join(", ");
         let used = "status, cells, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms";
-        let (selected, values) = select([&format!("{used}, {keys}"); 2], query, "ended_ms");
-        let sql = format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {SUMS_MAX} + 1");
-        Some(self.rows(&sql, values)?).filter(|sums| sums.len() <= SUMS_MAX).ok_or(Error::TooManySums)
+        let (selected, values) = build_select([&format!("{used}, {keys}"); 2], query, "ended_ms");
+        let sql =
+            format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {REPORT_ROWS_MAX} + 1");
+        Some(self.query_rows(&sql, values)?)
+            .filter(|sums| sums.len() <= REPORT_ROWS_MAX)
+            .ok_or(AccountingDbError::TooManySums)
     }
 
-    fn rows<R: Row>(&self, sql: &str, values: Vec<Value>) -> Result<Vec<R>, Error> {
+    fn query_rows<R: AccountingRow>(
+        &self,
+        sql: &str,
+        values: Vec<Value>,
+    ) -> Result<Vec<R>, AccountingDbError> {
         let mut statement = self.0.prepare(sql)?;
         let rows = statement.query_map(params_from_iter(values), |found| {
             let mut row = R::default();
@@ -169,7 +190,7 @@ impl View {
             for (at, number) in numbers.into_iter().enumerate() {
                 *number = found.get::<_, i64>(at)?.try_into().unwrap_or(0);
             }
-            for (at, text) in (R::NUMBERS.len()..).zip(texts) {
+            for (at, text) in (R::NUMBER_FIELDS.len()..).zip(texts) {
                 *text = found.get(at)?;
             }
             Ok(row)
@@ -180,9 +201,9 @@ impl View {
 
 /// Builds the statement that selects a query's jobs from both tables, and its parameters. `columns` has one list per
 /// table.
-fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String, Vec<Value>) {
+fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
     let mut values =
-        query.from.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
+        query.start_key.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
     let mut bind = |list: Vec<Value>| {
         let marks: Vec<_> = (1..=list.len()).map(|at| format!("?{}", values.len() + at)).collect();
         values.extend(list);
@@ -192,7 +213,7 @@ fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String,
     let texts = |list: &[String]| list.iter().cloned().map(Value::Text).collect();
     // A unary plus keeps SQLite from choosing the column's index. Later pages use the end-time index: with the id
     // index, each page would sort all tasks of an array again.
-    let (plus, by_end) = if query.ids.is_empty() || query.from[1] > 0 { ("", "+") } else { ("+", "") };
+    let (plus, by_end) = if query.ids.is_empty() || query.start_key[1] > 0 { ("", "+") } else { ("+", "") };
     let mut terms =
         vec![format!("({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}{until} < ?4")];
     terms.extend(
@@ -203,7 +224,7 @@ fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String,
         bind(numbers(&query.positions)).map(|marks| format!("(+position IN ({marks}) OR tasks LIKE '[%')")),
     );
     // An array's own row has the usage of its tasks.
-    terms.extend((!query.by.is_empty()).then(|| "+position = 0".to_owned()));
+    terms.extend((!query.group_by.is_empty()).then(|| "+position = 0".to_owned()));
     terms.extend(query.without_steps.then(|| "+parent = 0".to_owned()));
     for (column, list) in [
         ("uid", numbers(&query.uids)),
@@ -228,11 +249,11 @@ mod tests {
     use super::*;
 
     /// Jobs 1 to 3 ended in the middle of January 2026, 4 to 7 in February; odd ones are ann's.
-    fn entry(id: u64) -> Entry {
+    fn entry(id: u64) -> AccountingEntry {
         let ended_ms = 1_768_435_200_000 + id / 4 * 31 * 86_400_000;
         let (user, name) =
             (["bob", "ann"][id as usize % 2].to_owned(), format!("'); DROP TABLE jobs; --{id}"));
-        Entry {
+        AccountingEntry {
             id,
             uid: id % 2,
             ended_ms,
@@ -240,30 +261,38 @@ mod tests {
             peak_bytes: id,
             user,
             name,
-            ..Entry::default()
+            ..AccountingEntry::default()
         }
     }
 
-    fn all() -> Query {
-        Query { until_ms: u64::MAX, ..Query::default() }
+    fn query_all() -> AccountingQuery {
+        AccountingQuery { until_ms: u64::MAX, ..AccountingQuery::default() }
     }
 
     #[test]
-    fn each_job_is_found_once_whether_written_or_not() {
+    fn query_returns_written_and_recent_jobs_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("books");
-        assert_eq!(View::open(&path, [entry(1)]).unwrap().jobs(&all()).unwrap(), [entry(1)]);
-        write(&path, (1..=3).map(entry)).unwrap();
-        write(&path, (2..=5).map(entry)).unwrap();
-        let step = Entry { parent: 2, ended_ms: NOT_ENDED, ..entry(8) };
-        let view = View::open(&path, (5..=7).map(entry).chain([step])).unwrap();
-        let ids = |query| view.jobs(&query).unwrap().iter().map(|job| job.id).collect::<Vec<_>>();
-        assert_eq!(ids(all()), [1, 2, 3, 4, 5, 6, 7, 8]);
-        assert_eq!(ids(Query { from: [entry(3).ended_ms, 3, 0], uids: vec![1], ..all() }), [3, 5, 7]);
-        assert_eq!(ids(Query { names: vec![entry(4).name], ..all() }), [4]);
-        assert_eq!(ids(Query { ids: vec![0, 2], ..all() }), [2, 8]);
-        assert_eq!(ids(Query { ids: vec![2], without_steps: true, ..all() }), [2]);
-        let sums = view.sums(&Query { by: vec!["month".into(), "user".into()], ..all() }).unwrap();
+        assert_eq!(
+            AccountingReader::open(&path, [entry(1)]).unwrap().query_jobs(&query_all()).unwrap(),
+            [entry(1)]
+        );
+        write_entries(&path, (1..=3).map(entry)).unwrap();
+        write_entries(&path, (2..=5).map(entry)).unwrap();
+        let step = AccountingEntry { parent: 2, ended_ms: NOT_ENDED, ..entry(8) };
+        let view = AccountingReader::open(&path, (5..=7).map(entry).chain([step])).unwrap();
+        let ids = |query| view.query_jobs(&query).unwrap().iter().map(|job| job.id).collect::<Vec<_>>();
+        assert_eq!(ids(query_all()), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(
+            ids(AccountingQuery { start_key: [entry(3).ended_ms, 3, 0], uids: vec![1], ..query_all() }),
+            [3, 5, 7]
+        );
+        assert_eq!(ids(AccountingQuery { names: vec![entry(4).name], ..query_all() }), [4]);
+        assert_eq!(ids(AccountingQuery { ids: vec![0, 2], ..query_all() }), [2, 8]);
+        assert_eq!(ids(AccountingQuery { ids: vec![2], without_steps: true, ..query_all() }), [2]);
+        let sums = view
+            .query_sums(&AccountingQuery { group_by: vec!["month".into(), "user".into()], ..query_all() })
+            .unwrap();
         let sums: Vec<_> =
             sums.iter().map(|it| (&*it.user, &*it.month, it.jobs, it.core_ms, it.peak_bytes)).collect();
         let ann = [("ann", "2026-01", 2, 40, 3), ("ann", "2026-02", 2, 120, 7)];
@@ -271,38 +300,44 @@ mod tests {
     }
 
     #[test]
-    fn foreign_and_newer_files_are_left_as_they_are() {
+    fn foreign_and_newer_databases_are_rejected_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let (foreign, newer) = (dir.path().join("foreign"), dir.path().join("newer"));
         std::fs::write(&foreign, "some text").unwrap();
-        Connection::open(&newer).unwrap().pragma_update(None, "user_version", VERSION + 1).unwrap();
+        Connection::open(&newer).unwrap().pragma_update(None, "user_version", SCHEMA_VERSION + 1).unwrap();
         for path in [foreign, newer] {
             let before = std::fs::read(&path).unwrap();
-            assert!(write(&path, [entry(1)]).is_err() && View::open(&path, []).is_err());
+            assert!(write_entries(&path, [entry(1)]).is_err() && AccountingReader::open(&path, []).is_err());
             assert_eq!(std::fs::read(&path).unwrap(), before);
         }
     }
 
     #[test]
-    fn a_file_of_version_1_is_read_and_gets_the_added_columns() {
+    fn version_1_database_is_read_and_migrated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("books");
-        write(&path, [entry(1)]).unwrap();
+        write_entries(&path, [entry(1)]).unwrap();
         let old = Connection::open(&path).unwrap();
-        for name in Entry::NUMBERS[Entry::FIRST.0..].iter().chain(&Entry::TEXTS[Entry::FIRST.1..]) {
+        for name in AccountingEntry::NUMBERS[AccountingEntry::FIRST.0..]
+            .iter()
+            .chain(&AccountingEntry::TEXTS[AccountingEntry::FIRST.1..])
+        {
             old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
         }
         old.pragma_update(None, "user_version", 1).unwrap();
-        let both = [entry(1), Entry { preemptions: 2, comment: "c".into(), ..entry(2) }];
-        assert_eq!(View::open(&path, [both[1].clone()]).unwrap().jobs(&all()).unwrap(), both);
-        write(&path, [both[1].clone()]).unwrap();
-        assert_eq!(View::open(&path, []).unwrap().jobs(&all()).unwrap(), both);
+        let both = [entry(1), AccountingEntry { preemptions: 2, comment: "c".into(), ..entry(2) }];
+        assert_eq!(
+            AccountingReader::open(&path, [both[1].clone()]).unwrap().query_jobs(&query_all()).unwrap(),
+            both
+        );
+        write_entries(&path, [both[1].clone()]).unwrap();
+        assert_eq!(AccountingReader::open(&path, []).unwrap().query_jobs(&query_all()).unwrap(), both);
     }
 
     #[test]
-    fn the_page_has_every_column() {
+    fn documentation_lists_every_column() {
         let page = include_str!("../../../docs/design/accounting.md");
-        for name in Entry::NUMBERS.iter().chain(Entry::TEXTS) {
+        for name in AccountingEntry::NUMBERS.iter().chain(AccountingEntry::TEXTS) {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }

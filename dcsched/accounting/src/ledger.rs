@@ -1,18 +1,18 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
-use crate::note::{Clock, Note, Used};
-use dc_model::cluster::books::{Entry, NOT_ENDED};
-use dc_model::cluster::{ClusterRecord, corrected};
-use dc_model::codec::Absent;
-use dc_model::stored::Stored;
+use crate::note::{AccountingRecord, Clock, Used};
+use dc_model::cluster::books::{AccountingEntry, NOT_ENDED};
+use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
+use dc_model::codec::NotEncoded;
+use dc_model::stored::StoredFormat;
 use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 /// An attempt that was launched and has not ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Running {
+pub struct RunningAttemptUsage {
     pub since: Tick,
     /// The attempt was launched right after another subtask of its rank: in an MPI job they are one process.
     pub shares_rank: bool,
@@ -21,10 +21,10 @@ pub struct Running {
 
 /// Usage accumulated by a job that has started.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-struct Tab {
+struct JobUsageCounters {
     started_ms: u64,
     /// `elapsed_us` and `held_us` are counted up to here; 0 while the job waits.
-    counted: Tick,
+    counted_until: Tick,
     elapsed_us: u64,
     held_cores: u64,
     held_us: u64,
@@ -34,15 +34,15 @@ struct Tab {
     restarts: u64,
     used: Used,
     nodes: BTreeSet<u32>,
-    running: BTreeMap<SubtaskId, Running>,
+    running: BTreeMap<SubtaskId, RunningAttemptUsage>,
     /// Tasks of an array that were stopped while they ran, and have an entry for that.
-    stopped: BTreeSet<SubtaskId>,
+    stopped_tasks: BTreeSet<SubtaskId>,
 }
 
-impl Tab {
+impl JobUsageCounters {
     /// Returns `elapsed_us` and `held_us` as of `now`.
-    fn at(&self, now: Tick) -> (u64, u64) {
-        let us = if self.counted == 0 { 0 } else { now.saturating_sub(self.counted) / 1000 };
+    fn elapsed_and_held_us_at(&self, now: Tick) -> (u64, u64) {
+        let us = if self.counted_until == 0 { 0 } else { now.saturating_sub(self.counted_until) / 1000 };
         (self.elapsed_us.saturating_add(us), self.held_us.saturating_add(us.saturating_mul(self.held_cores)))
     }
 
@@ -57,93 +57,102 @@ impl Tab {
 }
 
 #[derive(Default, Debug)]
-pub struct Ledger {
+pub struct UsageLedger {
     clock: Clock,
     /// Submission times of the jobs that have not ended.
     submitted_ms: BTreeMap<u64, u64>,
-    tabs: BTreeMap<u64, Tab>,
+    counters_by_job: BTreeMap<u64, JobUsageCounters>,
     /// Entries of ended jobs that may be missing from the database, oldest first.
-    closed: VecDeque<Arc<Entry>>,
+    unwritten_entries: VecDeque<Arc<AccountingEntry>>,
     // These two fields live only until the next decision, so snapshots omit them.
-    closing: Vec<Entry>,
-    launched: Option<(u64, Rank)>,
+    final_entries: Vec<AccountingEntry>,
+    last_launch: Option<(u64, Rank)>,
 }
 
-impl Ledger {
-    pub fn on_note(&mut self, note: Note) {
+impl UsageLedger {
+    pub fn on_accounting_record(&mut self, note: AccountingRecord) {
         match note {
-            Note::Clock(clock) => self.clock = clock,
-            Note::Used { job, subtask, used } => {
-                self.tabs.entry(job).or_default().running.entry(subtask).or_default().used = Some(used);
+            AccountingRecord::Clock(clock) => self.clock = clock,
+            AccountingRecord::Used { job, subtask, used } => {
+                self.counters_by_job.entry(job).or_default().running.entry(subtask).or_default().used =
+                    Some(used);
             }
-            Note::Holds { job, cores } => {
-                let tab = self.count(job);
-                tab.held_cores = u64::from(cores);
-                tab.cores_max = tab.cores_max.max(tab.held_cores);
+            AccountingRecord::Holds { job, cores } => {
+                let counters = self.advance_counters(job);
+                counters.held_cores = u64::from(cores);
+                counters.cores_max = counters.cores_max.max(counters.held_cores);
             }
-            Note::Closing(entries) => self.closing = entries,
-            Note::Cancelled { subtask, entry } => {
-                if let Some(tab) = self.tabs.get_mut(&entry.id) {
-                    tab.used.add(Used {
+            AccountingRecord::Closing(entries) => self.final_entries = entries,
+            AccountingRecord::Cancelled { subtask, entry } => {
+                if let Some(counters) = self.counters_by_job.get_mut(&entry.id) {
+                    counters.used.add(Used {
                         cpu_us: entry.cpu_ms.saturating_mul(1000),
                         peak_bytes: entry.peak_bytes,
                         ..Used::default()
                     });
-                    tab.stopped.insert(subtask);
+                    counters.stopped_tasks.insert(subtask);
                 }
-                self.closed.push_back(entry.into());
+                self.unwritten_entries.push_back(entry.into());
             }
-            Note::Booked { count } => drop(self.closed.drain(..self.closed.len().min(count as usize))),
+            AccountingRecord::Booked { count } => {
+                drop(self.unwritten_entries.drain(..self.unwritten_entries.len().min(count as usize)))
+            }
         }
     }
 
     pub fn on_decision(&mut self, decision: &ClusterRecord) {
         match decision {
             ClusterRecord::Submitted { job, .. } => drop(self.submitted_ms.insert(*job, self.clock.unix_ms)),
-            ClusterRecord::JobBegan { job, .. } => drop(self.count(*job)),
+            ClusterRecord::JobBegan { job, .. } => drop(self.advance_counters(*job)),
             ClusterRecord::AllocationHolds { allocation, node, .. }
                 if self.submitted_ms.contains_key(allocation) =>
             {
-                self.tabs.entry(*allocation).or_default().nodes.insert(*node);
+                self.counters_by_job.entry(*allocation).or_default().nodes.insert(*node);
             }
             ClusterRecord::Paused { job, until, ns } => {
-                let Some(tab) = self.tabs.get_mut(job).filter(|tab| tab.counted > 0) else { return };
-                let ((elapsed_us, held_us), us) = (tab.at(*until), ns / 1000);
-                tab.elapsed_us = elapsed_us.saturating_sub(us);
-                tab.held_us = held_us.saturating_sub(us.saturating_mul(tab.held_cores));
-                tab.counted = tab.counted.max(*until);
-                for running in tab.running.values_mut().filter(|running| running.since < *until) {
+                let Some(counters) =
+                    self.counters_by_job.get_mut(job).filter(|counters| counters.counted_until > 0)
+                else {
+                    return;
+                };
+                let ((elapsed_us, held_us), us) = (counters.elapsed_and_held_us_at(*until), ns / 1000);
+                counters.elapsed_us = elapsed_us.saturating_sub(us);
+                counters.held_us = held_us.saturating_sub(us.saturating_mul(counters.held_cores));
+                counters.counted_until = counters.counted_until.max(*until);
+                for running in counters.running.values_mut().filter(|running| running.since < *until) {
                     running.since = running.since.saturating_add(*ns).min(*until);
                 }
             }
             ClusterRecord::NodeDown { job, ns, nodes, subtasks } => {
-                if self.tabs.get(job).is_none_or(|tab| tab.counted == 0) {
+                if self.counters_by_job.get(job).is_none_or(|counters| counters.counted_until == 0) {
                     return;
                 }
-                let tab = self.count(*job);
-                let down_us = (ns / 1000).saturating_mul(tab.held_cores) / u64::from(*nodes).max(1);
-                tab.held_us = tab.held_us.saturating_sub(down_us);
+                let counters = self.advance_counters(*job);
+                let down_us = (ns / 1000).saturating_mul(counters.held_cores) / u64::from(*nodes).max(1);
+                counters.held_us = counters.held_us.saturating_sub(down_us);
                 for subtask in subtasks {
-                    tab.running.entry(*subtask).and_modify(|it| it.since = it.since.saturating_add(*ns));
+                    counters.running.entry(*subtask).and_modify(|it| it.since = it.since.saturating_add(*ns));
                 }
             }
-            ClusterRecord::AxisGap { until, error_ns: Some(error_ns), .. } => self.correct(*until, *error_ns),
-            ClusterRecord::Requeued { job } => {
-                let tab = self.count(*job);
-                (tab.counted, tab.held_cores) = (0, 0);
-                tab.restarts = tab.restarts.saturating_add(1);
+            ClusterRecord::AxisGap { until, error_ns: Some(error_ns), .. } => {
+                self.correct_clock_error(*until, *error_ns)
             }
-            ClusterRecord::Job { job, record } => self.on_record(*job, record),
+            ClusterRecord::Requeued { job } => {
+                let counters = self.advance_counters(*job);
+                (counters.counted_until, counters.held_cores) = (0, 0);
+                counters.restarts = counters.restarts.saturating_add(1);
+            }
+            ClusterRecord::Job { job, record } => self.on_job_record(*job, record),
             _ => {}
         }
     }
 
     /// Corrects a clock error at a gap in the time axis: shifts the ticks before the gap and the dates after it.
-    fn correct(&mut self, until: Tick, error_ns: i64) {
+    fn correct_clock_error(&mut self, until: Tick, error_ns: i64) {
         let Clock { tick, unix_ms } = self.clock;
         if tick >= until {
             let first_ms = unix_ms.saturating_sub((tick - until).div_ceil(1_000_000) + 1);
-            let started = self.tabs.values_mut().map(|tab| &mut tab.started_ms);
+            let started = self.counters_by_job.values_mut().map(|counters| &mut counters.started_ms);
             let dates = self.submitted_ms.values_mut().chain(started).chain([&mut self.clock.unix_ms]);
             dates
                 .filter(|ms| **ms >= first_ms)
@@ -151,31 +160,37 @@ impl Ledger {
         } else {
             self.clock.tick = tick.saturating_add_signed(error_ns);
         }
-        for tab in self.tabs.values_mut() {
-            tab.counted = corrected(tab.counted, until, error_ns);
-            tab.running.values_mut().for_each(|it| it.since = corrected(it.since, until, error_ns));
+        for counters in self.counters_by_job.values_mut() {
+            counters.counted_until = correct_for_axis_gap(counters.counted_until, until, error_ns);
+            counters
+                .running
+                .values_mut()
+                .for_each(|it| it.since = correct_for_axis_gap(it.since, until, error_ns));
         }
     }
 
-    fn on_record(&mut self, job: u64, record: &Record) {
-        let (launched, mut closing) = (self.launched.take(), std::mem::take(&mut self.closing));
+    fn on_job_record(&mut self, job: u64, record: &Record) {
+        let (launched, mut closing) = (self.last_launch.take(), std::mem::take(&mut self.final_entries));
         closing.retain(|entry| entry.id == job);
         let (subtask, is_done, restarts) = match *record {
             Record::Node { cores, .. } => {
-                let tab = self.tabs.entry(job).or_default();
-                tab.cores_max = tab.cores_max.max(u64::from(cores));
+                let counters = self.counters_by_job.entry(job).or_default();
+                counters.cores_max = counters.cores_max.max(u64::from(cores));
                 return;
             }
             Record::Launched { subtask, rank, node, .. } => {
-                self.launched = Some((job, rank));
-                let running =
-                    Running { since: self.clock.tick, shares_rank: launched == self.launched, used: None };
-                let tab = self.tabs.entry(job).or_default();
-                tab.nodes.extend(Some(node).filter(|node| *node != 0));
-                tab.running.entry(subtask).or_insert(running);
+                self.last_launch = Some((job, rank));
+                let running = RunningAttemptUsage {
+                    since: self.clock.tick,
+                    shares_rank: launched == self.last_launch,
+                    used: None,
+                };
+                let counters = self.counters_by_job.entry(job).or_default();
+                counters.nodes.extend(Some(node).filter(|node| *node != 0));
+                counters.running.entry(subtask).or_insert(running);
                 return;
             }
-            Record::Ended { .. } => return self.close(job, closing),
+            Record::Ended { .. } => return self.finish_job(job, closing),
             Record::Done { subtask, .. } => (subtask, true, false),
             Record::AttemptFailed { subtask, retry, .. } => (subtask, false, retry),
             Record::GivenUp { subtask, why, .. } => {
@@ -183,63 +198,63 @@ impl Ledger {
             }
             _ => return,
         };
-        if let Some(tab) = self.tabs.get_mut(&job)
-            && tab.end_attempt(subtask, is_done, restarts)
+        if let Some(counters) = self.counters_by_job.get_mut(&job)
+            && counters.end_attempt(subtask, is_done, restarts)
             && let Some(task) = closing.pop().filter(|entry| entry.position > 0)
         {
-            tab.stopped.extend((task.status == u64::from(exit::CANCELLED)).then_some(subtask));
-            self.closed.push_back(Arc::new(task));
+            counters.stopped_tasks.extend((task.status == u64::from(exit::CANCELLED)).then_some(subtask));
+            self.unwritten_entries.push_back(Arc::new(task));
         }
     }
 
-    fn close(&mut self, job: u64, entries: Vec<Entry>) {
+    fn finish_job(&mut self, job: u64, entries: Vec<AccountingEntry>) {
         self.submitted_ms.remove(&job);
-        self.tabs.remove(&job);
+        self.counters_by_job.remove(&job);
         for entry in entries {
-            if let Some(parent) = self.tabs.get_mut(&entry.parent) {
+            if let Some(parent) = self.counters_by_job.get_mut(&entry.parent) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
             }
-            self.closed.push_back(Arc::new(entry));
+            self.unwritten_entries.push_back(Arc::new(entry));
         }
     }
 
     /// Advances a job's time counters to the ledger's clock, and keeps them running from there.
-    fn count(&mut self, job: u64) -> &mut Tab {
-        let tab = self.tabs.entry(job).or_default();
-        (tab.elapsed_us, tab.held_us) = tab.at(self.clock.tick);
-        tab.counted = self.clock.tick;
-        if tab.started_ms == 0 {
-            tab.started_ms = self.clock.unix_ms;
+    fn advance_counters(&mut self, job: u64) -> &mut JobUsageCounters {
+        let counters = self.counters_by_job.entry(job).or_default();
+        (counters.elapsed_us, counters.held_us) = counters.elapsed_and_held_us_at(self.clock.tick);
+        counters.counted_until = self.clock.tick;
+        if counters.started_ms == 0 {
+            counters.started_ms = self.clock.unix_ms;
         }
-        tab
+        counters
     }
 
     /// Returns a job's usage so far. `parent` is the job script if the job is a step, otherwise 0.
     #[must_use]
-    pub fn entry(&self, id: u64, parent: u64, now: Tick) -> Entry {
-        let unused = Tab::default();
-        let tab = self.tabs.get(&id).unwrap_or(&unused);
-        let (elapsed_us, held_us) = tab.at(now);
-        let core_ms = held_us.max(tab.used.core_us) / 1000;
+    pub fn accounting_entry(&self, id: u64, parent: u64, now: Tick) -> AccountingEntry {
+        let unused = JobUsageCounters::default();
+        let counters = self.counters_by_job.get(&id).unwrap_or(&unused);
+        let (elapsed_us, held_us) = counters.elapsed_and_held_us_at(now);
+        let core_ms = held_us.max(counters.used.core_us) / 1000;
         // A script that ended before its step was charged for the step's cores.
-        let is_paid = parent != 0 && !self.tabs.contains_key(&parent);
-        Entry {
+        let is_charged_to_parent = parent != 0 && !self.counters_by_job.contains_key(&parent);
+        AccountingEntry {
             id,
             parent,
             submitted_ms: self.submitted_ms.get(&id).copied().unwrap_or(0),
-            started_ms: tab.started_ms,
+            started_ms: counters.started_ms,
             ended_ms: NOT_ENDED,
             elapsed_ms: elapsed_us / 1000,
-            cores: tab.cores_max,
-            nodes: tab.nodes.len() as u64,
-            cells: tab.used.cells,
-            restarts: tab.restarts,
-            cpu_ms: tab.used.cpu_us / 1000,
-            peak_bytes: tab.used.peak_bytes,
+            cores: counters.cores_max,
+            nodes: counters.nodes.len() as u64,
+            cells: counters.used.cells,
+            restarts: counters.restarts,
+            cpu_ms: counters.used.cpu_us / 1000,
+            peak_bytes: counters.used.peak_bytes,
             core_ms,
-            charged_ms: if is_paid { 0 } else { core_ms.saturating_sub(tab.steps_ms) },
-            lost_ms: tab.used.lost_us / 1000,
-            ..Entry::default()
+            charged_ms: if is_charged_to_parent { 0 } else { core_ms.saturating_sub(counters.steps_ms) },
+            lost_ms: counters.used.lost_us / 1000,
+            ..AccountingEntry::default()
         }
     }
 
@@ -249,52 +264,52 @@ impl Ledger {
     }
 
     #[must_use]
-    pub fn attempt(&self, job: u64, subtask: SubtaskId) -> Option<Running> {
-        self.tabs.get(&job)?.running.get(&subtask).copied()
+    pub fn running_attempt(&self, job: u64, subtask: SubtaskId) -> Option<RunningAttemptUsage> {
+        self.counters_by_job.get(&job)?.running.get(&subtask).copied()
     }
 
     /// Whether a task of an array has an entry as cancelled.
     #[must_use]
     pub fn was_stopped(&self, job: u64, subtask: SubtaskId) -> bool {
-        self.tabs.get(&job).is_some_and(|tab| tab.stopped.contains(&subtask))
+        self.counters_by_job.get(&job).is_some_and(|counters| counters.stopped_tasks.contains(&subtask))
     }
 
     /// Every node that a job has used.
     pub fn nodes(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
-        self.tabs.get(&job).into_iter().flat_map(|tab| &tab.nodes).copied()
+        self.counters_by_job.get(&job).into_iter().flat_map(|counters| &counters.nodes).copied()
     }
 
     /// Whether the job's time is being counted.
     #[must_use]
     pub fn is_running(&self, job: u64) -> bool {
-        self.tabs.get(&job).is_some_and(|tab| tab.counted > 0)
+        self.counters_by_job.get(&job).is_some_and(|counters| counters.counted_until > 0)
     }
 
     /// Whether any job's time is being counted.
     #[must_use]
-    pub fn has_running(&self) -> bool {
-        self.tabs.values().any(|tab| tab.counted > 0)
+    pub fn has_running_jobs(&self) -> bool {
+        self.counters_by_job.values().any(|counters| counters.counted_until > 0)
     }
 
     /// Jobs that have had cores and have not ended.
-    pub fn begun(&self) -> impl Iterator<Item = u64> + '_ {
-        self.tabs.keys().copied()
+    pub fn started_jobs(&self) -> impl Iterator<Item = u64> + '_ {
+        self.counters_by_job.keys().copied()
     }
 
     /// Entries of ended jobs that may be missing from the database, oldest first.
     #[must_use]
-    pub fn closed(&self) -> &VecDeque<Arc<Entry>> {
-        &self.closed
+    pub fn unwritten_entries(&self) -> &VecDeque<Arc<AccountingEntry>> {
+        &self.unwritten_entries
     }
 }
 
-layouts! { Stored;
-    struct Ledger { clock, submitted_ms, tabs, closed, closing: Absent, launched: Absent }
-    struct Tab {
-        started_ms, counted, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped,
+layouts! { StoredFormat;
+    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, final_entries: NotEncoded, last_launch: NotEncoded }
+    struct JobUsageCounters {
+        started_ms, counted_until, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped_tasks,
         running,
     }
-    struct Running { since, shares_rank, used }
+    struct RunningAttemptUsage { since, shares_rank, used }
 }
 
 #[cfg(test)]

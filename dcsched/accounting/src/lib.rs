@@ -1,5 +1,5 @@
-//! Accounting (docs/design/accounting.md). The [`ledger`] adds up usage from the scheduler's journal and keeps each ended
-//! job until the [`database`] has it.
+//! Job accounting. The [`ledger`] adds up usage from the scheduler's journal and keeps each ended job until it is
+//! written to the [`database`]. See docs/design/accounting.md.
 
 pub mod backup;
 pub mod database;

@@ -1,14 +1,14 @@
 //! The accounting records in the scheduler's journal. They are interleaved with the scheduler's decisions and affect
 //! none of them.
 
-use dc_model::cluster::books::Entry;
-use dc_model::codec::{DecodeError, ToEnd, Variants};
-use dc_model::stored::Stored;
+use dc_model::cluster::books::AccountingEntry;
+use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
+use dc_model::stored::StoredFormat;
 use dc_model::{SubtaskId, Tick, layouts};
 use std::ops::RangeInclusive;
 
 /// Journal record types used for accounting.
-pub const KINDS: RangeInclusive<u16> = 55..=60;
+pub const ACCOUNTING_RECORD_KINDS: RangeInclusive<u16> = 55..=60;
 
 /// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -40,7 +40,7 @@ impl Used {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Note {
+pub enum AccountingRecord {
     /// The time of the records that follow.
     Clock(Clock),
     /// An attempt's usage. Takes effect with the decision that ends the attempt.
@@ -48,34 +48,34 @@ pub enum Note {
     /// From here on the job is charged for these cores, whether ranks run on them or not.
     Holds { job: u64, cores: u32 },
     /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
-    Closing(Vec<Entry>),
+    Closing(Vec<AccountingEntry>),
     /// The entry of a task that was cancelled by an earlier decision, and has ended since. Only earlier releases wrote it.
-    Cancelled { subtask: SubtaskId, entry: Box<Entry> },
+    Cancelled { subtask: SubtaskId, entry: Box<AccountingEntry> },
     /// This many more entries of ended jobs, oldest first, were written to the database.
     Booked { count: u32 },
 }
 
-layouts! { Stored;
-    enum Note: u16, "type of record" {
+layouts! { StoredFormat;
+    enum AccountingRecord: u16, "type of record" {
         55 => Cancelled { subtask, entry },
         56 => Clock(clock),
         57 => Used { job, subtask, used },
         58 => Holds { job, cores },
-        59 => Closing(entries: ToEnd<Stored>),
+        59 => Closing(entries: ItemsToEnd<StoredFormat>),
         60 => Booked { count },
     }
     struct Clock { tick, unix_ms }
     struct Used { core_us, cpu_us, peak_bytes, lost_us, cells }
 }
 
-impl Note {
+impl AccountingRecord {
     /// Returns the journal record type and payload.
     #[must_use]
     pub fn encode(&self) -> (u16, Vec<u8>) {
-        Stored::to_payload(self)
+        StoredFormat::to_payload(self)
     }
 
     pub fn decode(kind: u16, payload: &[u8]) -> Result<Self, DecodeError> {
-        Stored::from_payload(kind, payload)
+        StoredFormat::from_payload(kind, payload)
     }
 }

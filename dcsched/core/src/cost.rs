@@ -8,28 +8,28 @@ use std::collections::BinaryHeap;
 
 /// A subtask's cost: its time is `cells / cores`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Cost {
+pub struct SubtaskCost {
     /// Effective cells (the sum of the weights).
     pub cells: u64,
     /// Cores that share the cells; 0 counts as 1.
     pub cores: u32,
 }
 
-impl Cost {
+impl SubtaskCost {
     /// `cells / cores` in units of 2^-64. Two different times differ by more than one unit, as cores are
     /// below 2^32: so their order is exact.
-    fn time(self) -> u128 {
+    fn fixed_point_time(self) -> u128 {
         (u128::from(self.cells) << 64) / u128::from(self.cores.max(1))
     }
 }
 
-impl From<u64> for Cost {
+impl From<u64> for SubtaskCost {
     fn from(cells: u64) -> Self {
         Self { cells, cores: 1 }
     }
 }
 
-impl From<(u64, u32)> for Cost {
+impl From<(u64, u32)> for SubtaskCost {
     fn from((cells, cores): (u64, u32)) -> Self {
         Self { cells, cores }
     }
@@ -38,19 +38,19 @@ impl From<(u64, u32)> for Cost {
 /// Returns all subtasks, longest first, ties by id. `costs` is in id order, as cells or as `(cells, cores)`. Subtasks
 /// without cost come last and never run.
 #[must_use]
-pub fn order<C: Into<Cost>>(costs: impl IntoIterator<Item = C>) -> Vec<SubtaskId> {
-    let costs: Vec<Cost> = costs.into_iter().map(Into::into).collect();
+pub fn longest_first_order<C: Into<SubtaskCost>>(costs: impl IntoIterator<Item = C>) -> Vec<SubtaskId> {
+    let costs: Vec<SubtaskCost> = costs.into_iter().map(Into::into).collect();
     let cores = costs.first().map_or(1, |first| first.cores.max(1));
     // Short, contiguous keys sort a million subtasks in a tenth of the time.
     if costs.iter().all(|cost| cost.cores.max(1) == cores) {
-        sorted(costs.iter().map(|cost| cost.cells))
+        ids_by_descending_key(costs.iter().map(|cost| cost.cells))
     } else {
-        sorted(costs.iter().map(|cost| cost.time()))
+        ids_by_descending_key(costs.iter().map(|cost| cost.fixed_point_time()))
     }
 }
 
 /// Returns the subtask ids by descending key, ties by id.
-fn sorted<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<SubtaskId> {
+fn ids_by_descending_key<K: Ord>(keys: impl Iterator<Item = K>) -> Vec<SubtaskId> {
     let mut keys: Vec<(Reverse<K>, u32)> = keys.map(Reverse).zip(0..).collect();
     keys.sort_unstable();
     keys.into_iter().map(|(_, id)| SubtaskId(id)).collect()
@@ -82,14 +82,17 @@ mod tests {
     #[test]
     fn longest_first_ties_by_id() {
         let ids = |order: Vec<SubtaskId>| order.iter().map(|id| id.0).collect::<Vec<_>>();
-        assert_eq!(ids(order([5u64, 9, 0, 9, 7])), [1, 3, 4, 0, 2]);
+        assert_eq!(ids(longest_first_order([5u64, 9, 0, 9, 7])), [1, 3, 4, 0, 2]);
         // 12 cells on 4 cores are shorter than 4 cells on one.
-        assert_eq!(ids(order([(12u64, 4), (4, 1), (u64::MAX, 1), (u64::MAX, 2)])), [2, 3, 1, 0]);
-        assert!(ids(order::<u64>([])).is_empty());
+        assert_eq!(
+            ids(longest_first_order([(12u64, 4), (4, 1), (u64::MAX, 1), (u64::MAX, 2)])),
+            [2, 3, 1, 0]
+        );
+        assert!(ids(longest_first_order::<u64>([])).is_empty());
     }
 
     #[test]
-    fn slots_pull() {
+    fn makespan_gives_each_subtask_to_first_free_slot() {
         assert_eq!(makespan([3, 3, 2, 2, 2], 2), 7);
         assert_eq!(makespan([1; 64], 48), 2);
         assert_eq!(makespan([u64::MAX; 3], 1), 3 * u128::from(u64::MAX));
@@ -100,7 +103,7 @@ mod tests {
     proptest! {
         /// Longest-first list scheduling is within 4/3 of the lower bound.
         #[test]
-        fn a_makespan_is_bounded(mut costs in prop::collection::vec(1u64..1000, 1..60), slots in 1u32..20) {
+        fn makespan_is_within_four_thirds_of_lower_bound(mut costs in prop::collection::vec(1u64..1000, 1..60), slots in 1u32..20) {
             costs.sort_unstable_by_key(|c| Reverse(*c));
             let found = makespan(costs.iter().copied(), slots);
             let sum: u128 = costs.iter().map(|c| u128::from(*c)).sum();

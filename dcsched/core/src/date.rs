@@ -2,30 +2,30 @@
 //! axis, so setting a clock shows as a changed offset. docs/design/time-states.md has the table.
 
 /// Clocks that differ by no more than this agree.
-pub const TOLERANCE_NS: u64 = 30_000_000_000;
+pub const CLOCK_TOLERANCE_NS: u64 = 30_000_000_000;
 
 #[must_use]
-pub fn agree(a: i64, b: i64) -> bool {
-    a.abs_diff(b) <= TOLERANCE_NS
+pub fn clocks_agree(a: i64, b: i64) -> bool {
+    a.abs_diff(b) <= CLOCK_TOLERANCE_NS
 }
 
 fn count_agreeing(nodes: &[i64], clock: i64) -> usize {
-    nodes.iter().filter(|node| agree(**node, clock)).count()
+    nodes.iter().filter(|node| clocks_agree(**node, clock)).count()
 }
 
 /// Whether the cluster's date should follow the scheduler's own clock after that clock has jumped. Nodes never move the
 /// date by themselves.
 #[must_use]
-pub fn follows_own(date: i64, own: i64, nodes: &[i64]) -> bool {
+pub fn should_follow_own_clock(date: i64, own: i64, nodes: &[i64]) -> bool {
     nodes.is_empty() || count_agreeing(nodes, own) >= count_agreeing(nodes, date).max(1)
 }
 
 /// The reference clock for alarms: the cluster's date, unless most hosts agree on another time.
 #[must_use]
-pub fn reference(date: i64, nodes: &mut [i64]) -> i64 {
+pub fn reference_clock(date: i64, nodes: &mut [i64]) -> i64 {
     nodes.sort_unstable();
     let hosts = nodes.len() + 1;
-    let median = nodes.get(nodes.len() / 2).copied().filter(|median| !agree(*median, date));
+    let median = nodes.get(nodes.len() / 2).copied().filter(|median| !clocks_agree(*median, date));
     median.filter(|median| 2 * count_agreeing(nodes, *median) > hosts).unwrap_or(date)
 }
 
@@ -33,28 +33,32 @@ pub fn reference(date: i64, nodes: &mut [i64]) -> i64 {
 mod tests {
     use super::*;
 
-    const OFF: i64 = 7_200_000_000_000;
+    const TWO_HOURS_NS: i64 = 7_200_000_000_000;
 
     #[test]
-    fn a_clock_that_was_set_needs_the_nodes_behind_it() {
+    fn clock_jump_is_followed_only_if_nodes_agree() {
         for (nodes, follows) in [
             (&[][..], true),
             (&[0], false),
-            (&[-OFF], false),
-            (&[OFF], true),
-            (&[OFF, 0], true),
-            (&[OFF, 0, 0], false),
+            (&[-TWO_HOURS_NS], false),
+            (&[TWO_HOURS_NS], true),
+            (&[TWO_HOURS_NS, 0], true),
+            (&[TWO_HOURS_NS, 0, 0], false),
         ] {
-            assert_eq!(follows_own(0, OFF, nodes), follows, "{nodes:?}");
+            assert_eq!(should_follow_own_clock(0, TWO_HOURS_NS, nodes), follows, "{nodes:?}");
         }
     }
 
     #[test]
-    fn only_a_majority_puts_the_date_in_the_wrong() {
-        for (nodes, right) in
-            [(&[][..], 0), (&[OFF], 0), (&[OFF, 0], 0), (&[OFF, -OFF], 0), (&[OFF, OFF], OFF)]
-        {
-            assert_eq!(reference(0, &mut nodes.to_vec()), right, "{nodes:?}");
+    fn only_host_majority_overrides_cluster_date() {
+        for (nodes, right) in [
+            (&[][..], 0),
+            (&[TWO_HOURS_NS], 0),
+            (&[TWO_HOURS_NS, 0], 0),
+            (&[TWO_HOURS_NS, -TWO_HOURS_NS], 0),
+            (&[TWO_HOURS_NS, TWO_HOURS_NS], TWO_HOURS_NS),
+        ] {
+            assert_eq!(reference_clock(0, &mut nodes.to_vec()), right, "{nodes:?}");
         }
     }
 }

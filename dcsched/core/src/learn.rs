@@ -7,11 +7,11 @@ use dc_model::cost::{CELLS_BITS, NS_BITS, WEIGHT_ONE};
 /// Fractional bits of a fixed-point slope.
 const SLOPE_BITS: u32 = 24;
 /// With this many observations or more, outliers are capped at a multiple of the expected time plus the mean time.
-const TRUSTED: u64 = 8;
-const OUTLIER: u64 = 2;
+const OUTLIER_CAP_OBSERVATIONS_MIN: u64 = 8;
+const OUTLIER_FACTOR: u64 = 2;
 /// A line is fitted only if the cells' variance is at least their squared mean over this: a standard
 /// deviation of an eighth of the mean. Cells closer together give only noise for the slope.
-const SPREAD: u128 = 64;
+const MIN_VARIANCE_DIVISOR: u128 = 64;
 
 /// Predicts a kernel's run time on a node: by a linear fit where the data allow one, else by the mean time per cell.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct CostModel {
 impl From<CostSums> for CostModel {
     /// Impossible sums count as no observation.
     fn from(sums: CostSums) -> Self {
-        Self { sums: if sums.is_possible() { sums } else { CostSums::default() } }
+        Self { sums: if sums.is_plausible() { sums } else { CostSums::default() } }
     }
 }
 
@@ -33,7 +33,7 @@ impl CostModel {
         if cells == 0 {
             return;
         }
-        let ns = ns.min(self.most_believed_ns(cells)).min(1 << NS_BITS);
+        let ns = ns.min(self.outlier_cap_ns(cells)).min(1 << NS_BITS);
         let bits = u64::BITS - cells.leading_zeros();
         let shift = bits.saturating_sub(CELLS_BITS).max(self.sums.shift);
         let (w, x, y) = (u128::from(WEIGHT_ONE), u128::from(cells >> shift), u128::from(ns));
@@ -53,8 +53,8 @@ impl CostModel {
     }
 
     /// Limits the weight of past observations to this count, so that newer ones soon outweigh them.
-    pub fn weigh_at_most(&mut self, observations: u64) {
-        self.sums.weigh_at_most(observations);
+    pub fn limit_weight(&mut self, observations: u64) {
+        self.sums.cap_weight(observations);
     }
 
     /// The number of observations behind the model.
@@ -75,10 +75,10 @@ impl CostModel {
         if self.sums.weight == 0 {
             return None;
         }
-        let ns = match self.line() {
-            Some((base_ns, slope)) => base_ns.saturating_add(self.times(slope, cells)),
+        let ns = match self.linear_fit() {
+            Some((base_ns, slope)) => base_ns.saturating_add(self.apply_slope(slope, cells)),
             // All cells were fewer than a unit: no slope can be computed.
-            None => self.times(self.mean_slope().unwrap_or(0), cells),
+            None => self.apply_slope(self.mean_slope().unwrap_or(0), cells),
         };
         Some(u64::try_from(ns).unwrap_or(u64::MAX))
     }
@@ -98,22 +98,22 @@ impl CostModel {
     }
 
     /// The cap for an observed time. Longer times are attributed to the environment.
-    fn most_believed_ns(&self, cells: u64) -> u64 {
-        if self.sums.weight < TRUSTED * WEIGHT_ONE {
+    fn outlier_cap_ns(&self, cells: u64) -> u64 {
+        if self.sums.weight < OUTLIER_CAP_OBSERVATIONS_MIN * WEIGHT_ONE {
             return u64::MAX;
         }
         let mean_ns = u64::try_from(self.sums.y / u128::from(self.sums.weight)).unwrap_or(u64::MAX);
         let expected_ns = self.predict_ns(cells).unwrap_or(u64::MAX);
-        expected_ns.saturating_mul(OUTLIER).saturating_add(mean_ns)
+        expected_ns.saturating_mul(OUTLIER_FACTOR).saturating_add(mean_ns)
     }
 
     /// Returns `a` in ns and `b` in 2^-24 ns per unit of cells, if both are at least 0 and the cell counts vary enough.
-    fn line(&self) -> Option<(u128, u128)> {
+    fn linear_fit(&self) -> Option<(u128, u128)> {
         let CostSums { x, y, xx, xy, .. } = self.sums;
         let n = u128::from(self.sums.weight);
         // All products stay below 2^(22 + 22 + 28 + 52) = 2^124.
         let spread = (n * xx).checked_sub(x * x).filter(|spread| *spread > 0)?;
-        if spread < x * x / SPREAD {
+        if spread < x * x / MIN_VARIANCE_DIVISOR {
             return None;
         }
         let rise = (n * xy).checked_sub(x * y)?;
@@ -128,7 +128,7 @@ impl CostModel {
         (self.sums.y << SLOPE_BITS).checked_div(self.sums.x)
     }
 
-    fn times(&self, slope: u128, cells: u64) -> u128 {
+    fn apply_slope(&self, slope: u128, cells: u64) -> u128 {
         slope.saturating_mul(u128::from(cells)) >> (SLOPE_BITS + self.sums.shift)
     }
 }

@@ -1,31 +1,31 @@
 //! Tests of the cost model: linear fits with and without noise, overflow, and the order of predictions.
 
 use super::*;
-use crate::cost::{Cost, order};
+use crate::cost::{SubtaskCost, longest_first_order};
 use proptest::prelude::*;
 
 /// Pseudo-random numbers. A failing test prints its seed.
-struct Noise(u64);
+struct SeededNoise(u64);
 
-impl Noise {
+impl SeededNoise {
     fn next(&mut self, most: i64) -> i64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) as i64 % (2 * most + 1) - most
     }
 }
 
-fn assert_near(model: &CostModel, cells: u64, wanted: u64, per_mille: u64) {
-    assert_near_of(0, model, cells, wanted, per_mille);
+fn assert_near(model: &CostModel, cells: u64, expected: u64, per_mille: u64) {
+    assert_near_with_seed(0, model, cells, expected, per_mille);
 }
 
-fn assert_near_of(seed: u64, model: &CostModel, cells: u64, wanted: u64, per_mille: u64) {
+fn assert_near_with_seed(seed: u64, model: &CostModel, cells: u64, expected: u64, per_mille: u64) {
     let found = model.predict_ns(cells).unwrap();
-    let is_near = found.abs_diff(wanted) <= wanted * per_mille / 1000;
-    assert!(is_near, "{cells}: {found} is not {wanted} (seed {seed})");
+    let is_near = found.abs_diff(expected) <= expected * per_mille / 1000;
+    assert!(is_near, "{cells}: {found} is not {expected} (seed {seed})");
 }
 
 #[test]
-fn a_line_is_found_below_a_nanosecond_a_cell() {
+fn fit_resolves_slope_below_one_ns_per_cell() {
     let mut model = CostModel::default();
     assert_eq!(model.predict_ns(1), None);
     // 2 ms to start, 0.25 ns a cell.
@@ -38,7 +38,7 @@ fn a_line_is_found_below_a_nanosecond_a_cell() {
 }
 
 #[test]
-fn a_hundredfold_range_is_found_exactly() {
+fn fit_is_exact_over_hundredfold_cell_range() {
     // 5 ms to start, 40 ns a cell, blocks from 1,000 to 100,000 cells.
     let mut model = CostModel::default();
     for cells in (1..=100u64).map(|i| i * 1000) {
@@ -50,9 +50,9 @@ fn a_hundredfold_range_is_found_exactly() {
 }
 
 #[test]
-fn a_hundredfold_range_is_found_under_noise_and_outliers() {
+fn fit_tolerates_noise_and_outliers() {
     for seed in 1..=20 {
-        let (mut noise, mut model) = (Noise(seed), CostModel::default());
+        let (mut noise, mut model) = (SeededNoise(seed), CostModel::default());
         for i in 0..400u64 {
             let cells = 1000 * (1 + i * 37 % 100);
             let true_ns = (5_000_000 + 4_000 * cells) as i64;
@@ -62,28 +62,28 @@ fn a_hundredfold_range_is_found_under_noise_and_outliers() {
             model.observe(cells, ns as u64);
         }
         for cells in [10_000, 50_000, 100_000] {
-            assert_near_of(seed, &model, cells, 5_000_000 + 4_000 * cells, 350);
+            assert_near_with_seed(seed, &model, cells, 5_000_000 + 4_000 * cells, 350);
         }
     }
 }
 
 #[test]
-fn noise_alone_averages_out() {
+fn fit_averages_out_noise() {
     for seed in 1..=20 {
-        let (mut noise, mut model) = (Noise(seed), CostModel::default());
+        let (mut noise, mut model) = (SeededNoise(seed), CostModel::default());
         for i in 0..400u64 {
             let cells = 1000 * (1 + i * 37 % 100);
             let true_ns = (5_000_000 + 4_000 * cells) as i64;
             model.observe(cells, (true_ns + true_ns / 1000 * noise.next(100)) as u64);
         }
         for cells in [10_000, 50_000, 100_000] {
-            assert_near_of(seed, &model, cells, 5_000_000 + 4_000 * cells, 50);
+            assert_near_with_seed(seed, &model, cells, 5_000_000 + 4_000 * cells, 50);
         }
     }
 }
 
 #[test]
-fn what_two_runs_learned_is_added_up() {
+fn cost_models_of_two_runs_merge() {
     let (mut one, mut two, mut both) = (CostModel::default(), CostModel::default(), CostModel::default());
     for (i, cells) in [3u64, 90, 1 << 30, 77, 1 << 40, 5].into_iter().enumerate() {
         let run = if i % 2 == 0 { &mut one } else { &mut two };
@@ -96,10 +96,10 @@ fn what_two_runs_learned_is_added_up() {
 }
 
 #[test]
-fn old_observations_give_way() {
+fn new_observations_outweigh_old_ones() {
     let mut model = CostModel::default();
     (1..=500u64).for_each(|cells| model.observe(cells, cells * 1000));
-    model.weigh_at_most(16);
+    model.limit_weight(16);
     assert_eq!(model.observations(), 16);
     assert_near(&model, 100, 100_000, 2);
     (1..=160u64).for_each(|cells| model.observe(cells * 3, cells * 6000));
@@ -107,7 +107,7 @@ fn old_observations_give_way() {
 }
 
 #[test]
-fn equal_cells_give_the_mean_time() {
+fn equal_cell_counts_predict_mean_time() {
     let mut model = CostModel::default();
     model.observe(100, 1000);
     model.observe(100, 3000);
@@ -119,7 +119,7 @@ fn equal_cells_give_the_mean_time() {
 }
 
 #[test]
-fn cells_that_hardly_differ_give_no_line() {
+fn similar_cell_counts_skip_linear_fit() {
     let mut model = CostModel::default();
     for (cells, ns) in [(1000, 90), (1010, 110), (1005, 100), (995, 100)] {
         model.observe(cells, ns);
@@ -130,7 +130,7 @@ fn cells_that_hardly_differ_give_no_line() {
 }
 
 #[test]
-fn a_fall_with_cells_is_not_believed() {
+fn negative_slope_is_rejected() {
     let mut model = CostModel::default();
     model.observe(1000, 50);
     model.observe(10, 5000);
@@ -138,7 +138,7 @@ fn a_fall_with_cells_is_not_believed() {
 }
 
 #[test]
-fn a_change_of_pace_is_followed() {
+fn cost_model_follows_change_of_speed() {
     let mut model = CostModel::default();
     (0..5000).for_each(|_| model.observe(10, 100));
     (0..5000).for_each(|_| model.observe(10, 300));
@@ -149,7 +149,7 @@ fn a_change_of_pace_is_followed() {
 
 proptest! {
     #[test]
-    fn no_numbers_overflow(
+    fn cost_model_never_overflows(
         seen in prop::collection::vec((any::<u64>(), any::<u64>()), 0..40),
         repeats in 1usize..100,
         cells in any::<u64>(),
@@ -161,26 +161,26 @@ proptest! {
         }
         let known = seen.iter().any(|(cells, _)| *cells > 0);
         prop_assert_eq!(model.predict_ns(cells).is_some(), known);
-        prop_assert!(model.sums().is_possible());
+        prop_assert!(model.sums().is_plausible());
         let mut twice = model.clone();
-        twice.weigh_at_most(weight);
+        twice.limit_weight(weight);
         twice.add(&model);
-        prop_assert!(twice.sums().is_possible());
+        prop_assert!(twice.sums().is_plausible());
         let _ = twice.predict_ns(cells);
     }
 
     /// For any observations, more cells per core never predict a shorter time. So ordering by predicted time equals
     /// ordering by cost.
     #[test]
-    fn the_order_by_predicted_time_is_that_by_cost(
+    fn predicted_time_is_monotonic_in_cost(
         seen in prop::collection::vec((1u64..100_000, 1u64..1_000_000_000), 1..40),
         costs in prop::collection::vec((1u64..1_000_000, 1u32..5), 1..40),
     ) {
         let mut model = CostModel::default();
         seen.iter().for_each(|(cells, ns)| model.observe(*cells, *ns));
-        let ns: Vec<u64> = order(costs.iter().copied())
+        let ns: Vec<u64> = longest_first_order(costs.iter().copied())
             .iter()
-            .map(|id| Cost::from(costs[id.index()]))
+            .map(|id| SubtaskCost::from(costs[id.index()]))
             .map(|cost| model.predict_ns(cost.cells / u64::from(cost.cores)).unwrap())
             .collect();
         prop_assert!(ns.windows(2).all(|pair| pair[0] >= pair[1]), "{ns:?}");

@@ -8,18 +8,18 @@ const GRANTS_MAX: u32 = 4096;
 const SYNCS_AHEAD: u64 = 4;
 
 /// Rates are in launches per this many ns.
-const RATE_NS: u64 = 1_000_000_000_000;
+const RATE_PERIOD_NS: u64 = 1_000_000_000_000;
 
 /// The number of grants to keep ahead, computed from a job's launch rate and the disk's sync time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Window {
+pub struct GrantWindow {
     /// The journal's group-commit delay, in ns.
-    group_ns: u64,
+    group_commit_ns: u64,
     /// Ranks that can run at once.
     slots: u32,
     /// Smoothed time of a sync, in ns.
     sync_ns: u64,
-    rate: u64,
+    launch_rate: u64,
     launches: u32,
     since_ns: u64,
     grants: u32,
@@ -29,18 +29,26 @@ fn smooth(old: u64, new: u64) -> u64 {
     if old == 0 { new } else { (old - old / 4).saturating_add(new / 4) }
 }
 
-impl Window {
+impl GrantWindow {
     /// Creates a window that stays at [`GRANTS_MIN`] until the first sync. `group_ns` is the group-commit delay, and
     /// `slots` the number of ranks that can run at once.
     #[must_use]
-    pub fn new(group_ns: u64, slots: u32) -> Self {
-        Self { group_ns, slots, sync_ns: 0, rate: 0, launches: 0, since_ns: 0, grants: GRANTS_MIN }
+    pub fn new(group_commit_ns: u64, slots: u32) -> Self {
+        Self {
+            group_commit_ns,
+            slots,
+            sync_ns: 0,
+            launch_rate: 0,
+            launches: 0,
+            since_ns: 0,
+            grants: GRANTS_MIN,
+        }
     }
 
     /// Sets how many ranks can run at once; returns the new window if it has changed.
-    pub fn on_slots(&mut self, slots: u32) -> Option<u32> {
+    pub fn set_slots(&mut self, slots: u32) -> Option<u32> {
         self.slots = slots;
-        self.set(self.grants)
+        self.set_grants(self.grants)
     }
 
     pub fn on_launch(&mut self) {
@@ -51,14 +59,15 @@ impl Window {
     pub fn on_sync(&mut self, now_ns: u64, sync_ns: u64) -> Option<u32> {
         self.sync_ns = smooth(self.sync_ns, sync_ns);
         let passed_ns = now_ns.saturating_sub(self.since_ns).max(1);
-        self.rate = smooth(self.rate, u64::from(self.launches) * RATE_NS / passed_ns);
+        self.launch_rate = smooth(self.launch_rate, u64::from(self.launches) * RATE_PERIOD_NS / passed_ns);
         (self.launches, self.since_ns) = (0, now_ns);
-        let ahead_ns = self.group_ns + SYNCS_AHEAD.saturating_mul(self.sync_ns);
-        let grants = (u128::from(self.rate) * u128::from(ahead_ns)).div_ceil(u128::from(RATE_NS));
-        self.set(u32::try_from(grants).unwrap_or(GRANTS_MAX))
+        let ahead_ns = self.group_commit_ns + SYNCS_AHEAD.saturating_mul(self.sync_ns);
+        let grants =
+            (u128::from(self.launch_rate) * u128::from(ahead_ns)).div_ceil(u128::from(RATE_PERIOD_NS));
+        self.set_grants(u32::try_from(grants).unwrap_or(GRANTS_MAX))
     }
 
-    fn set(&mut self, grants: u32) -> Option<u32> {
+    fn set_grants(&mut self, grants: u32) -> Option<u32> {
         let grants = grants.max(GRANTS_MIN).max(self.slots.saturating_mul(2)).min(GRANTS_MAX);
         (std::mem::replace(&mut self.grants, grants) != grants).then_some(grants)
     }
@@ -71,8 +80,8 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn follows_the_disk_and_the_rate() {
-        let mut window = Window::new(10 * MS, 2);
+    fn grant_window_follows_sync_time_and_launch_rate() {
+        let mut window = GrantWindow::new(10 * MS, 2);
         assert_eq!(window.on_sync(MS, MS / 10), None);
         (0..3000).for_each(|_| window.on_launch());
         assert_eq!(window.on_sync(1001 * MS, 50 * MS), Some(181));
@@ -82,8 +91,8 @@ mod tests {
             window.on_sync(at * 1000 * MS, 0);
         }
         assert_eq!(window.grants, GRANTS_MIN, "it follows them back");
-        assert_eq!(window.on_slots(100), Some(200));
-        assert_eq!(window.on_slots(9999), Some(4096));
-        assert_eq!(Window::new(0, 40).on_sync(1, 0), Some(80));
+        assert_eq!(window.set_slots(100), Some(200));
+        assert_eq!(window.set_slots(9999), Some(4096));
+        assert_eq!(GrantWindow::new(0, 40).on_sync(1, 0), Some(80));
     }
 }

@@ -5,8 +5,8 @@ mod space;
 mod tls;
 mod txn;
 
-pub use tls::Credentials;
-pub use txn::{Guard, Op, Pair, Reply};
+pub use tls::EtcdCredentials;
+pub use txn::{EtcdKeyValue, TxnGuard, TxnOp, TxnReply};
 
 use serde_json::{Value, json};
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
@@ -15,21 +15,21 @@ use thiserror::Error;
 use ureq::Agent;
 use ureq::config::AutoHeaderValue;
 
-const ANSWER_BYTES_MAX: u64 = 1 << 30;
+const RESPONSE_BYTES_MAX: u64 = 1 << 30;
 /// Maximum length of etcd's own text in an error message.
 const REASON_CHARS_MAX: usize = 200;
 
 /// A failed etcd call, described in one line. A failed transaction may have been applied, or may still be.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
-pub struct Error(String);
+pub struct EtcdError(String);
 
 /// etcd's message, in versions 3.4 to 3.7, for a write that its space alarm refuses.
-const NO_SPACE: &str = "database space exceeded";
-const NO_GATEWAY: &str = "it does not serve /v3/";
+const NO_SPACE_MESSAGE: &str = "database space exceeded";
+const NO_GATEWAY_MESSAGE: &str = "it does not serve /v3/";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ErrorCause {
+pub enum EtcdErrorCause {
     /// etcd has reached its quota, and refuses writes until its alarm is disarmed.
     Full,
     /// etcd is older than 3.4, or its gateway is off.
@@ -38,39 +38,44 @@ pub enum ErrorCause {
     Unavailable,
 }
 
-impl Error {
+impl EtcdError {
     #[must_use]
-    pub fn cause(&self) -> ErrorCause {
+    pub fn cause(&self) -> EtcdErrorCause {
         match &self.0 {
-            text if text.ends_with(NO_SPACE) => ErrorCause::Full,
-            text if text.ends_with(NO_GATEWAY) => ErrorCause::NoGateway,
-            _ => ErrorCause::Unavailable,
+            text if text.ends_with(NO_SPACE_MESSAGE) => EtcdErrorCause::Full,
+            text if text.ends_with(NO_GATEWAY_MESSAGE) => EtcdErrorCause::NoGateway,
+            _ => EtcdErrorCause::Unavailable,
         }
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Etcd {
+pub struct EtcdClient {
     agent: Agent,
     /// HOST:PORT of each member.
     endpoints: Vec<String>,
     /// Index into `endpoints`.
-    current: usize,
+    current_endpoint: usize,
     /// The current endpoint has served a request without a user, so etcd's own users and roles are off.
-    needs_no_user: bool,
+    is_auth_disabled: bool,
 }
 
-impl Etcd {
+impl EtcdClient {
     /// Reads the credentials. The first call connects.
-    pub fn new(endpoints: Vec<String>, credentials: &Credentials<'_>) -> Result<Self, Error> {
+    pub fn new(endpoints: Vec<String>, credentials: &EtcdCredentials<'_>) -> Result<Self, EtcdError> {
         let config = Agent::config_builder()
-            .tls_config(credentials.read()?)
+            .tls_config(credentials.load_tls_config()?)
             .https_only(true)
             .accept(AutoHeaderValue::None)
             .proxy(None)
             .max_redirects(0)
             .http_status_as_error(false);
-        Ok(Self { agent: config.build().new_agent(), endpoints, current: 0, needs_no_user: false })
+        Ok(Self {
+            agent: config.build().new_agent(),
+            endpoints,
+            current_endpoint: 0,
+            is_auth_disabled: false,
+        })
     }
 
     #[must_use]
@@ -80,25 +85,26 @@ impl Etcd {
 
     pub fn set_endpoints(&mut self, endpoints: Vec<String>) {
         if endpoints != self.endpoints {
-            let in_use = endpoints.iter().position(|it| Some(it) == self.endpoints.get(self.current));
-            (self.endpoints, self.current) = (endpoints, in_use.unwrap_or(0));
-            self.needs_no_user = false;
+            let in_use =
+                endpoints.iter().position(|it| Some(it) == self.endpoints.get(self.current_endpoint));
+            (self.endpoints, self.current_endpoint) = (endpoints, in_use.unwrap_or(0));
+            self.is_auth_disabled = false;
         }
     }
 
     /// Applies `then` if the guard holds or there is none, else `otherwise`. Reads see all earlier writes.
     pub fn txn(
         &mut self,
-        guard: Option<Guard<'_>>,
-        then: &[Op<'_>],
-        otherwise: &[Op<'_>],
+        guard: Option<TxnGuard<'_>>,
+        then: &[TxnOp<'_>],
+        otherwise: &[TxnOp<'_>],
         timeout: Duration,
-    ) -> Result<Reply, Error> {
-        self.post("kv/txn", &txn::request(guard, then, otherwise), timeout, txn::reply)
+    ) -> Result<TxnReply, EtcdError> {
+        self.post("kv/txn", &txn::encode_request(guard, then, otherwise), timeout, txn::decode_reply)
     }
 
     /// Discards the values that were replaced or deleted up to this revision.
-    pub fn compact(&mut self, revision: u64, timeout: Duration) -> Result<(), Error> {
+    pub fn compact(&mut self, revision: u64, timeout: Duration) -> Result<(), EtcdError> {
         self.post("kv/compaction", &json!({ "revision": revision.to_string() }), timeout, |_| Some(()))
     }
 
@@ -108,24 +114,26 @@ impl Etcd {
         body: &Value,
         timeout: Duration,
         read: impl FnOnce(&Value) -> Option<T>,
-    ) -> Result<T, Error> {
-        let endpoint =
-            self.endpoints.get(self.current).ok_or_else(|| Error("no endpoint is named".to_owned()))?;
-        let answer = self.exchange(&format!("https://{endpoint}/v3/{path}"), body, timeout);
+    ) -> Result<T, EtcdError> {
+        let endpoint = self
+            .endpoints
+            .get(self.current_endpoint)
+            .ok_or_else(|| EtcdError("no endpoint is named".to_owned()))?;
+        let answer = self.send_request(&format!("https://{endpoint}/v3/{path}"), body, timeout);
         let read =
             answer.and_then(|answer| read(&answer).ok_or_else(|| "the answer is not etcd's".to_owned()));
         let result = read.map_err(|why| {
             let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
-            Error(format!("{endpoint}: {why}"))
+            EtcdError(format!("{endpoint}: {why}"))
         });
-        self.needs_no_user = result.is_ok();
+        self.is_auth_disabled = result.is_ok();
         if result.is_err() {
-            self.current = (self.current + 1) % self.endpoints.len();
+            self.current_endpoint = (self.current_endpoint + 1) % self.endpoints.len();
         }
         result
     }
 
-    fn exchange(&self, url: &str, body: &Value, timeout: Duration) -> Result<Value, String> {
+    fn send_request(&self, url: &str, body: &Value, timeout: Duration) -> Result<Value, String> {
         let failed = |error| match error {
             ureq::Error::Timeout(_) => "no answer in time".to_owned(),
             // In TLS 1.3 a server refuses a client's certificate after the handshake, and its alert may be lost.
@@ -142,14 +150,15 @@ impl Etcd {
         let request = request.header("Grpc-Metadata-hasleader", "true");
         // With an Accept header etcd knows that the certificate it sees is its gateway's, and assumes no user. It logs
         // a warning for each such request, so the header is omitted once authentication is known to be off.
-        let request = if self.needs_no_user { request } else { request.header("Accept", "application/json") };
+        let request =
+            if self.is_auth_disabled { request } else { request.header("Accept", "application/json") };
         let mut response = request.send(body.to_string()).map_err(failed)?;
         let bytes =
-            response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(failed)?;
+            response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec().map_err(failed)?;
         let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         match response.status() {
             status if status.is_success() => Ok(answer),
-            ureq::http::StatusCode::NOT_FOUND if answer.is_null() => Err(NO_GATEWAY.to_owned()),
+            ureq::http::StatusCode::NOT_FOUND if answer.is_null() => Err(NO_GATEWAY_MESSAGE.to_owned()),
             status => Err(answer["message"].as_str().map_or_else(|| status.to_string(), str::to_owned)),
         }
     }

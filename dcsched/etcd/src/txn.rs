@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 
 /// The condition of a transaction: the key has this value, or is missing if `value` is `None`.
 #[derive(Clone, Copy, Debug)]
-pub struct Guard<'a> {
+pub struct TxnGuard<'a> {
     pub key: &'a str,
     pub value: Option<&'a [u8]>,
 }
 
 /// One operation of an etcd transaction. Key ranges include `from` and exclude `to`.
 #[derive(Clone, Copy, Debug)]
-pub enum Op<'a> {
+pub enum TxnOp<'a> {
     Get(&'a str),
     /// The first `limit` keys; 0 means all.
     List {
@@ -34,58 +34,64 @@ pub enum Op<'a> {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pair {
+pub struct EtcdKeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Reply {
+pub struct TxnReply {
     pub guard_held: bool,
     pub revision: u64,
     /// The keys and values read, for each operation.
-    pub read: Vec<Vec<Pair>>,
+    pub read_results: Vec<Vec<EtcdKeyValue>>,
 }
 
-fn encoded(bytes: impl AsRef<[u8]>) -> String {
+fn to_base64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
-pub(crate) fn request(guard: Option<Guard<'_>>, then: &[Op<'_>], otherwise: &[Op<'_>]) -> Value {
-    let compare = guard.map(|Guard { key, value }| match value {
-        Some(value) => json!({ "key": encoded(key), "target": "VALUE", "value": encoded(value) }),
-        None => json!({ "key": encoded(key), "target": "VERSION", "version": "0" }),
+pub(crate) fn encode_request(
+    guard: Option<TxnGuard<'_>>,
+    then: &[TxnOp<'_>],
+    otherwise: &[TxnOp<'_>],
+) -> Value {
+    let compare = guard.map(|TxnGuard { key, value }| match value {
+        Some(value) => json!({ "key": to_base64(key), "target": "VALUE", "value": to_base64(value) }),
+        None => json!({ "key": to_base64(key), "target": "VERSION", "version": "0" }),
     });
-    let of = |op: &Op<'_>| match *op {
-        Op::Get(key) => json!({ "request_range": { "key": encoded(key) } }),
-        Op::List { from, to, limit } => {
-            json!({ "request_range": { "key": encoded(from), "range_end": encoded(to), "limit": limit } })
+    let encode_op = |op: &TxnOp<'_>| match *op {
+        TxnOp::Get(key) => json!({ "request_range": { "key": to_base64(key) } }),
+        TxnOp::List { from, to, limit } => {
+            json!({ "request_range": { "key": to_base64(from), "range_end": to_base64(to), "limit": limit } })
         }
-        Op::FirstKey { from, to } => {
+        TxnOp::FirstKey { from, to } => {
             let range =
-                json!({ "key": encoded(from), "range_end": encoded(to), "limit": 1, "keys_only": true });
+                json!({ "key": to_base64(from), "range_end": to_base64(to), "limit": 1, "keys_only": true });
             json!({ "request_range": range })
         }
-        Op::Put(key, value) => json!({ "request_put": { "key": encoded(key), "value": encoded(value) } }),
-        Op::Delete { from, to } => {
-            json!({ "request_delete_range": { "key": encoded(from), "range_end": encoded(to) } })
+        TxnOp::Put(key, value) => {
+            json!({ "request_put": { "key": to_base64(key), "value": to_base64(value) } })
+        }
+        TxnOp::Delete { from, to } => {
+            json!({ "request_delete_range": { "key": to_base64(from), "range_end": to_base64(to) } })
         }
     };
-    let all = |ops: &[Op<'_>]| ops.iter().map(of).collect::<Vec<_>>();
+    let all = |ops: &[TxnOp<'_>]| ops.iter().map(encode_op).collect::<Vec<_>>();
     json!({ "compare": compare.as_slice(), "success": all(then), "failure": all(otherwise) })
 }
 
-pub(crate) fn reply(answer: &Value) -> Option<Reply> {
+pub(crate) fn decode_reply(answer: &Value) -> Option<TxnReply> {
     let bytes = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default()).ok();
-    let pair = |it: &Value| Some(Pair { key: bytes(&it["key"])?, value: bytes(&it["value"])? });
-    let read = |it: &Value| items(&it["response_range"]["kvs"]).map(pair).collect();
-    Some(Reply {
+    let pair = |it: &Value| Some(EtcdKeyValue { key: bytes(&it["key"])?, value: bytes(&it["value"])? });
+    let read = |it: &Value| json_array_items(&it["response_range"]["kvs"]).map(pair).collect();
+    Some(TxnReply {
         guard_held: answer["succeeded"] == true,
         revision: answer["header"]["revision"].as_str()?.parse().ok()?,
-        read: items(&answer["responses"]).map(read).collect::<Option<_>>()?,
+        read_results: json_array_items(&answer["responses"]).map(read).collect::<Option<_>>()?,
     })
 }
 
-pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn json_array_items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

@@ -1,14 +1,14 @@
 //! `dcsched dump`: the journal, one record a line.
 
-use super::{Failed, say};
+use super::{CliError, print_notice};
 use dc_model::exit;
 use dcsched::daemon::records;
-use dcsched_store::{DumpFormat, Tail};
+use dcsched_store::{DumpFormat, StoreTail};
 use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DumpArgs {
     /// Print one JSON object a line
     #[arg(long)]
     json: bool,
@@ -18,12 +18,12 @@ pub struct Args {
 }
 
 /// Prints the journal. If it is damaged, prints all records before the damage and then the error.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
+pub fn run(args: &DumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let format = if args.json { DumpFormat::Json } else { DumpFormat::Text };
     let tail = dcsched_store::dump(&args.dir, &records::describe, format, out)??;
-    if tail != Tail::Clean {
+    if tail != StoreTail::Clean {
         out.flush()?;
-        say(&tail.to_string());
+        print_notice(&tail.to_string());
     }
     Ok(exit::OK)
 }

@@ -1,15 +1,15 @@
 //! `dcsched fsck`: lists the contents of a state directory and checks that all acknowledged records are intact.
 
-use super::{Failed, say};
+use super::{CliError, print_notice};
 use dc_model::exit;
 use std::io::Write;
 use std::path::PathBuf;
 
 /// Exit status when acknowledged data is damaged.
-const DAMAGED: u8 = 1;
+const EXIT_DAMAGED: u8 = 1;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct FsckArgs {
     /// Remove uncommitted records, and move damaged snapshots that are not needed aside
     #[arg(long)]
     repair: bool,
@@ -19,19 +19,21 @@ pub struct Args {
 }
 
 /// Checks the state directory. With `--repair`, repairs it afterwards and prints each step.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let report = dcsched_store::check(&args.dir)?;
+pub fn run(args: &FsckArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let report = dcsched_store::check_state_dir(&args.dir)?;
     write!(out, "{report}")?;
     if report.damage.is_some() {
         if args.repair {
             out.flush()?;
-            say("nothing was changed: committed records cannot be repaired, only restored from a backup");
+            print_notice(
+                "nothing was changed: committed records cannot be repaired, only restored from a backup",
+            );
         }
-        return Ok(DAMAGED);
+        return Ok(EXIT_DAMAGED);
     }
     if args.repair {
         dc_net::become_owner(&args.dir)?;
-        let done = dcsched_store::repair(&args.dir)?;
+        let done = dcsched_store::repair_state_dir(&args.dir)?;
         for line in &done {
             writeln!(out, "{line}")?;
         }

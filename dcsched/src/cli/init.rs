@@ -1,10 +1,10 @@
 //! `dcsched init`: a new state directory, with the scheduler's key and the peers file.
 
-use super::place::{Place, load};
-use super::{Failed, say};
+use super::place::{StatePaths, load_config};
+use super::{CliError, print_notice};
 use dc_model::{exit, hostlist};
-use dc_net::{ClusterId, Name, OneUser};
-use dc_sys::files::{Dir, shown};
+use dc_net::{ClusterId, PeerName, SingleUserKeyPaths};
+use dc_sys::files::{OpenDir, escaped};
 use dcsched_store::{ClusterUuid, StoreError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 const NODES_MAX: usize = 4096;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct InitArgs {
     /// Make a cluster of one user: keys of these nodes (such as n[1-4]) and of a client too, all below DIR
     #[arg(long, value_name = "LIST")]
     nodes: Option<String>,
@@ -26,71 +26,78 @@ pub struct Args {
 }
 
 /// Makes the directory, and prints its cluster and the next steps.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let name = Name::parse(&args.name).map_err(|error| Failed::own(format!("--name: {error}")))?;
+pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let name = PeerName::parse(&args.name).map_err(|error| CliError::message(format!("--name: {error}")))?;
     let nodes = args.nodes.as_deref().map(names).transpose()?;
     let place = match &args.dir {
-        Some(dir) => Place::below(dir),
-        None => Place::of(&load(None)?),
+        Some(dir) => StatePaths::in_dir(dir),
+        None => StatePaths::from_config(&load_config(None)?),
     };
     dc_net::become_owner(&place.state)?;
     if let Some(above) = place.state.parent() {
         dc_net::make_dirs(above)?;
     }
-    let cluster = store(&place)?;
+    let cluster = create_store(&place)?;
     let (fingerprint, _) = dc_net::found(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
-    writeln!(out, "{}: cluster {cluster}", shown(&place.state))?;
+    writeln!(out, "{}: cluster {cluster}", escaped(&place.state))?;
     writeln!(out, "the scheduler's key: {fingerprint}")?;
     match nodes {
-        None => next(&place, args.dir.is_some(), out)?,
+        None => print_next_steps(&place, args.dir.is_some(), out)?,
         Some(nodes) => {
-            let client = Name::parse(&user())
-                .or_else(|_| Name::parse("client"))
-                .map_err(|e| Failed::own(e.to_string()))?;
-            let keys = OneUser::make(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
-            one_user(&keys, &place, out)?;
+            let client = PeerName::parse(&current_user())
+                .or_else(|_| PeerName::parse("client"))
+                .map_err(|e| CliError::message(e.to_string()))?;
+            let keys = SingleUserKeyPaths::make(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
+            print_single_user_config(&keys, &place, out)?;
         }
     }
     Ok(exit::OK)
 }
 
 /// Makes the store, or continues with one that an interrupted init left without a key or a peers file.
-fn store(place: &Place) -> Result<ClusterUuid, Failed> {
+fn create_store(place: &StatePaths) -> Result<ClusterUuid, CliError> {
     match dcsched_store::init(&place.state) {
-        Err(StoreError::Made { .. }) if !place.key.exists() || !place.peers.exists() => {
-            say(&format!("{} already exists: creating its key and peers file", shown(&place.state)));
-            Ok(dcsched_store::identity(&Dir::open(&place.state)?)?)
+        Err(StoreError::AlreadyInitialized { .. }) if !place.key.exists() || !place.peers.exists() => {
+            print_notice(&format!(
+                "{} already exists: creating its key and peers file",
+                escaped(&place.state)
+            ));
+            Ok(dcsched_store::read_cluster_id(&OpenDir::open(&place.state)?)?)
         }
         other => Ok(other?),
     }
 }
 
-fn names(list: &str) -> Result<Vec<Name>, Failed> {
-    let wrong = |why: String| Failed::own(format!("--nodes {}: {why}", shown(list)));
+fn names(list: &str) -> Result<Vec<PeerName>, CliError> {
+    let wrong = |why: String| CliError::message(format!("--nodes {}: {why}", escaped(list)));
     let names = hostlist::parse(list, NODES_MAX).map_err(|error| wrong(error.to_string()))?;
     let names = names
         .iter()
-        .map(|name| Name::parse(name).map_err(|error| wrong(format!("{} is {error}", shown(name)))));
+        .map(|name| PeerName::parse(name).map_err(|error| wrong(format!("{} is {error}", escaped(name)))));
     names.collect()
 }
 
-fn user() -> String {
+fn current_user() -> String {
     nix::unistd::User::from_uid(nix::unistd::geteuid())
         .ok()
         .flatten()
-        .map_or_else(String::new, |user| user.name)
+        .map_or_else(String::new, |current_user| current_user.name)
 }
 
 /// Prints how to add nodes with join tokens.
-fn next(place: &Place, is_named: bool, out: &mut dyn Write) -> std::io::Result<()> {
-    let state = if is_named { format!(" --state {}", quoted(&place.state)) } else { String::new() };
+fn print_next_steps(place: &StatePaths, is_named: bool, out: &mut dyn Write) -> std::io::Result<()> {
+    let state = if is_named { format!(" --state {}", shell_quote(&place.state)) } else { String::new() };
     writeln!(out, "next, here:       dcsched token{state}")?;
     writeln!(out, "next, on a node:  dcd join TOKEN --scheduler HOST:PORT")?;
     writeln!(out, "or, by hand:      dcd keygen, then here: dcsched trust{state} node NAME FINGERPRINT")
 }
 
 /// Prints the dc.toml settings that point to the generated keys.
-fn one_user(keys: &OneUser, place: &Place, out: &mut dyn Write) -> std::io::Result<()> {
+fn print_single_user_config(
+    keys: &SingleUserKeyPaths,
+    place: &StatePaths,
+    out: &mut dyn Write,
+) -> std::io::Result<()> {
     let written = |path: &Path| format!("{:?}", path.to_string_lossy());
     let state = std::path::absolute(&place.state).unwrap_or_else(|_| place.state.clone());
     let peers = std::path::absolute(&keys.peers).unwrap_or_else(|_| keys.peers.clone());
@@ -102,7 +109,7 @@ fn one_user(keys: &OneUser, place: &Place, out: &mut dyn Write) -> std::io::Resu
     Ok(())
 }
 
-fn quoted(path: &Path) -> String {
+fn shell_quote(path: &Path) -> String {
     let text = path.to_string_lossy();
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_');
     if text.chars().all(plain) { text.into_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }

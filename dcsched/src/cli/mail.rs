@@ -1,13 +1,13 @@
 //! `dcsched mail`: mail(1) for the commands of alarms and `--notify`, which cannot gain privileges.
 
-use super::Failed;
+use super::CliError;
 use dc_model::exit;
 use dcsched::smtp::{self, MailMessage};
 use std::io::Read;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct MailArgs {
     /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -26,16 +26,18 @@ pub struct Args {
     to: Vec<String>,
 }
 
-pub fn run(args: &Args) -> Result<u8, Failed> {
-    let config = super::place::load(args.config.as_deref())?;
+pub fn run(args: &MailArgs) -> Result<u8, CliError> {
+    let config = super::place::load_config(args.config.as_deref())?;
     let server = config.scheduler.mail_server.ok_or_else(|| {
-        Failed::own("no mail is sent: set mail_server in [scheduler] of dc.toml, such as \"localhost:25\"")
+        CliError::message(
+            "no mail is sent: set mail_server in [scheduler] of dc.toml, such as \"localhost:25\"",
+        )
     })?;
     let mut body = Vec::new();
     let read = std::io::stdin().read_to_end(&mut body);
-    read.map_err(|error| Failed::own(format!("cannot read standard input: {error}")))?;
+    read.map_err(|error| CliError::message(format!("cannot read standard input: {error}")))?;
     let to: Vec<&str> = args.to.iter().map(String::as_str).collect();
     smtp::send(&server, &MailMessage { to: &to, subject: &args.subject, body: &body })
-        .map_err(Failed::own)?;
+        .map_err(CliError::message)?;
     Ok(exit::OK)
 }

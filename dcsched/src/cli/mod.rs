@@ -22,13 +22,13 @@ mod verify;
 mod vouch;
 
 use clap::{Parser, Subcommand};
-use dc_cli::Failed;
+use dc_cli::CliError;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const NAME: &str = "dcsched";
+const PROGRAM_NAME: &str = "dcsched";
 
 #[derive(Parser, Debug)]
 #[command(
@@ -38,40 +38,40 @@ const NAME: &str = "dcsched";
     after_help = "Without a command it is the daemon. See dcsched(8), dc.toml(5) and dc-journal(5).",
     args_conflicts_with_subcommands = true
 )]
-pub struct Cli {
+pub struct DcschedCli {
     /// Check this dc.toml or the default one, print the effective settings, and exit
     #[arg(long, value_name = "FILE", num_args = 0..=1)]
     check_config: Option<Option<PathBuf>>,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<DcschedCommand>,
     #[command(flatten)]
-    run: run::Args,
+    run: run::DaemonArgs,
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
+enum DcschedCommand {
     /// Run the daemon, as dcsched without a command does
-    Run(run::Args),
+    Run(run::DaemonArgs),
     /// Relay traffic between commands and nodes that they cannot reach, for streams.relay of dc.toml
-    Relay(relay::Args),
+    Relay(relay::RelayArgs),
     /// Vouch for the users of this host, a login node, so that they need no keys of their own making
-    Vouch(vouch::Args),
+    Vouch(vouch::VouchArgs),
     /// Start a scheduler and nodes for this Slurm allocation or for some hosts, as dcrun does by itself
-    Private(private::Args),
+    Private(private::PrivateArgs),
     /// Make a state directory, a key and a peers file, for a new cluster
-    Init(init::Args),
+    Init(init::InitArgs),
     /// Write state, accounting database, keys and configuration to an archive; the scheduler may be running
-    Backup(backup::Args),
+    Backup(backup::BackupArgs),
     /// Make a state directory from a backup, or repair one that was copied back
-    Restore(restore::Args),
+    Restore(restore::RestoreArgs),
     /// Show or remove the members of a fail-over, or turn it off
-    Failover(failover::Args),
+    Failover(failover::FailoverArgs),
     /// Read all of a state directory and say what is damaged; status 1 where something is
-    Fsck(fsck::Args),
+    Fsck(fsck::FsckArgs),
     /// Print the journal, one record a line
-    Dump(dump::Args),
+    Dump(dump::DumpArgs),
     /// Replay a workload in virtual time, and compare its waits with those of other schedulers
-    Simulate(simulate::Args),
+    Simulate(simulate::SimulateArgs),
     /// Trust a key: write its line into the peers file
     Trust(trust::TrustArgs),
     /// Revoke a key
@@ -79,48 +79,48 @@ enum Command {
     /// List whose keys are trusted
     Peers(trust::PeersArgs),
     /// Make a token with which a node or client joins the cluster
-    Token(token::Args),
+    Token(token::TokenArgs),
     /// Send standard input as a mail, through mail_server of dc.toml
-    Mail(mail::Args),
+    Mail(mail::MailArgs),
 }
 
 /// Parses the command line.
 ///
 /// # Errors
 /// Returns the exit status once the message has been printed.
-pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_cli::parse(NAME, args)
+pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcschedCli, ExitCode> {
+    dc_cli::parse_args(PROGRAM_NAME, args)
 }
 
 /// Runs the subcommand and returns the program's exit status.
-pub fn run(cli: Cli) -> ExitCode {
+pub fn run(cli: DcschedCli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {
         _ if cli.check_config.is_some() => {
             check_config::run(cli.check_config.flatten().or(cli.run.config).as_deref(), &mut out)
         }
         None => run::run(cli.run),
-        Some(Command::Run(args)) => run::run(args),
-        Some(Command::Relay(args)) => relay::run(args),
-        Some(Command::Vouch(args)) => vouch::run(args),
-        Some(Command::Private(args)) => private::run(args, &mut out),
-        Some(Command::Init(args)) => init::run(&args, &mut out),
-        Some(Command::Backup(args)) => backup::run(&args, &mut out),
-        Some(Command::Restore(args)) => restore::run(&args, &mut out),
-        Some(Command::Failover(args)) => failover::run(args, &mut out),
-        Some(Command::Fsck(args)) => fsck::run(&args, &mut out),
-        Some(Command::Dump(args)) => dump::run(&args, &mut out),
-        Some(Command::Simulate(args)) => simulate::run(&args, &mut out),
-        Some(Command::Trust(args)) => trust::trust(&args, &mut out),
-        Some(Command::Untrust(args)) => trust::untrust(&args, &mut out),
-        Some(Command::Peers(args)) => trust::peers(&args, &mut out),
-        Some(Command::Token(args)) => token::run(&args, &mut out),
-        Some(Command::Mail(args)) => mail::run(&args),
+        Some(DcschedCommand::Run(args)) => run::run(args),
+        Some(DcschedCommand::Relay(args)) => relay::run(args),
+        Some(DcschedCommand::Vouch(args)) => vouch::run(args),
+        Some(DcschedCommand::Private(args)) => private::run(args, &mut out),
+        Some(DcschedCommand::Init(args)) => init::run(&args, &mut out),
+        Some(DcschedCommand::Backup(args)) => backup::run(&args, &mut out),
+        Some(DcschedCommand::Restore(args)) => restore::run(&args, &mut out),
+        Some(DcschedCommand::Failover(args)) => failover::run(args, &mut out),
+        Some(DcschedCommand::Fsck(args)) => fsck::run(&args, &mut out),
+        Some(DcschedCommand::Dump(args)) => dump::run(&args, &mut out),
+        Some(DcschedCommand::Simulate(args)) => simulate::run(&args, &mut out),
+        Some(DcschedCommand::Trust(args)) => trust::trust(&args, &mut out),
+        Some(DcschedCommand::Untrust(args)) => trust::untrust(&args, &mut out),
+        Some(DcschedCommand::Peers(args)) => trust::peers(&args, &mut out),
+        Some(DcschedCommand::Token(args)) => token::run(&args, &mut out),
+        Some(DcschedCommand::Mail(args)) => mail::run(&args),
     };
-    dc_cli::end(NAME, &mut out, ended)
+    dc_cli::finish_command(PROGRAM_NAME, &mut out, ended)
 }
 
 /// Prints one line for the user to stderr.
-fn say(line: &str) {
-    dc_cli::say(NAME, line);
+fn print_notice(line: &str) {
+    dc_cli::print_error_line(PROGRAM_NAME, line);
 }

@@ -1,12 +1,12 @@
 //! Locates the scheduler's files, from dc.toml or from a state directory given on the command line.
 
-use super::Failed;
-use dc_config::{Config, Surroundings, Users};
+use super::CliError;
+use dc_config::{SiteConfig, SocketUsers, UserDirs};
 use std::path::{Path, PathBuf};
 
 /// Raw arguments of every command that looks at who is who.
 #[derive(clap::Args, Debug)]
-pub struct PlaceArgs {
+pub struct StatePathArgs {
     /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -16,40 +16,40 @@ pub struct PlaceArgs {
 }
 
 #[derive(Debug)]
-pub struct Place {
+pub struct StatePaths {
     pub state: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
     pub tokens: PathBuf,
-    pub books: PathBuf,
+    pub accounting_db: PathBuf,
     /// The dc.toml that names these files.
     pub config: Option<PathBuf>,
     /// The backup destination in dc.toml.
-    pub backup: Option<dc_config::Destination>,
+    pub backup: Option<dc_config::BackupDestination>,
     /// The scheduler's addresses in dc.toml.
-    pub addresses: Vec<dc_config::Place>,
+    pub addresses: Vec<dc_config::ServiceEndpoint>,
     /// Set only if these paths belong to the scheduler in dc.toml.
-    pub says: Option<Says>,
+    pub access: Option<AccessSettings>,
 }
 
 /// Settings of the scheduler that a token or a key must fit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Says {
+pub struct AccessSettings {
     /// The users whose jobs the cluster runs.
-    pub users: Users,
+    pub users: SocketUsers,
     /// Whether other hosts can connect.
-    pub listens: bool,
+    pub is_listening: bool,
 }
 
-impl Says {
-    fn of(config: &Config) -> Self {
-        Self { users: config.scheduler.users, listens: config.scheduler.listen.is_some() }
+impl AccessSettings {
+    fn from_config(config: &SiteConfig) -> Self {
+        Self { users: config.scheduler.users, is_listening: config.scheduler.listen.is_some() }
     }
 }
 
-impl Place {
+impl StatePaths {
     /// Returns the default paths inside a state directory.
-    pub fn below(state: &Path) -> Self {
+    pub fn in_dir(state: &Path) -> Self {
         let at = |name: &str| state.join(name);
         let (key, peers, tokens) = (at("key"), at("peers"), at("tokens"));
         Self {
@@ -57,62 +57,67 @@ impl Place {
             key,
             peers,
             tokens,
-            books: at("books.sqlite"),
+            accounting_db: at("books.sqlite"),
             config: None,
             backup: None,
             addresses: Vec::new(),
-            says: None,
+            access: None,
         }
     }
 
-    pub fn of(config: &Config) -> Self {
+    pub fn from_config(config: &SiteConfig) -> Self {
         let it = config.scheduler.clone();
-        let says = Some(Says::of(config));
+        let access = Some(AccessSettings::from_config(config));
         Self {
             state: it.state,
             key: it.key,
             peers: it.peers,
             tokens: it.tokens,
-            books: it.books,
+            accounting_db: it.accounting_db,
             config: config.file.clone(),
-            addresses: [vec![dc_config::Place::Unix(it.socket)], it.addresses].concat(),
+            addresses: [vec![dc_config::ServiceEndpoint::Unix(it.socket)], it.addresses].concat(),
             backup: config.backup.clone(),
-            says,
+            access,
         }
     }
 }
 
-impl PlaceArgs {
+impl StatePathArgs {
     /// Resolves the paths. If run as root, switches to the user who owns the state.
-    pub fn place(&self) -> Result<Place, Failed> {
-        let place = self.find()?;
+    pub fn resolve_as_owner(&self) -> Result<StatePaths, CliError> {
+        let place = self.resolve()?;
         dc_net::become_owner(&place.state)?;
         Ok(place)
     }
 
     /// Resolves the paths without changing the user.
-    pub fn find(&self) -> Result<Place, Failed> {
+    pub fn resolve(&self) -> Result<StatePaths, CliError> {
         Ok(match &self.state {
             Some(state) => {
                 // An invalid dc.toml does not matter here.
-                let config = load(None).ok().filter(|config| is_same(&config.scheduler.state, state));
-                let says = config.as_ref().map(Says::of);
-                Place { says, backup: config.and_then(|config| config.backup), ..Place::below(state) }
+                let config =
+                    load_config(None).ok().filter(|config| is_same_path(&config.scheduler.state, state));
+                let access = config.as_ref().map(AccessSettings::from_config);
+                StatePaths {
+                    access,
+                    backup: config.and_then(|config| config.backup),
+                    ..StatePaths::in_dir(state)
+                }
             }
-            None => Place::of(&load(self.config.as_deref())?),
+            None => StatePaths::from_config(&load_config(self.config.as_deref())?),
         })
     }
 }
 
-fn is_same(a: &Path, b: &Path) -> bool {
+fn is_same_path(a: &Path, b: &Path) -> bool {
     matches!((a.canonicalize(), b.canonicalize()), (Ok(a), Ok(b)) if a == b)
 }
 
 /// Reads the given configuration file, or else the default one.
-pub fn load(named: Option<&Path>) -> Result<Config, Failed> {
-    let surroundings = Surroundings::of_environment();
+pub fn load_config(named: Option<&Path>) -> Result<SiteConfig, CliError> {
+    let user_dirs = UserDirs::from_environment();
     Ok(match named {
-        Some(path) => dc_config::read(path, &surroundings),
-        None => dc_config::load(&surroundings),
+        Some(path) => dc_config::read_config_file(path, &user_dirs),
+        None => dc_config::load(&user_dirs),
     }?)
 }

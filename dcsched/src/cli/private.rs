@@ -1,20 +1,20 @@
 //! `dcsched private`: the scheduler of a Slurm allocation or of a host file, which starts its own nodes.
 
-use super::Failed;
+use super::CliError;
 use dc_model::exit;
 use dc_net::private::door;
-use dcsched::daemon::private::{self, Host, HostPlan};
+use dcsched::daemon::private::{self, HostClusterPlan, HostFileEntry};
 use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct PrivateArgs {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<PrivateCommand>,
 }
 
 #[derive(clap::Subcommand, Debug)]
-enum What {
+enum PrivateCommand {
     /// End the daemons of this Slurm allocation
     End,
     /// Become the scheduler of this Slurm allocation, in the background
@@ -36,32 +36,38 @@ enum What {
     },
 }
 
-pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    if !matches!(args.what, Some(What::Hosts { .. })) && !dc_cli::slurm::is_in_real_job() {
-        return Err(Failed::own("not inside a Slurm allocation"));
+pub fn run(args: PrivateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    if !matches!(args.what, Some(PrivateCommand::Hosts { .. })) && !dc_cli::slurm::is_in_real_slurm_job() {
+        return Err(CliError::message("not inside a Slurm allocation"));
     }
-    super::run::log();
+    super::run::init_logging();
     match args.what {
         None => {
-            let (_, ready) =
-                door::enter().map_err(|why| Failed::own(format!("the daemons do not start: {why}")))?;
-            let users = ready.socket.with_file_name(private::USERS);
+            let (_, ready) = door::connect_or_start_scheduler()
+                .map_err(|why| CliError::message(format!("the daemons do not start: {why}")))?;
+            let users = ready.socket.with_file_name(private::USERS_LOCK_FILE);
             writeln!(out, "{}\n{}", ready.socket.display(), users.display())?;
-            ready.notes.iter().try_for_each(|note| writeln!(out, "{note}"))?;
+            ready.warnings.iter().try_for_each(|note| writeln!(out, "{note}"))?;
         }
-        Some(What::End) => door::end(),
-        Some(What::Keep) => private::keep().map_err(Failed::own)?,
-        Some(What::Lend { prefix }) => private::lend(&prefix).map_err(Failed::own)?,
-        Some(What::Hosts { needs, agent, min, hosts }) => {
+        Some(PrivateCommand::End) => door::stop_scheduler(),
+        Some(PrivateCommand::Keep) => private::run_allocation_scheduler().map_err(CliError::message)?,
+        Some(PrivateCommand::Lend { prefix }) => {
+            private::run_provider_nodes(&prefix).map_err(CliError::message)?
+        }
+        Some(PrivateCommand::Hosts { needs: required_paths, agent, min: hosts_min, hosts }) => {
             let host = |words: &[String]| match words {
-                [name, slots, index] => {
-                    Some(Host { name: name.clone(), slots: slots.parse().ok()?, index: index.parse().ok()? })
-                }
+                [name, slots, index] => Some(HostFileEntry {
+                    name: name.clone(),
+                    slots: slots.parse().ok()?,
+                    index: index.parse().ok()?,
+                }),
                 _ => None,
             };
             let hosts = hosts.chunks(3).map(host).collect::<Option<_>>();
-            let hosts = hosts.ok_or_else(|| Failed::own("each host takes a name and two numbers"))?;
-            if !private::serve_hosts(&HostPlan { agent, min, hosts, needs }).map_err(Failed::own)? {
+            let hosts = hosts.ok_or_else(|| CliError::message("each host takes a name and two numbers"))?;
+            if !private::serve_hosts(&HostClusterPlan { agent, hosts_min, hosts, required_paths })
+                .map_err(CliError::message)?
+            {
                 return Ok(1);
             }
         }

@@ -1,12 +1,12 @@
 //! `dcsched relay`: moves bytes between commands and nodes that they cannot reach.
 
-use super::Failed;
+use super::CliError;
 use dc_model::exit;
-use dcsched::relay::{self, Options};
+use dcsched::relay::{self, RelayOptions};
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct RelayArgs {
     /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -16,10 +16,10 @@ pub struct Args {
 }
 
 /// Runs until a signal ends it.
-pub fn run(args: Args) -> Result<u8, Failed> {
-    super::run::log();
-    let options = Options { config: args.config, listen: args.listen };
-    let failed = |failed: relay::Failed| Failed::own(failed.to_string());
+pub fn run(args: RelayArgs) -> Result<u8, CliError> {
+    super::run::init_logging();
+    let options = RelayOptions { config: args.config, listen: args.listen };
+    let failed = |failed: relay::RelayServerError| CliError::message(failed.to_string());
     relay::open(&options).map_err(failed)?.run().map_err(failed)?;
     Ok(exit::OK)
 }

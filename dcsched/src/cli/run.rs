@@ -1,8 +1,8 @@
 //! `dcsched run`, and dcsched without a command: the daemon.
 
-use super::Failed;
+use super::CliError;
 use dc_model::exit;
-use dcsched::daemon::{self, Options};
+use dcsched::daemon::{self, DaemonOptions};
 use std::path::PathBuf;
 use tracing_subscriber::EnvFilter;
 
@@ -10,27 +10,27 @@ use tracing_subscriber::EnvFilter;
 const LOG_VARIABLE: &str = "DC_LOG";
 
 #[derive(clap::Args, Debug, Default)]
-pub struct Args {
+pub struct DaemonArgs {
     /// The configuration file, instead of the default dc.toml
     #[arg(long, value_name = "FILE")]
     pub(super) config: Option<PathBuf>,
 }
 
 /// Runs until a signal ends it.
-pub fn run(args: Args) -> Result<u8, Failed> {
+pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
     // The daemon reports a configuration's mistakes.
-    if let Ok(config) = super::place::load(args.config.as_deref()) {
+    if let Ok(config) = super::place::load_config(args.config.as_deref()) {
         dc_net::become_owner(&config.scheduler.state)?;
     }
-    let options = Options { config: args.config };
-    log();
-    let failed = |failed: daemon::Failed| Failed::Status(failed.status(), failed.to_string());
+    let options = DaemonOptions { config: args.config };
+    init_logging();
+    let failed = |failed: daemon::DaemonError| CliError::WithStatus(failed.status(), failed.to_string());
     daemon::run(options).map_err(failed)?;
     Ok(exit::OK)
 }
 
 /// Logs to standard error, one line per event.
-pub(super) fn log() {
+pub(super) fn init_logging() {
     let filter = std::env::var(LOG_VARIABLE).unwrap_or_else(|_| "info".to_owned());
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_ansi(false);

@@ -1,21 +1,21 @@
 //! `dcsched simulate`: how long the jobs of a workload would wait, and what preemption would cost.
 
-use super::{Failed, place};
+use super::{CliError, place};
 use dc_model::exit;
-use dc_sys::files::shown;
-use dcsched::rules::Rules;
-use dcsched::sim::site::preempt::{Assumed, Victims, losses};
-use dcsched::sim::site::replay::{Figures, Scheduler, starts};
+use dc_sys::files::escaped;
+use dcsched::rules::SitePolicy;
+use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
+use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{model, swf};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
 const MODEL_PROCESSORS: u32 = 32;
-const FILE_BYTES_MAX: u64 = 256 << 20;
+const TRACE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SimulateArgs {
     /// A trace in the Standard Workload Format [default: a synthetic month of 200 users]
     #[arg(value_name = "TRACE")]
     trace: Option<PathBuf>,
@@ -41,18 +41,19 @@ pub struct Args {
 
 fn read(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
-        return Err(format!("a trace has at most {FILE_BYTES_MAX} bytes: replay a part of it"));
+    let read = File::open(path).and_then(|file| file.take(TRACE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| error.to_string())? as u64 > TRACE_BYTES_MAX {
+        return Err(format!("a trace has at most {TRACE_BYTES_MAX} bytes: replay a part of it"));
     }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let policy = Rules::of(&place::load(args.config.as_deref())?).policy;
+pub fn run(args: &SimulateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let policy = SitePolicy::from_config(&place::load_config(args.config.as_deref())?).policy;
     let name = args.trace.as_deref().unwrap_or("the synthetic month".as_ref());
-    let failed = |why| Failed::own(format!("{}: {why}", shown(name)));
-    let text = args.trace.as_deref().map_or_else(|| Ok(model::month(args.seed, MODEL_PROCESSORS)), read);
+    let failed = |why| CliError::message(format!("{}: {why}", escaped(name)));
+    let text =
+        args.trace.as_deref().map_or_else(|| Ok(model::synthetic_month(args.seed, MODEL_PROCESSORS)), read);
     let trace = text.and_then(|text| swf::parse(&text)).map_err(failed)?;
     writeln!(
         out,
@@ -63,21 +64,27 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     )?;
     writeln!(out, "SCHEDULER           MEAN WAIT/s  LONGEST WAIT/s  BOUNDED SLOWDOWN")?;
     for (name, scheduler) in [
-        ("FCFS", Scheduler::Fcfs),
-        ("EASY", Scheduler::Easy),
-        ("dc, by time limits", Scheduler::DcByLimits),
-        ("dc", Scheduler::Dc),
+        ("FCFS", ReplayScheduler::Fcfs),
+        ("EASY", ReplayScheduler::Easy),
+        ("dc, by time limits", ReplayScheduler::DcByLimits),
+        ("dc", ReplayScheduler::Dc),
     ] {
-        let it = Figures::of(&trace, &starts(&trace, scheduler, &policy).map_err(failed)?);
+        let it =
+            ReplayStatistics::from_starts(&trace, &start_times(&trace, scheduler, &policy).map_err(failed)?);
         writeln!(out, "{name:<18}  {:>11.0}  {:>14}  {:>16.1}", it.mean_wait, it.longest_wait, it.slowdown)?;
         out.flush()?;
     }
     if args.urgent == 0 {
         return Ok(exit::OK);
     }
-    let Args { urgent: urgent_percent, saving: saving_percent, checkpoint_every, checkpoint_time, .. } =
-        *args;
-    let assumed = Assumed { urgent_percent, saving_percent, checkpoint_every, checkpoint_time };
+    let SimulateArgs {
+        urgent: urgent_percent,
+        saving: saving_percent,
+        checkpoint_every,
+        checkpoint_time,
+        ..
+    } = *args;
+    let assumed = PreemptionAssumptions { urgent_percent, saving_percent, checkpoint_every, checkpoint_time };
     writeln!(
         out,
         "\n{urgent_percent} % of the jobs preempt; {saving_percent} % of the programs save every {checkpoint_every} s, \
@@ -85,11 +92,11 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     )?;
     writeln!(out, "VICTIMS                       PREEMPTIONS  CORE-HOURS LOST  URGENT MEAN WAIT/s")?;
     for (name, victims) in [
-        ("killed, from the start", Victims::FromStart),
-        ("killed, from last checkpoint", Victims::FromLastCheckpoint),
-        ("dc: asked to save", Victims::AskedToSave),
+        ("killed, from the start", VictimRecovery::FromStart),
+        ("killed, from last checkpoint", VictimRecovery::FromLastCheckpoint),
+        ("dc: asked to save", VictimRecovery::AskedToSave),
     ] {
-        let it = losses(&trace, victims, assumed, &policy).map_err(failed)?;
+        let it = preemption_losses(&trace, victims, assumed, &policy).map_err(failed)?;
         writeln!(
             out,
             "{name:<28}  {:>11}  {:>15.1}  {:>18.0}",

@@ -1,16 +1,16 @@
 //! `dcsched token`: creates a single-use join token that expires.
 
-use super::failover::with_leader;
-use super::place::PlaceArgs;
-use super::{Failed, say, trust};
+use super::failover::change_keys_via_leader;
+use super::place::StatePathArgs;
+use super::{CliError, print_notice, trust};
 use dc_model::{exit, timespec};
 use dc_net::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use std::io::Write;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct TokenArgs {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: StatePathArgs,
     /// The role that the token grants: node or client
     #[arg(long, value_name = "ROLE", default_value = "node")]
     role: String,
@@ -26,12 +26,12 @@ pub struct Args {
 }
 
 /// Prints only the token to standard output, and its description to standard error.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = args.place.place()?;
+pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let place = args.place.resolve_as_owner()?;
     let (role, owner) = (trust::role(&args.role)?, args.owner.as_deref().map(trust::name).transpose()?);
-    if role == dc_net::Role::Submit {
+    if role == dc_net::PeerRole::Submit {
         let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
-        return Err(Failed::own(why));
+        return Err(CliError::message(why));
     }
     trust::check_owner(&place, role, owner.as_ref())?;
     let now = UnixSeconds::now();
@@ -41,23 +41,29 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let scheduler = KeyPair::read(&place.key)?.fingerprint();
     let peers = PeersFile::open(&place.peers)?;
     let tokens = TokensFile::open(&place.tokens, &peers)?;
-    let token =
-        with_leader(&place, || Ok(tokens.try_make(scheduler, role, owner, expires, not_after, now)?))?;
+    let token = change_keys_via_leader(&place, || {
+        Ok(tokens.issue_token(scheduler, role, owner, expires, not_after, now)?)
+    })?;
     out.write_all(token.reveal().as_bytes())?;
     writeln!(out)?;
     out.flush()?;
-    let client = if role == dc_net::Role::Client { " --client" } else { "" };
-    say(&format!("valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"));
-    say(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
-    if place.says.is_some_and(|says| !says.listens) {
-        say("joining is not possible: dc.toml has no listen in [scheduler]");
+    let client = if role == dc_net::PeerRole::Client { " --client" } else { "" };
+    print_notice(&format!(
+        "valid once, until {expires}; keep it secret: whoever uses it first joins the cluster"
+    ));
+    print_notice(&format!("on the {role}'s host: dcd join{client} TOKEN --scheduler HOST:PORT"));
+    if place.access.is_some_and(|says| !says.is_listening) {
+        print_notice("joining is not possible: dc.toml has no listen in [scheduler]");
     }
     Ok(exit::OK)
 }
 
-fn seconds(option: &str, text: &str) -> Result<u64, Failed> {
+fn seconds(option: &str, text: &str) -> Result<u64, CliError> {
     let read = timespec::parse(text).ok().flatten().map(|time| time.ms / 1000).filter(|seconds| *seconds > 0);
     read.ok_or_else(|| {
-        Failed::own(format!("{option} {}: wanted a time such as 30m, 1h or 2d", dc_sys::files::shown(text)))
+        CliError::message(format!(
+            "{option} {}: wanted a time such as 30m, 1h or 2d",
+            dc_sys::files::escaped(text)
+        ))
     })
 }

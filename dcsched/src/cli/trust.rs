@@ -1,11 +1,13 @@
 //! `dcsched trust`, `untrust` and `peers`: edit and list the trusted keys.
 
-use super::failover::with_leader;
-use super::place::{Place, PlaceArgs};
-use super::{Failed, say};
-use dc_config::Users;
+use super::failover::change_keys_via_leader;
+use super::place::{StatePathArgs, StatePaths};
+use super::{CliError, print_notice};
+use dc_config::SocketUsers;
 use dc_model::exit;
-use dc_net::{ClusterWord, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, UnixSeconds};
+use dc_net::{
+    ClusterLocator, KeyFingerprint, KeyPair, PeerName, PeerRole, PeersFile, TrustedPeer, UnixSeconds,
+};
 use nix::unistd::User;
 use std::io::Write;
 
@@ -13,7 +15,7 @@ use std::io::Write;
 #[derive(clap::Args, Debug)]
 pub struct TrustArgs {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: StatePathArgs,
     /// When the key expires, such as 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     not_after: Option<String>,
@@ -35,7 +37,7 @@ pub struct TrustArgs {
 #[derive(clap::Args, Debug)]
 pub struct UntrustArgs {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: StatePathArgs,
     /// A fingerprint, or a role and a name
     #[arg(value_name = "WHO", num_args = 1..=2, required = true)]
     who: Vec<String>,
@@ -45,19 +47,20 @@ pub struct UntrustArgs {
 #[derive(clap::Args, Debug)]
 pub struct PeersArgs {
     #[command(flatten)]
-    place: PlaceArgs,
+    place: StatePathArgs,
     /// Print one JSON object a line
     #[arg(long)]
     json: bool,
 }
 
 /// Writes a key into the peers file.
-pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = args.place.place()?;
+pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let place = args.place.resolve_as_owner()?;
     let at = |text: &String| {
-        UnixSeconds::parse(text).ok_or_else(|| wrong(text, "not a time such as 2027-01-31T12:00:00Z"))
+        UnixSeconds::parse(text)
+            .ok_or_else(|| invalid_argument(text, "not a time such as 2027-01-31T12:00:00Z"))
     };
-    let peer = Peer {
+    let peer = TrustedPeer {
         role: role(&args.role)?,
         name: name(&args.name)?,
         fingerprint: fingerprint(&args.fingerprint)?,
@@ -67,80 +70,83 @@ pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     check_owner(&place, peer.role, peer.owner.as_ref())?;
     let (line, role, name) = (peer.to_string(), peer.role, peer.name.clone());
     let mut peers = PeersFile::open(&place.peers)?;
-    with_leader(&place, || Ok(peers.try_add(peer)?))?;
+    change_keys_via_leader(&place, || Ok(peers.try_add(peer)?))?;
     writeln!(out, "trusted: {line}")?;
     out.flush()?;
     let flag = match role {
-        Role::Scheduler => return Ok(exit::OK),
-        Role::Node => "",
-        Role::Client => " --client",
-        Role::Submit => " --submit",
+        PeerRole::Scheduler => return Ok(exit::OK),
+        PeerRole::Node => "",
+        PeerRole::Client => " --client",
+        PeerRole::Submit => " --submit",
     };
     if let Ok(key) = KeyPair::read(&place.key) {
-        let word = ClusterWord { cluster: peers.peers().cluster(), scheduler: key.fingerprint() };
-        say(&format!("next, on the host of {role} {name}: dcd join{flag} {word}"));
+        let word = ClusterLocator { cluster: peers.peers().cluster(), scheduler: key.fingerprint() };
+        print_notice(&format!("next, on the host of {role} {name}: dcd join{flag} {word}"));
     }
     Ok(exit::OK)
 }
 
 /// Fails if a key or token with this role and owner could never be used.
-pub fn check_owner(place: &Place, role: Role, owner: Option<&Name>) -> Result<(), Failed> {
-    let Some(says) = place.says else { return Ok(()) };
-    let everyone = says.users == Users::Everyone;
+pub fn check_owner(place: &StatePaths, role: PeerRole, owner: Option<&PeerName>) -> Result<(), CliError> {
+    let Some(says) = place.access else { return Ok(()) };
+    let everyone = says.users == SocketUsers::Everyone;
     let why = match (role, owner) {
-        (Role::Node, Some(_)) if everyone => {
+        (PeerRole::Node, Some(_)) if everyone => {
             "a node serves all users of this cluster (users = \"everyone\"): leave --owner out".to_owned()
         }
-        (Role::Client, None) if everyone => {
+        (PeerRole::Client, None) if everyone => {
             "a client's key stands for a user of this cluster (users = \"everyone\"): give --owner USER"
                 .to_owned()
         }
-        (Role::Client, Some(owner)) if everyone && !is_user(owner) => {
+        (PeerRole::Client, Some(owner)) if everyone && !is_known_user(owner) => {
             format!("--owner {owner}: this host knows no such user, and the scheduler would refuse the key")
         }
-        (Role::Submit, Some(_)) => "a submit host vouches for all its users: leave --owner out".to_owned(),
-        (Role::Submit, None) if !everyone => {
+        (PeerRole::Submit, Some(_)) => {
+            "a submit host vouches for all its users: leave --owner out".to_owned()
+        }
+        (PeerRole::Submit, None) if !everyone => {
             "a submit host vouches for many users, and this cluster is one user's (users = \"own\")"
                 .to_owned()
         }
         _ => return Ok(()),
     };
-    Err(Failed::own(why))
+    Err(CliError::message(why))
 }
 
 /// Whether the host knows this user; assumed so if its list of users cannot be read.
-fn is_user(name: &Name) -> bool {
+fn is_known_user(name: &PeerName) -> bool {
     !matches!(User::from_name(name.as_str()), Ok(None))
 }
 
 /// Removes a key from the peers file.
-pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = args.place.place()?;
+pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let place = args.place.resolve_as_owner()?;
     let mut file = PeersFile::open(&place.peers)?;
     let key = match &args.who[..] {
         [key] => fingerprint(key)?,
         [role_text, name_text, ..] => {
             let (role, name) = (role(role_text)?, name(name_text)?);
             let peers = file.peers();
-            let peer = peers.named(role, &name);
-            peer.map(|peer| peer.fingerprint)
-                .ok_or_else(|| Failed::own(format!("no {role} {name} is trusted: dcsched peers lists all")))?
+            let peer = peers.find_by_name(role, &name);
+            peer.map(|peer| peer.fingerprint).ok_or_else(|| {
+                CliError::message(format!("no {role} {name} is trusted: dcsched peers lists all"))
+            })?
         }
-        [] => return Err(Failed::own("name a fingerprint, or a role and a name".to_owned())),
+        [] => return Err(CliError::message("name a fingerprint, or a role and a name".to_owned())),
     };
-    let peer = with_leader(&place, || Ok(file.try_remove(key)?))?;
+    let peer = change_keys_via_leader(&place, || Ok(file.try_remove(key)?))?;
     writeln!(out, "no longer trusted: {peer}")?;
-    if peer.role == Role::Scheduler {
-        say("this was a scheduler's key: nodes and clients will refuse it from now on");
+    if peer.role == PeerRole::Scheduler {
+        print_notice("this was a scheduler's key: nodes and clients will refuse it from now on");
     }
     Ok(exit::OK)
 }
 
 /// Lists the keys, by role and name.
-pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = args.place.place()?;
+pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let place = args.place.resolve_as_owner()?;
     let peers = PeersFile::open(&place.peers)?.peers();
-    let mut rows: Vec<&Peer> = peers.iter().collect();
+    let mut rows: Vec<&TrustedPeer> = peers.iter().collect();
     rows.sort_by(|a, b| (a.role, &a.name).cmp(&(b.role, &b.name)));
     if args.json {
         for peer in rows {
@@ -163,12 +169,12 @@ pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     writeln!(out, "{:<9}  {:<width$}  {:<67}  {:<20}  OWNER", "ROLE", "NAME", "FINGERPRINT", "NOT AFTER")?;
     for peer in rows {
         let end = peer.not_after.map_or("-".to_owned(), |at| at.to_string());
-        let owner = peer.owner.as_ref().map_or("-", Name::as_str);
+        let owner = peer.owner.as_ref().map_or("-", PeerName::as_str);
         let expired = if peer.not_after.is_some_and(|at| now >= at) { "  expired" } else { "" };
         writeln!(
             out,
             "{:<9}  {:<width$}  {:<67}  {end:<20}  {owner}{expired}",
-            peer.role.text(),
+            peer.role.as_str(),
             peer.name.as_str(),
             peer.fingerprint.to_string()
         )?;
@@ -176,18 +182,19 @@ pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     Ok(exit::OK)
 }
 
-fn wrong(text: &str, why: impl std::fmt::Display) -> Failed {
-    Failed::own(format!("{} is {why}", dc_sys::files::shown(text)))
+fn invalid_argument(text: &str, why: impl std::fmt::Display) -> CliError {
+    CliError::message(format!("{} is {why}", dc_sys::files::escaped(text)))
 }
 
-pub fn role(text: &str) -> Result<Role, Failed> {
-    Role::parse(text).ok_or_else(|| wrong(text, "not a role: scheduler, node, client or submit"))
+pub fn role(text: &str) -> Result<PeerRole, CliError> {
+    PeerRole::parse(text)
+        .ok_or_else(|| invalid_argument(text, "not a role: scheduler, node, client or submit"))
 }
 
-pub fn name(text: &str) -> Result<Name, Failed> {
-    Name::parse(text).map_err(|error| wrong(text, error))
+pub fn name(text: &str) -> Result<PeerName, CliError> {
+    PeerName::parse(text).map_err(|error| invalid_argument(text, error))
 }
 
-fn fingerprint(text: &str) -> Result<Fingerprint, Failed> {
-    Fingerprint::parse(text).map_err(|error| wrong(text, error))
+fn fingerprint(text: &str) -> Result<KeyFingerprint, CliError> {
+    KeyFingerprint::parse(text).map_err(|error| invalid_argument(text, error))
 }

@@ -8,19 +8,19 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 use std::cmp::Ordering;
 
-const BYTES_MAX: usize = 500;
+const SCHEDULE_BYTES_MAX: usize = 500;
 
-pub enum Schedule {
+pub enum CronSchedule {
     Fields(Box<Cron>, TimeZone),
     /// Runs at every multiple of this many seconds since 1970.
     Every(u64),
 }
 
-impl Schedule {
+impl CronSchedule {
     /// Parses a schedule. An empty `zone` means this host's time zone. Errors are one line.
     pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
-        if text.len() > BYTES_MAX || !text.is_ascii() {
-            return Err(format!("a schedule has at most {BYTES_MAX} characters, all ASCII"));
+        if text.len() > SCHEDULE_BYTES_MAX || !text.is_ascii() {
+            return Err(format!("a schedule has at most {SCHEDULE_BYTES_MAX} characters, all ASCII"));
         }
         let found = if zone.is_empty() { Ok(TimeZone::system()) } else { TimeZone::get(zone) };
         let zone = found.map_err(|_| {
@@ -39,31 +39,38 @@ impl Schedule {
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
         match parser.fixed_time_rule(FixedTimeRule::NoWildcard).build().parse(text) {
             Ok(cron) => Ok(Self::Fields(Box::new(cron), zone)),
-            Err(error) => {
-                Err(format!("{} is not a schedule (minute hour day month weekday): {error}", shown(text)))
-            }
+            Err(error) => Err(format!(
+                "{} is not a schedule (minute hour day month weekday): {error}",
+                to_display_form(text)
+            )),
         }
     }
 
     /// Refuses a schedule that no date matches. croner searches up to its last year, so this starts one cycle
     /// of the calendar before that.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check_has_runs(&self) -> Result<(), String> {
         const YEAR_S: u64 = 31_556_952;
-        self.next((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
+        self.next_run_after((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
     }
 
     /// Whether the schedule has fixed minutes and hours rather than wildcards.
-    pub fn is_fixed(&self) -> bool {
+    pub fn is_fixed_time(&self) -> bool {
         matches!(self, Self::Fields(cron, _) if cron.determine_job_type() == croner::JobType::FixedTime)
     }
 
     /// Returns the first run after `after_s`. Both are in seconds since 1970.
-    pub fn next(&self, after_s: u64) -> Result<u64, String> {
+    pub fn next_run_after(&self, after_s: u64) -> Result<u64, String> {
         let next = || match self {
             Self::Every(s) => (after_s - after_s % s).checked_add(*s),
             Self::Fields(cron, zone) => {
                 let after = Timestamp::from_second(after_s.try_into().ok()?).ok()?.to_zoned(zone.clone());
-                cron.find_next_occurrence(&Time(after), false).ok()?.0.timestamp().as_second().try_into().ok()
+                cron.find_next_occurrence(&CronZonedTime(after), false)
+                    .ok()?
+                    .0
+                    .timestamp()
+                    .as_second()
+                    .try_into()
+                    .ok()
             }
         };
         next().ok_or_else(|| "no date matches its schedule".to_owned())
@@ -72,7 +79,7 @@ impl Schedule {
 
 /// Splits off the weekday field if a day field is a step such as `*/2` and the other is not `*`. cronie then requires
 /// both fields to match, and croner either.
-fn with_day_step(text: &str) -> Option<(String, &str)> {
+fn split_weekday_if_day_step(text: &str) -> Option<(String, &str)> {
     let fields: Vec<_> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = fields[..] else { return None };
     let weekday = weekday.strip_prefix('+').unwrap_or(weekday);
@@ -83,20 +90,22 @@ fn with_day_step(text: &str) -> Option<(String, &str)> {
 
 /// The form in which a new schedule is stored: with cronie's rule for the day fields spelled out by croner's
 /// `+`. Schedules that were stored without it keep their meaning.
-pub fn stored(text: &str) -> String {
-    with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))
+pub fn to_stored_form(text: &str) -> String {
+    split_weekday_if_day_step(text)
+        .map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))
 }
 
 /// Removes the `+` that [`to_stored_form`] adds.
-pub fn shown(text: &str) -> String {
-    with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} {weekday}"))
+pub fn to_display_form(text: &str) -> String {
+    split_weekday_if_day_step(text)
+        .map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} {weekday}"))
 }
 
 /// Adapts jiff's `Zoned` to croner, whose own adapter is for another major version of jiff.
 #[derive(Clone)]
-struct Time(Zoned);
+struct CronZonedTime(Zoned);
 
-impl CronDateTime for Time {
+impl CronDateTime for CronZonedTime {
     fn to_civil(&self) -> CivilDateTime {
         let it = &self.0;
         CivilDateTime::new(
@@ -141,11 +150,11 @@ mod tests {
 
     /// The next three runs in Berlin.
     fn runs(text: &str, after: &str) -> String {
-        let schedule = Schedule::parse(text, "Europe/Berlin").unwrap();
-        schedule.check().unwrap();
+        let schedule = CronSchedule::parse(text, "Europe/Berlin").unwrap();
+        schedule.check_has_runs().unwrap();
         let mut at = after.parse::<Timestamp>().unwrap().as_second() as u64;
         let runs = [(); 3].map(|()| {
-            at = schedule.next(at).unwrap();
+            at = schedule.next_run_after(at).unwrap();
             let time = Timestamp::from_second(at as i64).unwrap().in_tz("Europe/Berlin").unwrap();
             time.strftime("%d %H:%M %Z").to_string()
         });
@@ -171,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_without_runs_is_an_error() {
+    fn schedule_without_runs_is_rejected() {
         for text in [
             "",
             "61 * * * *",
@@ -182,8 +191,8 @@ mod tests {
             "@every x",
             "\u{e9} * * * *",
         ] {
-            assert!(Schedule::parse(text, "UTC").and_then(|it| it.check()).is_err(), "{text}");
+            assert!(CronSchedule::parse(text, "UTC").and_then(|it| it.check_has_runs()).is_err(), "{text}");
         }
-        assert!(Schedule::parse("@daily", "Mars/Olympus").is_err());
+        assert!(CronSchedule::parse("@daily", "Mars/Olympus").is_err());
     }
 }

@@ -1,22 +1,22 @@
 //! The users' crontabs as recorded in the journal, and the decision whether a due run is submitted.
 
-use super::schedule::Schedule;
-use dc_model::cluster::cron::{Entry, Overlap, Table};
-use dc_model::codec::{DecodeError, Layout, LossyText, Reader, Writer};
+use super::schedule::CronSchedule;
+use dc_model::cluster::cron::{CronEntry, CronOverlap, CronTable};
+use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LossyText};
 use dc_model::layouts;
-use dc_model::stored::Stored;
+use dc_model::stored::StoredFormat;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Journal record types of the cron tables.
-pub const INSTALLED: u16 = 61;
-pub const RAN: u16 = 62;
+pub const CRON_INSTALLED_KIND: u16 = 61;
+pub const CRON_RAN_KIND: u16 = 62;
 
 /// As in cron(8), a clock change of this size is a correction: no run is made up or skipped because of it.
-pub const CORRECTION_S: u64 = 3 * 3600;
+pub const CLOCK_CORRECTION_S: u64 = 3 * 3600;
 
 /// The outcome of a cron entry's runs so far.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Past {
+pub struct CronRunHistory {
     /// Runs up to this Unix time have been submitted or skipped.
     pub until_s: u64,
     /// The job of the last run; 0 before the first.
@@ -25,59 +25,60 @@ pub struct Past {
     pub note: String,
 }
 
-layouts! { Stored;
-    struct Past { until_s, job, note: LossyText }
+layouts! { StoredFormat;
+    struct CronRunHistory { until_s, job, note: LossyText }
 }
 
 /// Encodes the journal record that replaces a user's crontab. An empty table removes it.
-pub fn installed(uid: u32, now_s: u64, table: &Table) -> (u16, Vec<u8>) {
-    let mut w = Writer::new();
+pub fn encode_installed_record(uid: u32, now_s: u64, table: &CronTable) -> (u16, Vec<u8>) {
+    let mut w = ByteWriter::new();
     w.u32(uid);
     w.u64(now_s);
     table.encode(&mut w);
-    (INSTALLED, w.bytes)
+    (CRON_INSTALLED_KIND, w.bytes)
 }
 
 /// Encodes the journal record that marks a run of the entry at `index` as handled.
-pub fn ran(uid: u32, index: usize, past: &Past) -> (u16, Vec<u8>) {
-    let mut w = Writer::new();
+pub fn encode_ran_record(uid: u32, index: usize, past: &CronRunHistory) -> (u16, Vec<u8>) {
+    let mut w = ByteWriter::new();
     w.u32(uid);
     w.u32(index as u32);
-    Stored::put(past, &mut w);
-    (RAN, w.bytes)
+    StoredFormat::put(past, &mut w);
+    (CRON_RAN_KIND, w.bytes)
 }
 
 #[derive(Debug)]
-pub struct Progress {
-    pub past: Past,
+pub struct CronEntryState {
+    pub history: CronRunHistory,
     /// The next run, or why there is none: the host may have lost the time zone.
     pub next_s: Result<u64, String>,
 }
 
-impl Progress {
-    fn after(entry: &Entry, past: Past) -> Self {
+impl CronEntryState {
+    fn from_history(entry: &CronEntry, history: CronRunHistory) -> Self {
         Self {
-            next_s: Schedule::parse(&entry.schedule, &entry.zone).and_then(|it| it.next(past.until_s)),
-            past,
+            next_s: CronSchedule::parse(&entry.schedule, &entry.zone)
+                .and_then(|it| it.next_run_after(history.until_s)),
+            history,
         }
     }
 }
 
 #[derive(Default, Debug)]
-pub struct Tables {
-    by_user: BTreeMap<u32, (Table, Vec<Progress>)>,
+pub struct CronTables {
+    by_user: BTreeMap<u32, (CronTable, Vec<CronEntryState>)>,
     /// Time, user and index of every next run.
-    queue: BTreeSet<(u64, u32, usize)>,
+    upcoming_runs: BTreeSet<(u64, u32, usize)>,
 }
 
-impl Tables {
+impl CronTables {
     pub fn on_installed(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
-        let r = &mut Reader::new(payload);
-        let (uid, now_s, table): (u32, u64, Table) = Stored::get(r)?;
+        let r = &mut ByteReader::new(payload);
+        let (uid, now_s, table): (u32, u64, CronTable) = StoredFormat::get(r)?;
         let (before, progress) = self.by_user.remove(&uid).unwrap_or_default();
         for (index, it) in progress.iter().enumerate() {
             if let Ok(at) = it.next_s {
-                self.queue.remove(&(at, uid, index));
+                self.upcoming_runs.remove(&(at, uid, index));
             }
         }
         let mut before: Vec<_> = before.entries.into_iter().zip(progress).collect();
@@ -85,34 +86,34 @@ impl Tables {
         for (index, entry) in table.entries.iter().enumerate() {
             let same = before.iter().position(|(old, _)| old.command == entry.command);
             let past = match same.map(|at| before.remove(at)) {
-                Some((old, it)) if (&old.schedule, &old.zone) == (&entry.schedule, &entry.zone) => it.past,
-                Some((_, it)) => Past { until_s: now_s, ..it.past },
-                None => Past { until_s: now_s, ..Past::default() },
+                Some((old, it)) if (&old.schedule, &old.zone) == (&entry.schedule, &entry.zone) => it.history,
+                Some((_, it)) => CronRunHistory { until_s: now_s, ..it.history },
+                None => CronRunHistory { until_s: now_s, ..CronRunHistory::default() },
             };
-            let it = Progress::after(entry, past);
-            self.queue.extend(it.next_s.iter().map(|at| (*at, uid, index)));
+            let it = CronEntryState::from_history(entry, past);
+            self.upcoming_runs.extend(it.next_s.iter().map(|at| (*at, uid, index)));
             progress.push(it);
         }
         if !table.text.is_empty() || !table.entries.is_empty() {
             self.by_user.insert(uid, (table, progress));
         }
-        r.end()
+        r.expect_end()
     }
 
     pub fn on_ran(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
-        let r = &mut Reader::new(payload);
-        let (uid, index, past) = (r.u32()?, r.u32()? as usize, Stored::get(r)?);
+        let r = &mut ByteReader::new(payload);
+        let (uid, index, past) = (r.u32()?, r.u32()? as usize, StoredFormat::get(r)?);
         let found = self
             .by_user
             .get_mut(&uid)
             .and_then(|(table, all)| table.entries.get(index).zip(all.get_mut(index)));
         let (entry, progress) = found.ok_or(DecodeError::Unknown("entry of a cron table"))?;
         if let Ok(at) = progress.next_s {
-            self.queue.remove(&(at, uid, index));
+            self.upcoming_runs.remove(&(at, uid, index));
         }
-        *progress = Progress::after(entry, past);
-        self.queue.extend(progress.next_s.iter().map(|at| (*at, uid, index)));
-        r.end()
+        *progress = CronEntryState::from_history(entry, past);
+        self.upcoming_runs.extend(progress.next_s.iter().map(|at| (*at, uid, index)));
+        r.expect_end()
     }
 
     pub fn text(&self, uid: u32) -> Option<&str> {
@@ -120,18 +121,18 @@ impl Tables {
     }
 
     /// The time of the soonest run.
-    pub fn due_s(&self) -> Option<u64> {
-        self.queue.first().map(|(at, ..)| *at)
+    pub fn next_due_s(&self) -> Option<u64> {
+        self.upcoming_runs.first().map(|(at, ..)| *at)
     }
 
     /// Returns the uid, index, entry and history of the next run that is due.
-    pub fn first(&self) -> Option<(u32, usize, Entry, Past)> {
-        let (_, uid, index) = *self.queue.first()?;
+    pub fn next_due_run(&self) -> Option<(u32, usize, CronEntry, CronRunHistory)> {
+        let (_, uid, index) = *self.upcoming_runs.first()?;
         let (table, progress) = self.by_user.get(&uid)?;
-        Some((uid, index, table.entries.get(index)?.clone(), progress.get(index)?.past.clone()))
+        Some((uid, index, table.entries.get(index)?.clone(), progress.get(index)?.history.clone()))
     }
 
-    pub fn entries(&self) -> impl Iterator<Item = (u32, &Entry, &Progress)> {
+    pub fn entries(&self) -> impl Iterator<Item = (u32, &CronEntry, &CronEntryState)> {
         self.by_user.iter().flat_map(|(uid, (table, all))| {
             table.entries.iter().zip(all).map(|(entry, it)| (*uid, entry, it))
         })
@@ -139,45 +140,53 @@ impl Tables {
 
     /// Returns the records that skip all runs up to `now_s`, which may have been submitted since the backup was taken.
     pub fn skip_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
-        let due = self.queue.iter().take_while(|(at, ..)| *at <= now_s);
-        let notes = due.filter_map(|&(_, uid, index)| {
-            let job = self.by_user.get(&uid)?.1.get(index)?.past.job;
+        let due = self.upcoming_runs.iter().take_while(|(at, ..)| *at <= now_s);
+        let records = due.filter_map(|&(_, uid, index)| {
+            let job = self.by_user.get(&uid)?.1.get(index)?.history.job;
             let note = "skipped: the scheduler was restored".to_owned();
-            Some(ran(uid, index, &Past { until_s: now_s, job, note }))
+            Some(encode_ran_record(uid, index, &CronRunHistory { until_s: now_s, job, note }))
         });
-        notes.collect()
+        records.collect()
     }
 
     /// Returns the records that resume the entries after the clock was set back. A run at a fixed time is not repeated.
     pub fn rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
-        let mut notes = Vec::new();
+        let mut records = Vec::new();
         for (uid, (table, all)) in &self.by_user {
-            for (index, (entry, Progress { past, .. })) in table.entries.iter().zip(all).enumerate() {
-                let ahead_s = past.until_s.saturating_sub(now_s);
+            for (index, (entry, CronEntryState { history, .. })) in table.entries.iter().zip(all).enumerate()
+            {
+                let ahead_s = history.until_s.saturating_sub(now_s);
                 let has_run = || {
                     let is_fixed =
-                        Schedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed());
-                    is_fixed && past.job > 0 && past.note.is_empty() && ahead_s < CORRECTION_S
+                        CronSchedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed_time());
+                    is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_S
                 };
-                if ahead_s >= dcsched_core::date::TOLERANCE_NS / 1_000_000_000 && !has_run() {
-                    notes.push(ran(*uid, index, &Past { until_s: now_s, ..past.clone() }));
+                if ahead_s >= dcsched_core::date::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {
+                    records.push(encode_ran_record(
+                        *uid,
+                        index,
+                        &CronRunHistory { until_s: now_s, ..history.clone() },
+                    ));
                 }
             }
         }
-        notes
+        records
     }
 
     /// Encodes the tables as the journal records that rebuild them.
-    pub fn encode(&self, w: &mut Writer) {
+    pub fn encode(&self, w: &mut ByteWriter) {
         w.u32(self.by_user.len() as u32);
         for (uid, (table, progress)) in &self.by_user {
-            w.bytes(&installed(*uid, 0, table).1);
+            w.bytes(&encode_installed_record(*uid, 0, table).1);
             w.u32(progress.len() as u32);
-            progress.iter().enumerate().for_each(|(index, it)| w.bytes(&ran(*uid, index, &it.past).1));
+            progress
+                .iter()
+                .enumerate()
+                .for_each(|(index, it)| w.bytes(&encode_ran_record(*uid, index, &it.history).1));
         }
     }
 
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let mut tables = Self::default();
         for _ in 0..r.count(8)? {
             tables.on_installed(r.bytes()?)?;
@@ -189,30 +198,34 @@ impl Tables {
 
 /// The state of the job of an entry's previous run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Previous {
+pub enum PreviousCronJob {
     Ended,
-    Waits,
-    Runs,
+    Pending,
+    Running,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum CronDecision {
     Submit,
     /// The new job waits for the end of the previous one.
-    Follow {
+    AfterPrevious {
         cancels: bool,
     },
     Skip(&'static str),
 }
 
 /// Decides on a run that is due. `is_missed`: the scheduler could not submit it on time.
-pub fn verdict(entry: &Entry, is_missed: bool, previous: Previous) -> Verdict {
+pub fn decide_run(entry: &CronEntry, is_missed: bool, previous: PreviousCronJob) -> CronDecision {
     match (previous, entry.overlap) {
-        _ if is_missed && !entry.catches_up => Verdict::Skip("skipped: its time was missed"),
-        (Previous::Ended, _) => Verdict::Submit,
-        (Previous::Waits, _) => Verdict::Skip("skipped: the last job was still waiting"),
-        (Previous::Runs, Overlap::Skip) => Verdict::Skip("skipped: the last job was still running"),
-        (Previous::Runs, overlap) => Verdict::Follow { cancels: overlap == Overlap::Replace },
+        _ if is_missed && !entry.catches_up => CronDecision::Skip("skipped: its time was missed"),
+        (PreviousCronJob::Ended, _) => CronDecision::Submit,
+        (PreviousCronJob::Pending, _) => CronDecision::Skip("skipped: the last job was still waiting"),
+        (PreviousCronJob::Running, CronOverlap::Skip) => {
+            CronDecision::Skip("skipped: the last job was still running")
+        }
+        (PreviousCronJob::Running, overlap) => {
+            CronDecision::AfterPrevious { cancels: overlap == CronOverlap::Replace }
+        }
     }
 }
 
@@ -222,24 +235,29 @@ mod tests {
 
     #[test]
     fn an_edit_keeps_the_last_job_of_each_command() {
-        let mut tables = Tables::default();
-        let install = |tables: &mut Tables, now_s, lines: &[(&str, &str)]| {
-            let entry = |(schedule, command): &(&str, &str)| Entry {
+        let mut tables = CronTables::default();
+        let install = |tables: &mut CronTables, now_s, lines: &[(&str, &str)]| {
+            let entry = |(schedule, command): &(&str, &str)| CronEntry {
                 schedule: format!("@every {schedule}"),
                 command: (*command).to_owned(),
-                ..Entry::default()
+                ..CronEntry::default()
             };
-            let table = Table { text: String::new(), entries: lines.iter().map(entry).collect() };
-            tables.on_installed(&installed(5, now_s, &table).1).unwrap();
-            tables.entries().map(|(.., it)| (it.past.job, it.next_s.clone().unwrap())).collect::<Vec<_>>()
+            let table = CronTable { text: String::new(), entries: lines.iter().map(entry).collect() };
+            tables.on_installed(&encode_installed_record(5, now_s, &table).1).unwrap();
+            tables.entries().map(|(.., it)| (it.history.job, it.next_s.clone().unwrap())).collect::<Vec<_>>()
         };
         install(&mut tables, 0, &[("100s", "a"), ("100s", "b")]);
         for (index, job) in [(0, 7), (1, 8)] {
-            tables.on_ran(&ran(5, index, &Past { until_s: 100, job, note: String::new() }).1).unwrap();
+            tables
+                .on_ran(
+                    &encode_ran_record(5, index, &CronRunHistory { until_s: 100, job, note: String::new() })
+                        .1,
+                )
+                .unwrap();
         }
         let edited = install(&mut tables, 200, &[("100s", "new"), ("30s", "b"), ("100s", "a")]);
         assert_eq!(edited, [(0, 300), (8, 210), (7, 200)]);
         install(&mut tables, 200, &[]);
-        assert_eq!((tables.due_s(), tables.text(5)), (None, None));
+        assert_eq!((tables.next_due_s(), tables.text(5)), (None, None));
     }
 }

@@ -1,12 +1,12 @@
 //! The lifecycle of connections: accept, authenticate, close and clean up.
 
-use super::authority::Party;
-use super::links::{LinkId, Side};
+use super::authority::Principal;
+use super::links::{ConnectionId, PeerKind};
 use super::listeners::ListenerKind;
-use super::{Daemon, Failed, clock};
-use dc_net::{AcceptError, Conn, Identity, JoinRequest, LocalError, Session, Socket};
-use dc_sys::files::shown;
-use dcsched_core::cluster::Event;
+use super::{Daemon, DaemonError, clock};
+use dc_net::{AcceptError, JoinRequest, LinkConn, LinkSession, LocalSocketError, PeerIdentity, StreamSocket};
+use dc_sys::files::escaped;
+use dcsched_core::cluster::ClusterEvent;
 use nix::sys::socket::{setsockopt, sockopt};
 use std::time::Duration;
 use tracing::{debug, info, warn};
@@ -14,77 +14,81 @@ use tracing::{debug, info, warn};
 /// Maximum number of connections accepted per listener and loop iteration.
 const ACCEPTS_MAX: usize = 64;
 /// Local connections beyond a user's limit that wait for their refusal.
-const TOLD_MAX: usize = 4;
+const OVER_LIMIT_CONNECTIONS_MAX: usize = 4;
 /// Log lines about refused connections, per second: a flood must not fill the log's disk.
-const LINES_MAX: u32 = 10;
-const LINES_NS: u64 = 1_000_000_000;
+const REFUSAL_LOGS_MAX: u32 = 10;
+const REFUSAL_LOG_WINDOW_NS: u64 = 1_000_000_000;
 
 /// Counts the log lines written and suppressed in the current second.
 #[derive(Default, Debug)]
-pub struct Lines {
+pub struct LogRateLimiter {
     since_ns: u64,
     written: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Lines {
+impl LogRateLimiter {
     /// If another line may be logged, returns the number of lines suppressed before it.
-    fn next(&mut self, now_ns: u64) -> Option<u64> {
-        if now_ns.saturating_sub(self.since_ns) >= LINES_NS {
+    fn try_acquire(&mut self, now_ns: u64) -> Option<u64> {
+        if now_ns.saturating_sub(self.since_ns) >= REFUSAL_LOG_WINDOW_NS {
             (self.since_ns, self.written) = (now_ns, 0);
         }
-        if self.written >= LINES_MAX {
-            self.left_out += 1;
+        if self.written >= REFUSAL_LOGS_MAX {
+            self.suppressed += 1;
             return None;
         }
         self.written += 1;
-        Some(std::mem::take(&mut self.left_out))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
 impl Daemon {
     /// Records the identity of a peer that has authenticated, and applies the connection limits.
-    pub(super) fn on_up(&mut self, link: LinkId, identity: &Identity) -> Result<(), String> {
-        let party = match identity {
-            Identity::Local(credentials) => Some(Party::Local(credentials.uid)),
-            Identity::Joiner(_) => None,
-            Identity::Peer(peer) if peer.role == dc_net::Role::Node => {
-                if peer.owner.is_some() && !self.settings.one_user {
+    pub(super) fn on_authenticated(
+        &mut self,
+        connection: ConnectionId,
+        identity: &PeerIdentity,
+    ) -> Result<(), String> {
+        let principal = match identity {
+            PeerIdentity::Local(credentials) => Some(Principal::Local(credentials.uid)),
+            PeerIdentity::Joiner(_) => None,
+            PeerIdentity::Peer(peer) if peer.role == dc_net::PeerRole::Node => {
+                if peer.owner.is_some() && !self.settings.is_single_user {
                     return Err(format!(
                         "node {} is restricted to one user (owner= in the peers file), and this scheduler \
                          gives every node to all users",
                         peer.name
                     ));
                 }
-                Some(Party::Node)
+                Some(Principal::Node)
             }
-            Identity::Peer(peer) if peer.role == dc_net::Role::Submit => {
-                if self.settings.one_user {
+            PeerIdentity::Peer(peer) if peer.role == dc_net::PeerRole::Submit => {
+                if self.settings.is_single_user {
                     return Err(format!("{} vouches for users, and this cluster is one user's", peer.name));
                 }
-                Some(Party::Submit)
+                Some(Principal::SubmitHost)
             }
-            Identity::Peer(peer) => Some(Party::Remote(self.uid_of(peer)?)),
+            PeerIdentity::Peer(peer) => Some(Principal::Remote(self.uid_of(peer)?)),
         };
-        if let Some(it) = self.links.get_mut(link) {
-            it.party = party;
-            if let Identity::Peer(peer) = identity {
-                let one = match party {
-                    Some(Party::Remote(uid)) => format!("user {uid}"),
+        if let Some(it) = self.connections.get_mut(connection) {
+            it.principal = principal;
+            if let PeerIdentity::Peer(peer) = identity {
+                let one = match principal {
+                    Some(Principal::Remote(uid)) => format!("user {uid}"),
                     _ => format!("{} {}", peer.role, peer.name),
                 };
-                let counted = it.conn.count_for(&one);
+                let counted = it.conn.count_for_user(&one);
                 counted.map_err(|why| format!("{why} (connections_from_one_max of dc.toml)"))?;
                 it.key_name = Some(peer.name.as_str().to_owned());
                 it.from = format!("{} ({} {})", it.from, peer.role, peer.name);
             }
         }
-        self.count_connection(link, party)
+        self.count_user_connection(connection, principal)
     }
 
     /// Returns the uid that a client's key stands for.
-    fn uid_of(&self, peer: &dc_net::Peer) -> Result<u32, String> {
-        if self.settings.one_user {
+    fn uid_of(&self, peer: &dc_net::TrustedPeer) -> Result<u32, String> {
+        if self.settings.is_single_user {
             return Ok(self.own_uid);
         }
         let Some(owner) = &peer.owner else {
@@ -102,57 +106,65 @@ impl Daemon {
         }
     }
 
-    pub(super) fn on_join(&mut self, link: LinkId, request: &JoinRequest) -> Result<(), Failed> {
+    pub(super) fn on_join(
+        &mut self,
+        connection: ConnectionId,
+        request: &JoinRequest,
+    ) -> Result<(), DaemonError> {
         let Some(tls) = &mut self.listeners.tls else { return Ok(()) };
         let answer = tls.try_join(request);
-        let from = self.links.get(link).map_or("", |it| &it.from);
+        let from = self.connections.get(connection).map_or("", |it| &it.from);
         match &answer {
             Ok(joined) => info!(from, "{} {} has joined", joined.role, joined.name),
             Err(error) => warn!(from, "a request to join is refused: {error}"),
         }
-        self.answer_join(link, answer.map_err(|error| error.to_tell()))
+        self.reply_to_join(connection, answer.map_err(|error| error.to_refusal()))
     }
 
     /// Closes a connection and cleans up after it.
-    pub(super) fn close(&mut self, id: LinkId, why: Option<String>) -> Result<(), Failed> {
-        let Some(mut link) = self.links.remove(id) else { return Ok(()) };
+    pub(super) fn close_connection(
+        &mut self,
+        id: ConnectionId,
+        why: Option<String>,
+    ) -> Result<(), DaemonError> {
+        let Some(mut connection) = self.connections.remove(id) else { return Ok(()) };
         let now = clock::now();
         if let Some(why) = &why {
-            debug!(from = link.from, "closed: {}", shown(why));
-            link.conn.session().close(why);
+            debug!(from = connection.from, "closed: {}", escaped(why));
+            connection.conn.session().close(why);
         }
         // Flush the last messages, as far as the socket takes them.
-        let _ = link.conn.on_writable(now);
+        let _ = connection.conn.on_writable(now);
         self.parked.retain(|parked| *parked != id);
-        self.again.remove(&id);
-        self.queues.on_closed(id, link.party);
-        if let Some(node) = link.node()
-            && self.by_node.get(&node) == Some(&id)
+        self.connections_with_input.remove(&id);
+        self.queues.on_closed(id, connection.principal);
+        if let Some(node) = connection.node()
+            && self.node_connections.get(&node) == Some(&id)
         {
-            self.by_node.remove(&node);
+            self.node_connections.remove(&node);
             self.on_nodes_changed();
-            self.orders.retain(|(of, _), _| *of != node);
+            self.starter_outbox.retain(|(of, _), _| *of != node);
             let name = self.node_name(node);
             info!(
                 node = name,
                 "disconnected: {}",
-                shown(why.as_deref().unwrap_or("it has ended the connection"))
+                escaped(why.as_deref().unwrap_or("it has ended the connection"))
             );
-            self.step(Event::Gone { node })?;
-        } else if link.side == Side::Silent
+            self.step_core(ClusterEvent::NodeDisconnected { node })?;
+        } else if connection.peer_kind == PeerKind::Unknown
             && let Some(why) = &why
         {
-            let from = std::mem::take(&mut link.from);
-            self.tell_turned_away(&from, why);
+            let from = std::mem::take(&mut connection.from);
+            self.log_refused_connection(&from, why);
         }
-        drop(link);
-        self.mergers.retain(|(merger, ..)| *merger != id);
-        self.congested.retain(|(follower, _)| *follower != id);
-        for (job, was_merging) in self.followers.drop_link(id) {
-            let count = self.followers.count(job);
-            self.step(Event::Followers { job, count })?;
+        drop(connection);
+        self.pending_merge_requests.retain(|(merger, ..)| *merger != id);
+        self.congested_subscribers.retain(|(subscriber, _)| *subscriber != id);
+        for (job, was_merging) in self.subscribers.remove_connection(id) {
+            let count = self.subscribers.attached_count(job);
+            self.step_core(ClusterEvent::SubscriberCount { job, count })?;
             if was_merging {
-                self.ask_to_merge(job);
+                self.assign_merge(job);
             }
         }
         Ok(())
@@ -164,8 +176,8 @@ impl Daemon {
             let (stream, credentials) = match self.listeners.local.accept() {
                 Ok(Some(taken)) => taken,
                 Ok(None) => return,
-                Err(error @ LocalError::User { .. }) => {
-                    self.tell_turned_away("a local process", &error.to_string());
+                Err(error @ LocalSocketError::User { .. }) => {
+                    self.log_refused_connection("a local process", &error.to_string());
                     continue;
                 }
                 Err(error) => {
@@ -175,19 +187,19 @@ impl Daemon {
                 }
             };
             let (uid, pid) = (credentials.uid, credentials.pid);
-            let (all, of_user) = self.links.local_counts(uid);
+            let (all, of_user) = self.connections.local_counts(uid);
             // A few extra connections are accepted, so that they can be sent the limit after their handshake.
-            if all >= self.settings.caps.connections_max
-                || of_user >= self.settings.caps.per_user_max + TOLD_MAX
+            if all >= self.settings.connection_limits.connections_max
+                || of_user >= self.settings.connection_limits.per_user_max + OVER_LIMIT_CONNECTIONS_MAX
             {
                 let why = format!("there are {all} local connections, {of_user} of that user");
-                self.tell_turned_away(&format!("process {pid} of user {uid}"), &why);
+                self.log_refused_connection(&format!("process {pid} of user {uid}"), &why);
                 continue;
             }
-            let session = Session::local(credentials, self.listeners.session.clone(), clock::now());
+            let session = LinkSession::local(credentials, self.listeners.session.clone(), clock::now());
             let from = format!("process {pid} of user {uid}");
-            let conn = Conn::new(Socket::Unix(stream), session);
-            if self.links.add(&self.poller, conn, from, Some(uid)).is_none() {
+            let conn = LinkConn::new(StreamSocket::Unix(stream), session);
+            if self.connections.add(&self.poller, conn, from, Some(uid)).is_none() {
                 self.listeners.pause(&self.poller, ListenerKind::Local, clock::now());
                 return;
             }
@@ -199,7 +211,7 @@ impl Daemon {
         let now = clock::now();
         for _ in 0..ACCEPTS_MAX {
             // A key trusted a moment ago must count already.
-            self.look_at_peers_file();
+            self.reload_peers_file();
             let Some(tls) = &mut self.listeners.tls else { return };
             let (conn, from) = match tls.accept(port, &self.listeners.session, clock::now()) {
                 Ok(Some(taken)) => taken,
@@ -211,8 +223,8 @@ impl Daemon {
                     }
                     return;
                 }
-                Err(AcceptError::TurnedAway { from, why }) => {
-                    self.tell_turned_away(&from.to_string(), &why.to_string());
+                Err(AcceptError::OverLimit { from, why }) => {
+                    self.log_refused_connection(&from.to_string(), &why.to_string());
                     continue;
                 }
                 Err(error) => {
@@ -221,8 +233,8 @@ impl Daemon {
                     return;
                 }
             };
-            keep_alive(&conn);
-            if self.links.add(&self.poller, conn, from.to_string(), None).is_none() {
+            enable_tcp_keep_alive(&conn);
+            if self.connections.add(&self.poller, conn, from.to_string(), None).is_none() {
                 self.listeners.pause(&self.poller, ListenerKind::Tls, now);
                 return;
             }
@@ -230,20 +242,20 @@ impl Daemon {
     }
 
     /// Logs a refused connection, unless there are too many.
-    pub(super) fn tell_turned_away(&mut self, from: &str, why: &str) {
-        if let Some(left_out) = self.lines.next(clock::now()) {
-            let others = if left_out > 0 {
-                format!(" (and {left_out} earlier ones, not logged)")
+    pub(super) fn log_refused_connection(&mut self, from: &str, why: &str) {
+        if let Some(suppressed) = self.refusal_log_limiter.try_acquire(clock::now()) {
+            let others = if suppressed > 0 {
+                format!(" (and {suppressed} earlier ones, not logged)")
             } else {
                 String::new()
             };
-            warn!(from, "refused a connection: {}{others}", shown(why));
+            warn!(from, "refused a connection: {}{others}", escaped(why));
         }
     }
 }
 
 /// TCP keep-alive finds dead hosts: a command may be silent for hours.
-fn keep_alive(conn: &Conn) {
+fn enable_tcp_keep_alive(conn: &LinkConn) {
     const IDLE_S: u32 = 30;
     const INTERVAL_S: u32 = 10;
     const PROBES: u32 = 4;

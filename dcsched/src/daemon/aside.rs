@@ -1,56 +1,64 @@
 //! Validates large submissions and builds their core state in a background thread, since that is slow with a million
 //! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
 
-use super::inbox::Inbox;
-use super::links::LinkId;
-use super::submission::{self, Checked, Limits, Sent};
+use super::inbox::ThreadInbox;
+use super::links::ConnectionId;
+use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
 use nix::errno::Errno;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::{Sender, channel};
 
 #[derive(Debug)]
-struct Work {
-    link: LinkId,
+struct ValidationTask {
+    connection: ConnectionId,
     request: u64,
-    limits: Limits,
-    sent: Sent,
+    limits: SubmissionLimits,
+    sent: RawSubmission,
     /// Whether the job was submitted before, so that the limits on subtasks do not apply.
-    is_known: bool,
+    is_resubmission: bool,
 }
 
 #[derive(Debug)]
-pub struct Done {
-    pub link: LinkId,
+pub struct ValidationResult {
+    pub connection: ConnectionId,
     /// The client's request id.
     pub request: u64,
     /// The checked submission, or why it is refused.
-    pub checked: Result<Box<Checked>, String>,
+    pub checked: Result<Box<ValidatedSubmission>, String>,
 }
 
 #[derive(Debug)]
-pub struct Aside {
-    work: Sender<Work>,
-    done: Inbox<Done>,
+pub struct BackgroundValidator {
+    work: Sender<ValidationTask>,
+    done: ThreadInbox<ValidationResult>,
 }
 
-impl Aside {
+impl BackgroundValidator {
     /// Starts the thread, which ends when this is dropped.
     pub fn start() -> Result<Self, Errno> {
-        let (work, works) = channel::<Work>();
-        let done = Inbox::of_thread("submissions", move |post| {
-            for Work { link, request, limits, sent, is_known } in works {
+        let (work, works) = channel::<ValidationTask>();
+        let done = ThreadInbox::spawn("submissions", move |post| {
+            for ValidationTask { connection, request, limits, sent, is_resubmission } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
-                let checked = submission::check(limits, sent, record, |_| is_known).map(Box::new);
-                post.send(Done { link, request, checked });
+                let checked =
+                    submission::validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
+                post.send(ValidationResult { connection, request, checked });
             }
         })?;
         Ok(Self { work, done })
     }
 
-    pub fn check(&self, link: LinkId, request: u64, limits: Limits, sent: Sent, is_known: bool) {
+    pub fn enqueue(
+        &self,
+        connection: ConnectionId,
+        request: u64,
+        limits: SubmissionLimits,
+        sent: RawSubmission,
+        is_resubmission: bool,
+    ) {
         // Cannot fail: the thread lives as long as the validator.
-        let _ = self.work.send(Work { link, request, limits, sent, is_known });
+        let _ = self.work.send(ValidationTask { connection, request, limits, sent, is_resubmission });
     }
 
     /// Readable when a submission was checked.
@@ -59,7 +67,7 @@ impl Aside {
     }
 
     /// Takes the submissions checked since the last call.
-    pub fn take_done(&self) -> Vec<Done> {
+    pub fn take_results(&self) -> Vec<ValidationResult> {
         self.done.take()
     }
 }

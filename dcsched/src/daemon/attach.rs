@@ -1,20 +1,20 @@
 //! Attaches clients to jobs as subscribers, and handles the results of their merges.
 
-use super::authority::{self, Party, Verb};
-use super::follower::Follower;
-use super::followers::CatchUp;
-use super::links::LinkId;
-use super::{Daemon, Failed};
+use super::authority::{self, Permission, Principal};
+use super::follower::JobSubscriber;
+use super::followers::SubscriberCatchUp;
+use super::links::ConnectionId;
+use super::{Daemon, DaemonError};
 use dc_model::JobUuid;
-use dc_model::cluster::client::WhichJob;
-use dc_model::cluster::{NodeRow, ToClient, Waits, Wants};
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::{NodeRow, ResourceRequest, ToClient, Waits};
 use dc_model::job::JobRecord;
 use dc_model::wire::FromStarter;
-use dcsched_core::cluster::{Event, JobId};
+use dcsched_core::cluster::{ClusterEvent, JobId};
 use tracing::info;
 
 /// Encodes a job's failure for its subscribers, as a starter's frame.
-pub(super) fn failed(id: JobId, reason: &str) -> Vec<u8> {
+pub(super) fn job_failure_frame(id: JobId, reason: &str) -> Vec<u8> {
     let mut frame = Vec::new();
     FromStarter::Refused { text: format!("job {id} has failed: {reason}") }.encode(&mut frame);
     frame
@@ -23,56 +23,57 @@ pub(super) fn failed(id: JobId, reason: &str) -> Vec<u8> {
 impl Daemon {
     pub(super) fn on_attach(
         &mut self,
-        link: LinkId,
-        party: Party,
+        connection: ConnectionId,
+        principal: Principal,
         request: u64,
-        (which, after): (WhichJob, u64),
+        (which, after): (JobRef, u64),
         is_passive: bool,
-    ) -> Result<(), Failed> {
-        let Some(id) = self.which(link, request, which) else { return Ok(()) };
-        if !self.may(link, party, request, Verb::Attach, Some(id)) {
+    ) -> Result<(), DaemonError> {
+        let Some(id) = self.find_job_or_refuse(connection, request, which) else { return Ok(()) };
+        if !self.authorize_or_refuse(connection, principal, request, Permission::Attach, Some(id)) {
             return Ok(());
         }
         let Some(view) = self.core.job(id) else { return Ok(()) };
-        let may_merge = !is_passive && authority::may(self.own_uid, party, Verb::Merge, Some(view.uid()));
+        let may_merge = !is_passive
+            && authority::is_authorized(self.own_uid, principal, Permission::Merge, Some(view.uid()));
         let (uuid, seq, status) = (view.uuid(), view.seq(), view.status());
         if after > seq {
             let text =
                 format!("job {id} has {seq} decisions, and the attached client says that it has {after}");
-            self.refuse(link, request, &text);
+            self.refuse_request(connection, request, &text);
             return Ok(());
         }
-        let before = self.followers.count(id);
-        let mut follower = Follower::new(uuid, may_merge, after);
-        follower.is_passive = is_passive;
-        follower.ready_at = self.journal.mark();
-        let how = self.followers.attach(link, id, follower, seq, after);
-        let sent = self.send_attached(link, id, request, after, how == CatchUp::State);
+        let before = self.subscribers.attached_count(id);
+        let mut subscriber = JobSubscriber::new(uuid, may_merge, after);
+        subscriber.is_passive = is_passive;
+        subscriber.ready_at = self.journal.mark();
+        let how = self.subscribers.attach(connection, id, subscriber, seq, after);
+        let sent = self.send_attached(connection, id, request, after, how == SubscriberCatchUp::State);
         if !sent {
-            self.followers.forget(link, id);
+            self.subscribers.remove_subscriber(connection, id);
             let text = format!(
                 "job {id} has too many subtasks for its state to be sent: dcqueue --subtasks shows them"
             );
-            self.refuse(link, request, &text);
+            self.refuse_request(connection, request, &text);
             return Ok(());
         }
         let nodes: Vec<NodeRow> = self.node_rows();
         if !nodes.is_empty() {
-            self.answer_durably(link, &ToClient::Nodes { request: 0, nodes });
+            self.reply_when_durable(connection, &ToClient::Nodes { request: 0, nodes });
         }
         if let Some(status) = status {
-            let reason = self.reason_of_end(id);
+            let reason = self.failure_reason(id);
             if !reason.is_empty() {
-                let frame = failed(id, &reason);
-                self.answer_durably(link, &ToClient::Report { job: uuid, node: 0, frame });
+                let frame = job_failure_frame(id, &reason);
+                self.reply_when_durable(connection, &ToClient::Report { job: uuid, node: 0, frame });
             }
-            self.followers.tell_ended(link, id, status);
+            self.subscribers.set_exit_status(connection, id, status);
         }
-        let count = self.followers.count(id);
+        let count = self.subscribers.attached_count(id);
         if count != before {
-            self.step(Event::Followers { job: id, count })?;
+            self.step_core(ClusterEvent::SubscriberCount { job: id, count })?;
         }
-        self.ask_to_merge(id);
+        self.assign_merge(id);
         Ok(())
     }
 
@@ -80,7 +81,7 @@ impl Daemon {
     /// message.
     pub(super) fn send_attached(
         &mut self,
-        link: LinkId,
+        connection: ConnectionId,
         id: JobId,
         request: u64,
         after: u64,
@@ -91,11 +92,11 @@ impl Daemon {
         let (seq, state) = match (state, view.seq()) {
             (false, _) => (after, Vec::new()),
             (true, 0) => (0, Vec::new()),
-            (true, seq) => (seq, view.state().unwrap_or_default()),
+            (true, seq) => (seq, view.encoded_state().unwrap_or_default()),
         };
         let mut record = if after == 0 && request != 0 { view.record().to_vec() } else { Vec::new() };
         if record.len() + state.len() > BYTES_MAX
-            && let Some(described) = self.known.described(&self.core, id)
+            && let Some(described) = self.job_cache.decoded(&self.core, id)
         {
             // Without the lists of arguments, which only ranks need; a command that merges needs the
             // environment.
@@ -104,42 +105,49 @@ impl Daemon {
             record =
                 dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_lists() });
         }
-        let is_recent = self.version_of(link) >= dc_model::VERSION_6;
+        let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
         let Some(view) = self.core.job(id) else { return false };
         // Subscribers do not need these fields, and older versions cannot read them.
-        let wants = Box::new(Wants {
-            holds: None,
+        let resource_request = Box::new(ResourceRequest {
+            own_allocation: None,
             waits: Waits::default(),
             // A resumed job inherits these fields.
-            ticket: if is_recent { view.wants().ticket.clone() } else { Default::default() },
-            policy: view.wants().policy.clone().filter(|_| is_recent),
+            scheduling: if is_recent {
+                view.resource_request().scheduling.clone()
+            } else {
+                Default::default()
+            },
+            policy: view.resource_request().policy.clone().filter(|_| is_recent),
             no_kill: false,
             array_task: None,
-            ..view.wants().clone()
+            ..view.resource_request().clone()
         });
-        if record.len() + state.len() + wants.inputs.len() > BYTES_MAX {
+        if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {
             return false;
         }
         // The state may include decisions that are not on disk yet.
-        self.answer_durably(link, &ToClient::Attached { request, id, wants, record, seq, state });
+        self.reply_when_durable(
+            connection,
+            &ToClient::Attached { request, id, resource_request, record, seq, state },
+        );
         true
     }
 
     /// Handles a subscriber's report that a requested merge has ended. `event` builds the outcome for the core.
-    pub(super) fn on_merge_over(
+    pub(super) fn on_merge_finished(
         &mut self,
-        link: LinkId,
-        party: Party,
+        connection: ConnectionId,
+        principal: Principal,
         job: JobUuid,
-        event: impl FnOnce(JobId) -> Event,
-    ) -> Result<(), Failed> {
+        event: impl FnOnce(JobId) -> ClusterEvent,
+    ) -> Result<(), DaemonError> {
         let Some(id) = self.core.job_by_uuid(job) else { return Ok(()) };
         let owner = self.core.job(id).map(|view| view.uid());
-        let may = authority::may(self.own_uid, party, Verb::Merge, owner);
-        if may && self.followers.take_merged(link, id) {
+        let may = authority::is_authorized(self.own_uid, principal, Permission::Merge, owner);
+        if may && self.subscribers.finish_merge(connection, id) {
             let event = event(id);
             info!(job = id, ?event, "a merge has ended");
-            self.step(event)?;
+            self.step_core(event)?;
         }
         Ok(())
     }

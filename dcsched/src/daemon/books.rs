@@ -1,15 +1,15 @@
 //! The thread that owns the accounting database: it writes the entries of ended jobs and answers dcacct. The event loop
 //! never waits for it.
 
-use super::authority::{Party, Verb};
-use super::inbox::Inbox;
-use super::links::{LinkId, Parked};
-use super::{Daemon, Failed, clock};
+use super::authority::{Permission, Principal};
+use super::inbox::ThreadInbox;
+use super::links::{ConnectionId, ParkedRequest};
+use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::ToClient;
-use dc_model::cluster::books::{Entry, PAGE_JOBS, Query, VALUES_MAX};
-use dc_model::wire::Usage;
-use dcsched_accounting::database::{self, View};
-use dcsched_accounting::note::Note;
+use dc_model::cluster::books::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE};
+use dc_model::wire::AttemptUsage;
+use dcsched_accounting::database::{self, AccountingReader};
+use dcsched_accounting::note::AccountingRecord;
 use dcsched_core::job::JobPhase;
 use nix::errno::Errno;
 use nix::unistd::{Uid, User};
@@ -21,21 +21,26 @@ use std::sync::mpsc::{Sender, channel};
 use tracing::{info, warn};
 
 /// Time between two writes, whether the first one succeeded or not.
-const PAUSE_NS: u64 = 1_000_000_000;
-const WRITE_MAX: usize = 50_000;
+const WRITE_INTERVAL_NS: u64 = 1_000_000_000;
+const ENTRIES_PER_WRITE_MAX: usize = 50_000;
 
-enum Work {
-    Write(Vec<Arc<Entry>>),
-    Answer { link: LinkId, request: u64, query: Box<Query>, recent: Vec<Arc<Entry>> },
+enum AccountingTask {
+    Write(Vec<Arc<AccountingEntry>>),
+    Answer {
+        connection: ConnectionId,
+        request: u64,
+        query: Box<AccountingQuery>,
+        recent: Vec<Arc<AccountingEntry>>,
+    },
 }
 
-enum Done {
+enum AccountingResult {
     Written(Result<u32, String>),
-    Answered { link: LinkId, request: u64, answers: Result<Vec<ToClient>, String> },
+    Answered { connection: ConnectionId, request: u64, answers: Result<Vec<ToClient>, String> },
 }
 
 #[derive(Clone, Copy)]
-enum Writing {
+enum AccountingWriteState {
     Idle,
     /// Waiting until this time to write.
     Due(u64),
@@ -48,29 +53,29 @@ enum Writing {
     Busy,
 }
 
-pub struct Books {
-    work: Sender<Work>,
-    done: Inbox<Done>,
-    writing: Writing,
-    pub trouble: Option<String>,
+pub struct AccountingWorker {
+    work: Sender<AccountingTask>,
+    done: ThreadInbox<AccountingResult>,
+    write_state: AccountingWriteState,
+    pub last_write_error: Option<String>,
     /// CPU time and memory of the report that the core is deciding on.
-    pub reported: Usage,
+    pub reported_usage: AttemptUsage,
     /// The outcome and the run time of that report, in ns.
     pub reported_run: Option<(dc_model::Outcome, u64)>,
 }
 
-impl Books {
+impl AccountingWorker {
     pub fn start(path: PathBuf) -> Result<Self, Errno> {
         let (work, works) = channel();
-        let done = Inbox::of_thread("books", move |post| {
-            works.iter().for_each(|work| post.send(perform(&path, work)))
+        let done = ThreadInbox::spawn("books", move |post| {
+            works.iter().for_each(|work| post.send(run_task(&path, work)))
         })?;
         Ok(Self {
             work,
             done,
-            writing: Writing::Due(0),
-            trouble: None,
-            reported: Usage::default(),
+            write_state: AccountingWriteState::Due(0),
+            last_write_error: None,
+            reported_usage: AttemptUsage::default(),
             reported_run: None,
         })
     }
@@ -79,121 +84,154 @@ impl Books {
         self.done.ready_fd()
     }
 
-    pub fn due(&self) -> Option<u64> {
-        if let Writing::Due(due) = self.writing { Some(due) } else { None }
+    pub fn next_write_due(&self) -> Option<u64> {
+        if let AccountingWriteState::Due(due) = self.write_state { Some(due) } else { None }
     }
 }
 
-fn failed(verb: &str, path: &Path, error: &database::Error) -> String {
+fn format_db_error(verb: &str, path: &Path, error: &database::AccountingDbError) -> String {
     format!("cannot {verb} the accounting database, {}: {error}", path.display())
 }
 
 /// Writes entries durably; an error is one line.
-pub(crate) fn write(path: &Path, entries: &[Arc<Entry>]) -> Result<(), String> {
-    database::write(path, with_users(entries)).map_err(|error| failed("write", path, &error))
+pub(crate) fn write_accounting_entries(path: &Path, entries: &[Arc<AccountingEntry>]) -> Result<(), String> {
+    database::write_entries(path, with_user_names(entries))
+        .map_err(|error| format_db_error("write", path, &error))
 }
 
-fn perform(path: &Path, work: Work) -> Done {
+fn run_task(path: &Path, work: AccountingTask) -> AccountingResult {
     match work {
-        Work::Write(entries) => Done::Written(write(path, &entries).map(|()| entries.len() as u32)),
-        Work::Answer { link, request, query, recent } => {
-            let answers =
-                View::open(path, with_users(&recent)).and_then(|view| answer(&view, request, &query));
-            Done::Answered { link, request, answers: answers.map_err(|error| failed("read", path, &error)) }
+        AccountingTask::Write(entries) => {
+            AccountingResult::Written(write_accounting_entries(path, &entries).map(|()| entries.len() as u32))
+        }
+        AccountingTask::Answer { connection, request, query, recent } => {
+            let answers = AccountingReader::open(path, with_user_names(&recent))
+                .and_then(|view| answer(&view, request, &query));
+            AccountingResult::Answered {
+                connection,
+                request,
+                answers: answers.map_err(|error| format_db_error("read", path, &error)),
+            }
         }
     }
 }
 
-fn answer(view: &View, request: u64, query: &Query) -> Result<Vec<ToClient>, database::Error> {
-    if query.by.is_empty() {
-        return Ok(vec![ToClient::Entries { request, entries: view.jobs(query)? }]);
+fn answer(
+    view: &AccountingReader,
+    request: u64,
+    query: &AccountingQuery,
+) -> Result<Vec<ToClient>, database::AccountingDbError> {
+    if query.group_by.is_empty() {
+        return Ok(vec![ToClient::AccountingEntries { request, entries: view.query_jobs(query)? }]);
     }
-    let sums = view.sums(query)?;
+    let sums = view.query_sums(query)?;
     Ok(sums
-        .chunks(PAGE_JOBS)
+        .chunks(JOBS_PER_PAGE)
         .chain([&[][..]])
-        .map(|sums| ToClient::Sums { request, sums: sums.to_vec() })
+        .map(|sums| ToClient::AccountingTotals { request, sums: sums.to_vec() })
         .collect())
 }
 
 /// Fills in the user names. A lookup may block, so it runs in the accounting thread.
-fn with_users(entries: &[Arc<Entry>]) -> impl Iterator<Item = Entry> {
+fn with_user_names(entries: &[Arc<AccountingEntry>]) -> impl Iterator<Item = AccountingEntry> {
     let mut names = BTreeMap::new();
     entries.iter().map(move |entry| {
         let name = names.entry(entry.uid).or_insert_with(|| {
             let user = User::from_uid(Uid::from_raw(entry.uid as u32)).ok().flatten();
             user.map_or_else(|| entry.uid.to_string(), |user| user.name)
         });
-        Entry { user: name.clone(), ..Entry::clone(entry) }
+        AccountingEntry { user: name.clone(), ..AccountingEntry::clone(entry) }
     })
 }
 
 impl Daemon {
     /// Passes the entries of ended jobs to the accounting thread when a write is due.
-    pub(super) fn keep_books(&mut self) {
-        let closed = self.noted.ledger.closed();
+    pub(super) fn flush_accounting_if_due(&mut self) {
+        let closed = self.aux_state.ledger.unwritten_entries();
         loop {
-            self.books.writing = match self.books.writing {
-                Writing::Idle if !closed.is_empty() => Writing::Due(clock::now() + PAUSE_NS),
-                Writing::Due(_) if closed.is_empty() => Writing::Idle,
-                Writing::Due(due) if due <= clock::now() => {
-                    Writing::AfterSync { mark: self.journal.mark(), count: closed.len().min(WRITE_MAX) }
+            self.accounting.write_state = match self.accounting.write_state {
+                AccountingWriteState::Idle if !closed.is_empty() => {
+                    AccountingWriteState::Due(clock::now() + WRITE_INTERVAL_NS)
                 }
-                Writing::AfterSync { mark, count } if self.journal.is_durable(mark) => {
-                    let _ = self.books.work.send(Work::Write(closed.range(..count).cloned().collect()));
-                    Writing::Busy
+                AccountingWriteState::Due(_) if closed.is_empty() => AccountingWriteState::Idle,
+                AccountingWriteState::Due(due) if due <= clock::now() => AccountingWriteState::AfterSync {
+                    mark: self.journal.mark(),
+                    count: closed.len().min(ENTRIES_PER_WRITE_MAX),
+                },
+                AccountingWriteState::AfterSync { mark, count } if self.journal.is_durable(mark) => {
+                    let _ = self
+                        .accounting
+                        .work
+                        .send(AccountingTask::Write(closed.range(..count).cloned().collect()));
+                    AccountingWriteState::Busy
                 }
                 _ => return,
             };
         }
     }
 
-    pub(super) fn on_books_query(&mut self, link: LinkId, party: Party, request: u64, query: Box<Query>) {
-        if !self.may(link, party, request, Verb::Look, None) {
+    pub(super) fn on_accounting_query(
+        &mut self,
+        connection: ConnectionId,
+        principal: Principal,
+        request: u64,
+        query: Box<AccountingQuery>,
+    ) {
+        if !self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
             return;
         }
-        if query.is_too_long() {
-            return self.refuse(
-                link,
+        if query.has_oversized_filter() {
+            return self.refuse_request(
+                connection,
                 request,
-                &format!("an option has more than {VALUES_MAX} values: ask in parts"),
+                &format!("an option has more than {FILTER_VALUES_MAX} values: ask in parts"),
             );
         }
-        let mut recent: Vec<_> = self.noted.ledger.closed().iter().cloned().collect();
-        if query.by.is_empty() {
+        let mut recent: Vec<_> = self.aux_state.ledger.unwritten_entries().iter().cloned().collect();
+        if query.group_by.is_empty() {
             let is_wanted = |id: &u64| {
                 let Some(view) = self.core.job(*id) else { return false };
                 let accepts = |list: &[u64], value: u64| list.is_empty() || list.contains(&value);
                 !matches!(view.phase(), JobPhase::Ended(_))
                     && accepts(&query.uids, view.uid().into())
-                    && [*id].into_iter().chain(view.wants().allocation).any(|id| accepts(&query.ids, id))
+                    && [*id]
+                        .into_iter()
+                        .chain(view.resource_request().allocation)
+                        .any(|id| accepts(&query.ids, id))
             };
-            let open: BTreeSet<u64> =
-                self.noted.ledger.begun().chain(query.ids.iter().copied()).filter(is_wanted).collect();
+            let open: BTreeSet<u64> = self
+                .aux_state
+                .ledger
+                .started_jobs()
+                .chain(query.ids.iter().copied())
+                .filter(is_wanted)
+                .collect();
             for id in open {
-                let Some(entry) = self.entry(id) else { continue };
-                recent.extend(self.open_tasks(&entry).into_iter().chain([entry]).map(Arc::new));
+                let Some(entry) = self.accounting_entry(id) else { continue };
+                recent.extend(self.unclosed_task_entries(&entry).into_iter().chain([entry]).map(Arc::new));
             }
         }
         // One query of a connection at a time.
-        if let Some(it) = self.links.get_mut(link) {
-            it.parked = Some(Parked::Checked);
-            let _ = self.books.work.send(Work::Answer { link, request, query, recent });
+        if let Some(it) = self.connections.get_mut(connection) {
+            it.parked = Some(ParkedRequest::InWorker);
+            let _ = self.accounting.work.send(AccountingTask::Answer { connection, request, query, recent });
         }
     }
 
-    pub(super) fn on_books_done(&mut self) -> Result<(), Failed> {
-        for done in self.books.done.take() {
+    pub(super) fn on_accounting_results(&mut self) -> Result<(), DaemonError> {
+        for done in self.accounting.done.take() {
             match done {
-                Done::Written(written) => self.on_books_written(written)?,
-                Done::Answered { link, request, answers } => {
-                    let Some(it) = self.links.get_mut(link) else { continue };
+                AccountingResult::Written(written) => self.on_accounting_written(written)?,
+                AccountingResult::Answered { connection, request, answers } => {
+                    let Some(it) = self.connections.get_mut(connection) else { continue };
                     it.parked = None;
-                    self.again.insert(link);
+                    self.connections_with_input.insert(connection);
                     match answers {
                         // The answer may have a job whose end is not on disk yet.
-                        Ok(answers) => answers.iter().for_each(|answer| self.answer_durably(link, answer)),
-                        Err(why) => self.refuse(link, request, &why),
+                        Ok(answers) => {
+                            answers.iter().for_each(|answer| self.reply_when_durable(connection, answer))
+                        }
+                        Err(why) => self.refuse_request(connection, request, &why),
                     }
                 }
             }
@@ -201,15 +239,15 @@ impl Daemon {
         Ok(())
     }
 
-    fn on_books_written(&mut self, written: Result<u32, String>) -> Result<(), Failed> {
-        self.books.writing = Writing::Idle;
-        let trouble = written.as_ref().err().cloned();
-        match &trouble {
-            _ if trouble == self.books.trouble => {}
+    fn on_accounting_written(&mut self, written: Result<u32, String>) -> Result<(), DaemonError> {
+        self.accounting.write_state = AccountingWriteState::Idle;
+        let error = written.as_ref().err().cloned();
+        match &error {
+            _ if error == self.accounting.last_write_error => {}
             Some(why) => warn!("{why}; the journal keeps ended jobs until that is fixed"),
             None => info!("the accounting database is writable again"),
         }
-        self.books.trouble = trouble;
-        written.map_or(Ok(()), |count| self.note(Note::Booked { count }.encode()))
+        self.accounting.last_write_error = error;
+        written.map_or(Ok(()), |count| self.append_aux_record(AccountingRecord::Booked { count }.encode()))
     }
 }

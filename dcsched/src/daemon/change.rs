@@ -1,37 +1,37 @@
 //! Requests that hold, release, change or requeue jobs. A request applies to all jobs that it names, or to none.
 
-use super::authority::{self, Party, Verb};
-use super::links::LinkId;
-use super::{Daemon, Failed, clock};
-use dc_model::cluster::client::WhichJob;
+use super::authority::{self, Permission, Principal};
+use super::links::ConnectionId;
+use super::{Daemon, DaemonError, clock};
+use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{Change, Hold, ToClient};
-use dcsched_core::cluster::{Event, JobId};
+use dcsched_core::cluster::{ClusterEvent, JobId};
 use tracing::info;
 
 const SECOND_NS: u64 = 1_000_000_000;
 
 impl Daemon {
-    pub(super) fn on_change(
+    pub(super) fn on_change_jobs(
         &mut self,
-        link: LinkId,
-        party: Party,
+        connection: ConnectionId,
+        principal: Principal,
         request: u64,
         jobs: &[JobId],
         mut change: Box<Change>,
-    ) -> Result<(), Failed> {
-        let is_operator = authority::may(self.own_uid, party, Verb::Drain, None);
+    ) -> Result<(), DaemonError> {
+        let is_operator = authority::is_authorized(self.own_uid, principal, Permission::Drain, None);
         let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
         change.task_time_s = None;
         if let Some(begin_ns) = &mut change.begin_ns {
-            *begin_ns = if *begin_ns > 0 { clock::of_begin(*begin_ns) } else { 0 };
+            *begin_ns = if *begin_ns > 0 { clock::tick_from_begin_time(*begin_ns) } else { 0 };
         }
         for id in jobs {
-            if self.which(link, request, WhichJob::Id(*id)).is_none()
-                || !self.may(link, party, request, Verb::Change, Some(*id))
+            if self.find_job_or_refuse(connection, request, JobRef::Id(*id)).is_none()
+                || !self.authorize_or_refuse(connection, principal, request, Permission::Change, Some(*id))
             {
                 return Ok(());
             }
-            let held = self.core.job(*id).map(|view| view.wants().waits.held);
+            let held = self.core.job(*id).map(|view| view.resource_request().waits.held);
             let checked = match held {
                 Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
                     Err(format!("job {id} is held by an operator"))
@@ -39,33 +39,33 @@ impl Daemon {
                 _ if !is_operator && change.priority.is_some() => {
                     Err("only an operator may change a job's priority".to_owned())
                 }
-                _ if !is_operator && self.extends_run(*id, &change) => {
+                _ if !is_operator && self.raises_running_time_limit(*id, &change) => {
                     Err(format!("job {id} runs already: only an operator may raise its time limit"))
                 }
-                _ => self.core.check_change(*id, &self.change_for(*id, &change)),
+                _ => self.core.check_change(*id, &self.adapt_change_to_job(*id, &change)),
             };
             if let Err(why) = checked {
-                self.refuse(link, request, &format!("{why}{others}"));
+                self.refuse_request(connection, request, &format!("{why}{others}"));
                 return Ok(());
             }
         }
-        let changes: Vec<_> = jobs.iter().map(|id| (*id, self.change_for(*id, &change))).collect();
+        let changes: Vec<_> = jobs.iter().map(|id| (*id, self.adapt_change_to_job(*id, &change))).collect();
         if let Err(why) = self.core.check_transfers(&changes) {
-            self.refuse(link, request, &format!("{why}{others}"));
+            self.refuse_request(connection, request, &format!("{why}{others}"));
             return Ok(());
         }
         let mut lines = Vec::new();
         for (id, change) in &changes {
             let owner = self.core.job(*id).map(|view| view.uid());
             let mut change = Box::new(change.clone());
-            if change.held == Some(Hold::ByUser) && owner != party.uid() {
+            if change.held == Some(Hold::ByUser) && owner != principal.uid() {
                 change.held = Some(Hold::ByOperator);
             }
-            info!(job = id, uid = party.uid(), ?change, "change");
+            info!(job = id, uid = principal.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
             let running = change.tasks.as_ref().map(|tasks| self.core.running_tasks(*id, tasks));
             if change.requeue {
-                self.note_own_stop(link, *id, running.as_deref())?;
+                self.record_self_stop(connection, *id, running.as_deref())?;
             }
             let tasks = running.map_or(0, |running| running.len());
             lines.push(match (change.requeue, change.held) {
@@ -77,20 +77,20 @@ impl Daemon {
                 (false, None) => format!("job {id} is changed"),
             });
             let name = change.name.clone();
-            self.step(Event::Change { job: *id, change })?;
-            self.tell_task_time(*id);
+            self.step_core(ClusterEvent::Change { job: *id, change })?;
+            self.send_task_time_limit(*id);
             if let Some((name, view)) = name.zip(self.core.job(*id)) {
-                self.known.on_renamed(*id, view.uuid(), name);
+                self.job_cache.on_renamed(*id, view.uuid(), name);
             }
         }
-        self.answer_durably(link, &ToClient::Text { request, text: lines.join("\n") });
+        self.reply_when_durable(connection, &ToClient::Text { request, text: lines.join("\n") });
         Ok(())
     }
 
     /// Adapts a change to one job: for an array, the time limit applies to each task.
-    fn change_for(&self, id: JobId, change: &Change) -> Change {
+    fn adapt_change_to_job(&self, id: JobId, change: &Change) -> Change {
         let mut change = change.clone();
-        if self.known.arrays.contains_key(&id)
+        if self.job_cache.arrays.contains_key(&id)
             && let Some(ns) = change.time_limit_ns.take()
         {
             change.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
@@ -98,17 +98,17 @@ impl Daemon {
         change
     }
 
-    fn extends_run(&self, id: JobId, change: &Change) -> bool {
+    fn raises_running_time_limit(&self, id: JobId, change: &Change) -> bool {
         let Some((view, new_ns)) = self.core.job(id).zip(change.time_limit_ns) else { return false };
         let array = view.job().map(|job| &job.spec().options).filter(|options| options.array.is_some());
         let old_ns =
             array.map_or(view.time_limit_ns(), |it| Some(u64::from(it.failure.subtask_time_s?) * SECOND_NS));
-        self.core.runs(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
+        self.core.is_job_running(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
     }
 
     /// Passes a changed time limit on to an array's running tasks.
-    pub(super) fn tell_task_time(&mut self, id: JobId) {
-        if let Some(seconds) = self.core.job(id).and_then(|view| view.wants().task_time_s) {
+    pub(super) fn send_task_time_limit(&mut self, id: JobId) {
+        if let Some(seconds) = self.core.job(id).and_then(|view| view.resource_request().task_time_s) {
             self.signal_job(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
         }
     }

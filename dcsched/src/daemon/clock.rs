@@ -12,9 +12,9 @@ static OFFSET_NS: AtomicU64 = AtomicU64::new(0);
 static DATE_OFFSET_NS: AtomicI64 = AtomicI64::new(0);
 
 /// Resolution of the clock records in the journal, which bounds their number.
-pub const NOTE_NS: u64 = 10_000_000;
+pub const CLOCK_RECORD_RESOLUTION_NS: u64 = 10_000_000;
 
-fn read(clock: ClockId) -> u64 {
+fn read_clock_ns(clock: ClockId) -> u64 {
     // This never fails on Linux.
     clock_gettime(clock).map_or(0, |at| {
         let (s, ns) = (u64::try_from(at.tv_sec()).unwrap_or(0), u64::try_from(at.tv_nsec()).unwrap_or(0));
@@ -25,31 +25,31 @@ fn read(clock: ClockId) -> u64 {
 /// The current time on the scheduler's time axis, in ns.
 #[must_use]
 pub fn now() -> Tick {
-    read(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
+    read_clock_ns(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
 }
 
 /// The time since the host's boot, in ns; unlike [`now`] it does not move with the axis.
 #[must_use]
 pub fn since_boot() -> Tick {
-    read(ClockId::CLOCK_BOOTTIME)
+    read_clock_ns(ClockId::CLOCK_BOOTTIME)
 }
 
 /// This host's wall clock in seconds since 1970, which may be wrong.
 #[must_use]
-pub fn own_unix_s() -> u64 {
-    read(ClockId::CLOCK_REALTIME) / 1_000_000_000
+pub fn host_unix_s() -> u64 {
+    read_clock_ns(ClockId::CLOCK_REALTIME) / 1_000_000_000
 }
 
 /// Returns the Unix time in seconds, as an epoch that incrementing will never reach.
 #[must_use]
-pub fn epoch_of_day() -> u32 {
-    u32::try_from(own_unix_s()).unwrap_or(0)
+pub fn epoch_from_wall_clock() -> u32 {
+    u32::try_from(host_unix_s()).unwrap_or(0)
 }
 
 /// Offset of this host's wall clock from the current tick `now`, in ns.
 #[must_use]
-pub fn own_offset_ns(now: Tick) -> i64 {
-    read(ClockId::CLOCK_REALTIME).wrapping_sub(now).cast_signed()
+pub fn host_offset_ns(now: Tick) -> i64 {
+    read_clock_ns(ClockId::CLOCK_REALTIME).wrapping_sub(now).cast_signed()
 }
 
 /// Offset of a recorded wall-clock time from the time axis, in ns.
@@ -82,30 +82,36 @@ pub fn unix_ms() -> u64 {
 
 /// Converts a date, in ns since 1970, to a scheduler tick.
 #[must_use]
-pub fn of_day(unix_ns: u64) -> Tick {
+pub fn tick_from_unix_ns(unix_ns: u64) -> Tick {
     unix_ns.saturating_add_signed(date_offset_ns().saturating_neg())
 }
 
 /// Converts a request's `--begin` time, a date or a delay, to a scheduler tick.
 #[must_use]
-pub fn of_begin(begin_ns: u64) -> Tick {
+pub fn tick_from_begin_time(begin_ns: u64) -> Tick {
     begin_ns
-        .checked_sub(Waits::DELAY)
-        .map_or_else(|| of_day(begin_ns), |delay_ns| now().saturating_add(delay_ns))
+        .checked_sub(Waits::DELAY_FLAG)
+        .map_or_else(|| tick_from_unix_ns(begin_ns), |delay_ns| now().saturating_add(delay_ns))
 }
 
 /// Continues the journal's time axis (boot ID and offset) if the host has not rebooted. After a reboot, the time since
 /// the last clock record is estimated from the wall clock, and the core checks that estimate. The axis reads at least
 /// `now_min`. Returns the axis in use.
-pub fn set_axis(known: Option<([u8; 16], u64)>, noted: Clock, now_min: Tick) -> ([u8; 16], u64) {
+pub fn init_time_axis(
+    known: Option<([u8; 16], u64)>,
+    last_recorded: Clock,
+    now_min: Tick,
+) -> ([u8; 16], u64) {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = JobUuid::parse(text.trim()).unwrap_or(JobUuid([0; 16])).0;
-    set_date_offset(offset_ns(noted));
-    let by_day = || {
-        let guess = of_day(read(ClockId::CLOCK_REALTIME)).max(noted.tick.saturating_add(2 * NOTE_NS));
+    set_date_offset(offset_ns(last_recorded));
+    let from_wall_clock = || {
+        let guess = tick_from_unix_ns(read_clock_ns(ClockId::CLOCK_REALTIME))
+            .max(last_recorded.tick.saturating_add(2 * CLOCK_RECORD_RESOLUTION_NS));
         guess.saturating_sub(since_boot())
     };
-    let offset_ns = known.filter(|(of, _)| *of == boot).map_or_else(by_day, |(_, offset_ns)| offset_ns);
+    let offset_ns =
+        known.filter(|(of, _)| *of == boot).map_or_else(from_wall_clock, |(_, offset_ns)| offset_ns);
     let offset_ns = offset_ns.max(now_min.saturating_sub(since_boot()));
     OFFSET_NS.store(offset_ns, Ordering::Relaxed);
     (boot, offset_ns)

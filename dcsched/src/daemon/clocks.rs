@@ -1,25 +1,25 @@
 //! Compares the clocks of this host and the nodes. Maintains the cluster's date, passes the nodes' boot times to the
 //! core, and journals the time while jobs run. The core's `date` module decides; see docs/design/time-states.md.
 
-use super::{Daemon, Failed, clock};
+use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::NodeState;
 use dc_model::{Tick, TimeSpec};
-use dcsched_accounting::note::{Clock, Note};
-use dcsched_core::cluster::{Event, NodeId};
+use dcsched_accounting::note::{AccountingRecord, Clock};
+use dcsched_core::cluster::{ClusterEvent, NodeId};
 use dcsched_core::date;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The date follows this host's clock in steps of at least this much, so that it does not jitter.
-const STEP_NS_MIN: u64 = 1_000_000;
+const DATE_STEP_NS_MIN: u64 = 1_000_000;
 /// Interval between votes of the nodes' clocks while this host's clock is in doubt.
-const VOTE_NS: u64 = SECOND_NS / 10;
+const VOTE_INTERVAL_NS: u64 = SECOND_NS / 10;
 /// Interval at which a node's boot time is given to the core again, since clocks drift.
-const BOOT_TIME_NS: u64 = 600 * SECOND_NS;
+const BOOT_TIME_REFRESH_NS: u64 = 600 * SECOND_NS;
 /// Clock records per lease while jobs run. At most one interval goes uncharged if a node and the scheduler die
 /// together.
-const NOTES_IN_LEASE: u64 = 12;
+const CLOCK_RECORDS_PER_LEASE: u64 = 12;
 
 #[derive(Debug)]
 struct NodeClock {
@@ -31,14 +31,14 @@ struct NodeClock {
 }
 
 #[derive(Default, Debug)]
-pub struct ClockWatch {
+pub struct ClockSkewMonitor {
     nodes: BTreeMap<NodeId, NodeClock>,
     vote_due: Tick,
     /// This host's clock was logged as wrong.
-    is_own_wrong: bool,
+    is_host_clock_wrong: bool,
 }
 
-impl ClockWatch {
+impl ClockSkewMonitor {
     pub fn on_registered(&mut self, node: NodeId, up_ns: u64) {
         let offset_ns = self.nodes.get(&node).and_then(|it| it.offset_ns);
         self.nodes
@@ -52,83 +52,90 @@ impl ClockWatch {
 
 /// How far each clock is ahead of the right time, in ns.
 pub struct ClockErrors {
-    pub own_ns: i64,
+    pub host_ns: i64,
     /// The date by which cron entries and begin times fall due.
     pub date_ns: i64,
     pub nodes_ns: BTreeMap<NodeId, i64>,
 }
 
 /// Formats a clock error, such as "02:00:00 ahead of".
-pub fn error_text(ahead_ns: i64) -> String {
+pub fn format_clock_skew(ahead_ns: i64) -> String {
     let rounded = TimeSpec { ms: (ahead_ns.unsigned_abs() + SECOND_NS / 2) / SECOND_NS * 1000 };
     format!("{rounded} {}", if ahead_ns < 0 { "behind" } else { "ahead of" })
 }
 
 impl Daemon {
     /// Records the uptime and wall clock from a node's heartbeat.
-    pub(super) fn on_node_clock(&mut self, node: NodeId, up_ns: u64, unix_ms: u64) -> Result<(), Failed> {
+    pub(super) fn on_node_clock(
+        &mut self,
+        node: NodeId,
+        up_ns: u64,
+        unix_ms: u64,
+    ) -> Result<(), DaemonError> {
         let (now, Some(it)) = (clock::now(), self.clocks.nodes.get_mut(&node)) else { return Ok(()) };
         it.offset_ns = (unix_ms > 0).then(|| clock::offset_ns(Clock { tick: now, unix_ms }));
         let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { it.booted };
         it.booted = it.booted.min(booted);
-        if now < it.booted_due && !self.core.lacks_boot_time(node) {
+        if now < it.booted_due && !self.core.needs_boot_time(node) {
             return Ok(());
         }
-        it.booted_due = now + BOOT_TIME_NS;
+        it.booted_due = now + BOOT_TIME_REFRESH_NS;
         let at = std::mem::replace(&mut it.booted, booted);
-        self.step(Event::Booted { node, at })
+        self.step_core(ClusterEvent::Booted { node, at })
     }
 
     /// The wall-clock offsets of the nodes that are not lost.
     fn node_clocks(&self) -> impl Iterator<Item = (NodeId, i64)> {
         let is_up = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.state != NodeState::Lost);
-        let told = self.clocks.nodes.iter().filter_map(|(node, it)| Some((*node, it.offset_ns?)));
-        told.filter(move |(node, _)| is_up(node))
+        let sent = self.clocks.nodes.iter().filter_map(|(node, it)| Some((*node, it.offset_ns?)));
+        sent.filter(move |(node, _)| is_up(node))
     }
 
     /// Updates the cluster's date. Call this before anything in a loop iteration reads the date.
-    pub(super) fn keep_date(&mut self) -> Result<(), Failed> {
+    pub(super) fn update_cluster_date(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
-        let (kept, own) = (clock::date_offset_ns(), clock::own_offset_ns(now));
-        if date::agree(kept, own) {
-            if kept.abs_diff(own) >= STEP_NS_MIN {
-                clock::set_date_offset(own);
+        let (date_offset, host_offset) = (clock::date_offset_ns(), clock::host_offset_ns(now));
+        if date::clocks_agree(date_offset, host_offset) {
+            if date_offset.abs_diff(host_offset) >= DATE_STEP_NS_MIN {
+                clock::set_date_offset(host_offset);
             }
-            if std::mem::take(&mut self.clocks.is_own_wrong) {
+            if std::mem::take(&mut self.clocks.is_host_clock_wrong) {
                 info!("this host's clock agrees with the cluster's time again");
             }
-        } else if now >= self.clocks.vote_due && self.core.expected().is_empty() {
-            self.clocks.vote_due = now + VOTE_NS;
-            self.vote_on_date(kept, own)?;
+        } else if now >= self.clocks.vote_due && self.core.unreported_nodes().is_empty() {
+            self.clocks.vote_due = now + VOTE_INTERVAL_NS;
+            self.vote_on_date(date_offset, host_offset)?;
         }
-        let noted = self.noted.ledger.clock();
-        let has_moved = clock::offset_ns(noted).abs_diff(clock::date_offset_ns()) > SECOND_NS;
-        let interval_ns = (self.settings.core.lease_ns / NOTES_IN_LEASE).max(SECOND_NS / 2);
+        let last_recorded = self.aux_state.ledger.clock();
+        let has_moved = clock::offset_ns(last_recorded).abs_diff(clock::date_offset_ns()) > SECOND_NS;
+        let interval_ns = (self.settings.core.lease_ns / CLOCK_RECORDS_PER_LEASE).max(SECOND_NS / 2);
         // The clock record also marks the last contact with every node.
-        let is_old = now.saturating_sub(noted.tick) >= interval_ns
-            && self.noted.ledger.has_running()
-            && self.core.expected().is_empty();
+        let is_old = now.saturating_sub(last_recorded.tick) >= interval_ns
+            && self.aux_state.ledger.has_running_jobs()
+            && self.core.unreported_nodes().is_empty();
         if (has_moved || is_old) && !self.journal.is_full() {
-            self.note(Note::Clock(Clock { tick: now, unix_ms: clock::date_ms(now) }).encode())?;
+            self.append_aux_record(
+                AccountingRecord::Clock(Clock { tick: now, unix_ms: clock::date_ms(now) }).encode(),
+            )?;
         }
         Ok(())
     }
 
-    fn vote_on_date(&mut self, kept: i64, own: i64) -> Result<(), Failed> {
+    fn vote_on_date(&mut self, date_offset: i64, host_offset: i64) -> Result<(), DaemonError> {
         let mut nodes: Vec<_> = self.node_clocks().map(|(_, offset_ns)| offset_ns).collect();
         if nodes.is_empty() {
             nodes.extend(self.clocks.nodes.values().filter_map(|it| it.offset_ns));
         }
-        let error = error_text(own.saturating_sub(kept));
-        if !date::follows_own(kept, own, &nodes) {
-            if !std::mem::replace(&mut self.clocks.is_own_wrong, true) {
+        let error = format_clock_skew(host_offset.saturating_sub(date_offset));
+        if !date::should_follow_own_clock(date_offset, host_offset, &nodes) {
+            if !std::mem::replace(&mut self.clocks.is_host_clock_wrong, true) {
                 warn!("this host's clock is {error} the cluster's time, and is ignored: set it");
             }
             return Ok(());
         }
         warn!("this host's clock is {error} the cluster's time, which follows it");
         let before_s = clock::unix_ms() / 1000;
-        clock::set_date_offset(own);
+        clock::set_date_offset(host_offset);
         self.queues.calendar_due = 0;
         self.on_date_set(before_s)
     }
@@ -137,7 +144,7 @@ impl Daemon {
     pub(super) fn on_axis_corrected(&mut self, error_ns: i64) {
         info!(
             "by a node's uptime, this host's clock was {} the cluster's time at the start",
-            error_text(error_ns)
+            format_clock_skew(error_ns)
         );
         clock::set_date_offset(clock::date_offset_ns().saturating_sub(error_ns));
         self.queues.calendar_due = 0;
@@ -145,15 +152,16 @@ impl Daemon {
 
     /// Returns the error of every clock, or `None` while nodes have yet to report after a restart.
     pub(super) fn clock_errors(&self) -> Option<ClockErrors> {
-        if !self.core.expected().is_empty() {
+        if !self.core.unreported_nodes().is_empty() {
             return None;
         }
-        let kept = clock::date_offset_ns();
+        let date_offset = clock::date_offset_ns();
         let nodes: Vec<_> = self.node_clocks().collect();
-        let right = date::reference(kept, &mut nodes.iter().map(|(_, it)| *it).collect::<Vec<_>>());
+        let right =
+            date::reference_clock(date_offset, &mut nodes.iter().map(|(_, it)| *it).collect::<Vec<_>>());
         Some(ClockErrors {
-            own_ns: clock::own_offset_ns(clock::now()).saturating_sub(right),
-            date_ns: kept.saturating_sub(right),
+            host_ns: clock::host_offset_ns(clock::now()).saturating_sub(right),
+            date_ns: date_offset.saturating_sub(right),
             nodes_ns: nodes.into_iter().map(|(node, it)| (node, it.saturating_sub(right))).collect(),
         })
     }

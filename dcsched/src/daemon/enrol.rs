@@ -1,52 +1,67 @@
 //! Enrolment: adds a user's key to the peers file without a token. The kernel, a submit host or a node identifies the
 //! user.
 
-use super::authority::{self, Party, Verb};
-use super::links::LinkId;
-use super::{Daemon, Failed};
-use dc_model::cluster::{Enrol, ToClient};
-use dc_net::{Claim, Name, UnixSeconds};
-use dc_sys::files::shown;
+use super::authority::{self, Permission, Principal};
+use super::links::ConnectionId;
+use super::{Daemon, DaemonError};
+use dc_model::cluster::{EnrolRequest, ToClient};
+use dc_net::{KeyOwnershipClaim, PeerName, UnixSeconds};
+use dc_sys::files::escaped;
 use nix::unistd::{Uid, User};
 use tracing::{info, warn};
 
 impl Daemon {
     /// Handles a request to add a user's key to the peers file.
-    pub(super) fn on_enrol(&mut self, link: LinkId, party: Party, asked: &Enrol) -> Result<(), Failed> {
-        match self.enrolled(link, party, asked) {
-            Ok(answer) => self.answer_with_keys(link, &answer),
+    pub(super) fn on_enrol(
+        &mut self,
+        connection: ConnectionId,
+        principal: Principal,
+        enrolment: &EnrolRequest,
+    ) -> Result<(), DaemonError> {
+        match self.enrol_key(connection, principal, enrolment) {
+            Ok(answer) => self.reply_after_key_replication(connection, &answer),
             Err(why) => {
-                let from = self.links.get(link).map_or_else(String::new, |it| it.from.clone());
-                self.tell_turned_away(&from, &format!("a key is not recorded: {why}"));
-                self.refuse(link, asked.request, &why);
+                let from = self.connections.get(connection).map_or_else(String::new, |it| it.from.clone());
+                self.log_refused_connection(&from, &format!("a key is not recorded: {why}"));
+                self.refuse_request(connection, enrolment.request, &why);
                 Ok(())
             }
         }
     }
 
     /// Checks that a job of this user runs on the node that vouches; returns the node's number, 0 for this host.
-    fn node_of_job(&self, link: LinkId, party: Party, job: u64, uid: u32) -> Result<u32, String> {
+    fn node_of_job(
+        &self,
+        connection: ConnectionId,
+        principal: Principal,
+        job: u64,
+        uid: u32,
+    ) -> Result<u32, String> {
         let is_users = self.core.job(job).is_some_and(|view| view.status().is_none() && view.uid() == uid);
-        let has_job = |node: &u32| self.opened.get(&job).is_some_and(|nodes| nodes.contains(node));
-        let node = match party {
-            Party::Node => self
-                .links
-                .get(link)
+        let has_job = |node: &u32| self.starter_nodes.get(&job).is_some_and(|nodes| nodes.contains(node));
+        let node = match principal {
+            Principal::Node => self
+                .connections
+                .get(connection)
                 .and_then(|it| self.core.node_by_name(it.key_name.as_ref()?))
                 .filter(has_job),
-            Party::Local(_) => Some(0),
-            Party::Remote(_) | Party::Submit => None,
+            Principal::Local(_) => Some(0),
+            Principal::Remote(_) | Principal::SubmitHost => None,
         };
         node.filter(|_| is_users).ok_or_else(|| format!("user {uid} has no running job {job} on this node"))
     }
 
     /// Removes the keys of jobs that have ended. Each removal waits for the disk, so a call makes only a few.
     pub(super) fn remove_job_keys(&mut self) {
-        const AT_ONCE_MAX: usize = 32;
+        const REMOVALS_PER_CALL_MAX: usize = 32;
         let Some(tls) = &mut self.listeners.tls else { return };
         let has_ended = |job| self.core.job(job).is_none_or(|view| view.status().is_some());
-        for peer in
-            tls.peers.peers().iter().filter(|peer| peer.job().is_some_and(has_ended)).take(AT_ONCE_MAX)
+        for peer in tls
+            .peers
+            .peers()
+            .iter()
+            .filter(|peer| peer.job().is_some_and(has_ended))
+            .take(REMOVALS_PER_CALL_MAX)
         {
             if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
                 return warn!("the key of an ended job is not removed: {error}");
@@ -54,32 +69,39 @@ impl Daemon {
         }
     }
 
-    fn enrolled(&mut self, link: LinkId, party: Party, asked: &Enrol) -> Result<ToClient, String> {
-        let user = user_of(party, &asked.user)?;
+    fn enrol_key(
+        &mut self,
+        connection: ConnectionId,
+        principal: Principal,
+        enrolment: &EnrolRequest,
+    ) -> Result<ToClient, String> {
+        let user = resolve_user(principal, &enrolment.user)?;
         let uid = user.uid.as_raw();
-        let node = asked.job.map(|job| self.node_of_job(link, party, job, uid)).transpose()?;
-        let party = match (party, node) {
+        let node = enrolment.job.map(|job| self.node_of_job(connection, principal, job, uid)).transpose()?;
+        let principal = match (principal, node) {
             // For the user of one of its jobs, a node has the rights of a submit host.
-            (Party::Node, Some(_)) if !self.settings.one_user => Party::Submit,
-            (Party::Node, Some(_)) => Party::Local(self.own_uid),
-            _ => party,
+            (Principal::Node, Some(_)) if !self.settings.is_single_user => Principal::SubmitHost,
+            (Principal::Node, Some(_)) => Principal::Local(self.own_uid),
+            _ => principal,
         };
-        if !authority::may(self.own_uid, party, Verb::Enrol, Some(uid)) {
-            let name = shown(&user.name);
+        if !authority::is_authorized(self.own_uid, principal, Permission::Enrol, Some(uid)) {
+            let name = escaped(&user.name);
             return Err(format!(
                 "user {name} can only be added by a token: dcsched token --role client --owner {name}, then dcd join --client"
             ));
         }
-        let name = Name::parse(&user.name).map_err(|bad| {
-            format!("user {} cannot have a key in the peers file: the name is {bad}", shown(&user.name))
+        let name = PeerName::parse(&user.name).map_err(|bad| {
+            format!("user {} cannot have a key in the peers file: the name is {bad}", escaped(&user.name))
         })?;
         let tls =
             self.listeners.tls.as_mut().ok_or("this scheduler has no TLS port (listen in dc.toml(5))")?;
         let cluster = tls.peers.peers().cluster().0;
-        let claim = Claim { public: asked.public, signature: asked.signature };
-        let is_new = match asked.job.zip(node) {
+        let claim = KeyOwnershipClaim { public: enrolment.public_key, signature: enrolment.signature };
+        let is_new = match enrolment.job.zip(node) {
             Some((job, node)) => claim.record_for_job(&name, job, node, &mut tls.peers),
-            None => claim.record(&name, asked.knows == cluster, &mut tls.peers, UnixSeconds::now()),
+            None => {
+                claim.record(&name, enrolment.known_cluster == cluster, &mut tls.peers, UnixSeconds::now())
+            }
         };
         let scheduler = tls.fingerprint().0;
         if is_new.map_err(|error| error.to_string())? {
@@ -87,17 +109,19 @@ impl Daemon {
             // Nodes must know the key before the user's command connects to them.
             self.on_keys_changed();
         }
-        Ok(ToClient::Enrolled { request: asked.request, cluster, scheduler })
+        Ok(ToClient::Enrolled { request: enrolment.request, cluster, scheduler })
     }
 }
 
 /// The user whose key is recorded: named by the kernel, a submit host or a node.
-fn user_of(party: Party, named: &str) -> Result<User, String> {
-    let (found, who) = match party {
-        Party::Submit | Party::Node => (User::from_name(named), format!("user {}", shown(named))),
+fn resolve_user(principal: Principal, named: &str) -> Result<User, String> {
+    let (found, who) = match principal {
+        Principal::SubmitHost | Principal::Node => {
+            (User::from_name(named), format!("user {}", escaped(named)))
+        }
         _ if !named.is_empty() => return Err("only a submit host may act for other users".to_owned()),
         _ => {
-            let uid = party.uid().ok_or("a node has no user")?;
+            let uid = principal.uid().ok_or("a node has no user")?;
             (User::from_uid(Uid::from_raw(uid)), format!("user {uid}"))
         }
     };
@@ -110,20 +134,20 @@ fn user_of(party: Party, named: &str) -> Result<User, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::listeners::rules;
-    use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
+    use super::super::listeners::session_rules;
+    use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT, LIST_NODES_KIND};
     use dc_model::cluster::node::FROM_NODE;
-    use dc_net::Party;
+    use dc_net::FrameSender;
 
     /// The session rules check the message kind alone, before decoding.
     #[test]
-    fn a_submit_host_only_sends_keys_and_lists_nodes() {
-        let rules = rules().unwrap();
+    fn submit_host_may_only_enrol_keys_and_list_nodes() {
+        let rules = session_rules().unwrap();
         for (kind, ..) in FROM_CLIENT.iter().chain(FROM_NODE) {
-            let may = |party| rules.check(party, *kind, 0).is_ok();
-            assert_eq!(may(Party::Submit), [ENROL, LIST_NODES].contains(kind), "{kind:#04x}");
-            assert!(!may(Party::Joiner));
+            let may = |principal| rules.check(principal, *kind, 0).is_ok();
+            assert_eq!(may(FrameSender::Submit), [ENROL_KIND, LIST_NODES_KIND].contains(kind), "{kind:#04x}");
+            assert!(!may(FrameSender::Joiner));
         }
-        assert!(rules.check(Party::Client, ENROL, 0).is_err(), "a stolen key begets no others");
+        assert!(rules.check(FrameSender::Client, ENROL_KIND, 0).is_err(), "a stolen key begets no others");
     }
 }

@@ -4,51 +4,51 @@
 //! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
 //! the exchange completes again (docs/design/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
-use super::long_answers::{LongAnswers, PIECE_BYTES};
+use super::long_answers::{LargeFenceReplies, PIECE_BYTES};
 use super::{Daemon, clock};
-use dc_model::wire::{Fence, FenceId, ToStarter};
+use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
 use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The least time between two requests for the missing parts of an exchange, however many nodes wait.
-const REQUESTS_APART_NS: u64 = 1_000_000_000;
+const REQUEST_INTERVAL_NS: u64 = 1_000_000_000;
 
 #[derive(Default, Debug)]
-struct Exchange {
-    parts: BTreeMap<NodeId, Fence>,
+struct FenceExchange {
+    parts: BTreeMap<NodeId, MpiFence>,
     next_request: Tick,
 }
 
 #[derive(Default, Debug)]
-pub struct Fences {
+pub struct MpiFences {
     /// The incomplete exchanges.
-    jobs: BTreeMap<JobUuid, BTreeMap<FenceId, Exchange>>,
-    pub long: LongAnswers,
+    jobs: BTreeMap<JobUuid, BTreeMap<MpiFenceId, FenceExchange>>,
+    pub large_replies: LargeFenceReplies,
 }
 
-impl Fences {
+impl MpiFences {
     pub fn on_ended(&mut self, job: JobUuid) {
         self.jobs.remove(&job);
-        self.long.forget(job, |_| true);
+        self.large_replies.forget(job, |_| true);
     }
 
     /// Records the part sent by one of a job's `nodes`. Returns a small message to send, and its receivers.
-    fn on_part(
+    fn on_contribution(
         &mut self,
         now: Tick,
         job: JobUuid,
         nodes: &BTreeSet<NodeId>,
         node: NodeId,
-        part: Fence,
+        part: MpiFence,
     ) -> Option<(ToStarter, Vec<NodeId>)> {
-        if self.long.repeat(job, node, &part) {
+        if self.large_replies.resend(job, node, &part) {
             return None;
         }
         let (id, count, open) = (part.id, part.nodes, self.jobs.entry(job).or_default());
         let exchange = open.entry(id).or_default();
         if exchange.parts.insert(node, part).is_some() && now >= exchange.next_request {
-            exchange.next_request = now + REQUESTS_APART_NS;
+            exchange.next_request = now + REQUEST_INTERVAL_NS;
             let missing = nodes.iter().copied().filter(|node| !exchange.parts.contains_key(node));
             return Some((ToStarter::FenceWanted(id), missing.collect()));
         }
@@ -57,31 +57,34 @@ impl Fences {
         }
         let parts = std::mem::take(&mut exchange.parts);
         let is_over =
-            |other: FenceId| other <= id && (other.attempt != id.attempt || other.group == id.group);
+            |other: MpiFenceId| other <= id && (other.attempt != id.attempt || other.group == id.group);
         open.retain(|other, _| !is_over(*other));
-        self.long.forget(job, is_over);
+        self.large_replies.forget(job, is_over);
         let receivers = parts.keys().copied().collect();
-        let takes_pieces = parts.values().all(|part| part.takes_pieces);
+        let takes_pieces = parts.values().all(|part| part.accepts_chunks);
         let bytes: Vec<&[u8]> = parts.values().map(|part| &part.bytes[..]).collect();
         let length: usize = bytes.iter().map(|bytes| bytes.len()).sum();
-        if length > if takes_pieces { Fence::BYTES_MAX } else { Fence::WHOLE_BYTES_MAX } {
+        if length > if takes_pieces { MpiFence::BYTES_MAX } else { MpiFence::UNCHUNKED_BYTES_MAX } {
             return Some((ToStarter::FenceTooLarge(id), receivers));
         }
-        let answer = Fence::whole(id, count, bytes.concat());
+        let answer = MpiFence::unchunked(id, count, bytes.concat());
         if length <= PIECE_BYTES {
-            return Some((ToStarter::Fenced(answer), receivers));
+            return Some((ToStarter::FenceComplete(answer), receivers));
         }
-        self.long.add(job, answer, &parts);
+        self.large_replies.add(job, answer, &parts);
         None
     }
 }
 
 impl Daemon {
-    pub(super) fn on_fence(&mut self, node: NodeId, job: JobUuid, part: Fence) {
-        let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.opened.get(&id)) else { return };
-        if let Some((message, receivers)) = self.fences.on_part(clock::now(), job, nodes, node, part) {
+    pub(super) fn on_fence(&mut self, node: NodeId, job: JobUuid, part: MpiFence) {
+        let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
+            return;
+        };
+        if let Some((message, receivers)) = self.fences.on_contribution(clock::now(), job, nodes, node, part)
+        {
             for node in receivers {
-                self.order(node, job, &message);
+                self.queue_for_starter(node, job, &message);
             }
         }
     }
@@ -93,22 +96,22 @@ mod tests {
     use dc_model::Attempt;
 
     const JOB: JobUuid = JobUuid([1; 16]);
-    const FIRST: FenceId = FenceId { attempt: Attempt(1), group: Fence::ALL, number: 1 };
-    const SECOND: FenceId = FenceId { number: 2, ..FIRST };
-    type Sent = Option<(ToStarter, Vec<NodeId>)>;
+    const FIRST: MpiFenceId = MpiFenceId { attempt: Attempt(1), group: MpiFence::ALL_RANKS_GROUP, number: 1 };
+    const SECOND: MpiFenceId = MpiFenceId { number: 2, ..FIRST };
+    type FenceMessage = Option<(ToStarter, Vec<NodeId>)>;
 
-    fn send(fences: &mut Fences, now: Tick, node: NodeId, id: FenceId, text: &str) -> Sent {
-        fences.on_part(now, JOB, &[7, 9].into(), node, Fence::whole(id, 2, text.into()))
+    fn send(fences: &mut MpiFences, now: Tick, node: NodeId, id: MpiFenceId, text: &str) -> FenceMessage {
+        fences.on_contribution(now, JOB, &[7, 9].into(), node, MpiFence::unchunked(id, 2, text.into()))
     }
 
-    fn answer(id: FenceId, text: &str) -> Sent {
-        Some((ToStarter::Fenced(Fence::whole(id, 2, text.into())), vec![7, 9]))
+    fn answer(id: MpiFenceId, text: &str) -> FenceMessage {
+        Some((ToStarter::FenceComplete(MpiFence::unchunked(id, 2, text.into())), vec![7, 9]))
     }
 
     #[test]
-    fn groups_and_attempts_are_independent() {
-        let fences = &mut Fences::default();
-        let (group, again) = (FenceId { group: 5, ..FIRST }, FenceId { attempt: Attempt(2), ..FIRST });
+    fn fences_of_groups_and_attempts_are_independent() {
+        let fences = &mut MpiFences::default();
+        let (group, again) = (MpiFenceId { group: 5, ..FIRST }, MpiFenceId { attempt: Attempt(2), ..FIRST });
         assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
         assert_eq!(send(fences, 0, 7, group, "x"), None);
         assert_eq!(send(fences, 0, 9, group, "y"), answer(group, "xy"));
@@ -120,22 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_answer_is_made_again_while_another_node_is_a_fence_ahead() {
-        let (fences, request) = (&mut Fences::default(), Some((ToStarter::FenceWanted(FIRST), vec![7])));
+    fn lost_reply_is_rebuilt_while_other_node_is_a_fence_ahead() {
+        let (fences, request) = (&mut MpiFences::default(), Some((ToStarter::FenceWanted(FIRST), vec![7])));
         assert_eq!(send(fences, 0, 7, SECOND, "c"), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), request);
         assert_eq!(send(fences, 1, 9, FIRST, "b"), None);
-        let later = REQUESTS_APART_NS;
+        let later = REQUEST_INTERVAL_NS;
         assert_eq!(send(fences, later, 9, FIRST, "b"), request, "the request was lost too");
         assert_eq!(send(fences, later, 7, FIRST, "a"), answer(FIRST, "ab"));
         assert_eq!(send(fences, later, 9, SECOND, "d"), answer(SECOND, "cd"));
     }
 
     #[test]
-    fn an_answer_that_fits_no_message_is_refused() {
-        let fences = &mut Fences::default();
-        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(Fence::WHOLE_BYTES_MAX)), None);
+    fn oversized_fence_reply_is_refused() {
+        let fences = &mut MpiFences::default();
+        assert_eq!(send(fences, 0, 7, FIRST, &"a".repeat(MpiFence::UNCHUNKED_BYTES_MAX)), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), Some((ToStarter::FenceTooLarge(FIRST), vec![7, 9])));
     }
 }

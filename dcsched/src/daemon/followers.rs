@@ -2,9 +2,9 @@
 //! subscriber has seen. A subscriber that does not read costs bounded memory: its backlog is dropped, and it gets the
 //! job's whole state when it reads again.
 
-use super::follower::{Follower, RECORD_BYTES};
-use super::links::LinkId;
-use dc_model::cluster::client::RecordBytes;
+use super::follower::{JobSubscriber, RECORD_OVERHEAD_BYTES};
+use super::links::ConnectionId;
+use dc_model::cluster::client::EncodedRecord;
 use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{JobId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,83 +14,83 @@ const HISTORY_MAX: usize = 1024;
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-struct Followed {
-    followers: BTreeMap<LinkId, Follower>,
+struct JobSubscriptions {
+    subscribers: BTreeMap<ConnectionId, JobSubscriber>,
     /// The newest decisions, ending with number `last_seq`.
-    history: VecDeque<RecordBytes>,
+    history: VecDeque<EncodedRecord>,
     history_bytes: usize,
-    last: u64,
-    durable: u64,
+    last_seq: u64,
+    durable_seq: u64,
     /// `Some` while the job needs a merge; holds the connection that was asked to do it, if any.
-    merge: Option<Option<LinkId>>,
+    merge: Option<Option<ConnectionId>>,
 }
 
 #[derive(Debug, Default)]
-pub struct Followers {
-    jobs: BTreeMap<JobId, Followed>,
-    by_link: BTreeMap<LinkId, BTreeSet<JobId>>,
-    dirty: BTreeSet<(LinkId, JobId)>,
+pub struct SubscriberRegistry {
+    jobs: BTreeMap<JobId, JobSubscriptions>,
+    jobs_by_connection: BTreeMap<ConnectionId, BTreeSet<JobId>>,
+    dirty: BTreeSet<(ConnectionId, JobId)>,
     /// Nodes whose rows are to be sent to subscribers.
-    pub nodes: BTreeSet<NodeId>,
+    pub changed_nodes: BTreeSet<NodeId>,
 }
 
 /// How a reconnecting subscriber is brought up to date.
 #[derive(Debug, PartialEq, Eq)]
-pub enum CatchUp {
+pub enum SubscriberCatchUp {
     /// Send the missing decisions, if any.
     Records,
     State,
 }
 
-impl Followers {
+impl SubscriberRegistry {
     /// Whether the job's decisions are being kept, because it has, had or expects a subscriber.
     #[must_use]
-    pub fn knows(&self, job: JobId) -> bool {
+    pub fn is_tracking(&self, job: JobId) -> bool {
         self.jobs.contains_key(&job)
     }
 
     /// Queues a job's new decision for its subscribers, and adds it to the history.
     pub fn on_record(&mut self, job: JobId, seq: u64, record: &Record) {
         let (kind, payload) = dc_spool::journal::to_payload(record);
-        let bytes = RecordBytes { kind, payload };
-        let followed = self.jobs.entry(job).or_default();
-        for (link, follower) in &mut followed.followers {
-            follower.push(&bytes);
-            self.dirty.insert((*link, job));
+        let bytes = EncodedRecord { kind, payload };
+        let subscriptions = self.jobs.entry(job).or_default();
+        for (connection, subscriber) in &mut subscriptions.subscribers {
+            subscriber.push(&bytes);
+            self.dirty.insert((*connection, job));
         }
-        if followed.last + 1 != seq {
+        if subscriptions.last_seq + 1 != seq {
             // A gap after a restart: earlier decisions are only in the state.
-            (followed.history, followed.history_bytes) = (VecDeque::new(), 0);
+            (subscriptions.history, subscriptions.history_bytes) = (VecDeque::new(), 0);
         }
-        followed.last = seq;
-        followed.history_bytes += bytes.payload.len() + RECORD_BYTES;
-        followed.history.push_back(bytes);
-        while followed.history.len() > HISTORY_MAX || followed.history_bytes > HISTORY_BYTES_MAX {
-            let Some(old) = followed.history.pop_front() else { break };
-            followed.history_bytes -= old.payload.len() + RECORD_BYTES;
+        subscriptions.last_seq = seq;
+        subscriptions.history_bytes += bytes.payload.len() + RECORD_OVERHEAD_BYTES;
+        subscriptions.history.push_back(bytes);
+        while subscriptions.history.len() > HISTORY_MAX || subscriptions.history_bytes > HISTORY_BYTES_MAX {
+            let Some(old) = subscriptions.history.pop_front() else { break };
+            subscriptions.history_bytes -= old.payload.len() + RECORD_OVERHEAD_BYTES;
         }
     }
 
     /// Marks a job's decisions up to `seq` as durable.
     pub fn on_durable(&mut self, job: JobId, seq: u64) {
-        let Some(followed) = self.jobs.get_mut(&job) else { return };
-        followed.durable = followed.durable.max(seq);
-        for (link, follower) in &mut followed.followers {
-            follower.durable = follower.durable.max(seq);
-            self.dirty.insert((*link, job));
+        let Some(subscriptions) = self.jobs.get_mut(&job) else { return };
+        subscriptions.durable_seq = subscriptions.durable_seq.max(seq);
+        for (connection, subscriber) in &mut subscriptions.subscribers {
+            subscriber.durable_seq = subscriber.durable_seq.max(seq);
+            self.dirty.insert((*connection, job));
         }
     }
 
     /// Records a job's end. Subscribers are notified after all its decisions.
     pub fn on_ended(&mut self, job: JobId, status: u8) {
-        let Some(followed) = self.jobs.get_mut(&job) else { return };
-        followed.merge = None;
-        (followed.history, followed.history_bytes) = (VecDeque::new(), 0);
-        for (link, follower) in &mut followed.followers {
-            follower.ended = Some(status);
-            self.dirty.insert((*link, job));
+        let Some(subscriptions) = self.jobs.get_mut(&job) else { return };
+        subscriptions.merge = None;
+        (subscriptions.history, subscriptions.history_bytes) = (VecDeque::new(), 0);
+        for (connection, subscriber) in &mut subscriptions.subscribers {
+            subscriber.exit_status = Some(status);
+            self.dirty.insert((*connection, job));
         }
-        if followed.followers.is_empty() {
+        if subscriptions.subscribers.is_empty() {
             self.jobs.remove(&job);
         }
     }
@@ -99,163 +99,170 @@ impl Followers {
     /// `State`, the caller must send the state.
     pub fn attach(
         &mut self,
-        link: LinkId,
+        connection: ConnectionId,
         job: JobId,
-        mut follower: Follower,
+        mut subscriber: JobSubscriber,
         seq: u64,
         after: u64,
-    ) -> CatchUp {
-        let followed = self.jobs.entry(job).or_default();
-        let first = (followed.last + 1).saturating_sub(followed.history.len() as u64);
-        let lacks = seq.saturating_sub(after);
-        let by_records = after <= seq && (lacks == 0 || (followed.last == seq && after + 1 >= first));
+    ) -> SubscriberCatchUp {
+        let subscriptions = self.jobs.entry(job).or_default();
+        let first = (subscriptions.last_seq + 1).saturating_sub(subscriptions.history.len() as u64);
+        let missing = seq.saturating_sub(after);
+        let by_records =
+            after <= seq && (missing == 0 || (subscriptions.last_seq == seq && after + 1 >= first));
         if by_records {
-            (follower.sent, follower.taken) = (after, after);
-            let skip = followed.history.len().saturating_sub(usize::try_from(lacks).unwrap_or(usize::MAX));
-            followed.history.iter().skip(skip).take(usize::try_from(lacks).unwrap_or(0)).for_each(|record| {
-                follower.push(record);
-            });
+            (subscriber.sent_seq, subscriber.acked_seq) = (after, after);
+            let skip =
+                subscriptions.history.len().saturating_sub(usize::try_from(missing).unwrap_or(usize::MAX));
+            subscriptions.history.iter().skip(skip).take(usize::try_from(missing).unwrap_or(0)).for_each(
+                |record| {
+                    subscriber.push(record);
+                },
+            );
         } else {
-            let ready_at = follower.ready_at;
-            follower.on_state(seq, ready_at);
+            let ready_at = subscriber.ready_at;
+            subscriber.on_state_sent(seq, ready_at);
         }
         // Decisions from before this scheduler's start are on disk.
-        let is_all_durable = followed.last == 0;
-        follower.durable = if is_all_durable { seq } else { followed.durable };
-        followed.followers.insert(link, follower);
-        self.by_link.entry(link).or_default().insert(job);
-        self.dirty.insert((link, job));
-        if by_records { CatchUp::Records } else { CatchUp::State }
+        let is_all_durable = subscriptions.last_seq == 0;
+        subscriber.durable_seq = if is_all_durable { seq } else { subscriptions.durable_seq };
+        subscriptions.subscribers.insert(connection, subscriber);
+        self.jobs_by_connection.entry(connection).or_default().insert(job);
+        self.dirty.insert((connection, job));
+        if by_records { SubscriberCatchUp::Records } else { SubscriberCatchUp::State }
     }
 
     /// Sets the exit status for a subscriber that attached after the job had ended.
-    pub fn tell_ended(&mut self, link: LinkId, job: JobId, status: u8) {
-        if let Some(follower) = self.get_mut(link, job) {
-            follower.ended = Some(status);
+    pub fn set_exit_status(&mut self, connection: ConnectionId, job: JobId, status: u8) {
+        if let Some(subscriber) = self.get_mut(connection, job) {
+            subscriber.exit_status = Some(status);
         }
     }
 
     /// Records a subscriber's acknowledgement of all decisions up to `seq`.
-    pub fn on_window(&mut self, link: LinkId, job: JobId, seq: u64) {
-        if let Some(follower) = self.get_mut(link, job) {
-            follower.on_window(seq);
-            self.dirty.insert((link, job));
+    pub fn on_ack(&mut self, connection: ConnectionId, job: JobId, seq: u64) {
+        if let Some(subscriber) = self.get_mut(connection, job) {
+            subscriber.on_ack(seq);
+            self.dirty.insert((connection, job));
         }
     }
 
-    pub fn get_mut(&mut self, link: LinkId, job: JobId) -> Option<&mut Follower> {
-        self.jobs.get_mut(&job)?.followers.get_mut(&link)
+    pub fn get_mut(&mut self, connection: ConnectionId, job: JobId) -> Option<&mut JobSubscriber> {
+        self.jobs.get_mut(&job)?.subscribers.get_mut(&connection)
     }
 
     /// Whether the subscriber still lacks a decision, or its initial state is not durable. `durable` is the last
     /// durable journal record.
     #[must_use]
-    pub fn is_behind(&self, link: LinkId, job: JobId, durable: u64) -> bool {
-        let follower = self.jobs.get(&job).and_then(|followed| followed.followers.get(&link));
-        follower.is_some_and(|follower| {
-            follower.wants_state || !follower.waiting.is_empty() || follower.ready_at > durable
+    pub fn is_behind(&self, connection: ConnectionId, job: JobId, durable: u64) -> bool {
+        let subscriber =
+            self.jobs.get(&job).and_then(|subscriptions| subscriptions.subscribers.get(&connection));
+        subscriber.is_some_and(|subscriber| {
+            subscriber.needs_full_state || !subscriber.backlog.is_empty() || subscriber.ready_at > durable
         })
     }
 
     /// Number of clients attached to a job, not counting passive watchers.
     #[must_use]
-    pub fn count(&self, job: JobId) -> u32 {
-        let followers = self.jobs.get(&job).into_iter().flat_map(|followed| followed.followers.values());
-        followers.filter(|follower| !follower.is_passive).count() as u32
+    pub fn attached_count(&self, job: JobId) -> u32 {
+        let subscribers =
+            self.jobs.get(&job).into_iter().flat_map(|subscriptions| subscriptions.subscribers.values());
+        subscribers.filter(|subscriber| !subscriber.is_passive).count() as u32
     }
 
-    pub fn of(&self, job: JobId) -> impl Iterator<Item = (LinkId, JobUuid)> + '_ {
-        let followers = self.jobs.get(&job).into_iter().flat_map(|followed| &followed.followers);
-        followers.map(|(link, follower)| (*link, follower.uuid))
+    pub fn subscribers_of(&self, job: JobId) -> impl Iterator<Item = (ConnectionId, JobUuid)> + '_ {
+        let subscribers =
+            self.jobs.get(&job).into_iter().flat_map(|subscriptions| &subscriptions.subscribers);
+        subscribers.map(|(connection, subscriber)| (*connection, subscriber.uuid))
     }
 
     /// All connections with a subscription.
-    pub fn links(&self) -> impl Iterator<Item = LinkId> + '_ {
-        self.by_link.keys().copied()
+    pub fn connections(&self) -> impl Iterator<Item = ConnectionId> + '_ {
+        self.jobs_by_connection.keys().copied()
     }
 
     #[must_use]
-    pub fn jobs_of(&self, link: LinkId) -> Vec<JobId> {
-        self.by_link.get(&link).map_or_else(Vec::new, |jobs| jobs.iter().copied().collect())
+    pub fn jobs_of(&self, connection: ConnectionId) -> Vec<JobId> {
+        self.jobs_by_connection.get(&connection).map_or_else(Vec::new, |jobs| jobs.iter().copied().collect())
     }
 
     /// Removes a connection. Returns the jobs that it was attached to, each with whether it had been asked to merge.
-    pub fn drop_link(&mut self, link: LinkId) -> Vec<(JobId, bool)> {
-        let jobs = self.by_link.remove(&link).unwrap_or_default();
+    pub fn remove_connection(&mut self, connection: ConnectionId) -> Vec<(JobId, bool)> {
+        let jobs = self.jobs_by_connection.remove(&connection).unwrap_or_default();
         let detach = |job| {
-            let is_passive = self.get_mut(link, job).is_some_and(|follower| follower.is_passive);
-            let was_merging = self.detach(link, job);
+            let is_passive = self.get_mut(connection, job).is_some_and(|subscriber| subscriber.is_passive);
+            let was_merging = self.detach(connection, job);
             (!is_passive).then_some((job, was_merging))
         };
         jobs.into_iter().filter_map(detach).collect()
     }
 
-    fn detach(&mut self, link: LinkId, job: JobId) -> bool {
-        self.dirty.remove(&(link, job));
-        let Some(followed) = self.jobs.get_mut(&job) else { return false };
-        followed.followers.remove(&link);
-        let was_merging = followed.merge == Some(Some(link));
+    fn detach(&mut self, connection: ConnectionId, job: JobId) -> bool {
+        self.dirty.remove(&(connection, job));
+        let Some(subscriptions) = self.jobs.get_mut(&job) else { return false };
+        subscriptions.subscribers.remove(&connection);
+        let was_merging = subscriptions.merge == Some(Some(connection));
         if was_merging {
-            followed.merge = Some(None);
+            subscriptions.merge = Some(None);
         }
         was_merging
     }
 
     /// Removes a subscriber that has been sent the job's end.
-    pub fn forget(&mut self, link: LinkId, job: JobId) {
-        self.detach(link, job);
-        if let Some(jobs) = self.by_link.get_mut(&link) {
+    pub fn remove_subscriber(&mut self, connection: ConnectionId, job: JobId) {
+        self.detach(connection, job);
+        if let Some(jobs) = self.jobs_by_connection.get_mut(&connection) {
             jobs.remove(&job);
             if jobs.is_empty() {
-                self.by_link.remove(&link);
+                self.jobs_by_connection.remove(&connection);
             }
         }
-        if self
-            .jobs
-            .get(&job)
-            .is_some_and(|followed| followed.followers.is_empty() && followed.history.is_empty())
-        {
+        if self.jobs.get(&job).is_some_and(|subscriptions| {
+            subscriptions.subscribers.is_empty() && subscriptions.history.is_empty()
+        }) {
             self.jobs.remove(&job);
         }
     }
 
     /// Marks a job as needing a merge by an authorized subscriber.
-    pub fn want_merge(&mut self, job: JobId) {
+    pub fn request_merge(&mut self, job: JobId) {
         self.jobs.entry(job).or_default().merge = Some(None);
     }
 
     /// Picks the earliest authorized subscriber to merge a job that needs it.
-    pub fn take_merger(&mut self, job: JobId) -> Option<(LinkId, JobUuid)> {
-        let followed = self.jobs.get_mut(&job)?;
-        if followed.merge != Some(None) {
+    pub fn assign_merger(&mut self, job: JobId) -> Option<(ConnectionId, JobUuid)> {
+        let subscriptions = self.jobs.get_mut(&job)?;
+        if subscriptions.merge != Some(None) {
             return None;
         }
-        let (link, follower) = followed.followers.iter().find(|(_, follower)| follower.may_merge)?;
-        followed.merge = Some(Some(*link));
-        Some((*link, follower.uuid))
+        let (connection, subscriber) =
+            subscriptions.subscribers.iter().find(|(_, subscriber)| subscriber.may_merge)?;
+        subscriptions.merge = Some(Some(*connection));
+        Some((*connection, subscriber.uuid))
     }
 
     /// Clears a job's merge request if it was assigned to this connection, and returns whether it was.
-    pub fn take_merged(&mut self, link: LinkId, job: JobId) -> bool {
-        let Some(followed) = self.jobs.get_mut(&job).filter(|it| it.merge == Some(Some(link))) else {
+    pub fn finish_merge(&mut self, connection: ConnectionId, job: JobId) -> bool {
+        let Some(subscriptions) = self.jobs.get_mut(&job).filter(|it| it.merge == Some(Some(connection)))
+        else {
             return false;
         };
-        followed.merge = None;
+        subscriptions.merge = None;
         true
     }
 
     /// Takes the subscribers that have something to be sent.
-    pub fn take_dirty(&mut self) -> BTreeSet<(LinkId, JobId)> {
+    pub fn take_dirty(&mut self) -> BTreeSet<(ConnectionId, JobId)> {
         std::mem::take(&mut self.dirty)
     }
 
     /// Queues subscribers again for the next loop iteration.
-    pub fn put_dirty(&mut self, of: impl IntoIterator<Item = (LinkId, JobId)>) {
+    pub fn mark_dirty(&mut self, of: impl IntoIterator<Item = (ConnectionId, JobId)>) {
         self.dirty.extend(of);
     }
 
     pub fn forget_job(&mut self, job: JobId) {
-        if self.jobs.get(&job).is_some_and(|followed| followed.followers.is_empty()) {
+        if self.jobs.get(&job).is_some_and(|subscriptions| subscriptions.subscribers.is_empty()) {
             self.jobs.remove(&job);
         }
     }

@@ -1,7 +1,7 @@
 //! Tests that subscribers get decisions in order, each once, with bounded memory.
 
 use super::*;
-use crate::daemon::follower::{AHEAD_MAX, BACKLOG_BYTES_MAX};
+use crate::daemon::follower::{BACKLOG_BYTES_MAX, UNACKNOWLEDGED_MAX};
 use dc_model::{Attempt, SubtaskId};
 
 const UUID: JobUuid = JobUuid([3; 16]);
@@ -10,22 +10,22 @@ fn record(n: u64) -> Record {
     Record::Granted { subtask: SubtaskId(n as u32), attempt: Attempt(1) }
 }
 
-fn follower() -> Follower {
-    Follower::new(UUID, true, 0)
+fn subscriber() -> JobSubscriber {
+    JobSubscriber::new(UUID, true, 0)
 }
 
-fn drain(followers: &mut Followers, link: LinkId) -> Vec<(u64, usize, u64)> {
+fn drain(subscribers: &mut SubscriberRegistry, connection: ConnectionId) -> Vec<(u64, usize, u64)> {
     let mut got = Vec::new();
-    while let Some(batch) = followers.get_mut(link, 1).unwrap().next_batch() {
+    while let Some(batch) = subscribers.get_mut(connection, 1).unwrap().next_batch() {
         got.push((batch.first_seq, batch.records.len(), batch.durable_seq));
     }
     got
 }
 
 #[test]
-fn a_follower_hears_each_decision_once_and_what_is_durable() {
-    let mut all = Followers::default();
-    assert_eq!(all.attach(100, 1, follower(), 0, 0), CatchUp::Records);
+fn subscriber_gets_each_durable_decision_once() {
+    let mut all = SubscriberRegistry::default();
+    assert_eq!(all.attach(100, 1, subscriber(), 0, 0), SubscriberCatchUp::Records);
     (1..=3).for_each(|seq| all.on_record(1, seq, &record(seq)));
     assert_eq!(drain(&mut all, 100), [], "what is not on disk could be taken back");
     all.on_durable(1, 2);
@@ -34,62 +34,62 @@ fn a_follower_hears_each_decision_once_and_what_is_durable() {
     all.on_record(1, 4, &record(4));
     all.on_durable(1, 4);
     all.on_ended(1, 7);
-    assert_eq!(all.get_mut(100, 1).unwrap().take_ended(), None, "not before what came before it");
+    assert_eq!(all.get_mut(100, 1).unwrap().take_exit_status(), None, "not before what came before it");
     assert_eq!(drain(&mut all, 100), [(3, 2, 4)]);
-    assert_eq!(all.get_mut(100, 1).unwrap().take_ended(), Some(7));
-    all.forget(100, 1);
-    assert_eq!(all.count(1), 0);
-    assert!(all.jobs.is_empty() && all.by_link.is_empty(), "nothing is kept of it");
+    assert_eq!(all.get_mut(100, 1).unwrap().take_exit_status(), Some(7));
+    all.remove_subscriber(100, 1);
+    assert_eq!(all.attached_count(1), 0);
+    assert!(all.jobs.is_empty() && all.jobs_by_connection.is_empty(), "nothing is kept of it");
 }
 
 #[test]
-fn who_comes_back_gets_what_it_lacks_or_the_state() {
-    let mut all = Followers::default();
+fn reconnecting_subscriber_gets_missing_records_or_state() {
+    let mut all = SubscriberRegistry::default();
     (1..=10).for_each(|seq| all.on_record(1, seq, &record(seq)));
     all.on_durable(1, 10);
-    assert_eq!(all.attach(100, 1, follower(), 10, 4), CatchUp::Records);
+    assert_eq!(all.attach(100, 1, subscriber(), 10, 4), SubscriberCatchUp::Records);
     assert_eq!(drain(&mut all, 100), [(5, 6, 10)]);
-    assert_eq!(all.attach(101, 1, follower(), 10, 10), CatchUp::Records);
+    assert_eq!(all.attach(101, 1, subscriber(), 10, 10), SubscriberCatchUp::Records);
     assert_eq!(drain(&mut all, 101), [(11, 0, 10)]);
     assert_eq!(drain(&mut all, 101), []);
     // After a restart the earlier decisions are missing here.
-    let mut all = Followers::default();
-    assert_eq!(all.attach(100, 1, follower(), 10, 4), CatchUp::State);
+    let mut all = SubscriberRegistry::default();
+    assert_eq!(all.attach(100, 1, subscriber(), 10, 4), SubscriberCatchUp::State);
     assert_eq!(drain(&mut all, 100), [(11, 0, 10)], "all of before is durable");
     all.on_record(1, 11, &record(11));
     assert_eq!(drain(&mut all, 100), []);
     all.on_durable(1, 11);
     assert_eq!(drain(&mut all, 100), [(11, 1, 11)]);
-    assert_eq!(all.attach(101, 1, follower(), 11, 9), CatchUp::State);
-    assert_eq!(all.attach(102, 1, follower(), 11, 10), CatchUp::Records);
+    assert_eq!(all.attach(101, 1, subscriber(), 11, 9), SubscriberCatchUp::State);
+    assert_eq!(all.attach(102, 1, subscriber(), 11, 10), SubscriberCatchUp::Records);
 }
 
 /// Otherwise the subscriber would be asked to merge before it knows the results.
 #[test]
-fn one_whose_state_waits_for_the_disk_is_behind() {
-    let mut all = Followers::default();
-    let mut back = follower();
+fn subscriber_is_behind_until_its_state_is_durable() {
+    let mut all = SubscriberRegistry::default();
+    let mut back = subscriber();
     back.ready_at = 7;
-    assert_eq!(all.attach(100, 1, back, 10, 4), CatchUp::State);
+    assert_eq!(all.attach(100, 1, back, 10, 4), SubscriberCatchUp::State);
     assert!(all.is_behind(100, 1, 6) && !all.is_behind(100, 1, 7));
 }
 
 #[test]
-fn one_that_takes_nothing_costs_a_bounded_amount_and_is_told_the_state() {
-    let mut all = Followers::default();
-    all.attach(100, 1, follower(), 0, 0);
+fn stalled_subscriber_has_bounded_backlog_and_gets_state() {
+    let mut all = SubscriberRegistry::default();
+    all.attach(100, 1, subscriber(), 0, 0);
     let mut seq = 0;
-    while !all.get_mut(100, 1).unwrap().wants_state {
+    while !all.get_mut(100, 1).unwrap().needs_full_state {
         seq += 1;
         all.on_record(1, seq, &record(seq));
-        assert!(all.get_mut(100, 1).unwrap().waiting_bytes <= BACKLOG_BYTES_MAX + 1000);
+        assert!(all.get_mut(100, 1).unwrap().backlog_bytes <= BACKLOG_BYTES_MAX + 1000);
         assert!(seq < 1_000_000);
     }
     assert!(all.is_behind(100, 1, seq));
     assert_eq!(drain(&mut all, 100), []);
     all.on_record(1, seq + 1, &record(1));
-    assert!(all.get_mut(100, 1).unwrap().waiting.is_empty());
-    all.get_mut(100, 1).unwrap().on_state(seq + 1, 0);
+    assert!(all.get_mut(100, 1).unwrap().backlog.is_empty());
+    all.get_mut(100, 1).unwrap().on_state_sent(seq + 1, 0);
     all.on_record(1, seq + 2, &record(2));
     all.on_durable(1, seq + 2);
     assert_eq!(drain(&mut all, 100), [(seq + 2, 1, seq + 2)]);
@@ -98,12 +98,13 @@ fn one_that_takes_nothing_costs_a_bounded_amount_and_is_told_the_state() {
 }
 
 #[test]
-fn credit_is_what_was_said_and_never_more_than_was_sent() {
-    let mut all = Followers::default();
-    all.attach(100, 1, follower(), 0, 0);
-    let sent_of = |all: &mut Followers| -> u64 { drain(all, 100).iter().map(|(_, n, _)| *n as u64).sum() };
+fn credit_is_limited_to_records_sent() {
+    let mut all = SubscriberRegistry::default();
+    all.attach(100, 1, subscriber(), 0, 0);
+    let sent_of =
+        |all: &mut SubscriberRegistry| -> u64 { drain(all, 100).iter().map(|(_, n, _)| *n as u64).sum() };
     let (mut seq, mut sent) = (0, 0);
-    for _ in 0..AHEAD_MAX + 10 {
+    for _ in 0..UNACKNOWLEDGED_MAX + 10 {
         seq += 1;
         all.on_record(1, seq, &record(seq));
         all.on_durable(1, seq);
@@ -112,24 +113,24 @@ fn credit_is_what_was_said_and_never_more_than_was_sent() {
         }
     }
     sent += sent_of(&mut all);
-    assert_eq!(sent, AHEAD_MAX);
-    all.on_window(100, 1, u64::MAX);
+    assert_eq!(sent, UNACKNOWLEDGED_MAX);
+    all.on_ack(100, 1, u64::MAX);
     assert_eq!(sent_of(&mut all), 10);
     assert!(all.get_mut(100, 1).unwrap().has_credit());
 }
 
 #[test]
-fn one_that_may_is_asked_to_merge_and_another_when_it_is_gone() {
-    let mut all = Followers::default();
-    all.attach(99, 1, Follower::new(UUID, false, 0), 0, 0);
-    all.want_merge(1);
-    assert_eq!(all.take_merger(1), None, "the operator does not merge a user's results");
-    all.attach(100, 1, follower(), 0, 0);
-    all.attach(101, 1, follower(), 0, 0);
-    assert_eq!(all.take_merger(1), Some((100, UUID)));
-    assert_eq!(all.take_merger(1), None, "once");
-    assert!(!all.take_merged(101, 1));
-    assert_eq!(all.drop_link(100), [(1, true)]);
-    assert_eq!(all.take_merger(1), Some((101, UUID)));
-    assert!(all.take_merged(101, 1) && !all.take_merged(101, 1));
+fn merge_moves_to_next_authorized_subscriber_on_disconnect() {
+    let mut all = SubscriberRegistry::default();
+    all.attach(99, 1, JobSubscriber::new(UUID, false, 0), 0, 0);
+    all.request_merge(1);
+    assert_eq!(all.assign_merger(1), None, "the operator does not merge a user's results");
+    all.attach(100, 1, subscriber(), 0, 0);
+    all.attach(101, 1, subscriber(), 0, 0);
+    assert_eq!(all.assign_merger(1), Some((100, UUID)));
+    assert_eq!(all.assign_merger(1), None, "once");
+    assert!(!all.finish_merge(101, 1));
+    assert_eq!(all.remove_connection(100), [(1, true)]);
+    assert_eq!(all.assign_merger(1), Some((101, UUID)));
+    assert!(all.finish_merge(101, 1) && !all.finish_merge(101, 1));
 }

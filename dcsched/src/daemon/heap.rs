@@ -15,33 +15,33 @@ const MADV_COLLAPSE: libc::c_int = 25;
 ///
 /// Each range is collapsed once. `MADV_HUGEPAGE` would let the kernel fill in again what [`trim_heap`] frees.
 #[derive(Debug)]
-pub struct HugePages {
+pub struct HugePageCollapser {
     /// The heap is collapsed up to this address. `None` if the system uses huge pages always or never.
-    end: Option<usize>,
+    collapsed_until: Option<usize>,
     /// 2 MiB on a host with pages of 4 KiB, and up to 512 MiB with larger ones.
     page_bytes: usize,
 }
 
-impl HugePages {
+impl HugePageCollapser {
     /// Creates a collapser for memory allocated from now on.
     #[must_use]
-    pub fn from_here() -> Self {
+    pub fn from_current_heap_end() -> Self {
         let read = |name| {
             std::fs::read_to_string(format!("/sys/kernel/mm/transparent_hugepage/{name}")).unwrap_or_default()
         };
         let page_bytes = read("hpage_pmd_size").trim().parse().unwrap_or(0);
         let is_wanted = page_bytes > 0 && read("enabled").contains("[madvise]");
-        Self { end: is_wanted.then(|| heap_end(page_bytes) + page_bytes), page_bytes }
+        Self { collapsed_until: is_wanted.then(|| heap_end(page_bytes) + page_bytes), page_bytes }
     }
 
     /// Collapses the heap's new pages in a background thread. Makes no system call unless the heap has grown enough.
-    pub fn follow(&mut self) {
-        let Some(from) = self.end else { return };
+    pub fn collapse_new_pages(&mut self) {
+        let Some(from) = self.collapsed_until else { return };
         let to = heap_end(self.page_bytes);
         if to < from + GROWTH_BYTES {
             return;
         }
-        self.end = Some(to);
+        self.collapsed_until = Some(to);
         in_background(move || {
             // SAFETY: it changes no content, and fails if the range is not mapped any more.
             unsafe { libc::madvise(from as *mut libc::c_void, to - from, MADV_COLLAPSE) };
@@ -62,7 +62,7 @@ fn in_background(work: impl FnOnce() + Send + 'static) {
 }
 
 /// Returns the heap's free pages to the system, in a background thread.
-pub fn give_back() {
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     let trim = || {
         // SAFETY: any thread may call it at any time.

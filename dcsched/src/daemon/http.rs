@@ -1,9 +1,9 @@
 //! Serves the monitoring pages over HTTP, one request for each connection. Threads do the I/O and ask the loop
 //! for the text, so a slow client delays no decision, and a loop that hangs shows as status 503.
 
-use super::inbox::{Inbox, Post};
-use dc_config::Place;
-use dc_net::{LocalListener, LocalPolicy};
+use super::inbox::{InboxSender, ThreadInbox};
+use dc_config::ServiceEndpoint;
+use dc_net::{LocalListener, LocalSocketPolicy};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::fs::File;
@@ -16,39 +16,42 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Timeout for a client's request, and for the event loop's reply.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 /// Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 32;
 /// The pause after a failed accept, as for lack of descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const PLAIN: &str = "text/plain";
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0";
+const CONTENT_TYPE_PLAIN: &str = "text/plain";
+const CONTENT_TYPE_OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0";
 
-pub enum Page {
+pub enum MonitoringPage {
     Metrics,
     Health,
 }
 
-pub struct Request {
-    pub page: Page,
+pub struct MonitoringRequest {
+    pub page: MonitoringPage,
     /// The page, or why the scheduler is not healthy.
     pub answer: Sender<Result<String, String>>,
 }
 
 /// Starts the HTTP server at this address. Errors are one line.
-pub fn serve(place: &Place, policy: LocalPolicy) -> Result<Inbox<Request>, String> {
+pub fn serve(
+    place: &ServiceEndpoint,
+    policy: LocalSocketPolicy,
+) -> Result<ThreadInbox<MonitoringRequest>, String> {
     let accept: Box<dyn Fn() -> Option<OwnedFd> + Send> = match place {
-        Place::Tcp(at) => {
+        ServiceEndpoint::Tcp(at) => {
             let listener = TcpListener::bind(&at.addresses()[..]).map_err(|error| error.to_string())?;
             Box::new(move || Some(listener.accept().ok()?.0.into()))
         }
-        Place::Unix(path) => {
+        ServiceEndpoint::Unix(path) => {
             let listener = LocalListener::bind(path, policy).map_err(|error| error.to_string())?;
             Box::new(move || {
-                readable(&listener, PollTimeout::NONE)?;
+                wait_readable(&listener, PollTimeout::NONE)?;
                 Some(listener.accept().ok()??.0.into())
             })
         }
@@ -59,25 +62,25 @@ pub fn serve(place: &Place, policy: LocalPolicy) -> Result<Inbox<Request>, Strin
             match accept() {
                 Some(stream) if Arc::strong_count(&post) <= CONNECTIONS_MAX => {
                     let post = Arc::clone(&post);
-                    let _ = thread::Builder::new().spawn(move || converse(stream.into(), &post));
+                    let _ = thread::Builder::new().spawn(move || handle_connection(stream.into(), &post));
                 }
                 Some(_) => {}
-                None => thread::sleep(PAUSE),
+                None => thread::sleep(ACCEPT_RETRY_DELAY),
             }
         }
     };
-    Inbox::of_thread("metrics", run).map_err(|errno| errno.desc().to_owned())
+    ThreadInbox::spawn("metrics", run).map_err(|errno| errno.desc().to_owned())
 }
 
-fn readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
+fn wait_readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
     (poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)).then_some(())
 }
 
 /// The method and the path of a request that is well-formed and on time.
 fn read_request(stream: &mut File) -> Option<(String, String)> {
-    let (mut bytes, mut len, began) = ([0; REQUEST_BYTES_MAX], 0, Instant::now());
+    let (mut bytes, mut len, started) = ([0; REQUEST_BYTES_MAX], 0, Instant::now());
     loop {
-        readable(stream, PATIENCE.checked_sub(began.elapsed())?.try_into().ok()?)?;
+        wait_readable(stream, HTTP_TIMEOUT.checked_sub(started.elapsed())?.try_into().ok()?)?;
         len += stream.read(&mut bytes[len..]).ok().filter(|read| *read > 0)?;
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut request = httparse::Request::new(&mut headers);
@@ -87,21 +90,23 @@ fn read_request(stream: &mut File) -> Option<(String, String)> {
     }
 }
 
-fn converse(mut stream: File, post: &Post<Request>) {
+fn handle_connection(mut stream: File, post: &InboxSender<MonitoringRequest>) {
     let ask = |page, kind| {
         let (answer, answered) = channel();
-        post.send(Request { page, answer });
-        match answered.recv_timeout(PATIENCE).unwrap_or_else(|_| Err("the scheduler's loop hangs".to_owned()))
+        post.send(MonitoringRequest { page, answer });
+        match answered
+            .recv_timeout(HTTP_TIMEOUT)
+            .unwrap_or_else(|_| Err("the scheduler's loop hangs".to_owned()))
         {
             Ok(text) => ("200 OK", kind, text),
-            Err(why) => ("503 Service Unavailable", PLAIN, why + "\n"),
+            Err(why) => ("503 Service Unavailable", CONTENT_TYPE_PLAIN, why + "\n"),
         }
     };
-    let refuse = |status| (status, PLAIN, "GET /metrics or /health\n".to_owned());
+    let refuse = |status| (status, CONTENT_TYPE_PLAIN, "GET /metrics or /health\n".to_owned());
     let (method, path) = read_request(&mut stream).unwrap_or_default();
     let (status, kind, body) = match (method.as_str(), path.as_str()) {
-        ("GET" | "HEAD", "/metrics") => ask(Page::Metrics, OPEN_METRICS),
-        ("GET" | "HEAD", "/health") => ask(Page::Health, PLAIN),
+        ("GET" | "HEAD", "/metrics") => ask(MonitoringPage::Metrics, CONTENT_TYPE_OPEN_METRICS),
+        ("GET" | "HEAD", "/health") => ask(MonitoringPage::Health, CONTENT_TYPE_PLAIN),
         ("GET" | "HEAD", _) => refuse("404 Not Found"),
         ("", _) => refuse("400 Bad Request"),
         _ => refuse("405 Method Not Allowed"),
@@ -111,15 +116,15 @@ fn converse(mut stream: File, post: &Post<Request>) {
          Connection: close\r\n\r\n",
         body.len()
     );
-    write_in_time(&mut stream, (head + if method == "HEAD" { "" } else { &body }).as_bytes());
+    write_with_timeout(&mut stream, (head + if method == "HEAD" { "" } else { &body }).as_bytes());
 }
 
 /// Writes the response within the timeout. The page of a large cluster does not fit into the socket's buffer.
-fn write_in_time(stream: &mut File, mut bytes: &[u8]) -> Option<()> {
-    let began = Instant::now();
+fn write_with_timeout(stream: &mut File, mut bytes: &[u8]) -> Option<()> {
+    let started = Instant::now();
     fcntl(&*stream, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).ok()?;
     while !bytes.is_empty() {
-        let left: PollTimeout = PATIENCE.checked_sub(began.elapsed())?.try_into().ok()?;
+        let left: PollTimeout = HTTP_TIMEOUT.checked_sub(started.elapsed())?.try_into().ok()?;
         poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], left).ok()?;
         bytes = bytes.get(stream.write(bytes).ok()?..)?;
     }

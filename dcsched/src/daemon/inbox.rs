@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 #[derive(Debug)]
-pub struct Inbox<T> {
+pub struct ThreadInbox<T> {
     received: Receiver<T>,
     ready: Arc<EventFd>,
 }
 
 #[derive(Debug)]
-pub struct Post<T> {
+pub struct InboxSender<T> {
     sender: Sender<T>,
     ready: Arc<EventFd>,
 }
 
-impl<T> Post<T> {
+impl<T> InboxSender<T> {
     /// Sends an item and wakes the event loop. If the loop has ended, the item is dropped.
     pub fn send(&self, item: T) {
         let _ = self.sender.send(item);
@@ -26,13 +26,13 @@ impl<T> Post<T> {
     }
 }
 
-impl<T: Send + 'static> Inbox<T> {
+impl<T: Send + 'static> ThreadInbox<T> {
     /// Starts a thread that sends to the new inbox.
-    pub fn of_thread(name: &str, run: impl FnOnce(Post<T>) + Send + 'static) -> Result<Self, Errno> {
+    pub fn spawn(name: &str, run: impl FnOnce(InboxSender<T>) + Send + 'static) -> Result<Self, Errno> {
         let ready = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, received) = channel();
-        let post = Post { sender, ready: Arc::clone(&ready) };
-        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || run(post));
+        let inbox_sender = InboxSender { sender, ready: Arc::clone(&ready) };
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || run(inbox_sender));
         thread.map_err(|error| error.raw_os_error().map_or(Errno::EAGAIN, Errno::from_raw))?;
         Ok(Self { received, ready })
     }

@@ -5,10 +5,10 @@
 //! each decision's last record is kept until it is durable.
 
 use super::records;
-use dc_model::Pieces;
+use dc_model::SegmentedBuffer;
 use dc_model::cluster::ClusterRecord;
-use dc_model::cluster::Position;
-use dcsched_store::{AppendError, Progress, Room, SnapshotError, Store, StoreError};
+use dc_model::cluster::SchedulerPosition;
+use dcsched_store::{AppendError, AppendPriority, JournalStore, SnapshotError, StoreError, StoreProgress};
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
 use tracing::{info, warn};
@@ -21,10 +21,10 @@ const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
 const SNAPSHOT_TAIL_FACTOR: u64 = 4;
 
 /// Clients are not read while this many bytes wait for the store.
-const HOLD_COMMANDS_BYTES: usize = 4 << 20;
+const PAUSE_CLIENTS_BYTES: usize = 4 << 20;
 /// Nodes are not read either while this many bytes wait. Below that, leases are renewed however slow the disk is.
 /// Allows for the largest submission.
-const HOLD_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
+const PAUSE_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
 
 /// The most submissions of one user that are not durable yet. Other users' records are synced with them.
 const UNSYNCED_JOBS_MAX: usize = 64;
@@ -38,7 +38,7 @@ pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
 
 /// A record that the store has not accepted yet.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedJournalRecord {
     kind: u16,
     payload: Vec<u8>,
     /// The decision whose last record this is.
@@ -47,34 +47,34 @@ struct Waiting {
 
 /// Which peers are not read for now, because the disk is behind.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Holds {
-    Nobody,
-    Commands,
+pub enum JournalBackpressure {
+    Off,
+    Clients,
     All,
 }
 
 #[derive(Debug, Default)]
-pub struct News {
+pub struct JournalUpdate {
     /// All decisions up to this one are on disk.
-    pub durable: Option<u64>,
+    pub durable_decision: Option<u64>,
     /// Whether the disk has space for new work, if that has changed.
-    pub space: Option<bool>,
+    pub has_space: Option<bool>,
 }
 
 #[derive(Debug)]
-pub struct Journal {
-    store: Store,
+pub struct SchedulerJournal {
+    store: JournalStore,
     /// The journal position at which this run of dcsched started.
-    start: Position,
+    start: SchedulerPosition,
     /// A node has seen records that this journal lacks.
     pub is_old_copy: bool,
     /// Records that the store has not taken yet, in order.
-    waiting: VecDeque<Waiting>,
-    waiting_bytes: usize,
+    queued: VecDeque<QueuedJournalRecord>,
+    queued_bytes: usize,
     /// The last record of each decision that is not durable yet: (record, decision).
-    marks: VecDeque<(u64, u64)>,
+    pending_decisions: VecDeque<(u64, u64)>,
     /// The last record of each user's latest submissions.
-    submitted: BTreeMap<u32, VecDeque<u64>>,
+    submission_marks: BTreeMap<u32, VecDeque<u64>>,
     /// The last record that the store took.
     last_record: u64,
     durable_record: u64,
@@ -83,31 +83,31 @@ pub struct Journal {
     is_full: bool,
     /// The warning about the exhausted disk reserve has been logged.
     is_exhausted: bool,
-    wants_sync: bool,
+    needs_sync: bool,
     tail_bytes: u64,
     snapshot_bytes: u64,
     is_making_snapshot: bool,
 }
 
-impl Journal {
+impl SchedulerJournal {
     /// `last_record`: the number of the open store's last record.
     #[must_use]
-    pub fn new(store: Store, last_record: u64, snapshot_bytes: u64) -> Self {
+    pub fn new(store: JournalStore, last_record: u64, snapshot_bytes: u64) -> Self {
         let history = u128::from_le_bytes(store.cluster().0) as u64;
         Self {
             store,
-            start: Position { history, run: super::clock::now(), record: last_record },
+            start: SchedulerPosition { history, run: super::clock::now(), record: last_record },
             is_old_copy: false,
-            waiting: VecDeque::new(),
-            waiting_bytes: 0,
-            marks: VecDeque::new(),
-            submitted: BTreeMap::new(),
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            pending_decisions: VecDeque::new(),
+            submission_marks: BTreeMap::new(),
             last_record,
             durable_record: last_record,
             last_decision: last_record,
             is_full: false,
             is_exhausted: false,
-            wants_sync: false,
+            needs_sync: false,
             tail_bytes: 0,
             snapshot_bytes,
             is_making_snapshot: false,
@@ -126,7 +126,7 @@ impl Journal {
     }
 
     #[must_use]
-    pub fn start(&self) -> Position {
+    pub fn start(&self) -> SchedulerPosition {
         self.start
     }
 
@@ -135,29 +135,33 @@ impl Journal {
         let records = records::encode(record);
         let last = records.len().saturating_sub(1);
         for (i, (kind, payload)) in records.into_iter().enumerate() {
-            self.waiting_bytes += payload.len();
-            self.waiting.push_back(Waiting { kind, payload, completes: (i == last).then_some(decision) });
+            self.queued_bytes += payload.len();
+            self.queued.push_back(QueuedJournalRecord {
+                kind,
+                payload,
+                completes: (i == last).then_some(decision),
+            });
         }
         if let ClusterRecord::Submitted { uid, .. } = record {
             let mark = self.mark();
-            let marks = self.submitted.entry(*uid).or_default();
+            let marks = self.submission_marks.entry(*uid).or_default();
             marks.push_front(mark);
             marks.truncate(UNSYNCED_JOBS_ALONE_MAX);
         }
-        self.push()
+        self.flush_queued()
     }
 
     /// Appends an auxiliary record: one that is no decision of the core.
-    pub fn note(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
-        self.waiting_bytes += payload.len();
-        self.waiting.push_back(Waiting { kind, payload, completes: None });
-        self.push()
+    pub fn append_aux(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
+        self.queued_bytes += payload.len();
+        self.queued.push_back(QueuedJournalRecord { kind, payload, completes: None });
+        self.flush_queued()
     }
 
     /// The number of the last record that was appended.
     #[must_use]
     pub fn mark(&self) -> u64 {
-        self.last_record + self.waiting.len() as u64
+        self.last_record + self.queued.len() as u64
     }
 
     #[must_use]
@@ -172,14 +176,14 @@ impl Journal {
 
     /// Whether a submission would neither wait nor be refused for lack of space.
     #[must_use]
-    pub fn takes_jobs(&self) -> bool {
-        self.has_room() && !self.is_full
+    pub fn can_accept_jobs(&self) -> bool {
+        self.has_capacity() && !self.is_full
     }
 
     /// Moves waiting records into the store, as far as it takes them.
-    fn push(&mut self) -> Result<(), StoreError> {
-        while let Some(next) = self.waiting.front() {
-            let room = if self.is_full { Room::Reserved } else { Room::Normal };
+    fn flush_queued(&mut self) -> Result<(), StoreError> {
+        while let Some(next) = self.queued.front() {
+            let room = if self.is_full { AppendPriority::Reserved } else { AppendPriority::Normal };
             let record = match self.store.append(next.kind, &next.payload, room) {
                 Ok(record) => record,
                 // Decided before the disk was known to be full, so it may use the reserve; later decisions
@@ -203,14 +207,14 @@ impl Journal {
                     break;
                 }
             };
-            self.wants_sync = true;
+            self.needs_sync = true;
             self.last_record = record;
             if let Some(decision) = next.completes {
-                self.marks.push_back((record, decision));
+                self.pending_decisions.push_back((record, decision));
                 self.last_decision = decision;
             }
-            self.waiting_bytes -= next.payload.len();
-            self.waiting.pop_front();
+            self.queued_bytes -= next.payload.len();
+            self.queued.pop_front();
             self.is_exhausted = false;
         }
         Ok(())
@@ -218,12 +222,12 @@ impl Journal {
 
     /// Whose messages are not to be read until more is written.
     #[must_use]
-    pub fn holds(&self) -> Holds {
-        match self.waiting_bytes {
-            HOLD_ALL_BYTES.. => Holds::All,
-            HOLD_COMMANDS_BYTES.. => Holds::Commands,
-            _ if self.is_exhausted => Holds::Commands,
-            _ => Holds::Nobody,
+    pub fn backpressure(&self) -> JournalBackpressure {
+        match self.queued_bytes {
+            PAUSE_ALL_BYTES.. => JournalBackpressure::All,
+            PAUSE_CLIENTS_BYTES.. => JournalBackpressure::Clients,
+            _ if self.is_exhausted => JournalBackpressure::Clients,
+            _ => JournalBackpressure::Off,
         }
     }
 
@@ -235,62 +239,62 @@ impl Journal {
 
     /// Whether a new job can be written without waiting behind others.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.waiting.is_empty()
+    pub fn has_capacity(&self) -> bool {
+        self.queued.is_empty()
     }
 
     /// Whether a user's new job can be written at once, within the user's share of a sync. `is_alone`: no other user is
     /// connected.
     #[must_use]
-    pub fn has_room_for(&self, uid: u32, is_alone: bool) -> bool {
+    pub fn has_capacity_for(&self, uid: u32, is_alone: bool) -> bool {
         let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
-        let oldest = self.submitted.get(&uid).and_then(|marks| marks.get(share - 1));
-        self.has_room() && oldest.is_none_or(|mark| self.is_durable(*mark))
+        let oldest = self.submission_marks.get(&uid).and_then(|marks| marks.get(share - 1));
+        self.has_capacity() && oldest.is_none_or(|mark| self.is_durable(*mark))
     }
 
     /// Starts one sync for all appended records. Called once per loop iteration.
     pub fn sync(&mut self) {
-        if std::mem::take(&mut self.wants_sync) {
+        if std::mem::take(&mut self.needs_sync) {
             self.store.sync();
         }
     }
 
     /// Starts a commit to etcd, even without records.
-    pub fn beat(&mut self) {
-        self.store.beat();
+    pub fn send_heartbeat(&mut self) {
+        self.store.sync_with_heartbeat();
     }
 
     /// Collects the store's progress: durable records, disk space and snapshots.
     ///
     /// # Errors
     /// When the journal has stopped: nothing more will be durable.
-    pub fn on_progress(&mut self) -> Result<News, StoreError> {
-        let progress: Progress = self.store.progress();
+    pub fn on_progress(&mut self) -> Result<JournalUpdate, StoreError> {
+        let progress: StoreProgress = self.store.progress();
         if let Some(error) = progress.failed {
             return Err(error);
         }
         self.tail_bytes = progress.tail_bytes;
         self.durable_record = progress.durable_seq;
-        let mut news = News::default();
-        while let Some((record, decision)) = self.marks.front().copied() {
+        let mut update = JournalUpdate::default();
+        while let Some((record, decision)) = self.pending_decisions.front().copied() {
             if record > progress.durable_seq {
                 break;
             }
-            news.durable = Some(decision);
-            self.marks.pop_front();
+            update.durable_decision = Some(decision);
+            self.pending_decisions.pop_front();
         }
         match (self.is_full, progress.full) {
             (false, Some(error)) => {
                 warn!("no new work is accepted, the journal's disk is full: {error}");
                 self.is_full = true;
-                news.space = Some(false);
+                update.has_space = Some(false);
             }
             // `flush_queued` has found the disk full, but the core does not know yet.
-            (true, Some(_)) => news.space = Some(false),
+            (true, Some(_)) => update.has_space = Some(false),
             (true, None) => {
                 info!("there is space for the journal again");
                 self.is_full = false;
-                news.space = Some(true);
+                update.has_space = Some(true);
             }
             (false, None) => {}
         }
@@ -312,19 +316,19 @@ impl Journal {
             }
             None => {}
         }
-        self.push()?;
-        Ok(news)
+        self.flush_queued()?;
+        Ok(update)
     }
 
     /// Whether a snapshot is due. If so, pass the state to [`SchedulerJournal::snapshot`].
     #[must_use]
-    pub fn wants_snapshot(&self) -> bool {
-        let is_idle = !self.is_making_snapshot && !self.is_full && self.waiting.is_empty();
+    pub fn needs_snapshot(&self) -> bool {
+        let is_idle = !self.is_making_snapshot && !self.is_full && self.queued.is_empty();
         is_idle && is_snapshot_due(self.tail_bytes, self.snapshot_bytes)
     }
 
     /// Starts writing a snapshot of the state, which covers all decisions so far.
-    pub fn snapshot(&mut self, state: Pieces) -> Result<(), StoreError> {
+    pub fn snapshot(&mut self, state: SegmentedBuffer) -> Result<(), StoreError> {
         self.snapshot_bytes = state.len() as u64;
         match self.store.snapshot(state, self.last_record) {
             Ok(()) => self.is_making_snapshot = true,

@@ -4,29 +4,29 @@
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
 use dc_model::{JobUuid, Record, SubtaskId};
-use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large};
-use dcsched_core::job::{Entry, Phase};
+use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large_job};
+use dcsched_core::job::{DurableSubtaskState, SubtaskPhase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A job's record and inputs.
 #[derive(Debug)]
-pub struct Described {
+pub struct DecodedJob {
     pub record: JobRecord,
     /// Inputs of the run, which say how its ranks are treated.
     pub inputs: RunInputs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Outline {
+pub struct JobSize {
     pub ranks: u32,
     pub subtasks: u32,
     pub cells: u64,
 }
 
-impl Outline {
+impl JobSize {
     #[must_use]
-    pub fn of(record: &JobRecord) -> Self {
+    pub fn from_record(record: &JobRecord) -> Self {
         let cells = record.subtasks.iter().fold(0, |sum: u64, subtask| sum.saturating_add(subtask.cells));
         Self { ranks: record.options.ranks, subtasks: record.subtasks.len(), cells }
     }
@@ -34,110 +34,111 @@ impl Outline {
 
 /// How many of a job's subtasks and cells are done.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Tally {
+pub struct JobCompletion {
     pub done: u32,
     pub cells_done: u64,
     pub cells: u64,
 }
 
-impl Tally {
+impl JobCompletion {
     /// Counts from each subtask's cells and entry.
-    fn of(cells: impl Iterator<Item = u64>, entries: &[Entry]) -> Self {
-        let mut tally = Self::default();
+    fn from_entries(cells: impl Iterator<Item = u64>, entries: &[DurableSubtaskState]) -> Self {
+        let mut completion = Self::default();
         for (cells, entry) in cells.zip(entries) {
-            tally.cells = tally.cells.saturating_add(cells);
-            if matches!(entry.phase, Phase::Computed | Phase::Merging | Phase::Completed) {
-                tally.done += 1;
-                tally.cells_done = tally.cells_done.saturating_add(cells);
+            completion.cells = completion.cells.saturating_add(cells);
+            if matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed)
+            {
+                completion.done += 1;
+                completion.cells_done = completion.cells_done.saturating_add(cells);
             }
         }
-        tally
+        completion
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct JobCache {
     names: BTreeMap<JobUuid, String>,
     /// UUIDs of ended jobs.
     uuids: BTreeMap<JobId, JobUuid>,
-    described: BTreeMap<JobId, Arc<Described>>,
-    outlines: BTreeMap<JobId, Outline>,
-    tallies: BTreeMap<JobId, Tally>,
+    decoded: BTreeMap<JobId, Arc<DecodedJob>>,
+    job_sizes: BTreeMap<JobId, JobSize>,
+    completions: BTreeMap<JobId, JobCompletion>,
     pub arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
-    pub reasons: BTreeMap<JobId, String>,
+    pub failure_reasons: BTreeMap<JobId, String>,
     /// The nodes that have had a starter, for jobs whose starters since submission are all known.
-    had: BTreeMap<JobId, BTreeSet<NodeId>>,
+    past_starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// Launches of reruns and `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a
     /// crash erased would be repeated.
     pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
-    pub subtasks: u64,
+    pub live_subtask_count: u64,
 }
 
-impl Known {
-    pub fn on_taken(&mut self, job: JobId, described: Described) {
-        let outline = Outline::of(&described.record);
-        self.names.insert(described.record.uuid, described.record.name.clone());
-        self.had.insert(job, BTreeSet::new());
-        self.outlines.insert(job, outline);
-        self.arrays.extend(described.record.options.array.clone().map(|array| (job, array)));
-        self.subtasks += u64::from(outline.subtasks);
-        if is_large(outline.subtasks as usize) {
+impl JobCache {
+    pub fn on_job_accepted(&mut self, job: JobId, decoded: DecodedJob) {
+        let job_size = JobSize::from_record(&decoded.record);
+        self.names.insert(decoded.record.uuid, decoded.record.name.clone());
+        self.past_starter_nodes.insert(job, BTreeSet::new());
+        self.job_sizes.insert(job, job_size);
+        self.arrays.extend(decoded.record.options.array.clone().map(|array| (job, array)));
+        self.live_subtask_count += u64::from(job_size.subtasks);
+        if is_large_job(job_size.subtasks as usize) {
             // Kept decoded: decoding takes long, and the job starts at once.
-            self.described.insert(job, Arc::new(described));
+            self.decoded.insert(job, Arc::new(decoded));
         }
     }
 
     /// Fills the tables from the replayed core.
-    pub fn count(&mut self, core: &Cluster) {
+    pub fn rebuild(&mut self, core: &Cluster) {
         for id in core.jobs() {
             let Some(view) = core.job(id) else { continue };
             let Ok(record) = dc_spool::job::decode_needs(&view.record()) else { continue };
-            let outline = Outline::of(&record);
-            self.outlines.insert(id, outline);
+            let job_size = JobSize::from_record(&record);
+            self.job_sizes.insert(id, job_size);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
             self.names.insert(record.uuid, record.name);
             if view.status().is_some() {
                 self.uuids.insert(id, view.uuid());
                 continue;
             }
-            self.subtasks += u64::from(outline.subtasks);
-            let entries = view.job().map(|job| &job.durable().entries);
+            self.live_subtask_count += u64::from(job_size.subtasks);
+            let entries = view.job().map(|job| &job.durable().subtasks);
             if entries.is_none_or(|entries| entries.iter().all(|entry| entry.attempt.0 == 0)) {
-                self.had.insert(id, BTreeSet::new());
+                self.past_starter_nodes.insert(id, BTreeSet::new());
             }
         }
     }
 
     pub fn on_renamed(&mut self, job: JobId, uuid: JobUuid, name: String) {
         self.names.insert(uuid, name);
-        self.described.remove(&job);
+        self.decoded.remove(&job);
     }
 
     /// Records that a job gets a starter on a node. Returns true if that is certainly the first time.
-    pub fn on_opened(&mut self, job: JobId, node: NodeId) -> bool {
-        self.had.get_mut(&job).is_some_and(|nodes| nodes.insert(node))
+    pub fn record_starter_node(&mut self, job: JobId, node: NodeId) -> bool {
+        self.past_starter_nodes.get_mut(&job).is_some_and(|nodes| nodes.insert(node))
     }
 
-    pub fn described(&mut self, core: &Cluster, job: JobId) -> Option<Arc<Described>> {
-        if let Some(described) = self.described.get(&job) {
-            return Some(Arc::clone(described));
+    pub fn decoded(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
+        if let Some(decoded) = self.decoded.get(&job) {
+            return Some(Arc::clone(decoded));
         }
         let view = core.job(job)?;
         let record = dc_spool::job::decode(&view.record()).ok()?;
-        let inputs = RunInputs::decode(&view.wants().inputs).ok()?;
-        let described = Arc::new(Described { record, inputs });
+        let inputs = RunInputs::decode(&view.resource_request().inputs).ok()?;
+        let decoded = Arc::new(DecodedJob { record, inputs });
         // Ended jobs are not cached: a whole queue may be cancelled at once.
-        if view.ended().is_none() {
-            self.described.insert(job, Arc::clone(&described));
+        if view.ended_at().is_none() {
+            self.decoded.insert(job, Arc::clone(&decoded));
         }
-        Some(described)
+        Some(decoded)
     }
 
     #[must_use]
-    pub fn outline(&self, id: JobId) -> Outline {
-        self.outlines.get(&id).copied().unwrap_or_default()
+    pub fn job_size(&self, id: JobId) -> JobSize {
+        self.job_sizes.get(&id).copied().unwrap_or_default()
     }
 
     #[must_use]
@@ -146,22 +147,28 @@ impl Known {
     }
 
     /// Returns a job's completion. It is counted once, then updated by [`JobCache::on_record`].
-    pub fn tally(&mut self, view: &JobView<'_>) -> Tally {
-        let (id, outline) = (view.id, self.outline(view.id));
+    pub fn completion(&mut self, view: &JobView<'_>) -> JobCompletion {
+        let (id, job_size) = (view.id, self.job_size(view.id));
         if let Some(job) = view.job() {
             let cells = || job.spec().needs.iter().map(|need| need.cells);
-            return *self.tallies.entry(id).or_insert_with(|| Tally::of(cells(), &job.durable().entries));
+            return *self
+                .completions
+                .entry(id)
+                .or_insert_with(|| JobCompletion::from_entries(cells(), &job.durable().subtasks));
         }
-        match view.past() {
-            None => Tally { cells: outline.cells, ..Tally::default() },
+        match view.archived() {
+            None => JobCompletion { cells: job_size.cells, ..JobCompletion::default() },
             // Success means that all subtasks are done.
             Some(past) if past.status == dc_model::exit::OK => {
-                Tally { done: outline.subtasks, cells_done: outline.cells, cells: outline.cells }
+                JobCompletion { done: job_size.subtasks, cells_done: job_size.cells, cells: job_size.cells }
             }
-            Some(past) => *self.tallies.entry(id).or_insert_with(|| {
-                let (record, durable) = (dc_spool::job::decode_needs(&view.record()), past.durable());
-                let (Ok(record), Ok(durable)) = (record, durable) else { return Tally::default() };
-                Tally::of(record.subtasks.iter().map(|subtask| subtask.cells), &durable.entries)
+            Some(past) => *self.completions.entry(id).or_insert_with(|| {
+                let (record, durable) = (dc_spool::job::decode_needs(&view.record()), past.decode());
+                let (Ok(record), Ok(durable)) = (record, durable) else { return JobCompletion::default() };
+                JobCompletion::from_entries(
+                    record.subtasks.iter().map(|subtask| subtask.cells),
+                    &durable.subtasks,
+                )
             }),
         }
     }
@@ -170,14 +177,14 @@ impl Known {
     pub fn on_record(&mut self, id: JobId, record: &Record, cells: impl FnOnce(SubtaskId) -> u64) {
         match record {
             Record::Done { subtask, .. } => {
-                if let Some(tally) = self.tallies.get_mut(&id) {
-                    tally.done += 1;
-                    tally.cells_done += cells(*subtask);
+                if let Some(completion) = self.completions.get_mut(&id) {
+                    completion.done += 1;
+                    completion.cells_done += cells(*subtask);
                 }
             }
             // Finished subtasks may not count any more: count again when asked.
             Record::Epoch { .. } | Record::GivenUp { .. } | Record::ResultLost { .. } => {
-                self.tallies.remove(&id);
+                self.completions.remove(&id);
             }
             _ => {}
         }
@@ -185,16 +192,16 @@ impl Known {
 
     pub fn on_ended(&mut self, id: JobId, uuid: JobUuid, subtasks: u64) {
         self.uuids.insert(id, uuid);
-        self.described.remove(&id);
-        self.had.remove(&id);
-        self.subtasks = self.subtasks.saturating_sub(subtasks);
+        self.decoded.remove(&id);
+        self.past_starter_nodes.remove(&id);
+        self.live_subtask_count = self.live_subtask_count.saturating_sub(subtasks);
     }
 
     pub fn on_forgotten(&mut self, id: JobId) {
-        self.described.remove(&id);
-        self.tallies.remove(&id);
-        self.reasons.remove(&id);
-        self.outlines.remove(&id);
+        self.decoded.remove(&id);
+        self.completions.remove(&id);
+        self.failure_reasons.remove(&id);
+        self.job_sizes.remove(&id);
         self.arrays.remove(&id);
         if let Some(uuid) = self.uuids.remove(&id) {
             self.names.remove(&uuid);

@@ -2,13 +2,13 @@
 //! on disk, and is not repeated after a restart.
 
 use super::Daemon;
-use super::site_command::{Call, Runner};
+use super::site_command::{BackgroundTaskQueue, SiteCommand};
 use crate::smtp;
 use dc_config::HostPort;
-use dc_model::cluster::{ClusterRecord, MailOn, is_mail_address};
-use dc_model::shown::plain;
-use dc_model::{EndState, Record, SubtaskId, exit};
-use dcsched_core::cluster::{JobId, NEVER_MET};
+use dc_model::cluster::{ClusterRecord, MailEvents, is_mail_address};
+use dc_model::shown::escape_controls;
+use dc_model::{JobEndState, Record, SubtaskId, exit};
+use dcsched_core::cluster::{JobId, UNMET_DEPENDENCY_PREFIX};
 use nix::unistd::{Uid, User};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub enum MailTransport {
 }
 
 impl MailTransport {
-    pub fn of(config: &dc_config::Scheduler) -> Option<Self> {
+    pub fn from_config(config: &dc_config::SchedulerSettings) -> Option<Self> {
         config
             .mail_command
             .clone()
@@ -32,7 +32,7 @@ impl MailTransport {
 }
 
 #[derive(Debug)]
-struct Mail {
+struct JobMail {
     mailer: MailTransport,
     job: JobId,
     uid: u32,
@@ -44,19 +44,19 @@ struct Mail {
 }
 
 #[derive(Debug, Default)]
-pub struct Mails {
+pub struct MailQueue {
     /// Mails whose events are not durable yet, each with the event's journal mark.
-    undurable: VecDeque<(u64, Mail)>,
-    pub runner: Runner,
+    awaiting_sync: VecDeque<(u64, JobMail)>,
+    pub runner: BackgroundTaskQueue,
 }
 
-impl Mail {
+impl JobMail {
     /// Sends the mail. Blocks.
     fn send(self) -> Result<(), String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
         if !to.split(',').all(is_mail_address) {
-            return Err(format!("{} is not an address", plain(&to)));
+            return Err(format!("{} is not an address", escape_controls(&to)));
         }
         let to: Vec<&str> = to.split(',').collect();
         match self.mailer {
@@ -65,26 +65,31 @@ impl Mail {
                 &smtp::MailMessage { to: &to, subject: &self.subject, body: self.body.as_bytes() },
             ),
             MailTransport::Command(command) => {
-                let words = [command.into(), "-s".into(), self.subject.into()];
-                let words = words.into_iter().chain(to.into_iter().map(Into::into)).collect();
-                Call { words, input: self.body, ..Call::default() }.run()
+                let argv = [command.into(), "-s".into(), self.subject.into()];
+                let argv = argv.into_iter().chain(to.into_iter().map(Into::into)).collect();
+                SiteCommand { argv, input: self.body, ..SiteCommand::default() }.run()
             }
         }
     }
 }
 
 impl Daemon {
-    pub(super) fn mail_on(&self, job: JobId) -> MailOn {
+    pub(super) fn mail_events(&self, job: JobId) -> MailEvents {
         self.core
             .job(job)
-            .and_then(|view| view.wants().notes.as_ref())
-            .map_or(MailOn::NONE, |notes| notes.mail_on)
+            .and_then(|view| view.resource_request().annotations.as_ref())
+            .map_or(MailEvents::NONE, |notes| notes.mail_on)
     }
 
     /// Why a job will not get the mails that it asks for.
     pub(super) fn mail_warning(&self, job: JobId) -> Option<String> {
-        let notes =
-            self.core.job(job)?.wants().notes.as_ref().filter(|notes| notes.mail_on != MailOn::NONE)?;
+        let notes = self
+            .core
+            .job(job)?
+            .resource_request()
+            .annotations
+            .as_ref()
+            .filter(|notes| notes.mail_on != MailEvents::NONE)?;
         if self.settings.mailer.is_none() {
             return Some(
                 "no mail will be sent: the cluster's dc.toml has no mail_server and no mail_command"
@@ -92,74 +97,81 @@ impl Daemon {
             );
         }
         let wrong = notes.mail_user.split(',').find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
-        wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", plain(to)))
+        wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", escape_controls(to)))
     }
 
     /// Queues the mail that a decision triggers, if any. Call after the decision is appended.
-    pub(super) fn mail_for(&mut self, decision: &ClusterRecord) {
+    pub(super) fn queue_mail_for_decision(&mut self, decision: &ClusterRecord) {
         use ClusterRecord::{Interrupted, Job, JobBegan, Requeued};
         let (Job { job, .. } | JobBegan { job, .. } | Interrupted { job, .. } | Requeued { job }) = *decision
         else {
             return;
         };
-        let on = if self.settings.mailer.is_some() { self.mail_on(job) } else { MailOn::NONE };
-        let Some(view) = self.core.job(job).filter(|_| on != MailOn::NONE) else { return };
-        let is_array = self.known.arrays.contains_key(&job);
-        let of_tasks = is_array && on.has(MailOn::ARRAY_TASKS);
-        let ended = |state: EndState, status: u8| {
-            let is_wanted = on.has(MailOn::END)
-                || status != exit::OK && on.has(MailOn::FAIL)
-                || state == EndState::Timeout && on.has(MailOn::TIME_LIMIT)
-                || view.reason_of_end().starts_with(NEVER_MET) && on.has(MailOn::INVALID_DEPEND);
+        let on = if self.settings.mailer.is_some() { self.mail_events(job) } else { MailEvents::NONE };
+        let Some(view) = self.core.job(job).filter(|_| on != MailEvents::NONE) else { return };
+        let is_array = self.job_cache.arrays.contains_key(&job);
+        let of_tasks = is_array && on.contains(MailEvents::ARRAY_TASKS);
+        let ended = |state: JobEndState, status: u8| {
+            let is_wanted = on.contains(MailEvents::END)
+                || status != exit::OK && on.contains(MailEvents::FAIL)
+                || state == JobEndState::Timeout && on.contains(MailEvents::TIME_LIMIT)
+                || view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX)
+                    && on.contains(MailEvents::INVALID_DEPEND);
             let word = if status == exit::OK { "Ended" } else { "Failed" };
-            is_wanted.then(|| format!("{word}, {}, ExitCode {status}", state.word().to_uppercase()))
+            is_wanted.then(|| format!("{word}, {}, ExitCode {status}", state.as_str().to_uppercase()))
         };
-        let began = || on.has(MailOn::BEGIN).then(|| "Began".to_owned());
-        let requeued = || on.has(MailOn::REQUEUE).then(|| "Requeued".to_owned());
+        let started = || on.contains(MailEvents::BEGIN).then(|| "Began".to_owned());
+        let requeued = || on.contains(MailEvents::REQUEUE).then(|| "Requeued".to_owned());
         let (task, event) = match *decision {
-            JobBegan { .. } if !of_tasks => (None, began()),
+            JobBegan { .. } if !of_tasks => (None, started()),
             Requeued { .. } if is_array && !of_tasks => (None, requeued()),
             Interrupted { subtask, .. } if !is_array || of_tasks => (of_tasks.then_some(subtask), requeued()),
             Job { record: Record::Ended { status }, .. } => (None, ended(view.end_state(status), status)),
-            Job { record: Record::Launched { subtask, .. }, .. } if of_tasks => (Some(subtask), began()),
+            Job { record: Record::Launched { subtask, .. }, .. } if of_tasks => (Some(subtask), started()),
             Job { record: Record::Done { subtask, .. }, .. } if of_tasks => {
-                (Some(subtask), ended(EndState::Completed, exit::OK))
+                (Some(subtask), ended(JobEndState::Completed, exit::OK))
             }
             Job { record: Record::AttemptFailed { subtask, outcome, retry: false, .. }, .. } if of_tasks => {
-                (Some(subtask), ended(EndState::of_outcome(outcome, true), outcome.status()))
+                (Some(subtask), ended(JobEndState::from_outcome(outcome, true), outcome.exit_status()))
             }
             _ => return,
         };
         if let Some(event) = event {
-            self.mail(job, task, &event);
+            self.queue_mail(job, task, &event);
         }
     }
 
     /// Queues a mail about a job, or a task of it.
-    pub(super) fn mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
+    pub(super) fn queue_mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
         let (Some(mailer), Some(described), Some(view)) =
-            (self.settings.mailer.clone(), self.known.described(&self.core, job), self.core.job(job))
+            (self.settings.mailer.clone(), self.job_cache.decoded(&self.core, job), self.core.job(job))
         else {
             return;
         };
-        let id = task.map_or(job.to_string(), |task| format!("{job}_{}", self.shown_subtask(job, task)));
+        let id =
+            task.map_or(job.to_string(), |task| format!("{job}_{}", self.user_subtask_number(job, task)));
         let name: String = described.record.name.chars().take(NAME_CHARS_MAX).collect();
         // Mail filters and programs that were written for Slurm look for these words.
-        let subject = format!("dc Job_id={id} Name={} {event}", plain(&name));
+        let subject = format!("dc Job_id={id} Name={} {event}", escape_controls(&name));
         let mut body = format!("{subject}\nCluster: {}\n", self.settings.name);
-        if !view.reason_of_end().is_empty() {
-            body += &format!("Reason: {}\n", plain(view.reason_of_end()));
+        if !view.end_reason().is_empty() {
+            body += &format!("Reason: {}\n", escape_controls(view.end_reason()));
         }
-        let to = view.wants().notes.as_ref().map(|notes| notes.mail_user.clone()).unwrap_or_default();
-        let mail = Mail { mailer, job, uid: view.uid(), to, subject, body };
-        self.mails.undurable.push_back((self.journal.mark(), mail));
+        let to = view
+            .resource_request()
+            .annotations
+            .as_ref()
+            .map(|notes| notes.mail_user.clone())
+            .unwrap_or_default();
+        let mail = JobMail { mailer, job, uid: view.uid(), to, subject, body };
+        self.mails.awaiting_sync.push_back((self.journal.mark(), mail));
     }
 
     /// Hands over the mails whose events are on disk.
-    pub(super) fn send_mails(&mut self) {
-        let Mails { undurable, runner } = &mut self.mails;
-        while undurable.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
-            && let Some((_, mail)) = undurable.pop_front()
+    pub(super) fn send_durable_mails(&mut self) {
+        let MailQueue { awaiting_sync, runner } = &mut self.mails;
+        while awaiting_sync.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))
+            && let Some((_, mail)) = awaiting_sync.pop_front()
         {
             runner.push(format!("a mail was not sent for job {}", mail.job), || mail.send());
         }

@@ -69,52 +69,52 @@ mod variables;
 mod warnings;
 mod why;
 
-pub use heap::HugePages;
-pub use noted::Noted;
+pub use heap::HugePageCollapser;
+pub use noted::AuxState;
 pub use open::{check_config, run};
-pub use replay::Replay;
-pub use settings::Settings;
+pub use replay::JournalReplay;
+pub use settings::DaemonSettings;
 
 pub(crate) use clock::now;
 pub(crate) use journal::is_snapshot_due;
-pub(crate) use leading::Leading;
-pub(crate) use metrics::Metrics;
-pub(crate) use open::{Opened, Start, configuration, store_options};
-pub(crate) use poller::{Interest, Poller};
+pub(crate) use leading::DaemonLeadership;
+pub(crate) use metrics::MetricsServer;
+pub(crate) use open::{DaemonStartup, OpenedState, load_config, store_options};
+pub(crate) use poller::{EventPoller, PollInterest};
 pub(crate) use settings::cluster_id;
-pub(crate) use signals::{Signals, Wish};
+pub(crate) use signals::{DaemonSignals, SignalAction};
 
-use aside::Aside;
-use dc_config::Config;
+use aside::BackgroundValidator;
+use dc_config::SiteConfig;
 use dc_model::{JobUuid, SubtaskId, Tick};
-use dcsched_core::cluster::{Action, Cluster, Event, JobId, NodeId};
+use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent, JobId, NodeId};
 use dcsched_store::StoreError;
-use followers::Followers;
-use journal::Journal;
-use known::Known;
-use links::{LinkId, Links};
-use listeners::Listeners;
-use nodes::NodeFacts;
-use places::Places;
-use progress::Progress;
+use followers::SubscriberRegistry;
+use journal::SchedulerJournal;
+use known::JobCache;
+use links::{ConnectionId, ConnectionTable};
+use listeners::SchedulerListeners;
+use nodes::NodeRuntimeInfo;
+use places::SentNodeLists;
+use progress::RankProgressTable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use thiserror::Error;
-use warnings::Warnings;
+use warnings::TimeLimitWarnings;
 
 /// Command-line options of the daemon.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct DaemonOptions {
     /// The configuration file, where one was named.
     pub config: Option<PathBuf>,
 }
 
 /// Why the daemon ended by itself.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum Failed {
+pub enum DaemonError {
     /// The daemon cannot start. The text is one line.
     #[error("{0}")]
-    Begin(String),
+    Startup(String),
     /// The journal has stopped: nothing is acknowledged any more.
     #[error(
         "the journal has stopped: {0}. What was acknowledged is on disk; check the disk and start dcsched \
@@ -128,17 +128,17 @@ pub enum Failed {
     StepsDown(String),
 }
 
-impl Failed {
+impl DaemonError {
     #[must_use]
     pub fn status(&self) -> u8 {
         match self {
-            Self::Begin(_) => dc_model::exit::DC_ERROR,
+            Self::Startup(_) => dc_model::exit::DC_ERROR,
             Self::Journal(_) | Self::System(_) | Self::StepsDown(_) => 1,
         }
     }
 }
 
-impl From<StoreError> for Failed {
+impl From<StoreError> for DaemonError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Mirror(why) => Self::StepsDown(why),
@@ -149,110 +149,110 @@ impl From<StoreError> for Failed {
 
 /// A request that the core is deciding, and the connection that waits for the reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Asked {
-    link: LinkId,
+struct PendingClientRequest {
+    connection: ConnectionId,
     request: u64,
     grace_warning: Option<String>,
 }
 
 /// A reply that is held back until its decision is durable.
 #[derive(Debug)]
-struct Answer {
+struct DeferredReply {
     mark: u64,
-    link: LinkId,
+    connection: ConnectionId,
     kind: u8,
     body: Vec<u8>,
 }
 
 pub struct Daemon {
-    options: Options,
-    config: Config,
-    settings: Settings,
+    options: DaemonOptions,
+    config: SiteConfig,
+    settings: DaemonSettings,
     core: Cluster,
-    journal: Journal,
+    journal: SchedulerJournal,
     /// Set with fail-over.
-    leading: Option<Leading>,
-    poller: Poller,
-    signals: Signals,
-    listeners: Listeners,
-    links: Links,
+    leadership: Option<DaemonLeadership>,
+    poller: EventPoller,
+    signals: DaemonSignals,
+    listeners: SchedulerListeners,
+    connections: ConnectionTable,
     /// When the nodes are next sent each other's addresses.
-    peers_due: Option<u64>,
-    keys: peers::Keys,
+    address_broadcast_due: Option<u64>,
+    keys: peers::KeyDistribution,
     /// The connection of each node.
-    by_node: BTreeMap<NodeId, LinkId>,
+    node_connections: BTreeMap<NodeId, ConnectionId>,
     /// Connections of nodes that wait for their id, by node name.
-    registering: BTreeMap<String, LinkId>,
-    facts: BTreeMap<NodeId, NodeFacts>,
+    registering: BTreeMap<String, ConnectionId>,
+    node_facts: BTreeMap<NodeId, NodeRuntimeInfo>,
     /// The newest report of each starter that was forwarded, so that none is forwarded twice.
-    passed_on: BTreeMap<(JobUuid, NodeId, u64), u64>,
-    known: Known,
-    queues: queues::Queues,
-    followers: Followers,
-    congested: BTreeSet<(LinkId, JobId)>,
+    last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
+    job_cache: JobCache,
+    queues: queues::QueuePolicyState,
+    subscribers: SubscriberRegistry,
+    congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
     /// Subscribers to be asked to merge once they have been sent all earlier decisions.
-    mergers: BTreeSet<(LinkId, JobId, JobUuid)>,
-    requests: BTreeMap<u64, Asked>,
+    pending_merge_requests: BTreeSet<(ConnectionId, JobId, JobUuid)>,
+    pending_requests: BTreeMap<u64, PendingClientRequest>,
     last_request: u64,
-    answers: VecDeque<Answer>,
+    deferred_replies: VecDeque<DeferredReply>,
     /// Frames for starters, sent together at the end of the loop iteration.
-    orders: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
+    starter_outbox: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
     /// The nodes where a job has a starter.
-    opened: BTreeMap<JobId, BTreeSet<NodeId>>,
+    starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// The list of its job's nodes that each starter was sent.
-    places: Places,
-    fences: fences::Fences,
-    providers: providers::Providers,
+    sent_node_lists: SentNodeLists,
+    fences: fences::MpiFences,
+    providers: providers::NodeProviders,
     /// Progress of running attempts, as their ranks report it.
-    progress: Progress,
+    progress: RankProgressTable,
     /// Jobs whose ranks are to be warned before their time limit.
-    warnings: Warnings,
-    mails: mail::Mails,
-    alarms: alarms::Watch,
-    clocks: clocks::ClockWatch,
+    warnings: TimeLimitWarnings,
+    mails: mail::MailQueue,
+    alarms: alarms::AlarmMonitor,
+    clocks: clocks::ClockSkewMonitor,
     cron_lateness: cron::CronLateness,
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
-    outdated: Vec<(NodeId, JobUuid, &'static str)>,
+    outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.
-    started: BTreeMap<(JobId, SubtaskId), Tick>,
+    attempt_start_times: BTreeMap<(JobId, SubtaskId), Tick>,
     /// Jobs suspended by a signal: ranks that start later are suspended too.
-    held: BTreeSet<JobId>,
+    suspended_jobs: BTreeSet<JobId>,
     /// Jobs continued after a suspension. A node that registers again may have missed the signal.
-    continued: BTreeSet<JobId>,
+    continued_jobs: BTreeSet<JobId>,
     /// Connections with unread input left from the last loop iteration.
-    again: BTreeSet<LinkId>,
+    connections_with_input: BTreeSet<ConnectionId>,
     /// Connections to close at the end of the loop iteration, with the reason.
-    doomed: Vec<(LinkId, Option<String>)>,
+    connections_to_close: Vec<(ConnectionId, Option<String>)>,
     /// Connections whose submissions wait for space in the journal.
-    parked: VecDeque<LinkId>,
-    aside: Aside,
-    noted: noted::Noted,
-    books: books::Books,
-    metrics: metrics::Metrics,
+    parked: VecDeque<ConnectionId>,
+    validator: BackgroundValidator,
+    aux_state: noted::AuxState,
+    accounting: books::AccountingWorker,
+    metrics: metrics::MetricsServer,
     /// Why the submission that the scheduler has just made for a user was refused.
-    own_refusal: Option<String>,
-    actions: Vec<Action>,
-    lines: arrivals::Lines,
-    life_due: u64,
+    internal_submit_error: Option<String>,
+    actions: Vec<ClusterAction>,
+    refusal_log_limiter: arrivals::LogRateLimiter,
+    keep_alive_due: u64,
     /// A large job ended in this loop iteration, so its memory can be returned to the system.
-    has_freed: bool,
-    huge_pages: HugePages,
+    needs_heap_trim: bool,
+    huge_pages: HugePageCollapser,
     own_uid: u32,
 }
 
 impl Daemon {
     /// Passes an event to the core and carries out the resulting actions.
-    fn step(&mut self, event: Event) -> Result<(), Failed> {
+    fn step_core(&mut self, event: ClusterEvent) -> Result<(), DaemonError> {
         let mut actions = std::mem::take(&mut self.actions);
         self.core.step(clock::now(), event, &mut actions);
-        let done = actions.drain(..).try_for_each(|action| self.perform(action));
+        let done = actions.drain(..).try_for_each(|action| self.perform_action(action));
         self.actions = actions;
-        (self.books.reported, self.books.reported_run) = Default::default();
+        (self.accounting.reported_usage, self.accounting.reported_run) = Default::default();
         done
     }
 
     /// Schedules a connection to be closed at the end of the loop iteration.
-    fn doom(&mut self, link: LinkId, why: impl Into<String>) {
-        self.doomed.push((link, Some(why.into())));
+    fn close_later(&mut self, connection: ConnectionId, why: impl Into<String>) {
+        self.connections_to_close.push((connection, Some(why.into())));
     }
 }

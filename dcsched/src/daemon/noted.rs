@@ -1,50 +1,50 @@
 //! Durable state outside the core: the usage ledger, crontabs, pending notifications and alarms. Its auxiliary records
 //! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
-use super::alarms::notes::{self as alarms, Raised};
-use super::notify::{self, Owed};
-use crate::cron::tables::{self, Tables};
-use dc_model::Pieces;
+use super::alarms::notes::{self as alarms, DurableAlarmState};
+use super::notify::{self, PendingNotifications};
+use crate::cron::tables::{self, CronTables};
+use dc_model::SegmentedBuffer;
 use dc_model::cluster::ClusterRecord;
-use dc_model::codec::{DecodeError, Layout, Reader};
-use dc_model::stored::Stored;
-use dcsched_accounting::ledger::Ledger;
-use dcsched_accounting::note::{self, Note};
+use dc_model::codec::{ByteLayout, ByteReader, DecodeError};
+use dc_model::stored::StoredFormat;
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_accounting::note::{self, AccountingRecord};
 
 /// Trailer of a snapshot that includes auxiliary state. The last byte is the version.
-const MAGIC: &[u8] = b"dcnotes\x01";
+const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes\x01";
 
 /// The name of an auxiliary record type; `None` for other types.
-pub fn name(kind: u16) -> Option<&'static str> {
+pub fn aux_record_name(kind: u16) -> Option<&'static str> {
     match kind {
-        tables::INSTALLED => Some("cron-table"),
-        tables::RAN => Some("cron-run"),
-        notify::OWED => Some("notification"),
-        alarms::ALARM => Some("alarm"),
-        alarms::BACKUP => Some("backup"),
-        crate::failover::keys::KEYS => Some("keys"),
-        _ => note::KINDS.contains(&kind).then_some("books"),
+        tables::CRON_INSTALLED_KIND => Some("cron-table"),
+        tables::CRON_RAN_KIND => Some("cron-run"),
+        notify::NOTIFICATION_KIND => Some("notification"),
+        alarms::ALARM_KIND => Some("alarm"),
+        alarms::BACKUP_KIND => Some("backup"),
+        crate::failover::keys::KEY_CHANGE_KIND => Some("keys"),
+        _ => note::ACCOUNTING_RECORD_KINDS.contains(&kind).then_some("books"),
     }
 }
 
 #[derive(Default, Debug)]
-pub struct Noted {
-    pub ledger: Ledger,
-    pub cron: Tables,
-    pub owed: Owed,
-    pub raised: Raised,
+pub struct AuxState {
+    pub ledger: UsageLedger,
+    pub cron: CronTables,
+    pub notifications: PendingNotifications,
+    pub alarms: DurableAlarmState,
 }
 
-impl Noted {
+impl AuxState {
     /// Applies a record if it is an auxiliary record.
     pub fn on_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
         match kind {
-            tables::INSTALLED => self.cron.on_installed(payload),
-            tables::RAN => self.cron.on_ran(payload),
-            notify::OWED => self.owed.on_note(payload),
-            alarms::ALARM | alarms::BACKUP => self.raised.on_note(kind, payload),
-            _ if note::KINDS.contains(&kind) => {
-                Note::decode(kind, payload).map(|note| self.ledger.on_note(note))
+            tables::CRON_INSTALLED_KIND => self.cron.on_installed(payload),
+            tables::CRON_RAN_KIND => self.cron.on_ran(payload),
+            notify::NOTIFICATION_KIND => self.notifications.on_aux_record(payload),
+            alarms::ALARM_KIND | alarms::BACKUP_KIND => self.alarms.on_aux_record(kind, payload),
+            _ if note::ACCOUNTING_RECORD_KINDS.contains(&kind) => {
+                AccountingRecord::decode(kind, payload).map(|note| self.ledger.on_accounting_record(note))
             }
             _ => Ok(()),
         }
@@ -52,45 +52,49 @@ impl Noted {
 
     pub fn on_decision(&mut self, decision: &ClusterRecord) {
         self.ledger.on_decision(decision);
-        self.owed.on_decision(decision);
+        self.notifications.on_decision(decision);
     }
 
     /// Appends the auxiliary state to the core's encoded state.
-    pub fn after(&self, mut state: Pieces) -> Pieces {
+    pub fn append_to_snapshot(&self, mut state: SegmentedBuffer) -> SegmentedBuffer {
         let core_bytes = state.len() as u64;
         let w = state.writer();
-        Stored::put(&self.ledger, w);
+        StoredFormat::put(&self.ledger, w);
         self.cron.encode(w);
-        self.owed.encode(w);
-        self.raised.encode(w);
+        self.notifications.encode(w);
+        self.alarms.encode(w);
         w.u64(core_bytes);
-        w.raw(MAGIC);
+        w.raw(AUX_SNAPSHOT_MAGIC);
         state
     }
 
     /// Splits a snapshot into the core's bytes and this state. The first release wrote only the former.
-    pub fn split(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
-        let Some(rest) = state.strip_suffix(MAGIC) else { return Ok((state, Self::default())) };
-        let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Short)?;
-        let r = &mut Reader::new(both);
+    pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
+        let Some(rest) = state.strip_suffix(AUX_SNAPSHOT_MAGIC) else { return Ok((state, Self::default())) };
+        let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
+        let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
-        let noted = Self {
-            ledger: Stored::get(r)?,
-            cron: Tables::decode(r)?,
-            owed: Owed::decode(r)?,
-            raised: Raised::decode(r)?,
+        let aux_state = Self {
+            ledger: StoredFormat::get(r)?,
+            cron: CronTables::decode(r)?,
+            notifications: PendingNotifications::decode(r)?,
+            alarms: DurableAlarmState::decode(r)?,
         };
-        r.end()?;
-        Ok((core, noted))
+        r.expect_end()?;
+        Ok((core, aux_state))
     }
 }
 
 impl super::Daemon {
     /// Applies an auxiliary record as a replay would, and appends it to the journal.
-    pub(super) fn note(&mut self, (kind, payload): (u16, Vec<u8>)) -> Result<(), super::Failed> {
-        let applied = self.noted.on_record(kind, &payload);
-        applied.map_err(|error| super::Failed::System(format!("its own record of type {kind} {error}")))?;
-        Ok(self.journal.note(kind, payload)?)
+    pub(super) fn append_aux_record(
+        &mut self,
+        (kind, payload): (u16, Vec<u8>),
+    ) -> Result<(), super::DaemonError> {
+        let applied = self.aux_state.on_record(kind, &payload);
+        applied
+            .map_err(|error| super::DaemonError::System(format!("its own record of type {kind} {error}")))?;
+        Ok(self.journal.append_aux(kind, payload)?)
     }
 }
 
@@ -98,31 +102,44 @@ impl super::Daemon {
 mod tests {
     use super::*;
     use dc_model::Record;
-    use dc_model::cluster::books::Entry;
-    use dc_model::cluster::{Wants, cron};
+    use dc_model::cluster::books::AccountingEntry;
+    use dc_model::cluster::{ResourceRequest, cron};
 
     #[test]
-    fn a_snapshot_has_all_of_it() {
-        let entry = cron::Entry { line: 2, schedule: "@daily".into(), ..cron::Entry::default() };
-        let mut noted = Noted::default();
+    fn aux_state_round_trips_through_snapshot() {
+        let entry = cron::CronEntry { line: 2, schedule: "@daily".into(), ..cron::CronEntry::default() };
+        let mut aux_state = AuxState::default();
         for (kind, payload) in [
-            tables::installed(5, 1000, &cron::Table { text: "text".into(), entries: vec![entry] }),
-            tables::ran(5, 0, &tables::Past { until_s: 2000, job: 3, note: "why".into() }),
-            notify::owed(7, 5, &Wants::default(), b"record"),
-            alarms::note(alarms::BACKUP, &alarms::Backup { taken_s: 8, watched_s: 9 }),
-            (alarms::ALARM, [&[1, 2][..], &[0; 24]].concat()),
-            Note::Closing(vec![Entry { id: 7, ..Entry::default() }]).encode(),
+            tables::encode_installed_record(
+                5,
+                1000,
+                &cron::CronTable { text: "text".into(), entries: vec![entry] },
+            ),
+            tables::encode_ran_record(
+                5,
+                0,
+                &tables::CronRunHistory { until_s: 2000, job: 3, note: "why".into() },
+            ),
+            notify::pending_notification(7, 5, &ResourceRequest::default(), b"record"),
+            alarms::encode_alarm_record(
+                alarms::BACKUP_KIND,
+                &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
+            ),
+            (alarms::ALARM_KIND, [&[1, 2][..], &[0; 24]].concat()),
+            AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),
         ] {
-            noted.on_record(kind, &payload).unwrap();
+            aux_state.on_record(kind, &payload).unwrap();
         }
-        noted.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
+        aux_state.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
         assert!(
-            noted.ledger.closed().len() == 1 && noted.owed.due().is_some() && noted.cron.due_s().is_some()
+            aux_state.ledger.unwritten_entries().len() == 1
+                && aux_state.notifications.due().is_some()
+                && aux_state.cron.next_due_s().is_some()
         );
-        let bytes = noted.after(b"core".to_vec().into()).to_vec();
-        let (core, again) = Noted::split(&bytes).unwrap();
-        assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{noted:?}")));
+        let bytes = aux_state.append_to_snapshot(b"core".to_vec().into()).to_vec();
+        let (core, again) = AuxState::split_snapshot(&bytes).unwrap();
+        assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{aux_state:?}")));
         let released = include_bytes!("../../tests/formats/old/cluster.state");
-        assert_eq!(Noted::split(released).unwrap().0, released);
+        assert_eq!(AuxState::split_snapshot(released).unwrap().0, released);
     }
 }

@@ -1,29 +1,29 @@
 //! Scripts that cancel or requeue themselves. The command's answer can reach such a script before the signal does, and
 //! its exit must not undo what it has asked for.
 
-use super::links::LinkId;
-use super::{Daemon, Failed};
+use super::links::ConnectionId;
+use super::{Daemon, DaemonError};
 use dc_model::{SubtaskId, VERSION_7};
-use dcsched_core::cluster::{Event, JobId};
+use dcsched_core::cluster::{ClusterEvent, JobId};
 
 impl Daemon {
     /// Records that a script is stopping itself, if it is. Call before a client's request stops a job or some of its
     /// tasks.
-    pub(super) fn note_own_stop(
+    pub(super) fn record_self_stop(
         &mut self,
-        link: LinkId,
+        connection: ConnectionId,
         job: JobId,
         tasks: Option<&[SubtaskId]>,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), DaemonError> {
         if !self.core.job(job).is_some_and(|view| view.is_script() && view.job().is_some()) {
             return Ok(());
         }
-        let caller = match self.version_of(link) {
+        let caller = match self.protocol_version(connection) {
             // An older command does not say where it runs, so it may be any of the stopped scripts.
             ..VERSION_7 => Some((job, None)),
             _ => self
-                .links
-                .get(link)
+                .connections
+                .get(connection)
                 .and_then(|it| it.in_job)
                 .and_then(|(id, task)| self.core.script_of(id, task)),
         };
@@ -34,6 +34,6 @@ impl Daemon {
                 tasks.iter().copied().filter(|task| own.is_none_or(|own| own == *task)).map(Some).collect()
             }
         };
-        subtasks.into_iter().try_for_each(|subtask| self.step(Event::StopKnown { job, subtask }))
+        subtasks.into_iter().try_for_each(|subtask| self.step_core(ClusterEvent::StopKnown { job, subtask }))
     }
 }

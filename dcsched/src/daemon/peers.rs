@@ -1,82 +1,83 @@
 //! Sends nodes the addresses of the other nodes and the keys to accept at their ports, so that data passes directly
 //! between nodes.
 
-use super::nodes::NodeFacts;
-use super::{Daemon, Failed, clock};
+use super::nodes::NodeRuntimeInfo;
+use super::{Daemon, DaemonError, clock};
 use dc_model::Attempt;
 use dc_model::cluster::ToNode;
 use dc_model::cluster::data::NodeAddress;
-use dc_net::{Fingerprint, Name, Peers, PeersChange, Role, UnixSeconds};
+use dc_net::{KeyFingerprint, PeerName, PeerRole, PeersChange, TrustedPeers, UnixSeconds};
 use dcsched_core::cluster::NodeId;
 use tracing::{info, warn};
 
 /// Delay after a change, so that a thousand nodes that register together cause one broadcast.
-const SOON_NS: u64 = 200_000_000;
+const BROADCAST_DELAY_NS: u64 = 200_000_000;
 /// How often the peers file is checked for changes by other processes, in ns.
-const LOOK_NS: u64 = 1_000_000_000;
+const PEERS_FILE_POLL_NS: u64 = 1_000_000_000;
 /// Roles accepted at a node's port. The scheduler's key is in the node's own peers file.
-const AT_NODES: [Role; 3] = [Role::Node, Role::Client, Role::Submit];
+const NODE_PORT_ROLES: [PeerRole; 3] = [PeerRole::Node, PeerRole::Client, PeerRole::Submit];
 
 /// The keys sent to nodes, and when the peers file is checked next.
 #[derive(Default)]
-pub(super) struct Keys {
-    told: Option<Told>,
-    look_ns: u64,
+pub(super) struct KeyDistribution {
+    sent: Option<SentKeySet>,
+    next_check_ns: u64,
 }
 
 /// The keys last sent to nodes. The message is built once for all nodes.
-struct Told {
-    peers: Peers,
+struct SentKeySet {
+    peers: TrustedPeers,
     digest: [u8; 32],
-    all: ToNode,
+    full_message: ToNode,
 }
 
-impl Told {
-    fn new(peers: &Peers) -> Self {
-        let peers = peers.with_roles(&AT_NODES);
+impl SentKeySet {
+    fn new(peers: &TrustedPeers) -> Self {
+        let peers = peers.with_roles(&NODE_PORT_ROLES);
         let lines = peers.iter().map(ToString::to_string).collect();
-        let all = ToNode::Keys { all: true, gone: Vec::new(), lines };
-        Self { digest: peers.digest(), all, peers }
+        let full_message = ToNode::Keys { all: true, revoked: Vec::new(), lines };
+        Self { digest: peers.digest(), full_message, peers }
     }
 }
 
 impl Daemon {
     /// Schedules an address broadcast after a node has connected or disconnected.
     pub(super) fn on_nodes_changed(&mut self) {
-        self.peers_due.get_or_insert(clock::now().saturating_add(SOON_NS));
+        self.address_broadcast_due.get_or_insert(clock::now().saturating_add(BROADCAST_DELAY_NS));
     }
 
     /// Skips the delay, because a job needs checkpoints from nodes that may have just registered.
-    pub(super) fn tell_peers_at_once(&mut self) {
-        self.peers_due = self.peers_due.map(|_| 0);
-        self.maybe_tell_peers();
+    pub(super) fn broadcast_addresses_now(&mut self) {
+        self.address_broadcast_due = self.address_broadcast_due.map(|_| 0);
+        self.broadcast_addresses_if_due();
     }
 
     /// Sends all nodes each other's addresses, if that is due.
-    pub(super) fn maybe_tell_peers(&mut self) {
-        if self.peers_due.is_none_or(|due| due > clock::now()) {
+    pub(super) fn broadcast_addresses_if_due(&mut self) {
+        if self.address_broadcast_due.is_none_or(|due| due > clock::now()) {
             return;
         }
-        self.peers_due = None;
-        let (all, message): (Vec<_>, _) = (self.by_node.keys().copied().collect(), self.peer_list());
-        all.into_iter().for_each(|node| self.send_node(node, &message));
+        self.address_broadcast_due = None;
+        let (all, message): (Vec<_>, _) =
+            (self.node_connections.keys().copied().collect(), self.node_address_list());
+        all.into_iter().for_each(|node| self.send_to_node(node, &message));
     }
 
     /// Call before a launch. A node that has just come back needs the other nodes' addresses to find its checkpoints.
     pub(super) fn send_peers_for_restart(&mut self, node: NodeId, attempt: Attempt) {
-        let Some(due) = self.peers_due.filter(|_| attempt > Attempt(1)) else { return };
-        if self.facts.get_mut(&node).is_some_and(|facts| facts.early_peers.replace(due) != Some(due)) {
-            self.send_node(node, &self.peer_list());
+        let Some(due) = self.address_broadcast_due.filter(|_| attempt > Attempt(1)) else { return };
+        if self.node_facts.get_mut(&node).is_some_and(|facts| facts.early_peers.replace(due) != Some(due)) {
+            self.send_to_node(node, &self.node_address_list());
         }
     }
 
-    fn peer_list(&self) -> ToNode {
+    fn node_address_list(&self) -> ToNode {
         let mut nodes: Vec<NodeAddress> = self
-            .by_node
+            .node_connections
             .keys()
             .filter_map(|node| {
-                let (facts, name) = (self.facts.get(node)?, self.node_name(*node));
-                let fingerprint = self.key_of_node(&name, facts);
+                let (facts, name) = (self.node_facts.get(node)?, self.node_name(*node));
+                let fingerprint = self.node_fingerprint(&name, facts);
                 Some(NodeAddress { name, address: facts.address.clone(), fingerprint })
             })
             .collect();
@@ -85,25 +86,27 @@ impl Daemon {
     }
 
     /// When the peers file is to be checked again.
-    pub(super) fn keys_due(&self) -> Option<u64> {
-        self.listeners.tls.as_ref().map(|_| self.keys.look_ns)
+    pub(super) fn key_check_due(&self) -> Option<u64> {
+        self.listeners.tls.as_ref().map(|_| self.keys.next_check_ns)
     }
 
     /// Reloads the peers file if it has changed.
-    pub(super) fn look_at_peers_file(&mut self) {
-        if let Some(Err(why)) = self.listeners.tls.as_mut().map(super::listeners::TlsListener::look_at_file) {
+    pub(super) fn reload_peers_file(&mut self) {
+        if let Some(Err(why)) =
+            self.listeners.tls.as_mut().map(super::listeners::TlsListener::reload_peers_if_changed)
+        {
             warn!("{why}");
         }
     }
 
     /// Acts on a change of the peers, whoever made it, and on the expiry of a key.
-    pub(super) fn look_at_keys(&mut self) -> Result<(), Failed> {
+    pub(super) fn poll_key_changes(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
-        if self.keys_due().is_some_and(|due| due <= now) {
-            self.keys.look_ns = now.saturating_add(LOOK_NS);
-            self.look_at_peers_file();
+        if self.key_check_due().is_some_and(|due| due <= now) {
+            self.keys.next_check_ns = now.saturating_add(PEERS_FILE_POLL_NS);
+            self.reload_peers_file();
             self.remove_job_keys();
-            self.share_keys()?;
+            self.journal_key_changes()?;
         }
         self.on_keys_changed();
         Ok(())
@@ -112,55 +115,60 @@ impl Daemon {
     /// Closes connections whose keys are no longer accepted or belong to another peer, and sends the change to the
     /// nodes.
     pub(super) fn on_keys_changed(&mut self) {
-        let Some(peers) = self.listeners.tls.as_mut().and_then(super::listeners::TlsListener::news) else {
+        let Some(peers) =
+            self.listeners.tls.as_mut().and_then(super::listeners::TlsListener::take_changed_peers)
+        else {
             return;
         };
-        if self.leading.is_some() {
+        if self.leadership.is_some() {
             // The standbys get the change in the next turn.
-            self.keys.look_ns = 0;
+            self.keys.next_check_ns = 0;
         }
         info!("the peers file has {} keys", peers.iter().count());
         let today = UnixSeconds::now();
-        for id in self.links.ids() {
-            let checked = self.links.get_mut(id).map(|link| link.conn.session().recheck(&peers, today));
+        for id in self.connections.ids() {
+            let checked = self
+                .connections
+                .get_mut(id)
+                .map(|connection| connection.conn.session().recheck(&peers, today));
             if let Some(Err(error)) = checked {
-                let from = self.links.get(id).map_or("", |link| link.from.as_str());
+                let from = self.connections.get(id).map_or("", |connection| connection.from.as_str());
                 info!(from, "closing the connection: {error}");
-                self.doom(id, error.to_string());
+                self.close_later(id, error.to_string());
             }
         }
-        let Some(old) = self.keys.told.take() else { return };
-        let new = Told::new(&peers);
-        let change = old.peers.change_to(&new.peers);
-        self.keys.told = Some(new);
+        let Some(old) = self.keys.sent.take() else { return };
+        let new = SentKeySet::new(&peers);
+        let change = old.peers.diff(&new.peers);
+        self.keys.sent = Some(new);
         if change != PeersChange::default() {
-            let PeersChange { gone, lines } = change;
-            let message = ToNode::Keys { all: false, gone, lines };
-            let nodes: Vec<NodeId> = self.by_node.keys().copied().collect();
-            nodes.into_iter().for_each(|node| self.send_node(node, &message));
+            let PeersChange { removed: gone, lines } = change;
+            let message = ToNode::Keys { all: false, revoked: gone, lines };
+            let nodes: Vec<NodeId> = self.node_connections.keys().copied().collect();
+            nodes.into_iter().for_each(|node| self.send_to_node(node, &message));
         }
     }
 
     /// Sends a registered node the trusted keys, unless `digest` shows that it has them.
-    pub(super) fn tell_keys(&mut self, node: NodeId, digest: [u8; 32]) {
+    pub(super) fn send_keys(&mut self, node: NodeId, digest: [u8; 32]) {
         let Some(tls) = &self.listeners.tls else { return };
-        let told = self.keys.told.take().unwrap_or_else(|| Told::new(&tls.peers.peers()));
-        if told.digest != digest {
-            self.send_node(node, &told.all);
+        let sent = self.keys.sent.take().unwrap_or_else(|| SentKeySet::new(&tls.peers.peers()));
+        if sent.digest != digest {
+            self.send_to_node(node, &sent.full_message);
         }
-        self.keys.told = Some(told);
+        self.keys.sent = Some(sent);
     }
 
     /// The fingerprint that identifies a node's port to others: its authenticated key or, for a node on the Unix
     /// socket, the key for its name in the peers file. Empty if that key is no longer trusted.
-    pub(super) fn key_of_node(&self, name: &str, facts: &NodeFacts) -> String {
+    pub(super) fn node_fingerprint(&self, name: &str, facts: &NodeRuntimeInfo) -> String {
         let find = || {
             let peers = self.listeners.tls.as_ref()?.peers.peers();
             let key = match facts.fingerprint.as_str() {
-                "" => peers.named(Role::Node, &Name::parse(name).ok()?)?.fingerprint,
-                proved => Fingerprint::parse(proved).ok()?,
+                "" => peers.find_by_name(PeerRole::Node, &PeerName::parse(name).ok()?)?.fingerprint,
+                authenticated => KeyFingerprint::parse(authenticated).ok()?,
             };
-            peers.check(key, &[Role::Node], UnixSeconds::now()).ok()?;
+            peers.check(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
             Some(if facts.fingerprint.is_empty() { key.to_string() } else { facts.fingerprint.clone() })
         };
         find().unwrap_or_default()

@@ -8,14 +8,14 @@ use std::os::fd::AsFd;
 const EVENTS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Interest {
+pub struct PollInterest {
     /// Wait until the descriptor is readable.
     pub read: bool,
     /// Wait until the descriptor is writable.
     pub write: bool,
 }
 
-impl Interest {
+impl PollInterest {
     pub const READ: Self = Self { read: true, write: false };
 
     fn flags(self) -> EpollFlags {
@@ -27,35 +27,35 @@ impl Interest {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ready {
+pub struct PollEvent {
     pub token: u64,
     /// The descriptor is readable or closed.
     pub read: bool,
     /// The descriptor is writable or has failed.
     pub write: bool,
     /// The descriptor was closed both ways or has failed. Reported regardless of the interest.
-    pub ended: bool,
+    pub is_closed: bool,
 }
 
 #[derive(Debug)]
-pub struct Poller {
+pub struct EventPoller {
     epoll: Epoll,
     events: Vec<EpollEvent>,
 }
 
-impl Poller {
+impl EventPoller {
     pub fn new() -> Result<Self, Errno> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self { epoll, events: vec![EpollEvent::empty(); EVENTS_MAX] })
     }
 
     /// Adds a descriptor; closing it removes it.
-    pub fn add(&self, fd: impl AsFd, token: u64, interest: Interest) -> Result<(), Errno> {
+    pub fn add(&self, fd: impl AsFd, token: u64, interest: PollInterest) -> Result<(), Errno> {
         self.epoll.add(fd, EpollEvent::new(interest.flags(), token))
     }
 
     /// Changes the interest in a descriptor.
-    pub fn change(&self, fd: impl AsFd, token: u64, interest: Interest) -> Result<(), Errno> {
+    pub fn set_interest(&self, fd: impl AsFd, token: u64, interest: PollInterest) -> Result<(), Errno> {
         self.epoll.modify(fd, &mut EpollEvent::new(interest.flags(), token))
     }
 
@@ -68,7 +68,7 @@ impl Poller {
     ///
     /// # Errors
     /// Fails if epoll does. Interruption by a signal is not an error.
-    pub fn wait(&mut self, wait_ns: Option<u64>, ready: &mut Vec<Ready>) -> Result<(), Errno> {
+    pub fn wait(&mut self, wait_ns: Option<u64>, ready: &mut Vec<PollEvent>) -> Result<(), Errno> {
         // Rounded up, so that the deadline has passed on return.
         let ms = wait_ns.map(|ns| u32::try_from(ns.div_ceil(1_000_000)).unwrap_or(u32::MAX).min(3_600_000));
         let timeout = match ms {
@@ -81,11 +81,11 @@ impl Poller {
             other => other?,
         };
         let ended = EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
-        ready.extend(self.events.iter().take(count).map(|event| Ready {
+        ready.extend(self.events.iter().take(count).map(|event| PollEvent {
             token: event.data(),
             read: event.events().intersects(EpollFlags::EPOLLIN | ended),
             write: event.events().intersects(EpollFlags::EPOLLOUT | EpollFlags::EPOLLERR),
-            ended: event.events().intersects(ended),
+            is_closed: event.events().intersects(ended),
         }));
         Ok(())
     }

@@ -8,11 +8,11 @@ use dcsched_core::cluster::{JobId, NodeId};
 use tracing::info;
 
 impl Daemon {
-    fn is_current(&self, node: NodeId) -> bool {
-        self.facts.get(&node).is_some_and(|facts| facts.version >= VERSION_6)
+    fn supports_version_6(&self, node: NodeId) -> bool {
+        self.node_facts.get(&node).is_some_and(|facts| facts.version >= VERSION_6)
     }
 
-    pub(super) fn ask_to_save(
+    pub(super) fn request_checkpoint(
         &mut self,
         node: NodeId,
         job: JobUuid,
@@ -20,7 +20,7 @@ impl Daemon {
         within_ns: u64,
     ) {
         const SIGCONT: u8 = 18;
-        let request = match self.is_current(node) {
+        let request = match self.supports_version_6(node) {
             true => ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 },
             // An older node does not answer, so its ranks get the whole grace period.
             false => ToStarter::Signal {
@@ -30,11 +30,11 @@ impl Daemon {
                 wants_checkpoint: true,
             },
         };
-        self.order(node, job, &request);
+        self.queue_for_starter(node, job, &request);
     }
 
     /// Notifies the user of a preempted job. The messages that stop the job follow.
-    pub(super) fn tell_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
+    pub(super) fn notify_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
         info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
         let Some(view) = self.core.job(id) else { return };
         let Some(job) = view.job() else { return };
@@ -50,32 +50,33 @@ impl Daemon {
             Some((subtask, None)) => format!("subtask {subtask} of job {id}"),
             None => format!("job {id}"),
         };
-        let then = match is_script && view.wants().no_requeue {
+        let then = match is_script && view.resource_request().no_requeue {
             true => "it does not run again (--no-requeue)",
             false if job.protects_files() => "it starts again only if it has written no files (--restarts)",
             false => "it starts again when cores are free",
         };
         let text = format!("{who} is preempted by job {by}; {then}");
         for it in running.iter().filter(|_| is_script) {
-            let remark = ToStarter::Remark { subtask: it.subtask, attempt: it.attempt, text: text.clone() };
-            self.order(it.placement.node, uuid, &remark);
+            let remark =
+                ToStarter::StderrNotice { subtask: it.subtask, attempt: it.attempt, text: text.clone() };
+            self.queue_for_starter(it.placement.node, uuid, &remark);
         }
         if let Some(first) = running.first().filter(|_| !is_script) {
-            self.tell_notice(first.placement.node, uuid, &text);
+            self.send_notice(first.placement.node, uuid, &text);
         }
     }
 
     /// Has the node fetch checkpoints before a preempted subtask or MPI job is launched there. `prints_notice`: this
     /// subtask writes the notice to a detached job's output.
-    pub(super) fn resume_preempted(
+    pub(super) fn prepare_restart_after_preemption(
         &mut self,
         node: NodeId,
         id: JobId,
         (subtask, attempt): (SubtaskId, Attempt),
-        tells: bool,
+        prints_notice: bool,
     ) {
         // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
-        let is_restored = id <= self.core.restored();
+        let is_restored = id <= self.core.last_job_at_restore();
         let Some(view) = self
             .core
             .job(id)
@@ -86,14 +87,14 @@ impl Daemon {
         let (uuid, past) = (view.uuid(), view.preemptions());
         let was_stopped =
             past.count > 0 && (past.subtasks.is_empty() || past.subtasks.contains_key(&subtask));
-        if tells && was_stopped && view.wants().detached && !view.is_script() {
+        if prints_notice && was_stopped && view.resource_request().detached && !view.is_script() {
             let text =
                 format!("job {id} was preempted by job {}, and goes on on {}", past.by, self.node_name(node));
-            self.order(node, uuid, &ToStarter::Remark { subtask, attempt, text });
+            self.queue_for_starter(node, uuid, &ToStarter::StderrNotice { subtask, attempt, text });
         }
-        if self.is_current(node) {
-            self.tell_peers_at_once();
-            self.send_node(node, &ToNode::Fetch { job: uuid });
+        if self.supports_version_6(node) {
+            self.broadcast_addresses_now();
+            self.send_to_node(node, &ToNode::FetchCheckpoints { job: uuid });
         }
     }
 }

@@ -1,34 +1,34 @@
 //! Progress reported by ranks. It is only a hint: kept outside the core for listings, and forwarded to subscribers. The
 //! core gets the checkpoint counts if a queue preempts, and learns from them that a kernel uses dc.
 
-use super::{Daemon, Failed};
+use super::{Daemon, DaemonError};
 use dc_model::cluster::{RankProgress, ToClient};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dcsched_core::cluster::{Event, JobId, NodeId};
+use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
 use std::collections::BTreeMap;
 
 /// The last reports of running attempts. Those of ended attempts are removed, which bounds the size.
 #[derive(Debug, Default)]
-pub struct Progress(BTreeMap<JobId, BTreeMap<SubtaskId, (Attempt, u64)>>);
+pub struct RankProgressTable(BTreeMap<JobId, BTreeMap<SubtaskId, (Attempt, u64)>>);
 
-impl Progress {
+impl RankProgressTable {
     /// Cells done by this attempt, as it reports.
     #[must_use]
-    pub fn of(&self, job: JobId, subtask: SubtaskId, attempt: Attempt) -> Option<u64> {
+    pub fn cells_done(&self, job: JobId, subtask: SubtaskId, attempt: Attempt) -> Option<u64> {
         let (of, cells) = self.0.get(&job)?.get(&subtask)?;
         (*of == attempt).then_some(*cells)
     }
 
     /// Cells done by all running attempts of a job.
     #[must_use]
-    pub fn sum(&self, job: JobId) -> u64 {
-        self.0.get(&job).map_or(0, |said| said.values().map(|(_, cells)| cells).sum())
+    pub fn job_cells_done(&self, job: JobId) -> u64 {
+        self.0.get(&job).map_or(0, |reports| reports.values().map(|(_, cells)| cells).sum())
     }
 
     pub fn forget(&mut self, job: JobId, subtask: SubtaskId) {
-        if let Some(said) = self.0.get_mut(&job) {
-            said.remove(&subtask);
-            if said.is_empty() {
+        if let Some(reports) = self.0.get_mut(&job) {
+            reports.remove(&subtask);
+            if reports.is_empty() {
                 self.0.remove(&job);
             }
         }
@@ -45,29 +45,34 @@ impl Daemon {
         &mut self,
         node: NodeId,
         uuid: JobUuid,
-        mut said: Vec<RankProgress>,
-        is_asking: bool,
-    ) -> Result<(), Failed> {
+        mut ranks: Vec<RankProgress>,
+        polls_for_checkpoints: bool,
+    ) -> Result<(), DaemonError> {
         let Some(id) = self.core.job_by_uuid(uuid) else { return Ok(()) };
         let Some(view) = self.core.job(id) else { return Ok(()) };
         let Some(job) = view.job() else { return Ok(()) };
-        said.retain_mut(|said| {
-            let runs = job.running(said.subtask).is_some_and(|running| {
-                running.attempt == said.attempt && view.node_of_part(running.placement.part) == Some(node)
+        ranks.retain_mut(|ranks| {
+            let runs = job.running(ranks.subtask).is_some_and(|running| {
+                running.attempt == ranks.attempt
+                    && view.node_of_share(running.placement.node_share) == Some(node)
             });
-            let cells = job.spec().needs.get(said.subtask.index()).map_or(0, |need| need.cells);
-            said.cells = said.cells.min(cells);
+            let cells = job.spec().needs.get(ranks.subtask.index()).map_or(0, |need| need.cells);
+            ranks.cells = ranks.cells.min(cells);
             runs
         });
-        if said.is_empty() {
+        if ranks.is_empty() {
             return Ok(());
         }
         let known = self.progress.0.entry(id).or_default();
-        known.extend(said.iter().map(|said| (said.subtask, (said.attempt, said.cells))));
-        if self.core.preempts() || self.core.protects_files(id) {
-            self.step(Event::Checkpoints { job: id, said: said.clone(), is_asking })?;
+        known.extend(ranks.iter().map(|ranks| (ranks.subtask, (ranks.attempt, ranks.cells))));
+        if self.core.is_preemption_enabled() || self.core.protects_files(id) {
+            self.step_core(ClusterEvent::Checkpoints {
+                job: id,
+                progress: ranks.clone(),
+                polls_for_checkpoints,
+            })?;
         }
-        self.pass_to_followers(id, &ToClient::Progress { job: uuid, said });
+        self.forward_to_subscribers(id, &ToClient::Progress { job: uuid, ranks });
         Ok(())
     }
 }

@@ -2,57 +2,60 @@
 //! submission too long for one record is split into pieces, which count only once the last is written.
 
 use dc_model::cluster::{ClusterRecord, StopNote};
-use dc_model::codec::{DecodeError, Delimited, Format, Present, Reader, Text, Variants, Writer, ZeroIsNone};
-use dc_model::stored::Stored;
-use dc_model::{Counts, Record, layout, layouts};
-use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescribed};
+use dc_model::codec::{
+    BoundedText, ByteFormat, ByteReader, ByteWriter, DecodeError, EnumLayout, LengthPrefixed,
+    UnflaggedOption, ZeroIsNone,
+};
+use dc_model::stored::StoredFormat;
+use dc_model::{GresCounts, Record, layout, layouts};
+use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, TYPE_EPOCH, describe_raw};
 use serde_json::{Value, json};
 
-pub const SUBMITTED: u16 = 16;
+pub const SUBMITTED_KIND: u16 = 16;
 /// A piece of a [`SUBMITTED_KIND`] record other than the last.
-pub const PIECE: u16 = 17;
-pub const LAST_PIECE: u16 = 18;
+pub const PIECE_KIND: u16 = 17;
+pub const LAST_PIECE_KIND: u16 = 18;
 
 /// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
 const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
 
 /// The format of the scheduler's journal.
-struct Journal;
+struct DecisionFormat;
 
-impl Format for Journal {}
+impl ByteFormat for DecisionFormat {}
 
-layouts! { Journal;
+layouts! { DecisionFormat;
     enum ClusterRecord: u16, "type of record" {
-        SUBMITTED => Submitted { job, uuid, key, uid, wants: Delimited<Stored>, record },
+        SUBMITTED_KIND => Submitted { job, uuid, key, uid, resource_request: LengthPrefixed<StoredFormat>, record },
         19 => Job { job, record },
         20 => Forgotten { job },
-        21 => NodeSeen { node, name: Text<64> },
+        21 => NodeSeen { node, name: BoundedText<64> },
         22 => NodeUp { node },
         23 => NodeLost { node },
-        24 => NodeDrain { node, drain, reason: Text<1024> },
+        24 => NodeDrain { node, drain, reason: BoundedText<1024> },
         25 => LeaseTold { lease_ns },
         26 => NodeHome { node, home },
         27 => NodeForgotten { node },
         32 => JobBegan { job, at },
-        33 => JobOver { job, at, reason: Text<4096>; state: Present<Stored> },
+        33 => JobOver { job, at, reason: BoundedText<4096>; state: UnflaggedOption<StoredFormat> },
         34 => Axis { boot, offset_ns },
-        35 => Allocation { allocation, key, uid, wants: Stored },
+        35 => Allocation { allocation, key, uid, resource_request: StoredFormat },
         36 => AllocationHolds { allocation, node, cpus, devices },
         37 => AllocationBegan { allocation, at },
         38 => AllocationFreed { allocation },
         39 => AllocationEnded { allocation },
-        40 => WaitOver { job, after: Stored },
-        41 => Changed { job, change: Stored },
+        40 => WaitOver { job, after: StoredFormat },
+        41 => Changed { job, change: StoredFormat },
         42 => Requeued { job },
         43 => FilesKept { job },
         44 => Paused { job, until, ns },
         45 => Interrupted { job, subtask, attempt, node },
         46 => Rerun { job, subtask },
         47 => Restored { last_job, attempts },
-        48 => Charged { account: Text<64>, uid, consumed: Stored; gpu_ms },
+        48 => Charged { account: BoundedText<64>, uid, consumed: StoredFormat; gpu_ms },
         49 => Timed { kernel, cells, ns },
         50 => AllocationDrops { allocation, node },
-        53 => Preempted { job, subtask, by, at, lost_ms; attempt: ZeroIsNone<Stored> },
+        53 => Preempted { job, subtask, by, at, lost_ms; attempt: ZeroIsNone<StoredFormat> },
         68 => StepLost { job, subtask, attempt, node },
         76 => NodeBooted { node, boot, at },
         77 => AxisGap { from, until, error_ns },
@@ -66,7 +69,7 @@ layouts! { Journal;
 }
 
 // A job's record has the same type and payload as in the job's own journal. It must be the last field.
-layout!(Journal: Record, 2,
+layout!(DecisionFormat: Record, 2,
     |record, w| {
         let (kind, payload) = dc_spool::journal::to_payload(record);
         w.u16(kind);
@@ -77,7 +80,7 @@ layout!(Journal: Record, 2,
 /// Encodes a decision as type and payload; a long one as several records, in this order.
 #[must_use]
 pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
-    let (kind, payload) = Journal::to_payload(record);
+    let (kind, payload) = DecisionFormat::to_payload(record);
     if payload.len() <= PAYLOAD_BYTES_MAX {
         return vec![(kind, payload)];
     }
@@ -86,56 +89,56 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
     pieces
         .enumerate()
         .map(|(number, piece)| {
-            let mut w = Writer { bytes: Vec::with_capacity(piece.len() + 4) };
+            let mut w = ByteWriter { bytes: Vec::with_capacity(piece.len() + 4) };
             w.u32(number as u32);
             w.raw(piece);
-            (if number == last { LAST_PIECE } else { PIECE }, w.bytes)
+            (if number == last { LAST_PIECE_KIND } else { PIECE_KIND }, w.bytes)
         })
         .collect()
 }
 
 /// Decodes a decision from its type and payload. Does not handle pieces.
 pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
-    Journal::from_payload(kind, payload)
+    DecisionFormat::from_payload(kind, payload)
 }
 
 /// Reassembles decisions from the journal's records. Pieces without a last one are from a run that was
 /// killed, and were never acknowledged.
 #[derive(Default, Debug)]
-pub struct Assembler {
+pub struct DecisionAssembler {
     pieces: Vec<u8>,
     count: u32,
 }
 
-impl Assembler {
+impl DecisionAssembler {
     /// Consumes the next record, and returns a decision once it is complete. Skips the store's own records and
     /// auxiliary records.
     ///
     /// # Errors
     /// Fails on an undecodable record, or a piece out of order.
-    pub fn push(&mut self, record: RecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
-        if !matches!(record.kind, PIECE | LAST_PIECE) {
+    pub fn push(&mut self, record: JournalRecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
+        if !matches!(record.kind, PIECE_KIND | LAST_PIECE_KIND) {
             self.clear();
-            return if record.kind == TYPE_EPOCH || super::noted::name(record.kind).is_some() {
+            return if record.kind == TYPE_EPOCH || super::noted::aux_record_name(record.kind).is_some() {
                 Ok(None)
             } else {
                 decode(record.kind, record.payload).map(Some)
             };
         }
-        let r = &mut Reader::new(record.payload);
+        let r = &mut ByteReader::new(record.payload);
         let number = r.u32()?;
         if number == 0 {
             self.clear();
         }
         if number != self.count {
-            return Err(DecodeError::Impossible("piece of a submission"));
+            return Err(DecodeError::Invalid("piece of a submission"));
         }
         self.pieces.extend_from_slice(r.rest());
         self.count += 1;
-        if record.kind == PIECE {
+        if record.kind == PIECE_KIND {
             return Ok(None);
         }
-        let whole = decode(SUBMITTED, &self.pieces);
+        let whole = decode(SUBMITTED_KIND, &self.pieces);
         self.clear();
         whole.map(Some)
     }
@@ -150,34 +153,34 @@ impl Assembler {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Describes a record for `dcsched dump`.
 #[must_use]
-pub fn describe(kind: u16, payload: &[u8]) -> Described {
-    let named = |name: &str, fields: Vec<(&str, Value)>| Described {
+pub fn describe(kind: u16, payload: &[u8]) -> RecordDescription {
+    let named = |name: &str, fields: Vec<(&str, Value)>| RecordDescription {
         name: name.to_owned(),
         fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
     };
-    if let (PIECE | LAST_PIECE, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
-        let name = if kind == PIECE { "submitted-piece" } else { "submitted-last-piece" };
+    if let (PIECE_KIND | LAST_PIECE_KIND, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
+        let name = if kind == PIECE_KIND { "submitted-piece" } else { "submitted-last-piece" };
         let number = u32::from_le_bytes(*number);
         return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
     }
-    if let Some(name) = super::noted::name(kind) {
+    if let Some(name) = super::noted::aux_record_name(kind) {
         return named(name, vec![("kind", json!(kind)), ("bytes", json!(payload.len()))]);
     }
     match decode(kind, payload) {
-        Ok(ClusterRecord::Submitted { job, uuid, uid, wants, record, .. }) => {
-            let nodes = &wants.nodes;
+        Ok(ClusterRecord::Submitted { job, uuid, uid, resource_request, record, .. }) => {
+            let nodes = &resource_request.nodes;
             let mut fields = vec![
                 ("job", json!(job)),
                 ("uuid", json!(uuid.to_string())),
                 ("uid", json!(uid)),
                 ("record_bytes", json!(record.len())),
-                ("detached", json!(wants.detached)),
+                ("detached", json!(resource_request.detached)),
             ];
             if nodes.nodes_min > 0 {
                 fields.push(("nodes_min", json!(nodes.nodes_min)));
@@ -195,7 +198,7 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         }
         Ok(ClusterRecord::JobOver { job, at, reason, state }) => {
             let mut fields = vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))];
-            fields.extend(state.map(|state| ("state", json!(state.word()))));
+            fields.extend(state.map(|state| ("state", json!(state.as_str()))));
             named("job-over", fields)
         }
         Ok(ClusterRecord::Paused { job, until, ns }) => {
@@ -258,9 +261,9 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
             vec![("kernel", json!(format!("{kernel:016x}"))), ("cells", json!(cells)), ("ns", json!(ns))],
         ),
         Ok(ClusterRecord::Forgotten { job }) => named("forgotten", vec![("job", json!(job))]),
-        Ok(ClusterRecord::Allocation { allocation, uid, wants, .. }) => {
-            let nodes = wants.nodes.nodes_min.max(1);
-            let fields = [("nodes", json!(nodes)), ("cores", json!(wants.cores))];
+        Ok(ClusterRecord::Allocation { allocation, uid, resource_request, .. }) => {
+            let nodes = resource_request.nodes.nodes_min.max(1);
+            let fields = [("nodes", json!(nodes)), ("cores", json!(resource_request.cores))];
             let of = vec![("allocation", json!(allocation)), ("uid", json!(uid))];
             named("allocation", of.into_iter().chain(fields).collect())
         }
@@ -272,7 +275,7 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
                     ("allocation", json!(allocation)),
                     ("node", json!(node)),
                     ("cpus", cpus),
-                    ("resources", json!(Counts::of(&devices).to_string())),
+                    ("resources", json!(GresCounts::from_devices(&devices).to_string())),
                 ],
             )
         }
@@ -300,14 +303,14 @@ pub fn describe(kind: u16, payload: &[u8]) -> Described {
         Ok(ClusterRecord::NodeLost { node }) => named("node-lost", vec![("node", json!(node))]),
         Ok(ClusterRecord::LeaseTold { lease_ns }) => named("lease-told", vec![("lease_ns", json!(lease_ns))]),
         Ok(ClusterRecord::NodeHome { node, home }) => {
-            named("node-home", vec![("node", json!(node)), ("home", json!(hex(&home)))])
+            named("node-home", vec![("node", json!(node)), ("home", json!(to_hex(&home)))])
         }
         Ok(ClusterRecord::NodeForgotten { node }) => named("node-forgotten", vec![("node", json!(node))]),
         Ok(ClusterRecord::NodeDrain { node, drain, reason }) => named(
             if drain { "node-drain" } else { "node-resume" },
             vec![("node", json!(node)), ("reason", json!(reason))],
         ),
-        Err(_) => undescribed(kind, payload),
+        Err(_) => describe_raw(kind, payload),
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests that the encoding of decisions is stable, and that arbitrary bytes never cause a panic.
 
 use super::*;
-use dc_model::cluster::{After, AllocationWants, Change, Consumed, Hold, NodeWants, Waits, Wants, When};
-use dc_model::{Attempt, CpuSet, EndState, JobUuid, StopReason, SubtaskId};
+use dc_model::cluster::{
+    AccountUsage, After, AllocationRequest, Change, Hold, NodeRequest, ResourceRequest, Waits, When,
+};
+use dc_model::{Attempt, CpuSet, JobEndState, JobUuid, StopReason, SubtaskId};
 use std::sync::Arc;
 
 fn submitted(record: &[u8]) -> ClusterRecord {
@@ -11,31 +13,36 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         uuid: JobUuid(*b"0123456789abcdef"),
         key: [0xee; 16],
         uid: 1000,
-        wants: Box::new(Wants {
+        resource_request: Box::new(ResourceRequest {
             no_kill: false,
             array_task: None,
             no_requeue: false,
             priority: 0,
             task_time_s: None,
             policy: None,
-            notes: None,
+            annotations: None,
             step: None,
-            nodes: NodeWants { nodes_min: 1, nodes_max: 2, only: vec!["n1".into()], ..NodeWants::default() },
+            nodes: NodeRequest {
+                nodes_min: 1,
+                nodes_max: 2,
+                only: vec!["n1".into()],
+                ..NodeRequest::default()
+            },
             time_limit_ns: Some(5),
             detached: true,
-            keep: false,
+            keep_dirs: false,
             inputs: vec![9],
             allocation: None,
-            ticket: Default::default(),
-            state: Vec::new(),
-            holds: None,
+            scheduling: Default::default(),
+            resume_state: Vec::new(),
+            own_allocation: None,
             waits: Waits::default(),
         }),
         record: Arc::from(record),
     }
 }
 
-fn all() -> Vec<ClusterRecord> {
+fn sample_records() -> Vec<ClusterRecord> {
     vec![
         submitted(b"job record"),
         ClusterRecord::Job { job: 7, record: Record::Granted { subtask: SubtaskId(3), attempt: Attempt(1) } },
@@ -44,7 +51,7 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::Charged {
             account: "sea".into(),
             uid: 9,
-            consumed: Consumed { at: 1, recent_ms: 2, total_ms: 3 },
+            consumed: AccountUsage { at: 1, recent_ms: 2, total_ms: 3 },
             gpu_ms: 0,
         },
         ClusterRecord::Timed { kernel: 4, cells: 5, ns: 6 },
@@ -62,10 +69,10 @@ fn all() -> Vec<ClusterRecord> {
             allocation: 8,
             key: [0xee; 16],
             uid: 1000,
-            wants: std::sync::Arc::new(AllocationWants {
+            resource_request: std::sync::Arc::new(AllocationRequest {
                 cores: 4,
                 time_limit_ns: Some(5),
-                ..AllocationWants::default()
+                ..AllocationRequest::default()
             }),
         },
         ClusterRecord::AllocationHolds {
@@ -119,17 +126,17 @@ fn all() -> Vec<ClusterRecord> {
         ClusterRecord::PreemptionBar { job: 7, subtask: Some(SubtaskId(1)), is_barred: true },
         ClusterRecord::Restored { last_job: 9, attempts: 2 },
         ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
-        ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(EndState::NodeFailed) },
+        ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(JobEndState::NodeFailed) },
         ClusterRecord::StepLost { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
     ]
 }
 
-fn spaced(bytes: &[u8]) -> String {
+fn to_spaced_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
 /// Reads the `TYPE: bytes` lines from docs/formats/journal-format.md.
-fn drawn() -> Vec<String> {
+fn documented_bytes() -> Vec<String> {
     let page = include_str!("../../../docs/formats/journal-format.md");
     let from = page.split("<!-- scheduler's records, held to the code by a test -->").nth(1).unwrap();
     let lines =
@@ -138,7 +145,7 @@ fn drawn() -> Vec<String> {
 }
 
 #[test]
-fn records_about_time_keep_their_bytes() {
+fn time_record_encoding_is_stable() {
     let (long, short) = (|it: i64| it.to_le_bytes().to_vec(), |it: u32| it.to_le_bytes().to_vec());
     let gap = |error_ns| ClusterRecord::AxisGap { from: 1, until: 2, error_ns };
     let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)] };
@@ -158,23 +165,23 @@ fn records_about_time_keep_their_bytes() {
 }
 
 #[test]
-fn bytes_stay_as_they_are_and_the_page_shows_them() {
+fn record_encoding_matches_documentation() {
     let mut made = Vec::new();
-    for record in all() {
+    for record in sample_records() {
         let encoded = encode(&record);
         let [(kind, payload)] = &encoded[..] else { panic!("{record:?} is several") };
         assert_eq!(decode(*kind, payload).unwrap(), record);
         for (i, line) in payload.chunks(16).enumerate() {
             let kind = if i == 0 { format!("{kind}:") } else { "   ".into() };
-            made.push(format!("{kind} {}", spaced(line)).trim().to_owned());
+            made.push(format!("{kind} {}", to_spaced_hex(line)).trim().to_owned());
         }
     }
-    assert_eq!(made, drawn(), "docs/formats/journal-format.md should have\n{}", made.join("\n"));
+    assert_eq!(made, documented_bytes(), "docs/formats/journal-format.md should have\n{}", made.join("\n"));
 }
 
 #[test]
-fn what_is_torn_or_changed_is_refused_or_read_and_never_a_panic() {
-    for record in all() {
+fn truncated_or_corrupt_records_never_panic() {
+    for record in sample_records() {
         let (kind, payload) = encode(&record).remove(0);
         for end in 0..payload.len() {
             if let Ok(other) = decode(kind, &payload[..end]) {
@@ -192,17 +199,24 @@ fn what_is_torn_or_changed_is_refused_or_read_and_never_a_panic() {
     assert!(decode(15, &[]).is_err() && decode(99, &[]).is_err());
 }
 
-fn push(assembler: &mut Assembler, kind: u16, payload: &[u8]) -> Result<Option<ClusterRecord>, DecodeError> {
-    assembler.push(RecordRef { seq: 1, epoch: 1, kind, payload })
+fn push(
+    assembler: &mut DecisionAssembler,
+    kind: u16,
+    payload: &[u8],
+) -> Result<Option<ClusterRecord>, DecodeError> {
+    assembler.push(JournalRecordRef { seq: 1, epoch: 1, kind, payload })
 }
 
 #[test]
-fn a_long_submission_is_cut_and_put_together_again() {
+fn large_submission_is_split_and_reassembled() {
     let long = submitted(&vec![5; 3 * PAYLOAD_BYTES_MAX]);
     let pieces = encode(&long);
-    assert_eq!(pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(), [PIECE, PIECE, PIECE, LAST_PIECE]);
+    assert_eq!(
+        pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
+        [PIECE_KIND, PIECE_KIND, PIECE_KIND, LAST_PIECE_KIND]
+    );
     assert!(pieces.iter().all(|(_, payload)| payload.len() <= PAYLOAD_BYTES_MAX));
-    let assembler = &mut Assembler::default();
+    let assembler = &mut DecisionAssembler::default();
     let mut got = Vec::new();
     for (kind, payload) in &pieces {
         got.extend(push(assembler, *kind, payload).unwrap());
@@ -220,12 +234,12 @@ fn a_long_submission_is_cut_and_put_together_again() {
 }
 
 #[test]
-fn a_dump_says_what_records_mean() {
-    let said = |record: &ClusterRecord| {
+fn dump_describes_every_record_type() {
+    let described = |record: &ClusterRecord| {
         let (kind, payload) = encode(record).remove(0);
         describe(kind, &payload)
     };
-    let names: Vec<_> = all().iter().map(|record| said(record).name).collect();
+    let names: Vec<_> = sample_records().iter().map(|record| described(record).name).collect();
     let wanted = [
         "submitted",
         "job",
@@ -267,7 +281,7 @@ fn a_dump_says_what_records_mean() {
         "step-lost",
     ];
     assert_eq!(names, wanted);
-    let fields = said(&all()[1]).fields;
+    let fields = described(&sample_records()[1]).fields;
     assert_eq!(fields[1].1, json!("Granted { subtask: SubtaskId(3), attempt: Attempt(1) }"));
     assert_eq!(describe(99, &[1]).name, "type-99");
 }

@@ -2,7 +2,7 @@
 //! others are reported.
 
 use super::{Daemon, open, settings};
-use dc_config::{Diff, Entry};
+use dc_config::{ConfigDiff, EffectiveSetting};
 use tracing::{info, warn};
 
 impl Daemon {
@@ -35,8 +35,9 @@ impl Daemon {
 
     /// Reloads dc.toml. Returns false, and changes nothing, if the file is invalid.
     fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
-        let read = open::configuration(&self.options).map_err(|error| error.to_string());
-        let read = read.and_then(|config| settings::Settings::of(&config).map(|new| (config, new)));
+        let read = open::load_config(&self.options).map_err(|error| error.to_string());
+        let read =
+            read.and_then(|config| settings::DaemonSettings::from_config(&config).map(|new| (config, new)));
         let (config, new) = match read {
             Ok(read) => read,
             Err(error) => {
@@ -45,61 +46,67 @@ impl Daemon {
                 return false;
             }
         };
-        let is_ours = |entry: &&Entry| {
+        let is_scheduler_setting = |entry: &&EffectiveSetting| {
             ["scheduler.", "cluster.", "priority.", "limits.", "alarms."]
                 .iter()
                 .any(|table| entry.name().starts_with(table))
         };
-        let ours: Vec<Entry> = config.entries.iter().filter(is_ours).cloned().collect();
-        let in_force: Vec<Entry> = self.config.entries.iter().filter(is_ours).cloned().collect();
-        let mut diff = Diff::of(&in_force, &ours);
-        diff.live.extend(self.config.order.changed_tables(&config.order));
-        if new.rules.policy.features != self.settings.rules.policy.features {
+        let ours: Vec<EffectiveSetting> =
+            config.entries.iter().filter(is_scheduler_setting).cloned().collect();
+        let in_force: Vec<EffectiveSetting> =
+            self.config.entries.iter().filter(is_scheduler_setting).cloned().collect();
+        let mut diff = ConfigDiff::between(&in_force, &ours);
+        diff.live.extend(self.config.policy.changed_tables(&config.policy));
+        if new.site_policy.policy.features != self.settings.site_policy.policy.features {
             diff.live.push("features".to_owned());
         }
-        self.config.order = config.order.clone();
+        self.config.policy = config.policy.clone();
         if !diff.live.is_empty() {
             lines.push(format!("changed: {}", diff.live.join(" ")));
         }
-        if !diff.restart.is_empty() {
-            lines.push(format!("takes effect when dcsched is started again: {}", diff.restart.join(" ")));
+        if !diff.needs_restart.is_empty() {
+            lines.push(format!(
+                "takes effect when dcsched is started again: {}",
+                diff.needs_restart.join(" ")
+            ));
         }
         if config.providers != self.config.providers {
             lines.push("takes effect when dcsched is started again: [[provider]]".to_owned());
         }
-        let lease = (self.settings.lease_ms(), self.settings.core.terms);
+        let lease = (self.settings.lease_ms(), self.settings.core.lease_terms);
         self.settings.reload(&new);
         self.queues.calendar_due = 0;
         self.alarms.check_soon();
         // A journal that has failed also ends the daemon when its progress is read.
-        lines.extend(self.renew_rules().err().map(|error| error.to_string()));
-        lines.extend(self.unadmitted_jobs());
-        lines.extend(self.unknown_users());
-        lines.extend(self.unknown_nodes());
+        lines.extend(self.refresh_policy_if_due().err().map(|error| error.to_string()));
+        lines.extend(self.held_job_warnings());
+        lines.extend(self.unknown_user_warnings());
+        lines.extend(self.unknown_node_warning());
         self.core.set_config(self.settings.core);
         if let Some(tls) = &self.listeners.tls {
-            tls.set_caps(self.settings.caps);
+            tls.set_limits(self.settings.connection_limits);
         }
         // Settings that need a restart are reported at each reload until they are in force.
-        let waiting = in_force.into_iter().filter(|entry| diff.restart.contains(&entry.name()));
-        let taken = config.entries.iter().filter(|entry| !diff.restart.contains(&entry.name())).cloned();
+        let waiting = in_force.into_iter().filter(|entry| diff.needs_restart.contains(&entry.name()));
+        let taken =
+            config.entries.iter().filter(|entry| !diff.needs_restart.contains(&entry.name())).cloned();
         self.config.entries = waiting.chain(taken).collect();
-        if (self.settings.lease_ms(), self.settings.core.terms) != lease {
-            self.register_nodes_anew("the lease has changed: register again");
+        if (self.settings.lease_ms(), self.settings.core.lease_terms) != lease {
+            self.force_nodes_to_reregister("the lease has changed: register again");
         }
         true
     }
 
     /// Disconnects all nodes so that they register again. Running work continues.
-    pub(super) fn register_nodes_anew(&mut self, why: &str) {
-        for link in self.by_node.values().copied().collect::<Vec<_>>() {
-            self.doom(link, why);
+    pub(super) fn force_nodes_to_reregister(&mut self, why: &str) {
+        for connection in self.node_connections.values().copied().collect::<Vec<_>>() {
+            self.close_later(connection, why);
         }
     }
 
     fn reload_peers(&mut self, lines: &mut Vec<String>) -> bool {
         let Some(tls) = &mut self.listeners.tls else { return true };
-        match tls.peers.maybe_reload() {
+        match tls.peers.reload_if_changed() {
             Err(error) => {
                 lines.push(format!("the peers file was not reloaded: {error}"));
                 return false;

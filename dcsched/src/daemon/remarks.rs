@@ -7,15 +7,21 @@ use dcsched_core::cluster::{JobId, NodeId};
 use dcsched_core::job::JobPhase;
 
 impl Daemon {
-    pub(super) fn remark_on_launch(&mut self, node: NodeId, id: JobId, subtask: SubtaskId, attempt: Attempt) {
+    pub(super) fn send_rerun_notice(
+        &mut self,
+        node: NodeId,
+        id: JobId,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    ) {
         let Some(view) = self.core.job(id) else { return };
         let Some(lost) = view.interruption(subtask) else { return };
         let (here, there) = (self.node_name(node), self.node_name(lost.node));
         let text = format!("rerun {} of job {id} on {here}: the run on {there} was interrupted", lost.reruns);
-        self.order(node, view.uuid(), &ToStarter::Remark { subtask, attempt, text });
+        self.queue_for_starter(node, view.uuid(), &ToStarter::StderrNotice { subtask, attempt, text });
     }
 
-    pub(super) fn remark_on_stop(
+    pub(super) fn send_stop_notice(
         &mut self,
         node: NodeId,
         job: JobUuid,
@@ -28,7 +34,7 @@ impl Daemon {
                 format!("job {} has reached its time limit (-t), and is stopped", view.id)
             }
             (JobPhase::Running, Some(lost)) => {
-                let then = match view.wants().no_requeue {
+                let then = match view.resource_request().no_requeue {
                     true => "it does not run again (--no-requeue)",
                     false => "it runs again from its beginning",
                 };
@@ -36,6 +42,6 @@ impl Daemon {
             }
             _ => return,
         };
-        self.order(node, job, &ToStarter::Remark { subtask, attempt, text });
+        self.queue_for_starter(node, job, &ToStarter::StderrNotice { subtask, attempt, text });
     }
 }

@@ -1,11 +1,11 @@
 //! The daemon's settings from dc.toml.
 
 use super::mail::MailTransport;
-use crate::rules::Rules;
-use dc_config::{Config, Users};
-use dc_net::{Caps, LocalPolicy, PeersFile};
+use crate::rules::SitePolicy;
+use dc_config::{SiteConfig, SocketUsers};
+use dc_net::{ConnectionLimits, LocalSocketPolicy, PeersFile};
 use dcsched_core::cluster;
-use dcsched_core::failover::Timing;
+use dcsched_core::failover::FailoverTiming;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,39 +16,39 @@ pub const SUBMIT_BYTES_MAX: usize = dc_model::cluster::SUBMIT_BYTES_MAX;
 const HEARTBEAT_MAX_MS: u64 = 2000;
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Settings {
+pub struct DaemonSettings {
     /// The cluster's display name.
     pub name: String,
     /// Addresses to listen at with TLS; may be empty.
     pub listen: Vec<SocketAddr>,
     pub socket: PathBuf,
     /// One user runs all of the cluster, and all jobs are of that user.
-    pub one_user: bool,
+    pub is_single_user: bool,
     pub state: PathBuf,
     pub key: PathBuf,
     pub peers: PathBuf,
     pub tokens: PathBuf,
-    pub books: PathBuf,
-    pub metrics: Option<dc_config::Place>,
+    pub accounting_db: PathBuf,
+    pub metrics: Option<dc_config::ServiceEndpoint>,
     pub mailer: Option<MailTransport>,
-    pub alarms: Option<dc_config::Alarms>,
+    pub alarms: Option<dc_config::AlarmSettings>,
     pub job_tmp_dir: Option<PathBuf>,
     /// How long squeue and scontrol know an ended job.
     pub min_job_age: Duration,
     /// The longest grace period of a job.
     pub grace_max_ms: u64,
     /// Times and limits of the core.
-    pub core: cluster::Config,
-    pub rules: Rules,
+    pub core: cluster::ClusterConfig,
+    pub site_policy: SitePolicy,
     pub submit_bytes_max: usize,
     /// Limit on the subtasks of all jobs that have not ended.
     pub subtasks_max: u64,
-    pub caps: Caps,
+    pub connection_limits: ConnectionLimits,
     /// The longest interval of nodes' heartbeats, in ms.
     pub heartbeat_max_ms: u64,
 }
 
-pub(super) fn ns(duration: Duration) -> u64 {
+pub(super) fn duration_ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -56,9 +56,9 @@ fn count(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
-impl Settings {
+impl DaemonSettings {
     /// Reads the settings from dc.toml. Names of hosts to listen at are resolved here.
-    pub fn of(config: &Config) -> Result<Self, String> {
+    pub fn from_config(config: &SiteConfig) -> Result<Self, String> {
         let it = &config.scheduler;
         let listen = match &it.listen {
             None => Vec::new(),
@@ -75,51 +75,52 @@ impl Settings {
                 }
             }
         };
-        let usual = Caps::default();
+        let defaults = ConnectionLimits::default();
         Ok(Self {
             name: config.cluster.name.clone(),
             listen,
             socket: it.socket.clone(),
-            one_user: it.users == Users::Own,
+            is_single_user: it.users == SocketUsers::Own,
             state: it.state.clone(),
             key: it.key.clone(),
             peers: it.peers.clone(),
             tokens: it.tokens.clone(),
-            books: it.books.clone(),
+            accounting_db: it.accounting_db.clone(),
             metrics: it.metrics.clone(),
-            mailer: MailTransport::of(it),
+            mailer: MailTransport::from_config(it),
             alarms: config.alarms.clone(),
             job_tmp_dir: it.job_tmp_dir.clone(),
             min_job_age: it.min_job_age.min(it.ended_jobs_keep),
-            grace_max_ms: ns(it.grace_max) / 1_000_000,
-            rules: Rules::of(config),
-            core: cluster::Config {
-                lease_ns: ns(it.lease),
+            grace_max_ms: duration_ns(it.grace_max) / 1_000_000,
+            site_policy: SitePolicy::from_config(config),
+            core: cluster::ClusterConfig {
+                lease_ns: duration_ns(it.lease),
                 // Three heartbeats.
-                silence_ns: (ns(it.lease) / 2).min(3 * HEARTBEAT_MAX_MS * 1_000_000),
+                silence_ns: (duration_ns(it.lease) / 2).min(3 * HEARTBEAT_MAX_MS * 1_000_000),
                 is_suspendable: std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_some(),
-                terms: dc_model::lease::LeaseTerms {
-                    on_end: it.on_lease_end,
-                    outage_max_ns: ns(it.outage_max),
+                lease_terms: dc_model::lease::LeaseTerms {
+                    on_expiry: it.on_lease_end,
+                    outage_max_ns: duration_ns(it.outage_max),
                 },
-                client_lost_ns: ns(it.client_lost),
-                ended_max: count(it.ended_jobs_max),
+                client_lost_ns: duration_ns(it.client_lost),
+                ended_jobs_max: count(it.ended_jobs_max),
                 ended_bytes_max: it.ended_jobs_bytes_max,
-                ended_ns: ns(it.ended_jobs_keep),
+                ended_retention_ns: duration_ns(it.ended_jobs_keep),
                 jobs_max: count(it.jobs_max),
-                ..cluster::Config::default()
+                ..cluster::ClusterConfig::default()
             },
             submit_bytes_max: count(it.submit_bytes_max).min(SUBMIT_BYTES_MAX),
             subtasks_max: it.subtasks_max,
             heartbeat_max_ms: config.failover.as_ref().map_or(HEARTBEAT_MAX_MS, |it| {
-                (Timing { takeover_ns: ns(it.takeover) }.beat_ns() / 1_000_000).min(HEARTBEAT_MAX_MS)
+                (FailoverTiming { takeover_ns: duration_ns(it.takeover) }.heartbeat_ns() / 1_000_000)
+                    .min(HEARTBEAT_MAX_MS)
             }),
-            caps: Caps {
+            connection_limits: ConnectionLimits {
                 connections_max: count(it.connections_max),
                 per_user_max: count(it.connections_from_one_max),
-                unproved_max: usual.unproved_max.min(count(it.connections_max)),
-                unproved_per_address_max: usual
-                    .unproved_per_address_max
+                unauthenticated_max: defaults.unauthenticated_max.min(count(it.connections_max)),
+                unauthenticated_per_address_max: defaults
+                    .unauthenticated_per_address_max
                     .min(count(it.connections_from_one_max)),
             },
         })
@@ -127,8 +128,8 @@ impl Settings {
 
     /// Who may connect to the socket.
     #[must_use]
-    pub fn policy(&self) -> LocalPolicy {
-        if self.one_user { LocalPolicy::Own } else { LocalPolicy::Everyone }
+    pub fn local_socket_policy(&self) -> LocalSocketPolicy {
+        if self.is_single_user { LocalSocketPolicy::Own } else { LocalSocketPolicy::Everyone }
     }
 
     #[must_use]
@@ -145,10 +146,10 @@ impl Settings {
     /// Applies the settings that may change by a reload.
     pub fn reload(&mut self, new: &Self) {
         self.core = new.core;
-        self.rules.clone_from(&new.rules);
+        self.site_policy.clone_from(&new.site_policy);
         self.submit_bytes_max = new.submit_bytes_max;
         self.subtasks_max = new.subtasks_max;
-        self.caps = new.caps;
+        self.connection_limits = new.connection_limits;
         self.mailer.clone_from(&new.mailer);
         self.alarms.clone_from(&new.alarms);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
@@ -166,7 +167,7 @@ pub fn cluster_id(uuid: dcsched_store::ClusterUuid) -> dc_net::ClusterId {
 /// Checks that a peers file belongs to this cluster.
 pub fn check_cluster(
     file: &PeersFile,
-    settings: &Settings,
+    settings: &DaemonSettings,
     cluster: dc_net::ClusterId,
 ) -> Result<(), String> {
     let found = file.peers().cluster();

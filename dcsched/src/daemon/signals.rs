@@ -7,18 +7,18 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// The action that a signal requests of the daemon.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wish {
-    End,
+pub enum SignalAction {
+    Shutdown,
     Reload,
 }
 
 #[derive(Debug)]
-pub struct Signals(SignalFd);
+pub struct DaemonSignals(SignalFd);
 
-impl Signals {
+impl DaemonSignals {
     /// Blocks the signals and opens a descriptor for them. Call before any thread starts, so that no thread receives
     /// one.
-    pub fn take() -> Result<Self, Errno> {
+    pub fn install() -> Result<Self, Errno> {
         let set: SigSet = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().collect();
         set.thread_block()?;
         SignalFd::with_flags(&set, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK).map(Self)
@@ -30,14 +30,14 @@ impl Signals {
     }
 
     /// Returns the action for the next pending signal.
-    pub fn next_wish(&mut self) -> Option<Wish> {
+    pub fn next_action(&mut self) -> Option<SignalAction> {
         let info = self.0.read_signal().ok().flatten()?;
         let number = i32::try_from(info.ssi_signo).ok()?;
-        Some(if number == Signal::SIGHUP as i32 { Wish::Reload } else { Wish::End })
+        Some(if number == Signal::SIGHUP as i32 { SignalAction::Reload } else { SignalAction::Shutdown })
     }
 }
 
-impl AsFd for Signals {
+impl AsFd for DaemonSignals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

@@ -1,6 +1,6 @@
 //! Runs the site's commands and sends mails, in order, in background threads. Failures are logged and not retried.
 
-use dc_model::notify::LIMIT_S;
+use dc_model::notify::NOTIFY_TIME_LIMIT_S;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
@@ -21,21 +21,21 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-const WAITING_MAX: usize = 10_000;
+const QUEUED_TASKS_MAX: usize = 10_000;
 /// How long a task delays the next one. Together with the time limit, this bounds the number that run at once.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
-pub const POLL: Duration = Duration::from_millis(10);
+pub const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default, Debug)]
-pub struct Call {
+pub struct SiteCommand {
     /// The program's path, then its arguments.
-    pub words: Vec<OsString>,
+    pub argv: Vec<OsString>,
     /// Additions to dcsched's own environment.
     pub env: Vec<(&'static str, String)>,
     pub input: String,
 }
 
-impl Call {
+impl SiteCommand {
     /// Avoids `Command`, whose child would inherit the signals that the daemon blocks.
     fn spawn(&self) -> io::Result<Pid> {
         // A file, so that a command that does not read its input blocks nothing.
@@ -55,14 +55,14 @@ impl Call {
         let own = std::env::vars_os().filter(|(name, _)| self.env.iter().all(|(added, _)| name != added));
         let env = own.chain(self.env.iter().map(|(name, value)| (name.into(), value.into())));
         let env = env.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
-        let words = self.words.iter().map(|word| CString::new(word.as_bytes()));
+        let words = self.argv.iter().map(|word| CString::new(word.as_bytes()));
         let (words, env) = (words.collect::<Result<Vec<_>, _>>()?, env.collect::<Result<Vec<_>, _>>()?);
         let program = words.first().ok_or(Errno::ENOENT)?;
         Ok(posix_spawn(program.as_c_str(), &actions, &attributes, &words, &env)?)
     }
 
     pub fn run(&self) -> Result<(), String> {
-        self.run_within(Duration::from_secs(LIMIT_S)).map_err(|why| {
+        self.run_with_timeout(Duration::from_secs(NOTIFY_TIME_LIMIT_S)).map_err(|why| {
             if nix::sys::prctl::get_no_new_privs() == Ok(true) {
                 format!("{why}; a mailer that is setuid or setgid cannot work in this service: see MAIL in dcsched(8)")
             } else {
@@ -72,12 +72,12 @@ impl Call {
     }
 
     /// After `limit` the command is killed with its process group.
-    fn run_within(&self, limit: Duration) -> Result<(), String> {
-        let program = self.words.first().map(|word| word.to_string_lossy()).unwrap_or_default();
+    fn run_with_timeout(&self, limit: Duration) -> Result<(), String> {
+        let program = self.argv.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
-            let is_late = began.elapsed() > limit;
+            let is_late = started.elapsed() > limit;
             return Err(match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
                 Ok(WaitStatus::Exited(_, 0)) => return Ok(()),
                 Ok(WaitStatus::Exited(_, status)) => format!("{program} ended with status {status}"),
@@ -88,7 +88,7 @@ impl Call {
                     if is_late {
                         let _ = killpg(pid, Signal::SIGKILL);
                     }
-                    std::thread::sleep(POLL);
+                    std::thread::sleep(COMMAND_POLL_INTERVAL);
                     continue;
                 }
             });
@@ -97,15 +97,15 @@ impl Call {
 }
 
 /// The prefix of the log line for a failure, and the work, which may block.
-type Task = (String, Box<dyn FnOnce() -> Result<(), String> + Send>);
+type BackgroundTask = (String, Box<dyn FnOnce() -> Result<(), String> + Send>);
 
 #[derive(Default, Debug)]
-struct Counts {
+struct TaskCounters {
     unfinished: AtomicU64,
     failed: AtomicU64,
 }
 
-impl Counts {
+impl TaskCounters {
     fn on_end(&self, what: &str, result: Result<(), String>) {
         if let Err(why) = result {
             warn!("{what}: {why}");
@@ -117,12 +117,12 @@ impl Counts {
 
 /// A queue of blocking tasks. Its thread starts with the first task.
 #[derive(Default, Debug)]
-pub struct Runner {
-    sender: Option<SyncSender<Task>>,
-    counts: Arc<Counts>,
+pub struct BackgroundTaskQueue {
+    sender: Option<SyncSender<BackgroundTask>>,
+    counts: Arc<TaskCounters>,
 }
 
-impl Runner {
+impl BackgroundTaskQueue {
     /// Queues a task, and never blocks. `failure` begins the log line if the task fails.
     pub fn push(&mut self, failure: String, work: impl FnOnce() -> Result<(), String> + Send + 'static) {
         self.counts.unfinished.fetch_add(1, SeqCst);
@@ -130,14 +130,15 @@ impl Runner {
         let why = match self.sender.as_ref().map(|sender| sender.try_send((failure.clone(), Box::new(work))))
         {
             Some(Ok(())) => return,
-            Some(Err(_)) => format!("{WAITING_MAX} others are waiting"),
+            Some(Err(_)) => format!("{QUEUED_TASKS_MAX} others are waiting"),
             None => "no thread can be started".to_owned(),
         };
         self.counts.on_end(&failure, Err(why));
     }
 
-    fn start(&self) -> Option<SyncSender<Task>> {
-        let ((sender, tasks), counts) = (sync_channel::<Task>(WAITING_MAX), Arc::clone(&self.counts));
+    fn start(&self) -> Option<SyncSender<BackgroundTask>> {
+        let ((sender, tasks), counts) =
+            (sync_channel::<BackgroundTask>(QUEUED_TASKS_MAX), Arc::clone(&self.counts));
         let run_all = move || {
             for (failure, work) in tasks {
                 let ((done, wait), what, shared) = (sync_channel(1), failure.clone(), Arc::clone(&counts));
@@ -167,18 +168,20 @@ impl Runner {
 mod tests {
     use super::*;
 
-    fn shell(line: &str) -> Call {
-        Call { words: ["/bin/sh", "-c", line].map(Into::into).into(), ..Call::default() }
+    fn shell(line: &str) -> SiteCommand {
+        SiteCommand { argv: ["/bin/sh", "-c", line].map(Into::into).into(), ..SiteCommand::default() }
     }
 
     #[test]
     fn a_hanging_command_is_killed_with_its_children() {
         let dir = tempfile::tempdir().unwrap();
         let lock = dir.path().join("lock");
-        let call =
-            Call { input: "x".repeat(1 << 20), ..shell(&format!("flock {} sleep 600; :", lock.display())) };
+        let call = SiteCommand {
+            input: "x".repeat(1 << 20),
+            ..shell(&format!("flock {} sleep 600; :", lock.display()))
+        };
         assert_eq!(
-            call.run_within(Duration::from_millis(200)),
+            call.run_with_timeout(Duration::from_millis(200)),
             Err("/bin/sh was killed after 200ms".to_owned())
         );
         assert_eq!(shell(&format!("flock {} true", lock.display())).run(), Ok(()));
@@ -187,7 +190,7 @@ mod tests {
     #[test]
     fn a_command_does_not_inherit_blocked_signals() {
         SigSet::from(Signal::SIGTERM).thread_block().unwrap();
-        let words = ["/bin/grep", "-q", "^SigBlk:.0*$", "/proc/self/status"].map(Into::into).into();
-        assert_eq!(Call { words, ..Call::default() }.run(), Ok(()));
+        let argv = ["/bin/grep", "-q", "^SigBlk:.0*$", "/proc/self/status"].map(Into::into).into();
+        assert_eq!(SiteCommand { argv, ..SiteCommand::default() }.run(), Ok(()));
     }
 }

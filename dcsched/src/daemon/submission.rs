@@ -1,16 +1,16 @@
 //! Validates a submission and converts it for the core. It is decoded once, and every length is checked before anything
 //! is stored, so that an accepted job never needs a message too long for the wire.
 
-use super::known::Described;
-use dc_model::cluster::Wants;
+use super::known::DecodedJob;
+use dc_model::cluster::ResourceRequest;
 use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
 use dc_model::tmpdir;
-use dc_model::wire::Hello;
-use dc_model::wire::Place;
+use dc_model::wire::StarterHello;
+use dc_model::wire::StarterPlacement;
 use dc_model::{JobUuid, Topology, size};
-use dc_spool::header::{FileKind, Header, HeaderError};
-use dcsched_core::cluster::{Submission, Told, is_large};
+use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
+use dcsched_core::cluster::{DecodedSubmission, JobSubmission, is_large_job};
 use dcsched_core::job::JobSpec;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -32,42 +32,42 @@ const OPEN_BYTES_MAX: usize = 15 << 20;
 const NODE_NAMES_MAX: usize = 65_536;
 
 /// Job records up to this size are decoded in the event loop; larger ones in the background.
-const AT_ONCE_BYTES_MAX: usize = 64 << 10;
+const INLINE_DECODE_BYTES_MAX: usize = 64 << 10;
 
 /// A submission as received from the client.
 #[derive(Debug)]
-pub struct Sent {
+pub struct RawSubmission {
     pub uid: u32,
     pub key: [u8; 16],
-    pub wants: Box<Wants>,
+    pub wants: Box<ResourceRequest>,
     pub record: Vec<u8>,
 }
 
 /// A submission that has passed validation.
 #[derive(Debug)]
-pub struct Checked {
-    pub submission: Submission,
+pub struct ValidatedSubmission {
+    pub submission: JobSubmission,
     /// The job's record and inputs, for its launches.
-    pub described: Described,
+    pub described: DecodedJob,
 }
 
 /// Decodes a job record, unless it is large in bytes or subtasks.
 #[must_use]
-pub fn read_at_once(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
-    let record = (bytes.len() <= AT_ONCE_BYTES_MAX).then(|| dc_spool::job::decode(bytes))?;
-    let is_large = record.as_ref().is_ok_and(|record| is_large(record.subtasks.len() as usize));
+pub fn decode_if_small(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
+    let record = (bytes.len() <= INLINE_DECODE_BYTES_MAX).then(|| dc_spool::job::decode(bytes))?;
+    let is_large = record.as_ref().is_ok_and(|record| is_large_job(record.subtasks.len() as usize));
     (!is_large).then_some(record)
 }
 
 /// The UUID of a job record, from its header alone.
 #[must_use]
-pub fn uuid_of(bytes: &[u8]) -> Option<JobUuid> {
-    Header::decode(FileKind::Job, bytes).ok().map(|(header, ..)| header.job)
+pub fn peek_job_uuid(bytes: &[u8]) -> Option<JobUuid> {
+    RecordFileHeader::decode(RecordFileKind::Job, bytes).ok().map(|(header, ..)| header.job)
 }
 
 /// Limits for a job record.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct SubmissionLimits {
     /// The longest record, in bytes.
     pub bytes_max: usize,
     /// Subtasks still available under the cluster's limit.
@@ -79,24 +79,24 @@ pub struct Limits {
 }
 
 /// A job on a cluster learns its cores later, one node share at a time.
-fn no_topology() -> Topology {
+fn empty_topology() -> Topology {
     Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() }
 }
 
 /// Builds the core's job spec. Returns `None` if the state to resume from does not belong to the job.
 #[must_use]
-pub fn spec_of(wants: &Wants, record: &JobRecord) -> Option<JobSpec> {
-    JobSpec::of(record, no_topology()).going_on(&wants.state).ok()
+pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<JobSpec> {
+    JobSpec::from_record(record, empty_topology()).resuming_from(&wants.resume_state).ok()
 }
 
 /// The core's spec from the submitted bytes; `None` if they are no job record.
 #[must_use]
-pub fn spec_of_bytes(wants: &Wants, bytes: &[u8]) -> Option<JobSpec> {
-    dc_spool::job::decode_needs(bytes).ok().and_then(|record| spec_of(wants, &record))
+pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
+    dc_spool::job::decode_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
 }
 
 /// Checks the number of subtasks against the limit; an error is one line.
-pub fn check_count(subtasks: u64, limits: Limits) -> Result<(), String> {
+pub fn check_subtask_count(subtasks: u64, limits: SubmissionLimits) -> Result<(), String> {
     if let Some(max) = limits.user_subtasks_max.filter(|max| subtasks > *max) {
         return Err(format!(
             "the job needs {subtasks} subtasks, and a user may have {max} subtasks (limits.subtasks in dc.toml): \
@@ -115,15 +115,15 @@ pub fn check_count(subtasks: u64, limits: Limits) -> Result<(), String> {
 
 /// Checks a submission and its decoded record (`is_known`: whether a job of that UUID exists); an error is
 /// one line.
-pub fn check(
-    limits: Limits,
-    sent: Sent,
+pub fn validate_submission(
+    limits: SubmissionLimits,
+    sent: RawSubmission,
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
-) -> Result<Checked, String> {
-    let Sent { uid, key, mut wants, record: mut bytes } = sent;
+) -> Result<ValidatedSubmission, String> {
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes } = sent;
     if bytes.len() > limits.bytes_max {
-        let (has, most) = (size::shown(bytes.len() as u64), size::shown(limits.bytes_max as u64));
+        let (has, most) = (size::format_size(bytes.len() as u64), size::format_size(limits.bytes_max as u64));
         return Err(format!(
             "the job's subtasks, arguments and environment take {has}, and this scheduler takes {most}: submit the list \
              in parts, have the kernel read long arguments from a file by its DC_SUBTASK, or ask for a higher \
@@ -132,7 +132,7 @@ pub fn check(
     }
     let mut record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
     // A resubmission of a known job gets its old answer, regardless of the limit.
-    check_count(u64::from(record.subtasks.len()), limits)
+    check_subtask_count(u64::from(record.subtasks.len()), limits)
         .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
     if limits.task_time_s.is_some()
         && record.options.array.is_some()
@@ -142,31 +142,33 @@ pub fn check(
         bytes = dc_spool::job::encode(&record);
     }
     check_lengths(&record)?;
-    let lists = wants.holds.iter().map(|holds| &holds.nodes).chain([&wants.nodes]);
+    let lists =
+        resource_request.own_allocation.iter().map(|holds| &holds.nodes).chain([&resource_request.nodes]);
     let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
-    if wants.inputs.len() > INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
+    if resource_request.inputs.len() > INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
         return Err("the job's resource request is too long".to_owned());
     }
-    let inputs = RunInputs::decode(&wants.inputs)
+    let inputs = RunInputs::decode(&resource_request.inputs)
         .map_err(|error| format!("the job's launch options cannot be read: {error}"))?;
     if record.options.mpi.is_some() && inputs.launcher.is_none() {
         return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
     }
     // An `Open` repeats no field of the record or the inputs more than a few times, so it always fits for a small
     // record.
-    if bytes.len() > AT_ONCE_BYTES_MAX {
-        check_open(&record, &inputs)?;
+    if bytes.len() > INLINE_DECODE_BYTES_MAX {
+        check_open_message_size(&record, &inputs)?;
     }
-    let spec = spec_of(&wants, &record).ok_or("the job's saved state is invalid, so it cannot be resumed")?;
-    wants.ticket.kernel = super::queues::kernel_of(uid, &wants, &record);
-    let (uuid, told) = (record.uuid, Told::of(spec));
-    let submission = Submission { uuid, key, uid, wants, record: Arc::from(bytes), told };
-    Ok(Checked { submission, described: Described { record, inputs } })
+    let spec = spec_from_record(&resource_request, &record)
+        .ok_or("the job's saved state is invalid, so it cannot be resumed")?;
+    resource_request.scheduling.kernel = super::queues::runtime_estimate_key(uid, &resource_request, &record);
+    let (uuid, decoded) = (record.uuid, DecodedSubmission::from_spec(spec));
+    let submission = JobSubmission { uuid, key, uid, resource_request, record: Arc::from(bytes), decoded };
+    Ok(ValidatedSubmission { submission, described: DecodedJob { record, inputs } })
 }
 
-fn check_open(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
+fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
     let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None, 0).len();
-    let open_bytes = dc_spool::job::encode(&record.of_node()).len() + hello_bytes;
+    let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
     if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
         return Err(format!(
             "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
@@ -216,27 +218,28 @@ pub fn hello_frame(
     record: &JobRecord,
     inputs: &RunInputs,
     fresh: bool,
-    place: Option<Place>,
+    place: Option<StarterPlacement>,
     memory: ScriptMemory,
     tmp_dir: Option<&Path>,
     grace_max_ms: u64,
 ) -> Vec<u8> {
-    let mut hello = Hello::of(record, Path::new(OsStr::from_bytes(&inputs.directory)), inputs);
-    hello.streams.fresh = fresh;
-    hello.place = place;
+    let mut hello =
+        StarterHello::from_record(record, Path::new(OsStr::from_bytes(&inputs.shared_directory)), inputs);
+    hello.streams.is_first_open = fresh;
+    hello.placement = place;
     if hello.grace_ms > grace_max_ms {
         // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
         hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
     }
     if !matches!(memory, ScriptMemory::OfParent(_)) {
-        tmpdir::leave(&mut hello.env);
+        tmpdir::strip_script_tmpdir(&mut hello.env);
     }
     match memory {
         ScriptMemory::None => {}
         ScriptMemory::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
         ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
     }
-    if hello.host.is_script && tmpdir::variable(&hello.env, "TMPDIR").is_none() {
+    if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
         hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));
     }
     hello.limits = record.limits.clone();

@@ -1,8 +1,8 @@
 //! Updates subscribers at the end of each loop iteration: decisions in batches, the whole state for one that fell too
 //! far behind, changed node rows, and keep-alives.
 
-use super::follower::Batch;
-use super::links::LinkId;
+use super::follower::DecisionBatch;
+use super::links::ConnectionId;
 use super::{Daemon, clock};
 use dc_model::JobUuid;
 use dc_model::cluster::{NodeRow, ToClient};
@@ -10,68 +10,74 @@ use dcsched_core::cluster::JobId;
 use tracing::debug;
 
 /// A subscriber is sent a keep-alive after this much silence.
-pub const LIFE_NS: u64 = 15_000_000_000;
+pub const KEEP_ALIVE_NS: u64 = 15_000_000_000;
 
 impl Daemon {
     /// Sends subscribers their pending updates, as far as their connections take them.
-    pub(super) fn tell_followers(&mut self) {
-        self.tell_nodes();
-        let congested = std::mem::take(&mut self.congested);
-        self.followers.put_dirty(congested);
-        for (link, job) in self.followers.take_dirty() {
-            self.tell(link, job);
+    pub(super) fn update_subscribers(&mut self) {
+        self.publish_changed_nodes();
+        let congested = std::mem::take(&mut self.congested_subscribers);
+        self.subscribers.mark_dirty(congested);
+        for (connection, job) in self.subscribers.take_dirty() {
+            self.update_subscriber(connection, job);
         }
     }
 
-    fn tell(&mut self, link: LinkId, job: JobId) {
+    fn update_subscriber(&mut self, connection: ConnectionId, job: JobId) {
         loop {
-            if self.links.get_mut(link).is_none_or(super::links::Link::is_congested) {
+            if self.connections.get_mut(connection).is_none_or(super::links::PeerConnection::is_congested) {
                 // Tried again when the connection has room.
-                self.congested.insert((link, job));
+                self.congested_subscribers.insert((connection, job));
                 return;
             }
-            let Some(follower) = self.followers.get_mut(link, job) else { return };
-            let uuid = follower.uuid;
-            if !self.journal.is_durable(follower.ready_at) {
-                self.congested.insert((link, job));
+            let Some(subscriber) = self.subscribers.get_mut(connection, job) else { return };
+            let uuid = subscriber.uuid;
+            if !self.journal.is_durable(subscriber.ready_at) {
+                self.congested_subscribers.insert((connection, job));
                 return;
             }
-            if follower.wants_state {
-                if !follower.has_credit() {
+            if subscriber.needs_full_state {
+                if !subscriber.has_credit() {
                     return;
                 }
-                debug!(job, link, "an attached client is too far behind: sending it the job's full state");
+                debug!(
+                    job,
+                    connection, "an attached client is too far behind: sending it the job's full state"
+                );
                 let Some(seq) = self.core.job(job).map(|view| view.seq()) else { return };
-                if !self.send_attached(link, job, 0, seq, true) {
-                    self.doom(link, "it is too far behind in a job whose state is too long to be sent again");
+                if !self.send_attached(connection, job, 0, seq, true) {
+                    self.close_later(
+                        connection,
+                        "it is too far behind in a job whose state is too long to be sent again",
+                    );
                     return;
                 }
                 let ready_at = self.journal.mark();
-                if let Some(follower) = self.followers.get_mut(link, job) {
-                    follower.on_state(seq, ready_at);
+                if let Some(subscriber) = self.subscribers.get_mut(connection, job) {
+                    subscriber.on_state_sent(seq, ready_at);
                 }
                 continue;
             }
-            let Some(batch) = follower.next_batch() else {
-                if let Some(status) = follower.take_ended() {
-                    self.followers.forget(link, job);
-                    self.send_client(link, &ToClient::Ended { job: uuid, status });
+            let Some(batch) = subscriber.next_batch() else {
+                if let Some(status) = subscriber.take_exit_status() {
+                    self.subscribers.remove_subscriber(connection, job);
+                    self.send_to_client(connection, &ToClient::Ended { job: uuid, status });
                 }
                 return;
             };
-            self.send_batch(link, uuid, batch);
+            self.send_batch(connection, uuid, batch);
         }
     }
 
-    fn send_batch(&mut self, link: LinkId, job: JobUuid, batch: Batch) {
-        let Batch { first_seq, records, durable_seq } = batch;
-        self.send_client(link, &ToClient::Records { job, first_seq, records, durable_seq });
+    fn send_batch(&mut self, connection: ConnectionId, job: JobUuid, batch: DecisionBatch) {
+        let DecisionBatch { first_seq, records, durable_seq } = batch;
+        self.send_to_client(connection, &ToClient::Records { job, first_seq, records, durable_seq });
     }
 
     /// Sends the rows of new and changed nodes to all subscribers.
-    fn tell_nodes(&mut self) {
-        let nodes = std::mem::take(&mut self.followers.nodes);
-        let links: Vec<_> = self.followers.links().collect();
+    fn publish_changed_nodes(&mut self) {
+        let nodes = std::mem::take(&mut self.subscribers.changed_nodes);
+        let links: Vec<_> = self.subscribers.connections().collect();
         if nodes.is_empty() || links.is_empty() {
             return;
         }
@@ -80,45 +86,49 @@ impl Daemon {
             return;
         }
         let message = ToClient::Nodes { request: 0, nodes: rows };
-        links.into_iter().for_each(|link| self.send_client(link, &message));
+        links.into_iter().for_each(|connection| self.send_to_client(connection, &message));
     }
 
     /// Sends keep-alives to subscribers that have been sent nothing for a while.
-    pub(super) fn tell_life(&mut self) {
+    pub(super) fn send_keep_alives(&mut self) {
         let now = clock::now();
-        if now < self.life_due {
+        if now < self.keep_alive_due {
             return;
         }
-        self.life_due = now.saturating_add(LIFE_NS / 3);
-        let links: Vec<_> = self.followers.links().collect();
-        for link in links {
-            let is_silent = self.links.get(link).is_some_and(|it| now.saturating_sub(it.sent_ns) >= LIFE_NS);
-            let Some(job) = self.followers.jobs_of(link).first().copied().filter(|_| is_silent) else {
+        self.keep_alive_due = now.saturating_add(KEEP_ALIVE_NS / 3);
+        let links: Vec<_> = self.subscribers.connections().collect();
+        for connection in links {
+            let is_silent = self
+                .connections
+                .get(connection)
+                .is_some_and(|it| now.saturating_sub(it.sent_ns) >= KEEP_ALIVE_NS);
+            let Some(job) = self.subscribers.jobs_of(connection).first().copied().filter(|_| is_silent)
+            else {
                 continue;
             };
-            if let Some(follower) = self.followers.get_mut(link, job) {
-                let (uuid, batch) = (follower.uuid, follower.sign_of_life());
-                self.send_batch(link, uuid, batch);
+            if let Some(subscriber) = self.subscribers.get_mut(connection, job) {
+                let (uuid, batch) = (subscriber.uuid, subscriber.keep_alive_batch());
+                self.send_batch(connection, uuid, batch);
             }
         }
     }
 
     /// Picks a subscriber to merge the job, if it needs a merge.
-    pub(super) fn ask_to_merge(&mut self, job: JobId) {
-        if let Some((link, uuid)) = self.followers.take_merger(job) {
-            self.mergers.insert((link, job, uuid));
+    pub(super) fn assign_merge(&mut self, job: JobId) {
+        if let Some((connection, uuid)) = self.subscribers.assign_merger(job) {
+            self.pending_merge_requests.insert((connection, job, uuid));
         }
     }
 
     /// Sends each merge request after all earlier decisions, so that the subscriber's replica knows that everything is
     /// computed.
-    pub(super) fn tell_mergers(&mut self) {
-        for (link, job, uuid) in std::mem::take(&mut self.mergers) {
-            let is_behind = self.followers.is_behind(link, job, self.journal.durable_mark());
+    pub(super) fn send_merge_requests(&mut self) {
+        for (connection, job, uuid) in std::mem::take(&mut self.pending_merge_requests) {
+            let is_behind = self.subscribers.is_behind(connection, job, self.journal.durable_mark());
             if is_behind {
-                self.mergers.insert((link, job, uuid));
+                self.pending_merge_requests.insert((connection, job, uuid));
             } else {
-                self.send_client(link, &ToClient::Merge { job: uuid });
+                self.send_to_client(connection, &ToClient::Merge { job: uuid });
             }
         }
     }

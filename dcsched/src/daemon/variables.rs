@@ -2,16 +2,16 @@
 //! submitting command sets all others.
 
 use super::Daemon;
-use dc_model::args::variable_entry;
+use dc_model::args::encode_variable_entry;
 use dc_model::job::{Array, JobRecord};
 use dc_model::resources::GPU;
-use dc_model::slurm::{ONLY_PARTITION, OWN_JOB, counts, job_id};
-use dc_model::wire::{Gang, Launch};
-use dc_model::{Device, hostlist};
+use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, format_counts, job_id};
+use dc_model::wire::{AttemptLaunch, GangLaunch};
+use dc_model::{GresDevice, hostlist};
 use dcsched_core::cluster::{JobId, NodeId};
 use dcsched_core::job::order;
 
-type Variables = Vec<(&'static str, String)>;
+type SlurmVariables = Vec<(&'static str, String)>;
 
 fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
     let found = record.env.iter().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
@@ -19,7 +19,7 @@ fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
 }
 
 /// The variables for a node's name and GPUs. `list` names the variable that lists the GPUs.
-fn of_node(name: String, devices: &[Device], list: &'static str) -> Variables {
+fn node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
     let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
     let gpus: Vec<String> =
         devices.iter().filter(|it| it.kind == GPU).map(|it| it.index.to_string()).collect();
@@ -30,38 +30,44 @@ fn of_node(name: String, devices: &[Device], list: &'static str) -> Variables {
 }
 
 /// Adds the variables at the front, because the entry with a task's index must stay last.
-fn add(launch: &mut Launch, variables: &Variables) {
-    launch.args.splice(..0, variables.iter().map(|(name, value)| variable_entry(name, value)));
+fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
+    launch.args.splice(..0, variables.iter().map(|(name, value)| encode_variable_entry(name, value)));
 }
 
 impl Daemon {
     /// The variables of a script or task on `node` that its record lacks.
-    fn of_script(&self, (id, task): (JobId, Option<u32>), node: NodeId, record: &JobRecord) -> Variables {
+    fn script_variables(
+        &self,
+        (id, task): (JobId, Option<u32>),
+        node: NodeId,
+        record: &JobRecord,
+    ) -> SlurmVariables {
         let (nodes, number) = (self.core.nodes_of_script(id, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|(node, _)| self.node_name(*node)));
         let cores = || nodes.iter().map(|(_, cores)| *cores);
         let each: u32 = value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
-        variables.extend(["SLURM_JOB_ID", "SLURM_JOBID", OWN_JOB].map(|name| (name, number.clone())));
+        variables
+            .extend(["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE].map(|name| (name, number.clone())));
         variables.extend(
             ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "DC_JOB_NODELIST"].map(|name| (name, list.clone())),
         );
         // The record has these unless the nodes are whole.
         variables.extend([
             ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
-            ("SLURM_JOB_CPUS_PER_NODE", counts(cores())),
-            ("SLURM_TASKS_PER_NODE", counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
+            ("SLURM_JOB_CPUS_PER_NODE", format_counts(cores())),
+            ("SLURM_TASKS_PER_NODE", format_counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
         ]);
-        if let Some(wants) = self.core.job(id).map(|view| view.wants()) {
+        if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
             variables.extend([
                 (
                     "SLURM_JOB_PARTITION",
-                    Some(&*wants.ticket.queue)
+                    Some(&*wants.scheduling.queue)
                         .filter(|it| !it.is_empty())
-                        .unwrap_or(ONLY_PARTITION)
+                        .unwrap_or(DEFAULT_PARTITION)
                         .to_owned(),
                 ),
-                ("SLURM_JOB_ACCOUNT", wants.ticket.account.clone()),
+                ("SLURM_JOB_ACCOUNT", wants.scheduling.account.clone()),
                 ("SLURM_JOB_QOS", wants.policy().qos.clone()),
                 ("SLURM_JOB_RESERVATION", wants.policy().reservation.clone()),
             ]);
@@ -75,28 +81,40 @@ impl Daemon {
         id: JobId,
         node: NodeId,
         record: &JobRecord,
-        launch: &mut Launch,
+        launch: &mut AttemptLaunch,
     ) {
         // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
         if self.core.job(id).is_some_and(|view| view.is_script()) && value(record, "SLURM_PROCID").is_some() {
-            let task = launch.args.last().and_then(|entry| Array::index_in(entry));
-            let mut variables = self.of_script((id, task), node, record);
+            let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+            let mut variables = self.script_variables((id, task), node, record);
             let reruns =
                 self.core.job(id).and_then(|view| view.interruption(launch.subtask)).map(|it| it.reruns);
             variables.extend(reruns.filter(|it| *it > 0).map(|it| ("SLURM_RESTART_COUNT", it.to_string())));
-            variables.extend(of_node(self.node_name(node), &launch.resources.devices, "SLURM_JOB_GPUS"));
-            add(launch, &variables);
+            variables.extend(node_variables(
+                self.node_name(node),
+                &launch.resources.devices,
+                "SLURM_JOB_GPUS",
+            ));
+            prepend_variables(launch, &variables);
         }
     }
 
     /// Adds Slurm's step variables to each rank. `nodes` has the node of each task.
-    pub(super) fn add_step_variables(&self, id: JobId, node: NodeId, nodes: &[NodeId], gang: &mut Gang) {
-        let Some(step) = self.core.job(id).and_then(|view| view.wants().step.as_ref()) else { return };
-        let (nodes, tasks) = (order::in_order(nodes), || gang.ranks.iter().flatten());
-        let mut devices: Vec<Device> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
+    pub(super) fn add_step_variables(
+        &self,
+        id: JobId,
+        node: NodeId,
+        nodes: &[NodeId],
+        gang: &mut GangLaunch,
+    ) {
+        let Some(step) = self.core.job(id).and_then(|view| view.resource_request().step.as_ref()) else {
+            return;
+        };
+        let (nodes, tasks) = (order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
+        let mut devices: Vec<GresDevice> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
         devices.sort();
         devices.dedup();
-        let mut shared = of_node(self.node_name(node), &devices, "SLURM_STEP_GPUS");
+        let mut shared = node_variables(self.node_name(node), &devices, "SLURM_STEP_GPUS");
         shared.extend([
             ("SLURM_STEP_ID", step.number.to_string()),
             ("SLURM_STEPID", step.number.to_string()),
@@ -110,21 +128,29 @@ impl Daemon {
                 let mut bits = (0..u64::BITS).map(|bit| mask >> bit & 1 == 1);
                 task.resources.devices.retain(|device| device.kind != GPU || bits.next() == Some(true));
             }
-            add(task, &shared);
-            add(task, &vec![("SLURM_PROCID", task.rank.to_string()), ("SLURM_LOCALID", local.to_string())]);
+            prepend_variables(task, &shared);
+            prepend_variables(
+                task,
+                &vec![("SLURM_PROCID", task.rank.to_string()), ("SLURM_LOCALID", local.to_string())],
+            );
         }
     }
 
     /// Slurm's variables of a running script, for commands outside of it; a zero byte follows each.
-    pub(super) fn variables_of(&mut self, uid: u32, id: JobId, task: Option<u32>) -> Result<String, String> {
+    pub(super) fn running_script_variables(
+        &mut self,
+        uid: u32,
+        id: JobId,
+        task: Option<u32>,
+    ) -> Result<String, String> {
         let is_own = self.core.job(id).is_some_and(|view| view.uid() == uid);
         let at = self.core.placement_of(id, task).filter(|_| is_own).map(|at| at.node);
-        let found = at.and_then(|node| Some((node, self.known.described(&self.core, id)?)));
+        let found = at.and_then(|node| Some((node, self.job_cache.decoded(&self.core, id)?)));
         let (node, described) = found.ok_or("Invalid job id specified")?;
         let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
         let stored = stored.map(|var| String::from_utf8_lossy(var) + "\0");
-        let mut placed = self.of_script((id, task), node, &described.record);
-        let held = self.core.job(id).and_then(|view| view.wants().holds.as_ref());
+        let mut placed = self.script_variables((id, task), node, &described.record);
+        let held = self.core.job(id).and_then(|view| view.resource_request().own_allocation.as_ref());
         let gpus = held.map_or(&described.record.options.resources, |holds| &holds.resources).get(GPU);
         placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
         Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())

@@ -1,14 +1,14 @@
 //! Discards etcd's history, which dc never reads. etcd does that only for all keys at once, so the history of an
 //! etcd that others use is left to its operator.
 
-use super::log::{Log, LogError};
+use super::log::{EtcdLog, EtcdLogError};
 use dc_config::CompactionPolicy;
 use dc_model::Tick;
-use dc_model::shown::plain;
+use dc_model::shown::escape_controls;
 use tracing::{info, warn};
 
 /// The time between two compactions, and the least age of what they discard.
-const COMPACT_NS: u64 = 30_000_000_000;
+const COMPACT_INTERVAL_NS: u64 = 30_000_000_000;
 
 pub struct HistoryCompactor {
     policy: CompactionPolicy,
@@ -24,24 +24,24 @@ impl HistoryCompactor {
     }
 
     /// Compacts etcd's history if that is due and allowed. `revision` is etcd's current revision.
-    pub fn maybe_compact(&mut self, log: &mut Log, revision: u64, now: Tick) -> Result<(), LogError> {
+    pub fn maybe_compact(&mut self, log: &mut EtcdLog, revision: u64, now: Tick) -> Result<(), EtcdLogError> {
         if self.policy == CompactionPolicy::Never || self.next.is_some_and(|(_, due)| now < due) {
             return Ok(());
         }
-        let earlier = self.next.replace((revision, now + COMPACT_NS));
+        let earlier = self.next.replace((revision, now + COMPACT_INTERVAL_NS));
         if self.policy == CompactionPolicy::Auto {
-            self.look_for_others(log)?;
+            self.check_for_foreign_keys(log)?;
         }
         earlier.filter(|_| !self.is_shared).map_or(Ok(()), |(revision, _)| log.compact(revision))
     }
 
-    fn look_for_others(&mut self, log: &mut Log) -> Result<(), LogError> {
+    fn check_for_foreign_keys(&mut self, log: &mut EtcdLog) -> Result<(), EtcdLogError> {
         let key = log.foreign_key()?;
         match (&key, self.is_shared) {
             (Some(key), false) => warn!(
                 "etcd has keys of others, such as {:.100}, so dc does not compact it: give etcd \
                  --auto-compaction-retention, or it fills up; compact in [failover] of dc.toml overrides this",
-                plain(key).to_string()
+                escape_controls(key).to_string()
             ),
             (None, true) => info!("etcd has only dc's keys, so dc compacts it"),
             _ => {}

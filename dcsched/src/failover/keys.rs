@@ -1,56 +1,56 @@
 //! Copies the files of peers and tokens to the standbys, as records of the journal. A leader begins with each whole
 //! file, which undoes what an earlier leader changed but never committed; after that it sends changed lines.
 
-use crate::daemon::Settings;
-use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
+use crate::daemon::DaemonSettings;
+use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::layouts;
-use dc_net::{GuardError, SharedFile};
+use dc_net::{ReplicatedTextFile, UntrustedFileError};
 use dcsched_store::PAYLOAD_BYTES_MAX;
 use std::collections::BTreeSet;
 
 /// Journal record type for a piece of a [`KeyFileChange`]: one byte of flags, then the piece's bytes.
-pub const KEYS: u16 = 64;
-const FIRST: u8 = 1;
-const LAST: u8 = 2;
+pub const KEY_CHANGE_KIND: u16 = 64;
+const FIRST_PIECE_FLAG: u8 = 1;
+const LAST_PIECE_FLAG: u8 = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Which {
+enum KeyFileKind {
     Peers,
     Tokens,
 }
 
 /// Applying a change twice is harmless, so a standby may write the file before it stores the record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Change {
+enum KeyFileChange {
     /// An empty text stands for a missing file.
     Whole {
-        file: Which,
+        file: KeyFileKind,
         text: String,
     },
     Lines {
-        file: Which,
-        gone: Vec<String>,
+        file: KeyFileKind,
+        removed: Vec<String>,
         added: Vec<String>,
     },
 }
 
-struct Journal;
+struct KeyChangeFormat;
 
-impl Format for Journal {}
+impl ByteFormat for KeyChangeFormat {}
 
-layouts! { Journal;
-    enum Which: u8, "file of keys" { 1 => Peers, 2 => Tokens }
-    enum Change: u8, "change of keys" { 1 => Whole { file, text }, 2 => Lines { file, gone, added } }
+layouts! { KeyChangeFormat;
+    enum KeyFileKind: u8, "file of keys" { 1 => Peers, 2 => Tokens }
+    enum KeyFileChange: u8, "change of keys" { 1 => Whole { file, text }, 2 => Lines { file, removed, added } }
 }
 
-impl Change {
-    fn between(file: Which, old: Option<&str>, new: &str) -> Self {
+impl KeyFileChange {
+    fn between(file: KeyFileKind, old: Option<&str>, new: &str) -> Self {
         let lacking = |of: &str, among: &str| {
             let among: BTreeSet<_> = among.lines().collect();
             of.lines().filter(|line| !among.contains(line)).map(str::to_owned).collect()
         };
         let lines = old.filter(|old| !old.is_empty()).and_then(|old| {
-            let change = Self::Lines { file, gone: lacking(old, new), added: lacking(new, old) };
+            let change = Self::Lines { file, removed: lacking(old, new), added: lacking(new, old) };
             (change.applied_to(old) == new).then_some(change)
         });
         lines.unwrap_or_else(|| Self::Whole { file, text: new.to_owned() })
@@ -59,7 +59,7 @@ impl Change {
     fn applied_to(&self, old: &str) -> String {
         match self {
             Self::Whole { text, .. } => text.clone(),
-            Self::Lines { gone, added, .. } => {
+            Self::Lines { removed: gone, added, .. } => {
                 let removed: BTreeSet<_> = gone.iter().chain(added).map(String::as_str).collect();
                 let kept = old.lines().filter(|line| !removed.contains(line));
                 kept.chain(added.iter().map(String::as_str)).flat_map(|line| [line, "\n"]).collect()
@@ -68,68 +68,69 @@ impl Change {
     }
 
     fn payloads(&self) -> Vec<Vec<u8>> {
-        let mut w = Writer::new();
-        Journal::put(self, &mut w);
+        let mut w = ByteWriter::new();
+        KeyChangeFormat::put(self, &mut w);
         let pieces = w.bytes.chunks(PAYLOAD_BYTES_MAX - 1);
         let last = pieces.len() - 1;
-        let flags = |nth| (u8::from(nth == 0) * FIRST) | (u8::from(nth == last) * LAST);
+        let flags = |nth| (u8::from(nth == 0) * FIRST_PIECE_FLAG) | (u8::from(nth == last) * LAST_PIECE_FLAG);
         pieces.enumerate().map(|(nth, piece)| [&[flags(nth)], piece].concat()).collect()
     }
 }
 
 /// Reassembles changes from their pieces.
 #[derive(Default, Debug)]
-pub struct Pieces(Vec<u8>);
+pub struct KeyChangeAssembler(Vec<u8>);
 
-impl Pieces {
+impl KeyChangeAssembler {
     /// Takes the journal's next record, of any type. A leader that died between two pieces has left no change.
-    fn push(&mut self, kind: u16, payload: &[u8]) -> Result<Option<Change>, DecodeError> {
-        let (KEYS, Some((flags, piece))) = (kind, payload.split_first()) else {
+    fn push(&mut self, kind: u16, payload: &[u8]) -> Result<Option<KeyFileChange>, DecodeError> {
+        let (KEY_CHANGE_KIND, Some((flags, piece))) = (kind, payload.split_first()) else {
             self.0.clear();
             return Ok(None);
         };
-        if flags & FIRST != 0 {
+        if flags & FIRST_PIECE_FLAG != 0 {
             self.0.clear();
         }
         self.0.extend_from_slice(piece);
-        if flags & LAST == 0 {
+        if flags & LAST_PIECE_FLAG == 0 {
             return Ok(None);
         }
-        Journal::get(&mut Reader::new(&std::mem::take(&mut self.0))).map(Some)
+        KeyChangeFormat::get(&mut ByteReader::new(&std::mem::take(&mut self.0))).map(Some)
     }
 }
 
 #[derive(Debug)]
-pub struct KeyFiles {
-    peers: SharedFile,
-    tokens: SharedFile,
+pub struct ReplicatedKeyFiles {
+    peers: ReplicatedTextFile,
+    tokens: ReplicatedTextFile,
     /// The texts that the journal has, on a leader.
-    shared: [Option<String>; 2],
-    pieces: Pieces,
+    journalled_texts: [Option<String>; 2],
+    pieces: KeyChangeAssembler,
 }
 
-impl KeyFiles {
-    pub fn open(settings: &Settings) -> Result<Self, GuardError> {
-        let (peers, tokens) = (SharedFile::peers(&settings.peers)?, SharedFile::tokens(&settings.tokens)?);
-        Ok(Self { peers, tokens, shared: [None, None], pieces: Pieces::default() })
+impl ReplicatedKeyFiles {
+    pub fn open(settings: &DaemonSettings) -> Result<Self, UntrustedFileError> {
+        let (peers, tokens) =
+            (ReplicatedTextFile::peers(&settings.peers)?, ReplicatedTextFile::tokens(&settings.tokens)?);
+        Ok(Self { peers, tokens, journalled_texts: [None, None], pieces: KeyChangeAssembler::default() })
     }
 
-    fn file(&mut self, which: Which) -> &mut SharedFile {
+    fn file(&mut self, which: KeyFileKind) -> &mut ReplicatedTextFile {
         match which {
-            Which::Peers => &mut self.peers,
-            Which::Tokens => &mut self.tokens,
+            KeyFileKind::Peers => &mut self.peers,
+            KeyFileKind::Tokens => &mut self.tokens,
         }
     }
 
     /// On a leader: the payloads for what has changed since the last call. A file that cannot be read is left out.
-    pub fn changes(&mut self) -> Vec<Vec<u8>> {
+    pub fn take_changes(&mut self) -> Vec<Vec<u8>> {
         let mut payloads = Vec::new();
         // In the order in which a join writes them, so that a token is never free after its key is trusted.
-        for which in [Which::Tokens, Which::Peers] {
+        for which in [KeyFileKind::Tokens, KeyFileKind::Peers] {
             let Some(text) = self.file(which).read_if_changed() else { continue };
-            let shared = &mut self.shared[which as usize];
+            let shared = &mut self.journalled_texts[which as usize];
             if shared.as_ref() != Some(&text) {
-                payloads.extend(Change::between(which, shared.as_deref(), &text).payloads());
+                payloads.extend(KeyFileChange::between(which, shared.as_deref(), &text).payloads());
                 *shared = Some(text);
             }
         }
@@ -145,13 +146,14 @@ impl KeyFiles {
     /// On a standby: applies the leader's next record, durably.
     pub fn apply(&mut self, kind: u16, payload: &[u8]) -> Result<(), String> {
         let change = self.pieces.push(kind, payload).map_err(|error| format!("a change of keys {error}"))?;
-        let Some(change @ (Change::Whole { file, .. } | Change::Lines { file, .. })) = &change else {
+        let Some(change @ (KeyFileChange::Whole { file, .. } | KeyFileChange::Lines { file, .. })) = &change
+        else {
             return Ok(());
         };
         self.file(*file).edit(|old| change.applied_to(old)).map_err(|error| error.to_string())
     }
 
-    pub fn is_amid_change(&self) -> bool {
+    pub fn has_partial_change(&self) -> bool {
         !self.pieces.0.is_empty()
     }
 }

@@ -1,26 +1,26 @@
 //! A standby's files equal the leader's after any changes, also if it applies some of them twice.
 
 use super::*;
-use dc_test_support::random::Random;
+use dc_test_support::random::TestRng;
 
-fn through_journal(change: &Change) -> Change {
-    let mut pieces = Pieces::default();
+fn through_journal(change: &KeyFileChange) -> KeyFileChange {
+    let mut pieces = KeyChangeAssembler::default();
     let mut changes =
-        change.payloads().into_iter().filter_map(|payload| pieces.push(KEYS, &payload).unwrap());
+        change.payloads().into_iter().filter_map(|payload| pieces.push(KEY_CHANGE_KIND, &payload).unwrap());
     changes.next().unwrap()
 }
 
 #[test]
-fn changes_keep_their_bytes() {
-    let whole = Change::between(Which::Peers, None, "a\n");
+fn key_change_encoding_is_stable() {
+    let whole = KeyFileChange::between(KeyFileKind::Peers, None, "a\n");
     assert_eq!(whole.payloads(), [[3, 1, 1, 2, 0, 0, 0, b'a', b'\n']]);
-    let lines = Change::between(Which::Tokens, Some("a\nb\n"), "a\nc\n");
+    let lines = KeyFileChange::between(KeyFileKind::Tokens, Some("a\nb\n"), "a\nc\n");
     assert_eq!(lines.payloads(), [[3, 2, 2, 1, 0, 0, 0, 1, 0, 0, 0, b'b', 1, 0, 0, 0, 1, 0, 0, 0, b'c']]);
 }
 
 #[test]
-fn a_standby_ends_with_the_leaders_text() {
-    let mut random = Random::of(3);
+fn standby_key_file_converges_to_leaders() {
+    let mut random = TestRng::from_seed(3);
     for _ in 0..200 {
         let (mut texts, mut changes) = (Vec::<String>::new(), Vec::new());
         let mut lines = vec!["cluster".to_owned()];
@@ -32,14 +32,14 @@ fn a_standby_ends_with_the_leaders_text() {
                 _ => lines.push(format!("key {step}")),
             }
             let text = lines.join("\n") + "\n";
-            changes.push(through_journal(&Change::between(
-                Which::Peers,
+            changes.push(through_journal(&KeyFileChange::between(
+                KeyFileKind::Peers,
                 texts.last().map(|it| &**it),
                 &text,
             )));
             texts.push(text);
         }
-        let after = |text: &str, changes: &[Change]| {
+        let after = |text: &str, changes: &[KeyFileChange]| {
             changes.iter().fold(text.to_owned(), |it, change| change.applied_to(&it))
         };
         assert_eq!(after("uncommitted\n", &changes), texts[11]);
@@ -50,12 +50,12 @@ fn a_standby_ends_with_the_leaders_text() {
 }
 
 #[test]
-fn a_large_file_counts_with_its_last_piece() {
-    let change = Change::between(Which::Peers, None, &"node\n".repeat(500_000));
-    let (payloads, mut pieces) = (change.payloads(), Pieces::default());
+fn large_key_file_applies_only_with_last_piece() {
+    let change = KeyFileChange::between(KeyFileKind::Peers, None, &"node\n".repeat(500_000));
+    let (payloads, mut pieces) = (change.payloads(), KeyChangeAssembler::default());
     assert!(payloads.len() == 3 && payloads.iter().all(|it| it.len() <= PAYLOAD_BYTES_MAX));
     // The leader dies after the first piece, and the next one sends all again.
-    assert_eq!(pieces.push(KEYS, &payloads[0]), Ok(None));
+    assert_eq!(pieces.push(KEY_CHANGE_KIND, &payloads[0]), Ok(None));
     assert_eq!(pieces.push(dcsched_store::TYPE_EPOCH, &[0; 8]), Ok(None));
     assert!(pieces.0.is_empty());
     assert!(through_journal(&change) == change);

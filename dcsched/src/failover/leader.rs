@@ -1,13 +1,13 @@
 //! The leader's side of the log: commits the journal's records to etcd, and knows whether it may still act.
 
-use super::follower::Claimed;
-use super::log::{Entry, Log, Swapped, entry_bytes};
-use super::member::Member;
+use super::follower::LeadershipClaim;
+use super::log::{EtcdLog, EtcdLogEntry, HeadSwapOutcome, entry_bytes};
+use super::member::FailoverMember;
 use crate::daemon::clock;
 use dc_model::Tick;
 use dc_model::cluster::members;
-use dcsched_core::failover::{Head, Lease, Span, Term, Timing};
-use dcsched_store::{Mirror, PAYLOAD_BYTES_MAX};
+use dcsched_core::failover::{CommitSpan, FailoverTiming, LeaderLease, LeaderTerm, LogHead};
+use dcsched_store::{JournalMirror, PAYLOAD_BYTES_MAX};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::debug;
@@ -17,19 +17,19 @@ const COMMIT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX / 2;
 
 /// State shared by the leader's threads.
 #[derive(Debug)]
-pub struct Status {
-    pub lease: Lease,
+pub struct LeaderStatus {
+    pub lease: LeaderLease,
     /// The last head that etcd has confirmed.
-    pub head: Head,
+    pub head: LogHead,
     /// Members that could not hear most nodes while leading, for the next commit.
-    pub deaf: Vec<String>,
+    pub deaf_members: Vec<String>,
     /// Why the leadership is lost.
-    pub lost: Option<String>,
+    pub lost_reason: Option<String>,
     /// The event loop is running and requests its own commits.
-    pub has_begun: bool,
+    pub is_loop_running: bool,
     /// A signal has asked the process to end.
     pub is_ending: bool,
-    pub members: Vec<members::Member>,
+    pub members: Vec<members::FailoverMemberRow>,
     /// A member whose lag has filled the log.
     pub blocked_by: Option<String>,
     /// The bytes of the log that etcd keeps.
@@ -37,32 +37,32 @@ pub struct Status {
 }
 
 #[derive(Debug)]
-pub struct Leader {
-    pub timing: Timing,
+pub struct FailoverLeader {
+    pub timing: FailoverTiming,
     /// Held during a commit.
-    pub log: Mutex<Log>,
-    status: Mutex<Status>,
-    news: Condvar,
+    pub log: Mutex<EtcdLog>,
+    status: Mutex<LeaderStatus>,
+    status_changed: Condvar,
 }
 
-impl Leader {
-    pub fn new(member: &Member, claimed: &Claimed) -> Arc<Self> {
-        let status = Status {
-            lease: Lease::new(member.timing, claimed.sent),
+impl FailoverLeader {
+    pub fn new(member: &FailoverMember, claimed: &LeadershipClaim) -> Arc<Self> {
+        let status = LeaderStatus {
+            lease: LeaderLease::new(member.timing, claimed.sent),
             head: claimed.head.clone(),
-            deaf: claimed.head.deaf.clone(),
-            lost: None,
-            has_begun: false,
+            deaf_members: claimed.head.isolated_members.clone(),
+            lost_reason: None,
+            is_loop_running: false,
             is_ending: false,
             members: Vec::new(),
             blocked_by: None,
             kept_bytes: 0,
         };
         let (log, status) = (Mutex::new(member.log.clone()), Mutex::new(status));
-        Arc::new(Self { timing: member.timing, log, status, news: Condvar::new() })
+        Arc::new(Self { timing: member.timing, log, status, status_changed: Condvar::new() })
     }
 
-    pub fn status(&self) -> MutexGuard<'_, Status> {
+    pub fn status(&self) -> MutexGuard<'_, LeaderStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -71,13 +71,14 @@ impl Leader {
     /// # Errors
     /// Returns the reason why this member must step down.
     pub fn wait_for_lease(&self) -> Result<(), String> {
-        let waits = |it: &mut Status| it.lost.is_none() && !it.lease.holds(clock::since_boot());
-        let patience = Duration::from_nanos(self.timing.takeover_ns);
+        let waits =
+            |it: &mut LeaderStatus| it.lost_reason.is_none() && !it.lease.is_valid(clock::since_boot());
+        let timeout = Duration::from_nanos(self.timing.takeover_ns);
         let (status, waited) = self
-            .news
-            .wait_timeout_while(self.status(), patience, waits)
+            .status_changed
+            .wait_timeout_while(self.status(), timeout, waits)
             .unwrap_or_else(PoisonError::into_inner);
-        match &status.lost {
+        match &status.lost_reason {
             Some(why) => Err(why.clone()),
             None if waited.timed_out() => {
                 Err("no commit is confirmed: etcd has no quorum, or a disk hangs".to_owned())
@@ -87,40 +88,46 @@ impl Leader {
     }
 
     /// Commits records, which may be none, with a term. Repeats the request until etcd answers.
-    pub fn commit(&self, records: Vec<(u16, Vec<u8>)>, term: Term) -> Result<(), String> {
+    pub fn commit(&self, records: Vec<(u16, Vec<u8>)>, term: LeaderTerm) -> Result<(), String> {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let (old, deaf) = match &*self.status() {
-            Status { lost: Some(why), .. } => return Err(why.clone()),
-            Status { head, deaf, .. } => (head.clone(), deaf.clone()),
+            LeaderStatus { lost_reason: Some(why), .. } => return Err(why.clone()),
+            LeaderStatus { head, deaf_members: deaf, .. } => (head.clone(), deaf.clone()),
         };
-        let new = Head { term, deaf, ..old.after(records.len() as u64, entry_bytes(&records), clock::now()) };
-        let span = Span::of(Some(&old), old.end.at, &new);
-        let entry = (!records.is_empty()).then_some(Entry { span, records });
+        let new = LogHead {
+            term,
+            isolated_members: deaf,
+            ..old.after_commit(records.len() as u64, entry_bytes(&records), clock::now())
+        };
+        let span = CommitSpan::new(Some(&old), old.end.position, &new);
+        let entry = (!records.is_empty()).then_some(EtcdLogEntry { span, records });
         let sent = clock::since_boot();
-        let result = self.repeat(sent, || log.commit(Some(&old), &new, entry.as_ref()));
+        let result = self.retry_commit(sent, || log.commit(Some(&old), &new, entry.as_ref()));
         let status = &mut *self.status();
         match &result {
-            Ok(()) if new.term == Term::Held => status.lease.on_confirmed(sent),
-            Ok(()) => status.lost = Some("it has given up the leadership".to_owned()),
-            Err(why) => status.lost = Some(why.clone()),
+            Ok(()) if new.term == LeaderTerm::Held => status.lease.on_confirmed(sent),
+            Ok(()) => status.lost_reason = Some("it has given up the leadership".to_owned()),
+            Err(why) => status.lost_reason = Some(why.clone()),
         }
         status.head = new;
-        self.news.notify_all();
+        self.status_changed.notify_all();
         result
     }
 
-    fn repeat(
+    fn retry_commit(
         &self,
         sent: Tick,
-        mut commit: impl FnMut() -> Result<Swapped, super::log::LogError>,
+        mut commit: impl FnMut() -> Result<HeadSwapOutcome, super::log::EtcdLogError>,
     ) -> Result<(), String> {
         loop {
             match commit() {
-                Ok(Swapped::Done) => return Ok(()),
-                Ok(Swapped::Lost(Some(head))) if head.member != self.status().head.member => {
+                Ok(HeadSwapOutcome::Done) => return Ok(()),
+                Ok(HeadSwapOutcome::Conflict(Some(head))) if head.member != self.status().head.member => {
                     return Err(format!("{} has taken over", head.member));
                 }
-                Ok(Swapped::Lost(_)) => return Err("the head of etcd's log was changed or lost".to_owned()),
+                Ok(HeadSwapOutcome::Conflict(_)) => {
+                    return Err("the head of etcd's log was changed or lost".to_owned());
+                }
                 Err(error) if clock::since_boot() - sent >= self.timing.takeover_ns => {
                     return Err(format!("no commit is confirmed: {error}"));
                 }
@@ -132,20 +139,20 @@ impl Leader {
 }
 
 /// Mirrors the store's records into the etcd log.
-pub struct ToLog(pub Arc<Leader>);
+pub struct EtcdMirror(pub Arc<FailoverLeader>);
 
-impl Mirror for ToLog {
+impl JournalMirror for EtcdMirror {
     fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String> {
         let (mut part, mut bytes) = (Vec::new(), 0);
         for (kind, payload) in records {
             let framed = payload.len() + 6;
             if bytes > 0 && bytes + framed > COMMIT_BYTES_MAX {
-                self.0.commit(std::mem::take(&mut part), Term::Held)?;
+                self.0.commit(std::mem::take(&mut part), LeaderTerm::Held)?;
                 bytes = 0;
             }
             part.push((kind, payload.to_vec()));
             bytes += framed;
         }
-        self.0.commit(part, Term::Held)
+        self.0.commit(part, LeaderTerm::Held)
     }
 }

@@ -1,51 +1,55 @@
 //! The log in etcd: its keys, the bytes of their values (docs/formats/journal-format.md), and the transactions on them.
 
-use dc_model::cluster::members::HostFacts;
-use dc_model::codec::{DecodeError, Format, Layout, Reader, Text, Writer};
+use dc_model::cluster::members::HeadHostStatus;
+use dc_model::codec::{BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::layouts;
-use dcsched_core::failover::{Head, Point, Position, Report, Span, Term};
-use dcsched_etcd::{ErrorCause, Etcd, Guard, Op, Pair, Reply};
+use dcsched_core::failover::{
+    CommitSpan, FailoverMemberReport, JournalPosition, LeaderTerm, LogHead, LogPoint,
+};
+use dcsched_etcd::{EtcdClient, EtcdErrorCause, EtcdKeyValue, TxnGuard, TxnOp, TxnReply};
 use std::time::Duration;
 use thiserror::Error;
 
 /// The first byte of every value.
-const VERSION: u8 = 1;
+const VALUE_FORMAT_VERSION: u8 = 1;
 /// Approximate bytes that etcd stores per entry, besides its records.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 /// Sorts after all names and numbers.
-const LAST: &str = "~";
-pub const FULL_TEXT: &str = "etcd is full: make room as in A FULL ETCD of dc-failover(7)";
+const KEY_RANGE_END: &str = "~";
+pub const ETCD_FULL_MESSAGE: &str = "etcd is full: make room as in A FULL ETCD of dc-failover(7)";
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum LogError {
+pub enum EtcdLogError {
     #[error("etcd at {0}")]
-    Etcd(#[from] dcsched_etcd::Error),
+    Etcd(#[from] dcsched_etcd::EtcdError),
     #[error("a value in etcd {0}: a newer dcsched may have written it, so upgrade this one")]
     Value(#[from] DecodeError),
 }
 
-impl LogError {
-    pub fn cause(&self) -> ErrorCause {
+impl EtcdLogError {
+    pub fn cause(&self) -> EtcdErrorCause {
         match self {
             Self::Etcd(error) => error.cause(),
-            Self::Value(_) => ErrorCause::Unavailable,
+            Self::Value(_) => EtcdErrorCause::Unavailable,
         }
     }
 
     /// The cause and its remedy, for an error that has lasted.
-    pub fn explained(&self) -> String {
+    pub fn message_with_remedy(&self) -> String {
         match self.cause() {
-            ErrorCause::Full => format!("{FULL_TEXT} ({self})"),
-            ErrorCause::NoGateway => format!("etcd must be 3.4 or later, with its gRPC gateway on ({self})"),
-            ErrorCause::Unavailable => format!("no quorum of etcd answers ({self})"),
+            EtcdErrorCause::Full => format!("{ETCD_FULL_MESSAGE} ({self})"),
+            EtcdErrorCause::NoGateway => {
+                format!("etcd must be 3.4 or later, with its gRPC gateway on ({self})")
+            }
+            EtcdErrorCause::Unavailable => format!("no quorum of etcd answers ({self})"),
         }
     }
 }
 
 /// Consecutive records, as type and payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    pub span: Span,
+pub struct EtcdLogEntry {
+    pub span: CommitSpan,
     pub records: Vec<(u16, Vec<u8>)>,
 }
 
@@ -55,77 +59,77 @@ pub fn entry_bytes(records: &[(u16, Vec<u8>)]) -> u64 {
     if records.is_empty() { 0 } else { payloads + ENTRY_OVERHEAD_BYTES }
 }
 
-struct InEtcd;
+struct EtcdValueFormat;
 
-impl Format for InEtcd {}
+impl ByteFormat for EtcdValueFormat {}
 
-layouts! { InEtcd;
-    struct Position { epoch, record }
-    struct Point { at, bytes, tick }
-    struct Span { before, before_run, end, run }
-    struct Entry { span, records }
-    enum Term: u8, "term" { 1 => Held, 2 => Released { to: Text<64> }, 3 => Ended }
-    struct Head { cluster, member: Text<64>, run, commits, end, term, takeover_ns, deaf }
-    struct Report { member: Text<64>, has, seen, version: Text<64>, settings, host }
-    struct HostFacts { state_percent, books_percent, backup_s; clock_ahead_s }
+layouts! { EtcdValueFormat;
+    struct JournalPosition { epoch, record }
+    struct LogPoint { position, bytes, tick }
+    struct CommitSpan { before, before_run_id, end, run_id }
+    struct EtcdLogEntry { span, records }
+    enum LeaderTerm: u8, "term" { 1 => Held, 2 => Released { to: BoundedText<64> }, 3 => Ended }
+    struct LogHead { cluster, member: BoundedText<64>, run_id, commits, end, term, takeover_ns, isolated_members }
+    struct FailoverMemberReport { member: BoundedText<64>, journal_end, last_seen_tick, version: BoundedText<64>, settings_digest, host }
+    struct HeadHostStatus { state_percent, accounting_percent, backup_s; clock_ahead_s }
 }
 
 fn encode<T>(value: &T) -> Vec<u8>
 where
-    InEtcd: Layout<T>,
+    EtcdValueFormat: ByteLayout<T>,
 {
-    let mut w = Writer::new();
-    w.u8(VERSION);
-    InEtcd::put(value, &mut w);
+    let mut w = ByteWriter::new();
+    w.u8(VALUE_FORMAT_VERSION);
+    EtcdValueFormat::put(value, &mut w);
     w.bytes
 }
 
-fn decode<T>(pair: &Pair) -> Result<T, DecodeError>
+fn decode<T>(pair: &EtcdKeyValue) -> Result<T, DecodeError>
 where
-    InEtcd: Layout<T>,
+    EtcdValueFormat: ByteLayout<T>,
 {
-    let r = &mut Reader::new(&pair.value);
-    if r.u8()? != VERSION {
+    let r = &mut ByteReader::new(&pair.value);
+    if r.u8()? != VALUE_FORMAT_VERSION {
         return Err(DecodeError::Unknown("version"));
     }
-    let value = InEtcd::get(r)?;
-    r.end().map(|()| value)
+    let value = EtcdValueFormat::get(r)?;
+    r.expect_end().map(|()| value)
 }
 
 /// The values that an operation has read.
-fn values<T>(reply: &Reply, op: usize) -> Result<Vec<T>, DecodeError>
+fn decode_values<T>(reply: &TxnReply, op: usize) -> Result<Vec<T>, DecodeError>
 where
-    InEtcd: Layout<T>,
+    EtcdValueFormat: ByteLayout<T>,
 {
-    reply.read.get(op).into_iter().flatten().map(decode).collect()
+    reply.read_results.get(op).into_iter().flatten().map(decode).collect()
 }
 
 /// The head, the members' reports, and the steps of retention, at one revision.
 #[derive(Debug)]
-pub struct Overview {
-    pub head: Option<Head>,
-    pub reports: Vec<Report>,
-    pub steps: Vec<Point>,
+pub struct EtcdLogOverview {
+    pub head: Option<LogHead>,
+    pub reports: Vec<FailoverMemberReport>,
+    pub steps: Vec<LogPoint>,
     pub revision: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Swapped {
+pub enum HeadSwapOutcome {
     Done,
     /// The head was not the expected one, but this.
-    Lost(Option<Head>),
+    Conflict(Option<LogHead>),
 }
 
 /// The replicated log in etcd. Each call is one request, which may have been applied even if it fails.
 #[derive(Clone, Debug)]
-pub struct Log {
-    pub etcd: Etcd,
+pub struct EtcdLog {
+    pub etcd: EtcdClient,
     prefix: String,
     timeout: Duration,
 }
 
-impl Log {
-    pub fn new(etcd: Etcd, cluster_name: &str, timeout: Duration) -> Self {
+impl EtcdLog {
+    pub fn new(etcd: EtcdClient, cluster_name: &str, timeout: Duration) -> Self {
         Self { etcd, prefix: format!("dc/{cluster_name}/"), timeout }
     }
 
@@ -153,104 +157,114 @@ impl Log {
         after: u64,
         limit: u32,
         bytes: u64,
-    ) -> Result<(Option<Head>, Vec<Entry>), LogError> {
+    ) -> Result<(Option<LogHead>, Vec<EtcdLogEntry>), EtcdLogError> {
         let (head, from, to) = (self.key("head"), self.entry_key(after + 1), self.entry_key(u64::MAX));
-        let ops = [Op::Get(&head), Op::List { from: &from, to: &to, limit }];
+        let ops = [TxnOp::Get(&head), TxnOp::List { from: &from, to: &to, limit }];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout_for(bytes))?;
-        Ok((values(&reply, 0)?.pop(), values(&reply, 1)?))
+        Ok((decode_values(&reply, 0)?.pop(), decode_values(&reply, 1)?))
     }
 
     /// Replaces the head if it is `old`, and adds the entry. May be repeated after an error.
     pub fn commit(
         &mut self,
-        old: Option<&Head>,
-        new: &Head,
-        entry: Option<&Entry>,
-    ) -> Result<Swapped, LogError> {
-        let put = entry.map(|entry| (self.entry_key(entry.span.end.at.record), encode(entry)));
-        let op = put.as_ref().map(|(key, value)| Op::Put(key, value));
-        self.swap(old, new, op.as_slice(), put.as_ref().map_or(0, |(_, value)| value.len() as u64))
+        old: Option<&LogHead>,
+        new: &LogHead,
+        entry: Option<&EtcdLogEntry>,
+    ) -> Result<HeadSwapOutcome, EtcdLogError> {
+        let put = entry.map(|entry| (self.entry_key(entry.span.end.position.record), encode(entry)));
+        let op = put.as_ref().map(|(key, value)| TxnOp::Put(key, value));
+        self.swap_head(old, new, op.as_slice(), put.as_ref().map_or(0, |(_, value)| value.len() as u64))
     }
 
     /// Replaces the head if it is `old`, and deletes all else.
-    pub fn clear(&mut self, old: Option<&Head>, new: &Head) -> Result<Swapped, LogError> {
+    pub fn clear(&mut self, old: Option<&LogHead>, new: &LogHead) -> Result<HeadSwapOutcome, EtcdLogError> {
         // All other keys sort after the head's.
-        let (from, to) = (self.key("log/"), self.key(LAST));
-        self.swap(old, new, &[Op::Delete { from: &from, to: &to }], 10 << 20)
+        let (from, to) = (self.key("log/"), self.key(KEY_RANGE_END));
+        self.swap_head(old, new, &[TxnOp::Delete { from: &from, to: &to }], 10 << 20)
     }
 
-    fn swap(
+    fn swap_head(
         &mut self,
-        old: Option<&Head>,
-        new: &Head,
-        also: &[Op<'_>],
+        old: Option<&LogHead>,
+        new: &LogHead,
+        also: &[TxnOp<'_>],
         bytes: u64,
-    ) -> Result<Swapped, LogError> {
+    ) -> Result<HeadSwapOutcome, EtcdLogError> {
         let (key, old, value) = (self.key("head"), old.map(encode), encode(new));
-        let then = [&[Op::Put(&key, &value)], also].concat();
-        let guard = Guard { key: &key, value: old.as_deref() };
-        let reply = self.etcd.txn(Some(guard), &then, &[Op::Get(&key)], self.timeout_for(bytes))?;
+        let then = [&[TxnOp::Put(&key, &value)], also].concat();
+        let guard = TxnGuard { key: &key, value: old.as_deref() };
+        let reply = self.etcd.txn(Some(guard), &then, &[TxnOp::Get(&key)], self.timeout_for(bytes))?;
         if reply.guard_held {
-            return Ok(Swapped::Done);
+            return Ok(HeadSwapOutcome::Done);
         }
-        let found = values(&reply, 0)?.pop();
-        Ok(if found.as_ref() == Some(new) { Swapped::Done } else { Swapped::Lost(found) })
+        let found = decode_values(&reply, 0)?.pop();
+        Ok(if found.as_ref() == Some(new) { HeadSwapOutcome::Done } else { HeadSwapOutcome::Conflict(found) })
     }
 
-    pub fn publish(&mut self, report: &Report) -> Result<(), LogError> {
+    pub fn publish_report(&mut self, report: &FailoverMemberReport) -> Result<(), EtcdLogError> {
         let (key, value) = (self.report_key(&report.member), encode(report));
-        self.etcd.txn(None, &[Op::Put(&key, &value)], &[], self.timeout)?;
+        self.etcd.txn(None, &[TxnOp::Put(&key, &value)], &[], self.timeout)?;
         Ok(())
     }
 
-    pub fn forget(&mut self, member: &str) -> Result<(), LogError> {
+    pub fn forget_member(&mut self, member: &str) -> Result<(), EtcdLogError> {
         let from = self.report_key(member);
-        self.etcd.txn(None, &[Op::Delete { from: &from, to: &format!("{from}\0") }], &[], self.timeout)?;
+        self.etcd.txn(None, &[TxnOp::Delete { from: &from, to: &format!("{from}\0") }], &[], self.timeout)?;
         Ok(())
     }
 
-    pub fn overview(&mut self) -> Result<Overview, LogError> {
+    pub fn overview(&mut self) -> Result<EtcdLogOverview, EtcdLogError> {
         let (head, steps) = (self.key("head"), self.key("steps"));
-        let (from, to) = (self.report_key(""), self.report_key(LAST));
-        let ops = [Op::Get(&head), Op::List { from: &from, to: &to, limit: 0 }, Op::Get(&steps)];
+        let (from, to) = (self.report_key(""), self.report_key(KEY_RANGE_END));
+        let ops = [TxnOp::Get(&head), TxnOp::List { from: &from, to: &to, limit: 0 }, TxnOp::Get(&steps)];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;
-        Ok(Overview {
-            head: values(&reply, 0)?.pop(),
-            reports: values(&reply, 1)?,
-            steps: values(&reply, 2)?.pop().unwrap_or_default(),
+        Ok(EtcdLogOverview {
+            head: decode_values(&reply, 0)?.pop(),
+            reports: decode_values(&reply, 1)?,
+            steps: decode_values(&reply, 2)?.pop().unwrap_or_default(),
             revision: reply.revision,
         })
     }
 
     /// Replaces the steps if they are `old`, and deletes the entries up to a record.
-    pub fn trim(&mut self, old: &Vec<Point>, new: &Vec<Point>, up_to: Option<u64>) -> Result<(), LogError> {
+    pub fn trim(
+        &mut self,
+        old: &Vec<LogPoint>,
+        new: &Vec<LogPoint>,
+        up_to: Option<u64>,
+    ) -> Result<(), EtcdLogError> {
         let (key, was, value) = (self.key("steps"), encode(old), encode(new));
         let (from, to) = (self.entry_key(0), self.entry_key(up_to.unwrap_or(0) + 1));
-        let guard = Guard { key: &key, value: (!old.is_empty()).then_some(&was[..]) };
-        let ops = [Op::Put(&key, &value), Op::Delete { from: &from, to: &to }];
+        let guard = TxnGuard { key: &key, value: (!old.is_empty()).then_some(&was[..]) };
+        let ops = [TxnOp::Put(&key, &value), TxnOp::Delete { from: &from, to: &to }];
         self.etcd.txn(Some(guard), &ops, &[], self.timeout)?;
         Ok(())
     }
 
-    pub fn compact(&mut self, revision: u64) -> Result<(), LogError> {
+    pub fn compact(&mut self, revision: u64) -> Result<(), EtcdLogError> {
         Ok(self.etcd.compact(revision, self.timeout)?)
     }
 
     /// A key that belongs to no cluster of dc, if etcd has any.
-    pub fn foreign_key(&mut self) -> Result<Option<String>, LogError> {
+    pub fn foreign_key(&mut self) -> Result<Option<String>, EtcdLogError> {
         // "0" follows "/".
-        let ops = [Op::FirstKey { from: "\0", to: "dc/" }, Op::FirstKey { from: "dc0", to: "\0" }];
+        let ops = [TxnOp::FirstKey { from: "\0", to: "dc/" }, TxnOp::FirstKey { from: "dc0", to: "\0" }];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;
-        Ok(reply.read.iter().flatten().next().map(|pair| String::from_utf8_lossy(&pair.key).into_owned()))
+        Ok(reply
+            .read_results
+            .iter()
+            .flatten()
+            .next()
+            .map(|pair| String::from_utf8_lossy(&pair.key).into_owned()))
     }
 
-    pub fn is_full(&mut self) -> Result<bool, LogError> {
+    pub fn is_full(&mut self) -> Result<bool, EtcdLogError> {
         Ok(self.etcd.is_full(self.timeout)?)
     }
 
     /// Lets a full etcd accept writes again if it has enough space. Returns whether it did.
-    pub fn disarm_if_room(&mut self) -> Result<bool, LogError> {
-        Ok(self.etcd.disarm_if_room(self.timeout)?)
+    pub fn disarm_alarm_if_space_is_free(&mut self) -> Result<bool, EtcdLogError> {
+        Ok(self.etcd.disarm_alarm_if_space_is_free(self.timeout)?)
     }
 }
 

@@ -1,60 +1,73 @@
 //! The loop of a member that does not lead: follows the log, turns connections away, and serves its metrics.
 
-use super::doorman::Doorman;
-use super::follower::{Claimed, Follower, Polled};
-use super::log::LogError;
-use crate::daemon::{Failed, Metrics, Settings, Signals, Wish, clock, cluster_id};
+use super::doorman::StandbyListener;
+use super::follower::{LeadershipClaim, LogFollower, LogPollOutcome};
+use super::log::EtcdLogError;
+use crate::daemon::{
+    DaemonError, DaemonSettings, DaemonSignals, MetricsServer, SignalAction, clock, cluster_id,
+};
 use dc_model::Tick;
-use dcsched_core::failover::Term;
-use dcsched_etcd::ErrorCause;
+use dcsched_core::failover::LeaderTerm;
+use dcsched_etcd::EtcdErrorCause;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use std::os::fd::AsFd;
 use tracing::{debug, info, warn};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum State {
+enum StandbyPhase {
     Starting,
-    CatchesUp,
+    CatchingUp,
     /// The standby has caught up with the named current or last leader.
-    Follows(String),
+    Following(String),
     /// etcd lets no member lead.
-    Blocked(ErrorCause),
+    Blocked(EtcdErrorCause),
 }
 
-pub struct Loop<'a> {
-    follower: &'a mut Follower,
-    settings: &'a Settings,
-    state: State,
+pub struct StandbyLoop<'a> {
+    follower: &'a mut LogFollower,
+    settings: &'a DaemonSettings,
+    state: StandbyPhase,
     /// When the first of the consecutive failed requests started.
     failing_since: Option<Tick>,
     /// When a full etcd is next checked for free space.
     disarm_due: Tick,
-    doorman: Option<Doorman>,
+    listener: Option<StandbyListener>,
 }
 
-impl<'a> Loop<'a> {
-    pub fn new(follower: &'a mut Follower, settings: &'a Settings) -> Self {
-        Self { follower, settings, state: State::Starting, failing_since: None, disarm_due: 0, doorman: None }
+impl<'a> StandbyLoop<'a> {
+    pub fn new(follower: &'a mut LogFollower, settings: &'a DaemonSettings) -> Self {
+        Self {
+            follower,
+            settings,
+            state: StandbyPhase::Starting,
+            failing_since: None,
+            disarm_due: 0,
+            listener: None,
+        }
     }
 
     /// Runs until this member leads; `None` if a signal ends it.
-    pub fn run(mut self, signals: &mut Signals, metrics: &Metrics) -> Result<Option<Claimed>, Failed> {
+    pub fn run(
+        mut self,
+        signals: &mut DaemonSignals,
+        metrics: &MetricsServer,
+    ) -> Result<Option<LeadershipClaim>, DaemonError> {
         loop {
-            let began = clock::since_boot();
+            let started = clock::since_boot();
             let mut wait_ns = self.follower.member.timing.poll_ns();
             match self.follower.poll()? {
-                Polled::NoAnswer(error) => self.on_failure(began, &error),
-                Polled::Free(head) => match self.follower.claim(head.as_ref())? {
+                LogPollOutcome::NoAnswer(error) => self.on_failure(started, &error),
+                LogPollOutcome::Claimable(head) => match self.follower.claim(head.as_ref())? {
                     Ok(Some(claimed)) => return Ok(Some(claimed)),
                     Ok(None) => {}
-                    Err(error) => self.on_failure(began, &error),
+                    Err(error) => self.on_failure(started, &error),
                 },
-                Polled::Behind => {
+                LogPollOutcome::Behind => {
                     wait_ns = 0;
                     self.on_read(false);
                 }
-                Polled::Waits => self.on_read(true),
+                LogPollOutcome::UpToDate => self.on_read(true),
             }
             let fds = [Some(signals.as_fd()), metrics.ready_fd()].into_iter().flatten();
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
@@ -62,22 +75,31 @@ impl<'a> Loop<'a> {
             let _ = poll(&mut fds, PollTimeout::try_from(wait_ns / 1_000_000).unwrap_or(PollTimeout::MAX));
             // Reap commands that this process started while it was the leader.
             let _ = waitpid(None, Some(WaitPidFlag::WNOHANG));
-            if std::iter::from_fn(|| signals.next_wish()).any(|wish| wish == Wish::End) {
+            if std::iter::from_fn(|| signals.next_action())
+                .any(|signal_action| signal_action == SignalAction::Shutdown)
+            {
                 return Ok(None);
             }
-            let host = self.follower.member.host.get().unwrap_or_default();
-            let has_quorum = !matches!(self.state, State::Blocked(cause) if cause != ErrorCause::Full);
+            let host = self.follower.member.host.latest().unwrap_or_default();
+            let has_quorum =
+                !matches!(self.state, StandbyPhase::Blocked(cause) if cause != EtcdErrorCause::Full);
             metrics.answer_as_standby(self.health(), has_quorum, host);
         }
     }
 
     fn health(&self) -> Result<(), String> {
         match self.state {
-            State::Follows(_) => Ok(()),
-            State::Starting | State::CatchesUp => Err("this standby has not caught up".to_owned()),
-            State::Blocked(ErrorCause::Full) => Err("etcd is full".to_owned()),
-            State::Blocked(ErrorCause::NoGateway) => Err("etcd is too old, or its gateway is off".to_owned()),
-            State::Blocked(ErrorCause::Unavailable) => Err("this standby has no quorum of etcd".to_owned()),
+            StandbyPhase::Following(_) => Ok(()),
+            StandbyPhase::Starting | StandbyPhase::CatchingUp => {
+                Err("this standby has not caught up".to_owned())
+            }
+            StandbyPhase::Blocked(EtcdErrorCause::Full) => Err("etcd is full".to_owned()),
+            StandbyPhase::Blocked(EtcdErrorCause::NoGateway) => {
+                Err("etcd is too old, or its gateway is off".to_owned())
+            }
+            StandbyPhase::Blocked(EtcdErrorCause::Unavailable) => {
+                Err("this standby has no quorum of etcd".to_owned())
+            }
         }
     }
 
@@ -86,13 +108,14 @@ impl<'a> Loop<'a> {
         self.follower.maybe_report();
         self.follower.copy.maybe_snapshot();
         let Some(head) = self.follower.standby.head() else { return };
-        let (name, record) = (&self.follower.member.name, self.follower.copy.own().at.record);
+        let (name, record) = (&self.follower.member.name, self.follower.copy.own_position().position.record);
         let leader = match &head.term {
-            Term::Released { to } if !to.is_empty() => to,
+            LeaderTerm::Released { to } if !to.is_empty() => to,
             _ => &head.member,
         };
-        let is_following = has_caught_up || matches!(self.state, State::Follows(_));
-        let state = if is_following { State::Follows(leader.clone()) } else { State::CatchesUp };
+        let is_following = has_caught_up || matches!(self.state, StandbyPhase::Following(_));
+        let state =
+            if is_following { StandbyPhase::Following(leader.clone()) } else { StandbyPhase::CatchingUp };
         if state == self.state {
             return;
         }
@@ -104,62 +127,67 @@ impl<'a> Loop<'a> {
         if is_following {
             info!(leader, record, "{name} follows as a standby");
         } else {
-            info!(leader, record, "{name} catches up to record {}", head.end.at.record);
+            info!(leader, record, "{name} catches up to record {}", head.end.position.record);
         }
-        self.enter(state, text);
+        self.enter_phase(state, text);
     }
 
-    fn on_failure(&mut self, began: Tick, error: &LogError) {
+    fn on_failure(&mut self, started: Tick, error: &EtcdLogError) {
         let cause = error.cause();
-        let is_lasting = if cause == ErrorCause::Full {
+        let is_lasting = if cause == EtcdErrorCause::Full {
             // A "full" error can only come from a quorum.
             self.failing_since = None;
-            !self.maybe_disarm()
+            !self.try_disarm_space_alarm()
         } else {
             // One endpoint may be down, or etcd may be electing its own leader.
-            clock::since_boot() - *self.failing_since.get_or_insert(began)
+            clock::since_boot() - *self.failing_since.get_or_insert(started)
                 >= self.follower.member.timing.takeover_ns
         };
         // Endpoints fail in turn, and one that is down says less than one that is too old.
-        let is_known = self.state == State::Blocked(cause)
-            || (cause == ErrorCause::Unavailable && self.state == State::Blocked(ErrorCause::NoGateway));
+        let is_known = self.state == StandbyPhase::Blocked(cause)
+            || (cause == EtcdErrorCause::Unavailable
+                && self.state == StandbyPhase::Blocked(EtcdErrorCause::NoGateway));
         if is_lasting && !is_known {
             let name = &self.follower.member.name;
             let text = match cause {
-                ErrorCause::Unavailable => {
+                EtcdErrorCause::Unavailable => {
                     format!(
                         "{name} has no quorum of etcd: most of its members must run and be reachable ({error})"
                     )
                 }
-                ErrorCause::Full | ErrorCause::NoGateway => {
-                    format!("{name} cannot lead: {}", error.explained())
+                EtcdErrorCause::Full | EtcdErrorCause::NoGateway => {
+                    format!("{name} cannot lead: {}", error.message_with_remedy())
                 }
             };
             warn!("{text}");
-            self.enter(State::Blocked(cause), text);
+            self.enter_phase(StandbyPhase::Blocked(cause), text);
         }
     }
 
     /// Disarms etcd's space alarm if possible. Returns whether etcd accepts writes again.
-    fn maybe_disarm(&mut self) -> bool {
+    fn try_disarm_space_alarm(&mut self) -> bool {
         let (member, now) = (&mut self.follower.member, clock::since_boot());
         if now < self.disarm_due {
             return false;
         }
         self.disarm_due = now + member.timing.takeover_ns;
-        let answer = member.log.disarm_if_room().inspect_err(|error| debug!("etcd is not disarmed: {error}"));
+        let answer = member
+            .log
+            .disarm_alarm_if_space_is_free()
+            .inspect_err(|error| debug!("etcd is not disarmed: {error}"));
         if answer == Ok(true) {
             info!("etcd has room again: its space alarm is disarmed");
         }
         answer == Ok(true)
     }
 
-    fn enter(&mut self, state: State, text: String) {
+    fn enter_phase(&mut self, state: StandbyPhase, text: String) {
         // Frees the sockets.
-        self.doorman = None;
+        self.listener = None;
         let cluster = cluster_id(self.follower.copy.replica.cluster());
-        let started = Doorman::start(self.settings, cluster, matches!(state, State::Blocked(_)), text);
-        self.doorman = started
+        let started =
+            StandbyListener::start(self.settings, cluster, matches!(state, StandbyPhase::Blocked(_)), text);
+        self.listener = started
             .inspect_err(|why| warn!("commands are not told why this member does not lead: {why}"))
             .ok();
         self.state = state;

@@ -1,12 +1,13 @@
 //! Sets up one relayed connection: authenticates the client, reads which node it wants, and connects there. Runs in a
 //! thread, because it resolves names and may query the scheduler. The caller bounds the number of threads.
 
-use super::nodes::Nodes;
-use super::pair::Pair;
-use super::pump::Pump;
-use dc_model::cluster::relay::{FROM_RELAYED, FromRelayed, ToRelayed};
+use super::nodes::RelayNodeDirectory;
+use super::pair::RelayedSocketPair;
+use super::pump::RelayForwarder;
+use dc_model::cluster::relay::{RELAY_REQUEST_KINDS, RelayReply, RelayRequest};
 use dc_net::{
-    BadRule, Conn, Event, Identity, LinkError, Parties, Party, Rule, Rules, Settings, Socket, connect_tcp,
+    FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, LinkConn, LinkError, LinkEvent,
+    LinkSettings, PeerIdentity, StreamSocket, connect_tcp,
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
@@ -17,52 +18,53 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing::{debug, warn};
 
 /// Time allowed until the client has named its node.
-const HANDSHAKE_NS: u64 = 5_000_000_000;
-const CONNECT_NS: u64 = 5_000_000_000;
-const ANSWER_NS: u64 = 2_000_000_000;
+const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
+const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
+const REPLY_TIMEOUT_NS: u64 = 2_000_000_000;
 /// Stack of a thread: nothing here needs more.
 const STACK_BYTES: usize = 512 << 10;
 
 /// Settings of a session, which accepts only the message that names a node.
-pub(super) fn settings() -> Result<Settings, BadRule> {
-    let from = Parties::of(&[Party::Client, Party::Submit, Party::Node]);
-    let rules: Vec<Rule> = FROM_RELAYED
+pub(super) fn session_settings() -> Result<LinkSettings, FrameRuleError> {
+    let from = FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Node]);
+    let rules: Vec<FrameRule> = RELAY_REQUEST_KINDS
         .iter()
-        .map(|(kind, _, bytes)| Rule { kind: *kind, from, body_bytes_max: *bytes })
+        .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
-    let mut settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules)?));
-    settings.handshake_ns = HANDSHAKE_NS;
-    settings.outbox_bytes_max = 64 << 10;
-    Ok(settings)
+    let mut session_settings =
+        LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
+    session_settings.handshake_timeout_ns = HANDSHAKE_TIMEOUT_NS;
+    session_settings.outbox_bytes_max = 64 << 10;
+    Ok(session_settings)
 }
 
 /// A connection that was just accepted.
-pub(super) struct Greeting {
-    pub conn: Conn,
+pub(super) struct RelayHandshake {
+    pub conn: LinkConn,
     pub from: SocketAddr,
-    pub nodes: Arc<Nodes>,
-    pub pump: Arc<Pump>,
+    pub nodes: Arc<RelayNodeDirectory>,
+    pub forwarder: Arc<RelayForwarder>,
 }
 
 /// Decrements the count of handshake threads when a thread ends, however it ends.
-struct Counted(Arc<AtomicUsize>);
+struct HandshakeCountGuard(Arc<AtomicUsize>);
 
-impl Drop for Counted {
+impl Drop for HandshakeCountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Greeting {
+impl RelayHandshake {
     /// Starts a counted thread for the connection.
     pub fn spawn(self, count: &Arc<AtomicUsize>) {
         count.fetch_add(1, Ordering::Relaxed);
-        let count = Counted(Arc::clone(count));
+        let count = HandshakeCountGuard(Arc::clone(count));
         let thread = std::thread::Builder::new().name("greet".to_owned()).stack_size(STACK_BYTES);
         let spawned = thread.spawn(move || {
             let _count = count;
             let from = self.from;
-            if let Err(why) = self.greet() {
+            if let Err(why) = self.connect_to_node() {
                 debug!("{from}: {why}");
             }
         });
@@ -71,26 +73,26 @@ impl Greeting {
         }
     }
 
-    fn greet(mut self) -> Result<(), String> {
-        let (who, wanted) = self.asked()?;
-        let connected = self.nodes.look_up(&wanted).and_then(|()| {
-            let end_ns = crate::daemon::now().saturating_add(CONNECT_NS);
+    fn connect_to_node(mut self) -> Result<(), String> {
+        let (who, wanted) = self.read_request()?;
+        let connected = self.nodes.check_node_address(&wanted).and_then(|()| {
+            let end_ns = crate::daemon::now().saturating_add(CONNECT_TIMEOUT_NS);
             connect(&wanted, end_ns)
                 .map_err(|error| format!("{wanted} cannot be reached from the relay: {error}"))
         });
         let (answer, node) = match connected {
-            Ok(node) => (ToRelayed::Opened, node),
+            Ok(node) => (RelayReply::Opened, node),
             Err(text) => {
-                let refused = ToRelayed::Refused { text: text.clone() };
-                self.answer(&refused, true)?;
+                let refused = RelayReply::Refused { text: text.clone() };
+                self.send_reply(&refused, true)?;
                 return Err(format!("{who} is refused: {text}"));
             }
         };
-        self.answer(&answer, false)?;
+        self.send_reply(&answer, false)?;
         match self.conn.into_plain() {
-            Some((Socket::Tcp(client), place)) => {
+            Some((StreamSocket::Tcp(client), permit)) => {
                 let what = format!("{} ({who}) to {wanted}", self.from);
-                self.pump.take(Pair::new([client, node], place, what));
+                self.forwarder.add_pair(RelayedSocketPair::new([client, node], permit, what));
                 Ok(())
             }
             _ => Err(format!("{who} sent more than it may before its node was connected")),
@@ -98,30 +100,30 @@ impl Greeting {
     }
 
     /// Authenticates the peer. Returns its name and the node address that it asks for.
-    fn asked(&mut self) -> Result<(String, String), String> {
-        let end_ns = crate::daemon::now().saturating_add(HANDSHAKE_NS);
+    fn read_request(&mut self) -> Result<(String, String), String> {
+        let end_ns = crate::daemon::now().saturating_add(HANDSHAKE_TIMEOUT_NS);
         let mut who = String::new();
         loop {
             match self.conn.next_event().map_err(|error| error.to_string())? {
-                Some(Event::Up(Identity::Peer(peer))) => {
+                Some(LinkEvent::Up(PeerIdentity::Peer(peer))) => {
                     who = format!("{} {}", peer.role, peer.name);
                     let one =
                         peer.owner.as_ref().map_or_else(|| who.clone(), |owner| format!("user {owner}"));
-                    self.conn.count_for(&one).map_err(|error| error.to_string())?;
+                    self.conn.count_for_user(&one).map_err(|error| error.to_string())?;
                 }
-                Some(Event::Frame { kind, body }) => {
-                    let FromRelayed::Connect { address } =
-                        FromRelayed::decode(kind, body).map_err(|error| format!("a message that {error}"))?;
+                Some(LinkEvent::Frame { kind, body }) => {
+                    let RelayRequest::Connect { address } = RelayRequest::decode(kind, body)
+                        .map_err(|error| format!("a message that {error}"))?;
                     return Ok((who, address));
                 }
-                Some(Event::Ended { text }) => return Err(format!("it has disconnected: {text}")),
+                Some(LinkEvent::Ended { text }) => return Err(format!("it has disconnected: {text}")),
                 Some(_) => return Err("it is not a member of the cluster".to_owned()),
-                None => self.turn(end_ns).map_err(|error| error.to_string())?,
+                None => self.poll_once(end_ns).map_err(|error| error.to_string())?,
             }
         }
     }
 
-    fn turn(&mut self, end_ns: u64) -> Result<(), LinkError> {
+    fn poll_once(&mut self, end_ns: u64) -> Result<(), LinkError> {
         let now = crate::daemon::now();
         if now >= end_ns {
             return Err(LinkError::HandshakeTimeout);
@@ -142,8 +144,8 @@ impl Greeting {
     }
 
     /// Sends the whole answer; `last` closes the session after it. Nothing more is read.
-    fn answer(&mut self, message: &ToRelayed, last: bool) -> Result<(), String> {
-        let end_ns = crate::daemon::now().saturating_add(ANSWER_NS);
+    fn send_reply(&mut self, message: &RelayReply, last: bool) -> Result<(), String> {
+        let end_ns = crate::daemon::now().saturating_add(REPLY_TIMEOUT_NS);
         self.conn.send(message.kind(), &message.body()).map_err(|error| error.to_string())?;
         if last {
             self.conn.session().close("");

@@ -11,14 +11,17 @@ mod nodes;
 mod pair;
 mod pump;
 
-use crate::daemon::{Signals, Wish};
-use dc_config::{Config, HostPort, Relay};
-use dc_net::{Acceptor, Admission, Caps, Endpoint, Gate, KeyPair, PeersFile, Role, UnixSeconds};
-use greet::Greeting;
+use crate::daemon::{DaemonSignals, SignalAction};
+use dc_config::{HostPort, RelaySetting, SiteConfig};
+use dc_net::{
+    ConnectionLimiter, ConnectionLimits, KeyAdmission, KeyPair, PeerRole, PeersFile, TlsAcceptor,
+    TlsEndpoint, UnixSeconds,
+};
+use greet::RelayHandshake;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use nodes::Nodes;
-use pump::Pump;
+use nodes::RelayNodeDirectory;
+use pump::RelayForwarder;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -30,21 +33,21 @@ use tracing::{debug, info, warn};
 /// The most connections, if descriptors suffice: each takes two, and up to 32 KiB of buffers.
 const CONNECTIONS_MAX: usize = 8192;
 /// Limit per user and address. It is high because a job has one connection for each of its nodes.
-const FROM_ONE_MAX: usize = CONNECTIONS_MAX / 4 * 3;
+const CONNECTIONS_PER_USER_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 /// The most connections that are still being set up: each has a thread.
-const GREETINGS_MAX: usize = 256;
+const HANDSHAKES_MAX: usize = 256;
 /// The most unauthenticated connections from one address.
-const UNPROVED_FROM_ONE_MAX: usize = 64;
+const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 64;
 /// Descriptors besides connections: files that are read, the scheduler, listeners.
-const DESCRIPTORS_BESIDE: u64 = 64;
+const RESERVED_DESCRIPTORS: u64 = 64;
 /// Maximum number of connections accepted per address and loop iteration.
 const ACCEPTS_MAX: usize = 64;
 /// The longest wait, in ms: the peers file may have changed, threads may have ended.
-const LOOK_AGAIN_MS: u16 = 200;
+const POLL_TIMEOUT_MS: u16 = 200;
 
 /// Command-line options of the relay.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Options {
+pub struct RelayOptions {
     /// The configuration file, where one was named.
     pub config: Option<PathBuf>,
     /// Overrides `streams.relay` as the address to listen at.
@@ -54,39 +57,42 @@ pub struct Options {
 /// Why the relay cannot run, in one line.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
-pub struct Failed(String);
+pub struct RelayServerError(String);
 
-fn failed(error: impl std::fmt::Display) -> Failed {
-    Failed(error.to_string())
+fn to_relay_error(error: impl std::fmt::Display) -> RelayServerError {
+    RelayServerError(error.to_string())
 }
 
-pub struct Server {
-    acceptors: Vec<Acceptor>,
-    endpoint: Endpoint,
+pub struct RelayServer {
+    acceptors: Vec<TlsAcceptor>,
+    endpoint: TlsEndpoint,
     peers: PeersFile,
-    nodes: Arc<Nodes>,
-    pump: Arc<Pump>,
-    signals: Signals,
-    greetings: Arc<AtomicUsize>,
+    nodes: Arc<RelayNodeDirectory>,
+    forwarder: Arc<RelayForwarder>,
+    signals: DaemonSignals,
+    handshakes: Arc<AtomicUsize>,
 }
 
-fn configuration(options: &Options) -> Result<Config, Failed> {
-    let surroundings = dc_config::Surroundings::of_environment();
+fn load_config(options: &RelayOptions) -> Result<SiteConfig, RelayServerError> {
+    let user_dirs = dc_config::UserDirs::from_environment();
     match &options.config {
-        Some(path) => dc_config::read(path, &surroundings),
-        None => dc_config::load(&surroundings),
+        Some(path) => dc_config::read_config_file(path, &user_dirs),
+        None => dc_config::load(&user_dirs),
     }
-    .map_err(failed)
+    .map_err(to_relay_error)
 }
 
-fn addresses(options: &Options, config: &Config) -> Result<Vec<SocketAddr>, Failed> {
+fn listen_addresses(
+    options: &RelayOptions,
+    config: &SiteConfig,
+) -> Result<Vec<SocketAddr>, RelayServerError> {
     let at = match (&options.listen, &config.streams.relay) {
         (Some(given), _) => {
-            HostPort::parse(given).map_err(|why| Failed(format!("--listen {given}: {why}")))?
+            HostPort::parse(given).map_err(|why| RelayServerError(format!("--listen {given}: {why}")))?
         }
-        (None, Relay::At(at)) => at.clone(),
-        (None, Relay::None) => {
-            return Err(Failed(
+        (None, RelaySetting::At(at)) => at.clone(),
+        (None, RelaySetting::None) => {
+            return Err(RelayServerError(
                 "dc.toml names no relay: set relay = \"HOST:PORT\" in [streams], which commands connect to"
                     .to_owned(),
             ));
@@ -97,25 +103,27 @@ fn addresses(options: &Options, config: &Config) -> Result<Vec<SocketAddr>, Fail
         return Ok(numeric);
     }
     let found = (at.host.as_str(), at.port).to_socket_addrs();
-    found.map(Iterator::collect).map_err(|error| Failed(format!("{} has no address: {error}", at.host)))
+    found
+        .map(Iterator::collect)
+        .map_err(|error| RelayServerError(format!("{} has no address: {error}", at.host)))
 }
 
-fn listen(at: &[SocketAddr], gate: &Gate) -> Result<Vec<Acceptor>, Failed> {
+fn listen(at: &[SocketAddr], limiter: &ConnectionLimiter) -> Result<Vec<TlsAcceptor>, RelayServerError> {
     let (mut acceptors, mut last) = (Vec::new(), None);
     for address in at {
-        match TcpListener::bind(address).and_then(|listener| Acceptor::new(listener, gate.clone())) {
+        match TcpListener::bind(address).and_then(|listener| TlsAcceptor::new(listener, limiter.clone())) {
             Ok(acceptor) => acceptors.push(acceptor),
             // The second address of `*` may be covered by the first, or the host lacks its address family;
             // one address of a name may belong to another network.
             Err(error) => {
-                last = Some(Failed(format!(
+                last = Some(RelayServerError(format!(
                     "cannot listen at {address}: {error}; choose another address with --listen"
                 )))
             }
         }
     }
     match last {
-        Some(failed) if acceptors.is_empty() => Err(failed),
+        Some(to_relay_error) if acceptors.is_empty() => Err(to_relay_error),
         _ => Ok(acceptors),
     }
 }
@@ -126,7 +134,7 @@ fn connections_max() -> usize {
         true => hard,
         false => soft,
     };
-    let room = usize::try_from(has.saturating_sub(DESCRIPTORS_BESIDE) / 2).unwrap_or(usize::MAX);
+    let room = usize::try_from(has.saturating_sub(RESERVED_DESCRIPTORS) / 2).unwrap_or(usize::MAX);
     if room < CONNECTIONS_MAX {
         warn!("the limit on open files is {has}: {room} connections at most (ulimit -n)");
     }
@@ -134,49 +142,51 @@ fn connections_max() -> usize {
 }
 
 /// Reads the configuration and the keys, and listens.
-pub fn open(options: &Options) -> Result<Server, Failed> {
-    let signals = Signals::take().map_err(failed)?;
-    let config = configuration(options)?;
+pub fn open(options: &RelayOptions) -> Result<RelayServer, RelayServerError> {
+    let signals = DaemonSignals::install().map_err(to_relay_error)?;
+    let config = load_config(options)?;
     // On the scheduler's host its key is used, elsewhere the key of this user's commands.
     let (key, peers) = match config.scheduler.key.exists() {
         true => (&config.scheduler.key, &config.scheduler.peers),
         false => (&config.client.key, &config.client.peers),
     };
-    let endpoint = Endpoint::new(&KeyPair::read(key).map_err(failed)?).map_err(failed)?;
-    let peers = PeersFile::open(peers).map_err(failed)?;
+    let endpoint = TlsEndpoint::new(&KeyPair::read(key).map_err(to_relay_error)?).map_err(to_relay_error)?;
+    let peers = PeersFile::open(peers).map_err(to_relay_error)?;
     let connections_max = connections_max();
-    let gate = Gate::new(Caps {
+    let limiter = ConnectionLimiter::new(ConnectionLimits {
         connections_max,
-        unproved_max: GREETINGS_MAX,
-        per_user_max: FROM_ONE_MAX.min(connections_max),
-        unproved_per_address_max: UNPROVED_FROM_ONE_MAX,
+        unauthenticated_max: HANDSHAKES_MAX,
+        per_user_max: CONNECTIONS_PER_USER_MAX.min(connections_max),
+        unauthenticated_per_address_max: UNAUTHENTICATED_PER_ADDRESS_MAX,
     });
-    let acceptors = listen(&addresses(options, &config)?, &gate)?;
-    let pump =
-        Arc::new(Pump::start().map_err(|error| failed(format!("cannot start the event loop: {error}")))?);
-    let nodes = Arc::new(Nodes::of(&config));
-    Ok(Server { acceptors, endpoint, peers, nodes, pump, signals, greetings: Arc::default() })
+    let acceptors = listen(&listen_addresses(options, &config)?, &limiter)?;
+    let forwarder = Arc::new(
+        RelayForwarder::start()
+            .map_err(|error| to_relay_error(format!("cannot start the event loop: {error}")))?,
+    );
+    let nodes = Arc::new(RelayNodeDirectory::from_config(&config));
+    Ok(RelayServer { acceptors, endpoint, peers, nodes, forwarder, signals, handshakes: Arc::default() })
 }
 
-impl Server {
+impl RelayServer {
     /// Relays until it is asked to end. That cuts its connections; commands and nodes reconnect and resume.
-    pub fn run(mut self) -> Result<(), Failed> {
+    pub fn run(mut self) -> Result<(), RelayServerError> {
         for acceptor in &self.acceptors {
-            let at = acceptor.local_addr().map_err(failed)?;
+            let at = acceptor.local_addr().map_err(to_relay_error)?;
             info!("listens at {at} as a relay, key {}", self.endpoint.fingerprint());
         }
         loop {
-            while let Some(wish) = self.signals.next_wish() {
-                match wish {
-                    Wish::End => {
+            while let Some(signal_action) = self.signals.next_action() {
+                match signal_action {
+                    SignalAction::Shutdown => {
                         info!("ends");
                         return Ok(());
                     }
-                    Wish::Reload => debug!("its configuration is read at the next start"),
+                    SignalAction::Reload => debug!("its configuration is read at the next start"),
                 }
             }
             let now = crate::daemon::now();
-            let has_room = self.greetings.load(Ordering::Relaxed) < GREETINGS_MAX;
+            let has_room = self.handshakes.load(Ordering::Relaxed) < HANDSHAKES_MAX;
             let mut fds = vec![PollFd::new(self.signals.as_fd(), PollFlags::POLLIN)];
             for acceptor in &self.acceptors {
                 let mut flags = PollFlags::empty();
@@ -184,7 +194,7 @@ impl Server {
                 fds.push(PollFd::new(acceptor.as_fd(), flags));
             }
             // An interrupted wait is no error: whatever is ready is handled.
-            let _ = poll(&mut fds, PollTimeout::from(LOOK_AGAIN_MS));
+            let _ = poll(&mut fds, PollTimeout::from(POLL_TIMEOUT_MS));
             if has_room {
                 self.accept();
             }
@@ -192,23 +202,26 @@ impl Server {
     }
 
     fn accept(&mut self) {
-        if let Err(error) = self.peers.maybe_reload() {
+        if let Err(error) = self.peers.reload_if_changed() {
             warn!("the peers file was not reloaded: {error}");
         }
-        let admission = Admission::of(self.peers.peers(), &[Role::Client, Role::Submit, Role::Node]);
-        let Ok(settings) = greet::settings() else { return };
+        let admission = KeyAdmission::from_peers(
+            self.peers.peers(),
+            &[PeerRole::Client, PeerRole::Submit, PeerRole::Node],
+        );
+        let Ok(settings) = greet::session_settings() else { return };
         for acceptor in &mut self.acceptors {
             // Many at once, since the kernel's queue is short: a connection that finds it full retries only
             // after seconds.
             for _ in 0..ACCEPTS_MAX {
-                if self.greetings.load(Ordering::Relaxed) >= GREETINGS_MAX {
+                if self.handshakes.load(Ordering::Relaxed) >= HANDSHAKES_MAX {
                     return;
                 }
                 let now = crate::daemon::now();
                 match acceptor.accept(&self.endpoint, &admission, &settings, now, UnixSeconds::now()) {
                     Ok(Some((conn, from))) => {
-                        let (nodes, pump) = (Arc::clone(&self.nodes), Arc::clone(&self.pump));
-                        Greeting { conn, from, nodes, pump }.spawn(&self.greetings);
+                        let (nodes, forwarder) = (Arc::clone(&self.nodes), Arc::clone(&self.forwarder));
+                        RelayHandshake { conn, from, nodes, forwarder }.spawn(&self.handshakes);
                     }
                     Ok(None) => break,
                     Err(error) => debug!("{error}"),

@@ -1,8 +1,8 @@
 //! Two sockets and the bytes between them. No more is read than can be passed on; a closed sending side is
 //! passed on after the last byte. No epoll here: the caller's loop says what is ready.
 
-use super::super::daemon::Interest;
-use dc_net::Place;
+use super::super::daemon::PollInterest;
+use dc_net::ConnectionPermit;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 
@@ -13,33 +13,39 @@ const CHUNKS_MAX: usize = 8;
 
 /// One direction of a pair.
 #[derive(Default)]
-struct Way {
-    waits: Vec<u8>,
+struct RelayDirection {
+    backlog: Vec<u8>,
     start: usize,
-    ended: bool,
+    is_source_closed: bool,
     /// The end was passed on, or the receiver is gone.
-    over: bool,
+    is_finished: bool,
     /// Input is still read and dropped: closing the sender's socket with unread bytes would lose the last data that the
     /// receiver sent to it.
-    broken: bool,
+    is_receiver_gone: bool,
     bytes: u64,
 }
 
-pub(super) struct Pair {
+pub(super) struct RelayedSocketPair {
     sides: [TcpStream; 2],
     /// The first is from side 0 to side 1.
-    ways: [Way; 2],
+    directions: [RelayDirection; 2],
     /// When bytes last moved, in ns.
     pub moved_ns: u64,
     /// Describes the connection in the log.
-    pub what: String,
-    _place: Option<Place>,
+    pub description: String,
+    _permit: Option<ConnectionPermit>,
 }
 
-impl Pair {
+impl RelayedSocketPair {
     /// `sides`: the command's socket and the node's; both non-blocking.
-    pub fn new(sides: [TcpStream; 2], place: Option<Place>, what: String) -> Self {
-        Self { sides, ways: Default::default(), moved_ns: crate::daemon::now(), what, _place: place }
+    pub fn new(sides: [TcpStream; 2], permit: Option<ConnectionPermit>, description: String) -> Self {
+        Self {
+            sides,
+            directions: Default::default(),
+            moved_ns: crate::daemon::now(),
+            description,
+            _permit: permit,
+        }
     }
 
     pub fn side(&self, side: usize) -> &TcpStream {
@@ -48,97 +54,101 @@ impl Pair {
 
     /// Bytes moved: to the node, and from it.
     pub fn bytes(&self) -> [u64; 2] {
-        [self.ways[0].bytes, self.ways[1].bytes]
+        [self.directions[0].bytes, self.directions[1].bytes]
     }
 
     /// The interest in a side. If it is empty, the socket must leave the poll set: a hang-up is always
     /// reported.
-    pub fn interest(&self, side: usize) -> Interest {
-        let (out, into) = (&self.ways[side], &self.ways[1 - side]);
-        Interest { read: !out.ended && out.waits.is_empty(), write: !into.waits.is_empty() }
+    pub fn interest(&self, side: usize) -> PollInterest {
+        let (out, into) = (&self.directions[side], &self.directions[1 - side]);
+        PollInterest {
+            read: !out.is_source_closed && out.backlog.is_empty(),
+            write: !into.backlog.is_empty(),
+        }
     }
 
     /// Whether both directions are finished.
-    pub fn is_over(&self) -> bool {
-        self.ways.iter().all(|way| way.over && (way.ended || !way.broken))
-            || self.ways.iter().all(|way| way.broken)
+    pub fn is_finished(&self) -> bool {
+        self.directions.iter().all(|direction| {
+            direction.is_finished && (direction.is_source_closed || !direction.is_receiver_gone)
+        }) || self.directions.iter().all(|direction| direction.is_receiver_gone)
     }
 
     /// Whether one end is gone: the pair has only a short time left then.
     pub fn is_broken(&self) -> bool {
-        self.ways.iter().any(|way| way.broken)
+        self.directions.iter().any(|direction| direction.is_receiver_gone)
     }
 
     /// Handles a side's readiness. `scratch` is [`CHUNK_BYTES`] long.
     pub fn on_ready(&mut self, side: usize, read: bool, write: bool, scratch: &mut [u8]) {
         if write {
-            self.carry(1 - side, scratch);
+            self.forward_from(1 - side, scratch);
         }
         if read {
-            self.carry(side, scratch);
+            self.forward_from(side, scratch);
         }
     }
 
     /// Moves the bytes of one direction.
-    fn carry(&mut self, from: usize, scratch: &mut [u8]) {
+    fn forward_from(&mut self, from: usize, scratch: &mut [u8]) {
         let [first, second] = &mut self.sides;
         let (source, sink) = if from == 0 { (first, second) } else { (second, first) };
-        let way = &mut self.ways[from];
-        let before = way.bytes;
+        let direction = &mut self.directions[from];
+        let before = direction.bytes;
         for _ in 0..CHUNKS_MAX {
-            if !way.flush(sink) || way.ended {
+            if !direction.flush(sink) || direction.is_source_closed {
                 break;
             }
             match source.read(scratch) {
-                Ok(0) => way.ended = true,
-                Ok(count) => way.put(&scratch[..count], sink),
-                Err(error) if would_wait(&error) => break,
+                Ok(0) => direction.is_source_closed = true,
+                Ok(count) => direction.send_or_buffer(&scratch[..count], sink),
+                Err(error) if would_block(&error) => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => way.ended = true,
+                Err(_) => direction.is_source_closed = true,
             }
         }
-        if way.ended && way.waits.is_empty() && !way.over {
+        if direction.is_source_closed && direction.backlog.is_empty() && !direction.is_finished {
             // The receiver may be gone already.
             let _ = sink.shutdown(Shutdown::Write);
-            way.over = true;
+            direction.is_finished = true;
         }
-        if way.bytes != before {
+        if direction.bytes != before {
             self.moved_ns = crate::daemon::now();
         }
     }
 }
 
-impl Way {
+impl RelayDirection {
     /// Sends the backlog; true if none is left.
     fn flush(&mut self, sink: &mut TcpStream) -> bool {
-        while self.start < self.waits.len() && !self.broken {
-            match sink.write(&self.waits[self.start..]) {
+        while self.start < self.backlog.len() && !self.is_receiver_gone {
+            match sink.write(&self.backlog[self.start..]) {
                 Ok(0) => self.on_broken(),
                 Ok(count) => {
                     self.start += count;
                     self.bytes += count as u64;
                 }
-                Err(error) if would_wait(&error) => return false,
+                Err(error) if would_block(&error) => return false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(_) => self.on_broken(),
             }
         }
         // Frees the memory: only a slow receiver has a backlog.
-        (self.waits, self.start) = (Vec::new(), 0);
+        (self.backlog, self.start) = (Vec::new(), 0);
         true
     }
 
     /// Sends new bytes; the rest becomes the backlog.
-    fn put(&mut self, mut bytes: &[u8], sink: &mut TcpStream) {
-        while !bytes.is_empty() && !self.broken {
+    fn send_or_buffer(&mut self, mut bytes: &[u8], sink: &mut TcpStream) {
+        while !bytes.is_empty() && !self.is_receiver_gone {
             match sink.write(bytes) {
                 Ok(0) => self.on_broken(),
                 Ok(count) => {
                     bytes = &bytes[count..];
                     self.bytes += count as u64;
                 }
-                Err(error) if would_wait(&error) => {
-                    self.waits = bytes.to_vec();
+                Err(error) if would_block(&error) => {
+                    self.backlog = bytes.to_vec();
                     return;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -148,10 +158,10 @@ impl Way {
     }
 
     fn on_broken(&mut self) {
-        (self.broken, self.over) = (true, true);
+        (self.is_receiver_gone, self.is_finished) = (true, true);
     }
 }
 
-fn would_wait(error: &io::Error) -> bool {
+fn would_block(error: &io::Error) -> bool {
     error.kind() == ErrorKind::WouldBlock
 }

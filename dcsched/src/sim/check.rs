@@ -1,15 +1,15 @@
 //! Checks the simulation's invariants. The checker sees only what happens in the simulated world, never the core's
 //! state.
 
-use super::tries::Tries;
-use dc_model::{Attempt, Bind, CpuSet, Rank, Record, Restart, SubtaskId, Topology};
-use dcsched_core::job::{JobSpec, Need};
-use dcsched_core::place::Placement;
+use super::tries::RetryChecker;
+use dc_model::{Attempt, CpuBind, CpuSet, Rank, Record, Restart, SubtaskId, Topology};
+use dcsched_core::job::{JobSpec, SubtaskNeed};
+use dcsched_core::place::RankPlacement;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A violated invariant of the job simulation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Violation {
+pub enum JobInvariantViolation {
     /// A rank was started on cores that another one has.
     Overbooked(SubtaskId, Vec<u32>),
     /// Ranks with all their cores in one domain got more memory than it has, or all ranks more than the node
@@ -53,11 +53,11 @@ pub enum Violation {
     RanWithoutCells(SubtaskId),
 }
 
-pub type Key = (SubtaskId, Attempt);
+pub type JobSimAttemptKey = (SubtaskId, Attempt);
 
 /// The resources of a rank, as its node knows them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Given {
+pub struct SimRankResources {
     pub units: Vec<u32>,
     /// The CPUs that the rank is bound to.
     pub cpus: CpuSet,
@@ -66,10 +66,10 @@ pub struct Given {
     pub domain: Option<u32>,
 }
 
-impl Given {
+impl SimRankResources {
     /// The resources of a placement; the domain is found by the CPUs' numbers.
     #[must_use]
-    pub fn of(placement: &Placement, rank: Rank, topology: &Topology) -> Self {
+    pub fn from_placement(placement: &RankPlacement, rank: Rank, topology: &Topology) -> Self {
         let cpus = placement.cpus.clone();
         let on = topology.cores.iter().filter(|core| core.cpus.intersects(&cpus));
         let mut domains: Vec<u32> = on.map(|core| core.numa).collect();
@@ -84,117 +84,117 @@ impl Given {
 
 /// Checks invariants against everything observed over all runs of one job.
 #[derive(Default, Debug)]
-pub struct Checker {
-    alive: BTreeMap<Key, (Given, Need)>,
-    launched: BTreeSet<Key>,
-    produced: BTreeSet<Key>,
-    durable_grants: BTreeSet<Key>,
+pub struct JobInvariantChecker {
+    alive: BTreeMap<JobSimAttemptKey, (SimRankResources, SubtaskNeed)>,
+    launched: BTreeSet<JobSimAttemptKey>,
+    produced: BTreeSet<JobSimAttemptKey>,
+    durable_grants: BTreeSet<JobSimAttemptKey>,
     committed: BTreeMap<SubtaskId, Attempt>,
     /// The number of subtasks of the gang, if there is one.
     pub gang: Option<usize>,
     /// Subtasks of the gang whose success is on disk. They count only when all are done.
-    done_of_gang: BTreeMap<SubtaskId, Attempt>,
+    done_in_gang: BTreeMap<SubtaskId, Attempt>,
     /// The checkpoint that each attempt of the gang restarted from.
     gang_from: BTreeMap<Attempt, Option<Restart>>,
     /// Which retries are allowed, and from which checkpoint.
-    tries: Tries,
-    merge: Merge,
-    pub violation: Option<Violation>,
+    retries: RetryChecker,
+    merge: SimMergeState,
+    pub violation: Option<JobInvariantViolation>,
 }
 
 /// The merge of the current run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum Merge {
+enum SimMergeState {
     #[default]
     None,
-    Asked,
+    Requested,
     /// The merge has succeeded, and the current run knows it.
-    Well,
+    Succeeded,
 }
 
-impl Checker {
-    fn broken(&mut self, violation: Violation) {
+impl JobInvariantChecker {
+    fn record_violation(&mut self, violation: JobInvariantViolation) {
         self.violation.get_or_insert(violation);
     }
 
     /// A run of dcrun starts: failure counts and the merge state are reset.
-    pub fn on_run(&mut self) {
-        self.tries.on_run();
-        self.merge = Merge::None;
+    pub fn on_run_started(&mut self) {
+        self.retries.on_run_started();
+        self.merge = SimMergeState::None;
     }
 
     /// Checks a record that the core has appended.
     pub fn on_decision(&mut self, record: &Record, spec: &JobSpec) {
-        self.tries.on_decision(record, spec);
-        if *record == Record::Merged && self.merge != Merge::Well {
-            self.broken(Violation::NotMerged);
+        self.retries.on_decision(record, spec);
+        if *record == Record::Merged && self.merge != SimMergeState::Succeeded {
+            self.record_violation(JobInvariantViolation::NotMerged);
         }
     }
 
     /// Checks that a merge may be requested now.
     pub fn on_merge(&mut self, mut needed: impl Iterator<Item = SubtaskId>) {
-        if self.merge != Merge::None || !needed.all(|subtask| self.committed.contains_key(&subtask)) {
-            self.broken(Violation::EarlyMerge);
+        if self.merge != SimMergeState::None || !needed.all(|subtask| self.committed.contains_key(&subtask)) {
+            self.record_violation(JobInvariantViolation::EarlyMerge);
         }
-        self.merge = Merge::Asked;
+        self.merge = SimMergeState::Requested;
     }
 
-    pub fn on_merge_ended(&mut self, well: bool) {
-        self.merge = if well { Merge::Well } else { Merge::Asked };
+    pub fn on_merge_ended(&mut self, succeeded: bool) {
+        self.merge = if succeeded { SimMergeState::Succeeded } else { SimMergeState::Requested };
     }
 
     /// An attempt restarts from this checkpoint.
-    pub fn on_from(&mut self, subtask: SubtaskId, attempt: Attempt, from: Option<Restart>) {
-        if self.tries.is_suspect(subtask, from, self.gang.is_some()) {
-            self.broken(Violation::SuspectAgain(subtask, attempt));
+    pub fn on_restart_from(&mut self, subtask: SubtaskId, attempt: Attempt, from: Option<Restart>) {
+        if self.retries.is_suspect(subtask, from, self.gang.is_some()) {
+            self.record_violation(JobInvariantViolation::SuspectAgain(subtask, attempt));
         }
     }
 
     /// Records that have just become durable.
     pub fn on_durable(&mut self, records: &[Record]) {
         for record in records {
-            self.tries.on_durable(record, self.gang.is_some());
+            self.retries.on_durable(record, self.gang.is_some());
             match record {
                 Record::Granted { subtask, attempt } => {
                     self.durable_grants.insert((*subtask, *attempt));
                 }
                 Record::Done { subtask, attempt, .. } => match self.gang {
                     None => self.on_committed(*subtask, *attempt),
-                    Some(count) => self.on_done_of_gang(*subtask, *attempt, count),
+                    Some(count) => self.on_gang_subtask_done(*subtask, *attempt, count),
                 },
                 Record::Started { subtask, attempt, from }
                     if self.gang.is_some() && *self.gang_from.entry(*attempt).or_insert(*from) != *from =>
                 {
-                    self.broken(Violation::MixedSet(*subtask, *attempt));
+                    self.record_violation(JobInvariantViolation::MixedSet(*subtask, *attempt));
                 }
                 _ => {}
             }
         }
     }
 
-    fn on_done_of_gang(&mut self, subtask: SubtaskId, attempt: Attempt, count: usize) {
-        self.done_of_gang.retain(|_, other| *other == attempt);
-        self.done_of_gang.insert(subtask, attempt);
-        if self.done_of_gang.len() == count {
-            for (subtask, attempt) in std::mem::take(&mut self.done_of_gang) {
+    fn on_gang_subtask_done(&mut self, subtask: SubtaskId, attempt: Attempt, count: usize) {
+        self.done_in_gang.retain(|_, other| *other == attempt);
+        self.done_in_gang.insert(subtask, attempt);
+        if self.done_in_gang.len() == count {
+            for (subtask, attempt) in std::mem::take(&mut self.done_in_gang) {
                 self.on_committed(subtask, attempt);
             }
         }
     }
 
     /// A gang is about to be launched.
-    pub fn on_gang(&mut self, attempt: Attempt, subtasks: usize) {
+    pub fn on_gang_launch(&mut self, attempt: Attempt, subtasks: usize) {
         if self.gang != Some(subtasks) || !self.alive.is_empty() {
-            self.broken(Violation::PartOfGang(attempt));
+            self.record_violation(JobInvariantViolation::PartOfGang(attempt));
         }
     }
 
     fn on_committed(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if self.committed.insert(subtask, attempt).is_some() {
-            self.broken(Violation::CommittedTwice(subtask));
+            self.record_violation(JobInvariantViolation::CommittedTwice(subtask));
         }
         if !self.produced.contains(&(subtask, attempt)) {
-            self.broken(Violation::WrongResult(subtask, attempt));
+            self.record_violation(JobInvariantViolation::WrongResult(subtask, attempt));
         }
     }
 
@@ -202,38 +202,38 @@ impl Checker {
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
-        given: Given,
-        need: Need,
+        resources: SimRankResources,
+        need: SubtaskNeed,
         spec: &JobSpec,
     ) {
         if need.cells == 0 {
-            self.broken(Violation::RanWithoutCells(subtask));
+            self.record_violation(JobInvariantViolation::RanWithoutCells(subtask));
         }
         if self.alive.keys().any(|(other, _)| *other == subtask) {
-            self.broken(Violation::TwoAttempts(subtask));
+            self.record_violation(JobInvariantViolation::TwoAttempts(subtask));
         }
-        if self.tries.is_spent(subtask, spec.is_gang()) {
-            self.broken(Violation::TriedAgain(subtask, attempt));
+        if self.retries.is_exhausted(subtask, spec.is_gang()) {
+            self.record_violation(JobInvariantViolation::TriedAgain(subtask, attempt));
         }
         let on = |unit: &u32| self.alive.values().filter(|(taken, _)| taken.units.contains(unit)).count();
-        if given.units.iter().any(|unit| on(unit) >= spec.ranks_per_core as usize) {
-            self.broken(Violation::Overbooked(subtask, given.units.clone()));
+        if resources.units.iter().any(|unit| on(unit) >= spec.ranks_per_core as usize) {
+            self.record_violation(JobInvariantViolation::Overbooked(subtask, resources.units.clone()));
         }
-        if let Bind::Fixed(entries) = spec.bind()
-            && entries[given.rank.0 as usize % entries.len()] != given.cpus
+        if let CpuBind::Fixed(entries) = spec.bind()
+            && entries[resources.rank.0 as usize % entries.len()] != resources.cpus
         {
-            self.broken(Violation::NotItsCpus(subtask, given.cpus.clone()));
+            self.record_violation(JobInvariantViolation::NotItsCpus(subtask, resources.cpus.clone()));
         }
         if !self.launched.insert((subtask, attempt)) {
-            self.broken(Violation::NumberReused(subtask, attempt));
+            self.record_violation(JobInvariantViolation::NumberReused(subtask, attempt));
         }
         if !self.durable_grants.contains(&(subtask, attempt)) {
-            self.broken(Violation::LaunchedBeforeDurable(subtask, attempt));
+            self.record_violation(JobInvariantViolation::LaunchedBeforeDurable(subtask, attempt));
         }
         if self.committed.contains_key(&subtask) {
-            self.broken(Violation::RanAfterCommit(subtask));
+            self.record_violation(JobInvariantViolation::RanAfterCommit(subtask));
         }
-        self.alive.insert((subtask, attempt), (given, need));
+        self.alive.insert((subtask, attempt), (resources, need));
         self.check_memory(subtask, spec);
     }
 
@@ -243,19 +243,19 @@ impl Checker {
         let node = spec.topology.numa.iter().map(|numa| numa.memory_bytes).sum::<u64>();
         let mut is_broken = sum > node.min(spec.memory_max_bytes.unwrap_or(u64::MAX));
         for (index, numa) in (0..).zip(&spec.topology.numa) {
-            let inside = |(given, need): &&(Given, Need)| {
-                given.domain == Some(index) && need.mem_bytes <= numa.memory_bytes
+            let inside = |(resources, need): &&(SimRankResources, SubtaskNeed)| {
+                resources.domain == Some(index) && need.mem_bytes <= numa.memory_bytes
             };
             let used = self.alive.values().filter(inside).map(|(_, need)| need.mem_bytes).sum::<u64>();
             is_broken |= used > numa.memory_bytes;
         }
         if is_broken {
-            self.broken(Violation::OverCommitted(subtask));
+            self.record_violation(JobInvariantViolation::OverCommitted(subtask));
         }
     }
 
     /// A rank has ended; `produced`: successfully, with its result on disk.
-    pub fn on_gone(&mut self, key: Key, produced: bool) {
+    pub fn on_rank_ended(&mut self, key: JobSimAttemptKey, produced: bool) {
         self.alive.remove(&key);
         if produced {
             self.produced.insert(key);
@@ -266,7 +266,7 @@ impl Checker {
     pub fn on_success(&mut self, needed: impl Iterator<Item = SubtaskId>) {
         for subtask in needed {
             if !self.committed.contains_key(&subtask) {
-                self.broken(Violation::Lost(subtask));
+                self.record_violation(JobInvariantViolation::Lost(subtask));
             }
         }
     }
@@ -275,13 +275,13 @@ impl Checker {
     pub fn on_replayed(&mut self, live: &str, replayed: Result<String, String>) {
         match replayed {
             Ok(text) if text == live => {}
-            Ok(_) => self.broken(Violation::ReplayDiffers),
-            Err(why) => self.broken(Violation::NoReplay(why)),
+            Ok(_) => self.record_violation(JobInvariantViolation::ReplayDiffers),
+            Err(why) => self.record_violation(JobInvariantViolation::NoReplay(why)),
         }
     }
 
     /// No event is left and the job has not ended.
     pub fn on_stuck(&mut self) {
-        self.broken(Violation::Stuck);
+        self.record_violation(JobInvariantViolation::Stuck);
     }
 }

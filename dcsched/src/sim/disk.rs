@@ -1,10 +1,10 @@
 //! The journal of a simulated job: a list in memory, and optionally a real one in a directory, torn at every crash as
 //! by a power cut. Everything synced must be read back, and nothing that was never written.
 
-use super::random::Random;
+use super::random::SimRng;
 use dc_model::{JobUuid, Record};
-use dc_spool::journal::{Before, Writer, read_all};
-use dc_sys::files::Dir;
+use dc_spool::journal::{JournalWriter, SegmentEnd, read_all};
+use dc_sys::files::OpenDir;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -13,33 +13,33 @@ const JOB: JobUuid = JobUuid(*b"a simulated job!");
 
 /// The records written, of which the first `durable` are certainly on disk.
 #[derive(Debug)]
-pub struct Journal {
+pub struct JobSimJournal {
     log: Vec<Record>,
     durable: usize,
-    real: Option<Real>,
+    real: Option<OnDiskJournal>,
 }
 
 #[derive(Debug)]
-struct Real {
+struct OnDiskJournal {
     path: PathBuf,
-    dir: Dir,
+    dir: OpenDir,
     epoch: u32,
-    writer: Writer,
+    writer: JournalWriter,
 }
 
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-type Failed = Box<dyn std::error::Error>;
+type JobSimJournalError = Box<dyn std::error::Error>;
 
-impl Journal {
+impl JobSimJournal {
     /// Creates an empty journal, and a real one in `directory`, which must be empty.
-    pub fn new(directory: Option<&Path>) -> Result<Self, Failed> {
+    pub fn new(directory: Option<&Path>) -> Result<Self, JobSimJournalError> {
         let real = match directory {
             Some(path) => {
-                let dir = Dir::open(path)?;
-                let writer = Writer::create(&dir, JOB, 1, Before::default())?;
-                Some(Real { path: path.to_owned(), dir, epoch: 1, writer })
+                let dir = OpenDir::open(path)?;
+                let writer = JournalWriter::create(&dir, JOB, 1, SegmentEnd::default())?;
+                Some(OnDiskJournal { path: path.to_owned(), dir, epoch: 1, writer })
             }
             None => None,
         };
@@ -62,7 +62,7 @@ impl Journal {
     }
 
     /// Completes a sync. Returns the records that became durable.
-    pub fn on_synced(&mut self, upto: usize) -> Result<&[Record], Failed> {
+    pub fn on_synced(&mut self, upto: usize) -> Result<&[Record], JobSimJournalError> {
         let from = self.durable;
         if let Some(real) = &mut self.real {
             real.sync(from, &self.log[from..upto])?;
@@ -82,28 +82,28 @@ impl Journal {
     ///
     /// # Errors
     /// If the real journal is not read back as a prefix that holds all synced records.
-    pub fn on_crash(&mut self, random: &mut Random, lost: usize) -> Result<(), Failed> {
+    pub fn on_crash(&mut self, random: &mut SimRng, lost: usize) -> Result<(), JobSimJournalError> {
         let unsynced = (self.log.len() - self.durable) as u64;
-        let mut kept = self.durable + random.below(unsynced + 1) as usize;
+        let mut surviving = self.durable + random.below(unsynced + 1) as usize;
         if let Some(real) = &mut self.real {
             let written = self.log[self.durable..].to_vec();
             let found = real.tear_and_read(random, self.durable, &written)?;
             if found.len() < self.durable || found[..] != self.log[..found.len()] {
                 return Err(format!("{} records came back of {} synced", found.len(), self.durable).into());
             }
-            kept = found.len();
+            surviving = found.len();
         }
         if lost > 0 {
-            kept = self.durable.saturating_sub(lost);
+            surviving = self.durable.saturating_sub(lost);
         }
-        self.log.truncate(kept);
-        self.durable = self.durable.min(kept);
+        self.log.truncate(surviving);
+        self.durable = self.durable.min(surviving);
         Ok(())
     }
 }
 
-impl Real {
-    fn sync(&mut self, from: usize, records: &[Record]) -> Result<(), Failed> {
+impl OnDiskJournal {
+    fn sync(&mut self, from: usize, records: &[Record]) -> Result<(), JobSimJournalError> {
         let numbered: Vec<_> = (from as u64 + 1..).zip(records.iter().cloned()).collect();
         self.writer.append(&numbered)?;
         self.writer.sync()?;
@@ -113,10 +113,10 @@ impl Real {
     /// Writes the records in progress, tears exactly those bytes, reads all back, and opens the next epoch.
     fn tear_and_read(
         &mut self,
-        random: &mut Random,
+        random: &mut SimRng,
         durable: usize,
         written: &[Record],
-    ) -> Result<Vec<Record>, Failed> {
+    ) -> Result<Vec<Record>, JobSimJournalError> {
         let path = self.path.join(format!("journal.{:06}", self.epoch));
         let before = std::fs::read(&path)?;
         self.sync(durable, written)?;
@@ -125,17 +125,17 @@ impl Real {
         if let (Some(start), Some(end)) =
             ((0..after.len()).find(differs), (0..after.len()).rfind(|at| differs(at)))
         {
-            tear(random, &path, start as u64, end as u64 + 1)?;
+            tear_write(random, &path, start as u64, end as u64 + 1)?;
         }
         let replay = read_all(&self.dir, JOB)?;
         self.epoch = replay.epoch + 1;
-        self.writer = Writer::create(&self.dir, JOB, self.epoch, replay.before)?;
+        self.writer = JournalWriter::create(&self.dir, JOB, self.epoch, replay.end)?;
         Ok(replay.records.into_iter().map(|(_, record)| record).collect())
     }
 }
 
 /// Damages the bytes from `start` to `end`, as an interrupted write may leave them.
-fn tear(random: &mut Random, path: &Path, start: u64, end: u64) -> std::io::Result<()> {
+fn tear_write(random: &mut SimRng, path: &Path, start: u64, end: u64) -> std::io::Result<()> {
     let mut file = OpenOptions::new().read(true).write(true).open(path)?;
     let (at, how) = (random.between(start, end), random.below(5));
     // Disks write whole sectors: old contents come back from a sector's start. So no header is half valid and
@@ -148,7 +148,7 @@ fn tear(random: &mut Random, path: &Path, start: u64, end: u64) -> std::io::Resu
         0 => return Ok(()), // It all reached the disk.
         1 => return file.set_len(at),
         2 => rest.fill(0),
-        3 => rest.iter_mut().for_each(|byte| *byte = random.bits() as u8),
+        3 => rest.iter_mut().for_each(|byte| *byte = random.next_u64() as u8),
         _ => {
             // One sector of the write did not arrive, though later ones did.
             let hole = rest.len().min(SECTOR_BYTES as usize);

@@ -2,7 +2,7 @@
 
 /// How often faults happen, per thousand opportunities.
 #[derive(Clone, Copy, Debug)]
-pub struct Faults {
+pub struct JobFaultRates {
     /// An attempt is killed by a signal.
     pub rank_killed: u32,
     /// An attempt exits with a status other than 0.
@@ -15,7 +15,7 @@ pub struct Faults {
     pub stopped: u32,
 }
 
-impl Faults {
+impl JobFaultRates {
     pub const NONE: Self =
         Self { rank_killed: 0, rank_fails: 0, starter_killed: 0, dcrun_killed: 0, stopped: 0 };
 
@@ -26,7 +26,7 @@ impl Faults {
 
 /// A bug injected around the core, which the checker must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plant {
+pub enum InjectedJobBug {
     Nothing,
     /// The journal reports records as durable too early.
     EarlyAcknowledgement,

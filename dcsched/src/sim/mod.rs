@@ -12,8 +12,8 @@ pub mod site;
 mod tries;
 mod world;
 
-pub use check::Violation;
-pub use faults::{Faults, Plant};
-pub use queue::Queue;
-pub use random::Random;
-pub use run::{Report, run};
+pub use check::JobInvariantViolation;
+pub use faults::{InjectedJobBug, JobFaultRates};
+pub use queue::VirtualTimeQueue;
+pub use random::SimRng;
+pub use run::{JobSimReport, simulate_job};

@@ -5,25 +5,25 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 #[derive(Debug)]
-pub struct Queue<T> {
+pub struct VirtualTimeQueue<T> {
     heap: BinaryHeap<Reverse<(Tick, u64)>>,
     items: std::collections::BTreeMap<u64, T>,
-    planned: u64,
+    scheduled_count: u64,
     pub now: Tick,
 }
 
-impl<T> Default for Queue<T> {
+impl<T> Default for VirtualTimeQueue<T> {
     fn default() -> Self {
-        Self { heap: BinaryHeap::new(), items: std::collections::BTreeMap::new(), planned: 0, now: 0 }
+        Self { heap: BinaryHeap::new(), items: std::collections::BTreeMap::new(), scheduled_count: 0, now: 0 }
     }
 }
 
-impl<T> Queue<T> {
+impl<T> VirtualTimeQueue<T> {
     /// Schedules an event `delay` ns from now.
-    pub fn after(&mut self, delay: Tick, item: T) {
-        self.planned += 1;
-        self.heap.push(Reverse((self.now + delay, self.planned)));
-        self.items.insert(self.planned, item);
+    pub fn schedule_after(&mut self, delay: Tick, item: T) {
+        self.scheduled_count += 1;
+        self.heap.push(Reverse((self.now + delay, self.scheduled_count)));
+        self.items.insert(self.scheduled_count, item);
     }
 
     /// Removes the next event and advances the time to it.

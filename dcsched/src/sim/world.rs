@@ -1,42 +1,42 @@
 //! A model of the starter and its ranks as the core sees them: what runs, its files on disk, and how it ends.
 
-use super::faults::Faults;
-use super::random::Random;
+use super::faults::JobFaultRates;
+use super::random::SimRng;
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
 /// A running rank and its planned end.
 #[derive(Clone, Debug)]
-pub struct Process {
+pub struct SimRankProcess {
     pub attempt: Attempt,
     /// The checkpoint that the attempt restarted from.
     pub from: Option<Restart>,
     /// How the process will end, unless it is killed earlier.
     pub outcome: Outcome,
     /// The planned run time, in ns.
-    pub lasts_ns: Tick,
+    pub duration_ns: Tick,
     /// The checkpoints that the process will have written by its end.
     pub checkpoints: Vec<Restart>,
 }
 
 /// The simulated ranks and their checkpoint files.
 #[derive(Default, Debug)]
-pub struct World {
-    pub processes: BTreeMap<SubtaskId, Process>,
+pub struct SimRanks {
+    pub processes: BTreeMap<SubtaskId, SimRankProcess>,
     checkpoints: BTreeMap<SubtaskId, Vec<Restart>>,
 }
 
-impl World {
+impl SimRanks {
     /// Plans an attempt's course, from the files that ended attempts left.
     pub fn launch(
         &mut self,
-        random: &mut Random,
-        faults: &Faults,
+        random: &mut SimRng,
+        faults: &JobFaultRates,
         subtask: SubtaskId,
         attempt: Attempt,
         before: Option<Restart>,
         cells: u64,
-    ) -> Process {
+    ) -> SimRankProcess {
         let on_disk = self.checkpoints.get(&subtask).map_or(&[][..], Vec::as_slice);
         let usable = on_disk.iter().filter(|at| at.attempt < attempt && before.is_none_or(|b| **at < b));
         let from = usable.max().copied();
@@ -45,7 +45,7 @@ impl World {
 
     /// The newest checkpoint that every one of these subtasks has left.
     #[must_use]
-    pub fn common(
+    pub fn newest_common_checkpoint(
         &self,
         subtasks: &[SubtaskId],
         attempt: Attempt,
@@ -60,12 +60,12 @@ impl World {
     /// Plans the course of an attempt that restarts from this checkpoint.
     pub fn launch_from(
         &mut self,
-        random: &mut Random,
-        faults: &Faults,
+        random: &mut SimRng,
+        faults: &JobFaultRates,
         (subtask, attempt): (SubtaskId, Attempt),
         from: Option<Restart>,
         cells: u64,
-    ) -> Process {
+    ) -> SimRankProcess {
         let start = from.map_or(0, |at| at.step);
         let outcome = if random.chance(faults.rank_killed) {
             if random.chance(200) { Outcome::OutOfMemory } else { Outcome::Signalled(9) }
@@ -82,14 +82,14 @@ impl World {
             _ => (1..=steps).map(|n| Restart { attempt, step: start + n }).collect(),
         };
         let whole_ns = cells.saturating_mul(1_000).max(1);
-        let lasts_ns = if outcome.success() { whole_ns } else { random.between(1, whole_ns) };
-        let process = Process { attempt, from, outcome, lasts_ns, checkpoints };
+        let duration_ns = if outcome.is_success() { whole_ns } else { random.between(1, whole_ns) };
+        let process = SimRankProcess { attempt, from, outcome, duration_ns, checkpoints };
         self.processes.insert(subtask, process.clone());
         process
     }
 
     /// Ends a rank as planned, with its checkpoints on disk. Returns `None` if it had already ended.
-    pub fn end(&mut self, subtask: SubtaskId, attempt: Attempt) -> Option<Process> {
+    pub fn end(&mut self, subtask: SubtaskId, attempt: Attempt) -> Option<SimRankProcess> {
         if self.processes.get(&subtask)?.attempt != attempt {
             return None;
         }
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// A rank is killed at a random moment: some of its checkpoints are on disk.
-    pub fn kill(&mut self, random: &mut Random, subtask: SubtaskId) -> Option<Process> {
+    pub fn kill(&mut self, random: &mut SimRng, subtask: SubtaskId) -> Option<SimRankProcess> {
         let process = self.processes.remove(&subtask)?;
         let left = random.below(process.checkpoints.len() as u64 + 1) as usize;
         self.checkpoints.entry(subtask).or_default().extend(&process.checkpoints[..left]);
@@ -108,7 +108,7 @@ impl World {
 
     /// The newest checkpoint an attempt left.
     #[must_use]
-    pub fn newest_of(&self, subtask: SubtaskId, attempt: Attempt) -> Option<Restart> {
+    pub fn newest_checkpoint_of(&self, subtask: SubtaskId, attempt: Attempt) -> Option<Restart> {
         self.checkpoints.get(&subtask)?.iter().filter(|at| at.attempt == attempt).max().copied()
     }
 

@@ -17,13 +17,13 @@ pub struct MailMessage<'a> {
     pub body: &'a [u8],
 }
 
-fn is_plain(line: &[u8]) -> bool {
+fn is_7bit_line(line: &[u8]) -> bool {
     line.len() <= LINE_BYTES_MAX && line.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t'))
 }
 
 /// Encodes the subject by RFC 2047, if needed.
 fn encoded_subject(mut subject: &str) -> String {
-    if is_plain(subject.as_bytes()) && !subject.contains("=?") {
+    if is_7bit_line(subject.as_bytes()) && !subject.contains("=?") {
         return subject.to_owned();
     }
     let mut words = Vec::new();
@@ -37,7 +37,7 @@ fn encoded_subject(mut subject: &str) -> String {
 /// Returns the name of the transfer encoding and the encoded lines.
 fn encoded_body(body: &[u8]) -> (&'static str, Vec<String>) {
     let lines: Vec<&[u8]> = body.strip_suffix(b"\n").unwrap_or(body).split(|byte| *byte == b'\n').collect();
-    if !lines.iter().all(|line| is_plain(line)) {
+    if !lines.iter().all(|line| is_7bit_line(line)) {
         let text = [&lines.join(&b"\r\n"[..])[..], b"\r\n"].concat();
         return ("base64", text.chunks(BODY_PIECE_BYTES).map(|piece| STANDARD.encode(piece)).collect());
     }

@@ -7,17 +7,17 @@ pub use message::MailMessage;
 
 use dc_config::HostPort;
 use dc_model::cluster::is_mail_address;
-use dc_model::shown::plain;
+use dc_model::shown::escape_controls;
 use nix::unistd::{User, geteuid, gethostname};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 /// Shorter than the time limit of alarm and `--notify` commands, so that these can report the failure.
-const LIMIT: Duration = Duration::from_secs(dc_model::notify::LIMIT_S - 10);
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(dc_model::notify::NOTIFY_TIME_LIMIT_S - 10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between tries to reach a server, which may be restarting.
-const PAUSES_MS: [u64; 4] = [250, 750, 1500, 2500];
+const RETRY_DELAYS_MS: [u64; 4] = [250, 750, 1500, 2500];
 const REPLY_LINE_BYTES_MAX: u64 = 1024;
 
 /// Sends as this process's user.
@@ -26,11 +26,11 @@ const REPLY_LINE_BYTES_MAX: u64 = 1024;
 /// One line. If the server refuses some addresses, the others have the mail.
 pub fn send(server: &HostPort, message: &MailMessage<'_>) -> Result<(), String> {
     if let Some(wrong) = message.to.iter().find(|to| !is_mail_address(to)) {
-        return Err(format!("{} is not an address", plain(wrong)));
+        return Err(format!("{} is not an address", escape_controls(wrong)));
     }
-    let deadline = Instant::now() + LIMIT;
+    let deadline = Instant::now() + SEND_TIMEOUT;
     let mut session = SmtpSession::open(server, deadline);
-    for pause in PAUSES_MS.map(Duration::from_millis) {
+    for pause in RETRY_DELAYS_MS.map(Duration::from_millis) {
         if session.is_err() && Instant::now() + pause < deadline {
             std::thread::sleep(pause);
             session = SmtpSession::open(server, deadline);
@@ -54,7 +54,7 @@ impl TimedStream {
     fn connect(server: &HostPort, deadline: Instant) -> io::Result<Self> {
         let mut failure = io::Error::other("it has no address");
         for address in (server.host.as_str(), server.port).to_socket_addrs()? {
-            match TcpStream::connect_timeout(&address, time_left(deadline)?.min(CONNECT_LIMIT)) {
+            match TcpStream::connect_timeout(&address, time_left(deadline)?.min(CONNECT_TIMEOUT)) {
                 Ok(stream) => return Ok(Self { stream, deadline }),
                 Err(error) => failure = error,
             }
@@ -98,7 +98,7 @@ impl SmtpSession {
     fn open(server: &HostPort, deadline: Instant) -> Result<Self, String> {
         let stream = BufReader::new(TimedStream::connect(server, deadline).map_err(describe)?);
         let mut session = Self { stream, domain: String::new() };
-        let greeting = session.reply()?;
+        let greeting = session.read_reply()?;
         if !greeting.starts_with("220") {
             return Err(format!("it greets with {greeting}"));
         }
@@ -108,7 +108,7 @@ impl SmtpSession {
     }
 
     /// The first line of the next reply; it begins with the code.
-    fn reply(&mut self) -> Result<String, String> {
+    fn read_reply(&mut self) -> Result<String, String> {
         let mut first = None;
         loop {
             let mut line = Vec::new();
@@ -116,29 +116,30 @@ impl SmtpSession {
             if !line.ends_with(b"\n") {
                 return Err("it has closed the connection, or does not speak SMTP".to_owned());
             }
-            let text =
-                first.get_or_insert_with(|| plain(String::from_utf8_lossy(&line).trim_end()).to_string());
+            let text = first.get_or_insert_with(|| {
+                escape_controls(String::from_utf8_lossy(&line).trim_end()).to_string()
+            });
             if line.get(3) != Some(&b'-') {
                 return Ok(text.clone());
             }
         }
     }
 
-    fn ask(&mut self, command: &str) -> Result<String, String> {
+    fn send_command(&mut self, command: &str) -> Result<String, String> {
         self.stream.get_mut().write_all(format!("{command}\r\n").as_bytes()).map_err(describe)?;
-        self.reply()
+        self.read_reply()
     }
 
     /// `code`: the first digit of a good reply. `what` names the step in an error.
-    fn demand(&mut self, command: &str, code: char, what: &str) -> Result<(), String> {
-        let reply = self.ask(command)?;
+    fn expect_reply(&mut self, command: &str, code: char, what: &str) -> Result<(), String> {
+        let reply = self.send_command(command)?;
         if reply.starts_with(code) { Ok(()) } else { Err(format!("it refuses {what}: {reply}")) }
     }
 
     /// Adds a recipient, and returns the address in the form that the server accepted. Postfix completes a bare user
     /// name as it does for mail(1); Exim demands a domain.
     fn add_recipient(&mut self, to: &str) -> Result<String, String> {
-        let mut offer = |to: String| self.demand(&format!("RCPT TO:<{to}>"), '2', &to).map(|()| to);
+        let mut offer = |to: String| self.expect_reply(&format!("RCPT TO:<{to}>"), '2', &to).map(|()| to);
         match offer(to.to_owned()) {
             Err(_) if !to.contains('@') => self.add_recipient(&format!("{to}@{}", self.domain)),
             answer => answer,
@@ -152,8 +153,8 @@ impl SmtpSession {
         let host = or(gethostname().ok().and_then(|name| name.into_string().ok()), "localhost");
         let user = or(User::from_uid(geteuid()).ok().flatten().map(|user| user.name), "dc");
         let from = if user.contains('@') { user } else { format!("{user}@{}", self.domain) };
-        self.demand(&format!("HELO {host}"), '2', "this host")?;
-        self.demand(&format!("MAIL FROM:<{from}>"), '2', &format!("the sender {from}"))?;
+        self.expect_reply(&format!("HELO {host}"), '2', "this host")?;
+        self.expect_reply(&format!("MAIL FROM:<{from}>"), '2', &format!("the sender {from}"))?;
         let (mut accepted, mut refused) = (Vec::new(), Vec::new());
         for to in message.to {
             match self.add_recipient(to) {
@@ -166,8 +167,8 @@ impl SmtpSession {
             let date = jiff::fmt::rfc2822::to_string(&now).map_err(|error| error.to_string())?;
             let id =
                 format!("{}.{:x}@{host}", now.timestamp().as_second(), getrandom::u64().unwrap_or_default());
-            self.demand("DATA", '3', "the mail")?;
-            self.demand(&message.data(&from, &accepted, &date, &id), '2', "the mail")?;
+            self.expect_reply("DATA", '3', "the mail")?;
+            self.expect_reply(&message.data(&from, &accepted, &date, &id), '2', "the mail")?;
         }
         // The server has the mail, so its last reply does not matter.
         let _ = self.stream.get_mut().write_all(b"QUIT\r\n");

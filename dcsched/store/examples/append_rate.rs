@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // A measurement: what cannot be unwrapped ends it.
 
-use dcsched_store::{AppendError, Room, Store, TYPE_FIRST, init};
+use dcsched_store::{AppendError, AppendPriority, JournalStore, TYPE_FIRST, init};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ fn main() {
     };
     let dir = std::path::PathBuf::from(dir);
     init(&dir).unwrap();
-    let (mut store, _) = Store::open(&dir).unwrap();
+    let (mut store, _) = JournalStore::open(&dir).unwrap();
     let payload = [0x5a; RECORD_BYTES];
 
     let floor_path = dir.with_extension("floor");
@@ -38,7 +38,7 @@ fn main() {
         file.sync_data().unwrap();
         floor.push(begin.elapsed());
         let begin = Instant::now();
-        let seq = store.append(TYPE_FIRST, &payload, Room::Normal).unwrap();
+        let seq = store.append(TYPE_FIRST, &payload, AppendPriority::Normal).unwrap();
         store.wait_durable(seq).unwrap();
         single.push(begin.elapsed());
     }
@@ -50,7 +50,7 @@ fn main() {
     let mut waiting: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
     while begin.elapsed() < TIME {
         while waiting.len() < 64 {
-            match store.append(TYPE_FIRST, &payload, Room::Normal) {
+            match store.append(TYPE_FIRST, &payload, AppendPriority::Normal) {
                 Ok(seq) => waiting.push_back((seq, Instant::now())),
                 Err(AppendError::Busy { .. }) => break,
                 Err(error) => panic!("{error}"),

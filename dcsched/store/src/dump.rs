@@ -1,11 +1,11 @@
 //! Prints a journal, one record a line, as far as it can be read. The caller describes the records' contents.
 
-use crate::read::{self, RecordRef, Tail};
+use crate::read::{self, JournalRecordRef, StoreTail};
 use crate::segment::TYPE_EPOCH;
 use crate::{StoreError, identity, layout};
-use dc_model::codec::Reader;
+use dc_model::codec::ByteReader;
 use dc_spool::journal::frame;
-use dc_sys::files::{Dir, shown};
+use dc_sys::files::{OpenDir, escaped};
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -13,14 +13,14 @@ use std::path::Path;
 
 /// A journal record's name and fields, for `dcsched dump`.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Described {
+pub struct RecordDescription {
     pub name: String,
     /// The record's fields, in order.
     pub fields: Vec<(String, Value)>,
 }
 
 /// Describes a record of one of the caller's types.
-pub type Describer<'a> = &'a dyn Fn(u16, &[u8]) -> Described;
+pub type RecordDescriber<'a> = &'a dyn Fn(u16, &[u8]) -> RecordDescription;
 
 /// How a dump is printed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,20 +33,20 @@ pub enum DumpFormat {
 
 /// Describes a record of unknown type by its bytes.
 #[must_use]
-pub fn undescribed(kind: u16, payload: &[u8]) -> Described {
+pub fn describe_raw(kind: u16, payload: &[u8]) -> RecordDescription {
     let hex = payload.iter().fold(String::with_capacity(payload.len() * 2), |mut hex, byte| {
         let _ = write!(hex, "{byte:02x}");
         hex
     });
     let fields = vec![("bytes".into(), json!(payload.len())), ("hex".into(), json!(hex))];
-    Described { name: format!("type-{kind}"), fields }
+    RecordDescription { name: format!("type-{kind}"), fields }
 }
 
-fn own(payload: &[u8]) -> Option<Described> {
-    let r = &mut Reader::new(payload);
+fn describe_epoch_record(payload: &[u8]) -> Option<RecordDescription> {
+    let r = &mut ByteReader::new(payload);
     let (epoch, pid) = (r.u32().ok()?, r.u32().ok()?);
-    r.end().ok()?;
-    Some(Described {
+    r.expect_end().ok()?;
+    Some(RecordDescription {
         name: "epoch".into(),
         fields: vec![("epoch".into(), json!(epoch)), ("pid".into(), json!(pid))],
     })
@@ -59,19 +59,19 @@ fn own(payload: &[u8]) -> Option<Described> {
 /// Outer: an error in writing to `out`. Inner: why not everything could be read.
 pub fn dump(
     path: &Path,
-    describe: Describer<'_>,
+    describe: RecordDescriber<'_>,
     format: DumpFormat,
     out: &mut dyn Write,
-) -> io::Result<Result<Tail, StoreError>> {
-    let opened = Dir::open(path).map_err(StoreError::from);
-    let (dir, cluster) = match opened.and_then(|dir| identity(&dir).map(|cluster| (dir, cluster))) {
+) -> io::Result<Result<StoreTail, StoreError>> {
+    let opened = OpenDir::open(path).map_err(StoreError::from);
+    let (dir, cluster) = match opened.and_then(|dir| read_cluster_id(&dir).map(|cluster| (dir, cluster))) {
         Ok(opened) => opened,
         Err(error) => return Ok(Err(error)),
     };
-    let found = read::read(&dir, cluster);
+    let found = read::scan_state_dir(&dir, cluster);
     if let Some(snapshot) = &found.snapshot {
         let (name, bytes, seq) =
-            (layout::snapshot(snapshot.stands.number), snapshot.state.len(), snapshot.stands.seq);
+            (layout::snapshot_name(snapshot.position.number), snapshot.state.len(), snapshot.position.seq);
         match format {
             DumpFormat::Text => writeln!(out, "{name}: {bytes} bytes of state after record {seq}")?,
             DumpFormat::Json => {
@@ -81,38 +81,38 @@ pub fn dump(
         }
     }
     for segment in &found.records.segments {
-        for place in &segment.places {
+        for place in &segment.record_offsets {
             let bytes = segment.bytes.get(*place..).unwrap_or_default();
             let Some(frame) = frame::parse_within(segment.shared, crate::PAYLOAD_BYTES_MAX, bytes) else {
                 continue;
             };
-            let record = RecordRef {
+            let record = JournalRecordRef {
                 seq: frame.seq,
                 epoch: segment.header.epoch,
-                kind: frame.number,
+                kind: frame.type_number,
                 payload: frame.payload,
             };
-            line(record, describe, format, out)?;
+            write_record_line(record, describe, format, out)?;
         }
     }
     Ok(found.error.map_or(Ok(found.tail), Err))
 }
 
-fn line(
-    record: RecordRef<'_>,
-    describe: Describer<'_>,
+fn write_record_line(
+    record: JournalRecordRef<'_>,
+    describe: RecordDescriber<'_>,
     format: DumpFormat,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let known = (record.kind == TYPE_EPOCH).then(|| own(record.payload)).flatten();
+    let known = (record.kind == TYPE_EPOCH).then(|| describe_epoch_record(record.payload)).flatten();
     let described = known.unwrap_or_else(|| describe(record.kind, record.payload));
     match format {
         DumpFormat::Text => {
-            write!(out, "{} epoch={} {}", record.seq, record.epoch, shown(&described.name))?;
+            write!(out, "{} epoch={} {}", record.seq, record.epoch, escaped(&described.name))?;
             for (name, value) in &described.fields {
                 match value {
-                    Value::String(text) => write!(out, " {}={}", shown(name), shown(text))?,
-                    other => write!(out, " {}={}", shown(name), shown(&other.to_string()))?,
+                    Value::String(text) => write!(out, " {}={}", escaped(name), escaped(text))?,
+                    other => write!(out, " {}={}", escaped(name), escaped(&other.to_string()))?,
                 }
             }
             writeln!(out)

@@ -2,7 +2,7 @@
 
 use crate::ClusterUuid;
 use dc_spool::header::HeaderError;
-use dc_sys::files::{FileError, shown};
+use dc_sys::files::{FileError, escaped};
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -13,17 +13,17 @@ pub enum StoreError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The directory has no `cluster` file.
-    #[error("{} is not a state directory of dcsched: dcsched init makes one", shown(.dir))]
-    NotMade { dir: PathBuf },
-    #[error("{} is a state directory already; it is left as it is", shown(.dir))]
-    Made { dir: PathBuf },
-    #[error("{} is not empty and not a state directory: name one that is new or empty", shown(.dir))]
+    #[error("{} is not a state directory of dcsched: dcsched init makes one", escaped(.dir))]
+    NotInitialized { dir: PathBuf },
+    #[error("{} is a state directory already; it is left as it is", escaped(.dir))]
+    AlreadyInitialized { dir: PathBuf },
+    #[error("{} is not empty and not a state directory: name one that is new or empty", escaped(.dir))]
     NotEmpty { dir: PathBuf },
     /// Other users may enter the directory.
-    #[error("{} is accessible to other users (mode {mode:03o}): chmod 700 it", shown(.dir))]
+    #[error("{} is accessible to other users (mode {mode:03o}): chmod 700 it", escaped(.dir))]
     Mode { dir: PathBuf, mode: u32 },
-    #[error("{} is in use by {owner}: one dcsched at a time", shown(.dir))]
-    Held {
+    #[error("{} is in use by {owner}: one dcsched at a time", escaped(.dir))]
+    Locked {
         dir: PathBuf,
         /// The owner, as the lock file says.
         owner: String,
@@ -32,26 +32,23 @@ pub enum StoreError {
     #[error(
         "{} is a copy of a running scheduler's state, so finished jobs could run again and job numbers repeat: \
          run dcsched restore --in-place",
-        shown(.dir)
+        escaped(.dir)
     )]
     Copied { dir: PathBuf },
     #[error(
         "{} belongs to a member of a fail-over, and may lack jobs that another member has accepted: put [failover] \
          back into dc.toml, or with it run dcsched failover off",
-        shown(.dir)
+        escaped(.dir)
     )]
     Member { dir: PathBuf },
     /// The [`crate::JournalMirror`] has failed.
     #[error("{0}")]
     Mirror(String),
     /// A file's header is not accepted.
-    #[error("{}: {error}", shown(.path))]
-    Header {
-        path: PathBuf,
-        error: HeaderError,
-    },
+    #[error("{}: {error}", escaped(.path))]
+    Header { path: PathBuf, error: HeaderError },
     /// A file of another cluster.
-    #[error("{} belongs to cluster {found}, not to {expected}: it was put there from elsewhere", shown(.path))]
+    #[error("{} belongs to cluster {found}, not to {expected}: it was put there from elsewhere", escaped(.path))]
     Foreign {
         path: PathBuf,
         expected: ClusterUuid,
@@ -59,10 +56,10 @@ pub enum StoreError {
         found: ClusterUuid,
     },
     /// A segment that is needed is not there.
-    #[error("{} is missing: acknowledged records were in it; restore it from a copy (dcsched fsck tells more)", shown(.path))]
+    #[error("{} is missing: acknowledged records were in it; restore it from a copy (dcsched fsck tells more)", escaped(.path))]
     Missing { path: PathBuf },
     /// No snapshot can be read, so there is nothing to start from.
-    #[error("{} has no snapshot that can be read ({why}); restore one from a copy (dcsched fsck tells more)", shown(.dir))]
+    #[error("{} has no snapshot that can be read ({why}); restore one from a copy (dcsched fsck tells more)", escaped(.dir))]
     NoSnapshot {
         dir: PathBuf,
         /// Why the newest snapshot is unreadable.
@@ -71,7 +68,7 @@ pub enum StoreError {
     /// Acknowledged records are damaged or lost.
     #[error(
         "{} is damaged at byte {at}: {why}. It is left as it is; restore it from a copy (dcsched fsck tells more)",
-        shown(.path)
+        escaped(.path)
     )]
     Corrupt {
         path: PathBuf,
@@ -79,8 +76,8 @@ pub enum StoreError {
         at: u64,
         why: &'static str,
     },
-    #[error("{} has no number left for another {what}", shown(.dir))]
-    Numbers { dir: PathBuf, what: &'static str },
+    #[error("{} has no number left for another {what}", escaped(.dir))]
+    NumbersExhausted { dir: PathBuf, what: &'static str },
 }
 
 impl StoreError {
@@ -103,9 +100,7 @@ pub enum AppendError {
     Full(FileError),
     /// Too many bytes wait for the disk. Retry when more is durable.
     #[error("{pending_bytes} bytes of records wait for the disk already: try again in a moment")]
-    Busy {
-        pending_bytes: u64,
-    },
+    Busy { pending_bytes: u64 },
     /// Even the reserved space is used up, or too much waits for the disk.
     #[error(
         "the journal's disk is full, and what was reserved there is used up ({room_bytes} bytes are left): free space on it"

@@ -1,11 +1,11 @@
 //! Checks a state directory: its files, the first damage, and which records that costs. The repair removes nothing that
 //! was ever acknowledged, and keeps a copy of what it removes.
 
-use crate::read::{self, Tail};
+use crate::read::{self, StoreTail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::{ClusterUuid, FORMAT_VERSION, StoreError, identity, layout, owner, running, snapshot};
 use dc_spool::journal::frame;
-use dc_sys::files::{Dir, FileError, Op, TMP_PREFIX};
+use dc_sys::files::{FileError, FileOp, OpenDir, TMP_PREFIX};
 use std::fmt;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +16,7 @@ use std::path::Path;
 pub struct SnapshotReport {
     pub number: u32,
     /// Last covered record, epoch, state size and digest; or why the snapshot cannot be read.
-    pub found: Result<(u64, u32, usize, u128), String>,
+    pub details: Result<(u64, u32, usize, u128), String>,
 }
 
 /// The result of checking one journal segment.
@@ -35,17 +35,17 @@ pub struct SegmentReport {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Damage {
+pub struct StoreDamage {
     pub error: StoreError,
     /// The last record that can still be read in order.
     pub readable_seq: u64,
     /// The highest record that is known to have been written; those between are lost from this directory.
-    pub proven_seq: u64,
+    pub highest_known_seq: u64,
 }
 
 /// The result of checking a state directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Report {
+pub struct FsckReport {
     pub cluster: ClusterUuid,
     /// The process that holds the directory's lock. If set, the report may be outdated.
     pub held_by: Option<String>,
@@ -57,38 +57,38 @@ pub struct Report {
     /// Number of segments kept only for the previous snapshot.
     pub segments_older: usize,
     pub records: usize,
-    pub tail: Tail,
+    pub tail: StoreTail,
     /// Damage in records that a newer snapshot covers.
-    pub overtaken: Option<StoreError>,
+    pub harmless_damage: Option<StoreError>,
     /// Unfinished files of interrupted writers.
-    pub unfinished: Vec<String>,
+    pub unfinished_files: Vec<String>,
     /// Why the store cannot be opened.
-    pub damage: Option<Damage>,
+    pub damage: Option<StoreDamage>,
 }
 
 /// Reads all of a state directory. Takes no lock, and changes nothing.
 ///
 /// # Errors
 /// Fails if the path is not a state directory, or cannot be read at all.
-pub fn check(path: &Path) -> Result<Report, StoreError> {
-    let dir = open(path)?;
+pub fn check_state_dir(path: &Path) -> Result<FsckReport, StoreError> {
+    let dir = open_state_dir(path)?;
     check_in(&dir)
 }
 
-pub(crate) fn open(path: &Path) -> Result<Dir, StoreError> {
-    match Dir::open(path) {
-        Err(error) if error.is_not_found() => Err(StoreError::NotMade { dir: path.to_owned() }),
+pub(crate) fn open_state_dir(path: &Path) -> Result<OpenDir, StoreError> {
+    match OpenDir::open(path) {
+        Err(error) if error.is_not_found() => Err(StoreError::NotInitialized { dir: path.to_owned() }),
         other => Ok(other?),
     }
 }
 
-fn check_in(dir: &Dir) -> Result<Report, StoreError> {
-    let cluster = identity(dir)?;
-    let found = read::read(dir, cluster);
+fn check_in(dir: &OpenDir) -> Result<FsckReport, StoreError> {
+    let cluster = read_cluster_id(dir)?;
+    let found = read::scan_state_dir(dir, cluster);
     let snapshots = found.snapshots.iter().rev().map(|number| {
         let read = snapshot::read(dir, cluster, *number);
-        let found = read.map(|s| (s.stands.seq, s.stands.epoch, s.state.len(), s.digest));
-        SnapshotReport { number: *number, found: found.map_err(|why| why.to_string()) }
+        let found = read.map(|s| (s.position.seq, s.position.epoch, s.state.len(), s.digest));
+        SnapshotReport { number: *number, details: found.map_err(|why| why.to_string()) }
     });
     let snapshots = snapshots.collect();
     let mut segments = Vec::new();
@@ -97,46 +97,46 @@ fn check_in(dir: &Dir) -> Result<Report, StoreError> {
         segments.push(SegmentReport {
             number,
             epoch: segment.header.epoch,
-            file_bytes: dir.len_bytes(layout::segment(number))?.unwrap_or(0),
+            file_bytes: dir.len_bytes(layout::segment_name(number))?.unwrap_or(0),
             valid_bytes: segment.valid_bytes,
             first_seq: segment.header.before.seq + 1,
-            records: segment.places.len(),
+            records: segment.record_offsets.len(),
         });
     }
     let first_read = segments.first().map_or(u32::MAX, |segment| segment.number);
     let unfinished =
         dir.list()?.into_iter().filter(|entry| entry.name.as_bytes().starts_with(TMP_PREFIX.as_bytes()));
-    let damage = found.error.clone().map(|error| Damage {
+    let damage = found.error.clone().map(|error| StoreDamage {
         error,
-        readable_seq: found.before.seq,
-        proven_seq: proven_seq(dir, cluster, &found),
+        readable_seq: found.journal_end.seq,
+        highest_known_seq: highest_known_seq(dir, cluster, &found),
     });
-    Ok(Report {
+    Ok(FsckReport {
         cluster,
-        held_by: owner::holder(dir),
+        held_by: owner::lock_holder(dir),
         is_copy: running::is_copy(dir)?,
         snapshots,
         segments,
         segments_older: found.segments.iter().filter(|number| **number < first_read).count(),
         records: found.records.iter().count(),
         tail: found.tail,
-        overtaken: found.overtaken,
-        unfinished: unfinished.map(|entry| entry.name.to_string_lossy().into_owned()).collect(),
+        harmless_damage: found.harmless_damage,
+        unfinished_files: unfinished.map(|entry| entry.name.to_string_lossy().into_owned()).collect(),
         damage,
     })
 }
 
 /// The highest number that any record, header or snapshot in the directory names.
-fn proven_seq(dir: &Dir, cluster: ClusterUuid, found: &read::Found) -> u64 {
-    let mut highest = found.before.seq.max(found.snapshot.as_ref().map_or(0, |s| s.stands.seq));
+fn highest_known_seq(dir: &OpenDir, cluster: ClusterUuid, found: &read::StateDirScan) -> u64 {
+    let mut highest = found.journal_end.seq.max(found.snapshot.as_ref().map_or(0, |s| s.position.seq));
     for number in &found.segments {
         let Ok(Ok(header)) = read::header(dir, cluster, *number) else { continue };
         highest = highest.max(header.before.seq);
-        let Ok(bytes) = dir.read(layout::segment(*number), SEGMENT_BYTES_MAX) else { continue };
+        let Ok(bytes) = dir.read(layout::segment_name(*number), SEGMENT_BYTES_MAX) else { continue };
         let mut at = crate::SEGMENT_HEADER_BYTES;
         // Skips damage: looks for the next place where a whole frame begins.
         while let Some((place, frame)) =
-            frame::behind(header.shared(cluster), PAYLOAD_BYTES_MAX, &bytes, at, 0).next()
+            frame::scan_frames_after(header.shared(cluster), PAYLOAD_BYTES_MAX, &bytes, at, 0).next()
         {
             highest = highest.max(frame.seq);
             at = place + frame.len_bytes;
@@ -151,17 +151,17 @@ fn proven_seq(dir: &Dir, cluster: ClusterUuid, found: &read::Found) -> u64 {
 /// # Errors
 /// When another process has the directory; when acknowledged data is damaged, which no repair brings back,
 /// and then nothing was changed; or on an I/O error.
-pub fn repair(path: &Path) -> Result<Vec<String>, StoreError> {
-    let dir = open(path)?;
-    let cluster = identity(&dir)?;
-    let _owner = owner::take(&dir)?;
-    let found = read::read(&dir, cluster);
+pub fn repair_state_dir(path: &Path) -> Result<Vec<String>, StoreError> {
+    let dir = open_state_dir(path)?;
+    let cluster = read_cluster_id(&dir)?;
+    let _owner = owner::acquire_lock(&dir)?;
+    let found = read::scan_state_dir(&dir, cluster);
     if let Some(error) = found.error {
         return Err(error);
     }
     let mut done = Vec::new();
-    if let Tail::Torn { segment, at, bytes } = found.tail {
-        let name = layout::segment(segment);
+    if let StoreTail::Torn { segment, at, bytes } = found.tail {
+        let name = layout::segment_name(segment);
         let content = dir.read(&name, SEGMENT_BYTES_MAX)?;
         let valid = usize::try_from(at).unwrap_or(usize::MAX);
         let (kept, cut) = content.split_at_checked(valid).unwrap_or((&content, &[]));
@@ -170,37 +170,37 @@ pub fn repair(path: &Path) -> Result<Vec<String>, StoreError> {
         dir.replace(&aside, |out| out.write_all(cut))?;
         // The segment becomes another file, which must not make the directory look like a copy.
         if !running::is_copy(&dir)? {
-            running::unmark(&dir)?;
+            running::clear_running_mark(&dir)?;
         }
         dir.replace(&name, |out| out.write_all(kept))?;
         done.push(format!(
             "{name}: cut at byte {at}; the {bytes} bytes behind it, never acknowledged, are in {aside}"
         ));
     }
-    for (number, why) in &found.passed_over {
-        let name = layout::snapshot(*number);
+    for (number, why) in &found.damaged_snapshots {
+        let name = layout::snapshot_name(*number);
         let aside = format!("bad.{name}");
         let renamed = dir.disk().rename(dir.as_fd(), name.as_ref(), aside.as_ref());
-        renamed.map_err(|errno| FileError::os(Op::Rename, &dir.path_of(&aside), errno))?;
+        renamed.map_err(|errno| FileError::os(FileOp::Rename, &dir.path_of(&aside), errno))?;
         dir.sync()?;
         done.push(format!("{name}: damaged ({why}), not needed; moved to {aside}"));
     }
-    let swept = dir.sweep_tmp()?;
+    let swept = dir.remove_temp_files()?;
     if swept > 0 {
         done.push(format!("{swept} unfinished files of interrupted writers removed"));
     }
     Ok(done)
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for FsckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "cluster {}, format {FORMAT_VERSION}", self.cluster)?;
         if let Some(owner) = &self.held_by {
             writeln!(f, "in use by {owner}: this report may already be out of date")?;
         }
         for snapshot in &self.snapshots {
-            let name = layout::snapshot(snapshot.number);
-            match &snapshot.found {
+            let name = layout::snapshot_name(snapshot.number);
+            match &snapshot.details {
                 Ok((seq, epoch, bytes, digest)) => writeln!(
                     f,
                     "{name}: whole, {bytes} bytes of state after record {seq}, epoch {epoch}, digest {digest:032x}"
@@ -213,20 +213,20 @@ impl fmt::Display for Report {
         }
         for segment in &self.segments {
             let SegmentReport { epoch, file_bytes, valid_bytes, first_seq, records, .. } = segment;
-            let name = layout::segment(segment.number);
+            let name = layout::segment_name(segment.number);
             write!(f, "{name}: epoch {epoch}, {valid_bytes} of {file_bytes} bytes, ")?;
             match *records as u64 {
                 0 => writeln!(f, "no records")?,
                 n => writeln!(f, "{n} records, the first {first_seq}")?,
             }
         }
-        if let Some(error) = &self.overtaken {
+        if let Some(error) = &self.harmless_damage {
             writeln!(f, "{error}; the snapshot holds those records")?;
         }
-        for name in &self.unfinished {
+        for name in &self.unfinished_files {
             writeln!(f, "{name}: an unfinished file, never read")?;
         }
-        if let Tail::Torn { .. } = self.tail {
+        if let StoreTail::Torn { .. } = self.tail {
             writeln!(f, "{}", self.tail)?;
         }
         match &self.damage {
@@ -238,11 +238,11 @@ impl fmt::Display for Report {
             None => writeln!(f, "it opens: {} records after the snapshot", self.records),
             Some(damage) => {
                 writeln!(f, "DAMAGED: {}", damage.error)?;
-                let Damage { readable_seq, proven_seq, .. } = damage;
-                if proven_seq > readable_seq {
+                let StoreDamage { readable_seq, highest_known_seq, .. } = damage;
+                if highest_known_seq > readable_seq {
                     writeln!(
                         f,
-                        "records up to {readable_seq} can be read; {} to {proven_seq} at least would be lost",
+                        "records up to {readable_seq} can be read; {} to {highest_known_seq} at least would be lost",
                         readable_seq + 1
                     )
                 } else {

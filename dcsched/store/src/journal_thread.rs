@@ -2,36 +2,41 @@
 //! without a retry.
 
 use crate::StoreError;
-use crate::queue::{Batch, Next, Queue};
-use crate::writer::Writer;
+use crate::queue::{AppendQueue, JournalThreadTask, RecordBatch};
+use crate::writer::SegmentWriter;
 use nix::sys::eventfd::EventFd;
 
 /// A second copy of the journal. The mirror gets each record first, so the disk never has a record that the mirror
 /// lacks.
-pub trait Mirror: Send {
+pub trait JournalMirror: Send {
     /// Returns when the records (type and payload), which may be none, are durable. An error stops the journal.
     fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String>;
 }
 
 /// Runs until the store is closed or the disk fails.
-pub(crate) fn run(mut writer: Writer, mut mirror: Option<Box<dyn Mirror>>, queue: &Queue, ready: &EventFd) {
-    let mut batch = Batch::default();
+pub(crate) fn run(
+    mut writer: SegmentWriter,
+    mut mirror: Option<Box<dyn JournalMirror>>,
+    queue: &AppendQueue,
+    ready: &EventFd,
+) {
+    let mut batch = RecordBatch::default();
     loop {
         let was_full = writer.full().is_some();
-        let (done, durable_seq) = match queue.next(batch) {
-            Next::End => return,
-            Next::Commit(records) => match commit(&mut writer, &mut mirror, &records) {
+        let (done, durable_seq) = match queue.next_task(batch) {
+            JournalThreadTask::Exit => return,
+            JournalThreadTask::Commit(records) => match commit(&mut writer, &mut mirror, &records) {
                 Ok(seq) => (records, seq),
                 Err(error) => return fail(error, queue, ready),
             },
-            Next::Recover => match writer.maybe_recover() {
-                Ok(()) => (Batch::default(), None),
+            JournalThreadTask::RetryAllocation => match writer.retry_allocation() {
+                Ok(()) => (RecordBatch::default(), None),
                 Err(error) => return fail(error, queue, ready),
             },
         };
-        queue.publish(&done, durable_seq, writer.room_bytes(), writer.full().cloned());
+        queue.publish(&done, durable_seq, writer.free_bytes(), writer.full().cloned());
         if durable_seq.is_some() || was_full != writer.full().is_some() {
-            tell(ready);
+            signal_ready(ready);
         }
         batch = done;
     }
@@ -39,9 +44,9 @@ pub(crate) fn run(mut writer: Writer, mut mirror: Option<Box<dyn Mirror>>, queue
 
 /// Commits a batch to the mirror and then to the disk. Returns its last sequence number, if it has records.
 fn commit(
-    writer: &mut Writer,
-    mirror: &mut Option<Box<dyn Mirror>>,
-    batch: &Batch,
+    writer: &mut SegmentWriter,
+    mirror: &mut Option<Box<dyn JournalMirror>>,
+    batch: &RecordBatch,
 ) -> Result<Option<u64>, StoreError> {
     if let Some(mirror) = mirror {
         mirror.commit(&mut batch.iter()).map_err(StoreError::Mirror)?;
@@ -49,12 +54,12 @@ fn commit(
     (batch.framed_bytes > 0).then(|| writer.commit(batch)).transpose()
 }
 
-fn fail(error: StoreError, queue: &Queue, ready: &EventFd) {
+fn fail(error: StoreError, queue: &AppendQueue, ready: &EventFd) {
     queue.fail(error);
-    tell(ready);
+    signal_ready(ready);
 }
 
 /// Makes the descriptor readable. Its counter cannot overflow: each read resets it, and each batch adds one.
-pub(crate) fn tell(ready: &EventFd) {
+pub(crate) fn signal_ready(ready: &EventFd) {
     let _ = ready.write(1);
 }

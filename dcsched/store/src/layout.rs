@@ -4,32 +4,32 @@
 use std::ffi::OsStr;
 
 /// Holds the cluster's id. A directory with this file is a state directory.
-pub const CLUSTER: &str = "cluster";
+pub const CLUSTER_FILE: &str = "cluster";
 /// Exists from the start of a scheduler to its clean stop.
-pub(crate) const RUNNING: &str = "running";
-pub(crate) const MEMBER: &str = "member";
+pub(crate) const RUNNING_FILE: &str = "running";
+pub(crate) const MEMBER_FILE: &str = "member";
 pub(crate) const DIR_MODE: u32 = 0o700;
 /// Mode of every file in a state directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// A segment of the journal: `journal.000001`.
-pub(crate) fn segment(number: u32) -> String {
+pub(crate) fn segment_name(number: u32) -> String {
     format!("journal.{number:06}")
 }
 
 /// A snapshot: `snapshot.000001`.
-pub(crate) fn snapshot(number: u32) -> String {
+pub(crate) fn snapshot_name(number: u32) -> String {
     format!("snapshot.{number:06}")
 }
 
 /// Parses the number from a segment's file name.
 pub(crate) fn parse_segment(name: &OsStr) -> Option<u32> {
-    parse(name, "journal.", segment)
+    parse(name, "journal.", segment_name)
 }
 
 /// Parses the number from a snapshot's file name.
 pub(crate) fn parse_snapshot(name: &OsStr) -> Option<u32> {
-    parse(name, "snapshot.", snapshot)
+    parse(name, "snapshot.", snapshot_name)
 }
 
 fn parse(name: &OsStr, prefix: &str, write: fn(u32) -> String) -> Option<u32> {
@@ -43,10 +43,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_one_name() {
+    fn only_canonical_file_names_are_parsed() {
         for number in [1, 7, 999_999, 1_000_000, u32::MAX] {
-            assert_eq!(parse_segment(OsStr::new(&segment(number))), Some(number));
-            assert_eq!(parse_snapshot(OsStr::new(&snapshot(number))), Some(number));
+            assert_eq!(parse_segment(OsStr::new(&segment_name(number))), Some(number));
+            assert_eq!(parse_snapshot(OsStr::new(&snapshot_name(number))), Some(number));
         }
         for name in [
             "journal.000000",

@@ -22,20 +22,20 @@ mod snapshot_thread;
 mod store;
 mod writer;
 
-pub use backup::{Stopped, copy, is_copied, lock};
-pub use dump::{Described, Describer, DumpFormat, dump, undescribed};
+pub use backup::{OfflineStore, copy_state_dir, is_backup_file, lock_state_dir};
+pub use dump::{DumpFormat, RecordDescriber, RecordDescription, describe_raw, dump};
 pub use error::{AppendError, SnapshotError, StoreError};
-pub use fsck::{Damage, Report, SegmentReport, SnapshotReport, check, repair};
-pub use identity::{ClusterUuid, FORMAT_VERSION, identity, init, init_on};
-pub use journal_thread::Mirror;
-pub use layout::CLUSTER;
-pub use member::{Membership, is_member};
-pub use queue::Room;
-pub use read::{RecordRef, Records, Tail};
-pub use replica::Replica;
+pub use fsck::{FsckReport, SegmentReport, SnapshotReport, StoreDamage, check_state_dir, repair_state_dir};
+pub use identity::{ClusterUuid, FORMAT_VERSION, init, init_on, read_cluster_id};
+pub use journal_thread::JournalMirror;
+pub use layout::CLUSTER_FILE;
+pub use member::{FailoverMembership, is_member};
+pub use queue::AppendPriority;
+pub use read::{JournalRecordRef, RecoveredRecords, StoreTail};
+pub use replica::StoreReplica;
 pub use segment::{PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
 pub use snapshot::{CHUNK_BYTES, CHUNK_HEAD_BYTES, SNAPSHOT_HEADER_BYTES, STATE_BYTES_MAX};
-pub use store::{Options, Progress, Recovered, SnapshotDone, Store};
+pub use store::{CompletedSnapshot, JournalStore, RecoveredState, StoreOptions, StoreProgress};
 
 #[cfg(test)]
 mod tests;

@@ -1,34 +1,34 @@
 //! The state directory's lock. The kernel releases it when its owner exits, and the lock file names that owner.
 
 use crate::StoreError;
-use dc_spool::layout::LOCK;
-use dc_spool::lock::{Lock, LockError};
-use dc_sys::files::{Dir, shown};
+use dc_spool::layout::LOCK_FILE;
+use dc_spool::lock::{JobLock, JobLockError};
+use dc_sys::files::{OpenDir, escaped};
 
 /// Takes the lock without waiting. The error names the current owner.
-pub(crate) fn take(dir: &Dir) -> Result<Lock, StoreError> {
+pub(crate) fn acquire_lock(dir: &OpenDir) -> Result<JobLock, StoreError> {
     let boot = boot_id();
-    match Lock::take_as(dir, &format!("{} {boot}", std::process::id())) {
+    match JobLock::acquire_with_record(dir, &format!("{} {boot}", std::process::id())) {
         Ok(lock) => Ok(lock),
-        Err(LockError::File(error)) => Err(error.into()),
-        Err(LockError::Held { dir: path, .. }) => {
-            Err(StoreError::Held { owner: owner(dir, &boot), dir: path })
+        Err(JobLockError::File(error)) => Err(error.into()),
+        Err(JobLockError::Held { dir: path, .. }) => {
+            Err(StoreError::Locked { owner: owner_description(dir, &boot), dir: path })
         }
     }
 }
 
 /// The process that has the lock, if any.
-pub(crate) fn holder(dir: &Dir) -> Option<String> {
-    Lock::is_held(dir).then(|| owner(dir, &boot_id()))
+pub(crate) fn lock_holder(dir: &OpenDir) -> Option<String> {
+    JobLock::is_held(dir).then(|| owner_description(dir, &boot_id()))
 }
 
-fn owner(dir: &Dir, boot: &str) -> String {
-    let text = dir.read(LOCK, 256).unwrap_or_default();
+fn owner_description(dir: &OpenDir, boot: &str) -> String {
+    let text = dir.read(LOCK_FILE, 256).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let mut words = text.split_ascii_whitespace();
     match (words.next().and_then(|pid| pid.parse::<u32>().ok()), words.next()) {
         (Some(pid), Some(other)) if other != boot => {
-            format!("process {pid} of another boot or host (boot id {})", shown(other))
+            format!("process {pid} of another boot or host (boot id {})", escaped(other))
         }
         (Some(pid), _) => format!("process {pid}"),
         (None, _) => "another process".to_owned(),

@@ -3,16 +3,16 @@
 //! space.
 
 use crate::segment::SEGMENT_HEADER_BYTES;
-use crate::store::Options;
+use crate::store::StoreOptions;
 use crate::{AppendError, PAYLOAD_BYTES_MAX, StoreError};
-use dc_spool::journal::FRAME_BYTES;
+use dc_spool::journal::FRAME_HEADER_BYTES;
 use dc_sys::files::FileError;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Whether a record may use the reserved space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Room {
+pub enum AppendPriority {
     /// New work, which is refused early when the disk is full.
     Normal,
     /// The end or cancellation of existing work, which is accepted as long as there is any space.
@@ -21,14 +21,14 @@ pub enum Room {
 
 /// Consecutive records in one buffer.
 #[derive(Default, Debug)]
-pub(crate) struct Batch {
+pub(crate) struct RecordBatch {
     payloads: Vec<u8>,
     records: Vec<(u16, u32)>,
     /// The size of the records in a segment, with their frames.
     pub framed_bytes: u64,
 }
 
-impl Batch {
+impl RecordBatch {
     pub fn push(&mut self, kind: u16, payload: &[u8]) {
         self.payloads.extend_from_slice(payload);
         self.records.push((kind, payload.len() as u32));
@@ -52,16 +52,16 @@ impl Batch {
 }
 
 fn framed_bytes(payload_bytes: usize) -> u64 {
-    (FRAME_BYTES + payload_bytes).next_multiple_of(8) as u64
+    (FRAME_HEADER_BYTES + payload_bytes).next_multiple_of(8) as u64
 }
 
 #[derive(Debug)]
-pub(crate) struct State {
-    queue: Batch,
+pub(crate) struct AppendQueueState {
+    batch: RecordBatch,
     /// Framed size of the accepted records that are not durable yet.
     pending_bytes: u64,
     /// Space allocated on disk beyond what is durable.
-    room_bytes: u64,
+    free_bytes: u64,
     /// The newest record that was accepted.
     pub last_seq: u64,
     pub durable_seq: u64,
@@ -69,58 +69,58 @@ pub(crate) struct State {
     pub tail_bytes: u64,
     pub full: Option<FileError>,
     pub failed: Option<StoreError>,
-    wake: bool,
+    is_woken: bool,
     /// A commit is wanted even without records.
-    beat: bool,
+    needs_heartbeat: bool,
     closing: bool,
     /// When to ask a full disk for space again.
     retry_at: Option<Instant>,
 }
 
 /// The journal thread's next task.
-pub(crate) enum Next {
-    Commit(Batch),
+pub(crate) enum JournalThreadTask {
+    Commit(RecordBatch),
     /// Ask the disk for space again.
-    Recover,
+    RetryAllocation,
     /// All is durable and the store is closing.
-    End,
+    Exit,
 }
 
 /// The queue between the event loop and the journal thread. One condition signals work for that thread, the other
 /// progress for threads that wait for the disk.
 #[derive(Debug)]
-pub(crate) struct Queue {
-    state: Mutex<State>,
+pub(crate) struct AppendQueue {
+    state: Mutex<AppendQueueState>,
     work: Condvar,
-    news: Condvar,
-    options: Options,
+    progress: Condvar,
+    options: StoreOptions,
 }
 
-impl Queue {
-    pub fn new(options: Options, last_seq: u64, room_bytes: u64, full: Option<FileError>) -> Self {
-        let state = State {
-            queue: Batch::default(),
+impl AppendQueue {
+    pub fn new(options: StoreOptions, last_seq: u64, free_bytes: u64, full: Option<FileError>) -> Self {
+        let state = AppendQueueState {
+            batch: RecordBatch::default(),
             pending_bytes: 0,
-            room_bytes,
+            free_bytes,
             last_seq,
             durable_seq: last_seq,
             tail_bytes: 0,
             full,
             failed: None,
-            wake: false,
-            beat: false,
+            is_woken: false,
+            needs_heartbeat: false,
             closing: false,
             retry_at: None,
         };
-        Self { state: Mutex::new(state), work: Condvar::new(), news: Condvar::new(), options }
+        Self { state: Mutex::new(state), work: Condvar::new(), progress: Condvar::new(), options }
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, AppendQueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Accepts a record and returns its sequence number.
-    pub fn append(&self, kind: u16, payload: &[u8], room: Room) -> Result<u64, AppendError> {
+    pub fn append(&self, kind: u16, payload: &[u8], priority: AppendPriority) -> Result<u64, AppendError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(AppendError::TooLong { bytes: payload.len() });
         }
@@ -129,8 +129,8 @@ impl Queue {
             return Err(AppendError::Stopped(failed.clone()));
         }
         let pending_bytes = state.pending_bytes + framed_bytes(payload.len());
-        match room {
-            Room::Normal => {
+        match priority {
+            AppendPriority::Normal => {
                 if let Some(full) = &state.full {
                     return Err(AppendError::Full(full.clone()));
                 }
@@ -139,14 +139,14 @@ impl Queue {
                 }
             }
             // A segment's header may have to precede it.
-            Room::Reserved if pending_bytes + SEGMENT_HEADER_BYTES as u64 > state.room_bytes => {
-                let room_bytes = state.room_bytes.saturating_sub(state.pending_bytes);
-                return Err(AppendError::Exhausted { room_bytes });
+            AppendPriority::Reserved if pending_bytes + SEGMENT_HEADER_BYTES as u64 > state.free_bytes => {
+                let free_bytes = state.free_bytes.saturating_sub(state.pending_bytes);
+                return Err(AppendError::Exhausted { room_bytes: free_bytes });
             }
-            Room::Reserved => {}
+            AppendPriority::Reserved => {}
         }
         state.pending_bytes = pending_bytes;
-        state.queue.push(kind, payload);
+        state.batch.push(kind, payload);
         state.last_seq += 1;
         if state.pending_bytes > self.options.pending_bytes / 2 {
             self.wake(state);
@@ -157,14 +157,14 @@ impl Queue {
     /// Wakes the journal thread to write the accepted records.
     pub fn sync(&self) {
         let state = &mut *self.lock();
-        if !state.queue.records.is_empty() {
+        if !state.batch.records.is_empty() {
             self.wake(state);
         }
     }
 
-    pub fn beat(&self) {
+    pub fn request_heartbeat(&self) {
         let state = &mut *self.lock();
-        state.beat = true;
+        state.needs_heartbeat = true;
         self.wake(state);
     }
 
@@ -174,15 +174,15 @@ impl Queue {
         self.wake(state);
     }
 
-    fn wake(&self, state: &mut State) {
-        if !state.wake {
-            state.wake = true;
+    fn wake(&self, state: &mut AppendQueueState) {
+        if !state.is_woken {
+            state.is_woken = true;
             self.work.notify_one();
         }
     }
 
     /// Waits for work; `spare` is an empty batch whose memory is used again.
-    pub fn next(&self, mut spare: Batch) -> Next {
+    pub fn next_task(&self, mut spare: RecordBatch) -> JournalThreadTask {
         spare.clear();
         let mut state = self.lock();
         loop {
@@ -194,19 +194,19 @@ impl Queue {
                 && state.retry_at.get_or_insert_with(|| Instant::now() + retry) <= &mut Instant::now()
             {
                 state.retry_at = None;
-                return Next::Recover;
+                return JournalThreadTask::RetryAllocation;
             }
-            if state.wake {
-                state.wake = false;
-                if std::mem::take(&mut state.beat) || !state.queue.records.is_empty() {
-                    return Next::Commit(std::mem::replace(&mut state.queue, spare));
+            if state.is_woken {
+                state.is_woken = false;
+                if std::mem::take(&mut state.needs_heartbeat) || !state.batch.records.is_empty() {
+                    return JournalThreadTask::Commit(std::mem::replace(&mut state.batch, spare));
                 }
                 if state.closing {
-                    return Next::End;
+                    return JournalThreadTask::Exit;
                 }
             }
             if state.closing {
-                state.wake = true;
+                state.is_woken = true;
                 continue;
             }
             if let Some(at) = state.retry_at {
@@ -220,21 +220,27 @@ impl Queue {
     }
 
     /// Publishes the result of a commit, or of a retry for space.
-    pub fn publish(&self, batch: &Batch, durable_seq: Option<u64>, room_bytes: u64, full: Option<FileError>) {
+    pub fn publish(
+        &self,
+        batch: &RecordBatch,
+        durable_seq: Option<u64>,
+        free_bytes: u64,
+        full: Option<FileError>,
+    ) {
         let state = &mut *self.lock();
         state.pending_bytes -= batch.framed_bytes;
         state.tail_bytes += batch.framed_bytes;
         state.durable_seq = durable_seq.unwrap_or(state.durable_seq);
-        state.room_bytes = room_bytes;
+        state.free_bytes = free_bytes;
         state.full = full;
-        self.news.notify_all();
+        self.progress.notify_all();
     }
 
     /// Stops the journal: all further records are refused.
     pub fn fail(&self, error: StoreError) {
         let state = &mut *self.lock();
         state.failed.get_or_insert(error);
-        self.news.notify_all();
+        self.progress.notify_all();
     }
 
     /// Waits until a record is durable.
@@ -248,7 +254,7 @@ impl Queue {
                 return Err(failed.clone());
             }
             self.wake(&mut state);
-            state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.progress.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }

@@ -7,17 +7,17 @@
 //! blocks may have reached the disk in any order. Nothing is changed on disk.
 
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentHeader};
-use crate::snapshot::{self, Snapshot, Unreadable};
+use crate::snapshot::{self, LoadedSnapshot, SnapshotReadError};
 use crate::{ClusterUuid, StoreError, layout};
 use dc_spool::header::HeaderError;
-use dc_spool::journal::Before;
-use dc_spool::journal::frame::{self, Shared};
-use dc_sys::files::{Dir, FileError, ReadFile};
+use dc_spool::journal::SegmentEnd;
+use dc_spool::journal::frame::{self, SegmentFrameParams};
+use dc_sys::files::{FileError, OpenDir, ReadOnlyFile};
 use nix::errno::Errno;
 use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tail {
+pub enum StoreTail {
     Clean,
     /// The journal ends with bytes that were never acknowledged. They are ignored.
     Torn {
@@ -29,7 +29,7 @@ pub enum Tail {
     },
 }
 
-impl fmt::Display for Tail {
+impl fmt::Display for StoreTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clean => f.write_str("the journal is whole"),
@@ -37,7 +37,7 @@ impl fmt::Display for Tail {
                 f,
                 "{}: the last {bytes} bytes, from byte {at} on, are an unfinished write of which nothing was \
                  acknowledged; they are left out",
-                layout::segment(*segment)
+                layout::segment_name(*segment)
             ),
         }
     }
@@ -45,7 +45,7 @@ impl fmt::Display for Tail {
 
 /// A record of the journal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RecordRef<'a> {
+pub struct JournalRecordRef<'a> {
     pub seq: u64,
     /// The epoch in which the record was written.
     pub epoch: u32,
@@ -55,30 +55,35 @@ pub struct RecordRef<'a> {
 
 /// A segment, as far as it was read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedSegment {
     pub header: SegmentHeader,
-    pub shared: Shared,
+    pub shared: SegmentFrameParams,
     pub bytes: Vec<u8>,
     /// Valid bytes; 0 if not even the segment's header was acknowledged.
     pub valid_bytes: u64,
-    pub places: Vec<usize>,
+    pub record_offsets: Vec<usize>,
 }
 
 /// The records after the snapshot, in order; they were all checked when the directory was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Records {
-    pub(crate) segments: Vec<Loaded>,
+pub struct RecoveredRecords {
+    pub(crate) segments: Vec<LoadedSegment>,
     pub(crate) after_seq: u64,
 }
 
-impl Records {
-    pub fn iter(&self) -> impl Iterator<Item = RecordRef<'_>> {
+impl RecoveredRecords {
+    pub fn iter(&self) -> impl Iterator<Item = JournalRecordRef<'_>> {
         let all = self.segments.iter().flat_map(|segment| {
-            segment.places.iter().filter_map(|at| {
+            segment.record_offsets.iter().filter_map(|at| {
                 let bytes = segment.bytes.get(*at..)?;
                 let frame = frame::parse_within(segment.shared, PAYLOAD_BYTES_MAX, bytes)?;
                 let epoch = segment.header.epoch;
-                Some(RecordRef { seq: frame.seq, epoch, kind: frame.number, payload: frame.payload })
+                Some(JournalRecordRef {
+                    seq: frame.seq,
+                    epoch,
+                    kind: frame.type_number,
+                    payload: frame.payload,
+                })
             })
         });
         all.filter(|record| record.seq > self.after_seq)
@@ -87,53 +92,53 @@ impl Records {
 
 /// The readable contents of a state directory, up to the first error.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct StateDirScan {
     /// Newer snapshots that are damaged, and why.
-    pub passed_over: Vec<(u32, Unreadable)>,
-    pub snapshot: Option<Snapshot>,
+    pub damaged_snapshots: Vec<(u32, SnapshotReadError)>,
+    pub snapshot: Option<LoadedSnapshot>,
     /// The numbers of all snapshot and segment files, ascending.
     pub snapshots: Vec<u32>,
     pub segments: Vec<u32>,
     /// The segments from the snapshot on.
-    pub records: Records,
+    pub records: RecoveredRecords,
     /// Damage in records that the snapshot covers, so that nothing is lost.
-    pub overtaken: Option<StoreError>,
-    pub tail: Tail,
+    pub harmless_damage: Option<StoreError>,
+    pub tail: StoreTail,
     /// Where the journal ends, for the next segment's header.
-    pub before: Before,
+    pub journal_end: SegmentEnd,
     /// The newest epoch that may have been used.
     pub epoch: u32,
     /// Why the rest was not read.
     pub error: Option<StoreError>,
 }
 
-impl Found {
+impl StateDirScan {
     /// The number of the newest segment; 0 without any.
     pub fn last_segment(&self) -> u32 {
         self.segments.last().copied().unwrap_or(0)
     }
 }
 
-pub(crate) fn read(dir: &Dir, cluster: ClusterUuid) -> Found {
-    let found = Found {
-        passed_over: Vec::new(),
+pub(crate) fn scan_state_dir(dir: &OpenDir, cluster: ClusterUuid) -> StateDirScan {
+    let found = StateDirScan {
+        damaged_snapshots: Vec::new(),
         snapshot: None,
         snapshots: Vec::new(),
         segments: Vec::new(),
-        records: Records::default(),
-        overtaken: None,
-        tail: Tail::Clean,
-        before: Before::default(),
+        records: RecoveredRecords::default(),
+        harmless_damage: None,
+        tail: StoreTail::Clean,
+        journal_end: SegmentEnd::default(),
         epoch: 0,
         error: None,
     };
-    let mut reader = Reader { dir, cluster, attached: false, found };
-    reader.found.error = reader.read().err();
+    let mut reader = StateDirReader { dir, cluster, is_snapshot_matched: false, found };
+    reader.found.error = reader.scan_state_dir().err();
     reader.found
 }
 
 /// Lists the numbers of the snapshots and of the segments, ascending.
-pub(crate) fn names(dir: &Dir) -> Result<(Vec<u32>, Vec<u32>), FileError> {
+pub(crate) fn list_file_numbers(dir: &OpenDir) -> Result<(Vec<u32>, Vec<u32>), FileError> {
     let entries = dir.list()?;
     let numbers = |parse: fn(&std::ffi::OsStr) -> Option<u32>| {
         let mut numbers: Vec<_> = entries.iter().filter_map(|entry| parse(&entry.name)).collect();
@@ -146,13 +151,13 @@ pub(crate) fn names(dir: &Dir) -> Result<(Vec<u32>, Vec<u32>), FileError> {
 /// Reads a segment's header. A header of another cluster or a newer dc is an error at once; any other invalid header
 /// may never have been acknowledged.
 pub(crate) fn header(
-    dir: &Dir,
+    dir: &OpenDir,
     cluster: ClusterUuid,
     number: u32,
 ) -> Result<Result<SegmentHeader, HeaderError>, StoreError> {
-    let name = layout::segment(number);
+    let name = layout::segment_name(number);
     let path = dir.path_of(&name);
-    let start = dir.open_file(&name)?.read_front(SEGMENT_HEADER_BYTES as u64)?;
+    let start = dir.open_file(&name)?.read_prefix(SEGMENT_HEADER_BYTES as u64)?;
     match SegmentHeader::decode(cluster, number, &start) {
         Err(error @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced)) => {
             Err(StoreError::header(path, error))
@@ -161,26 +166,26 @@ pub(crate) fn header(
     }
 }
 
-struct Reader<'a> {
-    dir: &'a Dir,
+struct StateDirReader<'a> {
+    dir: &'a OpenDir,
     cluster: ClusterUuid,
     /// Whether the snapshot's record was found in the journal.
-    attached: bool,
-    found: Found,
+    is_snapshot_matched: bool,
+    found: StateDirScan,
 }
 
 /// Where a segment must end, as a later segment says.
 #[derive(Clone, Copy)]
-struct End {
+struct ExpectedSegmentEnd {
     seq: u64,
     crc: u32,
     /// The segment's length, if the directly following segment names it.
     bytes: Option<u64>,
 }
 
-impl Reader<'_> {
-    fn read(&mut self) -> Result<(), StoreError> {
-        (self.found.snapshots, self.found.segments) = names(self.dir)?;
+impl StateDirReader<'_> {
+    fn scan_state_dir(&mut self) -> Result<(), StoreError> {
+        (self.found.snapshots, self.found.segments) = list_file_numbers(self.dir)?;
         let at_seq = self.choose_snapshot()?;
         let headers = self.found.segments.iter().map(|number| header(self.dir, self.cluster, *number));
         let headers = headers.collect::<Result<Vec<_>, _>>()?;
@@ -189,33 +194,37 @@ impl Reader<'_> {
         };
         let base = headers.iter().rposition(starts);
         if let Some(Ok(header)) = base.and_then(|base| headers.get(base)) {
-            self.found.before = header.before;
+            self.found.journal_end = header.before;
         } else if at_seq > 0 || self.found.segments.first().is_some_and(|first| *first != 1) {
             let missing = self.found.segments.first().map_or(1, |first| first.saturating_sub(1).max(1));
-            return Err(StoreError::Missing { path: self.dir.path_of(layout::segment(missing)) });
+            return Err(StoreError::Missing { path: self.dir.path_of(layout::segment_name(missing)) });
         }
         let base = base.unwrap_or(0);
         let needed: Vec<u32> = self.found.segments.get(base..).unwrap_or_default().to_vec();
         for (expected, there) in (needed.first().copied().unwrap_or(1)..).zip(&needed) {
             if expected != *there {
-                return Err(StoreError::Missing { path: self.dir.path_of(layout::segment(expected)) });
+                return Err(StoreError::Missing { path: self.dir.path_of(layout::segment_name(expected)) });
             }
         }
-        self.attach(at_seq)?;
+        self.match_snapshot_record(at_seq)?;
         for (nth, number) in needed.iter().copied().enumerate() {
             let later = headers.get(base + nth + 1..).unwrap_or_default();
             let end = later.iter().enumerate().find_map(|(far, header)| {
                 let before = header.as_ref().ok()?.before;
-                Some(End { seq: before.seq, crc: before.crc, bytes: (far == 0).then_some(before.bytes) })
+                Some(ExpectedSegmentEnd {
+                    seq: before.seq,
+                    crc: before.crc,
+                    bytes: (far == 0).then_some(before.bytes),
+                })
             });
             let header = headers.get(base + nth).copied().unwrap_or(Err(HeaderError::Short));
-            self.segment(number, nth == 0, header, end)?;
+            self.read_segment(number, nth == 0, header, end)?;
         }
-        if self.found.before.seq < at_seq {
+        if self.found.journal_end.seq < at_seq {
             let number = self.found.last_segment().max(1);
-            return Err(self.corrupt(
+            return Err(self.corruption_error(
                 number,
-                self.found.before.bytes,
+                self.found.journal_end.bytes,
                 "a snapshot shows that committed records are missing",
             ));
         }
@@ -227,72 +236,79 @@ impl Reader<'_> {
         for number in self.found.snapshots.clone().into_iter().rev() {
             match snapshot::read(self.dir, self.cluster, number) {
                 Ok(snapshot) => {
-                    let seq = snapshot.stands.seq;
-                    self.found.epoch = snapshot.stands.epoch;
+                    let seq = snapshot.position.seq;
+                    self.found.epoch = snapshot.position.epoch;
                     self.found.records.after_seq = seq;
                     self.found.snapshot = Some(snapshot);
                     return Ok(seq);
                 }
                 // Not damage: the file needs another program or another user.
-                Err(Unreadable::Header(
+                Err(SnapshotReadError::Header(
                     error
                     @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced),
-                )) => return Err(StoreError::header(self.dir.path_of(layout::snapshot(number)), error)),
-                Err(Unreadable::File(error)) if error.errno() != Some(Errno::EIO) => return Err(error.into()),
-                Err(why) => self.found.passed_over.push((number, why)),
+                )) => return Err(StoreError::header(self.dir.path_of(layout::snapshot_name(number)), error)),
+                Err(SnapshotReadError::File(error)) if error.errno() != Some(Errno::EIO) => {
+                    return Err(error.into());
+                }
+                Err(why) => self.found.damaged_snapshots.push((number, why)),
             }
         }
-        let why = self.found.passed_over.first().map_or_else(
+        let why = self.found.damaged_snapshots.first().map_or_else(
             || "there is none".to_owned(),
-            |(number, why)| format!("{}: {why}", layout::snapshot(*number)),
+            |(number, why)| format!("{}: {why}", layout::snapshot_name(*number)),
         );
         Err(StoreError::NoSnapshot { dir: self.dir.path().to_owned(), why })
     }
 
     /// Compares the snapshot's record with the journal's, once reading has reached it.
-    fn attach(&mut self, at_seq: u64) -> Result<(), StoreError> {
-        let stands = self.found.snapshot.as_ref().map(|snapshot| snapshot.stands);
-        if let Some(stands) = stands.filter(|_| self.found.before.seq == at_seq) {
-            if stands.crc != self.found.before.crc {
-                let path = self.dir.path_of(layout::snapshot(stands.number));
+    fn match_snapshot_record(&mut self, at_seq: u64) -> Result<(), StoreError> {
+        let position = self.found.snapshot.as_ref().map(|snapshot| snapshot.position);
+        if let Some(position) = position.filter(|_| self.found.journal_end.seq == at_seq) {
+            if position.crc != self.found.journal_end.crc {
+                let path = self.dir.path_of(layout::snapshot_name(position.number));
                 let why = "it does not belong to this journal: the record it stands for is another one";
                 return Err(StoreError::Corrupt { path, at: 0, why });
             }
-            self.attached = true;
+            self.is_snapshot_matched = true;
         }
         Ok(())
     }
 
-    fn segment(
+    fn read_segment(
         &mut self,
         number: u32,
         first: bool,
         header: Result<SegmentHeader, HeaderError>,
-        end: Option<End>,
+        end: Option<ExpectedSegmentEnd>,
     ) -> Result<(), StoreError> {
-        let before = self.found.before;
+        let before = self.found.journal_end;
         match header {
-            Ok(header) if !first && header.before != before => Err(self.corrupt(
+            Ok(header) if !first && header.before != before => Err(self.corruption_error(
                 number.saturating_sub(1),
                 before.bytes,
                 "the next segment says that it ended elsewhere",
             )),
             Ok(header) if header.epoch < self.found.epoch && !first => {
-                Err(self.corrupt(number, 0, "its epoch is below that of the segment before"))
+                Err(self.corruption_error(number, 0, "its epoch is below that of the segment before"))
             }
             Ok(header) => {
                 self.found.epoch = self.found.epoch.max(header.epoch);
-                self.body(header, end)
+                self.read_segment_body(header, end)
             }
-            Err(error) => self.headless(number, error, end),
+            Err(error) => self.read_headerless_segment(number, error, end),
         }
     }
 
     /// A segment without a valid header: accepted if it was never acknowledged.
-    fn headless(&mut self, number: u32, error: HeaderError, end: Option<End>) -> Result<(), StoreError> {
-        let (before, epoch) = (self.found.before, self.found.epoch);
-        let damaged = StoreError::header(self.dir.path_of(layout::segment(number)), error);
-        let bytes = self.dir.read(layout::segment(number), SEGMENT_BYTES_MAX)?;
+    fn read_headerless_segment(
+        &mut self,
+        number: u32,
+        error: HeaderError,
+        end: Option<ExpectedSegmentEnd>,
+    ) -> Result<(), StoreError> {
+        let (before, epoch) = (self.found.journal_end, self.found.epoch);
+        let damaged = StoreError::header(self.dir.path_of(layout::segment_name(number)), error);
+        let bytes = self.dir.read(layout::segment_name(number), SEGMENT_BYTES_MAX)?;
         // The segment's epoch is the previous one's or the next; the rest of its header is known.
         let could_be = [epoch, epoch.saturating_add(1)].map(|epoch| SegmentHeader { number, epoch, before });
         if let Some(end) = end {
@@ -301,51 +317,62 @@ impl Reader<'_> {
                 return Err(damaged);
             }
         } else if frame::written_bytes(&bytes) > 0 {
-            if could_be.iter().any(|header| proven(header.shared(self.cluster), &bytes, 0, before.seq)) {
+            if could_be
+                .iter()
+                .any(|header| is_proven_durable(header.shared(self.cluster), &bytes, 0, before.seq))
+            {
                 return Err(damaged);
             }
-            self.found.tail = torn(number, &bytes, 0);
+            self.found.tail = torn_tail(number, &bytes, 0);
         }
         let [header, next] = could_be;
-        self.found.before.bytes = 0;
+        self.found.journal_end.bytes = 0;
         // A later segment says which epoch was used: a standby continues the leader's.
         if end.is_none() {
             self.found.epoch = next.epoch;
         }
         let shared = header.shared(self.cluster);
-        self.found.records.segments.push(Loaded {
+        self.found.records.segments.push(LoadedSegment {
             header,
             shared,
             bytes,
             valid_bytes: 0,
-            places: Vec::new(),
+            record_offsets: Vec::new(),
         });
         Ok(())
     }
 
-    fn body(&mut self, header: SegmentHeader, end: Option<End>) -> Result<(), StoreError> {
-        let bytes = self.dir.read(layout::segment(header.number), SEGMENT_BYTES_MAX)?;
+    fn read_segment_body(
+        &mut self,
+        header: SegmentHeader,
+        end: Option<ExpectedSegmentEnd>,
+    ) -> Result<(), StoreError> {
+        let bytes = self.dir.read(layout::segment_name(header.number), SEGMENT_BYTES_MAX)?;
         let shared = header.shared(self.cluster);
-        let mut loaded = Loaded { header, shared, bytes, valid_bytes: 0, places: Vec::new() };
-        self.found.before.bytes = SEGMENT_HEADER_BYTES as u64;
-        let mut result = self.frames(&mut loaded, end);
+        let mut loaded = LoadedSegment { header, shared, bytes, valid_bytes: 0, record_offsets: Vec::new() };
+        self.found.journal_end.bytes = SEGMENT_HEADER_BYTES as u64;
+        let mut result = self.read_frames(&mut loaded, end);
         if let Some(error) = result.as_ref().err().cloned()
-            && self.skip_overtaken(&mut loaded)
+            && self.skip_damage_before_snapshot(&mut loaded)
         {
-            self.found.overtaken = Some(error);
-            result = self.frames(&mut loaded, end);
+            self.found.harmless_damage = Some(error);
+            result = self.read_frames(&mut loaded, end);
         }
-        loaded.valid_bytes = self.found.before.bytes;
+        loaded.valid_bytes = self.found.journal_end.bytes;
         self.found.records.segments.push(loaded);
         result
     }
 
     /// Reads records from the current position to the end of the valid part.
-    fn frames(&mut self, loaded: &mut Loaded, end: Option<End>) -> Result<(), StoreError> {
+    fn read_frames(
+        &mut self,
+        loaded: &mut LoadedSegment,
+        end: Option<ExpectedSegmentEnd>,
+    ) -> Result<(), StoreError> {
         let (number, shared) = (loaded.header.number, loaded.shared);
         loop {
-            let Before { bytes: at, seq, crc } = self.found.before;
-            let corrupt = |why| Err(self.corrupt(number, at, why));
+            let SegmentEnd { bytes: at, seq, crc } = self.found.journal_end;
+            let corrupt = |why| Err(self.corruption_error(number, at, why));
             if let Some(end) = end.filter(|end| end.seq == seq) {
                 let same = end.crc == crc && end.bytes.is_none_or(|bytes| bytes == at);
                 return if same { Ok(()) } else { corrupt("a later segment says that it ended elsewhere") };
@@ -354,19 +381,19 @@ impl Reader<'_> {
             let rest = loaded.bytes.get(place..).unwrap_or_default();
             match frame::parse_within(shared, PAYLOAD_BYTES_MAX, rest) {
                 Some(frame) if frame.seq == seq + 1 && frame.crc_before == crc => {
-                    loaded.places.push(place);
-                    self.found.before =
-                        Before { bytes: at + frame.len_bytes as u64, seq: frame.seq, crc: frame.crc };
-                    self.attach(self.found.records.after_seq)?;
+                    loaded.record_offsets.push(place);
+                    self.found.journal_end =
+                        SegmentEnd { bytes: at + frame.len_bytes as u64, seq: frame.seq, crc: frame.crc };
+                    self.match_snapshot_record(self.found.records.after_seq)?;
                 }
                 Some(_) => return corrupt("a record there is out of sequence"),
                 None if end.is_some() => return corrupt("a record that was acknowledged is corrupt"),
                 None if frame::written_bytes(rest) == 0 => return Ok(()),
-                None if proven(shared, &loaded.bytes, place, seq) => {
+                None if is_proven_durable(shared, &loaded.bytes, place, seq) => {
                     return corrupt("a record there is corrupt, and later ones show that it was committed");
                 }
                 None => {
-                    self.found.tail = torn(number, &loaded.bytes, place);
+                    self.found.tail = torn_tail(number, &loaded.bytes, place);
                     return Ok(());
                 }
             }
@@ -375,41 +402,50 @@ impl Reader<'_> {
 
     /// Skips to the end of the snapshot's record if that lies behind damage in this segment: earlier records
     /// are not needed.
-    fn skip_overtaken(&mut self, loaded: &mut Loaded) -> bool {
-        let Some(stands) = self.found.snapshot.as_ref().map(|s| s.stands).filter(|_| !self.attached) else {
+    fn skip_damage_before_snapshot(&mut self, loaded: &mut LoadedSegment) -> bool {
+        let Some(position) =
+            self.found.snapshot.as_ref().map(|s| s.position).filter(|_| !self.is_snapshot_matched)
+        else {
             return false;
         };
-        let at = self.found.before.bytes as usize;
-        let mut behind =
-            frame::behind(loaded.shared, PAYLOAD_BYTES_MAX, &loaded.bytes, at, stands.seq.saturating_sub(1));
-        let Some((place, frame)) = behind.find(|(_, f)| f.seq == stands.seq && f.crc == stands.crc) else {
+        let at = self.found.journal_end.bytes as usize;
+        let mut behind = frame::scan_frames_after(
+            loaded.shared,
+            PAYLOAD_BYTES_MAX,
+            &loaded.bytes,
+            at,
+            position.seq.saturating_sub(1),
+        );
+        let Some((place, frame)) = behind.find(|(_, f)| f.seq == position.seq && f.crc == position.crc)
+        else {
             return false;
         };
-        self.found.before =
-            Before { bytes: (place + frame.len_bytes) as u64, seq: frame.seq, crc: frame.crc };
-        loaded.places.push(place);
-        self.attached = true;
+        self.found.journal_end =
+            SegmentEnd { bytes: (place + frame.len_bytes) as u64, seq: frame.seq, crc: frame.crc };
+        loaded.record_offsets.push(place);
+        self.is_snapshot_matched = true;
         true
     }
 
-    fn corrupt(&self, number: u32, at: u64, why: &'static str) -> StoreError {
-        StoreError::Corrupt { path: self.dir.path_of(layout::segment(number)), at, why }
+    fn corruption_error(&self, number: u32, at: u64, why: &'static str) -> StoreError {
+        StoreError::Corrupt { path: self.dir.path_of(layout::segment_name(number)), at, why }
     }
 }
 
 /// Whether a later valid record proves that the bytes at `at` had been durable.
-fn proven(shared: Shared, file: &[u8], at: usize, seq: u64) -> bool {
-    frame::behind(shared, PAYLOAD_BYTES_MAX, file, at, seq).any(|(_, frame)| frame.durable_bytes > at as u64)
+fn is_proven_durable(shared: SegmentFrameParams, file: &[u8], at: usize, seq: u64) -> bool {
+    frame::scan_frames_after(shared, PAYLOAD_BYTES_MAX, file, at, seq)
+        .any(|(_, frame)| frame.durable_bytes > at as u64)
 }
 
-fn torn(segment: u32, file: &[u8], at: usize) -> Tail {
+fn torn_tail(segment: u32, file: &[u8], at: usize) -> StoreTail {
     let end = frame::written_bytes(file).max(at);
-    Tail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
+    StoreTail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
 }
 
 /// Returns the CRC of the durable record `seq`, or 0 if `seq` is 0.
-pub(crate) fn crc_of(dir: &Dir, cluster: ClusterUuid, seq: u64) -> Result<u32, StoreError> {
-    let (_, segments) = names(dir)?;
+pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Result<u32, StoreError> {
+    let (_, segments) = list_file_numbers(dir)?;
     for number in segments.iter().rev() {
         let Ok(header) = header(dir, cluster, *number)? else { continue };
         if header.before.seq == seq {
@@ -418,14 +454,24 @@ pub(crate) fn crc_of(dir: &Dir, cluster: ClusterUuid, seq: u64) -> Result<u32, S
         if header.before.seq > seq {
             continue;
         }
-        return crc_in(&dir.open_file(layout::segment(*number))?, header.shared(cluster), seq);
+        return record_crc_in_segment(
+            &dir.open_file(layout::segment_name(*number))?,
+            header.shared(cluster),
+            seq,
+        );
     }
-    Err(StoreError::Missing { path: dir.path_of(layout::segment(segments.first().copied().unwrap_or(1))) })
+    Err(StoreError::Missing {
+        path: dir.path_of(layout::segment_name(segments.first().copied().unwrap_or(1))),
+    })
 }
 
 /// Reads a segment up to a record, through a window that holds the longest record. Most of the current
 /// segment is reserved space.
-fn crc_in(segment: &ReadFile, shared: Shared, seq: u64) -> Result<u32, StoreError> {
+fn record_crc_in_segment(
+    segment: &ReadOnlyFile,
+    shared: SegmentFrameParams,
+    seq: u64,
+) -> Result<u32, StoreError> {
     let (mut window, mut at) = (vec![0; 2 * PAYLOAD_BYTES_MAX], SEGMENT_HEADER_BYTES as u64);
     loop {
         let from = at;

@@ -2,8 +2,8 @@
 //! and of the run's first segment. A crash, a reboot and a rename keep those; a copy has others. A clean stop
 //! removes the file, so that the directory can be moved to another disk.
 
-use crate::layout::{self, FILE_MODE, RUNNING};
-use dc_sys::files::{Dir, FileError, Op, ReadFile};
+use crate::layout::{self, FILE_MODE, RUNNING_FILE};
+use dc_sys::files::{FileError, FileOp, OpenDir, ReadOnlyFile};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
@@ -12,35 +12,35 @@ const BYTES_MAX: u64 = 4096;
 
 /// Inode number, and birth time in ns or 0 if the file system has none. The device number is left out because a
 /// reboot may change it.
-fn identify(file: ReadFile) -> Result<(u64, u128), FileError> {
+fn file_identity(file: ReadOnlyFile) -> Result<(u64, u128), FileError> {
     let path = file.path().to_owned();
     let found =
-        File::from(file.into_fd()).metadata().map_err(|error| FileError::io(Op::Stat, &path, error))?;
+        File::from(file.into_fd()).metadata().map_err(|error| FileError::io(FileOp::Stat, &path, error))?;
     let born = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     Ok((found.ino(), born.unwrap_or_default().as_nanos()))
 }
 
-pub(crate) fn mark(dir: &Dir, segment: u32) -> Result<(), FileError> {
-    let (mut file, segment) = (dir.new_file(FILE_MODE)?, layout::segment(segment));
-    for (name, opened) in [(RUNNING, file.begun()?), (&segment, dir.open_file(&segment)?)] {
-        let (inode, born) = identify(opened)?;
+pub(crate) fn mark_running(dir: &OpenDir, segment: u32) -> Result<(), FileError> {
+    let (mut file, segment) = (dir.new_file(FILE_MODE)?, layout::segment_name(segment));
+    for (name, opened) in [(RUNNING_FILE, file.open_for_reading()?), (&segment, dir.open_file(&segment)?)] {
+        let (inode, born) = file_identity(opened)?;
         file.append(format!("{name} {inode} {born}\n").as_bytes())?;
     }
-    file.commit(RUNNING)
+    file.commit(RUNNING_FILE)
 }
 
 /// Marks a directory as a copy wherever it is put: no file has inode number 0.
-pub(crate) fn mark_as_copy(dir: &Dir) -> Result<(), FileError> {
-    dir.replace(RUNNING, |out| writeln!(out, "{RUNNING} 0 0"))
+pub(crate) fn mark_as_copy(dir: &OpenDir) -> Result<(), FileError> {
+    dir.replace(RUNNING_FILE, |out| writeln!(out, "{RUNNING_FILE} 0 0"))
 }
 
-pub(crate) fn unmark(dir: &Dir) -> Result<(), FileError> {
-    if dir.remove(RUNNING)? { dir.sync() } else { Ok(()) }
+pub(crate) fn clear_running_mark(dir: &OpenDir) -> Result<(), FileError> {
+    if dir.remove(RUNNING_FILE)? { dir.sync() } else { Ok(()) }
 }
 
 /// Whether the directory is a copy. A mark that cannot be parsed counts as one, since the store writes it atomically.
-pub(crate) fn is_copy(dir: &Dir) -> Result<bool, FileError> {
-    let bytes = match dir.read(RUNNING, BYTES_MAX) {
+pub(crate) fn is_copy(dir: &OpenDir) -> Result<bool, FileError> {
+    let bytes = match dir.read(RUNNING_FILE, BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(false),
         other => other?,
     };
@@ -52,11 +52,11 @@ pub(crate) fn is_copy(dir: &Dir) -> Result<bool, FileError> {
         let (inode_now, born_now) = match dir.open_file(name) {
             // Snapshots have made the segment obsolete.
             Err(error) if error.is_not_found() => continue,
-            other => identify(other?)?,
+            other => file_identity(other?)?,
         };
         if inode_now != inode || (born_now != born && born_now.min(born) > 0) {
             return Ok(true);
         }
     }
-    Ok(!bytes.starts_with(RUNNING.as_bytes()))
+    Ok(!bytes.starts_with(RUNNING_FILE.as_bytes()))
 }

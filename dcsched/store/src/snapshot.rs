@@ -2,14 +2,14 @@
 //! whole. It appears under its name only when complete, and never changes.
 
 use crate::{ClusterUuid, layout};
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{Attempt, JobUuid, Pieces, SubtaskId};
-use dc_spool::header::{FileKind, HEADER_BYTES, Header, HeaderError};
-use dc_sys::files::{Dir, FileError};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::{Attempt, JobUuid, SegmentedBuffer, SubtaskId};
+use dc_spool::header::{HEADER_BYTES, HeaderError, RecordFileHeader, RecordFileKind};
+use dc_sys::files::{FileError, OpenDir};
 use thiserror::Error;
 use xxhash_rust::xxh3::Xxh3;
 
-pub const SNAPSHOT_HEADER_BYTES: usize = HEADER_BYTES + MORE_BYTES;
+pub const SNAPSHOT_HEADER_BYTES: usize = HEADER_BYTES + HEADER_EXTENSION_BYTES;
 
 /// Bytes of state in a chunk; the last may have fewer.
 pub const CHUNK_BYTES: usize = 1 << 20;
@@ -20,12 +20,12 @@ pub const CHUNK_HEAD_BYTES: usize = 16;
 /// The largest state that is written or read: 4 GiB.
 pub const STATE_BYTES_MAX: u64 = 4 << 30;
 
-const MORE_BYTES: usize = 32;
+const HEADER_EXTENSION_BYTES: usize = 32;
 const ALIGN: usize = 8;
 
 /// A snapshot's number, and the journal record up to which it reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Stands {
+pub(crate) struct SnapshotPosition {
     pub number: u32,
     /// The last record that the snapshot covers; 0 for none.
     pub seq: u64,
@@ -36,8 +36,8 @@ pub(crate) struct Stands {
 
 /// A snapshot that was read and verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Snapshot {
-    pub stands: Stands,
+pub(crate) struct LoadedSnapshot {
+    pub position: SnapshotPosition,
     pub state: Vec<u8>,
     /// XXH3-128 of the state.
     pub digest: u128,
@@ -46,7 +46,7 @@ pub(crate) struct Snapshot {
 
 /// Why a snapshot cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum SnapshotReadError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error(transparent)]
@@ -59,29 +59,35 @@ pub(crate) enum Unreadable {
     Digest,
 }
 
-fn header(cluster: ClusterUuid, stands: Stands, state_bytes: u64, state_crc: u32, digest: u128) -> Vec<u8> {
-    let mut more = Writer { bytes: Vec::with_capacity(MORE_BYTES) };
-    more.u64(stands.seq);
-    more.u32(stands.crc);
-    more.u32(stands.epoch);
+fn header(
+    cluster: ClusterUuid,
+    position: SnapshotPosition,
+    state_bytes: u64,
+    state_crc: u32,
+    digest: u128,
+) -> Vec<u8> {
+    let mut more = ByteWriter { bytes: Vec::with_capacity(HEADER_EXTENSION_BYTES) };
+    more.u64(position.seq);
+    more.u32(position.crc);
+    more.u32(position.epoch);
     more.raw(&digest.to_le_bytes());
-    let header = Header {
+    let header = RecordFileHeader {
         job: JobUuid(cluster.0),
         subtask: SubtaskId(0),
         attempt: Attempt(0),
-        step: u64::from(stands.number),
+        step: u64::from(position.number),
         payload_bytes: state_bytes,
         payload_crc: state_crc,
     };
-    header.encode(FileKind::Snapshot, &more.bytes)
+    header.encode(RecordFileKind::Snapshot, &more.bytes)
 }
 
 /// Writes a snapshot atomically and durably, and returns its digest.
 pub(crate) fn write(
-    dir: &Dir,
+    dir: &OpenDir,
     cluster: ClusterUuid,
-    stands: Stands,
-    state: &Pieces,
+    position: SnapshotPosition,
+    state: &SegmentedBuffer,
 ) -> Result<u128, FileError> {
     let (mut hasher, mut crc) = (Xxh3::new(), 0);
     for piece in state.iter() {
@@ -89,7 +95,7 @@ pub(crate) fn write(
         crc = crc32c::crc32c_append(crc, piece);
     }
     let digest = hasher.digest128();
-    let head = header(cluster, stands, state.len() as u64, crc, digest);
+    let head = header(cluster, position, state.len() as u64, crc, digest);
     let mut file = dir.new_file(layout::FILE_MODE)?;
     let chunks = state.len().div_ceil(CHUNK_BYTES);
     file.allocate((head.len() + state.len().next_multiple_of(ALIGN) + chunks * CHUNK_HEAD_BYTES) as u64)?;
@@ -113,7 +119,7 @@ pub(crate) fn write(
     if chunk.len() > CHUNK_HEAD_BYTES {
         file.append(finish_chunk(seed, index, &mut chunk))?;
     }
-    file.commit_noreplace(layout::snapshot(stands.number))?;
+    file.commit_noreplace(layout::snapshot_name(position.number))?;
     Ok(digest)
 }
 
@@ -142,23 +148,27 @@ fn chunk_crc(seed: u32, chunk: &[u8]) -> u32 {
 }
 
 /// Reads and verifies the snapshot with this number.
-pub(crate) fn read(dir: &Dir, cluster: ClusterUuid, number: u32) -> Result<Snapshot, Unreadable> {
+pub(crate) fn read(
+    dir: &OpenDir,
+    cluster: ClusterUuid,
+    number: u32,
+) -> Result<LoadedSnapshot, SnapshotReadError> {
     let mut state = Vec::new();
     // Grows chunk by chunk: a damaged length cannot ask for too much memory.
     let found = scan(dir, cluster, number, |part| state.extend_from_slice(part))?;
-    Ok(Snapshot { state, ..found })
+    Ok(LoadedSnapshot { state, ..found })
 }
 
 /// Verifies a snapshot in the memory of one chunk. The state goes to `take`, and is empty in the result.
 pub(crate) fn scan(
-    dir: &Dir,
+    dir: &OpenDir,
     cluster: ClusterUuid,
     number: u32,
     mut take: impl FnMut(&[u8]),
-) -> Result<Snapshot, Unreadable> {
-    let file = dir.open_file(layout::snapshot(number))?;
-    let head = file.read_front(SNAPSHOT_HEADER_BYTES as u64)?;
-    let (header, stands, digest) = decode_header(cluster, number, &head)?;
+) -> Result<LoadedSnapshot, SnapshotReadError> {
+    let file = dir.open_file(layout::snapshot_name(number))?;
+    let head = file.read_prefix(SNAPSHOT_HEADER_BYTES as u64)?;
+    let (header, position, digest) = decode_header(cluster, number, &head)?;
     let seed = crc32c::crc32c(&head);
     let (mut crc, mut hasher) = (0, Xxh3::new());
     let mut file_bytes = head.len() as u64;
@@ -168,11 +178,11 @@ pub(crate) fn scan(
         let len = left.min(CHUNK_BYTES as u64) as usize;
         let whole = CHUNK_HEAD_BYTES + len.next_multiple_of(ALIGN);
         if file_bytes + whole as u64 > file.len_bytes() {
-            return Err(Unreadable::Chunk(index));
+            return Err(SnapshotReadError::Chunk(index));
         }
         chunk.resize(whole, 0);
         file.read_exact_at(&mut chunk, file_bytes)?;
-        let part = decode_chunk(seed, index, len, &chunk).ok_or(Unreadable::Chunk(index))?;
+        let part = decode_chunk(seed, index, len, &chunk).ok_or(SnapshotReadError::Chunk(index))?;
         hasher.update(part);
         crc = crc32c::crc32c_append(crc, part);
         take(part);
@@ -181,42 +191,42 @@ pub(crate) fn scan(
         index += 1;
     }
     if file.len_bytes() != file_bytes {
-        return Err(Unreadable::Trailing);
+        return Err(SnapshotReadError::Trailing);
     }
     if hasher.digest128() != digest || crc != header.payload_crc {
-        return Err(Unreadable::Digest);
+        return Err(SnapshotReadError::Digest);
     }
-    Ok(Snapshot { stands, state: Vec::new(), digest, file_bytes })
+    Ok(LoadedSnapshot { position, state: Vec::new(), digest, file_bytes })
 }
 
 fn decode_header(
     cluster: ClusterUuid,
     number: u32,
     head: &[u8],
-) -> Result<(Header, Stands, u128), HeaderError> {
-    let (found, more, _) = Header::decode(FileKind::Snapshot, head)?;
+) -> Result<(RecordFileHeader, SnapshotPosition, u128), HeaderError> {
+    let (found, more, _) = RecordFileHeader::decode(RecordFileKind::Snapshot, head)?;
     found.check_job(JobUuid(cluster.0))?;
     if found.step != u64::from(number) {
         return Err(HeaderError::Misplaced);
     }
-    let (stands, digest) = fields(number, more).map_err(HeaderError::Content)?;
-    let again = header(cluster, stands, found.payload_bytes, found.payload_crc, digest);
+    let (position, digest) = decode_header_fields(number, more).map_err(HeaderError::Content)?;
+    let again = header(cluster, position, found.payload_bytes, found.payload_crc, digest);
     if again != head || found.payload_bytes > STATE_BYTES_MAX {
         return Err(HeaderError::Damaged);
     }
-    Ok((found, stands, digest))
+    Ok((found, position, digest))
 }
 
-fn fields(number: u32, more: &[u8]) -> Result<(Stands, u128), DecodeError> {
-    let r = &mut Reader::new(more);
-    let stands = Stands { number, seq: r.u64()?, crc: r.u32()?, epoch: r.u32()? };
+fn decode_header_fields(number: u32, more: &[u8]) -> Result<(SnapshotPosition, u128), DecodeError> {
+    let r = &mut ByteReader::new(more);
+    let position = SnapshotPosition { number, seq: r.u64()?, crc: r.u32()?, epoch: r.u32()? };
     let digest = u128::from_le_bytes(r.array()?);
-    r.end()?;
-    Ok((stands, digest))
+    r.expect_end()?;
+    Ok((position, digest))
 }
 
 fn decode_chunk(seed: u32, index: u32, len: usize, chunk: &[u8]) -> Option<&[u8]> {
-    let r = &mut Reader::new(chunk);
+    let r = &mut ByteReader::new(chunk);
     let head = (r.u32().ok()?, r.u32().ok()?, r.u32().ok()?);
     let crc = r.u32().ok()?;
     let (state, padding) = r.rest().split_at_checked(len)?;

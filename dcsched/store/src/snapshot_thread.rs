@@ -1,22 +1,22 @@
 //! Writes a snapshot beside the journal's thread, reads it back to verify it, and only then removes obsolete
 //! files. A failure is harmless: the snapshots before it and the whole journal are still there.
 
-use crate::queue::Queue;
-use crate::snapshot::{self, Stands};
-use crate::store::SnapshotDone;
+use crate::queue::AppendQueue;
+use crate::snapshot::{self, SnapshotPosition};
+use crate::store::CompletedSnapshot;
 use crate::{ClusterUuid, StoreError, clean, layout, read};
-use dc_model::Pieces;
-use dc_sys::files::Dir;
+use dc_model::SegmentedBuffer;
+use dc_sys::files::OpenDir;
 
 /// Writes the state as of record `seq`, once that record is durable.
 pub(crate) fn run(
-    dir: &Dir,
+    dir: &OpenDir,
     cluster: ClusterUuid,
     epoch: u32,
     seq: u64,
-    state: &Pieces,
-    queue: &Queue,
-) -> Result<SnapshotDone, StoreError> {
+    state: &SegmentedBuffer,
+    queue: &AppendQueue,
+) -> Result<CompletedSnapshot, StoreError> {
     queue.wait_durable(seq)?;
     let tail_bytes = queue.lock().tail_bytes;
     let done = write(dir, cluster, epoch, seq, state)?;
@@ -27,28 +27,28 @@ pub(crate) fn run(
 
 /// Writes the state as of the durable record `seq`.
 pub(crate) fn write(
-    dir: &Dir,
+    dir: &OpenDir,
     cluster: ClusterUuid,
     epoch: u32,
     seq: u64,
-    state: &Pieces,
-) -> Result<SnapshotDone, StoreError> {
-    let crc = if seq == 0 { 0 } else { read::crc_of(dir, cluster, seq)? };
-    let (snapshots, _) = read::names(dir)?;
+    state: &SegmentedBuffer,
+) -> Result<CompletedSnapshot, StoreError> {
+    let crc = if seq == 0 { 0 } else { read::record_crc(dir, cluster, seq)? };
+    let (snapshots, _) = read::list_file_numbers(dir)?;
     let number = snapshots.last().copied().unwrap_or(0).checked_add(1);
-    let numbers = || StoreError::Numbers { dir: dir.path().to_owned(), what: "snapshot" };
-    let stands = Stands { number: number.ok_or_else(numbers)?, seq, crc, epoch };
-    let digest = snapshot::write(dir, cluster, stands, state)?;
-    let path = dir.path_of(layout::snapshot(stands.number));
-    let proven = snapshot::scan(dir, cluster, stands.number, |_| ())
-        .is_ok_and(|found| found.stands == stands && found.digest == digest);
-    if !proven {
+    let numbers = || StoreError::NumbersExhausted { dir: dir.path().to_owned(), what: "snapshot" };
+    let position = SnapshotPosition { number: number.ok_or_else(numbers)?, seq, crc, epoch };
+    let digest = snapshot::write(dir, cluster, position, state)?;
+    let path = dir.path_of(layout::snapshot_name(position.number));
+    let is_verified = snapshot::scan(dir, cluster, position.number, |_| ())
+        .is_ok_and(|found| found.position == position && found.digest == digest);
+    if !is_verified {
         return Err(StoreError::Corrupt {
             path,
             at: 0,
             why: "it reads back differently than it was written",
         });
     }
-    let files_removed = clean::clean(dir, cluster)?;
-    Ok(SnapshotDone { number: stands.number, seq, files_removed })
+    let files_removed = clean::remove_obsolete_files(dir, cluster)?;
+    Ok(CompletedSnapshot { number: position.number, seq, files_removed })
 }

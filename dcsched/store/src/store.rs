@@ -1,16 +1,16 @@
 //! The store as the scheduler's loop uses it: opened once; appending never waits for the disk; a descriptor
 //! becomes readable when more is durable.
 
-use crate::queue::{Queue, Room};
-use crate::read::{Records, Tail};
+use crate::queue::{AppendPriority, AppendQueue};
+use crate::read::{RecoveredRecords, StoreTail};
 use crate::segment::{SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
 use crate::{
-    AppendError, ClusterUuid, Mirror, Replica, STATE_BYTES_MAX, SnapshotError, StoreError, journal_thread,
-    running, snapshot_thread,
+    AppendError, ClusterUuid, JournalMirror, STATE_BYTES_MAX, SnapshotError, StoreError, StoreReplica,
+    journal_thread, running, snapshot_thread,
 };
-use dc_model::Pieces;
-use dc_spool::lock::Lock;
-use dc_sys::files::{Dir, Disk, FileError, Linux, Op};
+use dc_model::SegmentedBuffer;
+use dc_spool::lock::JobLock;
+use dc_sys::files::{DiskIo, FileError, FileOp, OpenDir, RealDisk};
 use nix::errno::Errno;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -20,7 +20,7 @@ use std::thread::JoinHandle;
 
 /// Sizes and times of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct StoreOptions {
     /// A new segment is started once the current one has this length.
     pub segment_bytes: u64,
     /// Space kept for reserved records when the disk is full, in bytes.
@@ -32,10 +32,10 @@ pub struct Options {
     /// Interval at which allocation is retried on a full disk.
     pub retry_ns: u64,
     /// Whether the directory is marked while it is open, so that copies taken meanwhile are refused.
-    pub marks: bool,
+    pub detects_copies: bool,
 }
 
-impl Default for Options {
+impl Default for StoreOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 64 << 20,
@@ -43,26 +43,26 @@ impl Default for Options {
             pending_bytes: 8 << 20,
             chunk_bytes: 4 << 20,
             retry_ns: 1_000_000_000,
-            marks: true,
+            detects_copies: true,
         }
     }
 }
 
-impl Options {
+impl StoreOptions {
     /// Space to keep allocated beyond what is durable: for all that may wait, a header, and the reserve.
     pub(crate) fn ahead_bytes(&self) -> u64 {
         self.reserve_bytes + self.pending_bytes + SEGMENT_HEADER_BYTES as u64
     }
 
     /// Space allocated for a new segment.
-    pub(crate) fn first_bytes(&self) -> u64 {
+    pub(crate) fn new_segment_bytes(&self) -> u64 {
         (self.ahead_bytes() + self.chunk_bytes).next_multiple_of(self.chunk_bytes.max(1))
     }
 }
 
 /// The snapshot and records read when a state directory is opened.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredState {
     /// The state in the newest valid snapshot; empty before the first.
     pub state: Vec<u8>,
     /// The last record that the state covers; 0 before the first.
@@ -70,18 +70,18 @@ pub struct Recovered {
     /// XXH3-128 of the state.
     pub state_digest: u128,
     /// Every acknowledged record after that, in order; the store's own ([`TYPE_EPOCH`]) among them.
-    pub records: Records,
+    pub records: RecoveredRecords,
     /// This run's epoch: already durable, and higher than any used before. For a [`StoreReplica`], the epoch of the
     /// last record.
     pub epoch: u32,
-    pub tail: Tail,
+    pub tail: StoreTail,
     /// Warnings for the operator, one line each.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// A snapshot that is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SnapshotDone {
+pub struct CompletedSnapshot {
     pub number: u32,
     /// The last record that the snapshot covers.
     pub seq: u64,
@@ -91,7 +91,7 @@ pub struct SnapshotDone {
 
 /// The progress of the store's background writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Progress {
+pub struct StoreProgress {
     /// The newest record that is durable: it and all before it may be acted on.
     pub durable_seq: u64,
     /// Set while the disk is full: only reserved records are taken.
@@ -99,67 +99,69 @@ pub struct Progress {
     /// Set when the journal has stopped, for good: the scheduler must end. What is durable is still durable.
     pub failed: Option<StoreError>,
     /// The result of a snapshot that has ended since the last call.
-    pub snapshot: Option<Result<SnapshotDone, StoreError>>,
+    pub snapshot: Option<Result<CompletedSnapshot, StoreError>>,
     /// Bytes of records since the last snapshot that is durable: what a restart has to replay.
     pub tail_bytes: u64,
 }
 
 /// An open state directory. If dropped without [`JournalStore::close`], it still tries to write what was appended.
 #[derive(Debug)]
-pub struct Store {
-    dir: Dir,
+pub struct JournalStore {
+    dir: OpenDir,
     cluster: ClusterUuid,
     epoch: u32,
-    queue: Arc<Queue>,
+    queue: Arc<AppendQueue>,
     ready: Arc<EventFd>,
     journal: Option<JoinHandle<()>>,
     snapshot: Option<JoinHandle<()>>,
-    snapshot_done: Arc<Mutex<Option<Result<SnapshotDone, StoreError>>>>,
-    _owner: Lock,
+    snapshot_done: Arc<Mutex<Option<Result<CompletedSnapshot, StoreError>>>>,
+    _owner: JobLock,
 }
 
-impl Store {
+impl JournalStore {
     /// Opens a state directory that [`crate::init`] made: takes its lock, reads it, and begins a new epoch, which is
     /// durable when this returns.
     ///
     /// # Errors
     /// Fails if another process holds the lock, if acknowledged data is damaged or missing, or on an I/O error.
-    pub fn open(path: &Path) -> Result<(Self, Recovered), StoreError> {
-        Self::open_on(Arc::new(Linux), path, Options::default())
+    pub fn open(path: &Path) -> Result<(Self, RecoveredState), StoreError> {
+        Self::open_on(Arc::new(RealDisk), path, StoreOptions::default())
     }
 
     /// Like [`JournalStore::open`], with the given disk implementation and options.
     pub fn open_on(
-        disk: Arc<dyn Disk>,
+        disk: Arc<dyn DiskIo>,
         path: &Path,
-        options: Options,
-    ) -> Result<(Self, Recovered), StoreError> {
-        let (mut replica, mut recovered) = Replica::open_on(disk, path, options)?;
+        options: StoreOptions,
+    ) -> Result<(Self, RecoveredState), StoreError> {
+        let (mut replica, mut recovered) = StoreReplica::open_on(disk, path, options)?;
         if replica.membership().is_some() {
             return Err(StoreError::Member { dir: path.to_owned() });
         }
         recovered.epoch = replica.next_epoch()?;
         replica.append(recovered.epoch, [(TYPE_EPOCH, &epoch_payload(recovered.epoch)[..])])?;
-        recovered.notes.append(&mut replica.notes);
+        recovered.warnings.append(&mut replica.warnings);
         Ok((Self::start(replica, None)?, recovered))
     }
 
     /// Continues the epoch of a replica's last record, which this process must have appended. With a mirror,
     /// records are written to the disk only after the mirror has them.
-    pub fn start(replica: Replica, mirror: Option<Box<dyn Mirror>>) -> Result<Self, StoreError> {
-        let Replica { dir, cluster, epoch, options, writer, tail_bytes, before, owner, .. } = replica;
+    pub fn start(replica: StoreReplica, mirror: Option<Box<dyn JournalMirror>>) -> Result<Self, StoreError> {
+        let StoreReplica { dir, cluster, epoch, options, writer, tail_bytes, journal_end, lock, .. } =
+            replica;
         let path = dir.path();
-        let writer = writer.ok_or_else(|| FileError::os(Op::Write, path, Errno::EBADF))?;
+        let writer = writer.ok_or_else(|| FileError::os(FileOp::Write, path, Errno::EBADF))?;
         let descriptor = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let ready = Arc::new(descriptor.map_err(|errno| FileError::os(Op::Create, path, errno))?);
-        let queue = Arc::new(Queue::new(options, before.seq, writer.room_bytes(), writer.full().cloned()));
+        let ready = Arc::new(descriptor.map_err(|errno| FileError::os(FileOp::Create, path, errno))?);
+        let queue =
+            Arc::new(AppendQueue::new(options, journal_end.seq, writer.free_bytes(), writer.full().cloned()));
         queue.lock().tail_bytes = tail_bytes;
         let journal = {
             let (queue, ready) = (Arc::clone(&queue), Arc::clone(&ready));
             std::thread::Builder::new()
                 .name("dc-journal".into())
                 .spawn(move || journal_thread::run(writer, mirror, &queue, &ready))
-                .map_err(|error| FileError::io(Op::Create, path, error))?
+                .map_err(|error| FileError::io(FileOp::Create, path, error))?
         };
         Ok(Self {
             dir,
@@ -170,7 +172,7 @@ impl Store {
             journal: Some(journal),
             snapshot: None,
             snapshot_done: Arc::default(),
-            _owner: owner,
+            _owner: lock,
         })
     }
 
@@ -192,7 +194,7 @@ impl Store {
     ///
     /// # Panics
     /// When the type is below [`TYPE_FIRST`]: those are the store's own.
-    pub fn append(&mut self, kind: u16, payload: &[u8], room: Room) -> Result<u64, AppendError> {
+    pub fn append(&mut self, kind: u16, payload: &[u8], room: AppendPriority) -> Result<u64, AppendError> {
         assert!(kind >= TYPE_FIRST, "type {kind} is the store's own");
         self.queue.append(kind, payload, room)
     }
@@ -204,8 +206,8 @@ impl Store {
     }
 
     /// Like [`JournalStore::sync`], but the mirror is called even without records.
-    pub fn beat(&mut self) {
-        self.queue.beat();
+    pub fn sync_with_heartbeat(&mut self) {
+        self.queue.request_heartbeat();
     }
 
     /// A descriptor that becomes readable when [`JournalStore::progress`] has changed.
@@ -215,7 +217,7 @@ impl Store {
     }
 
     /// Returns the current progress, and resets the ready descriptor.
-    pub fn progress(&mut self) -> Progress {
+    pub fn progress(&mut self) -> StoreProgress {
         let _ = self.ready.read();
         let done = self.snapshot_done.lock().unwrap_or_else(PoisonError::into_inner).take();
         if done.is_some()
@@ -224,7 +226,7 @@ impl Store {
             let _ = thread.join();
         }
         let state = self.queue.lock();
-        Progress {
+        StoreProgress {
             durable_seq: state.durable_seq,
             full: state.full.clone(),
             failed: state.failed.clone(),
@@ -240,7 +242,7 @@ impl Store {
 
     /// Starts writing `state` as a snapshot that covers all records up to `at_seq`. [`JournalStore::progress`] reports
     /// the result. Once it is durable, all but one older generation of files is removed.
-    pub fn snapshot(&mut self, state: impl Into<Pieces>, at_seq: u64) -> Result<(), SnapshotError> {
+    pub fn snapshot(&mut self, state: impl Into<SegmentedBuffer>, at_seq: u64) -> Result<(), SnapshotError> {
         let state = state.into();
         if self.snapshot.is_some() {
             return Err(SnapshotError::Busy);
@@ -263,7 +265,7 @@ impl Store {
         let thread = std::thread::Builder::new().name("dc-snapshot".into()).spawn(move || {
             let result = snapshot_thread::run(&dir, cluster, epoch, at_seq, &state, &queue);
             *done.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
-            journal_thread::tell(&ready);
+            journal_thread::signal_ready(&ready);
         });
         self.snapshot = Some(thread.map_err(|error| SnapshotError::Thread(error.to_string()))?);
         Ok(())
@@ -272,18 +274,18 @@ impl Store {
     /// Makes all that was appended durable, waits for a snapshot in progress, and releases the directory,
     /// which may then be moved to another disk.
     pub fn close(mut self) -> Result<(), StoreError> {
-        self.end();
+        self.join_threads();
         let failed = self.queue.lock().failed.clone();
-        failed.map_or_else(|| Ok(running::unmark(&self.dir)?), Err)
+        failed.map_or_else(|| Ok(running::clear_running_mark(&self.dir)?), Err)
     }
 
-    fn end(&mut self) {
+    fn join_threads(&mut self) {
         self.queue.close();
         // Only a bug makes a thread panic, and that changes nothing about what is on disk.
         if let Some(thread) = self.journal.take()
             && thread.join().is_err()
         {
-            self.queue.fail(FileError::os(Op::Write, self.dir.path(), Errno::EIO).into());
+            self.queue.fail(FileError::os(FileOp::Write, self.dir.path(), Errno::EIO).into());
         }
         if let Some(thread) = self.snapshot.take() {
             let _ = thread.join();
@@ -291,8 +293,8 @@ impl Store {
     }
 }
 
-impl Drop for Store {
+impl Drop for JournalStore {
     fn drop(&mut self) {
-        self.end();
+        self.join_threads();
     }
 }

@@ -2,13 +2,13 @@
 //! reserved ahead. After an error nothing more is written, because the state of the disk is unknown. No
 //! threads here.
 
-use crate::queue::Batch;
+use crate::queue::RecordBatch;
 use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader};
-use crate::store::Options;
+use crate::store::StoreOptions;
 use crate::{ClusterUuid, StoreError, layout};
-use dc_spool::journal::Before;
-use dc_spool::journal::frame::{self, Place, Shared};
-use dc_sys::files::{Dir, FileError, Op};
+use dc_spool::journal::SegmentEnd;
+use dc_spool::journal::frame::{self, FramePosition, SegmentFrameParams};
+use dc_sys::files::{FileError, FileOp, OpenDir};
 use nix::errno::Errno;
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -18,25 +18,25 @@ use std::path::PathBuf;
 const INTERRUPTED_MAX: u32 = 100;
 
 #[derive(Debug)]
-struct Active {
+struct ActiveSegment {
     file: File,
     path: PathBuf,
     number: u32,
-    shared: Shared,
+    shared: SegmentFrameParams,
     durable_bytes: u64,
     allocated_bytes: u64,
 }
 
 /// Writes the records of one epoch.
 #[derive(Debug)]
-pub(crate) struct Writer {
-    dir: Dir,
+pub(crate) struct SegmentWriter {
+    dir: OpenDir,
     cluster: ClusterUuid,
     epoch: u32,
-    options: Options,
-    active: Active,
+    options: StoreOptions,
+    active: ActiveSegment,
     /// A new segment's file that exists, but for which there was no space yet.
-    spare: Option<(u32, File)>,
+    unallocated_segment: Option<(u32, File)>,
     /// Bytes to be written: a batch's records, perhaps after the segment's header.
     buffer: Vec<u8>,
     last_seq: u64,
@@ -44,27 +44,27 @@ pub(crate) struct Writer {
     full: Option<FileError>,
 }
 
-impl Writer {
+impl SegmentWriter {
     /// Makes the segment after `last_segment`; its name is durable when this returns, its header with the first commit.
     ///
     /// # Errors
     /// On an I/O error, or without space for at least the reserve.
-    pub fn begin(
-        dir: &Dir,
+    pub fn start_epoch(
+        dir: &OpenDir,
         cluster: ClusterUuid,
         epoch: u32,
         last_segment: u32,
-        before: Before,
-        options: Options,
+        before: SegmentEnd,
+        options: StoreOptions,
     ) -> Result<Self, StoreError> {
         let number = next_number(dir, last_segment)?;
-        let name = layout::segment(number);
+        let name = layout::segment_name(number);
         let file = dir.create_file(&name, layout::FILE_MODE)?;
         let path = dir.path_of(&name);
         let mut full = None;
-        let mut allocated_bytes = options.first_bytes();
+        let mut allocated_bytes = options.new_segment_bytes();
         if let Err(error) = allocate(dir, &file, &path, 0, allocated_bytes) {
-            if !out_of_space(&error) {
+            if !is_out_of_space(&error) {
                 return Err(error.into());
             }
             // Running work must be able to end, though nothing new can begin.
@@ -75,15 +75,21 @@ impl Writer {
         dir.sync()?;
         let header = SegmentHeader { number, epoch, before };
         let buffer = header.encode(cluster);
-        let active =
-            Active { file, path, number, shared: header.shared(cluster), durable_bytes: 0, allocated_bytes };
+        let active = ActiveSegment {
+            file,
+            path,
+            number,
+            shared: header.shared(cluster),
+            durable_bytes: 0,
+            allocated_bytes,
+        };
         Ok(Self {
             dir: dir.clone(),
             cluster,
             epoch,
             options,
             active,
-            spare: None,
+            unallocated_segment: None,
             buffer,
             last_seq: before.seq,
             last_crc: before.crc,
@@ -97,7 +103,7 @@ impl Writer {
     }
 
     /// Bytes that can still be written without asking the disk for space.
-    pub fn room_bytes(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         self.active.allocated_bytes - self.active.durable_bytes - self.buffer.len() as u64
     }
 
@@ -106,46 +112,48 @@ impl Writer {
     }
 
     /// Where the durable part of the journal ends.
-    pub fn end(&self) -> Before {
-        Before { bytes: self.active.durable_bytes, seq: self.last_seq, crc: self.last_crc }
+    pub fn durable_end(&self) -> SegmentEnd {
+        SegmentEnd { bytes: self.active.durable_bytes, seq: self.last_seq, crc: self.last_crc }
     }
 
     /// Ends the epoch.
     pub fn finish(self) {
-        self.give_back(&self.active);
+        self.release_unused_space(&self.active);
     }
 
     /// Frees the unused reservation behind a segment's end; a failure only costs space.
-    fn give_back(&self, segment: &Active) {
+    fn release_unused_space(&self, segment: &ActiveSegment) {
         let _ = self.dir.disk().set_len(segment.file.as_fd(), segment.durable_bytes);
     }
 
     /// Makes a batch durable, and returns the sequence number of its last record.
-    pub fn commit(&mut self, batch: &Batch) -> Result<u64, StoreError> {
+    pub fn commit(&mut self, batch: &RecordBatch) -> Result<u64, StoreError> {
         self.maybe_rotate()?;
         for (kind, payload) in batch.iter() {
-            let place = Place {
+            let place = FramePosition {
                 seq: self.last_seq + 1,
                 durable_bytes: self.active.durable_bytes,
                 crc_before: self.last_crc,
             };
             let shared = self.active.shared;
             self.last_crc =
-                frame::put(&mut self.buffer, shared, place, kind, PAYLOAD_BYTES_MAX, |w| w.raw(payload));
+                frame::append_frame(&mut self.buffer, shared, place, kind, PAYLOAD_BYTES_MAX, |w| {
+                    w.raw(payload)
+                });
             self.last_seq = place.seq;
         }
         let end = self.active.durable_bytes + self.buffer.len() as u64;
         self.maybe_reserve(end)?;
         self.write_all()?;
         let synced = self.dir.disk().sync_data(self.active.file.as_fd());
-        synced.map_err(|errno| FileError::os(Op::SyncData, &self.active.path, errno))?;
+        synced.map_err(|errno| FileError::os(FileOp::SyncData, &self.active.path, errno))?;
         self.active.durable_bytes = end;
         self.buffer.clear();
         Ok(self.last_seq)
     }
 
     /// After a full disk: asks for space again, and resumes if there is some.
-    pub fn maybe_recover(&mut self) -> Result<(), StoreError> {
+    pub fn retry_allocation(&mut self) -> Result<(), StoreError> {
         if self.full.take().is_some() {
             self.maybe_rotate()?;
             self.maybe_reserve(self.active.durable_bytes)?;
@@ -165,7 +173,7 @@ impl Writer {
         let wanted = (ahead - active.allocated_bytes).next_multiple_of(chunk);
         match allocate(&self.dir, &active.file, &active.path, active.allocated_bytes, wanted) {
             Ok(()) => active.allocated_bytes += wanted,
-            Err(error) if out_of_space(&error) && end <= active.allocated_bytes => self.full = Some(error),
+            Err(error) if is_out_of_space(&error) && end <= active.allocated_bytes => self.full = Some(error),
             Err(error) => return Err(error.into()),
         }
         Ok(())
@@ -178,40 +186,40 @@ impl Writer {
         if !long || self.full.is_some() || !self.buffer.is_empty() {
             return Ok(());
         }
-        let (number, file) = match self.spare.take() {
+        let (number, file) = match self.unallocated_segment.take() {
             Some(spare) => spare,
             None => {
                 let number = next_number(&self.dir, self.active.number)?;
-                match self.dir.create_file(layout::segment(number), layout::FILE_MODE) {
+                match self.dir.create_file(layout::segment_name(number), layout::FILE_MODE) {
                     Ok(file) => (number, file),
-                    Err(error) if out_of_space(&error) => return self.no_space(error),
+                    Err(error) if is_out_of_space(&error) => return self.mark_full(error),
                     Err(error) => return Err(error.into()),
                 }
             }
         };
-        let path = self.dir.path_of(layout::segment(number));
-        let allocated_bytes = self.options.first_bytes();
+        let path = self.dir.path_of(layout::segment_name(number));
+        let allocated_bytes = self.options.new_segment_bytes();
         match allocate(&self.dir, &file, &path, 0, allocated_bytes) {
             Ok(()) => {}
-            Err(error) if out_of_space(&error) => {
-                self.spare = Some((number, file));
-                return self.no_space(error);
+            Err(error) if is_out_of_space(&error) => {
+                self.unallocated_segment = Some((number, file));
+                return self.mark_full(error);
             }
             Err(error) => return Err(error.into()),
         }
         self.dir.sync()?;
-        let header = SegmentHeader { number, epoch: self.epoch, before: self.end() };
+        let header = SegmentHeader { number, epoch: self.epoch, before: self.durable_end() };
         self.buffer = header.encode(self.cluster);
         let shared = header.shared(self.cluster);
         let old = std::mem::replace(
             &mut self.active,
-            Active { file, path, number, shared, durable_bytes: 0, allocated_bytes },
+            ActiveSegment { file, path, number, shared, durable_bytes: 0, allocated_bytes },
         );
-        self.give_back(&old);
+        self.release_unused_space(&old);
         Ok(())
     }
 
-    fn no_space(&mut self, error: FileError) -> Result<(), StoreError> {
+    fn mark_full(&mut self, error: FileError) -> Result<(), StoreError> {
         self.full = Some(error);
         Ok(())
     }
@@ -221,31 +229,38 @@ impl Writer {
         let mut written = 0;
         while let Some(rest) = self.buffer.get(written..).filter(|rest| !rest.is_empty()) {
             match self.dir.disk().write(active.file.as_fd(), rest, active.durable_bytes + written as u64) {
-                Ok(0) => return Err(FileError::os(Op::Write, &active.path, Errno::EIO)),
+                Ok(0) => return Err(FileError::os(FileOp::Write, &active.path, Errno::EIO)),
                 Ok(n) => written += n,
                 Err(Errno::EINTR) => {}
-                Err(errno) => return Err(FileError::os(Op::Write, &active.path, errno)),
+                Err(errno) => return Err(FileError::os(FileOp::Write, &active.path, errno)),
             }
         }
         Ok(())
     }
 }
 
-fn next_number(dir: &Dir, last: u32) -> Result<u32, StoreError> {
-    last.checked_add(1).ok_or_else(|| StoreError::Numbers { dir: dir.path().to_owned(), what: "segment" })
+fn next_number(dir: &OpenDir, last: u32) -> Result<u32, StoreError> {
+    last.checked_add(1)
+        .ok_or_else(|| StoreError::NumbersExhausted { dir: dir.path().to_owned(), what: "segment" })
 }
 
-fn allocate(dir: &Dir, file: &File, path: &std::path::Path, offset: u64, len: u64) -> Result<(), FileError> {
+fn allocate(
+    dir: &OpenDir,
+    file: &File,
+    path: &std::path::Path,
+    offset: u64,
+    len: u64,
+) -> Result<(), FileError> {
     let mut tries = 0;
     loop {
         match dir.disk().allocate(file.as_fd(), offset, len) {
             Ok(()) => return Ok(()),
             Err(Errno::EINTR) if tries < INTERRUPTED_MAX => tries += 1,
-            Err(errno) => return Err(FileError::os(Op::Allocate, path, errno)),
+            Err(errno) => return Err(FileError::os(FileOp::Allocate, path, errno)),
         }
     }
 }
 
-fn out_of_space(error: &FileError) -> bool {
-    error.is_full() || error.errno() == Some(Errno::EFBIG)
+fn is_out_of_space(error: &FileError) -> bool {
+    error.is_disk_full() || error.errno() == Some(Errno::EFBIG)
 }

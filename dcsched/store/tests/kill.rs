@@ -3,22 +3,24 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dcsched_store::{AppendError, Options, Room, Store, TYPE_EPOCH, TYPE_FIRST, check, init};
+use dcsched_store::{
+    AppendError, AppendPriority, JournalStore, StoreOptions, TYPE_EPOCH, TYPE_FIRST, check_state_dir, init,
+};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 
-const DIR: &str = "DC_TEST_STORE_DIR";
+const STORE_DIR_VARIABLE: &str = "DC_TEST_STORE_DIR";
 
-fn options() -> Options {
+fn options() -> StoreOptions {
     // Frequent rotations and snapshots, so that kills hit them.
-    Options {
+    StoreOptions {
         segment_bytes: 32 << 10,
         reserve_bytes: 8 << 10,
         pending_bytes: 64 << 10,
         chunk_bytes: 8 << 10,
-        ..Options::default()
+        ..StoreOptions::default()
     }
 }
 
@@ -29,14 +31,14 @@ fn payload(seq: u64) -> Vec<u8> {
 /// The process that the other test starts and kills; does nothing by itself.
 #[test]
 fn appender() {
-    let Some(dir) = std::env::var_os(DIR) else { return };
+    let Some(dir) = std::env::var_os(STORE_DIR_VARIABLE) else { return };
     let (mut store, recovered) = open(Path::new(&dir));
     let mut last = store.progress().durable_seq;
     let mut out = std::io::stdout();
     writeln!(out, "durable {last} epoch {}", recovered.epoch).unwrap();
     loop {
         for _ in 0..1 + last % 23 {
-            match store.append(TYPE_FIRST, &payload(last + 1), Room::Normal) {
+            match store.append(TYPE_FIRST, &payload(last + 1), AppendPriority::Normal) {
                 Ok(seq) => last = seq,
                 Err(AppendError::Busy { .. }) => break,
                 Err(error) => panic!("{error}"),
@@ -52,22 +54,22 @@ fn appender() {
     }
 }
 
-fn open(dir: &Path) -> (Store, dcsched_store::Recovered) {
-    Store::open_on(Arc::new(dc_sys::files::Linux), dir, options()).unwrap()
+fn open(dir: &Path) -> (JournalStore, dcsched_store::RecoveredState) {
+    JournalStore::open_on(Arc::new(dc_sys::files::RealDisk), dir, options()).unwrap()
 }
 
 #[test]
-fn what_a_killed_process_was_told_is_there() {
+fn acknowledged_records_survive_sigkill() {
     let rounds: u64 = std::env::var("DC_TEST_ROUNDS").ok().and_then(|s| s.parse().ok()).unwrap_or(40);
     eprintln!("{rounds} rounds (DC_TEST_ROUNDS)");
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    let (mut told, mut epoch) = (0, 0);
+    let (mut acknowledged, mut epoch) = (0, 0);
     for round in 0..rounds {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "appender", "--nocapture", "--test-threads=1"])
-            .env(DIR, &dir)
+            .env(STORE_DIR_VARIABLE, &dir)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
@@ -84,7 +86,7 @@ fn what_a_killed_process_was_told_is_there() {
             else {
                 continue;
             };
-            told = words[at + 1].parse::<u64>().unwrap();
+            acknowledged = words[at + 1].parse::<u64>().unwrap();
             epoch = words[at + 3].parse::<u32>().unwrap();
             seen += 1;
             if seen == until {
@@ -94,7 +96,7 @@ fn what_a_killed_process_was_told_is_there() {
         }
         assert!(killed, "round {round}: it ended by itself");
         child.wait().unwrap();
-        let report = check(&dir).unwrap();
+        let report = check_state_dir(&dir).unwrap();
         assert_eq!(report.damage, None, "round {round}");
         let (store, recovered) = open(&dir);
         // An empty new segment may belong to a run that was killed: its epoch is skipped.
@@ -113,8 +115,8 @@ fn what_a_killed_process_was_told_is_there() {
                 "round {round}: record {last}"
             );
         }
-        assert!(last >= told, "round {round}: {last} of {told}");
+        assert!(last >= acknowledged, "round {round}: {last} of {acknowledged}");
         store.close().unwrap();
     }
-    assert!(told > rounds, "it got somewhere: {told}");
+    assert!(acknowledged > rounds, "it got somewhere: {acknowledged}");
 }

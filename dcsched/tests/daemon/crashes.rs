@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
-use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, ToClient};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,20 +12,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Job ids of acknowledged submissions, by the number in their UUID.
-type Told = BTreeMap<u64, u64>;
+type AcknowledgedJobs = BTreeMap<u64, u64>;
 
 fn rounds(usual: u64) -> u64 {
     std::env::var("DC_TEST_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
 /// Checks that each of these jobs is there once, under its number.
-fn check(daemon: &Daemon, told: &Told) {
+fn assert_jobs_present(daemon: &TestScheduler, acknowledged: &AcknowledgedJobs) {
     let mut client = daemon.client();
-    let request = client.number();
+    let request = client.next_request_id();
     client.send(&FromClient::ListJobs { request, ids: Vec::new(), ended: true }).unwrap();
     let mut found = BTreeMap::new();
     loop {
-        let ToClient::Jobs { jobs, last, .. } = client.answer().unwrap() else { panic!() };
+        let ToClient::Jobs { jobs, last, .. } = client.next_reply().unwrap() else { panic!() };
         for job in jobs {
             assert!(found.insert(job.uuid, job.id).is_none(), "twice");
         }
@@ -33,7 +33,7 @@ fn check(daemon: &Daemon, told: &Told) {
             break;
         }
     }
-    for (n, id) in told {
+    for (n, id) in acknowledged {
         assert_eq!(found.get(&uuid(*n)), Some(id), "job {n} was acknowledged as {id}");
     }
     let mut ids: Vec<_> = found.values().collect();
@@ -43,12 +43,12 @@ fn check(daemon: &Daemon, told: &Told) {
 }
 
 /// Submits until the daemon is gone; unanswered jobs are submitted again with the same key next time.
-fn submit_until_gone(socket: &Path, told: &mut Told, next: &mut u64, stop: &AtomicBool) {
-    let Ok(mut client) = Client::connect(socket) else { return };
+fn submit_until_gone(socket: &Path, acknowledged: &mut AcknowledgedJobs, next: &mut u64, stop: &AtomicBool) {
+    let Ok(mut client) = TestSchedulerClient::connect(socket) else { return };
     while !stop.load(Ordering::SeqCst) {
         match client.submit(uuid(*next).0, &record(*next, 2)) {
             Ok(ToClient::Accepted { id, .. }) => {
-                assert_eq!(*told.entry(*next).or_insert(id), id);
+                assert_eq!(*acknowledged.entry(*next).or_insert(id), id);
                 *next += 2;
             }
             Ok(other) => panic!("{other:?}"),
@@ -58,19 +58,19 @@ fn submit_until_gone(socket: &Path, told: &mut Told, next: &mut u64, stop: &Atom
 }
 
 #[test]
-fn killed_at_any_moment_every_acknowledged_job_is_there() {
-    let mut daemon = Daemon::configured("");
-    let (mut told, mut next) = ([Told::new(), Told::new()], [1, 2]);
-    let mut all = Told::new();
+fn acknowledged_jobs_survive_kill_at_any_moment() {
+    let mut daemon = TestScheduler::configured("");
+    let (mut acknowledged, mut next) = ([AcknowledgedJobs::new(), AcknowledgedJobs::new()], [1, 2]);
+    let mut all = AcknowledgedJobs::new();
     for round in 0..rounds(12) {
         daemon.start();
-        check(&daemon, &all);
+        assert_jobs_present(&daemon, &all);
         let socket = daemon.socket();
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
-            for (told, next) in told.iter_mut().zip(&mut next) {
+            for (acknowledged, next) in acknowledged.iter_mut().zip(&mut next) {
                 let (socket, stop) = (&socket, &stop);
-                scope.spawn(move || submit_until_gone(socket, told, next, stop));
+                scope.spawn(move || submit_until_gone(socket, acknowledged, next, stop));
             }
             // A moment that differs from round to round; the test must pass for any.
             let at = Instant::now() + Duration::from_micros(3_000 + (round * 7919) % 60_000);
@@ -80,15 +80,15 @@ fn killed_at_any_moment_every_acknowledged_job_is_there() {
             daemon.kill();
             stop.store(true, Ordering::SeqCst);
         });
-        told.iter().for_each(|told| all.extend(told));
+        acknowledged.iter().for_each(|acknowledged| all.extend(acknowledged));
     }
     daemon.start();
-    check(&daemon, &all);
+    assert_jobs_present(&daemon, &all);
     assert!(!all.is_empty());
-    daemon.end();
+    daemon.shut_down();
 }
 
-fn traces() -> bool {
+fn has_strace() -> bool {
     let asked = Command::new("strace").args(["-qq", "-e", "trace=none", "-o", "/dev/null", "true"]).status();
     let there = asked.is_ok_and(|status| status.success());
     if !there {
@@ -102,70 +102,74 @@ fn strace(what: &str) -> Vec<String> {
 }
 
 /// Submits jobs, runs some on a node, and cancels one. Fails when the daemon dies.
-fn session(daemon: &Daemon, told: &mut Told, cancelled: &mut bool) -> Result<(), String> {
-    let mut client = Client::connect(&daemon.socket())?;
+fn run_workload(
+    daemon: &TestScheduler,
+    acknowledged: &mut AcknowledgedJobs,
+    cancelled: &mut bool,
+) -> Result<(), String> {
+    let mut client = TestSchedulerClient::connect(&daemon.socket())?;
     let mut submit = |n| {
         client.submit(uuid(n).0, &record(n, 2)).map(|answer| match answer {
-            ToClient::Accepted { id, .. } => assert_eq!(*told.entry(n).or_insert(id), id),
+            ToClient::Accepted { id, .. } => assert_eq!(*acknowledged.entry(n).or_insert(id), id),
             other => panic!("{other:?}"),
         })
     };
     (1..=2).try_for_each(&mut submit)?;
-    let mut node = Node::try_connect(&daemon.socket(), registration("a", 1, 2), &[])?;
-    node.beat()?;
-    node.work(2)?;
+    let mut node = FakeClusterNode::try_connect(&daemon.socket(), registration("a", 1, 2), &[])?;
+    node.send_heartbeat()?;
+    node.run_subtasks(2)?;
     // The node works no more, so this job cannot complete before it is stopped.
     submit(3)?;
-    let request = client.number();
-    client.send(&FromClient::Stop { request, job: WhichJob::Uuid(uuid(3)), reason: 6, signal: 0 })?;
-    if matches!(client.answer()?, ToClient::Text { .. }) {
+    let request = client.next_request_id();
+    client.send(&FromClient::Stop { request, job: JobRef::Uuid(uuid(3)), reason: 6, signal: 0 })?;
+    if matches!(client.next_reply()?, ToClient::Text { .. }) {
         *cancelled = true;
     }
     Ok(())
 }
 
 #[test]
-fn killed_at_every_system_call_every_acknowledged_job_is_there() {
-    if !traces() {
+fn acknowledged_jobs_survive_kill_at_every_syscall() {
+    if !has_strace() {
         return;
     }
     // First counts the system calls.
     let counted = {
-        let mut daemon = Daemon::configured("");
+        let mut daemon = TestScheduler::configured("");
         let out = daemon.dir.join("calls");
-        daemon.under = ["strace", "-D", "-f", "-qq", "-o"].map(str::to_owned).to_vec();
-        daemon.under.push(out.display().to_string());
+        daemon.wrapper_command = ["strace", "-D", "-f", "-qq", "-o"].map(str::to_owned).to_vec();
+        daemon.wrapper_command.push(out.display().to_string());
         daemon.start();
-        session(&daemon, &mut Told::new(), &mut false).unwrap();
+        run_workload(&daemon, &mut AcknowledgedJobs::new(), &mut false).unwrap();
         daemon.kill();
         std::fs::read_to_string(out).unwrap().lines().count() as u64
     };
     let points = rounds(40).min(counted);
     for point in 0..points {
         let at = 1 + point * counted / points;
-        let mut daemon = Daemon::configured("");
-        daemon.under = strace(&format!("inject=all:signal=KILL:when={at}"));
-        let (mut told, mut cancelled) = (Told::new(), false);
+        let mut daemon = TestScheduler::configured("");
+        daemon.wrapper_command = strace(&format!("inject=all:signal=KILL:when={at}"));
+        let (mut acknowledged, mut cancelled) = (AcknowledgedJobs::new(), false);
         if daemon.try_start() {
-            let _ = session(&daemon, &mut told, &mut cancelled);
+            let _ = run_workload(&daemon, &mut acknowledged, &mut cancelled);
         }
         daemon.kill();
         // A daemon killed while it made its directory has acknowledged nothing; the directory is made by
         // hand.
-        daemon.under = Vec::new();
+        daemon.wrapper_command = Vec::new();
         let state = daemon.dir.join("state");
         if !state.join("cluster").exists() {
-            assert!(told.is_empty());
+            assert!(acknowledged.is_empty());
             let out = Command::new(env!("CARGO_BIN_EXE_dcsched")).arg("init").arg(&state).output().unwrap();
             assert!(out.status.success(), "call {at}: {}", String::from_utf8_lossy(&out.stderr));
         }
         daemon.start();
-        check(&daemon, &told);
+        assert_jobs_present(&daemon, &acknowledged);
         if cancelled {
             let mut client = daemon.client();
-            let request = client.number();
-            client.send(&FromClient::ListJobs { request, ids: vec![told[&3]], ended: true }).unwrap();
-            let ToClient::Jobs { jobs, .. } = client.answer().unwrap() else { panic!() };
+            let request = client.next_request_id();
+            client.send(&FromClient::ListJobs { request, ids: vec![acknowledged[&3]], ended: true }).unwrap();
+            let ToClient::Jobs { jobs, .. } = client.next_reply().unwrap() else { panic!() };
             assert!(["stopping", "cancelled"].contains(&&*jobs[0].state), "call {at}: {:?}", jobs[0]);
         }
         let mut client = daemon.client();
@@ -177,41 +181,46 @@ fn killed_at_every_system_call_every_acknowledged_job_is_there() {
 }
 
 #[test]
-fn a_failed_sync_ends_it_and_nothing_is_acknowledged_after() {
-    if !traces() {
+fn failed_sync_stops_daemon_without_acknowledging() {
+    if !has_strace() {
         return;
     }
     for at in [4, 6, 9] {
-        let mut daemon = Daemon::configured("");
-        daemon.under = strace(&format!("inject=fdatasync:error=EIO:when={at}+"));
+        let mut daemon = TestScheduler::configured("");
+        daemon.wrapper_command = strace(&format!("inject=fdatasync:error=EIO:when={at}+"));
         if !daemon.try_start() {
             continue;
         }
-        let mut told = Told::new();
+        let mut acknowledged = AcknowledgedJobs::new();
         let mut client = daemon.client();
         for n in 1.. {
             match client.submit(uuid(n).0, &record(n, 1)) {
                 Ok(ToClient::Accepted { id, .. }) => {
-                    told.insert(n, id);
+                    acknowledged.insert(n, id);
                 }
                 Ok(other) => panic!("{other:?}"),
                 Err(_) => break,
             }
         }
         assert_eq!(daemon.wait(), Some(1));
-        let said = daemon.wait_log("the journal has stopped");
-        assert!(said.starts_with("dcsched: "), "{said}");
-        daemon.under = Vec::new();
+        let printed = daemon.wait_log("the journal has stopped");
+        assert!(printed.starts_with("dcsched: "), "{printed}");
+        daemon.wrapper_command = Vec::new();
         daemon.start();
-        check(&daemon, &told);
-        assert!(Client::connect(&daemon.socket()).unwrap().submit(uuid(999).0, &record(999, 1)).is_ok());
+        assert_jobs_present(&daemon, &acknowledged);
+        assert!(
+            TestSchedulerClient::connect(&daemon.socket())
+                .unwrap()
+                .submit(uuid(999).0, &record(999, 1))
+                .is_ok()
+        );
     }
 }
 
 /// A small disk; unmounted at the end.
-struct Disk(std::path::PathBuf);
+struct TmpfsMount(std::path::PathBuf);
 
-impl Disk {
+impl TmpfsMount {
     fn mount(at: &Path, size: &str) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
         let options = format!("size={size},mode=0700");
@@ -220,23 +229,23 @@ impl Disk {
     }
 }
 
-impl Drop for Disk {
+impl Drop for TmpfsMount {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
 #[test]
-fn on_a_full_disk_submissions_are_refused_and_ends_are_recorded() {
-    let mut daemon = Daemon::configured("");
+fn full_disk_refuses_submissions_but_records_ends() {
+    let mut daemon = TestScheduler::configured("");
     let state = daemon.dir.join("state");
-    let Some(disk) = Disk::mount(&state, "80m") else {
+    let Some(disk) = TmpfsMount::mount(&state, "80m") else {
         dc_test_support::skip!("a small disk cannot be mounted here (root can)");
         return;
     };
     daemon.start();
     let mut client = daemon.client();
-    let first = client.submitted(&record(1, 2));
+    let first = client.submit_ok(&record(1, 2));
     // Another file takes nearly all of the space.
     let filler = state.join("..").canonicalize().unwrap().join("state/filler");
     {
@@ -247,7 +256,7 @@ fn on_a_full_disk_submissions_are_refused_and_ends_are_recorded() {
     }
     let mut big = record(2, 1);
     big.env = (0..8).map(|i| format!("V{i}={}", "x".repeat(100_000)).into_bytes()).collect();
-    let mut taken = Told::from([(1, first)]);
+    let mut taken = AcknowledgedJobs::from([(1, first)]);
     let refused = loop {
         big.uuid = uuid(100 + taken.len() as u64);
         match client.submit(big.uuid.0, &big).unwrap() {
@@ -258,43 +267,43 @@ fn on_a_full_disk_submissions_are_refused_and_ends_are_recorded() {
         assert!(taken.len() < 200, "the disk is never full");
     };
     assert!(refused.contains("disk is full"), "{refused}");
-    assert_eq!(client.submitted(&record(1, 2)), first, "what was taken is answered all the same");
+    assert_eq!(client.submit_ok(&record(1, 2)), first, "what was taken is answered all the same");
     // Running work can end, and a cancel is accepted.
-    let request = client.number();
-    client.send(&FromClient::Stop { request, job: WhichJob::Uuid(uuid(101)), reason: 6, signal: 0 }).unwrap();
-    assert!(matches!(client.answer().unwrap(), ToClient::Text { .. }));
+    let request = client.next_request_id();
+    client.send(&FromClient::Stop { request, job: JobRef::Uuid(uuid(101)), reason: 6, signal: 0 }).unwrap();
+    assert!(matches!(client.next_reply().unwrap(), ToClient::Text { .. }));
     std::fs::remove_file(&filler).unwrap();
     daemon.wait_log("space for the journal again");
     big.uuid = uuid(5000);
-    taken.insert(5000, client.submitted(&big));
+    taken.insert(5000, client.submit_ok(&big));
     daemon.kill();
     daemon.start();
-    check(&daemon, &taken);
+    assert_jobs_present(&daemon, &taken);
     daemon.kill();
     drop(disk);
 }
 
 #[test]
-fn a_snapshot_is_made_and_begun_from() {
-    let mut daemon = Daemon::started("");
+fn daemon_writes_snapshot_and_restarts_from_it() {
+    let mut daemon = TestScheduler::started("");
     let mut client = daemon.client();
-    let mut told = Told::new();
+    let mut acknowledged = AcknowledgedJobs::new();
     let mut big = record(1, 1);
     big.env = (0..8).map(|i| format!("V{i}={}", "x".repeat(100_000)).into_bytes()).collect();
     for n in 1..=40 {
         big.uuid = uuid(n);
-        told.insert(n, client.submitted(&big));
+        acknowledged.insert(n, client.submit_ok(&big));
     }
     daemon.wait_log("snapshot");
     daemon.kill();
     assert!(daemon.dump().starts_with("snapshot.000002"), "{}", &daemon.dump()[..100]);
     daemon.start();
-    check(&daemon, &told);
+    assert_jobs_present(&daemon, &acknowledged);
     // A submission longer than a record of the journal.
     big.uuid = uuid(99);
     big.env = (0..40).map(|i| format!("V{i}={}", "x".repeat(100_000)).into_bytes()).collect();
-    told.insert(99, daemon.client().submitted(&big));
+    acknowledged.insert(99, daemon.client().submit_ok(&big));
     daemon.kill();
     daemon.start();
-    check(&daemon, &told);
+    assert_jobs_present(&daemon, &acknowledged);
 }

@@ -1,7 +1,7 @@
 //! dcsched's commands for keys, tokens and peers, run as a user would.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-use dc_net::{ClusterId, KeyPair, PeersFile, Role, Token, TokenState, TokensFile};
+use dc_net::{ClusterId, JoinToken, JoinTokenState, KeyPair, PeerRole, PeersFile, TokensFile};
 use dc_test_support::text;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -20,14 +20,14 @@ fn run(home: &Path, args: &[&str]) -> Output {
 }
 
 /// Runs a command that must succeed, and returns its stdout.
-fn out(home: &Path, args: &[&str]) -> String {
+fn run_ok(home: &Path, args: &[&str]) -> String {
     let output = run(home, args);
     assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
     text(&output.stdout)
 }
 
 /// Runs a command that must fail, and returns its stderr.
-fn error(home: &Path, args: &[&str]) -> String {
+fn run_failing(home: &Path, args: &[&str]) -> String {
     let output = run(home, args);
     assert_eq!(output.status.code(), Some(125), "{args:?}: {}", text(&output.stdout));
     text(&output.stderr)
@@ -36,68 +36,79 @@ fn error(home: &Path, args: &[&str]) -> String {
 const KEY: &str = "dc:4oym-iquy-7qob-jgx3-6tej-s35z-eqt2-4qpe-msnz-gtfe-swmr-w6cs-xbkq";
 
 #[test]
-fn a_new_cluster_has_its_key_and_its_peers() {
+fn init_creates_key_and_peers_file() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
-    let said = out(home, &["init", "a/st"]);
+    let printed = run_ok(home, &["init", "a/st"]);
     let peers = PeersFile::open(&home.join("a/st/peers")).unwrap().peers();
     let key = KeyPair::read(&home.join("a/st/key")).unwrap().fingerprint();
-    assert_eq!(peers.get(key).map(|peer| peer.role), Some(Role::Scheduler));
-    assert!(said.contains(&key.to_string()) && said.contains("dcsched token --state a/st"), "{said}");
+    assert_eq!(peers.get(key).map(|peer| peer.role), Some(PeerRole::Scheduler));
+    assert!(
+        printed.contains(&key.to_string()) && printed.contains("dcsched token --state a/st"),
+        "{printed}"
+    );
     let uuid = peers.cluster().to_string();
-    assert!(said.replace('-', "").contains(&uuid), "the store and the peers file are of one cluster: {said}");
+    assert!(
+        printed.replace('-', "").contains(&uuid),
+        "the store and the peers file are of one cluster: {printed}"
+    );
     // The store ignores these files.
-    assert!(out(home, &["fsck", "a/st"]).contains("good") || run(home, &["fsck", "a/st"]).status.success());
-    assert!(error(home, &["init", "a/st"]).contains("already"));
+    assert!(
+        run_ok(home, &["fsck", "a/st"]).contains("good") || run(home, &["fsck", "a/st"]).status.success()
+    );
+    assert!(run_failing(home, &["init", "a/st"]).contains("already"));
 
     // The next init completes what a killed one has left out.
     fs::remove_file(home.join("a/st/peers")).unwrap();
-    out(home, &["init", "a/st"]);
+    run_ok(home, &["init", "a/st"]);
     let again = PeersFile::open(&home.join("a/st/peers")).unwrap().peers();
     assert_eq!(again, peers);
 }
 
 #[test]
-fn a_cluster_of_one_user_is_made_in_one_go() {
+fn init_with_nodes_creates_all_keys() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
-    let said = out(home, &["init", "--nodes", "n[1-3]", "--name", "head", "st"]);
+    let printed = run_ok(home, &["init", "--nodes", "n[1-3]", "--name", "head", "st"]);
     let peers = PeersFile::open(&home.join("st/peers")).unwrap().peers();
     assert_eq!(peers.iter().count(), 5);
     for name in ["n1", "n2", "n3"] {
         let path = home.join("st/nodes").join(name).join("key");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let peer = peers.get(KeyPair::read(&path).unwrap().fingerprint()).cloned().unwrap();
-        assert_eq!((peer.role, peer.name.as_str()), (Role::Node, name));
+        assert_eq!((peer.role, peer.name.as_str()), (PeerRole::Node, name));
     }
     // The printed lines are a valid dc.toml that finds the keys.
-    let (_, toml) = said.split_once("in dc.toml:\n").unwrap();
+    let (_, toml) = printed.split_once("in dc.toml:\n").unwrap();
     fs::write(home.join("dc.toml"), toml).unwrap();
-    let in_force = out(home, &["--check-config"]);
+    let in_force = run_ok(home, &["--check-config"]);
     assert!(in_force.contains("/st/client/key\" # line"), "{in_force}");
-    let surroundings = dc_config::Surroundings::default();
-    let config = dc_config::read(&home.join("dc.toml"), &surroundings).unwrap();
-    let node = config.node(&dc_net::Name::parse("n2").unwrap(), "h").unwrap();
+    let surroundings = dc_config::UserDirs::default();
+    let config = dc_config::read_config_file(&home.join("dc.toml"), &surroundings).unwrap();
+    let node = config.node(&dc_net::PeerName::parse("n2").unwrap(), "h").unwrap();
     assert!(peers.get(KeyPair::read(&node.key).unwrap().fingerprint()).is_some());
     // The other commands use it too.
-    assert_eq!(out(home, &["peers", "--json"]).lines().count(), 5);
+    assert_eq!(run_ok(home, &["peers", "--json"]).lines().count(), 5);
     for (list, wanted) in
         [("n[1", "not a list of hosts"), ("n[1-5000]", "more than 4096"), ("-n", "is not a name")]
     {
-        let said = error(home, &["init", &format!("--nodes={list}"), "other"]);
-        assert!(said.contains(wanted) && !home.join("other").exists(), "{said}");
+        let printed = run_failing(home, &["init", &format!("--nodes={list}"), "other"]);
+        assert!(printed.contains(wanted) && !home.join("other").exists(), "{printed}");
     }
 }
 
 #[test]
-fn keys_are_trusted_and_no_longer() {
+fn trust_and_untrust_edit_peers_file() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
-    out(home, &["init", "st"]);
+    run_ok(home, &["init", "st"]);
     let with = |args: &[&'static str]| [args, &["--state", "st"]].concat();
-    out(home, &with(&["trust", "node", "n1", KEY, "--not-after", "2027-01-31T12:00:00Z", "--owner", "ann"]));
+    run_ok(
+        home,
+        &with(&["trust", "node", "n1", KEY, "--not-after", "2027-01-31T12:00:00Z", "--owner", "ann"]),
+    );
     let line = format!("node       n1         {KEY}  2027-01-31T12:00:00Z  ann");
-    let listed = out(home, &with(&["peers"]));
+    let listed = run_ok(home, &with(&["peers"]));
     assert!(listed.lines().any(|found| found.starts_with(&line)), "{listed}");
     for (args, wanted) in [
         (&["trust", "node", "n2", KEY][..], "a key has one line"),
@@ -109,27 +120,27 @@ fn keys_are_trusted_and_no_longer() {
         (&["token", "--role", "scheduler"], "no token is made for the role scheduler"),
         (&["token", "--for", "0s"], "wanted a time"),
     ] {
-        let said = error(home, &with(args));
-        assert!(said.contains(wanted), "{args:?}: {said}");
+        let printed = run_failing(home, &with(args));
+        assert!(printed.contains(wanted), "{args:?}: {printed}");
     }
-    out(home, &with(&["untrust", "node", "n1"]));
-    assert_eq!(out(home, &with(&["peers", "--json"])).lines().count(), 1);
-    out(home, &with(&["trust", "client", "ann", KEY]));
-    out(home, &with(&["untrust", KEY]));
+    run_ok(home, &with(&["untrust", "node", "n1"]));
+    assert_eq!(run_ok(home, &with(&["peers", "--json"])).lines().count(), 1);
+    run_ok(home, &with(&["trust", "client", "ann", KEY]));
+    run_ok(home, &with(&["untrust", KEY]));
     // A file that others may write is refused.
     fs::set_permissions(home.join("st/peers"), fs::Permissions::from_mode(0o666)).unwrap();
-    assert!(error(home, &with(&["peers"])).contains("chmod"));
+    assert!(run_failing(home, &with(&["peers"])).contains("chmod"));
 }
 
 #[test]
-fn a_token_is_printed_alone_and_kept_as_a_hash() {
+fn token_is_printed_once_and_stored_as_hash() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
-    out(home, &["init", "st"]);
+    run_ok(home, &["init", "st"]);
     let output =
         run(home, &["token", "--state", "st", "--role", "client", "--for", "10m", "--key-for", "1d"]);
     let printed = text(&output.stdout);
-    let token = Token::parse(printed.trim_end()).unwrap();
+    let token = JoinToken::parse(printed.trim_end()).unwrap();
     assert!(
         text(&output.stderr).contains("valid once") && text(&output.stderr).contains("dcd join --client")
     );
@@ -140,7 +151,7 @@ fn a_token_is_printed_alone_and_kept_as_a_hash() {
     let kept = TokensFile::open(&home.join("st/tokens"), &peers).unwrap().list().unwrap();
     assert_eq!(
         (kept.len(), kept[0].id, kept[0].state, kept[0].role),
-        (1, token.id(), TokenState::Fresh, Role::Client)
+        (1, token.id(), JoinTokenState::Fresh, PeerRole::Client)
     );
     assert!(kept[0].not_after.is_some() && kept[0].not_after > Some(kept[0].expires));
     let file = fs::read_to_string(home.join("st/tokens")).unwrap();
@@ -149,7 +160,7 @@ fn a_token_is_printed_alone_and_kept_as_a_hash() {
 
 /// Keys and tokens that the scheduler would never accept are refused when they are made.
 #[test]
-fn what_can_never_work_is_not_made() {
+fn unusable_keys_and_tokens_are_refused() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
     let config = |users: &str| {
@@ -157,7 +168,7 @@ fn what_can_never_work_is_not_made() {
         fs::write(home.join("dc.toml"), text).unwrap();
     };
     config("everyone");
-    out(home, &["init"]);
+    run_ok(home, &["init"]);
     for (args, wanted) in [
         (&["token", "--owner", "root"][..], "leave --owner out"),
         (&["token", "--role", "client"], "give --owner USER"),
@@ -168,33 +179,33 @@ fn what_can_never_work_is_not_made() {
         (&["trust", "client", "ann", KEY], "give --owner USER"),
         (&["trust", "submit", "login1", KEY, "--owner", "root"], "leave --owner out"),
     ] {
-        let said = error(home, args);
-        assert!(said.contains(wanted) && said.lines().count() == 1, "{args:?}: {said}");
+        let printed = run_failing(home, args);
+        assert!(printed.contains(wanted) && printed.lines().count() == 1, "{args:?}: {printed}");
     }
-    assert!(!home.join("st/tokens").exists() && !out(home, &["peers"]).contains(KEY));
-    out(home, &["token"]);
-    out(home, &["token", "--role", "client", "--owner", "root"]);
+    assert!(!home.join("st/tokens").exists() && !run_ok(home, &["peers"]).contains(KEY));
+    run_ok(home, &["token"]);
+    run_ok(home, &["token", "--role", "client", "--owner", "root"]);
     // The output tells what to type on the other host.
     let trusted = run(home, &["trust", "submit", "login1", KEY]);
-    let said = text(&trusted.stderr);
-    let (_, word) = said.trim_end().split_once("dcd join --submit ").unwrap();
-    assert!(dc_net::ClusterWord::parse(word).is_some(), "{said}");
+    let printed = text(&trusted.stderr);
+    let (_, word) = printed.trim_end().split_once("dcd join --submit ").unwrap();
+    assert!(dc_net::ClusterLocator::parse(word).is_some(), "{printed}");
     config("own");
-    out(home, &["untrust", KEY]);
-    assert!(error(home, &["trust", "submit", "login1", KEY]).contains("this cluster is one user's"));
-    out(home, &["token", "--role", "client"]);
+    run_ok(home, &["untrust", KEY]);
+    assert!(run_failing(home, &["trust", "submit", "login1", KEY]).contains("this cluster is one user's"));
+    run_ok(home, &["token", "--role", "client"]);
 }
 
 #[test]
-fn a_configuration_is_checked() {
+fn check_config_prints_settings_or_all_errors() {
     let tmp = tempfile::tempdir().unwrap();
     let home = tmp.path();
-    assert!(out(home, &["--check-config"]).starts_with("# there is no dc.toml"));
+    assert!(run_ok(home, &["--check-config"]).starts_with("# there is no dc.toml"));
     fs::write(home.join("dc.toml"), "[scheduler]\nlease = \"30s\"\n").unwrap();
-    let good = out(home, &["--check-config"]);
+    let good = run_ok(home, &["--check-config"]);
     assert!(good.contains("is good\n") && good.contains("lease = \"30s\" # line 2\n"), "{good}");
     fs::write(home.join("bad.toml"), "[scheduler]\nleese = 1\n[node]\nkill = 3\n").unwrap();
-    let bad = error(home, &["--check-config", "bad.toml"]);
+    let bad = run_failing(home, &["--check-config", "bad.toml"]);
     let lines: Vec<_> = bad.lines().collect();
     assert_eq!(lines.len(), 2, "{bad}");
     assert!(lines[0].starts_with("dcsched: ") && lines[0].contains("bad.toml:2:1: "), "{bad}");

@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
-use dc_model::cluster::client::WhichJob;
+use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, ToClient};
-use dc_model::{VERSIONS, Versions};
+use dc_model::{PROTOCOL_VERSIONS, ProtocolVersions};
 use dc_net::{
-    Admission, Conn, Endpoint, Event, Fingerprint, KeyPair, Name, Peer, PeersFile, Role, Session, Socket,
-    Token, TokensFile, UnixSeconds, connect_tcp,
+    JoinToken, KeyAdmission, KeyFingerprint, KeyPair, LinkConn, LinkEvent, LinkSession, PeerName, PeerRole,
+    PeersFile, StreamSocket, TlsEndpoint, TokensFile, TrustedPeer, UnixSeconds, connect_tcp,
 };
 use std::io::Read;
 use std::net::SocketAddr;
@@ -15,99 +15,104 @@ use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
 /// A free port; the tests fail if another process takes it first.
-fn port() -> SocketAddr {
+fn free_port() -> SocketAddr {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
-struct Tls {
-    daemon: Daemon,
+struct TlsTestDaemon {
+    daemon: TestScheduler,
     at: SocketAddr,
     peers: PeersFile,
 }
 
-impl Tls {
+impl TlsTestDaemon {
     fn started(more: &str) -> Self {
-        let at = port();
-        let daemon = Daemon::started(&format!("listen = \"{at}\"\n{more}"));
+        let at = free_port();
+        let daemon = TestScheduler::started(&format!("listen = \"{at}\"\n{more}"));
         let peers = PeersFile::open(&daemon.dir.join("state/peers")).unwrap();
         Self { daemon, at, peers }
     }
 
-    fn scheduler(&self) -> Fingerprint {
+    fn scheduler(&self) -> KeyFingerprint {
         KeyPair::read(&self.daemon.dir.join("state/key")).unwrap().fingerprint()
     }
 
-    fn trust(&mut self, role: Role, name: &str) -> Endpoint {
-        let endpoint = Endpoint::new(&KeyPair::generate().unwrap()).unwrap();
+    fn trust(&mut self, role: PeerRole, name: &str) -> TlsEndpoint {
+        let endpoint = TlsEndpoint::new(&KeyPair::generate().unwrap()).unwrap();
         let fingerprint = endpoint.fingerprint();
-        let name = Name::parse(name).unwrap();
-        self.peers.try_add(Peer { fingerprint, role, name, not_after: None, owner: None }).unwrap();
+        let name = PeerName::parse(name).unwrap();
+        self.peers.try_add(TrustedPeer { fingerprint, role, name, not_after: None, owner: None }).unwrap();
         endpoint
     }
 
     /// The keys that a peer of the scheduler accepts.
-    fn admission(&self) -> Admission {
-        Admission::of(self.peers.peers(), &[Role::Scheduler])
+    fn admission(&self) -> KeyAdmission {
+        KeyAdmission::from_peers(self.peers.peers(), &[PeerRole::Scheduler])
     }
 
-    fn dial(&self, endpoint: &Endpoint) -> Result<Talk, String> {
-        let settings = Talk::settings(VERSIONS);
-        let session = Session::dial(endpoint, self.admission(), settings, 0, UnixSeconds::now()).unwrap();
-        Talk::up(Conn::new(Socket::Tcp(connect_tcp(self.at).unwrap()), session))
+    fn dial(&self, endpoint: &TlsEndpoint) -> Result<BlockingTestConnection, String> {
+        let settings = BlockingTestConnection::settings(PROTOCOL_VERSIONS);
+        let session = LinkSession::dial(endpoint, self.admission(), settings, 0, UnixSeconds::now()).unwrap();
+        BlockingTestConnection::after_handshake(LinkConn::new(
+            StreamSocket::Tcp(connect_tcp(self.at).unwrap()),
+            session,
+        ))
     }
 }
 
 #[test]
-fn nodes_and_commands_of_other_hosts_come_with_keys() {
-    let mut tls = Tls::started("");
-    let (node_key, client_key) = (tls.trust(Role::Node, "n1"), tls.trust(Role::Client, "ann"));
-    let stranger = Endpoint::new(&KeyPair::generate().unwrap()).unwrap();
+fn remote_nodes_and_clients_need_key_of_their_role() {
+    let mut tls = TlsTestDaemon::started("");
+    let (node_key, client_key) = (tls.trust(PeerRole::Node, "n1"), tls.trust(PeerRole::Client, "ann"));
+    let stranger = TlsEndpoint::new(&KeyPair::generate().unwrap()).unwrap();
     tls.daemon.signal(nix::sys::signal::Signal::SIGHUP);
     tls.daemon.wait_log("the peers file has 3 keys");
-    let mut client = Client::over(tls.dial(&client_key).unwrap());
-    let id = client.submitted(&record(1, 2));
-    let other = Node::try_over(tls.dial(&node_key).unwrap(), registration("n2", 1, 2), &[]);
+    let mut client = TestSchedulerClient::over(tls.dial(&client_key).unwrap());
+    let id = client.submit_ok(&record(1, 2));
+    let other = FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), registration("n2", 1, 2), &[]);
     let error = other.err().unwrap();
     assert!(error.contains("n2") && error.contains("n1"), "{error}");
-    let mut node = Node::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 2), &[]).unwrap();
-    node.work(2).unwrap();
-    let request = client.number();
+    let mut node =
+        FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 2), &[]).unwrap();
+    node.run_subtasks(2).unwrap();
+    let request = client.next_request_id();
     client.send(&FromClient::ListNodes { request }).unwrap();
-    let ToClient::Nodes { nodes, .. } = client.answer().unwrap() else { panic!() };
+    let ToClient::Nodes { nodes, .. } = client.next_reply().unwrap() else { panic!() };
     assert_eq!(nodes[0].fingerprint, node_key.fingerprint().to_string());
-    let request = client.number();
+    let request = client.next_request_id();
     client.send(&FromClient::ListJobs { request, ids: vec![id], ended: true }).unwrap();
-    let ToClient::Jobs { jobs, .. } = client.answer().unwrap() else { panic!() };
+    let ToClient::Jobs { jobs, .. } = client.next_reply().unwrap() else { panic!() };
     assert_eq!(jobs[0].uid, nix::unistd::geteuid().as_raw());
     // A command's key is not accepted for a node, nor a node's for a command, nor an unknown one for
     // anything.
-    let as_node = Node::try_over(tls.dial(&client_key).unwrap(), registration("n1", 1, 2), &[]);
+    let as_node = FakeClusterNode::try_over(tls.dial(&client_key).unwrap(), registration("n1", 1, 2), &[]);
     assert!(as_node.is_err());
-    let mut as_client = Client::over(tls.dial(&node_key).unwrap());
+    let mut as_client = TestSchedulerClient::over(tls.dial(&node_key).unwrap());
     assert!(as_client.submit([3; 16], &record(3, 1)).is_err());
-    let error = Client::over(tls.dial(&stranger).unwrap()).submit([4; 16], &record(4, 1)).unwrap_err();
+    let error =
+        TestSchedulerClient::over(tls.dial(&stranger).unwrap()).submit([4; 16], &record(4, 1)).unwrap_err();
     assert!(error.contains(NOT_ACCEPTED), "{error}");
     // A connection ends as soon as its key is removed.
     tls.peers.try_remove(client_key.fingerprint()).unwrap();
     tls.daemon.signal(nix::sys::signal::Signal::SIGHUP);
     assert!(client.receive().is_err());
     assert!(client_key.fingerprint() != node_key.fingerprint());
-    node.beat().unwrap();
+    node.send_heartbeat().unwrap();
 }
 
 /// The error for a key that is not trusted.
 const NOT_ACCEPTED: &str = "does not accept this side's key";
 
 /// The next list of keys that a node is sent; sends heartbeats meanwhile.
-fn keys(node: &mut Node) -> (bool, Vec<String>, Vec<String>) {
+fn next_key_update(node: &mut FakeClusterNode) -> (bool, Vec<String>, Vec<String>) {
     let until = Instant::now() + DEADLINE;
     while Instant::now() < until {
-        let Ok((kind, body)) = node.talk.receive(Instant::now() + Duration::from_millis(300)) else {
-            node.beat().unwrap();
+        let Ok((kind, body)) = node.connection.receive(Instant::now() + Duration::from_millis(300)) else {
+            node.send_heartbeat().unwrap();
             continue;
         };
-        for told in node.take(kind, &body) {
-            if let Told::Keys { all, gone, lines } = told {
+        for message in node.decode_messages(kind, &body) {
+            if let FakeNodeMessage::Keys { all, gone, lines } = message {
                 return (all, gone, lines);
             }
         }
@@ -116,36 +121,38 @@ fn keys(node: &mut Node) -> (bool, Vec<String>, Vec<String>) {
 }
 
 #[test]
-fn nodes_are_told_whose_keys_count_without_anybody_asking() {
-    let mut tls = Tls::started("");
-    let (node_key, ann) = (tls.trust(Role::Node, "n1"), tls.trust(Role::Client, "ann"));
-    let mut node = Node::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 2), &[]).unwrap();
-    let (all, gone, lines) = keys(&mut node);
+fn key_changes_are_pushed_to_nodes() {
+    let mut tls = TlsTestDaemon::started("");
+    let (node_key, ann) = (tls.trust(PeerRole::Node, "n1"), tls.trust(PeerRole::Client, "ann"));
+    let mut node =
+        FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 2), &[]).unwrap();
+    let (all, gone, lines) = next_key_update(&mut node);
     assert!(all && gone.is_empty() && lines.len() == 2, "not the scheduler: {lines:?}");
     // Added and removed keys are sent alone, without a signal or a new connection.
-    let bob = tls.trust(Role::Client, "bob");
-    let (all, gone, lines) = keys(&mut node);
+    let bob = tls.trust(PeerRole::Client, "bob");
+    let (all, gone, lines) = next_key_update(&mut node);
     assert!(!all && gone.is_empty(), "{gone:?}");
     assert_eq!(lines, [format!("client bob {}", bob.fingerprint())]);
     tls.peers.try_remove(ann.fingerprint()).unwrap();
-    assert_eq!(keys(&mut node), (false, vec![ann.fingerprint().to_string()], vec![]));
+    assert_eq!(next_key_update(&mut node), (false, vec![ann.fingerprint().to_string()], vec![]));
     // A node that registers again with the current keys is sent only the next change.
     let mut register = registration("n1", 2, 2);
-    register.keys = tls.peers.peers().with_roles(&[Role::Node, Role::Client]).digest();
-    let mut node = Node::try_over(tls.dial(&node_key).unwrap(), register, &[]).unwrap();
+    register.keys_digest = tls.peers.peers().with_roles(&[PeerRole::Node, PeerRole::Client]).digest();
+    let mut node = FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), register, &[]).unwrap();
     tls.peers.try_remove(bob.fingerprint()).unwrap();
-    assert_eq!(keys(&mut node), (false, vec![bob.fingerprint().to_string()], vec![]));
+    assert_eq!(next_key_update(&mut node), (false, vec![bob.fingerprint().to_string()], vec![]));
 }
 
 #[test]
-fn connections_of_a_key_that_is_removed_or_expires_are_ended() {
-    let mut tls = Tls::started("");
-    let (node_key, client_key) = (tls.trust(Role::Node, "n1"), tls.trust(Role::Client, "ann"));
-    let mut client = Client::over(tls.dial(&client_key).unwrap());
-    client.submitted(&record(1, 1));
-    let mut node = Node::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 1), &[]).unwrap();
+fn removed_or_expired_key_closes_its_connections() {
+    let mut tls = TlsTestDaemon::started("");
+    let (node_key, client_key) = (tls.trust(PeerRole::Node, "n1"), tls.trust(PeerRole::Client, "ann"));
+    let mut client = TestSchedulerClient::over(tls.dial(&client_key).unwrap());
+    client.submit_ok(&record(1, 1));
+    let mut node =
+        FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 1), &[]).unwrap();
     let ann = tls.peers.try_remove(client_key.fingerprint()).unwrap();
-    let end_of = |client: &mut Client| loop {
+    let end_of = |client: &mut TestSchedulerClient| loop {
         if let Err(error) = client.receive() {
             break error;
         }
@@ -154,8 +161,10 @@ fn connections_of_a_key_that_is_removed_or_expires_are_ended() {
     assert!(error.contains(NOT_ACCEPTED), "{error}");
     tls.peers.try_remove(node_key.fingerprint()).unwrap();
     let error = loop {
-        let Err(error) = node.talk.receive(Instant::now() + Duration::from_millis(300)) else { continue };
-        if node.beat().is_err() {
+        let Err(error) = node.connection.receive(Instant::now() + Duration::from_millis(300)) else {
+            continue;
+        };
+        if node.send_heartbeat().is_err() {
             break error;
         }
     };
@@ -163,25 +172,28 @@ fn connections_of_a_key_that_is_removed_or_expires_are_ended() {
     tls.daemon.wait_log("disconnected");
     // A key counts until it expires.
     let end = UnixSeconds::now().plus_s(3);
-    tls.peers.try_add(Peer { not_after: Some(end), ..ann }).unwrap();
-    let mut client = Client::over(tls.dial(&client_key).unwrap());
-    client.submitted(&record(2, 1));
+    tls.peers.try_add(TrustedPeer { not_after: Some(end), ..ann }).unwrap();
+    let mut client = TestSchedulerClient::over(tls.dial(&client_key).unwrap());
+    client.submit_ok(&record(2, 1));
     end_of(&mut client);
     assert!(UnixSeconds::now() >= end);
     assert!(tls.dial(&client_key).and_then(|mut talk| talk.receive(Instant::now() + DEADLINE)).is_err());
 }
 
 #[test]
-fn a_user_with_too_many_connections_is_told_and_a_reload_gives_more() {
-    let mut tls = Tls::started("connections_from_one_max = 2\n");
-    let (key, node_key) = (tls.trust(Role::Client, "ann"), tls.trust(Role::Node, "n1"));
+fn connection_limit_is_reported_and_raised_by_reload() {
+    let mut tls = TlsTestDaemon::started("connections_from_one_max = 2\n");
+    let (key, node_key) = (tls.trust(PeerRole::Client, "ann"), tls.trust(PeerRole::Node, "n1"));
     let open: Vec<_> = (0..2).map(|_| tls.dial(&key).unwrap()).collect();
-    let over = |tls: &Tls| Client::over(tls.dial(&key).unwrap()).submit([1; 16], &record(1, 1));
+    let over = |tls: &TlsTestDaemon| {
+        TestSchedulerClient::over(tls.dial(&key).unwrap()).submit([1; 16], &record(1, 1))
+    };
     let error = over(&tls).unwrap_err();
     assert!(error.contains("has 2 connections from 127.0.0.1 already"), "{error}");
     // Other peers at the same address have a limit of their own.
-    let mut node = Node::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 1), &[]).unwrap();
-    node.beat().unwrap();
+    let mut node =
+        FakeClusterNode::try_over(tls.dial(&node_key).unwrap(), registration("n1", 1, 1), &[]).unwrap();
+    node.send_heartbeat().unwrap();
     let config = tls.daemon.dir.join("dc.toml");
     let text = std::fs::read_to_string(&config).unwrap().replace("one_max = 2", "one_max = 3");
     std::fs::write(&config, text).unwrap();
@@ -192,48 +204,58 @@ fn a_user_with_too_many_connections_is_told_and_a_reload_gives_more() {
 }
 
 #[test]
-fn a_token_makes_a_key_a_nodes_once() {
-    let tls = Tls::started("");
+fn join_token_admits_only_one_node() {
+    let tls = TlsTestDaemon::started("");
     // A token counts at once, even if a stranger has just connected.
-    let _stranger = tls.dial(&Endpoint::new(&KeyPair::generate().unwrap()).unwrap()).unwrap();
+    let _stranger = tls.dial(&TlsEndpoint::new(&KeyPair::generate().unwrap()).unwrap()).unwrap();
     let tokens = TokensFile::open(&tls.daemon.dir.join("state/tokens"), &tls.peers).unwrap();
     let token = tokens
-        .try_make(tls.scheduler(), Role::Node, None, UnixSeconds::now().plus_s(60), None, UnixSeconds::now())
+        .issue_token(
+            tls.scheduler(),
+            PeerRole::Node,
+            None,
+            UnixSeconds::now().plus_s(60),
+            None,
+            UnixSeconds::now(),
+        )
         .unwrap();
-    let join = |key: &Endpoint, token: Token, name: &str| -> Result<String, String> {
-        let settings = Talk::settings(VERSIONS);
-        let name = Name::parse(name).unwrap();
-        let session = Session::join(key, token, name, settings, 0, UnixSeconds::now()).unwrap();
-        let mut talk = Talk::up(Conn::new(Socket::Tcp(connect_tcp(tls.at).unwrap()), session))?;
+    let join = |key: &TlsEndpoint, token: JoinToken, name: &str| -> Result<String, String> {
+        let settings = BlockingTestConnection::settings(PROTOCOL_VERSIONS);
+        let name = PeerName::parse(name).unwrap();
+        let session = LinkSession::join(key, token, name, settings, 0, UnixSeconds::now()).unwrap();
+        let mut talk = BlockingTestConnection::after_handshake(LinkConn::new(
+            StreamSocket::Tcp(connect_tcp(tls.at).unwrap()),
+            session,
+        ))?;
         loop {
             match talk.conn.next_event().map_err(|error| error.to_string())? {
-                Some(Event::Joined(joined)) => return Ok(joined.name.to_string()),
+                Some(LinkEvent::Joined(joined)) => return Ok(joined.name.to_string()),
                 Some(_) => {}
-                None => talk.go_on(Instant::now() + DEADLINE)?,
+                None => talk.poll_once(Instant::now() + DEADLINE)?,
             }
         }
     };
     let text = token.reveal().to_string();
-    let key = Endpoint::new(&KeyPair::generate().unwrap()).unwrap();
-    assert_eq!(join(&key, Token::parse(&text).unwrap(), "n7").unwrap(), "n7");
-    let mut node = Node::try_over(tls.dial(&key).unwrap(), registration("n7", 1, 1), &[]).unwrap();
-    node.beat().unwrap();
-    let other = Endpoint::new(&KeyPair::generate().unwrap()).unwrap();
-    assert!(join(&other, Token::parse(&text).unwrap(), "n8").is_err());
+    let key = TlsEndpoint::new(&KeyPair::generate().unwrap()).unwrap();
+    assert_eq!(join(&key, JoinToken::parse(&text).unwrap(), "n7").unwrap(), "n7");
+    let mut node = FakeClusterNode::try_over(tls.dial(&key).unwrap(), registration("n7", 1, 1), &[]).unwrap();
+    node.send_heartbeat().unwrap();
+    let other = TlsEndpoint::new(&KeyPair::generate().unwrap()).unwrap();
+    assert!(join(&other, JoinToken::parse(&text).unwrap(), "n8").is_err());
 }
 
 #[test]
-fn what_cannot_be_read_ends_one_connection_and_no_other() {
-    let daemon = Daemon::started("");
+fn malformed_message_closes_only_its_connection() {
+    let daemon = TestScheduler::started("");
     let mut good = daemon.client();
-    let id = good.submitted(&record(1, 1));
-    let ended = |mut talk: Talk, kind: u8, body: &[u8]| {
+    let id = good.submit_ok(&record(1, 1));
+    let ended = |mut talk: BlockingTestConnection, kind: u8, body: &[u8]| {
         talk.send(kind, body).unwrap();
         // A node may be sent the waiting job first.
         let deadline = Instant::now() + DEADLINE;
         std::iter::repeat_with(|| talk.receive(deadline)).find_map(Result::err).unwrap()
     };
-    let talk = || Talk::connect(&daemon.socket()).unwrap();
+    let talk = || BlockingTestConnection::connect(&daemon.socket()).unwrap();
     // Unknown kinds, and truncated or too long bodies.
     assert!(ended(talk(), 0x3f, b"").len() > 3);
     assert!(ended(talk(), 0x45, b"1").contains("cannot be read"));
@@ -243,95 +265,106 @@ fn what_cannot_be_read_ends_one_connection_and_no_other() {
     // A node cannot send a command's messages.
     let node = daemon.node("a", 1);
     let list = FromClient::ListNodes { request: 1 };
-    assert!(ended(node.talk, list.kind(), &list.body()).contains("only clients"));
+    assert!(ended(node.connection, list.kind(), &list.body()).contains("only clients"));
     // An invalid starter's report.
     let mut node = daemon.node("a", 1);
     let frame = vec![1, 0, 0, 0, 99];
     let report = dc_model::cluster::FromNode::Report { job: uuid(1), starter: 1, seq: 1, frame };
     node.send(&report).unwrap();
-    while let Ok(told) = node.told() {
-        drop(told);
+    while let Ok(message) = node.receive_messages() {
+        drop(message);
     }
     let mut other = daemon.client();
-    assert_eq!(other.submitted(&record(1, 1)), id);
-    assert_eq!(good.submitted(&record(1, 1)), id);
+    assert_eq!(other.submit_ok(&record(1, 1)), id);
+    assert_eq!(good.submit_ok(&record(1, 1)), id);
 }
 
 #[test]
-fn another_version_is_told_so_and_others_go_on() {
-    let daemon = Daemon::started("");
-    let error = Talk::connect_as(&daemon.socket(), Versions { newest: 1, oldest: 1 })
-        .and_then(|mut talk| talk.receive(Instant::now() + DEADLINE))
-        .unwrap_err();
+fn incompatible_version_is_refused_without_affecting_others() {
+    let daemon = TestScheduler::started("");
+    let error =
+        BlockingTestConnection::connect_as(&daemon.socket(), ProtocolVersions { newest: 1, oldest: 1 })
+            .and_then(|mut talk| talk.receive(Instant::now() + DEADLINE))
+            .unwrap_err();
     assert!(error.contains("version"), "{error}");
     daemon.wait_log("version");
-    daemon.client().submitted(&record(1, 1));
+    daemon.client().submit_ok(&record(1, 1));
 }
 
 #[test]
-fn registrations_that_must_not_be_taken() {
-    let daemon = Daemon::started("");
+fn invalid_node_registrations_are_refused() {
+    let daemon = TestScheduler::started("");
     let register = |name: &str, start: u64, epoch_seen: u32| {
         let mut it = registration(name, start, 2);
         it.epoch_seen = epoch_seen;
-        Node::try_connect(&daemon.socket(), it, &[])
+        FakeClusterNode::try_connect(&daemon.socket(), it, &[])
     };
     assert!(register("a/b", 1, 0).err().unwrap().contains("not a valid node name"));
     assert!(register("a", 1, 9).err().unwrap().contains("older copy"));
     let mut first = register("a", 5, 1).unwrap();
     assert!(register("a", 4, 1).err().unwrap().contains("another dcd"));
-    first.beat().unwrap();
+    first.send_heartbeat().unwrap();
     // A newer start of the same node: the older connection is closed.
     let mut second = register("a", 6, 1).unwrap();
     assert_eq!(second.number, first.number);
-    while let Ok(told) = first.told() {
-        drop(told);
+    while let Ok(message) = first.receive_messages() {
+        drop(message);
     }
-    second.beat().unwrap();
-    while !second.told().unwrap().iter().any(|told| matches!(told, Told::Lease(1))) {}
+    second.send_heartbeat().unwrap();
+    while !second
+        .receive_messages()
+        .unwrap()
+        .iter()
+        .any(|message| matches!(message, FakeNodeMessage::Lease(1)))
+    {}
     daemon.wait_log("registered again");
 }
 
 /// Two dcds with one name and different state directories: the second is told what to do, and the log says it
 /// once.
 #[test]
-fn a_twin_is_turned_away_until_the_first_ones_lease_has_ended() {
-    let daemon = Daemon::started("");
+fn duplicate_node_is_refused_until_first_lease_ends() {
+    let daemon = TestScheduler::started("");
     let twin = || {
         let mut it = registration("a", 1, 2);
-        it.incarnation.home = [2; 16];
-        Node::try_connect(&daemon.socket(), it, &[])
+        it.incarnation.state_dir_id = [2; 16];
+        FakeClusterNode::try_connect(&daemon.socket(), it, &[])
     };
     let mut first = daemon.node("a", 2);
     for _ in 0..3 {
         let why = twin().err().unwrap();
         assert!(why.contains("in use by another dcd") && why.contains("a --name of its own"), "{why}");
     }
-    first.beat().unwrap();
-    while !first.told().unwrap().iter().any(|told| matches!(told, Told::Lease(1))) {}
+    first.send_heartbeat().unwrap();
+    while !first
+        .receive_messages()
+        .unwrap()
+        .iter()
+        .any(|message| matches!(message, FakeNodeMessage::Lease(1)))
+    {}
     drop(first);
     daemon.wait_log("disconnected");
     let why = twin().err().unwrap();
     assert!(why.contains("until its lease ends"), "{why}");
     daemon.wait_log("lost: its lease has ended");
-    twin().unwrap().beat().unwrap();
+    twin().unwrap().send_heartbeat().unwrap();
     daemon.wait_logs("a node registers", 2);
     let log = daemon.log();
-    let told = |text: &str| log.iter().filter(|line| line.contains(text)).count();
-    assert_eq!((told("refused a node"), told("a node registers")), (1, 2), "{log:#?}");
+    let message = |text: &str| log.iter().filter(|line| line.contains(text)).count();
+    assert_eq!((message("refused a node"), message("a node registers")), (1, 2), "{log:#?}");
     assert!(daemon.dump().contains("node-home node=1"));
 }
 
 #[test]
-fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
-    let mut tls = Tls::started("connections_from_one_max = 100\n");
-    let key = tls.trust(Role::Node, "n1");
+fn connection_flood_does_not_lock_out_known_peers() {
+    let mut tls = TlsTestDaemon::started("connections_from_one_max = 100\n");
+    let key = tls.trust(PeerRole::Node, "n1");
     let flood: Vec<_> = (0..400).filter_map(|_| connect_tcp(tls.at).ok()).collect();
     // The flood at the port does not affect the Unix socket.
     let mut client = tls.daemon.client();
-    let began = Instant::now();
-    client.submitted(&record(1, 1));
-    assert!(began.elapsed() < Duration::from_secs(5));
+    let started = Instant::now();
+    client.submit_ok(&record(1, 1));
+    assert!(started.elapsed() < Duration::from_secs(5));
     tls.daemon.wait_log("refused a connection");
     // Local connections are limited too: four above the limit get a handshake and the reason; the rest are closed.
     let local: Vec<_> =
@@ -343,36 +376,36 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
     let turned_away = local.iter().filter(|stream| closed(stream)).count();
     assert!((47..=56).contains(&turned_away), "{turned_away}");
     drop(local);
-    client.submitted(&record(2, 1));
+    client.submit_ok(&record(2, 1));
     drop(flood);
     // When the flood is gone there is room again.
     let until = Instant::now() + DEADLINE;
     let mut node = loop {
-        match tls.dial(&key).and_then(|talk| Node::try_over(talk, registration("n1", 1, 1), &[])) {
+        match tls.dial(&key).and_then(|talk| FakeClusterNode::try_over(talk, registration("n1", 1, 1), &[])) {
             Ok(node) => break node,
             Err(error) => assert!(Instant::now() < until, "{error}"),
         }
     };
-    node.work(2).unwrap();
+    node.run_subtasks(2).unwrap();
 }
 
-fn rss_bytes(daemon: &Daemon) -> u64 {
+fn rss_bytes(daemon: &TestScheduler) -> u64 {
     dc_test_support::process::resident_kib(daemon.pid().as_raw()).unwrap() * 1024
 }
 
 #[test]
-fn a_follower_that_does_not_read_costs_little_and_catches_up() {
+fn stalled_subscriber_uses_little_memory_and_catches_up() {
     const SUBTASKS: u32 = 40_000;
-    let daemon = Daemon::started("");
+    let daemon = TestScheduler::started("");
     let mut job = record(1, SUBTASKS);
     job.options.ranks = 64;
     let mut slow = daemon.client();
-    let id = slow.submitted(&job);
-    let request = slow.number();
-    slow.send(&FromClient::Attach { request, job: WhichJob::Id(id), after: 0 }).unwrap();
+    let id = slow.submit_ok(&job);
+    let request = slow.next_request_id();
+    slow.send(&FromClient::Attach { request, job: JobRef::Id(id), after: 0 }).unwrap();
     let mut node = daemon.node("a", 64);
     let before = rss_bytes(&daemon);
-    node.work(SUBTASKS as usize).unwrap();
+    node.run_subtasks(SUBTASKS as usize).unwrap();
     let grown = rss_bytes(&daemon).saturating_sub(before);
     assert!(grown < 80 << 20, "{grown} bytes");
     // The subscriber got everything in order, or the whole state and what follows it.
@@ -389,7 +422,7 @@ fn a_follower_that_does_not_read_costs_little_and_catches_up() {
                 seq += records.len() as u64;
                 records_seen += records.len();
                 assert_eq!(durable_seq, seq, "what is told is on disk");
-                slow.send(&FromClient::Window { job, seq }).unwrap();
+                slow.send(&FromClient::AckRecords { job, seq }).unwrap();
             }
             ToClient::Ended { status, .. } => {
                 assert_eq!(status, 0);
@@ -402,33 +435,33 @@ fn a_follower_that_does_not_read_costs_little_and_catches_up() {
 }
 
 #[test]
-fn a_command_that_asks_and_does_not_read_is_not_heard_until_it_does() {
+fn client_with_unread_replies_is_throttled() {
     const ASKED: u64 = 3_000;
-    let daemon = Daemon::started("");
+    let daemon = TestScheduler::started("");
     let mut client = daemon.client();
     for n in 1..=200 {
-        client.submitted(&record(n, 1));
+        client.submit_ok(&record(n, 1));
     }
     let before = rss_bytes(&daemon);
     let socket = daemon.socket();
     // 200 rows each: some 100 MB of answers.
-    let mut greedy = Client::connect(&socket).unwrap();
+    let mut greedy = TestSchedulerClient::connect(&socket).unwrap();
     let mut asked = 0;
     while asked < ASKED {
         asked += 1;
         let message = FromClient::ListJobs { request: asked, ids: vec![], ended: true };
-        greedy.talk.conn.send(message.kind(), &message.body()).unwrap();
-        let _ = greedy.talk.conn.on_writable(0);
+        greedy.connection.conn.send(message.kind(), &message.body()).unwrap();
+        let _ = greedy.connection.conn.on_writable(0);
     }
     // Other commands are served, and memory does not grow.
     for n in 201..=220 {
-        client.submitted(&record(n, 1));
+        client.submit_ok(&record(n, 1));
     }
     let grown = rss_bytes(&daemon).saturating_sub(before);
     assert!(grown < 30 << 20, "{grown} bytes");
     // The client gets all replies once it reads.
     for request in 1..=ASKED {
-        match greedy.answer().unwrap() {
+        match greedy.next_reply().unwrap() {
             ToClient::Jobs { request: of, last: true, .. } => assert_eq!(of, request),
             other => panic!("{other:?}"),
         }
@@ -439,13 +472,16 @@ fn a_command_that_asks_and_does_not_read_is_not_heard_until_it_does() {
 #[test]
 fn as_another_user() {
     let Some(socket) = std::env::var_os("DC_TEST_SOCKET") else { return };
-    let mut client = Client::over({
+    let mut client = TestSchedulerClient::over({
         let (stream, credentials) =
-            dc_net::dial_local(socket.as_ref(), &dc_net::LocalPolicy::Everyone).unwrap();
-        Talk::up(Conn::new(Socket::Unix(stream), Session::local(credentials, Talk::settings(VERSIONS), 0)))
-            .unwrap()
+            dc_net::dial_local(socket.as_ref(), &dc_net::LocalSocketPolicy::Everyone).unwrap();
+        BlockingTestConnection::after_handshake(LinkConn::new(
+            StreamSocket::Unix(stream),
+            LinkSession::local(credentials, BlockingTestConnection::settings(PROTOCOL_VERSIONS), 0),
+        ))
+        .unwrap()
     });
-    let root = WhichJob::Uuid(uuid(1));
+    let root = JobRef::Uuid(uuid(1));
     let ask: Vec<Box<dyn Fn(u64) -> FromClient>> = vec![
         Box::new(move |request| FromClient::Attach { request, job: root, after: 0 }),
         Box::new(move |request| FromClient::Stop { request, job: root, reason: 6, signal: 0 }),
@@ -461,31 +497,31 @@ fn as_another_user() {
         Box::new(|request| FromClient::Reload { request }),
     ];
     for make in ask {
-        let request = client.number();
+        let request = client.next_request_id();
         client.send(&make(request)).unwrap();
-        match client.answer().unwrap() {
+        match client.next_reply().unwrap() {
             ToClient::Refused { text, .. } => assert!(text.contains("may not"), "{text}"),
             other => panic!("{other:?}"),
         }
     }
-    let own = client.submitted(&record(2, 1));
-    let request = client.number();
-    client.send(&FromClient::Stop { request, job: WhichJob::Id(own), reason: 6, signal: 0 }).unwrap();
-    assert!(matches!(client.answer().unwrap(), ToClient::Text { .. }));
-    let talk = client.talk;
-    let register = Node::try_over(talk, registration("mine", 1, 1), &[]);
+    let own = client.submit_ok(&record(2, 1));
+    let request = client.next_request_id();
+    client.send(&FromClient::Stop { request, job: JobRef::Id(own), reason: 6, signal: 0 }).unwrap();
+    assert!(matches!(client.next_reply().unwrap(), ToClient::Text { .. }));
+    let talk = client.connection;
+    let register = FakeClusterNode::try_over(talk, registration("mine", 1, 1), &[]);
     assert!(register.is_err());
     println!("all was refused");
 }
 
 #[test]
-fn another_user_may_do_what_is_its_own_and_nothing_else() {
+fn ordinary_user_controls_only_own_jobs() {
     use std::os::unix::fs::PermissionsExt;
     if !nix::unistd::geteuid().is_root() {
         dc_test_support::skip!("only root can be another user");
         return;
     }
-    let daemon = Daemon::configured("users = \"everyone\"\n");
+    let daemon = TestScheduler::configured("users = \"everyone\"\n");
     let mut daemon = daemon;
     std::fs::set_permissions(&daemon.dir, std::fs::Permissions::from_mode(0o755)).unwrap();
     // A state directory for several users must be made by hand.
@@ -496,7 +532,7 @@ fn another_user_may_do_what_is_its_own_and_nothing_else() {
         .unwrap();
     assert!(init.status.success());
     daemon.start();
-    daemon.client().submitted(&record(1, 1));
+    daemon.client().submit_ok(&record(1, 1));
     let exe = daemon.dir.join("test");
     std::fs::copy(std::env::current_exe().unwrap(), &exe).unwrap();
     let out = std::process::Command::new(&exe)
@@ -507,16 +543,16 @@ fn another_user_may_do_what_is_its_own_and_nothing_else() {
         .gid(12_345)
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&out.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&out.stdout).into_owned();
     assert!(
-        out.status.success() && said.contains("all was refused"),
-        "{said}{}",
+        out.status.success() && printed.contains("all was refused"),
+        "{printed}{}",
         String::from_utf8_lossy(&out.stderr)
     );
 }
 
 #[test]
-fn a_thousand_lost_nodes_take_two_runs_of_the_alarm_command() {
+fn alarms_for_thousand_lost_nodes_are_batched() {
     let dir = tempfile::tempdir().unwrap();
     let (go, runs, page) = (dir.path().join("go"), dir.path().join("runs"), dir.path().join("metrics"));
     let command = format!(
@@ -525,7 +561,7 @@ fn a_thousand_lost_nodes_take_two_runs_of_the_alarm_command() {
         dir.path().display(),
         runs.display()
     );
-    let daemon = Daemon::started(&format!(
+    let daemon = TestScheduler::started(&format!(
         "metrics = {page:?}\n[alarms]\ncommand = '{command}'\nhold = '0s'\ndisk_percent = 100"
     ));
     let names: Vec<_> = (0..1000).map(|n| format!("{n:064}")).collect();
@@ -533,9 +569,9 @@ fn a_thousand_lost_nodes_take_two_runs_of_the_alarm_command() {
     let mut client = daemon.client();
     let mut until_listed = |is_reported: bool| {
         dc_test_support::wait::until("the alarms", || {
-            let (request, inquiry) = (client.number(), dc_model::cluster::Inquiry::Alarms);
-            client.send(&FromClient::Inquire { request, inquiry }).unwrap();
-            let Ok(ToClient::Alarms { alarms, .. }) = client.answer() else { panic!("no list") };
+            let (request, query) = (client.next_request_id(), dc_model::cluster::SchedulerQuery::Alarms);
+            client.send(&FromClient::Query { request, query }).unwrap();
+            let Ok(ToClient::Alarms { alarms, .. }) = client.next_reply() else { panic!("no list") };
             (alarms.iter().filter(|it| it.is_reported == is_reported).count() == names.len()).then_some(())
         });
     };

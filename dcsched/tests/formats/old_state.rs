@@ -2,53 +2,53 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::Wants;
+use dc_model::cluster::ResourceRequest;
 use dc_model::{StopReason, Topology};
-use dcsched::daemon::records::Assembler;
-use dcsched_core::cluster::{Cluster, Config, Event};
+use dcsched::daemon::records::DecisionAssembler;
+use dcsched_core::cluster::{Cluster, ClusterConfig, ClusterEvent};
 use dcsched_core::job::{JobPhase, JobSpec};
-use dcsched_store::Store;
+use dcsched_store::JournalStore;
 use std::fs;
 
-fn spec(_: &Wants, record: &[u8]) -> Option<JobSpec> {
+fn spec(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
     let record = dc_spool::job::decode(record).ok()?;
-    Some(dcsched_core::job::JobSpec::of(
+    Some(dcsched_core::job::JobSpec::from_record(
         &record,
         Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() },
     ))
 }
 
 /// Checks that the first job runs, the second waits, and all have these statuses. Job `cancelled` had three subtasks.
-fn goes_on(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
-    let mut core = core.with_specs(spec).with_short_records(dc_spool::job::shorten);
-    core.step(1, Event::Begin, &mut Vec::new());
+fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
+    let mut core = core.with_spec_decoder(spec).with_short_records(dc_spool::job::strip_lists);
+    core.step(1, ClusterEvent::Start, &mut Vec::new());
     let found: Vec<_> = core.jobs().map(|job| (job, core.job(job).unwrap().status())).collect();
     assert_eq!(found, statuses);
     assert_eq!([1, 2].map(|job| core.job(job).unwrap().phase()), [JobPhase::Running; 2]);
-    assert_eq!(core.job(1).unwrap().wants().time_limit_ns, Some(3600 * 1_000_000_000));
+    assert_eq!(core.job(1).unwrap().resource_request().time_limit_ns, Some(3600 * 1_000_000_000));
     let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
     assert_eq!((record(1).argv.len(), record(1).name.as_str()), (2, "runs"));
     assert_eq!((record(cancelled).argv.len(), record(cancelled).subtasks.len()), (0, 3));
 
     // Written again, it gives the same state.
-    let bytes = core.state().to_vec();
-    let again = Cluster::state_from_bytes(Config::default(), &bytes, &mut spec).unwrap();
+    let bytes = core.snapshot().to_vec();
+    let again = Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut spec).unwrap();
     assert_eq!(again.projection(), core.projection());
-    core.step(2, Event::Cancel { jobs: vec![2] }, &mut Vec::new());
+    core.step(2, ClusterEvent::Cancel { jobs: vec![2] }, &mut Vec::new());
     let stopped = core.job(2).unwrap().phase();
     assert!(matches!(stopped, JobPhase::Stopping(StopReason::Signal(15)) | JobPhase::Ended(143)));
 }
 
 #[test]
-fn a_snapshot_is_read() {
+fn snapshot_of_earlier_release_is_read() {
     let state = include_bytes!("old/cluster.state");
-    let core = Cluster::state_from_bytes(Config::default(), state, &mut spec).unwrap();
+    let core = Cluster::from_snapshot(ClusterConfig::default(), state, &mut spec).unwrap();
     let ended = [(67, Some(125)), (68, Some(7)), (69, Some(143)), (70, Some(0)), (71, None), (72, None)];
-    goes_on(core, &[&[(1, None), (2, None)], &ended[..]].concat(), 69);
+    assert_jobs_continue(core, &[&[(1, None), (2, None)], &ended[..]].concat(), 69);
 }
 
 #[test]
-fn a_journal_is_replayed() {
+fn journal_of_earlier_release_is_replayed() {
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("state");
     dcsched_store::init(&dir).unwrap();
@@ -56,15 +56,15 @@ fn a_journal_is_replayed() {
     fs::write(dir.join("cluster"), include_bytes!("old/cluster.cluster")).unwrap();
     fs::write(dir.join("snapshot.000001"), include_bytes!("old/cluster.snapshot")).unwrap();
     fs::write(dir.join("journal.000001"), include_bytes!("old/cluster.journal")).unwrap();
-    let (_store, recovered) = Store::open(&dir).unwrap();
-    let (mut core, mut assembler) = (Cluster::new(Config::default()), Assembler::default());
+    let (_store, recovered) = JournalStore::open(&dir).unwrap();
+    let (mut core, mut assembler) = (Cluster::new(ClusterConfig::default()), DecisionAssembler::default());
     for record in recovered.records.iter() {
         if let Some(decision) = assembler.push(record).unwrap() {
             core.replay(&decision, spec).unwrap();
         }
     }
     let ended = [(3, Some(0)), (4, Some(125)), (5, Some(7)), (6, Some(143))];
-    goes_on(core, &[&[(1, None), (2, None)], &ended[..]].concat(), 6);
+    assert_jobs_continue(core, &[&[(1, None), (2, None)], &ended[..]].concat(), 6);
 }
 
 #[test]
@@ -72,14 +72,18 @@ fn a_snapshot_of_version_2_is_read_and_written_as_version_3() {
     let mut state = include_bytes!("old/cluster-2.state").to_vec();
     for version in [2, 3] {
         assert_eq!(state[0], version);
-        let mut core =
-            Cluster::state_from_bytes(Config::default(), &state, &mut spec).unwrap().with_specs(spec);
-        core.step(1, Event::Begin, &mut Vec::new());
+        let mut core = Cluster::from_snapshot(ClusterConfig::default(), &state, &mut spec)
+            .unwrap()
+            .with_spec_decoder(spec);
+        core.step(1, ClusterEvent::Start, &mut Vec::new());
         let record = |job| dc_spool::job::decode(&core.job(job).unwrap().record()).unwrap();
         assert_eq!([1, 2, 3].map(|job| record(job).name), ["held", "after", "array"]);
         assert!(record(2).argv[2].ends_with(b"echo two"));
-        assert!(core.reason(1).starts_with("held") && core.reason(2).contains("afterok:1"));
+        assert!(
+            core.pending_reason_text(1).starts_with("held")
+                && core.pending_reason_text(2).contains("afterok:1")
+        );
         assert_eq!(core.job(1).unwrap().time_limit_ns(), Some(3600 * 1_000_000_000));
-        state = core.state().to_vec();
+        state = core.snapshot().to_vec();
     }
 }

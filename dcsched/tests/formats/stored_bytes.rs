@@ -2,28 +2,29 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::books::{Entry, Row};
-use dc_model::cluster::cron::{self, Overlap};
+use dc_model::cluster::books::{AccountingEntry, AccountingRow};
+use dc_model::cluster::cron::{self, CronOverlap};
 use dc_model::cluster::{
-    After, AllocationWants, Change, ClusterRecord, Consumed, Hold, NodeWants, Ticket, Waits, Wants, When,
+    AccountUsage, After, AllocationRequest, Change, ClusterRecord, Hold, NodeRequest, ResourceRequest,
+    SchedulingInfo, Waits, When,
 };
-use dc_model::codec::Writer;
+use dc_model::codec::ByteWriter;
 use dc_model::job::{
-    Array, ContentHash, FailurePolicy, FileIdentity, Found, Growth, InputFrom, JobOptions, JobRecord,
-    OutputTo, StreamOptions, Subtasks, Warning,
+    Array, ContentHash, FailurePolicy, FileIdentity, JobOptions, JobRecord, JobSubtasks, OriginalStdin,
+    OutputTarget, RetryGrowth, StdinOption, StreamOptions, TimeLimitWarning,
 };
 use dc_model::{
-    Attempt, Counts, CpuSet, Device, Distribution, EndState, GiveUp, JobUuid, MpiFamily, Rank, Record,
-    RestartOn, SubtaskId,
+    Attempt, CpuSet, GiveUp, GresCounts, GresDevice, JobEndState, JobUuid, MpiFamily, Rank, RankDistribution,
+    Record, RestartCauseSet, SubtaskId,
 };
-use dcsched::daemon::{Noted, records};
-use dcsched_accounting::note::{Clock, Note, Used};
-use dcsched_core::cluster::{Cluster, Config};
+use dcsched::daemon::{AuxState, records};
+use dcsched_accounting::note::{AccountingRecord, Clock, Used};
+use dcsched_core::cluster::{Cluster, ClusterConfig};
 use std::sync::Arc;
 
-fn ticket() -> Ticket {
-    let names = Ticket::named(Some("night"), Some("sea")).unwrap();
-    Ticket {
+fn scheduling() -> SchedulingInfo {
+    let names = SchedulingInfo::from_names(Some("night"), Some("sea")).unwrap();
+    SchedulingInfo {
         submitted: 1,
         kernel: 2,
         subtasks: 3,
@@ -42,34 +43,34 @@ fn waits() -> Waits {
     Waits { after, is_singleton: true, begin_ns: Some(2), held: Hold::ByOperator, ..Waits::default() }
 }
 
-fn holds() -> Arc<AllocationWants> {
+fn holds() -> Arc<AllocationRequest> {
     let (only, except) = (vec!["n1".into()], vec!["n2".into()]);
-    let nodes = NodeWants { nodes_min: 1, nodes_max: 2, ranks_per_node: 3, only, except, exclusive: true };
-    let resources = Counts::parse("gpu:a100:2").unwrap();
-    std::sync::Arc::new(AllocationWants { nodes, cores: 4, resources, time_limit_ns: Some(5) })
+    let nodes = NodeRequest { nodes_min: 1, nodes_max: 2, ranks_per_node: 3, only, except, exclusive: true };
+    let resources = GresCounts::parse("gpu:a100:2").unwrap();
+    std::sync::Arc::new(AllocationRequest { nodes, cores: 4, resources, time_limit_ns: Some(5) })
 }
 
 /// Each request ends with a different one of the fields that were appended to the format.
-fn wants() -> [Wants; 8] {
-    let none = Wants::default;
+fn requests() -> [ResourceRequest; 8] {
+    let none = ResourceRequest::default;
     [
-        Wants { keep: true, time_limit_ns: Some(1), inputs: vec![2], ..none() },
-        Wants { allocation: Some(1), ..none() },
-        Wants { state: vec![2], ..none() },
-        Wants { holds: Some(holds()), ..none() },
-        Wants { waits: waits(), ..none() },
-        Wants { ticket: ticket(), ..none() },
-        Wants { no_requeue: true, ..none() },
-        Wants { priority: 3, task_time_s: Some(4), ..none() },
+        ResourceRequest { keep_dirs: true, time_limit_ns: Some(1), inputs: vec![2], ..none() },
+        ResourceRequest { allocation: Some(1), ..none() },
+        ResourceRequest { resume_state: vec![2], ..none() },
+        ResourceRequest { own_allocation: Some(holds()), ..none() },
+        ResourceRequest { waits: waits(), ..none() },
+        ResourceRequest { scheduling: scheduling(), ..none() },
+        ResourceRequest { no_requeue: true, ..none() },
+        ResourceRequest { priority: 3, task_time_s: Some(4), ..none() },
     ]
 }
 
 fn job_record() -> JobRecord {
     let streams = StreamOptions {
-        stdout: Some(OutputTo::File(b"o".to_vec())),
-        stderr: Some(OutputTo::Nowhere),
-        stdin: InputFrom::Own(1),
-        found: Found::File { path: "/in".into(), offset: 2 },
+        stdout: Some(OutputTarget::File(b"o".to_vec())),
+        stderr: Some(OutputTarget::Nowhere),
+        stdin: StdinOption::Own(1),
+        original_stdin: OriginalStdin::File { path: "/in".into(), offset: 2 },
         unbuffered: true,
         result_stdout: false,
     };
@@ -77,18 +78,18 @@ fn job_record() -> JobRecord {
         protects_files: false,
         protects_launched_mpi: false,
         restarts: 4,
-        restart_on: RestartOn::NONE,
+        restart_on: RestartCauseSet::NONE,
         keep_going: true,
-        warning: Some(Warning { signal: 10, leaders_only: true, before_ms: 5 }),
+        warning: Some(TimeLimitWarning { signal: 10, leaders_only: true, before_ms: 5 }),
         subtask_time_s: Some(6),
-        growth: Growth { mem_permille: 2000, time_permille: 3000 },
+        growth: RetryGrowth { mem_permille: 2000, time_permille: 3000 },
     };
     let options = JobOptions {
         ranks: 3,
         ranks_min: Some(2),
         array: Array::parse("1-5:2").ok(),
-        resources: Counts::parse("fpga:1").unwrap(),
-        distribution: Distribution::Cyclic,
+        resources: GresCounts::parse("fpga:1").unwrap(),
+        distribution: RankDistribution::Cyclic,
         mpi: Some(MpiFamily::Pmix),
         streams,
         failure,
@@ -105,17 +106,17 @@ fn job_record() -> JobRecord {
         limits: None,
         options,
         domain: None,
-        subtasks: Subtasks::plain(3, 1, 1).unwrap(),
+        subtasks: JobSubtasks::uniform(3, 1, 1).unwrap(),
     }
 }
 
-fn decisions() -> Vec<ClusterRecord> {
-    let submitted = wants().into_iter().zip(1..).map(|(wants, job)| ClusterRecord::Submitted {
+fn sample_decisions() -> Vec<ClusterRecord> {
+    let submitted = requests().into_iter().zip(1..).map(|(request, job)| ClusterRecord::Submitted {
         job: job.into(),
         uuid: JobUuid([job; 16]),
         key: [job + 16; 16],
         uid: 1000,
-        wants: Box::new(wants),
+        resource_request: Box::new(request),
         record: [job].into(),
     });
     let change = Change {
@@ -125,14 +126,14 @@ fn decisions() -> Vec<ClusterRecord> {
         others: Some(waits()),
         time_limit_ns: Some(2),
         name: None,
-        ticket: Some(ticket()),
+        ticket: Some(scheduling()),
         tasks: None,
         priority: Some(3),
         task_time_s: Some(4),
         policy: None,
     };
-    let devices = vec![Device { kind: "gpu".into(), index: 1, numa: Some(2), model: "t4".into() }];
-    let consumed = Consumed { at: 1, recent_ms: 2, total_ms: 3 };
+    let devices = vec![GresDevice { kind: "gpu".into(), index: 1, numa: Some(2), model: "t4".into() }];
+    let consumed = AccountUsage { at: 1, recent_ms: 2, total_ms: 3 };
     let others = [
         ClusterRecord::Axis { boot: [1; 16], offset_ns: 2 },
         ClusterRecord::LeaseTold { lease_ns: 3 },
@@ -145,11 +146,11 @@ fn decisions() -> Vec<ClusterRecord> {
         ClusterRecord::Paused { job: 1, until: 3, ns: 4 },
         ClusterRecord::Interrupted { job: 1, subtask: SubtaskId(5), attempt: Attempt(6), node: 1 },
         ClusterRecord::Rerun { job: 1, subtask: SubtaskId(7) },
-        ClusterRecord::JobOver { job: 3, at: 4, reason: "why".into(), state: Some(EndState::Timeout) },
+        ClusterRecord::JobOver { job: 3, at: 4, reason: "why".into(), state: Some(JobEndState::Timeout) },
         ClusterRecord::Charged { account: "sea".into(), uid: 4, consumed, gpu_ms: 0 },
         ClusterRecord::Timed { kernel: 1, cells: 2, ns: 3 },
         ClusterRecord::Timed { kernel: 1, cells: 4, ns: 5 },
-        ClusterRecord::Allocation { allocation: 20, key: [3; 16], uid: 4, wants: holds() },
+        ClusterRecord::Allocation { allocation: 20, key: [3; 16], uid: 4, resource_request: holds() },
         ClusterRecord::AllocationHolds { allocation: 20, node: 1, cpus: CpuSet::from_iter([2]), devices },
         ClusterRecord::AllocationBegan { allocation: 20, at: 5 },
         ClusterRecord::AllocationFreed { allocation: 20 },
@@ -158,48 +159,48 @@ fn decisions() -> Vec<ClusterRecord> {
     submitted.chain(others).collect()
 }
 
-fn notes() -> Vec<(u16, Vec<u8>)> {
-    let mut entry = Entry::default();
+fn sample_aux_records() -> Vec<(u16, Vec<u8>)> {
+    let mut entry = AccountingEntry::default();
     let (numbers, texts) = entry.fields_mut();
-    numbers.into_iter().take(Entry::FIRST.0).zip(1..).for_each(|(field, number)| *field = number);
+    numbers.into_iter().take(AccountingEntry::FIRST.0).zip(1..).for_each(|(field, number)| *field = number);
     texts
         .into_iter()
-        .take(Entry::FIRST.1)
-        .zip(Entry::TEXTS)
+        .take(AccountingEntry::FIRST.1)
+        .zip(AccountingEntry::TEXTS)
         .for_each(|(field, name)| *field = (*name).to_owned());
     let used = Used { core_us: 1, cpu_us: 2, peak_bytes: 3, lost_us: 4, cells: 5 };
-    let line = |overlap| cron::Entry {
+    let line = |overlap| cron::CronEntry {
         line: 1,
         schedule: "@daily".into(),
         zone: "UTC".into(),
         command: "c".into(),
         overlap,
         catches_up: true,
-        wants: Wants { detached: true, ..Wants::default() },
+        resource_request: ResourceRequest { detached: true, ..ResourceRequest::default() },
         record: vec![2],
     };
-    let entries = [Overlap::Skip, Overlap::Queue, Overlap::Replace].map(line).into();
+    let entries = [CronOverlap::Skip, CronOverlap::Queue, CronOverlap::Replace].map(line).into();
     // User 1 installs a table at second 2; the run of its third entry at second 3 is job 4.
-    let mut installed = Writer { bytes: [&1u32.to_le_bytes()[..], &2u64.to_le_bytes()].concat() };
-    cron::Table { text: "t".into(), entries }.encode(&mut installed);
+    let mut installed = ByteWriter { bytes: [&1u32.to_le_bytes()[..], &2u64.to_le_bytes()].concat() };
+    cron::CronTable { text: "t".into(), entries }.encode(&mut installed);
     let ran =
         [&[1, 0, 0, 0, 2, 0, 0, 0][..], &3u64.to_le_bytes(), &4u64.to_le_bytes(), b"\x01\0\0\0n"].concat();
     vec![
         (61, installed.bytes),
         (62, ran),
-        Note::Clock(Clock { tick: 1_000_000, unix_ms: 2 }).encode(),
-        Note::Holds { job: 2, cores: 3 }.encode(),
-        Note::Used { job: 2, subtask: SubtaskId(3), used }.encode(),
-        Note::Used { job: 2, subtask: SubtaskId(4), used }.encode(),
-        Note::Clock(Clock { tick: 8_000_000, unix_ms: 9 }).encode(),
-        Note::Booked { count: 1 }.encode(),
-        Note::Cancelled { subtask: SubtaskId(2), entry: Box::new(entry.clone()) }.encode(),
-        Note::Closing(vec![entry, Entry::default()]).encode(),
+        AccountingRecord::Clock(Clock { tick: 1_000_000, unix_ms: 2 }).encode(),
+        AccountingRecord::Holds { job: 2, cores: 3 }.encode(),
+        AccountingRecord::Used { job: 2, subtask: SubtaskId(3), used }.encode(),
+        AccountingRecord::Used { job: 2, subtask: SubtaskId(4), used }.encode(),
+        AccountingRecord::Clock(Clock { tick: 8_000_000, unix_ms: 9 }).encode(),
+        AccountingRecord::Booked { count: 1 }.encode(),
+        AccountingRecord::Cancelled { subtask: SubtaskId(2), entry: Box::new(entry.clone()) }.encode(),
+        AccountingRecord::Closing(vec![entry, AccountingEntry::default()]).encode(),
     ]
 }
 
 #[test]
-fn the_bytes_are_these() {
+fn stored_bytes_match_golden_file() {
     let mut text = String::new();
     let mut line = |name: &dyn std::fmt::Display, bytes: &[u8]| {
         let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -209,16 +210,16 @@ fn the_bytes_are_these() {
     assert_eq!(dc_spool::job::decode(&bytes), Ok(job_record()));
     line(&"job", &bytes);
 
-    let (mut core, mut noted) = (Cluster::new(Config::default()), Noted::default());
-    for decision in decisions() {
+    let (mut core, mut aux_state) = (Cluster::new(ClusterConfig::default()), AuxState::default());
+    for decision in sample_decisions() {
         let (kind, payload) = records::encode(&decision).remove(0);
         assert_eq!(records::decode(kind, &payload).as_ref(), Ok(&decision));
         line(&kind, &payload);
         core.replay(&decision, |_, _| None).unwrap();
-        noted.on_decision(&decision);
+        aux_state.on_decision(&decision);
     }
-    for (kind, payload) in notes() {
-        noted.on_record(kind, &payload).unwrap();
+    for (kind, payload) in sample_aux_records() {
+        aux_state.on_record(kind, &payload).unwrap();
         line(&kind, &payload);
     }
     let (subtask, attempt) = (SubtaskId(4), Attempt(1));
@@ -227,13 +228,13 @@ fn the_bytes_are_these() {
         (2, Record::GivenUp { subtask, attempt, why: GiveUp::NodeLost }),
         (2, Record::Launched { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), node: 5 }),
     ] {
-        noted.on_decision(&ClusterRecord::Job { job, record });
+        aux_state.on_decision(&ClusterRecord::Job { job, record });
     }
-    let snapshot = noted.after(core.state()).to_vec();
-    let (state, noted) = Noted::split(&snapshot).unwrap();
-    let again = Cluster::state_from_bytes(Config::default(), state, &mut |_, _| None).unwrap();
+    let snapshot = aux_state.append_to_snapshot(core.snapshot()).to_vec();
+    let (state, aux_state) = AuxState::split_snapshot(&snapshot).unwrap();
+    let again = Cluster::from_snapshot(ClusterConfig::default(), state, &mut |_, _| None).unwrap();
     assert_eq!(again.projection(), core.projection());
-    assert_eq!(noted.after(again.state()).to_vec(), snapshot);
+    assert_eq!(aux_state.append_to_snapshot(again.snapshot()).to_vec(), snapshot);
     line(&"snapshot", &snapshot);
     assert_eq!(text, include_str!("stored_golden.hex"), "released bytes never change");
 }

@@ -3,25 +3,25 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use dcsched::sim::{Faults, Plant, Report, run};
+use dcsched::sim::{InjectedJobBug, JobFaultRates, JobSimReport, simulate_job};
 use std::ops::Range;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
 fn seeds() -> Range<u64> {
-    match number("DC_SEED") {
-        Some(seed) => seed..seed + number("DC_SEEDS").unwrap_or(1),
-        None => 0..number("DC_SEEDS").unwrap_or(500),
+    match env_number("DC_SEED") {
+        Some(seed) => seed..seed + env_number("DC_SEEDS").unwrap_or(1),
+        None => 0..env_number("DC_SEEDS").unwrap_or(500),
     }
 }
 
 #[test]
-fn every_promise_holds_whatever_dies() {
+fn invariants_hold_under_all_faults() {
     let mut sum = (0, 0, 0, 0, 0);
     for seed in seeds() {
-        let report = run(seed, Faults::ALL, Plant::Nothing, None);
+        let report = simulate_job(seed, JobFaultRates::ALL, InjectedJobBug::Nothing, None);
         assert_eq!(report.violation, None, "repeat with DC_SEED={seed}; {report:?}");
         assert!(report.status.is_some(), "repeat with DC_SEED={seed}; {report:?}");
         sum.0 += report.dcrun_crashes;
@@ -44,40 +44,41 @@ fn every_promise_holds_whatever_dies() {
 }
 
 #[test]
-fn without_faults_every_job_ends_well() {
+fn every_job_succeeds_without_faults() {
     for seed in seeds() {
-        let Report { violation, status, failed_merge, .. } = run(seed, Faults::NONE, Plant::Nothing, None);
+        let JobSimReport { violation, status, failed_merge, .. } =
+            simulate_job(seed, JobFaultRates::NONE, InjectedJobBug::Nothing, None);
         assert_eq!(violation, None, "repeat with DC_SEED={seed}");
         assert!(status == Some(0) || failed_merge, "only a merge may go wrong: DC_SEED={seed}, {status:?}");
     }
 }
 
 #[test]
-fn a_torn_journal_on_disk_keeps_every_promise() {
+fn invariants_hold_with_torn_journal_on_disk() {
     let scratch = tempfile::tempdir().unwrap();
-    let seeds = match number("DC_SEED") {
-        Some(seed) => seed..seed + (number("DC_SEEDS").unwrap_or(1) / 20).max(1),
-        None => 0..number("DC_SEEDS").unwrap_or(4_000) / 20,
+    let seeds = match env_number("DC_SEED") {
+        Some(seed) => seed..seed + (env_number("DC_SEEDS").unwrap_or(1) / 20).max(1),
+        None => 0..env_number("DC_SEEDS").unwrap_or(4_000) / 20,
     };
     let mut crashes = 0;
     for seed in seeds {
         let directory = scratch.path().join(seed.to_string());
         std::fs::create_dir(&directory).unwrap();
-        let report = run(seed, Faults::ALL, Plant::Nothing, Some(&directory));
+        let report = simulate_job(seed, JobFaultRates::ALL, InjectedJobBug::Nothing, Some(&directory));
         assert_eq!(report.violation, None, "repeat with DC_SEED={seed}; {report:?}");
         crashes += report.dcrun_crashes;
         std::fs::remove_dir_all(&directory).unwrap();
     }
     println!("trust: simulated runs with a journal on disk, torn: {crashes} journals");
-    assert!(crashes > 20 || number("DC_SEED").is_some());
+    assert!(crashes > 20 || env_number("DC_SEED").is_some());
 }
 
 #[test]
-fn one_seed_is_one_run() {
+fn simulation_is_deterministic_per_seed() {
     for seed in 0..50 {
         assert_eq!(
-            run(seed, Faults::ALL, Plant::Nothing, None),
-            run(seed, Faults::ALL, Plant::Nothing, None),
+            simulate_job(seed, JobFaultRates::ALL, InjectedJobBug::Nothing, None),
+            simulate_job(seed, JobFaultRates::ALL, InjectedJobBug::Nothing, None),
             "seed {seed}"
         );
     }
@@ -86,30 +87,30 @@ fn one_seed_is_one_run() {
 #[test]
 fn planted_bugs_are_found() {
     for (plant, expected) in [
-        (Plant::EarlyAcknowledgement, "LaunchedBeforeDurable"),
-        (Plant::NoDeathSignal, ""),
-        (Plant::LateEndAccepted, ""),
-        (Plant::LostRecord, ""),
-        (Plant::WrongCore, "Overbooked"),
-        (Plant::MoreMemory, "OverCommitted"),
-        (Plant::NoWaiting, "Overbooked"),
-        (Plant::MixedSet, "MixedSet"),
-        (Plant::MemoryTwice, "OverCommitted"),
-        (Plant::RankForgotten, "PartOfGang"),
-        (Plant::SuspectForgotten, "SuspectAgain"),
-        (Plant::MoreRestarts, "TriedAgain"),
-        (Plant::AnyFailure, "TriedAgain"),
-        (Plant::StaleMerge, "NotMerged"),
+        (InjectedJobBug::EarlyAcknowledgement, "LaunchedBeforeDurable"),
+        (InjectedJobBug::NoDeathSignal, ""),
+        (InjectedJobBug::LateEndAccepted, ""),
+        (InjectedJobBug::LostRecord, ""),
+        (InjectedJobBug::WrongCore, "Overbooked"),
+        (InjectedJobBug::MoreMemory, "OverCommitted"),
+        (InjectedJobBug::NoWaiting, "Overbooked"),
+        (InjectedJobBug::MixedSet, "MixedSet"),
+        (InjectedJobBug::MemoryTwice, "OverCommitted"),
+        (InjectedJobBug::RankForgotten, "PartOfGang"),
+        (InjectedJobBug::SuspectForgotten, "SuspectAgain"),
+        (InjectedJobBug::MoreRestarts, "TriedAgain"),
+        (InjectedJobBug::AnyFailure, "TriedAgain"),
+        (InjectedJobBug::StaleMerge, "NotMerged"),
     ] {
         // The search for a rare bug begins at a seed that is known to find it.
         let first = match plant {
-            Plant::SuspectForgotten => 2_650,
-            Plant::StaleMerge => 2_296,
+            InjectedJobBug::SuspectForgotten => 2_650,
+            InjectedJobBug::StaleMerge => 2_296,
             _ => 0,
         };
         let found = (first..5_000)
             .chain(0..first)
-            .find_map(|seed| Some((seed, run(seed, Faults::ALL, plant, None).violation?)));
+            .find_map(|seed| Some((seed, simulate_job(seed, JobFaultRates::ALL, plant, None).violation?)));
         let (seed, violation) = found.unwrap_or_else(|| panic!("{plant:?} was not found in 5,000 seeds"));
         println!("{plant:?}: {violation:?} at seed {seed}");
         assert!(format!("{violation:?}").starts_with(expected), "{plant:?} was taken for {violation:?}");

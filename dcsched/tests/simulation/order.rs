@@ -5,76 +5,82 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::{Change, ClusterRecord, Hold, PolicyChange, PolicyTexts, Ticket, Wants};
-use dc_model::{Counts, LaunchStage, Outcome, TimeSpec, timespec};
-use dcsched::rules::Rules;
-use dcsched::sim::site::preempt::{Assumed, Victims, losses};
-use dcsched::sim::site::replay::{Figures, Scheduler, starts};
-use dcsched::sim::site::{SECOND, Saving, Seen, Site, Work, gpus, model, script, swf};
-use dcsched_core::cluster::{Event, Policy};
+use dc_model::cluster::{
+    Change, ClusterRecord, Hold, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
+};
+use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec, timespec};
+use dcsched::rules::SitePolicy;
+use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
+use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
+use dcsched::sim::site::{
+    SECOND, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpus, model, script_request, swf,
+};
+use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn ns(time: &str) -> u64 {
+fn parse_time_ns(time: &str) -> u64 {
     timespec::parse(time).unwrap().unwrap().ms * 1_000_000
 }
 
-fn rules(text: &str) -> Event {
-    let config = dc_config::Config::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
-    Rules::of(&config).event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
+fn policy_event(text: &str) -> ClusterEvent {
+    let config =
+        dc_config::SiteConfig::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap();
+    SitePolicy::from_config(&config)
+        .to_cluster_event(&jiff::civil::date(2027, 3, 1).to_zoned(jiff::tz::TimeZone::UTC).unwrap(), 0)
 }
 
-fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyTexts<'a> {
+fn texts<'a>(value: impl Fn(&str) -> Option<&'a str>) -> PolicyOptionTexts<'a> {
     let [queue, account, constraint, qos, reservation, licenses] =
         ["p", "A", "C", "qos", "reservation", "L"].map(value);
-    PolicyTexts { queue, account, constraint, qos, reservation, licenses }
+    PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses }
 }
 
 /// `takes` is the true time of a subtask; jobs with the same `kernel` number share their history. A kernel writes a checkpoint
 /// `every` so often, and one on request in the time `saves`. A `typo` is in the `output` path or in the script.
 /// The other keys are named after the options of dcrun and dcbatch.
-fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
+fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     let keys: BTreeMap<_, _> = words.iter().map(|word| word.split_once('=').unwrap_or((word, "1"))).collect();
     let number = |key, default: u32| keys.get(key).map_or(default, |value| value.parse().unwrap());
-    let time_limit_ns = keys.get("t").copied().map(ns);
-    let mut work = Work {
+    let time_limit_ns = keys.get("t").copied().map(parse_time_ns);
+    let mut work = SiteJobWorkload {
         cells: number("cells", 1).into(),
         mem_bytes: u64::from(number("gib", 0)) << 30,
         is_mpi: keys.contains_key("mpi"),
         ranks_min: number("least", 0),
         is_array: keys.contains_key("array"),
-        saving: Saving {
-            every_ns: keys.get("every").copied().map(ns),
-            asked_ns: keys.get("saves").copied().map(ns),
-            is_stubborn: keys.contains_key("stubborn"),
-            ..Saving::default()
+        saving: SimCheckpointing {
+            every_ns: keys.get("every").copied().map(parse_time_ns),
+            on_request_ns: keys.get("saves").copied().map(parse_time_ns),
+            needs_sigkill: keys.contains_key("stubborn"),
+            ..SimCheckpointing::default()
         },
-        mistake: keys.get("typo").map(|place| match *place {
+        forced_outcome: keys.get("typo").map(|place| match *place {
             "output" => Outcome::NotLaunched { stage: LaunchStage::Files, errno: 2 },
             _ => Outcome::Exited(127),
         }),
-        ..Work::of(ns(keys["takes"]))
+        ..SiteJobWorkload::single_subtask(parse_time_ns(keys["takes"]))
     };
-    let mut wants = script(number("N", 1), number("c", 1), time_limit_ns);
-    let holds = std::sync::Arc::make_mut(wants.holds.as_mut().unwrap());
+    let mut wants = script_request(number("N", 1), number("c", 1), time_limit_ns);
+    let holds = std::sync::Arc::make_mut(wants.own_allocation.as_mut().unwrap());
     holds.nodes.only.extend(keys.get("w").map(|name| (*name).to_owned()));
-    holds.resources = Counts::of(&gpus(number("gpus", 0)));
+    holds.resources = GresCounts::from_devices(&gpus(number("gpus", 0)));
     if command == "dcrun" {
         work.gpus = number("gpus", 0);
         (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
-        wants = Wants {
+        wants = ResourceRequest {
             time_limit_ns,
             allocation: keys.get("in").map(|id| id.parse().unwrap()),
-            ..Wants::default()
+            ..ResourceRequest::default()
         };
         wants.nodes.exclusive = keys.contains_key("exclusive");
     }
-    (wants.ticket, wants.policy) = texts(|key| keys.get(key).copied()).read().unwrap();
+    (wants.scheduling, wants.policy) = texts(|key| keys.get(key).copied()).parse().unwrap();
     wants.no_requeue = keys.contains_key("no-requeue");
-    wants.ticket.kernel = number("kernel", 0).into();
+    wants.scheduling.kernel = number("kernel", 0).into();
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
         answer = match site.submit(number("user", 1), wants.clone(), work) {
-            Ok(id) => match site.core.time_warning(site.core.job(id).unwrap().wants()) {
+            Ok(id) => match site.core.time_limit_warning(site.core.job(id).unwrap().resource_request()) {
                 Some(warning) => format!("job {id}: {warning}"),
                 None => format!("job {id}"),
             },
@@ -84,10 +90,10 @@ fn submit(site: &mut Site, command: &str, words: &[&str]) -> String {
     answer
 }
 
-fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
+fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> {
     let value = |key| words.iter().find_map(|word| word.strip_prefix(key));
     let (ticket, policy) =
-        texts(|key| words.iter().find_map(|it| it.strip_prefix(key)?.strip_prefix('='))).read()?;
+        texts(|key| words.iter().find_map(|it| it.strip_prefix(key)?.strip_prefix('='))).parse()?;
     let policy = policy.unwrap_or_default();
     let policy = PolicyChange {
         qos: value("qos=").map(str::to_owned),
@@ -98,21 +104,22 @@ fn update(site: &mut Site, jobs: &str, words: &[&str]) -> Result<(), String> {
     };
     let policy = Some(Box::new(policy)).filter(|it| **it != PolicyChange::default());
     let change = Change {
-        ticket: Some(ticket).filter(|it| *it != Ticket::default() || policy.is_some()),
+        ticket: Some(ticket).filter(|it| *it != SchedulingInfo::default() || policy.is_some()),
         policy,
         requeue: words.contains(&"requeue"),
-        time_limit_ns: value("t=").map(ns),
+        time_limit_ns: value("t=").map(parse_time_ns),
         held: value("held=").map(|it| if it == "yes" { Hold::ByUser } else { Hold::No }),
         ..Change::default()
     };
     let jobs: Vec<u64> = jobs.split(',').map(|job| job.parse().unwrap()).collect();
     jobs.iter().try_for_each(|job| site.core.check_change(*job, &change))?;
     site.core.check_transfers(&jobs.iter().map(|job| (*job, change.clone())).collect::<Vec<_>>())?;
-    jobs.into_iter().for_each(|job| site.step(Event::Change { job, change: Box::new(change.clone()) }));
+    jobs.into_iter()
+        .for_each(|job| site.step(ClusterEvent::Change { job, change: Box::new(change.clone()) }));
     Ok(())
 }
 
-fn shares(site: &Site) -> String {
+fn shares(site: &SimSite) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
     let rows = site.core.share_rows().into_iter().map(|it| {
         let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
@@ -121,11 +128,11 @@ fn shares(site: &Site) -> String {
     rows.collect()
 }
 
-fn play(transcript: &str) -> String {
+fn play_transcript(transcript: &str) -> String {
     let (head, commands) = transcript.split_at(transcript.find("\n> ").unwrap() + 1);
-    let (mut site, mut out, mut config) = (Site::default(), head.to_owned(), head.to_owned());
+    let (mut site, mut out, mut config) = (SimSite::default(), head.to_owned(), head.to_owned());
     site.journal = Some(Vec::new());
-    site.step(rules(&config));
+    site.step(policy_event(&config));
     for line in commands.lines().filter(|line| line.starts_with(['>', '#'])) {
         let words: Vec<&str> = line.strip_prefix("> ").unwrap_or_default().split_whitespace().collect();
         let mut answer = String::new();
@@ -138,13 +145,13 @@ fn play(transcript: &str) -> String {
             }
             ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),
             [command @ ("dcrun" | "dcbatch"), ..] => answer = submit(&mut site, command, &words[1..]),
-            ["wait", time] => site.run_until(site.now + ns(time)),
+            ["wait", time] => site.run_until(site.now + parse_time_ns(time)),
             ["skip", time] => {
-                site.run_until(site.now + ns(time));
-                site.seen.clear();
+                site.run_until(site.now + parse_time_ns(time));
+                site.observations.clear();
             }
-            ["cancel", job] => site.step(Event::Cancel { jobs: vec![job.parse().unwrap()] }),
-            ["why", job] => answer = site.core.reason(job.parse().unwrap()),
+            ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![job.parse().unwrap()] }),
+            ["why", job] => answer = site.core.pending_reason_text(job.parse().unwrap()),
             ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
             ["queue", job] => answer = site.core.queue_label(job.parse().unwrap()),
             ["licenses"] => {
@@ -154,28 +161,32 @@ fn play(transcript: &str) -> String {
             ["gpu-hours"] => {
                 answer = format!(
                     "{:?}",
-                    site.core.site().share_gpu_ms.iter().map(|ms| ms / 3_600_000).collect::<Vec<_>>()
+                    site.core.site_info().share_gpu_ms.iter().map(|ms| ms / 3_600_000).collect::<Vec<_>>()
                 );
             }
             ["shares"] => answer = shares(&site),
-            ["restart"] => site.restart(rules(&config)).unwrap(),
+            ["restart"] => site.restart(policy_event(&config)).unwrap(),
             ["reload", "with", new, "for", old] => {
                 config = config.replace(old, new);
-                site.step(rules(&config));
+                site.step(policy_event(&config));
             }
             _ => panic!("no such command: {line}"),
         }
-        site.step(Event::Due);
-        assert_eq!(site.core.stuck(site.now), None, "a wait raises the alarm for idle cores:\n{out}{line}");
+        site.step(ClusterEvent::Deadline);
+        assert_eq!(
+            site.core.find_stuck_job(site.now),
+            None,
+            "a wait raises the alarm for idle cores:\n{out}{line}"
+        );
         out.extend([line].into_iter().chain(answer.lines()).map(|line| format!("{line}\n")));
-        for same in std::mem::take(&mut site.seen).chunk_by(|a, b| a == b) {
+        for same in std::mem::take(&mut site.observations).chunk_by(|a, b| a == b) {
             let (at, count) = (TimeSpec { ms: same[0].0 / 1_000_000 }, same.len());
             out += &match same[0].1 {
-                Seen::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
-                Seen::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
-                Seen::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
-                Seen::Ended(_, 0) => continue,
-                Seen::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
+                SiteObservation::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
+                SiteObservation::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
+                SiteObservation::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
+                SiteObservation::Ended(_, 0) => continue,
+                SiteObservation::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
             };
         }
     }
@@ -183,11 +194,11 @@ fn play(transcript: &str) -> String {
 }
 
 #[test]
-fn transcripts() {
+fn job_order_matches_transcripts() {
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/simulation/order")).unwrap() {
         let path = entry.unwrap().path();
         let wanted = std::fs::read_to_string(&path).unwrap();
-        let found = play(&wanted);
+        let found = play_transcript(&wanted);
         if std::env::var_os("DC_REWRITE").is_some() {
             std::fs::write(&path, found).unwrap();
         } else {
@@ -205,22 +216,26 @@ fn trace(processors: u32, jobs: &[[u32; 4]]) -> String {
 
 /// The third job ends before the second can start, the fourth takes a spare processor, the fifth would delay it.
 #[test]
-fn all_schedulers_give_the_starts_of_a_worked_example() {
+fn schedulers_match_start_times_of_worked_example() {
     let jobs = [[0, 100, 100, 3], [1, 50, 50, 5], [2, 10, 90, 1], [3, 500, 500, 1], [4, 10, 200, 1]];
     let trace = swf::parse(&trace(6, &jobs)).unwrap();
-    let of = |scheduler| starts(&trace, scheduler, &Policy::default()).unwrap();
-    assert_eq!(of(Scheduler::Fcfs), [0, 100, 100, 110, 150]);
-    assert_eq!(of(Scheduler::Easy), [0, 100, 2, 3, 150]);
-    assert_eq!(of(Scheduler::Dc), of(Scheduler::Easy));
-    let Figures { mean_wait, longest_wait, slowdown } = Figures::of(&trace, &of(Scheduler::Easy));
+    let of = |scheduler| start_times(&trace, scheduler, &SchedulingPolicy::default()).unwrap();
+    assert_eq!(of(ReplayScheduler::Fcfs), [0, 100, 100, 110, 150]);
+    assert_eq!(of(ReplayScheduler::Easy), [0, 100, 2, 3, 150]);
+    assert_eq!(of(ReplayScheduler::Dc), of(ReplayScheduler::Easy));
+    let ReplayStatistics { mean_wait, longest_wait, slowdown } =
+        ReplayStatistics::from_starts(&trace, &of(ReplayScheduler::Easy));
     assert_eq!(format!("{mean_wait:.1} {longest_wait} {slowdown:.3}"), "49.0 146 4.316");
 }
 
 #[test]
-fn a_trace_is_read_or_its_line_is_named() {
+fn swf_parser_names_the_invalid_line() {
     let text = trace(4, &[[7, 100, 60, 2], [9, 0, 50, 1]]);
     let read = swf::parse(&format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
-    assert_eq!((read.processors, read.skipped, read.jobs[0].submitted, read.jobs[0].guess), (4, 1, 0, 100));
+    assert_eq!(
+        (read.processors, read.skipped, read.jobs[0].submitted, read.jobs[0].time_limit),
+        (4, 1, 0, 100)
+    );
     for bad in ["1,5", "nan", "1e30", "1 1"] {
         assert!(swf::parse(&text.replace("100", bad)).unwrap_err().starts_with("line 2: "), "{bad}");
     }
@@ -229,11 +244,11 @@ fn a_trace_is_read_or_its_line_is_named() {
 /// A crash after the end was reported must not lose the charge.
 #[test]
 fn a_job_is_charged_before_its_end_is_journalled() {
-    let mut site = Site::default();
+    let mut site = SimSite::default();
     site.journal = Some(Vec::new());
     site.add_nodes(1, 1, &[]);
     submit(&mut site, "dcbatch", &["takes=5s"]);
-    site.run_until(ns("10s"));
+    site.run_until(parse_time_ns("10s"));
     let mut before =
         site.journal.iter().flatten().take_while(|it| !matches!(it, ClusterRecord::JobOver { .. }));
     assert!(
@@ -243,11 +258,12 @@ fn a_job_is_charged_before_its_end_is_journalled() {
 
 /// One small month, which gains 24 %. The benchmark `order` holds the mean of ten months to the target of 30 %.
 #[test]
-fn a_month_of_200_users_starves_none_and_beats_easy() {
-    let trace = swf::parse(&model::month(1, 16)).unwrap();
+fn simulated_month_starves_no_job_and_beats_easy_backfill() {
+    let trace = swf::parse(&model::synthetic_month(1, 16)).unwrap();
     assert_eq!(trace.jobs.iter().map(|job| job.user).collect::<BTreeSet<_>>().len(), 200);
-    let [easy, dc] = [Scheduler::Easy, Scheduler::Dc]
-        .map(|it| Figures::of(&trace, &starts(&trace, it, &Policy::default()).unwrap()));
+    let [easy, dc] = [ReplayScheduler::Easy, ReplayScheduler::Dc].map(|it| {
+        ReplayStatistics::from_starts(&trace, &start_times(&trace, it, &SchedulingPolicy::default()).unwrap())
+    });
     println!("{} jobs: {easy:?} {dc:?}", trace.jobs.len());
     assert!(dc.mean_wait < 0.8 * easy.mean_wait && dc.slowdown < 0.5 * easy.slowdown);
     assert!(2 * dc.longest_wait < 3 * easy.longest_wait);
@@ -275,9 +291,9 @@ fn site_rules_hold_for_random_jobs() {
         "dcbatch N=2 gpus=1",
     ];
     for seed in 0..8 {
-        let (mut site, mut random) = (Site::default(), dc_test_support::random::Random::of(seed));
+        let (mut site, mut random) = (SimSite::default(), dc_test_support::random::TestRng::from_seed(seed));
         let mut pick = |count: usize| random.below(count as u64) as usize;
-        site.step(rules(RULES));
+        site.step(policy_event(RULES));
         site.add_nodes(4, 4, &gpus(2));
         for n in 1..=80 {
             let mut line = format!("{} user={} takes={}s", kinds[pick(kinds.len())], pick(3), 1 + pick(200));
@@ -293,7 +309,7 @@ fn site_rules_hold_for_random_jobs() {
             let words: Vec<_> = line.split_whitespace().collect();
             submit(&mut site, words[0], &words[1..]);
             match pick(10) {
-                0 => site.step(Event::Cancel { jobs: vec![1 + pick(n) as u64] }),
+                0 => site.step(ClusterEvent::Cancel { jobs: vec![1 + pick(n) as u64] }),
                 1 => _ = update(&mut site, &(1 + pick(n)).to_string(), &["requeue"]),
                 _ => {}
             }
@@ -302,10 +318,10 @@ fn site_rules_hold_for_random_jobs() {
                 check_site_rules(&site, seed);
             }
         }
-        site.run_until(ns("2d"));
+        site.run_until(parse_time_ns("2d"));
         for job in site.core.jobs().filter_map(|id| site.core.job(id)).filter(|job| job.status().is_none()) {
             assert!(
-                site.core.reason(job.id).contains("r is over"),
+                site.core.pending_reason_text(job.id).contains("r is over"),
                 "seed {seed}: {}",
                 site.core.explain_job(job.id)
             );
@@ -314,19 +330,20 @@ fn site_rules_hold_for_random_jobs() {
     }
 }
 
-fn check_site_rules(site: &Site, seed: u64) {
-    if let Some(stuck) = site.core.stuck(site.now) {
+fn check_site_rules(site: &SimSite, seed: u64) {
+    if let Some(stuck) = site.core.find_stuck_job(site.now) {
         panic!("seed {seed}: a wait raises the alarm for idle cores: {}", site.core.explain_job(stuck.job));
     }
     let (mut licenses, mut few, mut gpus) = ([0; 2], [0; 3], [0; 3]);
     for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
         let Some(spec) = job.job().map(|it| it.spec()) else { continue };
-        let (wants, user, nodes) = (job.wants(), job.uid() as usize, site.core.nodes_in_use(job.id));
+        let (wants, user, nodes) =
+            (job.resource_request(), job.uid() as usize, site.core.nodes_in_use(job.id));
         let ranks = u64::from(job.cores_and_nodes().0 / spec.needs[0].cores);
         let runs = if spec.options.array.is_some() { ranks } else { (!nodes.is_empty()).into() };
         licenses = [0, 1].map(|at| licenses[at] + runs * wants.policy().licenses.count(["l", "m"][at]));
         few[user] += if wants.policy().qos == "few" { runs } else { 0 };
-        gpus[user] += match &wants.holds {
+        gpus[user] += match &wants.own_allocation {
             Some(it) => {
                 nodes.len() as u64
                     * u64::from(if it.cores == 0 { 2 } else { it.resources.get("gpu").unwrap_or(0) })
@@ -334,8 +351,8 @@ fn check_site_rules(site: &Site, seed: u64) {
             None => ranks * u64::from(spec.options.resources.get("gpu").unwrap_or(0)),
         };
         let is_within = |first, last| nodes.iter().all(|(node, _)| (first..=last).contains(node));
-        let is_reserved = (ns("30m")..ns("50m")).contains(&site.now);
-        let is_placed_well = (if wants.ticket.queue == "x" { is_within(1, 3) } else { is_within(2, 4) })
+        let is_reserved = (parse_time_ns("30m")..parse_time_ns("50m")).contains(&site.now);
+        let is_placed_well = (if wants.scheduling.queue == "x" { is_within(1, 3) } else { is_within(2, 4) })
             && match &*wants.policy().constraint.to_string() {
                 "a" => is_within(1, 2),
                 "[a|b]" => is_within(1, 2) || is_within(3, 4) || spec.options.array.is_some(),
@@ -345,7 +362,7 @@ fn check_site_rules(site: &Site, seed: u64) {
                 true => {
                     !is_reserved
                         || nodes.iter().all(|(node, _)| *node != 2)
-                        || job.time_limit_ns().is_none() && wants.holds.is_none()
+                        || job.time_limit_ns().is_none() && wants.own_allocation.is_none()
                 }
                 false => nodes.is_empty() || is_reserved && is_within(2, 2) && user == 0,
             };
@@ -356,7 +373,7 @@ fn check_site_rules(site: &Site, seed: u64) {
         licenses,
         "seed {seed}"
     );
-    assert_eq!(site.core.site().queue_gpus.iter().sum::<u64>(), gpus.iter().sum::<u64>(), "seed {seed}");
+    assert_eq!(site.core.site_info().queue_gpus.iter().sum::<u64>(), gpus.iter().sum::<u64>(), "seed {seed}");
     let is_within = licenses[0] <= 3
         && licenses[1] <= 2
         && few.iter().all(|it| *it <= 2)
@@ -364,8 +381,11 @@ fn check_site_rules(site: &Site, seed: u64) {
     assert!(is_within, "seed {seed}: {licenses:?} {few:?} {gpus:?}");
 }
 
-fn job_of(seen: &Seen) -> u64 {
-    let (Seen::Launched(job, _) | Seen::Ended(job, _) | Seen::Asked(job) | Seen::Preempted(job, _)) = seen;
+fn job_of(seen: &SiteObservation) -> u64 {
+    let (SiteObservation::Launched(job, _)
+    | SiteObservation::Ended(job, _)
+    | SiteObservation::Asked(job)
+    | SiteObservation::Preempted(job, _)) = seen;
     *job
 }
 
@@ -388,10 +408,10 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         "dcbatch c=0",
         "dcbatch N=2 gpus=1",
     ];
-    let (mut site, mut random) = (Site::default(), dc_test_support::random::Random::of(seed));
+    let (mut site, mut random) = (SimSite::default(), dc_test_support::random::TestRng::from_seed(seed));
     let mut pick = |count: usize| random.below(count as u64) as usize;
     let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
-    site.step(rules(RULES));
+    site.step(policy_event(RULES));
     site.add_nodes(4, 4, &gpus(2));
     for job in 1..=60 {
         let queue = ["a", "a", "b", "c"][pick(4)];
@@ -403,21 +423,22 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND));
         site.run_until(site.now + pick(400) as u64 * SECOND);
     }
-    site.run_until(ns("3d"));
-    if site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count() != 60 {
+    site.run_until(parse_time_ns("3d"));
+    if site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count() != 60 {
         return Err("not all jobs end well".to_owned());
     }
-    for (index, (at, seen)) in site.seen.iter().enumerate() {
-        let Seen::Preempted(job, by) = *seen else { continue };
-        let mut soon = site.seen[index..].iter().take_while(|(later, _)| *later <= at + ns("2m"));
-        let starts = soon.any(|it| matches!(it.1, Seen::Launched(other, _) if other == by));
+    for (index, (at, seen)) in site.observations.iter().enumerate() {
+        let SiteObservation::Preempted(job, by) = *seen else { continue };
+        let mut soon =
+            site.observations[index..].iter().take_while(|(later, _)| *later <= at + parse_time_ns("2m"));
+        let starts = soon.any(|it| matches!(it.1, SiteObservation::Launched(other, _) if other == by));
         if !starts || queues[job as usize - 1] >= queues[by as usize - 1] {
-            let story = site.seen.iter().filter(|it| it.0.abs_diff(*at) <= ns("3m"));
-            let jobs: BTreeSet<_> = story.clone().map(|it| job_of(&it.1) as usize).collect();
+            let history = site.observations.iter().filter(|it| it.0.abs_diff(*at) <= parse_time_ns("3m"));
+            let jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1) as usize).collect();
             let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
-            let story = jobs.chain(story.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND)));
-            let story = story.collect::<Vec<_>>().join("\n");
-            return Err(format!("job {job} must not stop for job {by} at {} s\n{story}", at / SECOND));
+            let history = jobs.chain(history.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND)));
+            let history = history.collect::<Vec<_>>().join("\n");
+            return Err(format!("job {job} must not stop for job {by} at {} s\n{history}", at / SECOND));
         }
         preemptions += 1;
     }
@@ -426,9 +447,11 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
 
 /// `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on.
 #[test]
-fn no_victim_stops_in_vain_and_all_end_well() {
-    let (first, count) =
-        (dc_test_support::random::count("DC_SEED", 0), dc_test_support::random::count("DC_SEEDS", 6));
+fn random_preemptions_are_all_needed_and_jobs_succeed() {
+    let (first, count) = (
+        dc_test_support::random::count_from_env("DC_SEED", 0),
+        dc_test_support::random::count_from_env("DC_SEEDS", 6),
+    );
     let (mut preemptions, mut failures) = (0, Vec::new());
     // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
     // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue
@@ -436,7 +459,7 @@ fn no_victim_stops_in_vain_and_all_end_well() {
     for seed in (first..first + count).chain([11, 34, 63, 89, 745, 988]) {
         match preempt_at_random(seed) {
             Ok(count) => preemptions += count,
-            Err(story) => failures.push(format!("DC_SEED={seed}: {story}")),
+            Err(history) => failures.push(format!("DC_SEED={seed}: {history}")),
         }
     }
     println!("trust: {count} sites with three queues: {preemptions} preemptions");
@@ -446,23 +469,28 @@ fn no_victim_stops_in_vain_and_all_end_well() {
 
 /// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.
 #[test]
-fn the_losses_of_a_worked_example() {
+fn preemption_losses_match_worked_example() {
     let jobs = [[0, 20_000, 30_000, 1], [600, 20_000, 30_000, 1], [6000, 100, 100, 1]];
     let trace = swf::parse(&trace(2, &jobs)).unwrap();
-    let assumed =
-        Assumed { urgent_percent: 34, saving_percent: 100, checkpoint_every: 3600, checkpoint_time: 60 };
-    let found = [Victims::FromStart, Victims::FromLastCheckpoint, Victims::AskedToSave].map(|victims| {
-        let it = losses(&trace, victims, assumed, &Policy::default()).unwrap();
-        format!("{} {:.0} min {:.0} s", it.preemptions, it.core_hours * 60.0, it.urgent_wait)
-    });
+    let assumed = PreemptionAssumptions {
+        urgent_percent: 34,
+        saving_percent: 100,
+        checkpoint_every: 3600,
+        checkpoint_time: 60,
+    };
+    let found = [VictimRecovery::FromStart, VictimRecovery::FromLastCheckpoint, VictimRecovery::AskedToSave]
+        .map(|victims| {
+            let it = preemption_losses(&trace, victims, assumed, &SchedulingPolicy::default()).unwrap();
+            format!("{} {:.0} min {:.0} s", it.preemptions, it.core_hours * 60.0, it.urgent_wait)
+        });
     assert_eq!(found, ["1 90 min 0 s", "1 31 min 0 s", "1 2 min 60 s"]);
 }
 
 /// Jobs of all kinds, with wrong predictions, under all kinds of rules: limits hold, and every job ends.
 #[test]
 fn mixed_jobs_keep_their_limits_and_all_end() {
-    let mut site = Site::default();
-    site.step(rules(
+    let mut site = SimSite::default();
+    site.step(policy_event(
         "priority.overdue = '10m'\nlimits.cores = 8\n[[queues]]\nname = 'a'\n\
          [[queues]]\nname = 'b'\nnodes = 'n[2-4]'\nhours = ['00:30-23:00']\n\
          [[maintenance]]\nname = 'm'\nnodes = 'n1'\nfrom = '2027-03-01 01:00'\nuntil = '2027-03-01 01:30'",
@@ -491,7 +519,7 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
         let mut cores = [0; 3];
         for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
             cores[job.uid() as usize] +=
-                job.cores_and_nodes().0.max(site.core.held(job.id).map(|it| it.1).sum());
+                job.cores_and_nodes().0.max(site.core.allocation_cores(job.id).map(|it| it.1).sum());
         }
         assert!(cores.iter().all(|cores| *cores <= 8), "{cores:?}");
         assert_eq!(
@@ -499,7 +527,10 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
             cores.iter().sum::<u32>()
         );
     }
-    site.run_until(ns("12h"));
-    assert_eq!(site.seen.iter().filter(|it| matches!(it.1, Seen::Ended(_, 0))).count(), 120);
+    site.run_until(parse_time_ns("12h"));
+    assert_eq!(
+        site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count(),
+        120
+    );
     assert!(site.core.queue_rows().iter().all(|it| (it.jobs, it.cores) == (0, 0)));
 }

@@ -1,29 +1,34 @@
 //! Renders a job's domain as a picture.
 
-use dc_domain::{Meaning, Selection};
-use dc_model::Block;
+use dc_domain::{CellInterpretation, DomainSelection};
+use dc_model::GridBlock;
 use dc_model::job::{DomainIdentity, DomainKind};
 
-const SIDE_MAX: u32 = 2048;
+const IMAGE_SIDE_MAX: u32 = 2048;
 
 /// Renders a grey PNG in which each pixel shows its share of effective cells. Returns `None` if the domain file cannot
 /// be read or has changed.
 pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     // Reading a pipe would block, or take another reader's data.
     std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;
-    let meaning = if identity.kind == DomainKind::Mask { Meaning::Mask } else { Meaning::Weights };
-    let selection = Selection::parse(&identity.selection).ok()?;
+    let meaning = if identity.kind == DomainKind::Mask {
+        CellInterpretation::Mask
+    } else {
+        CellInterpretation::Weights
+    };
+    let selection = DomainSelection::parse(&identity.selection).ok()?;
     let found = dc_domain::file::read(&identity.file.path, meaning, selection).ok()?;
-    let domain = found.file.same_content(&identity.file).then_some(found.domain)?;
-    let (width, height) = (domain.nx().min(SIDE_MAX), domain.ny().min(SIDE_MAX));
-    let edge =
-        |at: u32, pixels: u32, cells: u32| (u64::from(at) * u64::from(cells) / u64::from(pixels)) as u32;
+    let domain = found.file.has_same_content(&identity.file).then_some(found.domain)?;
+    let (width, height) = (domain.nx().min(IMAGE_SIDE_MAX), domain.ny().min(IMAGE_SIDE_MAX));
+    let edge = |index: u32, pixels: u32, cells: u32| {
+        (u64::from(index) * u64::from(cells) / u64::from(pixels)) as u32
+    };
     let mut pixels = Vec::with_capacity(width as usize * height as usize);
     for y in 0..height {
         let [y0, y1] = [y, y + 1].map(|y| edge(y, height, domain.ny()));
         pixels.extend((0..width).map(|x| {
             let block =
-                Block { x0: edge(x, width, domain.nx()), y0, x1: edge(x + 1, width, domain.nx()), y1 };
+                GridBlock { x0: edge(x, width, domain.nx()), y0, x1: edge(x + 1, width, domain.nx()), y1 };
             (domain.effective_in(block) * 255).div_ceil(block.area()) as u8
         }));
     }

@@ -1,10 +1,10 @@
 //! The files that a job's output goes to. Their paths come from the job's record, never from a request.
 
-use super::View;
-use crate::error::{Error, Result};
+use super::WebJobView;
+use crate::error::{HttpError, Result};
 use dc_model::SubtaskId;
-use dc_model::job::OutputTo;
-use dc_model::pattern::{Names, Pattern};
+use dc_model::job::OutputTarget;
+use dc_model::pattern::{FilePattern, PatternValues};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -14,7 +14,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use utoipa::ToSchema;
 
-const STREAMS: [&str; 2] = ["stdout", "stderr"];
+const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
 
 #[derive(Serialize, ToSchema)]
 pub struct OutputFile {
@@ -40,69 +40,79 @@ pub struct OutputText {
 
 /// An output file that the job may have written. Its index is twice the first subtask that writes it, plus 1 for
 /// standard error.
-pub struct Candidate {
+pub struct OutputFileCandidate {
     index: u64,
     path: PathBuf,
-    is_subtasks: bool,
+    is_per_subtask: bool,
 }
 
-impl Candidate {
-    pub fn found(self) -> Option<OutputFile> {
+impl OutputFileCandidate {
+    pub fn into_existing_file(self) -> Option<OutputFile> {
         let bytes = std::fs::metadata(&self.path).ok().filter(std::fs::Metadata::is_file)?.len();
-        let (index, subtask) = (self.index, self.is_subtasks.then_some((self.index / 2) as u32));
+        let (index, subtask) = (self.index, self.is_per_subtask.then_some((self.index / 2) as u32));
         Some(OutputFile {
             index,
             path: self.path.display().to_string(),
-            stream: STREAMS[index as usize % 2],
+            stream: STREAM_NAMES[index as usize % 2],
             subtask,
             bytes,
         })
     }
 }
 
-impl View {
-    fn patterns(&self) -> [Option<Pattern>; 2] {
+impl WebJobView {
+    fn output_patterns(&self) -> [Option<FilePattern>; 2] {
         let streams = &self.record.options.streams;
         [&streams.stdout, &streams.stderr].map(|to| match to {
-            Some(OutputTo::File(pattern)) => Pattern::parse(pattern).ok(),
+            Some(OutputTarget::File(pattern)) => FilePattern::parse(pattern).ok(),
             _ => None,
         })
     }
 
-    fn path_of(&self, pattern: &Pattern, subtask: SubtaskId, user: &str) -> Option<PathBuf> {
+    fn expand_output_pattern(
+        &self,
+        pattern: &FilePattern,
+        subtask: SubtaskId,
+        user: &str,
+    ) -> Option<PathBuf> {
         let durable = self.replica.durable();
-        let entry = durable.entries.get(subtask.index())?;
+        let entry = durable.subtasks.get(subtask.index())?;
         let task = self.record.options.array.as_ref().and_then(|array| array.index(subtask));
-        let names = Names {
-            job: self.id.unwrap_or_else(|| self.record.uuid.number()),
+        let names = PatternValues {
+            job: self.id.unwrap_or_else(|| self.record.uuid.short_id()),
             task,
             step: self.step,
             name: self.record.name.clone().into(),
             user: user.into(),
             host: self.node_name(entry.node).split('.').next().unwrap_or_default().into(),
-            node: durable.index_of(entry.node).unwrap_or(0),
+            node: durable.node_index(entry.node).unwrap_or(0),
         };
-        let name = pattern.fill(&names, entry.rank, task.map_or(subtask, SubtaskId)).ok()?;
+        let name = pattern.expand(&names, entry.rank, task.map_or(subtask, SubtaskId)).ok()?;
         Some(self.record.cwd.join(OsStr::from_bytes(&name)))
     }
 
     /// Lists the output files of the subtasks that have started.
-    pub fn output_files(&self, user: &str) -> Vec<Candidate> {
-        let (patterns, mut files) = (self.patterns(), Vec::new());
+    pub fn output_files(&self, user: &str) -> Vec<OutputFileCandidate> {
+        let (patterns, mut files) = (self.output_patterns(), Vec::new());
         let (mut places, mut paths) = (HashSet::new(), HashSet::new());
-        let entries = (0..).map(SubtaskId).zip(&self.replica.durable().entries);
+        let entries = (0..).map(SubtaskId).zip(&self.replica.durable().subtasks);
         for (subtask, entry) in
             entries.filter(|(_, entry)| entry.attempt.0 > 0 && patterns.iter().any(Option::is_some))
         {
             let is_new_place = places.insert((entry.node, entry.rank));
             for (stream, pattern) in (0..).zip(&patterns) {
                 let Some(pattern) = pattern else { continue };
-                let is_subtasks =
-                    pattern.has_subtask() || pattern.has_task() && self.record.options.array.is_some();
-                let path =
-                    (is_subtasks || is_new_place).then(|| self.path_of(pattern, subtask, user)).flatten();
+                let is_per_subtask = pattern.is_per_subtask()
+                    || pattern.is_per_array_task() && self.record.options.array.is_some();
+                let path = (is_per_subtask || is_new_place)
+                    .then(|| self.expand_output_pattern(pattern, subtask, user))
+                    .flatten();
                 if let Some(path) = path.filter(|path| paths.insert(path.clone())) {
-                    files.push(Candidate { index: 2 * u64::from(subtask.0) + stream, path, is_subtasks });
+                    files.push(OutputFileCandidate {
+                        index: 2 * u64::from(subtask.0) + stream,
+                        path,
+                        is_per_subtask,
+                    });
                 }
             }
         }
@@ -110,16 +120,17 @@ impl View {
     }
 
     pub fn output_path(&self, index: u64, user: &str) -> Option<PathBuf> {
-        let pattern = self.patterns().into_iter().nth(index as usize % 2)??;
-        self.path_of(&pattern, SubtaskId(u32::try_from(index / 2).ok()?), user)
+        let pattern = self.output_patterns().into_iter().nth(index as usize % 2)??;
+        self.expand_output_pattern(&pattern, SubtaskId(u32::try_from(index / 2).ok()?), user)
     }
 }
 
 /// Reads at most `limit` bytes from `offset`, or the file's last bytes if there is no offset.
-pub fn read(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
-    let failed = |error: std::io::Error| Error::not_found(format!("cannot read {}: {error}", path.display()));
+pub fn read_output_text(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
+    let failed =
+        |error: std::io::Error| HttpError::not_found(format!("cannot read {}: {error}", path.display()));
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(Error::not_found(format!("{} is not a regular file", path.display())));
+        return Err(HttpError::not_found(format!("{} is not a regular file", path.display())));
     }
     let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(failed)?;
     let bytes = file.metadata().map_err(failed)?.len();

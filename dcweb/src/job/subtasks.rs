@@ -1,11 +1,11 @@
 //! The subtasks of a job: as columns for the map, and as rows for a table.
 
-use super::View;
-use super::timeline::rounded;
+use super::WebJobView;
+use super::timeline::round_to_microseconds;
 use crate::rows::JobDetail;
 use dc_client::SubtaskState;
 use dc_model::SubtaskId;
-use dcsched_core::job::Phase;
+use dcsched_core::job::SubtaskPhase;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use utoipa::ToSchema;
@@ -81,47 +81,50 @@ pub enum Sort {
     RanMs,
 }
 
-fn corners(block: dc_model::Block) -> [u32; 4] {
+fn block_corners(block: dc_model::GridBlock) -> [u32; 4] {
     [block.x0, block.y0, block.x1, block.y1]
 }
 
-impl View {
-    fn state(&self, at: usize) -> SubtaskState {
-        match self.replica.durable().entries[at].phase {
+impl WebJobView {
+    fn subtask_state(&self, index: usize) -> SubtaskState {
+        match self.replica.durable().subtasks[index].phase {
             _ if self.has_succeeded => SubtaskState::Completed,
-            Phase::Computing if self.id.is_some() || self.is_followed => SubtaskState::Computing,
-            Phase::Waiting | Phase::Granted | Phase::Computing => SubtaskState::Split,
-            Phase::Computed if self.replica.spec().has_merge() && self.status() != Some(0) => {
+            SubtaskPhase::Computing if self.id.is_some() || self.is_followed => SubtaskState::Computing,
+            SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing => SubtaskState::Split,
+            SubtaskPhase::Computed if self.replica.spec().has_merge() && self.status() != Some(0) => {
                 SubtaskState::Computed
             }
-            Phase::Merging => SubtaskState::Merging,
-            Phase::Computed | Phase::Completed => SubtaskState::Completed,
-            Phase::Failed => SubtaskState::Failed,
+            SubtaskPhase::Merging => SubtaskState::Merging,
+            SubtaskPhase::Computed | SubtaskPhase::Completed => SubtaskState::Completed,
+            SubtaskPhase::Failed => SubtaskState::Failed,
         }
     }
 
-    fn cells(&self, at: usize) -> u64 {
-        self.replica.spec().needs[at].cells
+    fn subtask_cells(&self, index: usize) -> u64 {
+        self.replica.spec().needs[index].cells
     }
 
-    fn cells_done(&self, at: usize) -> u64 {
-        let reported = || self.replica.cells_reported(&self.replica.running(SubtaskId(at as u32))?.0);
-        if self.is_done(at) { self.cells(at) } else { reported().unwrap_or(0) }
+    fn cells_done(&self, index: usize) -> u64 {
+        let reported = || self.replica.cells_reported(&self.replica.running(SubtaskId(index as u32))?.0);
+        if self.is_done(index) { self.subtask_cells(index) } else { reported().unwrap_or(0) }
     }
 
     /// The node on which a subtask runs, or last ran.
-    fn node(&self, at: usize) -> Option<u32> {
-        let entry = &self.replica.durable().entries[at];
-        (entry.attempt.0 > 0 && self.state(at) != SubtaskState::Split).then_some(entry.node)
+    fn subtask_node(&self, index: usize) -> Option<u32> {
+        let entry = &self.replica.durable().subtasks[index];
+        (entry.attempt.0 > 0 && self.subtask_state(index) != SubtaskState::Split).then_some(entry.node)
     }
 
-    fn ran_ms(&self, at: usize, now: f64) -> Option<f64> {
-        self.bars.ran_so_far(SubtaskId(at as u32), now).or(self.seen[at].ran_ms).map(rounded)
+    fn ran_ms(&self, index: usize, now: f64) -> Option<f64> {
+        self.timeline_builder
+            .run_time_so_far(SubtaskId(index as u32), now)
+            .or(self.subtask_states[index].ran_ms)
+            .map(round_to_microseconds)
     }
 
-    fn name(&self, id: SubtaskId, subtask: &dc_model::Subtask) -> String {
+    fn subtask_name(&self, id: SubtaskId, subtask: &dc_model::Subtask) -> String {
         let task = self.record.options.array.as_ref().and_then(|array| array.index(id));
-        subtask.shown(task.map_or(id, SubtaskId))
+        subtask.display_name(task.map_or(id, SubtaskId))
     }
 
     pub fn layout(&self) -> Layout {
@@ -133,43 +136,49 @@ impl View {
             .as_ref()
             .filter(|it| it.ny > 1 && subtasks.iter().any(|it| it.block.is_some()));
         let has_names = self.record.options.array.is_some() || subtasks.iter().any(|it| it.name.is_some());
-        let names = || (0..).map(SubtaskId).zip(subtasks.iter()).map(|(id, it)| self.name(id, it)).collect();
+        let names =
+            || (0..).map(SubtaskId).zip(subtasks.iter()).map(|(id, it)| self.subtask_name(id, it)).collect();
         Layout {
             count: subtasks.len(),
             width: domain.map(|domain| domain.nx),
             height: domain.map(|domain| domain.ny),
             mask: domain.is_some() && self.mask().is_some(),
             cells: subtasks.iter().map(|subtask| subtask.cells).collect(),
-            blocks: domain.map(|_| subtasks.iter().flat_map(|it| it.block.map_or([0; 4], corners)).collect()),
+            blocks: domain
+                .map(|_| subtasks.iter().flat_map(|it| it.block.map_or([0; 4], block_corners)).collect()),
             names: has_names.then(names),
         }
     }
 
-    pub fn changes(&self, cursor: Option<&str>, job: JobDetail) -> JobEvents {
-        let prefix = format!("{:x}-", self.identity);
+    pub fn changes_since(&self, cursor: Option<&str>, job: JobDetail) -> JobEvents {
+        let prefix = format!("{:x}-", self.cursor_id);
         let after = cursor.and_then(|cursor| cursor.strip_prefix(&prefix)?.parse().ok());
-        let after = after.filter(|after| (self.all_changed..=self.version).contains(after));
-        let entries = &self.replica.durable().entries;
-        let is_sent = |at: &usize| {
-            after.is_none_or(|after| self.seen[*at].changed > after || entries[*at].phase == Phase::Computing)
+        let after = after.filter(|after| (self.all_changed_version..=self.version).contains(after));
+        let entries = &self.replica.durable().subtasks;
+        let is_sent = |index: &usize| {
+            after.is_none_or(|after| {
+                self.subtask_states[*index].changed_version > after
+                    || entries[*index].phase == SubtaskPhase::Computing
+            })
         };
-        let (now, nodes) = (self.now(), self.nodes.iter().copied().zip(0..).collect::<HashMap<u32, i32>>());
+        let (now, nodes) =
+            (self.clock_ms(), self.nodes.iter().copied().zip(0..).collect::<HashMap<u32, i32>>());
         let mut out = Columns { id: after.map(|_| Vec::new()), ..Columns::default() };
-        for at in (0..entries.len()).filter(is_sent) {
-            out.id.iter_mut().for_each(|ids| ids.push(at as u32));
-            out.state.push(self.state(at) as u8);
-            out.node.push(self.node(at).and_then(|node| nodes.get(&node).copied()).unwrap_or(-1));
-            out.attempt.push(entries[at].attempt.0);
-            out.lost.push(self.seen[at].lost);
-            out.ran_ms.push(self.ran_ms(at, now).unwrap_or(-1.0));
-            out.cells_done.push(self.cells_done(at));
+        for index in (0..entries.len()).filter(is_sent) {
+            out.id.iter_mut().for_each(|ids| ids.push(index as u32));
+            out.state.push(self.subtask_state(index) as u8);
+            out.node.push(self.subtask_node(index).and_then(|node| nodes.get(&node).copied()).unwrap_or(-1));
+            out.attempt.push(entries[index].attempt.0);
+            out.lost.push(self.subtask_states[index].lost_attempts);
+            out.ran_ms.push(self.ran_ms(index, now).unwrap_or(-1.0));
+            out.cells_done.push(self.cells_done(index));
         }
         JobEvents {
             cursor: format!("{prefix}{}", self.version),
             whole: after.is_none(),
             job,
-            stale: self.stale.clone(),
-            now_ms: rounded(self.bars.extent(now).1),
+            stale: self.stale_reason.clone(),
+            now_ms: round_to_microseconds(self.timeline_builder.extent(now).1),
             nodes: self.nodes.iter().map(|node| self.node_name(*node)).collect(),
             states: SubtaskState::ALL.map(SubtaskState::word).into(),
             subtasks: out,
@@ -177,39 +186,40 @@ impl View {
     }
 
     /// Returns the indices of the subtasks that match the state and node filters, in sorted order.
-    pub fn select(&self, states: &[&str], node: Option<&str>, sort: Sort) -> Vec<usize> {
+    pub fn select_subtasks(&self, states: &[&str], node: Option<&str>, sort: Sort) -> Vec<usize> {
         let named = node.map(|name| self.nodes.iter().copied().find(|node| self.node_name(*node) == name));
-        let is_selected = |at: &usize| {
-            (states.is_empty() || states.contains(&self.state(*at).word()))
-                && named.is_none_or(|node| node.is_some() && node == self.node(*at))
+        let is_selected = |index: &usize| {
+            (states.is_empty() || states.contains(&self.subtask_state(*index).word()))
+                && named.is_none_or(|node| node.is_some() && node == self.subtask_node(*index))
         };
         let (mut selected, now): (Vec<_>, _) =
-            ((0..self.seen.len()).filter(is_selected).collect(), self.now());
+            ((0..self.subtask_states.len()).filter(is_selected).collect(), self.clock_ms());
         match sort {
             Sort::Subtask => {}
-            Sort::Cells => selected.sort_by_key(|at| self.cells(*at)),
+            Sort::Cells => selected.sort_by_key(|index| self.subtask_cells(*index)),
             Sort::RanMs => {
-                selected.sort_by_cached_key(|at| self.ran_ms(*at, now).map(|ms| (ms * 1000.0) as u64))
+                selected.sort_by_cached_key(|index| self.ran_ms(*index, now).map(|ms| (ms * 1000.0) as u64))
             }
         }
         selected
     }
 
-    pub fn row(&self, at: usize) -> Option<Subtask> {
-        let (id, entry, state) = (SubtaskId(at as u32), &self.replica.durable().entries[at], self.state(at));
+    pub fn subtask_row(&self, index: usize) -> Option<Subtask> {
+        let (id, entry, state) =
+            (SubtaskId(index as u32), &self.replica.durable().subtasks[index], self.subtask_state(index));
         let subtask = self.record.subtasks.get(id)?;
         Some(Subtask {
             subtask: id.0,
-            name: self.name(id, subtask),
+            name: self.subtask_name(id, subtask),
             state: state.word(),
             cells: subtask.cells,
-            cells_done: self.cells_done(at),
+            cells_done: self.cells_done(index),
             attempt: entry.attempt.0,
-            lost: self.seen[at].lost,
+            lost: self.subtask_states[index].lost_attempts,
             rank: (state == SubtaskState::Computing).then_some(entry.rank.0),
-            node: self.node(at).map(|node| self.node_name(node)).unwrap_or_default(),
-            ran_ms: self.ran_ms(at, self.now()),
-            block: subtask.block.map(|block| corners(block).into()),
+            node: self.subtask_node(index).map(|node| self.node_name(node)).unwrap_or_default(),
+            ran_ms: self.ran_ms(index, self.clock_ms()),
+            block: subtask.block.map(|block| block_corners(block).into()),
         })
     }
 }

@@ -9,69 +9,69 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use utoipa::ToSchema;
 
-pub const WIDTH_MAX: u32 = 20_000;
+pub const TIMELINE_WIDTH_MAX: u32 = 20_000;
 /// The most CPUs per requested core that still count as pinned. An attempt bound to more gets a row by rank instead.
-const THREADS_MAX: usize = 4;
+const THREADS_PER_CORE_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    Running,
+pub enum TimelineBarKind {
+    RunningTimelineBar,
     Done,
     Failed,
-    GivenUp,
+    Abandoned,
 }
 
-const KINDS: [&str; 4] = ["running", "done", "failed", "given-up"];
+const BAR_KIND_NAMES: [&str; 4] = ["running", "done", "failed", "given-up"];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Seat {
+enum TimelineSlot {
     Cpu(u32),
     Rank(u32),
 }
 
 /// Identifies a timeline row: a node's number, and a CPU or rank on that node.
-type Place = (u32, Seat);
+type TimelineRowKey = (u32, TimelineSlot);
 
 #[derive(Clone, Copy, Debug)]
-struct Bar {
+struct TimelineBar {
     row: u32,
     subtask: SubtaskId,
     attempt: Attempt,
-    kind: Kind,
+    kind: TimelineBarKind,
     start: f64,
     end: f64,
     lost: f64,
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningTimelineBar {
     attempt: Attempt,
     rows: Vec<u32>,
     /// The last end of any attempt before this launch, on the job's time axis.
-    after: f64,
+    earliest_start: f64,
     /// The estimated launch time by the watcher's clock: the last moment at which the attempt had not been seen.
-    seen: Option<f64>,
+    seen_at: Option<f64>,
     /// The attempt's end on the job's time axis, its run time, and the part of that time saved by a checkpoint.
     measured: Option<[f64; 3]>,
 }
 
 #[derive(Debug, Default)]
-pub struct Bars {
-    rows: BTreeMap<Place, u32>,
-    ended: Vec<Bar>,
-    running: BTreeMap<SubtaskId, Running>,
+pub struct TimelineBuilder {
+    rows: BTreeMap<TimelineRowKey, u32>,
+    ended: Vec<TimelineBar>,
+    running: BTreeMap<SubtaskId, RunningTimelineBar>,
     /// The bars of each subtask's committed attempt.
-    done: HashMap<SubtaskId, Range<usize>>,
+    committed_bars: HashMap<SubtaskId, Range<usize>>,
     /// For a gang only: the start of the last bar placed, by row and attempt. The subtasks of a gang's rank end
     /// together, so their bars are stacked backwards.
-    stacked: Option<HashMap<(u32, Attempt), f64>>,
-    runs: Vec<f64>,
+    gang_bar_starts: Option<HashMap<(u32, Attempt), f64>>,
+    resume_times: Vec<f64>,
     /// The job's time axis is the time in records plus `base`, or the watcher's clock plus `skew`.
     base: f64,
     skew: f64,
     is_calibrated: bool,
     /// The records' clock may have restarted, so `base` must be estimated again.
-    is_rebased: bool,
+    needs_rebase: bool,
     last_end: f64,
     first_start: Option<f64>,
     /// The watcher's clock at the end of the previous batch of records.
@@ -81,7 +81,7 @@ pub struct Bars {
 
 /// The requested time range and pixel width of a timeline.
 #[derive(Clone, Copy, Debug)]
-pub struct Window {
+pub struct TimelineWindow {
     pub from_ms: Option<f64>,
     pub to_ms: Option<f64>,
     pub width: u32,
@@ -126,28 +126,28 @@ struct Columns {
     lost_ms: Vec<f64>,
 }
 
-pub fn rounded(ms: f64) -> f64 {
+pub fn round_to_microseconds(ms: f64) -> f64 {
     (ms * 1000.0).round() / 1000.0
 }
 
-impl Bars {
+impl TimelineBuilder {
     pub fn new(is_gang: bool) -> Self {
-        Self { stacked: is_gang.then(HashMap::new), ..Self::default() }
+        Self { gang_bar_starts: is_gang.then(HashMap::new), ..Self::default() }
     }
 
     pub fn on_epoch(&mut self) {
         self.running.clear();
-        self.runs.extend(self.first_start.map(|_| self.last_end));
+        self.resume_times.extend(self.first_start.map(|_| self.last_end));
         (self.base, self.is_calibrated) = (self.last_end, false);
     }
 
     /// Calibrates the clock: the current run is `age` old at the watcher's time `now`.
-    pub fn on_age_of_run(&mut self, age: f64, now: f64) {
+    pub fn set_run_age(&mut self, age: f64, now: f64) {
         (self.skew, self.is_calibrated) = ((self.base + age).max(self.last_end) - now, true);
     }
 
     pub fn on_reconnected(&mut self) {
-        self.is_rebased = self.is_calibrated;
+        self.needs_rebase = self.is_calibrated;
     }
 
     pub fn on_batch_end(&mut self, now: f64) {
@@ -167,38 +167,41 @@ impl Bars {
     /// Starts a bar. `seen` is the watcher's time, if records arrive as they are made.
     pub fn on_launched(
         &mut self,
-        lane: (SubtaskId, Attempt, Rank, u32),
+        launch: (SubtaskId, Attempt, Rank, u32),
         cpus: &CpuSet,
         cores: u32,
-        seen: Option<f64>,
+        seen_at: Option<f64>,
     ) {
-        let ((subtask, attempt, rank, node), cores) = (lane, cores.max(1) as usize);
-        let seats: Vec<_> = match (1..=cores * THREADS_MAX).contains(&cpus.len()) {
-            true => cpus.iter().take(cores).map(Seat::Cpu).collect(),
-            false => vec![Seat::Rank(rank.0)],
+        let ((subtask, attempt, rank, node), cores) = (launch, cores.max(1) as usize);
+        let slots: Vec<_> = match (1..=cores * THREADS_PER_CORE_MAX).contains(&cpus.len()) {
+            true => cpus.iter().take(cores).map(TimelineSlot::Cpu).collect(),
+            false => vec![TimelineSlot::Rank(rank.0)],
         };
-        let row = |seat| {
+        let row = |slot| {
             let next = self.rows.len() as u32;
-            *self.rows.entry((node, seat)).or_insert(next)
+            *self.rows.entry((node, slot)).or_insert(next)
         };
-        let rows = seats.into_iter().map(row).collect();
-        let seen = seen.or(self.last_batch);
-        self.running.insert(subtask, Running { attempt, rows, after: self.last_end, seen, measured: None });
+        let rows = slots.into_iter().map(row).collect();
+        let seen_at = seen_at.or(self.last_batch);
+        self.running.insert(
+            subtask,
+            RunningTimelineBar { attempt, rows, earliest_start: self.last_end, seen_at, measured: None },
+        );
     }
 
     /// Corrects the start of an attempt that was launched before the watching started.
-    pub fn on_ran_for(&mut self, subtask: SubtaskId, ran: f64, now: f64) {
+    pub fn set_attempt_run_time(&mut self, subtask: SubtaskId, ran: f64, now: f64) {
         let Some(running) = self.running.get_mut(&subtask) else { return };
-        running.seen = Some(now - ran);
+        running.seen_at = Some(now - ran);
         if self.is_calibrated {
-            self.skew = self.skew.max(running.after + ran - now);
+            self.skew = self.skew.max(running.earliest_start + ran - now);
         } else {
-            running.after = f64::NEG_INFINITY;
+            running.earliest_start = f64::NEG_INFINITY;
         }
     }
 
-    pub fn on_measured(&mut self, subtask: SubtaskId, [ended, ran, kept]: [f64; 3], now: f64) {
-        if std::mem::take(&mut self.is_rebased) {
+    pub fn on_measured(&mut self, subtask: SubtaskId, [ended, ran, saved]: [f64; 3], now: f64) {
+        if std::mem::take(&mut self.needs_rebase) {
             self.base = now + self.skew - ended;
         }
         let end = self.base + ended;
@@ -208,29 +211,30 @@ impl Bars {
         }
         self.last_end = self.last_end.max(end);
         if let Some(running) = self.running.get_mut(&subtask) {
-            running.measured = Some([end, ran, kept]);
+            running.measured = Some([end, ran, saved]);
         }
     }
 
     /// Ends an attempt's bar. Returns its run time, if that was measured.
-    pub fn on_ended(&mut self, subtask: SubtaskId, kind: Kind) -> Option<f64> {
+    pub fn on_ended(&mut self, subtask: SubtaskId, kind: TimelineBarKind) -> Option<f64> {
         let running = self.running.remove(&subtask)?;
         let attempt = running.attempt;
         let unmeasured = || {
             let start = self.start_of(&running);
-            let end = self.last_batch.map_or(self.last_end, |at| at + self.skew).max(start);
+            let end = self.last_batch.map_or(self.last_end, |index| index + self.skew).max(start);
             [end, end - start, 0.0]
         };
-        let [mut end, ran, kept] = running.measured.unwrap_or_else(unmeasured);
+        let [mut end, ran, saved] = running.measured.unwrap_or_else(unmeasured);
         if let Some((stacked, row)) =
-            self.stacked.as_mut().zip(running.rows.first()).filter(|_| running.measured.is_some())
+            self.gang_bar_starts.as_mut().zip(running.rows.first()).filter(|_| running.measured.is_some())
         {
             let top = stacked.entry((*row, attempt)).or_insert(end);
             (end, *top) = (*top, *top - ran);
         }
-        let (start, lost) = (end - ran, if kind == Kind::Done { 0.0 } else { (ran - kept).max(0.0) });
+        let (start, lost) =
+            (end - ran, if kind == TimelineBarKind::Done { 0.0 } else { (ran - saved).max(0.0) });
         let first = self.ended.len();
-        self.ended.extend(running.rows.iter().map(|&row| Bar {
+        self.ended.extend(running.rows.iter().map(|&row| TimelineBar {
             row,
             subtask,
             attempt,
@@ -239,8 +243,8 @@ impl Bars {
             end,
             lost,
         }));
-        if kind == Kind::Done {
-            self.done.insert(subtask, first..self.ended.len());
+        if kind == TimelineBarKind::Done {
+            self.committed_bars.insert(subtask, first..self.ended.len());
         }
         self.first_start = Some(self.first_start.map_or(start, |first| first.min(start)));
         self.last_end = self.last_end.max(end);
@@ -248,8 +252,8 @@ impl Bars {
     }
 
     pub fn on_result_lost(&mut self, subtask: SubtaskId) {
-        for bar in &mut self.ended[self.done.remove(&subtask).unwrap_or_default()] {
-            (bar.kind, bar.lost) = (Kind::GivenUp, bar.end - bar.start);
+        for bar in &mut self.ended[self.committed_bars.remove(&subtask).unwrap_or_default()] {
+            (bar.kind, bar.lost) = (TimelineBarKind::Abandoned, bar.end - bar.start);
         }
     }
 
@@ -257,15 +261,15 @@ impl Bars {
         self.running.iter().map(|(subtask, running)| (*subtask, running.attempt)).collect()
     }
 
-    pub fn forget(&mut self, subtask: SubtaskId) {
+    pub fn discard_running(&mut self, subtask: SubtaskId) {
         self.running.remove(&subtask);
     }
 
-    fn start_of(&self, running: &Running) -> f64 {
-        running.seen.map_or(running.after, |seen| running.after.max(seen + self.skew))
+    fn start_of(&self, running: &RunningTimelineBar) -> f64 {
+        running.seen_at.map_or(running.earliest_start, |seen| running.earliest_start.max(seen + self.skew))
     }
 
-    pub fn ran_so_far(&self, subtask: SubtaskId, now: f64) -> Option<f64> {
+    pub fn run_time_so_far(&self, subtask: SubtaskId, now: f64) -> Option<f64> {
         Some((now + self.skew - self.start_of(self.running.get(&subtask)?)).max(0.0))
     }
 
@@ -277,7 +281,7 @@ impl Bars {
         (origin, (end - origin).max(0.0))
     }
 
-    pub fn draw(&self, window: Window, now: f64, node_name: impl Fn(u32) -> String) -> Timeline {
+    pub fn render(&self, window: TimelineWindow, now: f64, node_name: impl Fn(u32) -> String) -> Timeline {
         let (origin, all) = self.extent(now);
         let (from, to) = (window.from_ms.unwrap_or(0.0), window.to_ms.unwrap_or(all));
         let pixel = (to - from) / f64::from(window.width.max(1));
@@ -286,11 +290,11 @@ impl Bars {
         let running = self.running.iter().flat_map(|(&subtask, running)| {
             let (attempt, start) = (running.attempt, self.start_of(running).max(origin));
             let end = (origin + all).max(start);
-            running.rows.iter().map(move |&row| Bar {
+            running.rows.iter().map(move |&row| TimelineBar {
                 row,
                 subtask,
                 attempt,
-                kind: Kind::Running,
+                kind: TimelineBarKind::RunningTimelineBar,
                 start,
                 end,
                 lost: 0.0,
@@ -300,19 +304,24 @@ impl Bars {
         // For each row, its last bar, if the next narrow bar may be merged into it.
         let mut open: Vec<Option<usize>> = vec![None; order.len()];
         for bar in self.ended.iter().copied().chain(running) {
-            let (start, end) = (rounded(bar.start - origin), rounded(bar.end - origin));
+            let (start, end) =
+                (round_to_microseconds(bar.start - origin), round_to_microseconds(bar.end - origin));
             if end < from || start > to {
                 continue;
             }
-            let is_narrow = end - start < pixel && bar.kind != Kind::Running;
-            let is_next = |at: &usize| {
-                let is_alike = (out.kind[*at], out.attempt[*at]) == (bar.kind as u8, bar.attempt.0);
-                is_narrow && is_alike && start - out.end_ms[*at] < pixel && out.start_ms[*at] - end < pixel
+            let is_narrow = end - start < pixel && bar.kind != TimelineBarKind::RunningTimelineBar;
+            let is_next = |index: &usize| {
+                let is_alike = (out.kind[*index], out.attempt[*index]) == (bar.kind as u8, bar.attempt.0);
+                is_narrow
+                    && is_alike
+                    && start - out.end_ms[*index] < pixel
+                    && out.start_ms[*index] - end < pixel
             };
-            if let Some(at) = open[bar.row as usize].filter(is_next) {
-                (out.start_ms[at], out.end_ms[at]) = (out.start_ms[at].min(start), out.end_ms[at].max(end));
-                (out.subtask[at], out.count[at]) = (-1, out.count[at] + 1);
-                out.lost_ms[at] = rounded(out.lost_ms[at] + bar.lost);
+            if let Some(index) = open[bar.row as usize].filter(is_next) {
+                (out.start_ms[index], out.end_ms[index]) =
+                    (out.start_ms[index].min(start), out.end_ms[index].max(end));
+                (out.subtask[index], out.count[index]) = (-1, out.count[index] + 1);
+                out.lost_ms[index] = round_to_microseconds(out.lost_ms[index] + bar.lost);
                 continue;
             }
             open[bar.row as usize] = is_narrow.then_some(out.row.len());
@@ -323,28 +332,28 @@ impl Bars {
             out.subtask.push(bar.subtask.0.into());
             out.attempt.push(bar.attempt.0);
             out.count.push(1);
-            out.lost_ms.push(rounded(bar.lost));
+            out.lost_ms.push(round_to_microseconds(bar.lost));
         }
-        let row = |&(node, seat): &Place| {
+        let row = |&(node, slot): &TimelineRowKey| {
             let node = node_name(node);
-            match seat {
-                Seat::Cpu(cpu) => {
+            match slot {
+                TimelineSlot::Cpu(cpu) => {
                     Row { label: format!("{node} cpu {cpu}"), node, cpu: Some(cpu), rank: None }
                 }
-                Seat::Rank(rank) => {
+                TimelineSlot::Rank(rank) => {
                     Row { label: format!("{node} rank {rank}"), node, cpu: None, rank: Some(rank) }
                 }
             }
         };
         Timeline {
             from_ms: from,
-            to_ms: rounded(to),
-            end_ms: rounded(all),
+            to_ms: round_to_microseconds(to),
+            end_ms: round_to_microseconds(all),
             partial: self.is_partial,
-            runs_ms: self.runs.iter().map(|at| rounded(at - origin)).collect(),
+            runs_ms: self.resume_times.iter().map(|index| round_to_microseconds(index - origin)).collect(),
             rows: self.rows.keys().map(row).collect(),
             bars: out,
-            kinds: KINDS.into(),
+            kinds: BAR_KIND_NAMES.into(),
         }
     }
 }

@@ -1,23 +1,23 @@
 //! The routes that submit and control jobs.
 
 use super::job::Key;
-use super::{Shared, json, respond};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
+use super::{SharedWebApp, respond_blocking, respond_json};
+use crate::app::WebApp;
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
 use crate::programs::{self, Submission};
 use axum::Json;
 use axum::extract::Path;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use dc_client::Connection;
-use dc_model::cluster::{Cancelled, Change, FromClient, Hold};
+use dc_client::SchedulerConnection;
+use dc_model::cluster::{CancelOutcome, Change, FromClient, Hold};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// The signals that dcrun passes on to the ranks of a local job.
-const PASSED_ON: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
+const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
 
 #[derive(Serialize, ToSchema)]
 pub struct Done {
@@ -36,66 +36,72 @@ struct Submitted {
     params(("Idempotency-Key" = Option<String>, Header, nullable = false, description = "Requests with the same key are one job")),
     responses((status = CREATED, body = Submitted))
 )]
-pub async fn submit(app: Shared, headers: HeaderMap, Json(submission): Json<Submission>) -> Response {
-    respond(app, move |app| {
+pub async fn submit(app: SharedWebApp, headers: HeaderMap, Json(submission): Json<Submission>) -> Response {
+    respond_blocking(app, move |app| {
         if !app.allows_submit {
-            return Err(Error::forbidden("submission is switched off: start dcweb with --allow-submit"));
+            return Err(HttpError::forbidden("submission is switched off: start dcweb with --allow-submit"));
         }
         let once = headers.get("idempotency-key").map(|key| key.to_str().ok().filter(|key| !key.is_empty()));
         let once = once
-            .map(|key| key.ok_or_else(|| Error::bad("Idempotency-Key must be ASCII text")))
+            .map(|key| key.ok_or_else(|| HttpError::bad_request("Idempotency-Key must be ASCII text")))
             .transpose()?;
-        let id = programs::submit(app.cluster()?, submission, once)?;
-        app.on_change();
+        let id = programs::submit_script(app.cluster()?, submission, once)?;
+        app.invalidate_caches();
         Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string() })).into_response())
     })
     .await
 }
 
 /// Controls a cluster job over a dedicated connection, so that the request is never repeated.
-fn act(
-    app: &App,
-    (cluster, id): (&Cluster, u64),
-    order: impl FnOnce(&mut Connection) -> Result<String>,
+fn control_job(
+    app: &WebApp,
+    (cluster, id): (&WebSchedulerClient, u64),
+    order: impl FnOnce(&mut SchedulerConnection) -> Result<String>,
 ) -> Result<Done> {
-    let job = app.detail(&id.to_string())?.job;
+    let job = app.job_detail(&id.to_string())?.job;
     if !job.viewable {
-        return Err(Error::forbidden(format!(
+        return Err(HttpError::forbidden(format!(
             "job {id} is {}'s: only its owner and operators may control it",
             job.fields.user
         )));
     }
-    let message = order(&mut cluster.dial()?);
-    app.on_change();
+    let message = order(&mut cluster.connect()?);
+    app.invalidate_caches();
     let message = message?.trim().to_owned();
     Ok(Done { message: if message.is_empty() { format!("job {id}: done") } else { message } })
 }
 
-fn change(app: &App, key: &str, change: Change) -> Result<Done> {
-    let Some(job @ (_, id)) = app.find(key)? else {
-        app.detail(key)?;
-        return Err(Error::refused("a local job has no queue: it can be cancelled or signalled"));
+fn change(app: &WebApp, key: &str, change: Change) -> Result<Done> {
+    let Some(job @ (_, id)) = app.resolve_key(key)? else {
+        app.job_detail(key)?;
+        return Err(HttpError::refused("a local job has no queue: it can be cancelled or signalled"));
     };
-    act(app, job, |it| {
-        Ok(it.order(|request| FromClient::Change { request, jobs: vec![id], change: Box::new(change) })?)
+    control_job(app, job, |it| {
+        Ok(it.request_text(|request| FromClient::Change {
+            request,
+            jobs: vec![id],
+            change: Box::new(change),
+        })?)
     })
 }
 
 /// Stops a job, or takes it from the queue.
 #[utoipa::path(post, path = "/jobs/{job}/cancel", params(Key), responses((status = OK, body = Done)))]
-pub async fn cancel(app: Shared, Path(Key { job: key }): Path<Key>) -> Response {
-    json(app, move |app| {
+pub async fn cancel(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Response {
+    respond_json(app, move |app| {
         let message = format!("job {key} is being stopped");
-        let Some(job @ (_, id)) = app.find(&key)? else {
-            return app.locals.signal(&key, Signal::SIGTERM).map(|()| Done { message });
+        let Some(job @ (_, id)) = app.resolve_key(&key)? else {
+            return app.local_jobs.signal(&key, Signal::SIGTERM).map(|()| Done { message });
         };
-        act(app, job, |connection| match connection.cancel(vec![id], Vec::new())?.1.first() {
-            Some((_, Cancelled::Stopping)) => Ok(message),
-            Some((_, Cancelled::Ended(status))) => {
-                Err(Error::refused(format!("job {id} has ended, with status {status}")))
+        control_job(app, job, |connection| match connection.cancel_jobs(vec![id], Vec::new())?.1.first() {
+            Some((_, CancelOutcome::Stopping)) => Ok(message),
+            Some((_, CancelOutcome::AlreadyEnded(status))) => {
+                Err(HttpError::refused(format!("job {id} has ended, with status {status}")))
             }
-            Some((_, Cancelled::NotYours)) => Err(Error::forbidden(format!("job {id} is another user's"))),
-            _ => Err(Error::no_job(&key)),
+            Some((_, CancelOutcome::NotOwner)) => {
+                Err(HttpError::forbidden(format!("job {id} is another user's")))
+            }
+            _ => Err(HttpError::job_not_found(&key)),
         })
     })
     .await
@@ -103,21 +109,24 @@ pub async fn cancel(app: Shared, Path(Key { job: key }): Path<Key>) -> Response 
 
 /// Keeps a waiting job from starting.
 #[utoipa::path(post, path = "/jobs/{job}/hold", params(Key), responses((status = OK, body = Done)))]
-pub async fn hold(app: Shared, Path(key): Path<Key>) -> Response {
-    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() }))
-        .await
+pub async fn hold(app: SharedWebApp, Path(key): Path<Key>) -> Response {
+    respond_json(app, move |app| {
+        change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })
+    })
+    .await
 }
 
 /// Lets a held job start.
 #[utoipa::path(post, path = "/jobs/{job}/release", params(Key), responses((status = OK, body = Done)))]
-pub async fn release(app: Shared, Path(key): Path<Key>) -> Response {
-    json(app, move |app| change(app, &key.job, Change { held: Some(Hold::No), ..Change::default() })).await
+pub async fn release(app: SharedWebApp, Path(key): Path<Key>) -> Response {
+    respond_json(app, move |app| change(app, &key.job, Change { held: Some(Hold::No), ..Change::default() }))
+        .await
 }
 
 /// Stops a batch script, which then waits again.
 #[utoipa::path(post, path = "/jobs/{job}/requeue", params(Key), responses((status = OK, body = Done)))]
-pub async fn requeue(app: Shared, Path(key): Path<Key>) -> Response {
-    json(app, move |app| change(app, &key.job, Change { requeue: true, ..Change::default() })).await
+pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
+    respond_json(app, move |app| change(app, &key.job, Change { requeue: true, ..Change::default() })).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -131,22 +140,26 @@ pub struct Signalling {
 /// Sends a signal to a job's ranks.
 #[utoipa::path(post, path = "/jobs/{job}/signal", params(Key), request_body = Signalling, responses((status = OK, body = Done)))]
 pub async fn signal(
-    app: Shared,
+    app: SharedWebApp,
     Path(Key { job: key }): Path<Key>,
     Json(body): Json<Signalling>,
 ) -> Response {
-    json(app, move |app| {
-        let unknown =
-            || Error::bad(format!("{} is no signal: use a name such as USR1", body.signal.escape_debug()));
-        let number = dc_client::signal::parse(&body.signal).ok_or_else(unknown)?;
-        if let Some(job @ (_, id)) = app.find(&key)? {
-            return act(app, job, |connection| Ok(connection.signal(id, None, number, false)?));
+    respond_json(app, move |app| {
+        let unknown = || {
+            HttpError::bad_request(format!(
+                "{} is no signal: use a name such as USR1",
+                body.signal.escape_debug()
+            ))
+        };
+        let number = dc_client::signal::parse_signal(&body.signal).ok_or_else(unknown)?;
+        if let Some(job @ (_, id)) = app.resolve_key(&key)? {
+            return control_job(app, job, |connection| Ok(connection.signal_job(id, None, number, false)?));
         }
-        app.detail(&key)?;
-        let signal = PASSED_ON.into_iter().find(|signal| *signal as i32 == i32::from(number));
-        let signal =
-            signal.ok_or_else(|| Error::refused("a local job's ranks get only USR1, USR2, ALRM and CONT"))?;
-        app.locals.signal(&key, signal).map(|()| Done { message: format!("job {key} was sent {signal}") })
+        app.job_detail(&key)?;
+        let signal = FORWARDED_SIGNALS.into_iter().find(|signal| *signal as i32 == i32::from(number));
+        let signal = signal
+            .ok_or_else(|| HttpError::refused("a local job's ranks get only USR1, USR2, ALRM and CONT"))?;
+        app.local_jobs.signal(&key, signal).map(|()| Done { message: format!("job {key} was sent {signal}") })
     })
     .await
 }

@@ -1,9 +1,9 @@
 //! The `/events` route: job state changes, found by comparing each job list with the previous one.
 
-use super::jobs::All;
-use super::{Shared, json};
-use crate::error::{Error, Result};
-use crate::queue::List;
+use super::jobs::VisibleJobs;
+use super::{SharedWebApp, respond_json};
+use crate::error::{HttpError, Result};
+use crate::queue::ClusterJobList;
 use crate::{lock, now_unix_ms};
 use axum::extract::Query;
 use axum::response::Response;
@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex};
 use utoipa::{IntoParams, ToSchema};
 
 /// The maximum number of retained events. A cursor older than these is stale.
-const KEPT_MAX: usize = 100_000;
-const ANSWER_MAX: usize = 1000;
+const RETAINED_EVENTS_MAX: usize = 100_000;
+const EVENTS_PER_RESPONSE_MAX: usize = 1000;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -41,32 +41,36 @@ struct Events {
     events: Vec<Event>,
 }
 
-struct Log {
+struct StateChangeLog {
     /// When the log was created. With an event's number it forms a cursor.
-    began_unix_ms: u64,
+    created_unix_ms: u64,
     local: HashMap<String, &'static str>,
-    cluster: Arc<List>,
+    cluster: Arc<ClusterJobList>,
     /// The number of the oldest retained event.
-    first: usize,
+    first_event_number: usize,
     events: VecDeque<Event>,
 }
 
 #[derive(Default)]
-pub struct Changes(Mutex<Option<Log>>);
+pub struct StateChangeFeed(Mutex<Option<StateChangeLog>>);
 
-impl Changes {
-    fn since(&self, cursor: Option<&str>, all: impl FnOnce() -> Result<All>) -> Result<Events> {
+impl StateChangeFeed {
+    fn events_since(
+        &self,
+        cursor: Option<&str>,
+        all: impl FnOnce() -> Result<VisibleJobs>,
+    ) -> Result<Events> {
         let mut log = lock(&self.0);
-        let (All { complete, cluster, stale }, unix_ms) = (all()?, now_unix_ms());
+        let (VisibleJobs { complete, cluster, stale }, unix_ms) = (all()?, now_unix_ms());
         if let Some(why) = stale {
-            return Err(Error::unavailable(why));
+            return Err(HttpError::unavailable(why));
         }
         let local: HashMap<_, _> = complete.into_iter().map(|job| (job.key, job.fields.state)).collect();
-        let log = log.get_or_insert_with(|| Log {
-            began_unix_ms: unix_ms,
+        let log = log.get_or_insert_with(|| StateChangeLog {
+            created_unix_ms: unix_ms,
             local: local.clone(),
             cluster: Arc::clone(&cluster),
-            first: 0,
+            first_event_number: 0,
             events: VecDeque::new(),
         });
         let changed = local.iter().filter(|(key, state)| log.local.get(*key) != Some(*state));
@@ -78,19 +82,29 @@ impl Changes {
             log.events.extend(changed.map(|(row, state)| Event { job: row.id.to_string(), state, unix_ms }));
         }
         (log.local, log.cluster) = (local, cluster);
-        log.first += log.events.drain(..log.events.len().saturating_sub(KEPT_MAX)).len();
+        log.first_event_number +=
+            log.events.drain(..log.events.len().saturating_sub(RETAINED_EVENTS_MAX)).len();
 
-        let (prefix, end) = (format!("{:x}-", log.began_unix_ms), log.first + log.events.len());
+        let (prefix, end) =
+            (format!("{:x}-", log.created_unix_ms), log.first_event_number + log.events.len());
         let after = cursor.and_then(|cursor| cursor.strip_prefix(&prefix)?.parse().ok());
-        let after = after.filter(|after| (log.first..=end).contains(after));
+        let after = after.filter(|after| (log.first_event_number..=end).contains(after));
         let from = after.unwrap_or(end);
-        let events: Vec<_> = log.events.range(from - log.first..).take(ANSWER_MAX).cloned().collect();
+        let events: Vec<_> = log
+            .events
+            .range(from - log.first_event_number..)
+            .take(EVENTS_PER_RESPONSE_MAX)
+            .cloned()
+            .collect();
         Ok(Events { cursor: format!("{prefix}{}", from + events.len()), whole: after.is_none(), events })
     }
 }
 
 /// The jobs whose state has changed since a cursor. A state that lasts less than the time between two requests is missed.
 #[utoipa::path(get, path = "/events", params(After), responses((status = OK, body = Events)))]
-pub async fn events(app: Shared, Query(query): Query<After>) -> Response {
-    json(app, move |app| app.changes.since(query.after.as_deref(), || All::of(app))).await
+pub async fn events(app: SharedWebApp, Query(query): Query<After>) -> Response {
+    respond_json(app, move |app| {
+        app.event_feed.events_since(query.after.as_deref(), || VisibleJobs::collect(app))
+    })
+    .await
 }

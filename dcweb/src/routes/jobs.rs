@@ -1,11 +1,11 @@
 //! The routes that list local and cluster jobs.
 
-use super::paging::{given, words};
-use super::{Shared, json};
-use crate::app::App;
+use super::paging::{filter_value, known_words};
+use super::{SharedWebApp, respond_json};
+use crate::app::WebApp;
 use crate::error::Result;
-use crate::queue::{self, List};
-use crate::rows::{Job, JobDetail, Stage};
+use crate::queue::{self, ClusterJobList};
+use crate::rows::{Job, JobDetail, JobStateGroup};
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::JobState;
@@ -41,25 +41,25 @@ struct Jobs {
 }
 
 /// All jobs that this server shows.
-pub struct All {
+pub struct VisibleJobs {
     /// The jobs whose rows are fully built: the local ones, or the only job.
     pub complete: Vec<Job>,
-    pub cluster: Arc<List>,
+    pub cluster: Arc<ClusterJobList>,
     pub stale: Option<String>,
 }
 
-impl All {
-    pub fn of(app: &App) -> Result<Self> {
-        if let Some(key) = &app.only {
-            let (detail, error) = app.last_detail(key)?;
+impl VisibleJobs {
+    pub fn collect(app: &WebApp) -> Result<Self> {
+        if let Some(key) = &app.only_job_key {
+            let (detail, error) = app.detail_or_last_known(key)?;
             return Ok(Self {
                 complete: vec![detail.job],
                 cluster: Arc::default(),
                 stale: error.map(|it| it.message),
             });
         }
-        let mut complete = app.locals.list();
-        let (cluster, error) = app.cluster().map(|cluster| app.queue.list(cluster)).unwrap_or_default();
+        let mut complete = app.local_jobs.list();
+        let (cluster, error) = app.cluster().map(|cluster| app.job_list.list(cluster)).unwrap_or_default();
         // Drop duplicates: a cluster job may have a directory here too.
         let mut local: BTreeSet<_> =
             complete.iter().filter_map(|job| JobUuid::parse(&job.fields.uuid)).collect();
@@ -69,19 +69,19 @@ impl All {
     }
 }
 
-enum Listed<'a> {
+enum JobListItem<'a> {
     Complete(&'a Job),
     Row(&'a JobRow),
 }
 
-fn list(app: &App, filter: &Filter) -> Result<Jobs> {
+fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
     let known: Vec<_> =
         JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
-    let (page, states) = (filter.page()?, words("state", filter.state.as_deref(), &known)?);
-    let sources = words("source", filter.source.as_deref(), &["local", "cluster"])?;
+    let (page, states) = (filter.page()?, known_words("state", filter.state.as_deref(), &known)?);
+    let sources = known_words("source", filter.source.as_deref(), &["local", "cluster"])?;
     let is_from = |source| sources.is_empty() || sources.contains(&source);
-    let (user, queue) = (given(filter.user.as_ref()), given(filter.queue.as_ref()));
-    let search = given(filter.search.as_ref()).map(str::to_lowercase);
+    let (user, queue) = (filter_value(filter.user.as_ref()), filter_value(filter.queue.as_ref()));
+    let search = filter_value(filter.search.as_ref()).map(str::to_lowercase);
     let is_found = |name: &str, key: &dyn ToString| {
         search
             .as_ref()
@@ -89,7 +89,7 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
     };
     let is_in = |queues: &str| queue.is_none_or(|queue| queues.split(',').any(|name| name == queue));
 
-    let All { mut complete, cluster: rows, mut stale } = All::of(app)?;
+    let VisibleJobs { mut complete, cluster: rows, mut stale } = VisibleJobs::collect(app)?;
     complete.sort_by(|a, b| (b.submitted_unix_ms, &b.key).cmp(&(a.submitted_unix_ms, &a.key)));
     let passes = |job: &&Job| {
         is_from(job.source)
@@ -98,7 +98,7 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
             && is_found(&job.fields.name, &job.key)
     };
     let mut listed: Vec<_> =
-        complete.iter().filter(passes).map(|job| (job.fields.state, Listed::Complete(job))).collect();
+        complete.iter().filter(passes).map(|job| (job.fields.state, JobListItem::Complete(job))).collect();
     let cluster = app.cluster().ok().filter(|_| is_from("cluster"));
     if let Some(cluster) = cluster {
         let queues = if queue.is_some() { rows.queues(cluster)? } else { &[] };
@@ -110,43 +110,47 @@ fn list(app: &App, filter: &Filter) -> Result<Jobs> {
                 && queues.get(at).is_none_or(|it| is_in(it))
                 && is_found(&row.name, &row.id)
             {
-                listed.push((state, Listed::Row(row)));
+                listed.push((state, JobListItem::Row(row)));
             }
         }
     }
     let mut counts = BTreeMap::new();
     listed.iter().for_each(|(state, _)| *counts.entry(*state).or_default() += 1);
-    let group = |state| if Stage::of(state) == Stage::Ended { "ended" } else { "active" };
+    let group = |state| {
+        if JobStateGroup::from_state_word(state) == JobStateGroup::Ended { "ended" } else { "active" }
+    };
     listed.retain(|(state, _)| states.is_empty() || states.contains(state) || states.contains(&group(state)));
-    listed.sort_by_cached_key(|(state, job)| match (Stage::of(state), job) {
-        (stage, Listed::Complete(_)) => (stage, Reverse(u64::MAX)),
-        (stage @ Stage::Waiting, Listed::Row(row)) => (stage, Reverse(u64::MAX - row.id)),
-        (stage, Listed::Row(row)) => (stage, Reverse(row.id)),
+    listed.sort_by_cached_key(|(state, job)| match (JobStateGroup::from_state_word(state), job) {
+        (stage, JobListItem::Complete(_)) => (stage, Reverse(u64::MAX)),
+        (stage @ JobStateGroup::Waiting, JobListItem::Row(row)) => (stage, Reverse(u64::MAX - row.id)),
+        (stage, JobListItem::Row(row)) => (stage, Reverse(row.id)),
     });
 
     let (total, shown): (_, Vec<_>) = (listed.len(), page.of(listed).map(|(_, job)| job).collect());
-    let ids: Vec<_> =
-        shown.iter().filter_map(|job| if let Listed::Row(row) = job { Some(row.id) } else { None }).collect();
-    let current = cluster.map(|cluster| queue::current(cluster, &ids)).transpose();
+    let ids: Vec<_> = shown
+        .iter()
+        .filter_map(|job| if let JobListItem::Row(row) = job { Some(row.id) } else { None })
+        .collect();
+    let current = cluster.map(|cluster| queue::fetch_current_jobs(cluster, &ids)).transpose();
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |job| match job {
-        Listed::Complete(job) => Some(job.clone()),
-        Listed::Row(row) => {
-            current.remove(&row.id).or_else(|| Some(queue::job(cluster?, row, Default::default(), None)))
-        }
+        JobListItem::Complete(job) => Some(job.clone()),
+        JobListItem::Row(row) => current
+            .remove(&row.id)
+            .or_else(|| Some(queue::job_from_row(cluster?, row, Default::default(), None))),
     };
-    let jobs = shown.into_iter().filter_map(job).map(|job| app.restricted(job)).collect();
+    let jobs = shown.into_iter().filter_map(job).map(|job| app.restrict_to_mode(job)).collect();
     Ok(Jobs { total, offset: page.offset, counts, stale, jobs })
 }
 
 /// Lists jobs: running ones first, then waiting and ended ones.
 #[utoipa::path(get, path = "/jobs", params(Filter), responses((status = OK, body = Jobs)))]
-pub async fn jobs(app: Shared, Query(filter): Query<Filter>) -> Response {
-    json(app, move |app| list(app, &filter)).await
+pub async fn jobs(app: SharedWebApp, Query(filter): Query<Filter>) -> Response {
+    respond_json(app, move |app| list_jobs(app, &filter)).await
 }
 
 /// One job.
 #[utoipa::path(get, path = "/jobs/{job}", params(("job" = String, Path, example = "1")), responses((status = OK, body = JobDetail)))]
-pub async fn job(app: Shared, Path(key): Path<String>) -> Response {
-    json(app, move |app| app.detail(&key)).await
+pub async fn job(app: SharedWebApp, Path(key): Path<String>) -> Response {
+    respond_json(app, move |app| app.job_detail(&key)).await
 }

@@ -9,10 +9,10 @@ mod jobs;
 mod nodes;
 mod site;
 
-use crate::access::Access;
-use crate::app::{App, Info};
-use crate::cache::{Cache, cached};
-use crate::error::{Error, Failure, Result};
+use crate::access::WebAccessPolicy;
+use crate::app::{Info, WebApp};
+use crate::cache::{ResponseCache, cache_responses};
+use crate::error::{Failure, HttpError, Result};
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
@@ -25,7 +25,7 @@ use utoipa::openapi::{self, Content, Ref, ResponseBuilder, Server};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-type Shared = State<Arc<App>>;
+type SharedWebApp = State<Arc<WebApp>>;
 
 #[derive(OpenApi)]
 #[openapi(
@@ -35,7 +35,7 @@ type Shared = State<Arc<App>>;
 )]
 struct Description;
 
-pub fn router(app: App, access: Access) -> Router {
+pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
     let (api, description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(info))
         .routes(routes!(describe))
@@ -64,16 +64,18 @@ pub fn router(app: App, access: Access) -> Router {
         .routes(routes!(site::usage))
         .routes(routes!(site::recurring))
         .split_for_parts();
-    let api = api.with_state(Arc::new(app)).layer(Extension(Arc::new(completed(description, access.base()))));
+    let api = api
+        .with_state(Arc::new(app))
+        .layer(Extension(Arc::new(add_common_api_parts(description, access.base_path()))));
     // The guard strips the base path, so it must run before the routing.
     Router::new()
         .fallback_service(Router::new().nest("/api/v1", api))
-        .layer(from_fn_with_state(Arc::new(Cache::default()), cached))
-        .layer(from_fn_with_state(Arc::new(access), crate::guard::guard))
+        .layer(from_fn_with_state(Arc::new(ResponseCache::default()), cache_responses))
+        .layer(from_fn_with_state(Arc::new(access), crate::guard::guard_request))
 }
 
 /// Adds to the OpenAPI description what all routes share: base path, token and errors.
-fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi {
+fn add_common_api_parts(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi {
     description.servers = Some(vec![Server::new(format!("{base}/api/v1"))]);
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("token", token);
@@ -92,19 +94,25 @@ fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi 
 }
 
 /// Computes a response in a separate thread, because files and the scheduler block.
-async fn respond(app: Shared, make: impl FnOnce(&App) -> Result<Response> + Send + 'static) -> Response {
+async fn respond_blocking(
+    app: SharedWebApp,
+    make: impl FnOnce(&WebApp) -> Result<Response> + Send + 'static,
+) -> Response {
     let made = tokio::task::spawn_blocking(move || make(&app)).await;
-    made.unwrap_or_else(|error| Err(Error::internal(error))).into_response()
+    made.unwrap_or_else(|error| Err(HttpError::internal(error))).into_response()
 }
 
-async fn json<T: Serialize>(app: Shared, make: impl FnOnce(&App) -> Result<T> + Send + 'static) -> Response {
-    respond(app, |app| Ok(Json(make(app)?).into_response())).await
+async fn respond_json<T: Serialize>(
+    app: SharedWebApp,
+    make: impl FnOnce(&WebApp) -> Result<T> + Send + 'static,
+) -> Response {
+    respond_blocking(app, |app| Ok(Json(make(app)?).into_response())).await
 }
 
 /// This server's mode and rights, and whether the scheduler answers.
 #[utoipa::path(get, path = "/info", responses((status = OK, body = Info)))]
-async fn info(app: Shared) -> Response {
-    json(app, |app| Ok(app.info())).await
+async fn info(app: SharedWebApp) -> Response {
+    respond_json(app, |app| Ok(app.info())).await
 }
 
 /// This description.

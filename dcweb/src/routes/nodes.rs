@@ -1,18 +1,18 @@
 //! The routes for the cluster's nodes. Fields shared with `dcinfo --json` have the same names.
 
 use super::control::Done;
-use super::paging::{given, words};
-use super::{Shared, json, respond};
-use crate::app::App;
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
+use super::paging::{filter_value, known_words};
+use super::{SharedWebApp, respond_blocking, respond_json};
+use crate::app::WebApp;
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
 use crate::{programs, queue};
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use dc_model::Counts;
-use dc_model::cluster::cores::{NodeCores, Occupant};
+use dc_model::GresCounts;
+use dc_model::cluster::cores::{CoreOccupant, NodeCores};
 use dc_model::cluster::{FromClient, NodeRow, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,15 +40,15 @@ struct Node {
 }
 
 impl Node {
-    fn of(row: NodeRow) -> Self {
+    fn from_row(row: NodeRow) -> Self {
         let by_name =
-            |counts: &Counts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
+            |counts: &GresCounts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
         Self {
             resources: by_name(&row.resources),
             resources_used: by_name(&row.resources_used),
             name: row.name,
             number: row.number,
-            state: row.state.word(),
+            state: row.state.as_str(),
             reason: row.reason,
             address: row.address,
             cores: row.cores,
@@ -113,14 +113,16 @@ pub struct Name {
 
 /// Lists nodes.
 #[utoipa::path(get, path = "/nodes", params(Filter), responses((status = OK, body = Nodes)))]
-pub async fn nodes(app: Shared, Query(filter): Query<Filter>) -> Response {
-    json(app, move |app| {
-        let (page, states) =
-            (filter.page()?, words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::word))?);
-        let search = given(filter.search.as_ref()).unwrap_or_default();
-        let mut rows = app.cluster()?.ask(|connection| connection.all_nodes(&()))?;
+pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response {
+    respond_json(app, move |app| {
+        let (page, states) = (
+            filter.page()?,
+            known_words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::as_str))?,
+        );
+        let search = filter_value(filter.search.as_ref()).unwrap_or_default();
+        let mut rows = app.cluster()?.query(|connection| connection.all_nodes(&()))?;
         rows.retain(|row| {
-            (states.is_empty() || states.contains(&row.state.word())) && row.name.contains(search)
+            (states.is_empty() || states.contains(&row.state.as_str())) && row.name.contains(search)
         });
         // Sort n2 before n10.
         rows.sort_by_cached_key(|row| {
@@ -130,27 +132,27 @@ pub async fn nodes(app: Shared, Query(filter): Query<Filter>) -> Response {
                 row.name.clone(),
             )
         });
-        Ok(Nodes::of(page, rows, |row| Some(Node::of(row))))
+        Ok(Nodes::of(page, rows, |row| Some(Node::from_row(row))))
     })
     .await
 }
 
-fn find(cluster: &Cluster, name: &str) -> Result<NodeRow> {
-    let row = cluster.ask(|connection| connection.all_nodes(&()))?.into_iter().find(|row| row.name == name);
-    row.ok_or_else(|| Error::not_found(format!("there is no node {}", name.escape_debug())))
+fn find_node(cluster: &WebSchedulerClient, name: &str) -> Result<NodeRow> {
+    let row = cluster.query(|connection| connection.all_nodes(&()))?.into_iter().find(|row| row.name == name);
+    row.ok_or_else(|| HttpError::not_found(format!("there is no node {}", name.escape_debug())))
 }
 
-fn detail(cluster: &Cluster, name: &str) -> Result<NodeDetail> {
-    let row = find(cluster, name)?;
-    let is_known = |connection: &mut dc_client::Connection| {
-        connection.version() >= dc_model::VERSION_6 && !row.state.is_future()
+fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
+    let row = find_node(cluster, name)?;
+    let is_known = |connection: &mut dc_client::SchedulerConnection| {
+        connection.version() >= dc_model::VERSION_6 && !row.state.is_placeholder()
     };
-    let NodeCores { topology, running } = cluster.ask(|connection| {
-        if is_known(connection) { connection.cores(row.number) } else { Ok(NodeCores::default()) }
+    let NodeCores { topology, running } = cluster.query(|connection| {
+        if is_known(connection) { connection.node_cores(row.number) } else { Ok(NodeCores::default()) }
     })?;
     let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
-    let jobs = queue::current(cluster, &Vec::from_iter(ids))?;
-    let work = |occupant: &Occupant| {
+    let jobs = queue::fetch_current_jobs(cluster, &Vec::from_iter(ids))?;
+    let work = |occupant: &CoreOccupant| {
         let job = jobs.get(&occupant.job)?;
         Some(Work {
             job: job.key.clone(),
@@ -172,13 +174,13 @@ fn detail(cluster: &Cluster, name: &str) -> Result<NodeDetail> {
         domains.entry((core.package, core.numa)).or_insert(new).cores.push(shown);
     }
     let unpinned = running.iter().filter(|occupant| occupant.cpus.is_empty()).filter_map(work).collect();
-    Ok(NodeDetail { node: Node::of(row), domains: domains.into_values().collect(), unpinned })
+    Ok(NodeDetail { node: Node::from_row(row), domains: domains.into_values().collect(), unpinned })
 }
 
 /// One node, with its cores by NUMA domain and what runs on each.
 #[utoipa::path(get, path = "/nodes/{node}", params(Name), responses((status = OK, body = NodeDetail)))]
-pub async fn node(app: Shared, Path(name): Path<Name>) -> Response {
-    json(app, move |app| detail(app.cluster()?, &name.node)).await
+pub async fn node(app: SharedWebApp, Path(name): Path<Name>) -> Response {
+    respond_json(app, move |app| node_detail(app.cluster()?, &name.node)).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -190,36 +192,36 @@ pub struct Draining {
 }
 
 /// Drains a node if `reason` is set, and resumes it otherwise.
-fn set_drain(app: &App, name: &str, reason: Option<String>) -> Result<Done> {
+fn set_drain(app: &WebApp, name: &str, reason: Option<String>) -> Result<Done> {
     let cluster = app.cluster()?;
-    let names = vec![find(cluster, name)?.name];
+    let names = vec![find_node(cluster, name)?.name];
     if !cluster.is_operator() {
-        return Err(Error::forbidden("only the cluster's operator drains and resumes nodes"));
+        return Err(HttpError::forbidden("only the cluster's operator drains and resumes nodes"));
     }
     let (is_drained, reason) = (reason.is_some(), reason.unwrap_or_default());
     if reason.chars().count() > 250 {
-        return Err(Error::bad("the reason is longer than 250 characters"));
+        return Err(HttpError::bad_request("the reason is longer than 250 characters"));
     }
-    let message = cluster.dial()?.order(|request| FromClient::Drain {
+    let message = cluster.connect()?.request_text(|request| FromClient::Drain {
         request,
         nodes: names,
         drain: is_drained,
         reason,
     })?;
-    app.on_change();
+    app.invalidate_caches();
     Ok(Done { message: message.trim().to_owned() })
 }
 
 /// Starts nothing new on a node.
 #[utoipa::path(post, path = "/nodes/{node}/drain", params(Name), request_body = Draining, responses((status = OK, body = Done)))]
-pub async fn drain(app: Shared, Path(name): Path<Name>, Json(body): Json<Draining>) -> Response {
-    json(app, move |app| set_drain(app, &name.node, Some(body.reason))).await
+pub async fn drain(app: SharedWebApp, Path(name): Path<Name>, Json(body): Json<Draining>) -> Response {
+    respond_json(app, move |app| set_drain(app, &name.node, Some(body.reason))).await
 }
 
 /// Uses a drained node again.
 #[utoipa::path(post, path = "/nodes/{node}/resume", params(Name), responses((status = OK, body = Done)))]
-pub async fn resume(app: Shared, Path(name): Path<Name>) -> Response {
-    json(app, move |app| set_drain(app, &name.node, None)).await
+pub async fn resume(app: SharedWebApp, Path(name): Path<Name>) -> Response {
+    respond_json(app, move |app| set_drain(app, &name.node, None)).await
 }
 
 #[derive(Serialize, ToSchema)]
@@ -230,8 +232,8 @@ struct JoinToken {
 
 /// Makes a token with which a node joins. For the operator, on the scheduler's host.
 #[utoipa::path(post, path = "/join-tokens", responses((status = CREATED, body = JoinToken)))]
-pub async fn join_token(app: Shared) -> Response {
-    respond(app, |app| {
+pub async fn join_token(app: SharedWebApp) -> Response {
+    respond_blocking(app, |app| {
         let command = programs::join_command(app.cluster()?)?;
         Ok((StatusCode::CREATED, Json(JoinToken { command })).into_response())
     })

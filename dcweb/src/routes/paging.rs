@@ -1,9 +1,9 @@
 //! Pagination, and the parameters that all list routes share.
 
-use crate::error::{Error, Result};
+use crate::error::{HttpError, Result};
 
-const LIMIT: u32 = 100;
-const LIMIT_MAX: u32 = 1000;
+const DEFAULT_PAGE_ROWS: u32 = 100;
+const PAGE_ROWS_MAX: u32 = 1000;
 
 /// Declares the query parameters of a list route: its own, plus `offset` and `limit`.
 macro_rules! parameters {
@@ -55,9 +55,13 @@ pub struct Page {
 
 impl Page {
     pub fn new(offset: Option<u32>, limit: Option<u32>) -> Result<Self> {
-        match limit.unwrap_or(LIMIT) {
-            limit @ ..=LIMIT_MAX => Ok(Self { offset: offset.unwrap_or(0) as usize, limit: limit as usize }),
-            _ => Err(Error::bad(format!("limit is at most {LIMIT_MAX}: get further rows with offset"))),
+        match limit.unwrap_or(DEFAULT_PAGE_ROWS) {
+            limit @ ..=PAGE_ROWS_MAX => {
+                Ok(Self { offset: offset.unwrap_or(0) as usize, limit: limit as usize })
+            }
+            _ => Err(HttpError::bad_request(format!(
+                "limit is at most {PAGE_ROWS_MAX}: get further rows with offset"
+            ))),
         }
     }
 
@@ -67,17 +71,20 @@ impl Page {
 }
 
 /// Splits a comma-separated parameter, and rejects unknown words.
-pub fn words<'a>(name: &str, given: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
-    let words: Vec<_> = given.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
-    match words.iter().find(|word| !known.contains(word)) {
-        Some(word) => {
-            Err(Error::bad(format!("{name} {} is unknown: use {}", word.escape_debug(), known.join(", "))))
-        }
-        None => Ok(words),
+pub fn known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
+    let known_words: Vec<_> =
+        filter_value.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
+    match known_words.iter().find(|word| !known.contains(word)) {
+        Some(word) => Err(HttpError::bad_request(format!(
+            "{name} {} is unknown: use {}",
+            word.escape_debug(),
+            known.join(", ")
+        ))),
+        None => Ok(known_words),
     }
 }
 
 /// Returns a filter's value, treating an empty one as absent.
-pub fn given(value: Option<&String>) -> Option<&str> {
+pub fn filter_value(value: Option<&String>) -> Option<&str> {
     value.map(String::as_str).filter(|value| !value.is_empty())
 }

@@ -1,11 +1,11 @@
 //! The routes for queues, shares, usage and recurring jobs.
 
-use super::{Shared, json};
+use super::{SharedWebApp, respond_json};
 use crate::now_unix_ms;
 use axum::extract::Query;
 use axum::response::Response;
-use dc_model::cluster::books::{self, Sum};
-use dc_model::cluster::cron::NextRun;
+use dc_model::cluster::books::{self, AccountingTotals};
+use dc_model::cluster::cron::NextCronRun;
 use dc_model::cluster::{QueueRow, ShareRow};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -28,7 +28,7 @@ page!(Queues { queues: Queue });
 
 /// Lists queues.
 #[utoipa::path(get, path = "/queues", params(Paging), responses((status = OK, body = Queues)))]
-pub async fn queues(app: Shared, Query(query): Query<Paging>) -> Response {
+pub async fn queues(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
     let row = |QueueRow {
                    name,
                    nodes,
@@ -42,7 +42,10 @@ pub async fn queues(app: Shared, Query(query): Query<Paging>) -> Response {
                }| {
         Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
     };
-    json(app, move |app| Ok(Queues::of(query.page()?, app.cluster()?.ask(|it| it.standing())?.0, row))).await
+    respond_json(app, move |app| {
+        Ok(Queues::of(query.page()?, app.cluster()?.query(|it| it.queues_and_shares())?.0, row))
+    })
+    .await
 }
 
 /// The fields are those of `dcctl shares --json`; usage and budget are in core-hours.
@@ -61,8 +64,8 @@ page!(Shares { shares: Share });
 
 /// Lists accounts and their users.
 #[utoipa::path(get, path = "/shares", params(Paging), responses((status = OK, body = Shares)))]
-pub async fn shares(app: Shared, Query(query): Query<Paging>) -> Response {
-    json(app, move |app| {
+pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
+    respond_json(app, move |app| {
         let (page, cluster) = (query.page()?, app.cluster()?);
         let row = |it: ShareRow| {
             Some(Share {
@@ -76,7 +79,7 @@ pub async fn shares(app: Shared, Query(query): Query<Paging>) -> Response {
                 budget: it.budget,
             })
         };
-        Ok(Shares::of(page, cluster.ask(|it| it.standing())?.1, row))
+        Ok(Shares::of(page, cluster.query(|it| it.queues_and_shares())?.1, row))
     })
     .await
 }
@@ -117,22 +120,36 @@ page!(Usage { usage: Used });
 
 /// Sums of the books, as `dcacct --by` gives them.
 #[utoipa::path(get, path = "/usage", params(UsageFilter), responses((status = OK, body = Usage)))]
-pub async fn usage(app: Shared, Query(filter): Query<UsageFilter>) -> Response {
-    json(app, move |app| {
+pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Response {
+    respond_json(app, move |app| {
         let (page, by) = (filter.page()?, filter.by.unwrap_or_default() as usize);
-        let query = books::Query {
-            from: [now_unix_ms().saturating_sub(u64::from(filter.days.unwrap_or(30)) * 86_400_000), 0, 0],
+        let query = books::AccountingQuery {
+            start_key: [
+                now_unix_ms().saturating_sub(u64::from(filter.days.unwrap_or(30)) * 86_400_000),
+                0,
+                0,
+            ],
             until_ms: books::NOT_ENDED,
-            by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
-            ..books::Query::default()
+            group_by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
+            ..books::AccountingQuery::default()
         };
-        let row = |it: Sum| {
-            let Sum { jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes, .. } =
-                it;
+        let row = |it: AccountingTotals| {
+            let AccountingTotals {
+                jobs,
+                failed,
+                cells,
+                restarts,
+                cpu_ms,
+                core_ms,
+                lost_ms,
+                saved_ms,
+                peak_bytes,
+                ..
+            } = it;
             let name = [it.user, it.account, it.queue, it.kernel, it.month].into_iter().nth(by)?;
             Some(Used { name, jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes })
         };
-        Ok(Usage::of(page, app.cluster()?.dial()?.sums(query)?, row))
+        Ok(Usage::of(page, app.cluster()?.connect()?.accounting_sums(query)?, row))
     })
     .await
 }
@@ -155,10 +172,10 @@ page!(Recurring { recurring: Recurrence });
 
 /// Lists recurring jobs, the next one first.
 #[utoipa::path(get, path = "/recurring", params(Paging), responses((status = OK, body = Recurring)))]
-pub async fn recurring(app: Shared, Query(query): Query<Paging>) -> Response {
-    json(app, move |app| {
+pub async fn recurring(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
+    respond_json(app, move |app| {
         let (page, cluster) = (query.page()?, app.cluster()?);
-        let row = |it: NextRun| {
+        let row = |it: NextCronRun| {
             Some(Recurrence {
                 user: cluster.user_name(u32::try_from(it.uid).ok()?),
                 line: it.line,
@@ -170,7 +187,7 @@ pub async fn recurring(app: Shared, Query(query): Query<Paging>) -> Response {
                 note: it.note,
             })
         };
-        Ok(Recurring::of(page, cluster.ask(|it| it.next_runs(Vec::new(), u32::MAX))?, row))
+        Ok(Recurring::of(page, cluster.query(|it| it.next_runs(Vec::new(), u32::MAX))?, row))
     })
     .await
 }

@@ -2,7 +2,7 @@
 
 use crate::error::PictureError;
 use dc_domain::Domain;
-use dc_merge::{Fill, check_index};
+use dc_merge::{FillValue, check_index};
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::path::Path;
 /// Checks the grid against the mask; returns a line that says what was verified.
 pub fn try_check(field: &Path, mask: &Path, fill: Option<&str>) -> Result<String, PictureError> {
     let open = |path: &Path, source| PictureError::Open { path: path.to_owned(), source };
-    let fill = fill.map(str::parse::<Fill>).transpose()?;
+    let fill = fill.map(str::parse::<FillValue>).transpose()?;
     let bytes = fs::read(mask).map_err(|e| open(mask, e))?;
     let domain =
         Domain::read(&bytes).map_err(|source| PictureError::Mask { path: mask.to_owned(), source })?;

@@ -11,7 +11,7 @@ pub const INK: u8 = 253;
 const LIGHTNESS: (f64, f64) = (0.25, 0.94);
 
 /// Chroma and hue (degrees) along the map, at equal distances: night blue, violet, magenta, orange, pale yellow.
-const CONTROL: [(f64, f64); 5] =
+const CONTROL_POINTS: [(f64, f64); 5] =
     [(0.115, 268.0), (0.165, 300.0), (0.170, 350.0), (0.155, 410.0), (0.110, 462.0)];
 
 /// The palette in PNG's format: red, green, blue of each index.
@@ -37,12 +37,12 @@ pub fn index(value: f64, min: f64, max: f64) -> u8 {
 
 fn map_colour(at: f64) -> [u8; 3] {
     let lightness = LIGHTNESS.0 + (LIGHTNESS.1 - LIGHTNESS.0) * at;
-    let place = at * (CONTROL.len() - 1) as f64;
-    let left = (place as usize).min(CONTROL.len() - 2);
+    let place = at * (CONTROL_POINTS.len() - 1) as f64;
+    let left = (place as usize).min(CONTROL_POINTS.len() - 2);
     let part = place - left as f64;
     let mix = |a: f64, b: f64| a + (b - a) * part;
-    let chroma = mix(CONTROL[left].0, CONTROL[left + 1].0);
-    let hue = mix(CONTROL[left].1, CONTROL[left + 1].1).to_radians();
+    let chroma = mix(CONTROL_POINTS[left].0, CONTROL_POINTS[left + 1].0);
+    let hue = mix(CONTROL_POINTS[left].1, CONTROL_POINTS[left + 1].1).to_radians();
     // Less saturated if the screen cannot show the colour; the lightness is kept.
     let mut shown = [0.0; 3];
     for less in 0..20 {
@@ -98,12 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn white_is_white() {
+    fn full_lightness_converts_to_white() {
         assert!(linear_rgb(1.0, 0.0, 0.0).iter().all(|v| (v - 1.0).abs() < 1e-6));
     }
 
     #[test]
-    fn values_take_their_place() {
+    fn values_map_to_palette_indices() {
         assert_eq!(index(0.0, 0.0, 10.0), 0);
         assert_eq!(index(10.0, 0.0, 10.0), MAP_COLOURS - 1);
         assert_eq!(index(5.0, 0.0, 10.0), 125);

@@ -1,10 +1,10 @@
 //! The picture: the grid cell by cell, the northernmost row on top, and the legend below it.
 
 use crate::error::PictureError;
-use crate::survey::{Survey, try_open};
+use crate::survey::{GridStatistics, try_open};
 use crate::{colours, legend};
 use dc_merge::value;
-use dc_sys::files::NewFile;
+use dc_sys::files::AtomicFile;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use std::path::Path;
 const LEGEND_WIDTH_MIN: usize = 160;
 
 /// Writes the picture of a surveyed grid; an existing file stays until the new one is complete.
-pub fn try_draw(field: &Path, survey: &Survey, scale: u32, out: &Path) -> Result<(), PictureError> {
+pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -> Result<(), PictureError> {
     if survey.finite == 0 {
         return Err(PictureError::NoValues(field.to_owned()));
     }
@@ -27,7 +27,7 @@ pub fn try_draw(field: &Path, survey: &Survey, scale: u32, out: &Path) -> Result
         return Err(PictureError::TooLarge { width, height });
     };
 
-    let mut file = NewFile::at_target(out)?;
+    let mut file = AtomicFile::for_target(out)?;
     let mut buffered = BufWriter::with_capacity(1 << 18, &mut file);
     let mut encoder = png::Encoder::new(&mut buffered, png_width, png_height);
     encoder.set_color(png::ColorType::Indexed);

@@ -3,14 +3,14 @@
 use super::*;
 use crate::colours::{LAND, MAP_COLOURS};
 use dc_merge::Dtype;
-use dc_merge::npy::{Header, encode};
+use dc_merge::npy::{NpyArrayHeader, encode};
 use std::fs::{self, File};
 use std::io::BufReader;
 
 fn field(dir: &Path, nx: u64, values: &[f64]) -> std::path::PathBuf {
     let path = dir.join("f.npy");
     let shape = vec![values.len() as u64 / nx, nx];
-    let mut bytes = encode(&Header { dtype: Dtype::F8, shape }).unwrap();
+    let mut bytes = encode(&NpyArrayHeader { dtype: Dtype::F8, shape }).unwrap();
     bytes.extend(values.iter().flat_map(|v| v.to_le_bytes()));
     fs::write(&path, bytes).unwrap();
     path
@@ -28,10 +28,10 @@ fn read(path: &Path) -> (u32, u32, Vec<u8>) {
 }
 
 #[test]
-fn cells_are_drawn_where_they_are() {
+fn cells_are_drawn_at_their_grid_position() {
     let dir = tempfile::tempdir().unwrap();
     let path = field(dir.path(), 3, &[0.0, f64::NAN, 10.0, 5.0, 0.0, f64::NAN]);
-    let survey = Survey::try_of(&path).unwrap();
+    let survey = GridStatistics::from_file(&path).unwrap();
     assert_eq!((survey.min, survey.max, survey.mean, survey.nan), (0.0, 10.0, 3.75, 2));
     assert_eq!(survey.to_string(), "3 x 2 = 6 cells, 2 of them NaN; min 0.000, mean 3.750, max 10.000");
     let out = dir.path().join("o.png");
@@ -49,7 +49,7 @@ fn a_wide_picture_has_a_legend() {
     let values: Vec<f64> = (0..1440 * 10).map(f64::from).collect();
     let path = field(dir.path(), 1440, &values);
     let out = dir.path().join("o.png");
-    try_draw(&path, &Survey::try_of(&path).unwrap(), 1, &out).unwrap();
+    try_draw(&path, &GridStatistics::from_file(&path).unwrap(), 1, &out).unwrap();
     let (width, height, pixels) = read(&out);
     assert_eq!((width, height as usize), (1440, 10 + legend::height(2)));
     let legend = &pixels[1440 * 10..];
@@ -59,11 +59,11 @@ fn a_wide_picture_has_a_legend() {
 }
 
 #[test]
-fn nothing_to_draw_leaves_nothing() {
+fn all_nan_grid_writes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = field(dir.path(), 2, &[f64::NAN; 4]);
     let out = dir.path().join("o.png");
-    let survey = Survey::try_of(&path).unwrap();
+    let survey = GridStatistics::from_file(&path).unwrap();
     assert!(matches!(try_draw(&path, &survey, 1, &out), Err(PictureError::NoValues(_))));
     assert!(!out.exists());
 }

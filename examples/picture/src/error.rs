@@ -2,8 +2,8 @@
 
 use dc_domain::DomainError;
 use dc_merge::npy::NpyError;
-use dc_merge::{CheckError, FillError};
-use dc_sys::files::{FileError, shown};
+use dc_merge::{FillValueError, IndexCheckError};
+use dc_sys::files::{FileError, escaped};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
@@ -12,17 +12,17 @@ use thiserror::Error;
 pub enum PictureError {
     #[error("nothing to do: give a picture to write, --report or --check-index")]
     NothingToDo,
-    #[error("cannot open {}: {source}", shown(.path))]
+    #[error("cannot open {}: {source}", escaped(.path))]
     Open { path: PathBuf, source: std::io::Error },
-    #[error("{} {source}", shown(.path))]
+    #[error("{} {source}", escaped(.path))]
     Npy { path: PathBuf, source: NpyError },
-    #[error("{} {source}", shown(.path))]
-    Check { path: PathBuf, source: CheckError },
-    #[error("{}: {source}", shown(.path))]
+    #[error("{} {source}", escaped(.path))]
+    Check { path: PathBuf, source: IndexCheckError },
+    #[error("{}: {source}", escaped(.path))]
     Mask { path: PathBuf, source: DomainError },
     #[error(transparent)]
-    Fill(#[from] FillError),
-    #[error("{} has no value anywhere: there is nothing to draw", shown(.0))]
+    Fill(#[from] FillValueError),
+    #[error("{} has no value anywhere: there is nothing to draw", escaped(.0))]
     NoValues(PathBuf),
     #[error("a picture of {width} x {height} pixels is larger than a PNG can be: choose a smaller --scale")]
     TooLarge { width: u64, height: u64 },

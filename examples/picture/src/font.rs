@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_letter_of_a_number_is_there() {
+    fn font_has_every_character_of_a_number() {
         for letter in "0123456789-.e".chars() {
             assert!(pixels(&letter.to_string()).count() > 0, "{letter}");
         }

@@ -5,10 +5,10 @@ use crate::font;
 
 /// The legend's height in pixels, for letters magnified `size` times.
 pub fn height(size: usize) -> usize {
-    (BAR_AT + BAR_ROWS + TICK_ROWS + 1 + font::HEIGHT + 3) * size
+    (BAR_TOP_ROW + BAR_ROWS + TICK_ROWS + 1 + font::HEIGHT + 3) * size
 }
 
-const BAR_AT: usize = 4;
+const BAR_TOP_ROW: usize = 4;
 const BAR_ROWS: usize = 6;
 const TICK_ROWS: usize = 2;
 
@@ -24,14 +24,14 @@ pub fn draw(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
     let bar = right - left;
     for x in 0..bar {
         let at = x * usize::from(MAP_COLOURS - 1) / (bar - 1).max(1);
-        for y in BAR_AT * size..(BAR_AT + BAR_ROWS) * size {
+        for y in BAR_TOP_ROW * size..(BAR_TOP_ROW + BAR_ROWS) * size {
             set(left + x, y, at.min(usize::from(MAP_COLOURS - 1)) as u8);
         }
     }
     let room = bar / (font::ADVANCE * 8 * size).max(1);
     for (value, text) in ticks(min, max, room) {
         let x = left + ((value - min) / (max - min) * (bar - 1) as f64).round() as usize;
-        let tick_at = (BAR_AT + BAR_ROWS) * size;
+        let tick_at = (BAR_TOP_ROW + BAR_ROWS) * size;
         for y in tick_at..tick_at + TICK_ROWS * size {
             (0..size).for_each(|i| set(x + i, y, INK));
         }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn no_width_is_too_small() {
+    fn legend_is_drawn_at_any_width() {
         for width in 1..200 {
             for size in [1, 2, 5] {
                 assert_eq!(draw(width, size, -1.8, 30.0).len(), width * height(size));

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 /// Draw a merged .npy field as a PNG, describe it, or check it.
 #[derive(Parser, Debug)]
 #[command(name = "dc-picture", version)]
-struct Cli {
+struct PictureArgs {
     /// The grid, as `dcrun --merge grid:FIELD.npy` leaves it
     field: PathBuf,
     /// The picture to write: cells from cold to warm, grey where there is no value
@@ -36,14 +36,14 @@ struct Cli {
     fill: Option<String>,
 }
 
-fn run(cli: &Cli) -> Result<(), PictureError> {
+fn run(cli: &PictureArgs) -> Result<(), PictureError> {
     if let Some(mask) = &cli.check_index {
         println!("{}", check::try_check(&cli.field, mask, cli.fill.as_deref())?);
     }
     if cli.out.is_none() && !cli.report {
         return if cli.check_index.is_some() { Ok(()) } else { Err(PictureError::NothingToDo) };
     }
-    let survey = survey::Survey::try_of(&cli.field)?;
+    let survey = survey::GridStatistics::from_file(&cli.field)?;
     if cli.report {
         println!("{survey}");
     }
@@ -54,7 +54,7 @@ fn run(cli: &Cli) -> Result<(), PictureError> {
 }
 
 fn main() -> ExitCode {
-    match run(&Cli::parse()) {
+    match run(&PictureArgs::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("dc-picture: {error}");

@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// The shape and value statistics of a grid.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Survey {
+pub struct GridStatistics {
     pub nx: u64,
     pub ny: u64,
     /// Over the finite values; meaningless if there are none.
@@ -28,8 +28,8 @@ pub fn try_open(path: &Path) -> Result<NpyReader<BufReader<File>>, PictureError>
     NpyReader::try_new(BufReader::with_capacity(1 << 20, file)).map_err(PictureError::npy(path))
 }
 
-impl Survey {
-    pub fn try_of(path: &Path) -> Result<Self, PictureError> {
+impl GridStatistics {
+    pub fn from_file(path: &Path) -> Result<Self, PictureError> {
         let mut grid = try_open(path)?;
         let dtype = grid.dtype();
         let (mut min, mut max, mut sum) = (f64::INFINITY, f64::NEG_INFINITY, 0.0);
@@ -54,7 +54,7 @@ impl Survey {
     }
 }
 
-impl fmt::Display for Survey {
+impl fmt::Display for GridStatistics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cells = self.nx.saturating_mul(self.ny);
         write!(f, "{} x {} = {cells} cells, {} of them NaN", self.nx, self.ny, self.nan)?;

@@ -1,7 +1,7 @@
 //! The C calls in safe code: they share the process's one kernel, behind a lock.
 
-use crate::failure::Failure;
-use dc_model::Step;
+use crate::failure::CApiError;
+use dc_model::KernelStep;
 use dc_spool::checkpoint::{Region, RegionMut};
 use dc_spool::kernel::{Kernel, KernelError};
 use dc_spool::result::{Dtype, Layout};
@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 /// call reports the error.
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
-pub fn with<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, Failure> {
+pub fn with_kernel<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, CApiError> {
     // The kernel stays usable after a panic: like any failed call, it leaves whole files or none.
     let mut guard = KERNEL.lock().unwrap_or_else(PoisonError::into_inner);
     let kernel = match &mut *guard {
@@ -22,106 +22,117 @@ pub fn with<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Resu
     Ok(call(kernel)?)
 }
 
-pub fn restore(regions: &mut [RegionMut<'_>]) -> Result<Option<Step>, Failure> {
-    with(|kernel| kernel.restore(regions))
+pub fn restore(regions: &mut [RegionMut<'_>]) -> Result<Option<KernelStep>, CApiError> {
+    with_kernel(|kernel| kernel.restore(regions))
 }
 
-pub fn checkpoint_due() -> Result<bool, Failure> {
-    with(|kernel| Ok(kernel.checkpoint_due()))
+pub fn checkpoint_due() -> Result<bool, CApiError> {
+    with_kernel(|kernel| Ok(kernel.checkpoint_due()))
 }
 
-pub fn checkpoint(step: Step, regions: &[Region<'_>]) -> Result<(), Failure> {
-    with(|kernel| kernel.checkpoint(step, regions))
+pub fn checkpoint(step: KernelStep, regions: &[Region<'_>]) -> Result<(), CApiError> {
+    with_kernel(|kernel| kernel.checkpoint(step, regions))
 }
 
-pub fn progress(cells: u64) -> Result<(), Failure> {
-    with(|kernel| {
+pub fn progress(cells: u64) -> Result<(), CApiError> {
+    with_kernel(|kernel| {
         kernel.progress(cells);
         Ok(())
     })
 }
 
-pub fn dtype(number: i32) -> Result<Dtype, Failure> {
+pub fn dtype_from_number(number: i32) -> Result<Dtype, CApiError> {
     let known = u8::try_from(number).ok().and_then(Dtype::from_number);
-    known.ok_or_else(|| Failure::invalid(format!("there is no type {number}: see enum dc_dtype")))
+    known.ok_or_else(|| CApiError::invalid(format!("there is no type {number}: see enum dc_dtype")))
 }
 
-pub fn layout(number: i32) -> Result<Layout, Failure> {
+pub fn layout_from_number(number: i32) -> Result<Layout, CApiError> {
     let known = u8::try_from(number).ok().and_then(Layout::from_number);
-    known.ok_or_else(|| Failure::invalid(format!("there is no layout {number}: see enum dc_layout")))
+    known.ok_or_else(|| CApiError::invalid(format!("there is no layout {number}: see enum dc_layout")))
 }
 
-pub fn result(dtype: Dtype, values_per_cell: u32, layout: Layout, data: &[u8]) -> Result<(), Failure> {
-    with(|kernel| kernel.result(dtype, layout, values_per_cell, data).map(drop))
+pub fn result(
+    dtype_from_number: Dtype,
+    values_per_cell: u32,
+    layout_from_number: Layout,
+    data: &[u8],
+) -> Result<(), CApiError> {
+    with_kernel(|kernel| {
+        kernel.result(dtype_from_number, layout_from_number, values_per_cell, data).map(drop)
+    })
 }
 
 pub fn result_array(
-    dtype: Dtype,
+    dtype_from_number: Dtype,
     values_per_cell: u32,
-    layout: Layout,
+    layout_from_number: Layout,
     shape: &[u64],
     data: &[u8],
-) -> Result<(), Failure> {
-    with(|kernel| kernel.result_array(dtype, layout, values_per_cell, shape, data).map(drop))
+) -> Result<(), CApiError> {
+    with_kernel(|kernel| {
+        kernel.result_array(dtype_from_number, layout_from_number, values_per_cell, shape, data).map(drop)
+    })
 }
 
-pub fn subtasks() -> Result<u32, Failure> {
-    with(|kernel| kernel.subtasks())
+pub fn subtasks() -> Result<u32, CApiError> {
+    with_kernel(|kernel| kernel.subtasks())
 }
 
-pub fn select(index: u32) -> Result<(), Failure> {
-    with(|kernel| kernel.select(index))
+pub fn select(index: u32) -> Result<(), CApiError> {
+    with_kernel(|kernel| kernel.select(index))
 }
 
-pub fn subtask() -> Result<u32, Failure> {
-    with(|kernel| Ok(kernel.subtask().0))
+pub fn subtask() -> Result<u32, CApiError> {
+    with_kernel(|kernel| Ok(kernel.subtask().0))
 }
 
-pub fn rank() -> Result<u32, Failure> {
-    with(|kernel| Ok(kernel.rank().0))
+pub fn rank() -> Result<u32, CApiError> {
+    with_kernel(|kernel| Ok(kernel.rank().0))
 }
 
-pub fn attempt() -> Result<u32, Failure> {
-    with(|kernel| kernel.attempt().map(|attempt| attempt.0))
+pub fn attempt() -> Result<u32, CApiError> {
+    with_kernel(|kernel| kernel.attempt().map(|attempt| attempt.0))
 }
 
-pub fn cells() -> Result<u64, Failure> {
-    with(|kernel| kernel.cells().map(Option::unwrap_or_default))
+pub fn cells() -> Result<u64, CApiError> {
+    with_kernel(|kernel| kernel.cells().map(Option::unwrap_or_default))
 }
 
-pub fn block() -> Result<Option<[u32; 4]>, Failure> {
-    with(|kernel| Ok(kernel.block_of_domain()?.map(|block| [block.x0, block.y0, block.x1, block.y1])))
+pub fn block() -> Result<Option<[u32; 4]>, CApiError> {
+    with_kernel(|kernel| Ok(kernel.block_of_domain()?.map(|block| [block.x0, block.y0, block.x1, block.y1])))
 }
 
-pub fn grid() -> Result<Option<(u32, u32)>, Failure> {
-    with(Kernel::grid)
+pub fn grid() -> Result<Option<(u32, u32)>, CApiError> {
+    with_kernel(Kernel::grid)
 }
 
-pub fn domain(path: &Path) -> Result<(), Failure> {
-    with(|kernel| kernel.use_domain(path))
+pub fn domain(path: &Path) -> Result<(), CApiError> {
+    with_kernel(|kernel| kernel.use_domain(path))
 }
 
 /// Fills `out` unless it is empty, and counts the effective cells.
-pub fn indices(out: &mut [u64]) -> Result<u64, Failure> {
-    let count = with(Kernel::effective)?;
+pub fn indices(out: &mut [u64]) -> Result<u64, CApiError> {
+    let count = with_kernel(Kernel::effective_cells)?;
     if !out.is_empty() && out.len() as u64 != count {
-        return Err(Failure::invalid(format!(
+        return Err(CApiError::invalid(format!(
             "there is room for {} indices, the block has {count}",
             out.len()
         )));
     }
-    with(|kernel| kernel.indices().map(|all| out.iter_mut().zip(all).for_each(|(to, index)| *to = index)))?;
+    with_kernel(|kernel| {
+        kernel.indices().map(|all| out.iter_mut().zip(all).for_each(|(to, index)| *to = index))
+    })?;
     Ok(count)
 }
 
-pub fn halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], Failure> {
-    with(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
+pub fn halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
+    with_kernel(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
 }
 
 /// Counts the effective cells, and fills the mask if one is given.
-pub fn mask(mask: Option<&mut [u8]>) -> Result<u64, Failure> {
-    with(|kernel| match mask {
+pub fn mask(mask: Option<&mut [u8]>) -> Result<u64, CApiError> {
+    with_kernel(|kernel| match mask {
         Some(mask) => kernel.mask(mask),
-        None => kernel.effective(),
+        None => kernel.effective_cells(),
     })
 }

@@ -5,7 +5,7 @@
 #![allow(unsafe_code)]
 
 use crate::calls;
-use crate::failure::{self, Failure, Kind};
+use crate::failure::{self, CApiError, CApiErrorCode};
 use dc_spool::checkpoint::{Region, RegionMut};
 use dc_spool::result::Dtype;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_uchar, c_void};
@@ -25,27 +25,29 @@ pub struct DcRegion {
 }
 
 /// Runs `call` and catches panics. On failure, stores the message and returns the error code.
-fn guard<T>(call: impl FnOnce() -> Result<T, Failure>) -> Result<T, Kind> {
+fn catch_errors<T>(call: impl FnOnce() -> Result<T, CApiError>) -> Result<T, CApiErrorCode> {
     let failure = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return Ok(value),
         Ok(Err(failure)) => failure,
-        Err(_) => Failure { kind: Kind::Panic, text: "internal error in libdcspool".to_owned() },
+        Err(_) => {
+            CApiError { kind: CApiErrorCode::Panic, message: "internal error in libdcspool".to_owned() }
+        }
     };
-    failure::keep(&failure.text);
+    failure::set_last_message(&failure.message);
     Err(failure.kind)
 }
 
-fn status(call: impl FnOnce() -> Result<c_int, Failure>) -> c_int {
-    guard(call).unwrap_or_else(|kind| kind as c_int)
+fn call_for_status(call: impl FnOnce() -> Result<c_int, CApiError>) -> c_int {
+    catch_errors(call).unwrap_or_else(|kind| kind as c_int)
 }
 
 /// # Safety
 /// `data` is valid for reading `bytes` bytes for as long as the slice lives, or null.
-unsafe fn bytes<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], Failure> {
+unsafe fn bytes<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], CApiError> {
     if bytes == 0 {
         return Ok(&[]);
     }
-    let len = length(data.is_null(), bytes)?;
+    let len = checked_slice_len(data.is_null(), bytes)?;
     // SAFETY: not null, and valid by the caller's contract.
     Ok(unsafe { std::slice::from_raw_parts(data.cast(), len) })
 }
@@ -53,31 +55,31 @@ unsafe fn bytes<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], Failure
 /// # Safety
 /// `data` is valid for reading and writing `bytes` bytes, and nobody else uses them, for as long as the slice lives; or
 /// null.
-unsafe fn bytes_mut<'a>(data: *mut c_void, bytes: u64) -> Result<&'a mut [u8], Failure> {
+unsafe fn bytes_mut<'a>(data: *mut c_void, bytes: u64) -> Result<&'a mut [u8], CApiError> {
     if bytes == 0 {
         return Ok(&mut []);
     }
-    let len = length(data.is_null(), bytes)?;
+    let len = checked_slice_len(data.is_null(), bytes)?;
     // SAFETY: not null, and valid by the caller's contract.
     Ok(unsafe { std::slice::from_raw_parts_mut(data.cast(), len) })
 }
 
-fn length(null: bool, bytes: u64) -> Result<usize, Failure> {
+fn checked_slice_len(null: bool, bytes: u64) -> Result<usize, CApiError> {
     if null {
-        return Err(Failure::invalid(format!("a null pointer was given for {bytes} bytes")));
+        return Err(CApiError::invalid(format!("a null pointer was given for {bytes} bytes")));
     }
     let len = usize::try_from(bytes).ok().filter(|len| isize::try_from(*len).is_ok());
-    len.ok_or_else(|| Failure::invalid(format!("{bytes} bytes are more than memory holds")))
+    len.ok_or_else(|| CApiError::invalid(format!("{bytes} bytes are more than memory holds")))
 }
 
 /// # Safety
 /// `regions` points to `n` regions, or `n` is 0.
-unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion], Failure> {
+unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion], CApiError> {
     if n == 0 {
         return Ok(&[]);
     }
     if regions.is_null() || n > u32::MAX as usize {
-        return Err(Failure::invalid(format!("invalid pointer or count for {n} regions")));
+        return Err(CApiError::invalid(format!("invalid pointer or count for {n} regions")));
     }
     // SAFETY: not null, and valid by the caller's contract.
     Ok(unsafe { std::slice::from_raw_parts(regions, n) })
@@ -89,7 +91,7 @@ unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion],
 /// `regions` points to `n` regions of memory that do not overlap; `step` is null or may be written.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_restore(regions: *const DcRegion, n: usize, step: *mut u64) -> c_int {
-    status(|| {
+    call_for_status(|| {
         // SAFETY: all of these are valid by the caller's contract.
         let list = unsafe { list(regions, n) }?;
         let mut all = Vec::with_capacity(n);
@@ -109,7 +111,7 @@ pub unsafe extern "C" fn dc_restore(regions: *const DcRegion, n: usize, step: *m
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_checkpoint_due() -> c_int {
-    status(|| calls::checkpoint_due().map(c_int::from))
+    call_for_status(|| calls::checkpoint_due().map(c_int::from))
 }
 
 /// Documented in `dcspool.h`.
@@ -118,7 +120,7 @@ pub extern "C" fn dc_checkpoint_due() -> c_int {
 /// `regions` points to `n` regions of memory that nobody changes meanwhile.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_checkpoint(step: u64, regions: *const DcRegion, n: usize) -> c_int {
-    status(|| {
+    call_for_status(|| {
         // SAFETY: valid by the caller's contract.
         let list = unsafe { list(regions, n) }?;
         let mut all = Vec::with_capacity(n);
@@ -133,7 +135,7 @@ pub unsafe extern "C" fn dc_checkpoint(step: u64, regions: *const DcRegion, n: u
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_progress(cells: u64) -> c_int {
-    status(|| calls::progress(cells).map(|()| 0))
+    call_for_status(|| calls::progress(cells).map(|()| 0))
 }
 
 /// Documented in `dcspool.h`.
@@ -148,10 +150,10 @@ pub unsafe extern "C" fn dc_result(
     data: *const c_void,
     values: u64,
 ) -> c_int {
-    status(|| {
-        let (dtype, layout) = (calls::dtype(dtype)?, calls::layout(layout)?);
+    call_for_status(|| {
+        let (dtype, layout) = (calls::dtype_from_number(dtype)?, calls::layout_from_number(layout)?);
         // SAFETY: valid by the caller's contract.
-        let data = unsafe { bytes(data, length_of(dtype, [values])?) }?;
+        let data = unsafe { bytes(data, array_bytes(dtype, [values])?) }?;
         calls::result(dtype, values_per_cell, layout, data).map(|()| 0)
     })
 }
@@ -169,34 +171,34 @@ pub unsafe extern "C" fn dc_result_array(
     shape: *const u64,
     axes: usize,
 ) -> c_int {
-    status(|| {
-        let (dtype, layout) = (calls::dtype(dtype)?, calls::layout(layout)?);
+    call_for_status(|| {
+        let (dtype, layout) = (calls::dtype_from_number(dtype)?, calls::layout_from_number(layout)?);
         if shape.is_null() || !(1..=AXES_MAX).contains(&axes) {
-            return Err(Failure::invalid(format!(
+            return Err(CApiError::invalid(format!(
                 "an array has a shape of 1 to {AXES_MAX} axes, not {axes}"
             )));
         }
         // SAFETY: not null, and valid by the caller's contract.
         let shape = unsafe { std::slice::from_raw_parts(shape, axes) };
         // SAFETY: valid by the caller's contract.
-        let data = unsafe { bytes(data, length_of(dtype, shape.iter().copied())?) }?;
+        let data = unsafe { bytes(data, array_bytes(dtype, shape.iter().copied())?) }?;
         calls::result_array(dtype, values_per_cell, layout, shape, data).map(|()| 0)
     })
 }
 
 /// The size in bytes of an array with axes of these lengths.
-fn length_of(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u64, Failure> {
+fn array_bytes(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u64, CApiError> {
     let bytes = lengths.into_iter().try_fold(dtype.bytes() as u64, u64::checked_mul);
-    bytes.ok_or_else(|| Failure::invalid("there are more values than memory holds"))
+    bytes.ok_or_else(|| CApiError::invalid("there are more values than memory holds"))
 }
 
 /// Exits the program on error. Merely leaving the caller's loop would exit with status 0, and the subtask would count
 /// as done.
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_next() -> c_int {
-    guard(crate::next::next).map(c_int::from).unwrap_or_else(|_| {
+    catch_errors(crate::next::next_subtask).map(c_int::from).unwrap_or_else(|_| {
         // SAFETY: the pointer is to a C string that lives until this thread's next error.
-        let text = unsafe { CStr::from_ptr(failure::last()) };
+        let text = unsafe { CStr::from_ptr(failure::last_message()) };
         let _ = writeln!(std::io::stderr(), "dc_next: {}", text.to_string_lossy());
         std::process::exit(1)
     })
@@ -204,32 +206,32 @@ pub extern "C" fn dc_next() -> c_int {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_subtasks() -> u32 {
-    guard(calls::subtasks).unwrap_or(0)
+    catch_errors(calls::subtasks).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_select(index: u32) -> c_int {
-    status(|| calls::select(index).map(|()| 0))
+    call_for_status(|| calls::select(index).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_subtask() -> u32 {
-    guard(calls::subtask).unwrap_or(0)
+    catch_errors(calls::subtask).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_rank() -> u32 {
-    guard(calls::rank).unwrap_or(0)
+    catch_errors(calls::rank).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_attempt() -> u32 {
-    guard(calls::attempt).unwrap_or(0)
+    catch_errors(calls::attempt).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_cells() -> u64 {
-    guard(calls::cells).unwrap_or(0)
+    catch_errors(calls::cells).unwrap_or(0)
 }
 
 /// Documented in `dcspool.h`.
@@ -238,9 +240,9 @@ pub extern "C" fn dc_cells() -> u64 {
 /// `block` points to four numbers.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
-    status(|| {
+    call_for_status(|| {
         if block.is_null() {
-            return Err(Failure::invalid("a null pointer was given for the block"));
+            return Err(CApiError::invalid("a null pointer was given for the block"));
         }
         let Some(found) = calls::block()? else { return Ok(0) };
         // SAFETY: not null, and by the caller's contract there is room for four.
@@ -255,7 +257,7 @@ pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
 /// `nx` and `ny` may be written, or are null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_grid(nx: *mut u32, ny: *mut u32) -> c_int {
-    status(|| {
+    call_for_status(|| {
         let Some((columns, rows)) = calls::grid()? else { return Ok(0) };
         for (to, value) in [(nx, columns), (ny, rows)] {
             if !to.is_null() {
@@ -273,9 +275,9 @@ pub unsafe extern "C" fn dc_grid(nx: *mut u32, ny: *mut u32) -> c_int {
 /// `path` is a C string, or null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_domain(path: *const c_char) -> c_int {
-    status(|| {
+    call_for_status(|| {
         if path.is_null() {
-            return Err(Failure::invalid("a null pointer was given for the path"));
+            return Err(CApiError::invalid("a null pointer was given for the path"));
         }
         // SAFETY: not null, and valid by the caller's contract.
         let path = unsafe { CStr::from_ptr(path) };
@@ -296,9 +298,9 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
             _ => Some(unsafe { bytes_mut(mask.cast(), n as u64) }?),
         };
         let effective = calls::mask(to)?;
-        i64::try_from(effective).map_err(|_| Failure::invalid("the number of cells is too large"))
+        i64::try_from(effective).map_err(|_| CApiError::invalid("the number of cells is too large"))
     };
-    guard(call).unwrap_or_else(|kind| i64::from(kind as c_int))
+    catch_errors(call).unwrap_or_else(|kind| i64::from(kind as c_int))
 }
 
 /// Documented in `dcspool.h`.
@@ -315,7 +317,7 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
             unsafe { std::slice::from_raw_parts_mut(indices, n) }
         })
     };
-    guard(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
+    catch_errors(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
 }
 
 /// Documented in `dcspool.h`.
@@ -324,7 +326,7 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
 /// `block` points to four numbers and `mask` to `n` bytes; either may be null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) -> c_int {
-    status(|| {
+    call_for_status(|| {
         // SAFETY: valid by the caller's contract.
         let found =
             calls::halo((!mask.is_null()).then(|| unsafe { bytes_mut(mask.cast(), n as u64) }).transpose()?)?;
@@ -338,5 +340,5 @@ pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) 
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_error() -> *const c_char {
-    catch_unwind(failure::last).unwrap_or(c"".as_ptr())
+    catch_unwind(failure::last_message).unwrap_or(c"".as_ptr())
 }

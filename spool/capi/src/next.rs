@@ -4,10 +4,12 @@
 //! Unsafe because it changes the environment, flushes C's streams, and takes received descriptors.
 #![allow(unsafe_code)]
 
-use crate::calls::with;
-use crate::failure::{Failure, Kind};
-use dc_spool::kernel::Environment;
-use dc_spool::kernel::next::{ANSWER_BYTES_MAX, Done, Next, read_changes};
+use crate::calls::with_kernel;
+use crate::failure::{CApiError, CApiErrorCode};
+use dc_spool::kernel::KernelEnv;
+use dc_spool::kernel::next::{
+    NEXT_ANSWER_BYTES_MAX, NextSubtaskSource, SubtaskDoneMessage, decode_env_changes,
+};
 use nix::errno::Errno;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::socket::{
@@ -23,67 +25,74 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Mutex, PoisonError};
 
-struct Loop {
+struct SubtaskLoop {
     /// Number of subtasks that this process has received.
-    taken: u32,
-    is_over: bool,
+    subtask_count: u32,
+    is_finished: bool,
     /// The process that made the first call; its forked children get no subtask.
     pid: u32,
     starter: Option<OwnedFd>,
-    answer: Vec<u8>,
+    reply_buffer: Vec<u8>,
 }
 
-static LOOP: Mutex<Loop> =
-    Mutex::new(Loop { taken: 0, is_over: false, pid: 0, starter: None, answer: Vec::new() });
+static SUBTASK_LOOP: Mutex<SubtaskLoop> = Mutex::new(SubtaskLoop {
+    subtask_count: 0,
+    is_finished: false,
+    pid: 0,
+    starter: None,
+    reply_buffer: Vec::new(),
+});
 
 /// Moves on to the next subtask. Returns false if there is none.
-pub fn next() -> Result<bool, Failure> {
-    let mut state = LOOP.lock().unwrap_or_else(PoisonError::into_inner);
-    if state.taken == 0 {
-        with(|kernel| kernel.select(0))?;
+pub fn next_subtask() -> Result<bool, CApiError> {
+    let mut state = SUBTASK_LOOP.lock().unwrap_or_else(PoisonError::into_inner);
+    if state.subtask_count == 0 {
+        with_kernel(|kernel| kernel.select(0))?;
         state.pid = std::process::id();
-    } else if state.is_over || state.pid != std::process::id() || !state.advance()? {
-        state.is_over = true;
+    } else if state.is_finished || state.pid != std::process::id() || !state.advance()? {
+        state.is_finished = true;
         return Ok(false);
     }
-    state.taken += 1;
+    state.subtask_count += 1;
     Ok(true)
 }
 
-impl Loop {
-    fn advance(&mut self) -> Result<bool, Failure> {
-        let name = match with(|kernel| kernel.next(self.taken))? {
-            Next::Nothing => return Ok(false),
-            Next::Listed(changes) => {
-                change_variables(&changes);
+impl SubtaskLoop {
+    fn advance(&mut self) -> Result<bool, CApiError> {
+        let name = match with_kernel(|kernel| kernel.next_subtask_source(self.subtask_count))? {
+            NextSubtaskSource::Nothing => return Ok(false),
+            NextSubtaskSource::Listed(changes) => {
+                apply_env_changes(&changes);
                 return Ok(true);
             }
-            Next::Starter(name) => name,
+            NextSubtaskSource::Starter(name) => name,
         };
         // SAFETY: a null pointer means all streams. Errors stay with their streams, as at the program's exit.
         unsafe { nix::libc::fflush(std::ptr::null_mut()) };
         if self.starter.is_none() {
-            (self.starter, self.answer) = (dial(&name), vec![0; ANSWER_BYTES_MAX]);
+            (self.starter, self.reply_buffer) = (connect_to_starter(&name), vec![0; NEXT_ANSWER_BYTES_MAX]);
         }
         // Until the starter has answered, the current subtask can still end with the process.
-        let Some(starter) = self.starter.as_ref().filter(|starter| tell_done(starter).is_ok()) else {
+        let Some(starter) = self.starter.as_ref().filter(|starter| report_done(starter).is_ok()) else {
             return Ok(false);
         };
-        let failed = |errno: Errno| Failure {
-            kind: Kind::Io,
-            text: format!("the streams of the next subtask cannot be opened: {}", errno.desc()),
+        let failed = |errno: Errno| CApiError {
+            kind: CApiErrorCode::Io,
+            message: format!("the streams of the next subtask cannot be opened: {}", errno.desc()),
         };
-        let Some((length, [stdout, stderr])) = receive(starter, &mut self.answer).map_err(failed)? else {
+        let Some((length, [stdout, stderr])) =
+            receive_next_subtask(starter, &mut self.reply_buffer).map_err(failed)?
+        else {
             return Ok(false);
         };
         dup2_stdout(stdout).and_then(|()| dup2_stderr(stderr)).map_err(failed)?;
         // A subtask with standard input gets its own process, so only the first subtask may have had any.
-        if self.taken == 1 {
+        if self.subtask_count == 1 {
             File::open("/dev/null").map_err(|_| Errno::last()).and_then(dup2_stdin).map_err(failed)?;
         }
-        change_variables(&self.answer[..length]);
-        with(|kernel| {
-            kernel.take_over(Environment::read(std::env::var_os)?);
+        apply_env_changes(&self.reply_buffer[..length]);
+        with_kernel(|kernel| {
+            kernel.switch_attempt(KernelEnv::read(std::env::var_os)?);
             Ok(true)
         })
     }
@@ -91,26 +100,26 @@ impl Loop {
 
 /// Connects to the starter, which must be the parent: behind a wrapper script a subtask ends with the script. The
 /// starter notices the attempt, and tells the user.
-fn dial(name: &[u8]) -> Option<OwnedFd> {
+fn connect_to_starter(name: &[u8]) -> Option<OwnedFd> {
     let starter = socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None).ok()?;
     let address = UnixAddr::new_abstract(name).ok()?;
-    uninterrupted(|| connect(starter.as_raw_fd(), &address)).ok()?;
+    retry_on_eintr(|| connect(starter.as_raw_fd(), &address)).ok()?;
     (getsockopt(&starter, PeerCredentials).ok()?.pid() == getppid().as_raw()).then_some(starter)
 }
 
-fn tell_done(starter: &OwnedFd) -> nix::Result<usize> {
-    let mut done = Done::default();
+fn report_done(starter: &OwnedFd) -> nix::Result<usize> {
+    let mut done = SubtaskDoneMessage::default();
     for who in [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN] {
         let usage = getrusage(who)?;
         done.cpu_us += (usage.user_time() + usage.system_time()).num_microseconds().unsigned_abs();
         done.peak_bytes = done.peak_bytes.max(usage.max_rss().unsigned_abs() << 10);
     }
-    uninterrupted(|| send(starter.as_raw_fd(), &done.encode(), MsgFlags::MSG_NOSIGNAL))
+    retry_on_eintr(|| send(starter.as_raw_fd(), &done.encode(), MsgFlags::MSG_NOSIGNAL))
 }
 
 /// Waits for the starter's reply. Returns its length and the new stdout and stderr, or `None` if there is no further
 /// subtask.
-fn receive(starter: &OwnedFd, answer: &mut [u8]) -> nix::Result<Option<(usize, [OwnedFd; 2])>> {
+fn receive_next_subtask(starter: &OwnedFd, answer: &mut [u8]) -> nix::Result<Option<(usize, [OwnedFd; 2])>> {
     let mut space = nix::cmsg_space!([RawFd; 2]);
     let mut slices = [IoSliceMut::new(answer)];
     let message = loop {
@@ -135,7 +144,7 @@ fn receive(starter: &OwnedFd, answer: &mut [u8]) -> nix::Result<Option<(usize, [
     Ok(Some((message.bytes, streams.try_into().map_err(|_| Errno::EPROTO)?)))
 }
 
-fn uninterrupted<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {
+fn retry_on_eintr<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {
     loop {
         match call() {
             Err(Errno::EINTR) => {}
@@ -144,8 +153,8 @@ fn uninterrupted<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> 
     }
 }
 
-fn change_variables(answer: &[u8]) {
-    for (name, value) in read_changes(answer) {
+fn apply_env_changes(answer: &[u8]) {
+    for (name, value) in decode_env_changes(answer) {
         let name = OsStr::from_bytes(name);
         // SAFETY: the header says that no other thread may use the environment during dc_next().
         unsafe {

@@ -1,28 +1,28 @@
 //! Chooses what an attempt resumes from: the newest valid checkpoint of earlier attempts, and the one before.
 
-use super::{Checkpoints, list_in};
+use super::{CheckpointStore, list_checkpoints};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_sys::files::FileError;
 use std::path::PathBuf;
 
 /// A checkpoint that passed verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct ValidCheckpoint {
     pub restart: Restart,
     /// The file's path; absolute if the spool's path is.
     pub path: PathBuf,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Choice {
-    pub from: Option<Found>,
+pub struct CheckpointChoice {
+    pub from: Option<ValidCheckpoint>,
     /// The newest valid checkpoint older than `from`.
-    pub older: Option<Found>,
+    pub older: Option<ValidCheckpoint>,
     /// One line for each newer checkpoint that cannot be used.
-    pub passed_over: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Finds the two newest valid checkpoints written by attempts before `below`. With `before`, only checkpoints older
     /// than that count. Each candidate is read in full. For a first attempt no file is touched.
     ///
@@ -33,27 +33,27 @@ impl Checkpoints {
         subtask: SubtaskId,
         before: Option<Restart>,
         below: Attempt,
-    ) -> Result<Choice, FileError> {
+    ) -> Result<CheckpointChoice, FileError> {
         if below <= Attempt(1) {
-            return Ok(Choice::default());
+            return Ok(CheckpointChoice::default());
         }
-        self.newest_valid_of(subtask, |restart| {
+        self.newest_valid_matching(subtask, |restart| {
             restart.attempt < below && before.is_none_or(|before| *restart < before)
         })
     }
 
     /// Finds the two newest valid checkpoints among the eligible ones.
-    pub fn newest_valid_of(
+    pub fn newest_valid_matching(
         &self,
         subtask: SubtaskId,
         eligible: impl Fn(&Restart) -> bool,
-    ) -> Result<Choice, FileError> {
-        let mut choice = Choice::default();
+    ) -> Result<CheckpointChoice, FileError> {
+        let mut choice = CheckpointChoice::default();
         let Some(dir) = self.subtask_dir(subtask)? else { return Ok(choice) };
-        for restart in list_in(&dir)?.into_iter().filter(eligible).rev() {
-            match self.verify_trying(&dir, subtask, restart) {
+        for restart in list_checkpoints(&dir)?.into_iter().filter(eligible).rev() {
+            match self.verify_with_retries(&dir, subtask, restart) {
                 Ok(checkpoint) => {
-                    let found = Found { restart, path: checkpoint.path().to_owned() };
+                    let found = ValidCheckpoint { restart, path: checkpoint.path().to_owned() };
                     if choice.from.is_none() {
                         choice.from = Some(found);
                     } else {
@@ -63,7 +63,7 @@ impl Checkpoints {
                 }
                 // Removed meanwhile: not worth a message.
                 Err(error) if error.is_not_found() => {}
-                Err(error) => choice.passed_over.push(format!("skipped {restart}: {error}")),
+                Err(error) => choice.skipped.push(format!("skipped {restart}: {error}")),
             }
         }
         Ok(choice)

@@ -1,67 +1,83 @@
 //! Copies checkpoints between spool directories. A file arrives in chunks, is checked for header, name, job, length and
 //! CRC, and appears only if all are right.
 
-use super::Checkpoints;
-use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
+use super::CheckpointStore;
+use crate::header::{HEADER_BYTES, HeaderError, RecordFileHeader, RecordFileKind};
 use crate::layout::{self, FILE_MODE};
-use crate::record_file::RecordError;
+use crate::record_file::RecordFileError;
 use dc_model::{JobUuid, Restart, SubtaskId};
-use dc_sys::files::{FileError, NewFile, ReadFile};
+use dc_sys::files::{AtomicFile, FileError, ReadOnlyFile};
 
 /// A checkpoint being received. Leaves no file if dropped before [`IncomingCheckpoint::finish`].
 #[derive(Debug)]
-pub struct Incoming {
-    file: NewFile,
+pub struct IncomingCheckpoint {
+    file: AtomicFile,
     job: JobUuid,
     subtask: SubtaskId,
     restart: Restart,
     bytes: u64,
     /// The part of the header received so far.
-    front: Vec<u8>,
-    header: Option<Header>,
+    header_bytes: Vec<u8>,
+    header: Option<RecordFileHeader>,
     crc: u32,
     payload_bytes: u64,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Opens a checkpoint file without verifying it; the receiver verifies it through [`CheckpointStore::receive`].
     ///
     /// # Errors
     /// When the file is missing or unreadable.
-    pub fn raw(&self, subtask: SubtaskId, restart: Restart) -> Result<ReadFile, FileError> {
+    pub fn open_unverified(&self, subtask: SubtaskId, restart: Restart) -> Result<ReadOnlyFile, FileError> {
         self.dir.subdir(layout::subtask_dir(subtask))?.open_file(layout::checkpoint(restart))
     }
 
     /// Starts receiving a checkpoint file of `bytes` bytes.
-    pub fn take(&self, subtask: SubtaskId, restart: Restart, bytes: u64) -> Result<Incoming, FileError> {
+    pub fn receive(
+        &self,
+        subtask: SubtaskId,
+        restart: Restart,
+        bytes: u64,
+    ) -> Result<IncomingCheckpoint, FileError> {
         let mut file = self.subtask_dir_to_write(subtask)?.new_file(FILE_MODE)?;
         file.allocate(bytes)?;
-        let front = Vec::with_capacity(HEADER_BYTES);
+        let header_bytes = Vec::with_capacity(HEADER_BYTES);
         let (header, crc, payload_bytes) = (None, 0, 0);
-        Ok(Incoming { file, job: self.job, subtask, restart, bytes, front, header, crc, payload_bytes })
+        Ok(IncomingCheckpoint {
+            file,
+            job: self.job,
+            subtask,
+            restart,
+            bytes,
+            header_bytes,
+            header,
+            crc,
+            payload_bytes,
+        })
     }
 }
 
-impl Incoming {
+impl IncomingCheckpoint {
     /// Adds the next bytes of the file.
     ///
     /// # Errors
     /// When the bytes belong to another checkpoint, exceed the announced length, or cannot be written.
-    pub fn append(&mut self, bytes: &[u8]) -> Result<(), RecordError> {
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), RecordFileError> {
         if self.file.len_bytes().saturating_add(bytes.len() as u64) > self.bytes {
-            return Err(self.refused(HeaderError::Length {
+            return Err(self.rejection(HeaderError::Length {
                 expected: self.bytes,
                 found: self.file.len_bytes().saturating_add(bytes.len() as u64),
             }));
         }
         let mut rest = bytes;
         while self.header.is_none() && !rest.is_empty() {
-            let wanted = match self.front.len() {
+            let wanted = match self.header_bytes.len() {
                 have if have < HEADER_BYTES => HEADER_BYTES,
-                _ => Header::len_bytes(FileKind::Checkpoint, &self.front).map_err(|why| self.refused(why))?,
+                _ => RecordFileHeader::len_bytes(RecordFileKind::Checkpoint, &self.header_bytes)
+                    .map_err(|why| self.rejection(why))?,
             };
-            let (now, later) = rest.split_at(rest.len().min(wanted - self.front.len()));
-            self.front.extend_from_slice(now);
+            let (now, later) = rest.split_at(rest.len().min(wanted - self.header_bytes.len()));
+            self.header_bytes.extend_from_slice(now);
             rest = later;
             self.maybe_read_header()?;
         }
@@ -70,16 +86,18 @@ impl Incoming {
         Ok(self.file.append(bytes)?)
     }
 
-    fn maybe_read_header(&mut self) -> Result<(), RecordError> {
-        if self.front.len() < HEADER_BYTES {
+    fn maybe_read_header(&mut self) -> Result<(), RecordFileError> {
+        if self.header_bytes.len() < HEADER_BYTES {
             return Ok(());
         }
-        let refused = |why| self.refused(why);
-        let bytes = Header::len_bytes(FileKind::Checkpoint, &self.front).map_err(refused)?;
-        if self.front.len() < bytes {
+        let refused = |why| self.rejection(why);
+        let bytes =
+            RecordFileHeader::len_bytes(RecordFileKind::Checkpoint, &self.header_bytes).map_err(refused)?;
+        if self.header_bytes.len() < bytes {
             return Ok(());
         }
-        let (header, _, _) = Header::decode(FileKind::Checkpoint, &self.front).map_err(refused)?;
+        let (header, _, _) =
+            RecordFileHeader::decode(RecordFileKind::Checkpoint, &self.header_bytes).map_err(refused)?;
         header.check_job(self.job).map_err(refused)?;
         if (header.subtask, header.attempt, header.step)
             != (self.subtask, self.restart.attempt, self.restart.step)
@@ -94,24 +112,24 @@ impl Incoming {
         Ok(())
     }
 
-    fn refused(&self, why: HeaderError) -> RecordError {
+    fn rejection(&self, why: HeaderError) -> RecordFileError {
         let path = layout::checkpoint(self.restart).into();
-        RecordError::Refused { kind: FileKind::Checkpoint, path, why }
+        RecordFileError::Refused { kind: RecordFileKind::Checkpoint, path, why }
     }
 
     /// Commits the checkpoint durably, if it is complete and valid.
     ///
     /// # Errors
     /// When the checkpoint is incomplete or invalid, or a step fails. No file is left then.
-    pub fn finish(self) -> Result<(), RecordError> {
+    pub fn finish(self) -> Result<(), RecordFileError> {
         match self.header {
             Some(header) if header.payload_bytes != self.payload_bytes => {
                 let (expected, found) = (header.payload_bytes, self.payload_bytes);
-                Err(self.refused(HeaderError::Length { expected, found }))
+                Err(self.rejection(HeaderError::Length { expected, found }))
             }
-            Some(header) if header.payload_crc != self.crc => Err(self.refused(HeaderError::Payload)),
+            Some(header) if header.payload_crc != self.crc => Err(self.rejection(HeaderError::Payload)),
             Some(_) => Ok(self.file.commit(layout::checkpoint(self.restart))?),
-            None => Err(self.refused(HeaderError::Short)),
+            None => Err(self.rejection(HeaderError::Short)),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Golden bytes of a checkpoint, and damage at every byte and bit, which must be rejected without a panic.
 
-use super::tests::{JOB, SUB, at, file, save, spool};
+use super::tests::{JOB, SUBTASK, file, restart_at, save, temp_spool};
 use super::write::encode;
 use super::*;
 
@@ -20,7 +20,7 @@ const GOLDEN: [u8; 112] = [
     b'a', b'b', b'c', b'd', b'e', b'f', b'g', b'h',
 ];
 
-const AT: Restart = Restart { attempt: dc_model::Attempt(2), step: 10_000 };
+const RESTART: Restart = Restart { attempt: dc_model::Attempt(2), step: 10_000 };
 
 fn regions() -> [Region<'static>; 2] {
     [Region { id: 5, data: b"abcdef" }, Region { id: 9, data: b"gh" }]
@@ -28,68 +28,69 @@ fn regions() -> [Region<'static>; 2] {
 
 #[test]
 fn golden_bytes() {
-    let (dir, checkpoints) = spool();
-    checkpoints.write(SUB, AT, &regions()).unwrap();
-    let written = std::fs::read(file(dir.path(), AT)).unwrap();
+    let (dir, checkpoints) = temp_spool();
+    checkpoints.write(SUBTASK, RESTART, &regions()).unwrap();
+    let written = std::fs::read(file(dir.path(), RESTART)).unwrap();
     assert_eq!(written, GOLDEN, "as written: {written:#04x?}");
-    assert_eq!(written, encode(JOB, SUB, AT, &regions()));
-    assert_eq!(crate::drawn_tests::drawn("checkpoint"), GOLDEN);
+    assert_eq!(written, encode(JOB, SUBTASK, RESTART, &regions()));
+    assert_eq!(crate::drawn_tests::documented_bytes("checkpoint"), GOLDEN);
 }
 
 /// Overwrites the checkpoint file with `bytes` and returns whether it passes verification.
-fn accepted(checkpoints: &Checkpoints, path: &std::path::Path, bytes: &[u8]) -> bool {
+fn is_accepted(checkpoints: &CheckpointStore, path: &std::path::Path, bytes: &[u8]) -> bool {
     std::fs::write(path, bytes).unwrap();
-    checkpoints.open_verified(SUB, AT).is_ok()
+    checkpoints.open_verified(SUBTASK, RESTART).is_ok()
 }
 
 #[test]
-fn cut_zeroed_flipped_or_longer_is_never_accepted() {
-    let (dir, checkpoints) = spool();
-    checkpoints.write(SUB, AT, &regions()).unwrap();
-    let path = file(dir.path(), AT);
+fn damaged_checkpoint_is_never_accepted() {
+    let (dir, checkpoints) = temp_spool();
+    checkpoints.write(SUBTASK, RESTART, &regions()).unwrap();
+    let path = file(dir.path(), RESTART);
     let good = std::fs::read(&path).unwrap();
-    assert!(accepted(&checkpoints, &path, &good));
+    assert!(is_accepted(&checkpoints, &path, &good));
     for i in 0..good.len() {
-        assert!(!accepted(&checkpoints, &path, &good[..i]), "cut at {i}");
+        assert!(!is_accepted(&checkpoints, &path, &good[..i]), "cut at {i}");
         let mut zeroed = good.clone();
         zeroed[i..].fill(0);
-        assert!(!accepted(&checkpoints, &path, &zeroed), "zero from {i} on");
+        assert!(!is_accepted(&checkpoints, &path, &zeroed), "zero from {i} on");
         for changed in (0..8).map(|bit| good[i] ^ 1 << bit).chain([0, 0xff]) {
             if changed != good[i] {
                 let mut other = good.clone();
                 other[i] = changed;
-                assert!(!accepted(&checkpoints, &path, &other), "byte {i} is {changed:#x}");
+                assert!(!is_accepted(&checkpoints, &path, &other), "byte {i} is {changed:#x}");
             }
         }
     }
-    assert!(!accepted(&checkpoints, &path, &[&good[..], &[0]].concat()));
-    assert!(accepted(&checkpoints, &path, &good));
+    assert!(!is_accepted(&checkpoints, &path, &[&good[..], &[0]].concat()));
+    assert!(is_accepted(&checkpoints, &path, &good));
     println!("trust: a checkpoint damaged in every byte: {} files", good.len() * 12);
 }
 
 #[test]
-fn a_damaged_newest_falls_back_to_the_one_before() {
-    let (dir, checkpoints) = spool();
-    save(&checkpoints, at(1, 1));
-    checkpoints.write(SUB, AT, &regions()).unwrap();
-    let path = file(dir.path(), AT);
+fn damaged_newest_checkpoint_falls_back_to_the_previous() {
+    let (dir, checkpoints) = temp_spool();
+    save(&checkpoints, restart_at(1, 1));
+    checkpoints.write(SUBTASK, RESTART, &regions()).unwrap();
+    let path = file(dir.path(), RESTART);
     let good = std::fs::read(&path).unwrap();
     for i in 0..good.len() {
         let mut other = good.clone();
         other[i] ^= 0x10;
         std::fs::write(&path, &other).unwrap();
-        let choice = checkpoints.newest_valid(SUB, None, dc_model::Attempt(3)).unwrap();
-        assert_eq!(choice.from.map(|found| found.restart), Some(at(1, 1)), "byte {i}");
-        assert_eq!((choice.older, choice.passed_over.len()), (None, 1));
+        let choice = checkpoints.newest_valid(SUBTASK, None, dc_model::Attempt(3)).unwrap();
+        assert_eq!(choice.from.map(|found| found.restart), Some(restart_at(1, 1)), "byte {i}");
+        assert_eq!((choice.older, choice.skipped.len()), (None, 1));
     }
 }
 
 /// The region tables are invalid, but their CRCs are correct.
 #[test]
-fn impossible_tables_are_refused() {
-    use super::regions::{Entry, decode_count, decode_table, encode_table};
+fn invalid_region_tables_are_rejected() {
+    use super::regions::{RegionTableEntry, decode_count, decode_table, encode_table};
     let table = |entries: &[(u32, u64)], data| {
-        let entries: Vec<_> = entries.iter().map(|(id, bytes)| Entry { id: *id, bytes: *bytes }).collect();
+        let entries: Vec<_> =
+            entries.iter().map(|(id, bytes)| RegionTableEntry { id: *id, bytes: *bytes }).collect();
         decode_table(&encode_table(&entries), data)
     };
     assert!(table(&[(1, 2), (2, 3)], 5).is_ok());
@@ -99,12 +100,12 @@ fn impossible_tables_are_refused() {
     assert!(decode_table(&[0; 15], 0).is_err());
     assert!(decode_count(&[0; 7]).is_err() && decode_count(&[0, 0, 0, 0, 1, 0, 0, 0]).is_err());
     assert!(decode_count(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]).is_err());
-    let (dir, checkpoints) = spool();
-    save(&checkpoints, AT);
-    let path = file(dir.path(), AT);
+    let (dir, checkpoints) = temp_spool();
+    save(&checkpoints, RESTART);
+    let path = file(dir.path(), RESTART);
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[60] = 200; // More regions than there is payload, under a right CRC.
     let crc = crc32c::crc32c(&bytes[..68]).to_le_bytes();
     bytes[68..72].copy_from_slice(&crc);
-    assert!(!accepted(&checkpoints, &path, &bytes));
+    assert!(!is_accepted(&checkpoints, &path, &bytes));
 }

@@ -9,17 +9,17 @@ mod regions;
 mod set;
 mod write;
 
-pub use choose::{Choice, Found};
-pub use copy::Incoming;
-pub use prune::Pruned;
-pub use read::Checkpoint;
-pub use regions::{Entry, REGIONS_MAX, Region, RegionMut};
-pub use set::{SETS_MAX, SetChoice};
+pub use choose::{CheckpointChoice, ValidCheckpoint};
+pub use copy::IncomingCheckpoint;
+pub use prune::PruneOutcome;
+pub use read::CheckpointReader;
+pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};
+pub use set::{CheckpointSetChoice, SETS_MAX};
 
 use crate::layout;
-use crate::record_file::RecordError;
+use crate::record_file::RecordFileError;
 use dc_model::{JobUuid, Restart, SubtaskId};
-use dc_sys::files::{Dir, FileError, Op};
+use dc_sys::files::{FileError, FileOp, OpenDir};
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use thiserror::Error;
@@ -32,12 +32,12 @@ pub enum CheckpointError {
     File(#[from] FileError),
     /// The checkpoint file is unreadable or invalid.
     #[error("{0}")]
-    Record(#[from] RecordError),
+    Record(#[from] RecordFileError),
     /// The caller's regions and the checkpoint's differ.
     #[error(
         "the checkpoint {path} {why}: it was written by another version of this kernel, or with other arguments"
     )]
-    Regions {
+    RegionMismatch {
         /// The checkpoint's path, escaped for display.
         path: String,
         why: String,
@@ -54,30 +54,30 @@ impl CheckpointError {
     /// Wraps an error from writing to the output that `named` describes.
     #[must_use]
     pub fn output(error: std::io::Error, named: &str) -> Self {
-        Self::File(FileError::io(Op::Write, named.as_ref(), error))
+        Self::File(FileError::io(FileOp::Write, named.as_ref(), error))
     }
 }
 
 /// The checkpoints of one job.
 #[derive(Debug)]
-pub struct Checkpoints {
-    dir: Dir,
+pub struct CheckpointStore {
+    dir: OpenDir,
     job: JobUuid,
     /// Subtasks whose directory is known to be durable.
     synced: Mutex<BTreeSet<SubtaskId>>,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Opens the job's checkpoints in its spool directory.
     ///
     /// # Errors
     /// When the directory is missing or may not be read.
-    pub fn open(spool: &Dir, job: JobUuid) -> Result<Self, FileError> {
-        Ok(Self { dir: spool.subdir(layout::CKPT)?, job, synced: Mutex::default() })
+    pub fn open(spool: &OpenDir, job: JobUuid) -> Result<Self, FileError> {
+        Ok(Self { dir: spool.subdir(layout::CHECKPOINT_DIR)?, job, synced: Mutex::default() })
     }
 
     /// The subtask's directory; `None` where it has no checkpoint yet.
-    fn subtask_dir(&self, subtask: SubtaskId) -> Result<Option<Dir>, FileError> {
+    fn subtask_dir(&self, subtask: SubtaskId) -> Result<Option<OpenDir>, FileError> {
         match self.dir.subdir(layout::subtask_dir(subtask)) {
             Err(error) if error.is_not_found() => Ok(None),
             other => other.map(Some),
@@ -86,11 +86,11 @@ impl Checkpoints {
 
     /// Lists the checkpoints by their file names, oldest first, without opening any.
     pub fn list(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
-        self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| list_in(&dir))
+        self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| list_checkpoints(&dir))
     }
 }
 
-fn list_in(dir: &Dir) -> Result<Vec<Restart>, FileError> {
+fn list_checkpoints(dir: &OpenDir) -> Result<Vec<Restart>, FileError> {
     let entries = dir.list()?;
     let mut all: Vec<Restart> =
         entries.iter().filter_map(|entry| layout::parse_checkpoint(&entry.name)).collect();

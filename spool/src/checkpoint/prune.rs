@@ -1,14 +1,14 @@
 //! Removes checkpoints that no attempt will resume from. Only the starter does this.
 
-use super::{Checkpoints, list_in};
+use super::{CheckpointStore, list_checkpoints};
 use crate::layout;
 use dc_model::{Restart, SubtaskId};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 
 const HELD_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Pruned {
+pub struct PruneOutcome {
     /// The valid checkpoints that were kept, newest first.
     pub kept: Vec<Restart>,
     pub removed: usize,
@@ -16,7 +16,7 @@ pub struct Pruned {
     pub swept: usize,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Keeps the newest `keep` (at least one) valid checkpoints of a subtask, whatever attempts wrote them,
     /// and removes all older ones, valid or not, unless they are held. Damaged ones newer than the last of
     /// those stay, for inspection. Nothing is removed before `keep` newer ones were verified. `idle`: no attempt of this
@@ -24,22 +24,22 @@ impl Checkpoints {
     ///
     /// # Errors
     /// When the directory cannot be listed, or a file not removed.
-    pub fn prune(&self, subtask: SubtaskId, keep: usize, idle: bool) -> Result<Pruned, FileError> {
-        let (keep, mut pruned) = (keep.max(1), Pruned::default());
+    pub fn prune(&self, subtask: SubtaskId, keep: usize, idle: bool) -> Result<PruneOutcome, FileError> {
+        let (keep, mut pruned) = (keep.max(1), PruneOutcome::default());
         let Some(dir) = self.subtask_dir(subtask)? else { return Ok(pruned) };
         if idle {
-            pruned.swept = dir.sweep_tmp()?;
+            pruned.swept = dir.remove_temp_files()?;
         }
-        let all = list_in(&dir)?;
+        let all = list_checkpoints(&dir)?;
         if all.len() <= keep {
             return Ok(pruned);
         }
-        let held = held_in(&dir)?;
+        let held = read_held_list(&dir)?;
         for restart in all.into_iter().rev() {
             if pruned.kept.len() == keep {
                 pruned.removed +=
                     usize::from(!held.contains(&restart) && dir.remove(layout::checkpoint(restart))?);
-            } else if self.verify_trying(&dir, subtask, restart).is_ok() {
+            } else if self.verify_with_retries(&dir, subtask, restart).is_ok() {
                 pruned.kept.push(restart);
             }
         }
@@ -54,17 +54,17 @@ impl Checkpoints {
         let mut file = self.subtask_dir_to_write(subtask)?.new_file(layout::FILE_MODE)?;
         let lines: String = held.iter().map(|restart| layout::checkpoint(*restart) + "\n").collect();
         file.append(lines.as_bytes())?;
-        file.commit_hint(layout::HELD)
+        file.commit_unsynced(layout::HELD_LIST_FILE)
     }
 
     /// The checkpoints last passed to [`CheckpointStore::hold`].
     pub fn held(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
-        self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| held_in(&dir))
+        self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| read_held_list(&dir))
     }
 }
 
-fn held_in(dir: &Dir) -> Result<Vec<Restart>, FileError> {
-    let bytes = match dir.read(layout::HELD, HELD_BYTES_MAX) {
+fn read_held_list(dir: &OpenDir) -> Result<Vec<Restart>, FileError> {
+    let bytes = match dir.read(layout::HELD_LIST_FILE, HELD_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         other => other?,
     };

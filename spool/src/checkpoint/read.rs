@@ -1,12 +1,14 @@
 //! Reads a checkpoint: checks its name, job and subtask, verifies all of it, then copies the regions out.
 
-use super::regions::{ENTRY_BYTES, Entry, RegionMut, decode_count, decode_table, repeated};
-use super::{CheckpointError, Checkpoints};
-use crate::header::{FileKind, HeaderError};
+use super::regions::{
+    ENTRY_BYTES, RegionMut, RegionTableEntry, decode_count, decode_table, find_duplicate_id,
+};
+use super::{CheckpointError, CheckpointStore};
+use crate::header::{HeaderError, RecordFileKind};
 use crate::layout;
-use crate::record_file::{PIECE_BYTES, RecordError, RecordFile};
+use crate::record_file::{CHUNK_BYTES, RecordFile, RecordFileError};
 use dc_model::{JobUuid, Restart, SubtaskId};
-use dc_sys::files::{Dir, shown};
+use dc_sys::files::{OpenDir, escaped};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
@@ -15,36 +17,40 @@ use std::path::Path;
 const READ_TRIES: u32 = 3;
 
 #[derive(Debug)]
-pub struct Checkpoint {
+pub struct CheckpointReader {
     file: RecordFile,
     restart: Restart,
-    entries: Vec<Entry>,
+    entries: Vec<RegionTableEntry>,
     table_bytes: u64,
     table_crc: u32,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Opens a checkpoint and verifies all of it.
     ///
     /// # Errors
     /// When the file is unreadable or damaged, or its header does not match its name, job and subtask.
-    pub fn open_verified(&self, subtask: SubtaskId, restart: Restart) -> Result<Checkpoint, RecordError> {
+    pub fn open_verified(
+        &self,
+        subtask: SubtaskId,
+        restart: Restart,
+    ) -> Result<CheckpointReader, RecordFileError> {
         let dir = self.dir.subdir(layout::subtask_dir(subtask))?;
         self.verify_in(&dir, subtask, restart)
     }
 
     /// Like [`CheckpointStore::verify_in`], but retries read errors: a transient one says nothing about the checkpoint
     /// and must not cost hours of work. Damage is permanent and is not retried.
-    pub(super) fn verify_trying(
+    pub(super) fn verify_with_retries(
         &self,
-        dir: &Dir,
+        dir: &OpenDir,
         subtask: SubtaskId,
         restart: Restart,
-    ) -> Result<Checkpoint, RecordError> {
+    ) -> Result<CheckpointReader, RecordFileError> {
         let mut tries = 1;
         loop {
             match self.verify_in(dir, subtask, restart) {
-                Err(error @ RecordError::File(_)) if tries < READ_TRIES && !error.is_not_found() => {
+                Err(error @ RecordFileError::File(_)) if tries < READ_TRIES && !error.is_not_found() => {
                     tries += 1
                 }
                 other => return other,
@@ -54,39 +60,40 @@ impl Checkpoints {
 
     pub(super) fn verify_in(
         &self,
-        dir: &Dir,
+        dir: &OpenDir,
         subtask: SubtaskId,
         restart: Restart,
-    ) -> Result<Checkpoint, RecordError> {
-        let file = RecordFile::open(dir, &layout::checkpoint(restart), FileKind::Checkpoint)?;
-        Checkpoint::verified(file, self.job, subtask, restart)
+    ) -> Result<CheckpointReader, RecordFileError> {
+        let file = RecordFile::open(dir, &layout::checkpoint(restart), RecordFileKind::Checkpoint)?;
+        CheckpointReader::verify(file, self.job, subtask, restart)
     }
 }
 
-impl Checkpoint {
+impl CheckpointReader {
     /// Opens the checkpoint at `path`, identified by its file name, and verifies all of it.
-    pub fn open_path(path: &Path, job: JobUuid, subtask: SubtaskId) -> Result<Self, RecordError> {
-        let file = RecordFile::open_path(path, FileKind::Checkpoint)?;
+    pub fn open_path(path: &Path, job: JobUuid, subtask: SubtaskId) -> Result<Self, RecordFileError> {
+        let file = RecordFile::open_path(path, RecordFileKind::Checkpoint)?;
         let restart = path.file_name().and_then(layout::parse_checkpoint);
-        let restart = restart.ok_or_else(|| file.refused(HeaderError::Misplaced))?;
-        Self::verified(file, job, subtask, restart)
+        let restart = restart.ok_or_else(|| file.rejection(HeaderError::Misplaced))?;
+        Self::verify(file, job, subtask, restart)
     }
 
-    fn verified(
+    fn verify(
         file: RecordFile,
         job: JobUuid,
         subtask: SubtaskId,
         restart: Restart,
-    ) -> Result<Self, RecordError> {
+    ) -> Result<Self, RecordFileError> {
         let header = *file.header();
-        let refused = |why| file.refused(why);
+        let refused = |why| file.rejection(why);
         header.check_job(job).map_err(refused)?;
         if (header.subtask, header.attempt, header.step) != (subtask, restart.attempt, restart.step) {
-            return Err(file.refused(HeaderError::Misplaced));
+            return Err(file.rejection(HeaderError::Misplaced));
         }
         file.verify()?;
-        let table_bytes = u64::from(decode_count(file.more()).map_err(refused)?) * ENTRY_BYTES as u64;
-        let impossible = HeaderError::Content(dc_model::codec::DecodeError::Impossible("number of regions"));
+        let table_bytes =
+            u64::from(decode_count(file.header_extension()).map_err(refused)?) * ENTRY_BYTES as u64;
+        let impossible = HeaderError::Content(dc_model::codec::DecodeError::Invalid("number of regions"));
         let data_bytes = header.payload_bytes.checked_sub(table_bytes).ok_or_else(|| refused(impossible))?;
         // Bounded by the file's length and REGIONS_MAX: a bad header cannot cause a huge allocation.
         let mut table = vec![0; usize::try_from(table_bytes).map_err(|_| refused(impossible))?];
@@ -102,7 +109,7 @@ impl Checkpoint {
 
     /// The checkpoint's regions, in the order in which they were written.
     #[must_use]
-    pub fn regions(&self) -> &[Entry] {
+    pub fn regions(&self) -> &[RegionTableEntry] {
         &self.entries
     }
 
@@ -113,8 +120,9 @@ impl Checkpoint {
 
     /// Checks that these regions, in any order, are exactly those of the checkpoint.
     fn check_regions(&self, regions: &[RegionMut<'_>]) -> Result<(), CheckpointError> {
-        let differs = |why| Err(CheckpointError::Regions { path: shown(self.path()).to_string(), why });
-        if let Some(id) = repeated(regions.iter().map(|region| region.id)) {
+        let differs =
+            |why| Err(CheckpointError::RegionMismatch { path: escaped(self.path()).to_string(), why });
+        if let Some(id) = find_duplicate_id(regions.iter().map(|region| region.id)) {
             return Err(CheckpointError::RepeatedRegion(id));
         }
         let held: BTreeMap<u32, u64> = self.entries.iter().map(|entry| (entry.id, entry.bytes)).collect();
@@ -147,10 +155,10 @@ impl Checkpoint {
             regions.iter_mut().map(|region| (region.id, &mut *region.data)).collect();
         for entry in &self.entries {
             let Some(data) = wanted.remove(&entry.id) else { continue };
-            for piece in data.chunks_mut(PIECE_BYTES) {
-                self.file.read(at, piece)?;
-                crc = crc32c::crc32c_append(crc, piece);
-                at += piece.len() as u64;
+            for chunk in data.chunks_mut(CHUNK_BYTES) {
+                self.file.read(at, chunk)?;
+                crc = crc32c::crc32c_append(crc, chunk);
+                at += chunk.len() as u64;
             }
         }
         self.file.check_crc(crc)?;
@@ -164,13 +172,13 @@ impl Checkpoint {
     pub fn copy_to(&self, out: &mut dyn Write, named: &str) -> Result<(), CheckpointError> {
         let (mut at, mut crc) = (self.table_bytes, self.table_crc);
         let end = self.file.header().payload_bytes;
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         while at < end {
-            let len = usize::try_from(end - at).map_or(PIECE_BYTES, |left| left.min(PIECE_BYTES));
-            self.file.read(at, &mut piece[..len])?;
-            crc = crc32c::crc32c_append(crc, &piece[..len]);
+            let len = usize::try_from(end - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+            self.file.read(at, &mut chunk[..len])?;
+            crc = crc32c::crc32c_append(crc, &chunk[..len]);
             at += len as u64;
-            out.write_all(&piece[..len]).map_err(|error| CheckpointError::output(error, named))?;
+            out.write_all(&chunk[..len]).map_err(|error| CheckpointError::output(error, named))?;
         }
         self.file.check_crc(crc)?;
         Ok(())

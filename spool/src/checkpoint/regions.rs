@@ -1,7 +1,7 @@
 //! The region table at the start of a checkpoint's payload: which memory regions follow, in which order.
 
 use crate::header::HeaderError;
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 
 /// Bytes of one entry: id u32, zero u32, length u64.
 pub(super) const ENTRY_BYTES: usize = 16;
@@ -28,7 +28,7 @@ pub struct RegionMut<'a> {
 
 /// An entry of a checkpoint's region table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Entry {
+pub struct RegionTableEntry {
     /// The region's id, chosen by the kernel.
     pub id: u32,
     pub bytes: u64,
@@ -36,7 +36,7 @@ pub struct Entry {
 
 /// Encodes the header fields specific to checkpoints.
 pub(super) fn encode_count(count: u32) -> Vec<u8> {
-    let mut w = Writer::new();
+    let mut w = ByteWriter::new();
     w.u32(count);
     w.u32(0);
     w.bytes
@@ -44,20 +44,20 @@ pub(super) fn encode_count(count: u32) -> Vec<u8> {
 
 pub(super) fn decode_count(more: &[u8]) -> Result<u32, HeaderError> {
     let read = || {
-        let r = &mut Reader::new(more);
+        let r = &mut ByteReader::new(more);
         let count = r.u32()?;
         let zero = r.u32()?;
-        r.end()?;
+        r.expect_end()?;
         if zero != 0 || count > REGIONS_MAX {
-            return Err(DecodeError::Impossible("number of regions"));
+            return Err(DecodeError::Invalid("number of regions"));
         }
         Ok(count)
     };
     read().map_err(HeaderError::Content)
 }
 
-pub(super) fn encode_table(entries: &[Entry]) -> Vec<u8> {
-    let mut w = Writer { bytes: Vec::with_capacity(entries.len() * ENTRY_BYTES) };
+pub(super) fn encode_table(entries: &[RegionTableEntry]) -> Vec<u8> {
+    let mut w = ByteWriter { bytes: Vec::with_capacity(entries.len() * ENTRY_BYTES) };
     for entry in entries {
         w.u32(entry.id);
         w.u32(0);
@@ -67,21 +67,21 @@ pub(super) fn encode_table(entries: &[Entry]) -> Vec<u8> {
 }
 
 /// Reads a table; the regions after it must fill exactly `data_bytes`.
-pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<Entry>, HeaderError> {
+pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<RegionTableEntry>, HeaderError> {
     let read = || {
-        let r = &mut Reader::new(bytes);
+        let r = &mut ByteReader::new(bytes);
         let mut entries = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
         let mut sum = 0u64;
         while !r.rest().is_empty() {
             let (id, zero, bytes) = (r.u32()?, r.u32()?, r.u64()?);
-            sum = sum.checked_add(bytes).ok_or(DecodeError::Impossible("length of a region"))?;
+            sum = sum.checked_add(bytes).ok_or(DecodeError::Invalid("length of a region"))?;
             if zero != 0 {
-                return Err(DecodeError::Impossible("table of regions"));
+                return Err(DecodeError::Invalid("table of regions"));
             }
-            entries.push(Entry { id, bytes });
+            entries.push(RegionTableEntry { id, bytes });
         }
-        if sum != data_bytes || repeated(entries.iter().map(|entry| entry.id)).is_some() {
-            return Err(DecodeError::Impossible("table of regions"));
+        if sum != data_bytes || find_duplicate_id(entries.iter().map(|entry| entry.id)).is_some() {
+            return Err(DecodeError::Invalid("table of regions"));
         }
         Ok(entries)
     };
@@ -89,7 +89,7 @@ pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<Entry>, 
 }
 
 /// Returns an id that occurs twice, if any.
-pub(super) fn repeated(ids: impl Iterator<Item = u32>) -> Option<u32> {
+pub(super) fn find_duplicate_id(ids: impl Iterator<Item = u32>) -> Option<u32> {
     let mut ids: Vec<u32> = ids.collect();
     ids.sort_unstable();
     ids.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0])

@@ -1,10 +1,10 @@
 //! Checkpoint sets: one checkpoint per subtask of a gang, all of the same attempt and step. A set counts only if all
 //! its files exist and are valid; the ranks of a gang never resume from different sets.
 
-use super::{Checkpoints, Found, list_in};
+use super::{CheckpointStore, ValidCheckpoint, list_checkpoints};
 use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use std::collections::BTreeMap;
 
 /// The maximum number of checkpoint sets that a node keeps while a gang runs.
@@ -13,14 +13,14 @@ pub const SETS_MAX: usize = 8;
 const VERIFIED_SETS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct SetChoice {
+pub struct CheckpointSetChoice {
     /// The complete sets, newest first; each with its files, in the order of the subtasks asked for.
-    pub sets: Vec<(Restart, Vec<Found>)>,
+    pub sets: Vec<(Restart, Vec<ValidCheckpoint>)>,
     /// One message for each file that exists but cannot be used.
-    pub passed_over: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Looks for the complete sets written by attempts before `below`. With `before`,
     /// only those older than that one count. Every file of a candidate is read whole.
     ///
@@ -31,18 +31,20 @@ impl Checkpoints {
         subtasks: &[SubtaskId],
         before: Option<Restart>,
         below: Attempt,
-    ) -> Result<SetChoice, FileError> {
-        let mut choice = SetChoice::default();
-        let Some(dirs) = self.dirs_of(subtasks)? else { return Ok(choice) };
+    ) -> Result<CheckpointSetChoice, FileError> {
+        let mut choice = CheckpointSetChoice::default();
+        let Some(dirs) = self.subtask_dirs(subtasks)? else { return Ok(choice) };
         let eligible =
             |restart: &Restart| restart.attempt < below && before.is_none_or(|before| *restart < before);
-        for restart in common(&dirs)?.into_iter().filter(eligible).rev() {
+        for restart in common_checkpoints(&dirs)?.into_iter().filter(eligible).rev() {
             let mut files = Vec::with_capacity(dirs.len());
             for (subtask, dir) in &dirs {
-                match self.verify_trying(dir, *subtask, restart) {
-                    Ok(checkpoint) => files.push(Found { restart, path: checkpoint.path().to_owned() }),
+                match self.verify_with_retries(dir, *subtask, restart) {
+                    Ok(checkpoint) => {
+                        files.push(ValidCheckpoint { restart, path: checkpoint.path().to_owned() })
+                    }
                     Err(error) => {
-                        choice.passed_over.push(format!("subtask {subtask}: skipped {restart}: {error}"));
+                        choice.skipped.push(format!("subtask {subtask}: skipped {restart}: {error}"));
                         break;
                     }
                 }
@@ -56,20 +58,21 @@ impl Checkpoints {
 
     /// Lists the complete sets by file name only, oldest first.
     pub fn list_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
-        self.dirs_of(subtasks)?.map_or(Ok(Vec::new()), |dirs| common(&dirs))
+        self.subtask_dirs(subtasks)?.map_or(Ok(Vec::new()), |dirs| common_checkpoints(&dirs))
     }
 
     /// Whether every subtask has a valid checkpoint of this set.
     pub fn is_valid_set(&self, subtasks: &[SubtaskId], set: Restart) -> Result<bool, FileError> {
-        let is_valid = |(subtask, dir): &(SubtaskId, Dir)| self.verify_trying(dir, *subtask, set).is_ok();
-        Ok(self.dirs_of(subtasks)?.is_some_and(|dirs| dirs.iter().all(is_valid)))
+        let is_valid =
+            |(subtask, dir): &(SubtaskId, OpenDir)| self.verify_with_retries(dir, *subtask, set).is_ok();
+        Ok(self.subtask_dirs(subtasks)?.is_some_and(|dirs| dirs.iter().all(is_valid)))
     }
 
     /// Removes the unfinished files of subtasks whose ranks have ended.
-    pub fn sweep(&self, subtasks: &[SubtaskId]) -> Result<(), FileError> {
+    pub fn remove_temp_files(&self, subtasks: &[SubtaskId]) -> Result<(), FileError> {
         for subtask in subtasks {
             if let Some(dir) = self.subtask_dir(*subtask)? {
-                dir.sweep_tmp()?;
+                dir.remove_temp_files()?;
             }
         }
         Ok(())
@@ -87,21 +90,23 @@ impl Checkpoints {
         keep: usize,
         held: &[Restart],
     ) -> Result<usize, FileError> {
-        let Some(dirs) = self.dirs_of(subtasks)? else { return Ok(0) };
+        let Some(dirs) = self.subtask_dirs(subtasks)? else { return Ok(0) };
         let (keep, mut kept, mut removed) = (keep.max(1), 0, 0);
-        let all = common(&dirs)?;
+        let all = common_checkpoints(&dirs)?;
         if all.iter().rev().skip(keep).all(|set| held.contains(set)) {
             return Ok(0);
         }
         for restart in all.into_iter().rev() {
             let is_whole = kept >= VERIFIED_SETS
-                || dirs.iter().all(|(subtask, dir)| self.verify_trying(dir, *subtask, restart).is_ok());
+                || dirs.iter().all(|(subtask, dir)| self.verify_with_retries(dir, *subtask, restart).is_ok());
             kept += usize::from(is_whole);
             if kept < keep {
                 continue;
             }
             for (_, dir) in &dirs {
-                for old in list_in(dir)?.into_iter().filter(|old| *old < restart && !held.contains(old)) {
+                for old in
+                    list_checkpoints(dir)?.into_iter().filter(|old| *old < restart && !held.contains(old))
+                {
                     removed += usize::from(dir.remove(layout::checkpoint(old))?);
                 }
             }
@@ -111,7 +116,7 @@ impl Checkpoints {
     }
 
     /// The directories of all the subtasks; `None` if one of them has none yet.
-    fn dirs_of(&self, subtasks: &[SubtaskId]) -> Result<Option<Vec<(SubtaskId, Dir)>>, FileError> {
+    fn subtask_dirs(&self, subtasks: &[SubtaskId]) -> Result<Option<Vec<(SubtaskId, OpenDir)>>, FileError> {
         let mut dirs = Vec::with_capacity(subtasks.len());
         for subtask in subtasks {
             match self.subtask_dir(*subtask)? {
@@ -124,10 +129,10 @@ impl Checkpoints {
 }
 
 /// The checkpoints that all the subtasks have, by name, oldest first.
-fn common(dirs: &[(SubtaskId, Dir)]) -> Result<Vec<Restart>, FileError> {
+fn common_checkpoints(dirs: &[(SubtaskId, OpenDir)]) -> Result<Vec<Restart>, FileError> {
     let mut counts: BTreeMap<Restart, usize> = BTreeMap::new();
     for (_, dir) in dirs {
-        for restart in list_in(dir)? {
+        for restart in list_checkpoints(dir)? {
             *counts.entry(restart).or_default() += 1;
         }
     }

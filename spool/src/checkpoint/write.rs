@@ -1,19 +1,21 @@
 //! Writes a checkpoint: straight from the kernel's memory, or from a stream of unknown length. The file
 //! appears only when it is complete and on disk.
 
-use super::regions::{ENTRY_BYTES, Entry, REGIONS_MAX, Region, encode_count, encode_table, repeated};
-use super::{CheckpointError, Checkpoints};
-use crate::header::{FileKind, Header};
+use super::regions::{
+    ENTRY_BYTES, REGIONS_MAX, Region, RegionTableEntry, encode_count, encode_table, find_duplicate_id,
+};
+use super::{CheckpointError, CheckpointStore};
+use crate::header::{RecordFileHeader, RecordFileKind};
 use crate::layout::{self, DIR_MODE, FILE_MODE};
-use crate::record_file::PIECE_BYTES;
+use crate::record_file::CHUNK_BYTES;
 #[cfg(test)]
 use dc_model::JobUuid;
 use dc_model::{Restart, SubtaskId};
-use dc_sys::files::{Dir, FileError, NewFile, Op};
+use dc_sys::files::{AtomicFile, FileError, FileOp, OpenDir};
 use std::io::Read;
 use std::sync::PoisonError;
 
-impl Checkpoints {
+impl CheckpointStore {
     /// Writes a checkpoint of `regions`. The file is durable on return; on an error no file is left.
     ///
     /// # Errors
@@ -24,12 +26,12 @@ impl Checkpoints {
         restart: Restart,
         regions: &[Region<'_>],
     ) -> Result<(), CheckpointError> {
-        if let Some(id) = repeated(regions.iter().map(|region| region.id)) {
+        if let Some(id) = find_duplicate_id(regions.iter().map(|region| region.id)) {
             return Err(CheckpointError::RepeatedRegion(id));
         }
-        let mut file = self.begin(subtask, restart, regions.len())?;
+        let mut file = self.start_checkpoint(subtask, restart, regions.len())?;
         for region in regions {
-            file.begin_region(region.id);
+            file.start_region(region.id);
             file.append(region.data)?;
         }
         file.finish()
@@ -47,15 +49,15 @@ impl Checkpoints {
         input: &mut dyn Read,
         named: &str,
     ) -> Result<u64, CheckpointError> {
-        let mut file = self.begin(subtask, restart, 1)?;
-        file.begin_region(id);
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut file = self.start_checkpoint(subtask, restart, 1)?;
+        file.start_region(id);
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            match input.read(&mut piece) {
+            match input.read(&mut chunk) {
                 Ok(0) => break,
-                Ok(n) => file.append(&piece[..n])?,
+                Ok(n) => file.append(&chunk[..n])?,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(FileError::io(Op::Read, named.as_ref(), error).into()),
+                Err(error) => return Err(FileError::io(FileOp::Read, named.as_ref(), error).into()),
             }
         }
         let bytes = file.data_bytes;
@@ -65,11 +67,11 @@ impl Checkpoints {
 
     /// Opens the subtask's directory, creating it if missing. Every process syncs its entry once: the attempt
     /// that created it may have been killed before the sync.
-    pub(super) fn subtask_dir_to_write(&self, subtask: SubtaskId) -> Result<Dir, FileError> {
+    pub(super) fn subtask_dir_to_write(&self, subtask: SubtaskId) -> Result<OpenDir, FileError> {
         let name = layout::subtask_dir(subtask);
         let dir = match self.dir.subdir(&name) {
-            Err(error) if error.is_not_found() => match self.dir.make_subdir(&name, DIR_MODE) {
-                Err(error) if error.is_exists() => self.dir.subdir(&name)?,
+            Err(error) if error.is_not_found() => match self.dir.create_subdir(&name, DIR_MODE) {
+                Err(error) if error.is_already_exists() => self.dir.subdir(&name)?,
                 made => made?,
             },
             there => there?,
@@ -82,17 +84,17 @@ impl Checkpoints {
         Ok(dir)
     }
 
-    fn begin(
+    fn start_checkpoint(
         &self,
         subtask: SubtaskId,
         restart: Restart,
         regions: usize,
-    ) -> Result<Unfinished, CheckpointError> {
+    ) -> Result<CheckpointWriter, CheckpointError> {
         let count = u32::try_from(regions).ok().filter(|count| *count <= REGIONS_MAX);
         let count = count.ok_or(CheckpointError::TooManyRegions(regions))?;
         let dir = self.subtask_dir_to_write(subtask)?;
         let mut file = dir.new_file(FILE_MODE)?;
-        let header = Header {
+        let header = RecordFileHeader {
             job: self.job,
             subtask,
             attempt: restart.attempt,
@@ -100,14 +102,14 @@ impl Checkpoints {
             payload_bytes: 0,
             payload_crc: 0,
         };
-        let more = encode_count(count);
-        let front = header.encode(FileKind::Checkpoint, &more).len() + regions * ENTRY_BYTES;
+        let extension = encode_count(count);
+        let front = header.encode(RecordFileKind::Checkpoint, &extension).len() + regions * ENTRY_BYTES;
         // The header and the table come last; until then the file is no valid checkpoint.
         file.append(&vec![0; front])?;
-        Ok(Unfinished {
+        Ok(CheckpointWriter {
             file,
             header,
-            more,
+            extension,
             entries: Vec::with_capacity(regions),
             data_crc: 0,
             data_bytes: 0,
@@ -115,25 +117,25 @@ impl Checkpoints {
     }
 }
 
-struct Unfinished {
-    file: NewFile,
-    header: Header,
-    more: Vec<u8>,
-    entries: Vec<Entry>,
+struct CheckpointWriter {
+    file: AtomicFile,
+    header: RecordFileHeader,
+    extension: Vec<u8>,
+    entries: Vec<RegionTableEntry>,
     data_crc: u32,
     data_bytes: u64,
 }
 
-impl Unfinished {
-    fn begin_region(&mut self, id: u32) {
-        self.entries.push(Entry { id, bytes: 0 });
+impl CheckpointWriter {
+    fn start_region(&mut self, id: u32) {
+        self.entries.push(RegionTableEntry { id, bytes: 0 });
     }
 
     /// Appends to the newest region in chunks, so that each is still in the CPU cache when it is written.
     fn append(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
-        for piece in bytes.chunks(PIECE_BYTES) {
-            self.data_crc = crc32c::crc32c_append(self.data_crc, piece);
-            self.file.append(piece)?;
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            self.data_crc = crc32c::crc32c_append(self.data_crc, chunk);
+            self.file.append(chunk)?;
         }
         let len = bytes.len() as u64;
         self.data_bytes += len;
@@ -144,8 +146,9 @@ impl Unfinished {
     }
 
     fn finish(mut self) -> Result<(), CheckpointError> {
-        let (front, restart) = front(self.header, &self.more, &self.entries, self.data_crc, self.data_bytes);
-        self.file.put(&front, 0)?;
+        let (front, restart) =
+            front(self.header, &self.extension, &self.entries, self.data_crc, self.data_bytes);
+        self.file.write_all_at(&front, 0)?;
         self.file.commit(layout::checkpoint(restart))?;
         Ok(())
     }
@@ -153,9 +156,9 @@ impl Unfinished {
 
 /// Encodes the header and region table, once the regions have been written.
 fn front(
-    mut header: Header,
-    more: &[u8],
-    entries: &[Entry],
+    mut header: RecordFileHeader,
+    extension: &[u8],
+    entries: &[RegionTableEntry],
     data_crc: u32,
     data_bytes: u64,
 ) -> (Vec<u8>, Restart) {
@@ -164,7 +167,7 @@ fn front(
     let data_len = usize::try_from(data_bytes).unwrap_or(usize::MAX);
     header.payload_crc = crc32c::crc32c_combine(crc32c::crc32c(&table), data_crc, data_len);
     header.payload_bytes = table.len() as u64 + data_bytes;
-    let mut front = header.encode(FileKind::Checkpoint, more);
+    let mut front = header.encode(RecordFileKind::Checkpoint, extension);
     front.extend_from_slice(&table);
     (front, Restart { attempt: header.attempt, step: header.step })
 }
@@ -173,12 +176,14 @@ fn front(
 #[cfg(test)]
 pub(super) fn encode(job: JobUuid, subtask: SubtaskId, restart: Restart, regions: &[Region<'_>]) -> Vec<u8> {
     let data: Vec<u8> = regions.iter().flat_map(|region| region.data).copied().collect();
-    let entries: Vec<Entry> =
-        regions.iter().map(|region| Entry { id: region.id, bytes: region.data.len() as u64 }).collect();
+    let entries: Vec<RegionTableEntry> = regions
+        .iter()
+        .map(|region| RegionTableEntry { id: region.id, bytes: region.data.len() as u64 })
+        .collect();
     let Restart { attempt, step } = restart;
-    let header = Header { job, subtask, attempt, step, payload_bytes: 0, payload_crc: 0 };
-    let more = encode_count(regions.len() as u32);
-    let (mut bytes, _) = front(header, &more, &entries, crc32c::crc32c(&data), data.len() as u64);
+    let header = RecordFileHeader { job, subtask, attempt, step, payload_bytes: 0, payload_crc: 0 };
+    let extension = encode_count(regions.len() as u32);
+    let (mut bytes, _) = front(header, &extension, &entries, crc32c::crc32c(&data), data.len() as u64);
     bytes.extend_from_slice(&data);
     bytes
 }

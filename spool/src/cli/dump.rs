@@ -1,15 +1,15 @@
 //! `dcspool dump`: the journal, one record a line, as far as it can be read.
 
-use super::Failed;
-use super::place::Place;
+use super::CliError;
+use super::place::InspectedSpool;
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, StopReason, SubtaskId, exit};
-use dc_spool::journal::Tail;
+use dc_spool::journal::JournalTail;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SpoolDumpArgs {
     /// One JSON object a line
     #[arg(long)]
     json: bool,
@@ -19,27 +19,27 @@ pub struct Args {
 }
 
 /// Prints the journal; status 125 if only part of it could be read.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let found = Place::open(&args.dir)?.journal();
+pub fn run(args: &SpoolDumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let found = InspectedSpool::open(&args.dir)?.journal();
     for (seq, record) in &found.replay.records {
         if args.json {
             writeln!(out, "{}", object(*seq, record))?;
         } else {
-            writeln!(out, "{seq:>8}  {}", words(record))?;
+            writeln!(out, "{seq:>8}  {}", format_record(record))?;
         }
     }
     match (found.error, found.replay.tail) {
         (Some(error), _) => Err(error.into()),
-        (None, Tail::Clean) => Ok(exit::OK),
+        (None, JournalTail::Clean) => Ok(exit::OK),
         (None, tail) => {
             out.flush()?;
-            super::say(&tail.to_string());
+            super::print_message(&tail.to_string());
             Ok(exit::OK)
         }
     }
 }
 
-fn seconds(ns: u64) -> String {
+fn format_seconds(ns: u64) -> String {
     format!("{}.{:03}", ns / 1_000_000_000, ns / 1_000_000 % 1000)
 }
 
@@ -47,11 +47,11 @@ fn who(subtask: SubtaskId, attempt: Attempt) -> String {
     format!("subtask {subtask} attempt {attempt}")
 }
 
-fn from_words(from: Option<Restart>) -> String {
+fn format_restart(from: Option<Restart>) -> String {
     from.map_or("the beginning".to_owned(), |at| at.to_string())
 }
 
-fn give_up(why: GiveUp) -> &'static str {
+fn abandon_reason_text(why: GiveUp) -> &'static str {
     match why {
         GiveUp::Stopped => "stopped by dc",
         GiveUp::StarterLost => "its starter died",
@@ -61,7 +61,7 @@ fn give_up(why: GiveUp) -> &'static str {
     }
 }
 
-fn stop_reason(reason: StopReason) -> String {
+fn stop_reason_text(reason: StopReason) -> String {
     match reason {
         StopReason::SubtaskFailed => "a subtask failed for good".to_owned(),
         StopReason::TimeLimit => "the time limit".to_owned(),
@@ -72,7 +72,7 @@ fn stop_reason(reason: StopReason) -> String {
     }
 }
 
-fn words(record: &Record) -> String {
+fn format_record(record: &Record) -> String {
     match record {
         Record::Epoch { epoch } => format!("epoch {epoch}"),
         Record::Granted { subtask, attempt } => format!("granted    {}", who(*subtask, *attempt)),
@@ -82,7 +82,7 @@ fn words(record: &Record) -> String {
             format!("launched   {}{node} on rank {rank}, {cpus}", who(*subtask, *attempt))
         }
         Record::Started { subtask, attempt, from } => {
-            format!("started    {} from {}", who(*subtask, *attempt), from_words(*from))
+            format!("started    {} from {}", who(*subtask, *attempt), format_restart(*from))
         }
         Record::Done { subtask, attempt, result } => {
             let result = result.map_or("no result".to_owned(), |meta| {
@@ -98,12 +98,12 @@ fn words(record: &Record) -> String {
             if *retry { "it is tried again" } else { "for good" },
         ),
         Record::GivenUp { subtask, attempt, why } => {
-            format!("given up   {}: {}", who(*subtask, *attempt), give_up(*why))
+            format!("given up   {}: {}", who(*subtask, *attempt), abandon_reason_text(*why))
         }
         Record::ResultLost { subtask, attempt } => {
             format!("lost       the result of {}", who(*subtask, *attempt))
         }
-        Record::Stopping { reason } => format!("stopping: {}", stop_reason(*reason)),
+        Record::Stopping { reason } => format!("stopping: {}", stop_reason_text(*reason)),
         Record::Merging => "merging".to_owned(),
         Record::Merged => "merged".to_owned(),
         Record::Raised { subtask, mem_bytes: 0, time_s } => format!("subtask {subtask} gets {time_s} s"),
@@ -114,25 +114,26 @@ fn words(record: &Record) -> String {
         ),
         Record::Ended { status } => format!("ended, status {status}"),
         Record::Node { host, cores, usable, predicted_ns } => {
-            let predicted = predicted_ns.map_or(String::new(), |ns| format!(", predicted {} s", seconds(ns)));
+            let predicted =
+                predicted_ns.map_or(String::new(), |ns| format!(", predicted {} s", format_seconds(ns)));
             format!("on {}: {cores} cores, {usable} at once{predicted}", host.escape_debug())
         }
         Record::Measured { subtask, attempt, ran_ns, kept_ns, .. } => {
             let who = who(*subtask, *attempt);
             format!(
                 "measured   {who}: {} s, {} s of them in a checkpoint",
-                seconds(*ran_ns),
-                seconds(*kept_ns)
+                format_seconds(*ran_ns),
+                format_seconds(*kept_ns)
             )
         }
     }
 }
 
-fn restart(at: Option<Restart>) -> Value {
+fn restart_json(at: Option<Restart>) -> Value {
     at.map_or(Value::Null, |at| json!({ "attempt": at.attempt.0, "step": at.step }))
 }
 
-fn outcome_object(outcome: Outcome) -> Value {
+fn outcome_json(outcome: Outcome) -> Value {
     match outcome {
         Outcome::Exited(status) => json!({ "exited": status }),
         Outcome::Signalled(signal) => json!({ "signal": signal }),
@@ -152,7 +153,7 @@ fn object(seq: u64, record: &Record) -> Value {
             }
             ("launched", object)
         }
-        Record::Started { from, .. } => ("started", json!({ "from": restart(*from) })),
+        Record::Started { from, .. } => ("started", json!({ "from": restart_json(*from) })),
         Record::Done { result, .. } => {
             let result = result.map(|meta| json!({ "bytes": meta.len, "crc": meta.crc }));
             ("done", json!({ "result": result }))
@@ -160,13 +161,13 @@ fn object(seq: u64, record: &Record) -> Value {
         Record::AttemptFailed { outcome, checkpoint, advanced, retry, .. } => (
             "attempt-failed",
             json!({
-                "outcome": outcome_object(*outcome), "checkpoint": restart(*checkpoint),
+                "outcome": outcome_json(*outcome), "checkpoint": restart_json(*checkpoint),
                 "advanced": advanced, "retry": retry,
             }),
         ),
-        Record::GivenUp { why, .. } => ("given-up", json!({ "why": give_up(*why) })),
+        Record::GivenUp { why, .. } => ("given-up", json!({ "why": abandon_reason_text(*why) })),
         Record::ResultLost { .. } => ("result-lost", json!({})),
-        Record::Stopping { reason } => ("stopping", json!({ "reason": stop_reason(*reason) })),
+        Record::Stopping { reason } => ("stopping", json!({ "reason": stop_reason_text(*reason) })),
         Record::Merging => ("merging", json!({})),
         Record::Merged => ("merged", json!({})),
         Record::Raised { subtask, mem_bytes, time_s } => {

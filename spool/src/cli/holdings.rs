@@ -1,53 +1,55 @@
 //! Lists the checkpoints and results in a directory by name and length, without opening them.
 
-use super::Failed;
+use super::CliError;
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_spool::layout;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::collections::BTreeMap;
 
 /// The files of one subtask, each with its length in bytes, from the oldest to the newest.
 #[derive(Default, Debug)]
-pub struct Held {
+pub struct SubtaskFiles {
     pub checkpoints: Vec<(Restart, u64)>,
     pub results: Vec<(Attempt, u64)>,
 }
 
 /// The files of all subtasks.
 #[derive(Default, Debug)]
-pub struct Holdings {
-    pub subtasks: BTreeMap<SubtaskId, Held>,
+pub struct SpoolInventory {
+    pub subtasks: BTreeMap<SubtaskId, SubtaskFiles>,
     /// Files that are not dc's, or that an interrupted writer left; relative to the directory.
     pub others: Vec<String>,
 }
 
-impl Holdings {
-    pub fn of(dir: &Dir) -> Result<Self, Failed> {
-        let mut holdings = Self::default();
-        if let Some(ckpt) = existing(dir, layout::CKPT)? {
+impl SpoolInventory {
+    pub fn scan(dir: &OpenDir) -> Result<Self, CliError> {
+        let mut inventory = Self::default();
+        if let Some(ckpt) = subdir_if_exists(dir, layout::CHECKPOINT_DIR)? {
             for entry in ckpt.list()? {
                 let subtask = layout::parse_subtask_dir(&entry.name);
                 match subtask.map(|id| (id, ckpt.subdir(&entry.name))) {
-                    Some((id, Ok(sub))) => holdings.checkpoints(id, &sub)?,
-                    _ => holdings.others.push(format!("{}/{}", layout::CKPT, entry.name.display())),
+                    Some((id, Ok(sub))) => inventory.add_checkpoints(id, &sub)?,
+                    _ => {
+                        inventory.others.push(format!("{}/{}", layout::CHECKPOINT_DIR, entry.name.display()))
+                    }
                 }
             }
         }
-        if let Some(results) = existing(dir, layout::RESULT)? {
+        if let Some(results) = subdir_if_exists(dir, layout::RESULT_DIR)? {
             for entry in results.list()? {
                 match layout::parse_result(&entry.name) {
                     Some((id, attempt)) => {
                         let len = results.len_bytes(&entry.name)?.unwrap_or(0);
-                        holdings.subtasks.entry(id).or_default().results.push((attempt, len));
+                        inventory.subtasks.entry(id).or_default().results.push((attempt, len));
                     }
-                    None => holdings.others.push(format!("{}/{}", layout::RESULT, entry.name.display())),
+                    None => inventory.others.push(format!("{}/{}", layout::RESULT_DIR, entry.name.display())),
                 }
             }
         }
-        Ok(holdings)
+        Ok(inventory)
     }
 
-    fn checkpoints(&mut self, id: SubtaskId, sub: &Dir) -> Result<(), Failed> {
+    fn add_checkpoints(&mut self, id: SubtaskId, sub: &OpenDir) -> Result<(), CliError> {
         for entry in sub.list()? {
             match layout::parse_checkpoint(&entry.name) {
                 Some(at) => {
@@ -56,7 +58,7 @@ impl Holdings {
                 }
                 None => {
                     let dir = layout::subtask_dir(id);
-                    self.others.push(format!("{}/{dir}/{}", layout::CKPT, entry.name.display()));
+                    self.others.push(format!("{}/{dir}/{}", layout::CHECKPOINT_DIR, entry.name.display()));
                 }
             }
         }
@@ -67,7 +69,7 @@ impl Holdings {
     }
 }
 
-fn existing(dir: &Dir, name: &str) -> Result<Option<Dir>, Failed> {
+fn subdir_if_exists(dir: &OpenDir, name: &str) -> Result<Option<OpenDir>, CliError> {
     match dir.subdir(name) {
         Err(error) if error.is_not_found() => Ok(None),
         other => Ok(Some(other?)),

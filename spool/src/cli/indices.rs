@@ -1,11 +1,11 @@
 //! `dcspool indices`: the cells of a shell kernel's subtask.
 
-use super::Ended;
+use super::SubcommandResult;
 use dc_model::exit;
 use dc_spool::kernel::Kernel;
 use std::io::Write;
 
-pub fn run(out: &mut impl Write) -> Ended {
+pub fn run(out: &mut impl Write) -> SubcommandResult {
     Kernel::without_progress()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
     Ok(exit::OK)
 }

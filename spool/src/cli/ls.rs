@@ -3,19 +3,19 @@
 mod json;
 mod table;
 
-use super::Failed;
-use super::holdings::Holdings;
-use super::place::Place;
-use super::states::{JobState, States};
+use super::CliError;
+use super::holdings::SpoolInventory;
+use super::place::InspectedSpool;
+use super::states::{JobDisplayState, JournalSummary};
 use dc_model::exit;
 use dc_model::job::JobRecord;
-use dc_spool::journal::Found;
-use dc_spool::lock::Lock;
+use dc_spool::journal::JournalScan;
+use dc_spool::lock::JobLock;
 use std::io::Write;
 use std::path::PathBuf;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SpoolLsArgs {
     /// One JSON object a line
     #[arg(long)]
     json: bool,
@@ -25,45 +25,46 @@ pub struct Args {
 }
 
 /// Everything that `dcspool ls` shows.
-struct Listing {
-    place: Place,
-    found: Found,
-    holdings: Holdings,
+struct SpoolListing {
+    spool: InspectedSpool,
+    journal: JournalScan,
+    inventory: SpoolInventory,
     /// Whether a dcrun holds the job's lock.
-    held: bool,
+    is_locked: bool,
 }
 
 /// What the job is doing, in a word.
-fn state_word(states: &States, held: bool) -> &'static str {
-    match (states.job, held) {
-        (JobState::Ended(_), false) => "ended",
+fn state_word(states: &JournalSummary, is_locked: bool) -> &'static str {
+    match (states.job, is_locked) {
+        (JobDisplayState::Ended(_), false) => "ended",
         (_, false) => "interrupted",
-        (JobState::New, true) => "starting",
-        (JobState::Running, true) => "running",
-        (JobState::Stopping, true) => "stopping",
-        (JobState::Merging, true) => "merging",
-        (JobState::Merged | JobState::Ended(_), true) => "ending",
+        (JobDisplayState::New, true) => "starting",
+        (JobDisplayState::Running, true) => "running",
+        (JobDisplayState::Stopping, true) => "stopping",
+        (JobDisplayState::Merging, true) => "merging",
+        (JobDisplayState::Merged | JobDisplayState::Ended(_), true) => "ending",
     }
 }
 
-impl Listing {
-    fn job(&self) -> Result<Option<(&JobRecord, States)>, Failed> {
-        let record = self.place.record()?;
-        Ok(record.map(|record| (record, States::of(record, &self.found.replay.records))))
+impl SpoolListing {
+    fn job(&self) -> Result<Option<(&JobRecord, JournalSummary)>, CliError> {
+        let record = self.spool.record()?;
+        Ok(record.map(|record| (record, JournalSummary::from_records(record, &self.journal.replay.records))))
     }
 }
 
 /// Prints the listing; status 125 if only part of the journal could be read.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = Place::open(&args.dir)?;
-    let holdings = Holdings::of(&place.dir)?;
-    let listing = Listing { found: place.journal(), held: Lock::is_held(&place.dir), holdings, place };
+pub fn run(args: &SpoolLsArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let spool = InspectedSpool::open(&args.dir)?;
+    let inventory = SpoolInventory::scan(&spool.dir)?;
+    let listing =
+        SpoolListing { journal: spool.journal(), is_locked: JobLock::is_held(&spool.dir), inventory, spool };
     if args.json {
         json::print(&listing, out)?
     } else {
         table::print(&listing, out)?
     }
-    match &listing.found.error {
+    match &listing.journal.error {
         None => Ok(exit::OK),
         Some(error) => Err(error.clone().into()),
     }

@@ -13,7 +13,7 @@ mod states;
 mod verify;
 
 use clap::{Parser, Subcommand};
-use dc_cli::Failed;
+use dc_cli::CliError;
 use std::ffi::OsString;
 use std::io::{self, BufWriter};
 use std::process::ExitCode;
@@ -28,59 +28,59 @@ const NAME: &str = "dcspool";
     about = "Save and restore checkpoints and results of a kernel, and look into a job's directory",
     after_help = "See dcspool(1) and dc-spool(5)."
 )]
-pub struct Cli {
+pub struct DcspoolCli {
     #[command(subcommand)]
-    command: Command,
+    command: DcspoolCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Command {
+enum DcspoolCommand {
     /// Write a checkpoint of this subtask from standard input
-    Save(save::Args),
+    Save(save::SpoolSaveArgs),
     /// Write the checkpoint to resume from to standard output; status 1 where there is none
-    Restore(restore::Args),
+    Restore(restore::SpoolRestoreArgs),
     /// Say how many cells are done
-    Progress(progress::Args),
+    Progress(progress::SpoolProgressArgs),
     /// Print the place of each of this subtask's cells in the domain, from 0
     Indices,
     /// Commit this subtask's result from standard input
-    Result(result::Args),
+    Result(result::SpoolResultArgs),
     /// List what a job's directory holds
-    Ls(ls::Args),
+    Ls(ls::SpoolLsArgs),
     /// Read all of a job's directory and say what is damaged
-    Verify(verify::Args),
+    Verify(verify::SpoolVerifyArgs),
     /// Print a job's journal, one record a line
-    Dump(dump::Args),
+    Dump(dump::SpoolDumpArgs),
 }
 
 /// A subcommand's exit status, or its error.
-type Ended = Result<u8, Failed>;
+type SubcommandResult = Result<u8, CliError>;
 
 /// Parses the arguments.
 ///
 /// # Errors
 /// The exit status; the message is printed already.
-pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
-    dc_cli::parse(NAME, args)
+pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcspoolCli, ExitCode> {
+    dc_cli::parse_args(NAME, args)
 }
 
 /// Runs the subcommand and returns the program's exit status.
-pub fn run(cli: Cli) -> ExitCode {
+pub fn run(cli: DcspoolCli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {
-        Command::Save(args) => save::run(&args),
-        Command::Restore(args) => restore::run(&args),
-        Command::Progress(args) => progress::run(&args),
-        Command::Indices => indices::run(&mut out),
-        Command::Result(args) => result::run(&args),
-        Command::Ls(args) => ls::run(&args, &mut out),
-        Command::Verify(args) => verify::run(&args, &mut out),
-        Command::Dump(args) => dump::run(&args, &mut out),
+        DcspoolCommand::Save(args) => save::run(&args),
+        DcspoolCommand::Restore(args) => restore::run(&args),
+        DcspoolCommand::Progress(args) => progress::run(&args),
+        DcspoolCommand::Indices => indices::run(&mut out),
+        DcspoolCommand::Result(args) => result::run(&args),
+        DcspoolCommand::Ls(args) => ls::run(&args, &mut out),
+        DcspoolCommand::Verify(args) => verify::run(&args, &mut out),
+        DcspoolCommand::Dump(args) => dump::run(&args, &mut out),
     };
-    dc_cli::end(NAME, &mut out, ended)
+    dc_cli::finish_command(NAME, &mut out, ended)
 }
 
 /// Prints a message to standard error.
-fn say(line: &str) {
-    dc_cli::say(NAME, line);
+fn print_message(line: &str) {
+    dc_cli::print_error_line(NAME, line);
 }

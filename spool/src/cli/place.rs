@@ -1,63 +1,68 @@
 //! The directory that `ls`, `verify` and `dump` inspect: the spool of a job or of a standalone kernel.
 
-use super::Failed;
+use super::CliError;
 use dc_model::JobUuid;
 use dc_model::job::JobRecord;
-use dc_spool::header::{FileKind, Header};
-use dc_spool::job::{self, JobError};
-use dc_spool::journal::{self, Found};
-use dc_spool::kernel::by_hand_job;
+use dc_spool::header::{RecordFileHeader, RecordFileKind};
+use dc_spool::job::{self, JobRecordError};
+use dc_spool::journal::{self, JournalScan};
+use dc_spool::kernel::standalone_job_uuid;
 use dc_spool::layout;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::path::Path;
 
-pub struct Place {
-    pub dir: Dir,
+pub struct InspectedSpool {
+    pub dir: OpenDir,
     /// The job that the files belong to; all zero if no readable file names it.
     pub uuid: JobUuid,
-    pub kind: PlaceKind,
+    pub kind: InspectedSpoolKind,
 }
 
-pub enum PlaceKind {
+pub enum InspectedSpoolKind {
     Job(Box<JobRecord>),
     /// A job's directory whose job record is damaged.
-    Damaged(JobError),
+    Damaged(JobRecordError),
     /// The spool of a kernel run without dcrun.
-    ByHand,
+    Standalone,
 }
 
-impl Place {
+impl InspectedSpool {
     /// Opens the directory; fails if it is not a spool.
-    pub fn open(path: &Path) -> Result<Self, Failed> {
-        let dir = Dir::open(path)?;
+    pub fn open(path: &Path) -> Result<Self, CliError> {
+        let dir = OpenDir::open(path)?;
         match job::load(&dir) {
-            Ok(record) => Ok(Self { dir, uuid: record.uuid, kind: PlaceKind::Job(Box::new(record)) }),
-            Err(none @ JobError::NoJob { .. }) => match by_hand_job(&dir)? {
-                Some(uuid) => Ok(Self { dir, uuid, kind: PlaceKind::ByHand }),
+            Ok(record) => {
+                Ok(Self { dir, uuid: record.uuid, kind: InspectedSpoolKind::Job(Box::new(record)) })
+            }
+            Err(none @ JobRecordError::NoJob { .. }) => match standalone_job_uuid(&dir)? {
+                Some(uuid) => Ok(Self { dir, uuid, kind: InspectedSpoolKind::Standalone }),
                 None => Err(none.into()),
             },
-            Err(JobError::File(error)) => Err(error.into()),
-            Err(damaged) => Ok(Self { uuid: uuid_of_journal(&dir), dir, kind: PlaceKind::Damaged(damaged) }),
+            Err(JobRecordError::File(error)) => Err(error.into()),
+            Err(damaged) => {
+                Ok(Self { uuid: uuid_of_journal(&dir), dir, kind: InspectedSpoolKind::Damaged(damaged) })
+            }
         }
     }
 
     /// The job's record; `None` for a standalone kernel, an error if the record is damaged.
-    pub fn record(&self) -> Result<Option<&JobRecord>, Failed> {
+    pub fn record(&self) -> Result<Option<&JobRecord>, CliError> {
         match &self.kind {
-            PlaceKind::Job(record) => Ok(Some(record)),
-            PlaceKind::Damaged(error) => Err(error.clone().into()),
-            PlaceKind::ByHand => Ok(None),
+            InspectedSpoolKind::Job(record) => Ok(Some(record)),
+            InspectedSpoolKind::Damaged(error) => Err(error.clone().into()),
+            InspectedSpoolKind::Standalone => Ok(None),
         }
     }
 
     /// Reads as much of the journal as possible; empty for a standalone kernel.
-    pub fn journal(&self) -> Found {
-        journal::read_found(&self.dir, self.uuid)
+    pub fn journal(&self) -> JournalScan {
+        journal::read_until_error(&self.dir, self.uuid)
     }
 }
 
 /// If the job record is damaged, the first segment of the journal still names the job.
-fn uuid_of_journal(dir: &Dir) -> JobUuid {
+fn uuid_of_journal(dir: &OpenDir) -> JobUuid {
     let start = dir.read(layout::journal(1), journal::SEGMENT_BYTES_MAX).unwrap_or_default();
-    Header::decode(FileKind::Journal, &start).map_or(JobUuid([0; 16]), |(header, _, _)| header.job)
+    RecordFileHeader::decode(RecordFileKind::Journal, &start)
+        .map_or(JobUuid([0; 16]), |(header, _, _)| header.job)
 }

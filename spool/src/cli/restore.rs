@@ -1,6 +1,6 @@
 //! `dcspool restore`: writes the checkpoint to resume from to standard output, after verifying all of it.
 
-use super::{Ended, Failed};
+use super::{CliError, SubcommandResult};
 use dc_model::exit;
 use dc_spool::checkpoint::CheckpointError;
 use dc_spool::kernel::{Kernel, KernelError, STREAM_REGION};
@@ -8,17 +8,17 @@ use nix::errno::Errno;
 use std::io::{self, Write};
 
 /// Exit status when there is no checkpoint, so the kernel starts from scratch.
-const NONE: u8 = 1;
+const EXIT_NO_CHECKPOINT: u8 = 1;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SpoolRestoreArgs {
     /// Print the checkpoint's step on standard error
     #[arg(short, long)]
     verbose: bool,
 }
 
-pub fn run(args: &Args) -> Ended {
-    let Some(checkpoint) = Kernel::from_env()?.restart_point()? else { return Ok(NONE) };
+pub fn run(args: &SpoolRestoreArgs) -> SubcommandResult {
+    let Some(checkpoint) = Kernel::from_env()?.restart_point()? else { return Ok(EXIT_NO_CHECKPOINT) };
     let regions = checkpoint.regions();
     if regions.len() != 1 || regions[0].id != STREAM_REGION {
         let (path, regions) = (checkpoint.path().to_owned(), regions.len());
@@ -32,7 +32,7 @@ pub fn run(args: &Args) -> Ended {
         Err(CheckpointError::File(error)) if error.errno() == Some(Errno::EPIPE) => {
             return Ok(exit::BROKEN_PIPE);
         }
-        Err(error) => return Err(Failed::from(error)),
+        Err(error) => return Err(CliError::from(error)),
     }
     if args.verbose {
         // Only the number, so that a script can read it.

@@ -1,13 +1,13 @@
 //! `dcspool result`: the result of a shell kernel, from standard input.
 
-use super::Ended;
+use super::SubcommandResult;
 use dc_model::exit;
 use dc_spool::kernel::Kernel;
 use dc_spool::result::{Dtype, Layout};
 use std::io;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SpoolResultArgs {
     /// Type of the values: u1 i1 u2 i2 u4 i4 u8 i8 f4 f8, little-endian; without it the input is any bytes
     #[arg(long, value_name = "T", value_parser = dtype)]
     dtype: Option<Dtype>,
@@ -27,9 +27,9 @@ fn layout(name: &str) -> Result<Layout, String> {
     Layout::parse(name).ok_or_else(|| "one of effective, block, bytes is needed".to_owned())
 }
 
-pub fn run(args: &Args) -> Ended {
-    let usual = if args.dtype.is_some() { Layout::Effective } else { Layout::Bytes };
-    let (dtype, layout) = (args.dtype.unwrap_or(Dtype::U1), args.layout.unwrap_or(usual));
+pub fn run(args: &SpoolResultArgs) -> SubcommandResult {
+    let default_layout = if args.dtype.is_some() { Layout::Effective } else { Layout::Bytes };
+    let (dtype, layout) = (args.dtype.unwrap_or(Dtype::U1), args.layout.unwrap_or(default_layout));
     let mut input = io::stdin().lock();
     Kernel::without_progress()?.result_stream(dtype, layout, args.values, &mut input, "standard input")?;
     Ok(exit::OK)

@@ -5,7 +5,7 @@ use dc_model::{Attempt, Record, Restart, ResultMeta, SubtaskId};
 
 /// The state of a subtask, as shown to users.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum State {
+pub enum SubtaskDisplayState {
     Split,
     Computing,
     Computed,
@@ -14,11 +14,11 @@ pub enum State {
     Failed,
 }
 
-impl State {
+impl SubtaskDisplayState {
     pub const ALL: [Self; 6] =
         [Self::Split, Self::Computing, Self::Computed, Self::Merging, Self::Completed, Self::Failed];
 
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Split => "split",
             Self::Computing => "computing",
@@ -32,8 +32,8 @@ impl State {
 
 /// A subtask's state at the end of the journal.
 #[derive(Clone, Copy, Debug)]
-pub struct SubtaskState {
-    pub state: State,
+pub struct SubtaskSummary {
+    pub state: SubtaskDisplayState,
     /// The newest attempt; 0: none yet.
     pub attempt: Attempt,
     /// Failures caused by the subtask itself in the newest epoch.
@@ -45,7 +45,7 @@ pub struct SubtaskState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum JobState {
+pub enum JobDisplayState {
     New,
     Running,
     Stopping,
@@ -56,87 +56,96 @@ pub enum JobState {
 
 /// A job's state at the end of the journal.
 #[derive(Debug)]
-pub struct States {
-    pub job: JobState,
-    pub subtasks: Vec<SubtaskState>,
+pub struct JournalSummary {
+    pub job: JobDisplayState,
+    pub subtasks: Vec<SubtaskSummary>,
     /// Number of records about subtasks that the job does not have.
-    pub strangers: usize,
+    pub unknown_subtask_records: usize,
 }
 
-impl States {
+impl JournalSummary {
     /// Computes the states in one pass over the journal's records.
-    pub fn of(job: &JobRecord, records: &[(u64, Record)]) -> Self {
+    pub fn from_records(job: &JobRecord, records: &[(u64, Record)]) -> Self {
         let merges = !job.options.merges.is_empty();
-        let subtasks = job.subtasks.iter().map(|subtask| SubtaskState {
-            state: if subtask.cells == 0 { State::Completed } else { State::Split },
+        let subtasks = job.subtasks.iter().map(|subtask| SubtaskSummary {
+            state: if subtask.cells == 0 {
+                SubtaskDisplayState::Completed
+            } else {
+                SubtaskDisplayState::Split
+            },
             attempt: Attempt(0),
             failures: 0,
             from: None,
             done: None,
         });
-        let mut states = Self { job: JobState::New, subtasks: subtasks.collect(), strangers: 0 };
-        job.current(records).for_each(|record| states.on_record(&record, merges));
+        let mut states =
+            Self { job: JobDisplayState::New, subtasks: subtasks.collect(), unknown_subtask_records: 0 };
+        job.current_journal(records).for_each(|record| states.on_record(&record, merges));
         states
     }
 
     /// How many subtasks are in this state.
-    pub fn count(&self, state: State) -> usize {
+    pub fn count(&self, state: SubtaskDisplayState) -> usize {
         self.subtasks.iter().filter(|subtask| subtask.state == state).count()
     }
 
     fn on_record(&mut self, record: &Record, merges: bool) {
         match *record {
             Record::Epoch { .. } => {
-                self.job = JobState::Running;
+                self.job = JobDisplayState::Running;
                 for subtask in &mut self.subtasks {
                     subtask.failures = 0;
                     match subtask.state {
-                        State::Failed => subtask.state = State::Split,
-                        State::Merging => subtask.state = State::Computed,
+                        SubtaskDisplayState::Failed => subtask.state = SubtaskDisplayState::Split,
+                        SubtaskDisplayState::Merging => subtask.state = SubtaskDisplayState::Computed,
                         _ => {}
                     }
                 }
             }
-            Record::Granted { subtask, attempt } => self.with(subtask, |s| s.attempt = attempt),
-            Record::Launched { subtask, .. } => self.with(subtask, |s| s.state = State::Computing),
-            Record::Started { subtask, from, .. } => self.with(subtask, |s| s.from = from),
-            Record::Done { subtask, attempt, result } => self.with(subtask, |s| {
-                s.state = if merges { State::Computed } else { State::Completed };
+            Record::Granted { subtask, attempt } => self.update_subtask(subtask, |s| s.attempt = attempt),
+            Record::Launched { subtask, .. } => {
+                self.update_subtask(subtask, |s| s.state = SubtaskDisplayState::Computing)
+            }
+            Record::Started { subtask, from, .. } => self.update_subtask(subtask, |s| s.from = from),
+            Record::Done { subtask, attempt, result } => self.update_subtask(subtask, |s| {
+                s.state = if merges { SubtaskDisplayState::Computed } else { SubtaskDisplayState::Completed };
                 s.done = Some((attempt, result));
             }),
-            Record::AttemptFailed { subtask, retry, .. } => self.with(subtask, |s| {
-                s.state = if retry { State::Split } else { State::Failed };
+            Record::AttemptFailed { subtask, retry, .. } => self.update_subtask(subtask, |s| {
+                s.state = if retry { SubtaskDisplayState::Split } else { SubtaskDisplayState::Failed };
                 s.failures += 1;
             }),
-            Record::GivenUp { subtask, .. } => self.with(subtask, |s| s.state = State::Split),
-            Record::ResultLost { subtask, .. } => {
-                self.job = JobState::Running;
-                self.turn(State::Merging, State::Computed);
-                self.with(subtask, |s| (s.state, s.done) = (State::Split, None));
+            Record::GivenUp { subtask, .. } => {
+                self.update_subtask(subtask, |s| s.state = SubtaskDisplayState::Split)
             }
-            Record::Stopping { .. } => self.job = JobState::Stopping,
+            Record::ResultLost { subtask, .. } => {
+                self.job = JobDisplayState::Running;
+                self.transition_all(SubtaskDisplayState::Merging, SubtaskDisplayState::Computed);
+                self.update_subtask(subtask, |s| (s.state, s.done) = (SubtaskDisplayState::Split, None));
+            }
+            Record::Stopping { .. } => self.job = JobDisplayState::Stopping,
             Record::Merging => {
-                self.job = JobState::Merging;
-                self.turn(State::Computed, State::Merging);
+                self.job = JobDisplayState::Merging;
+                self.transition_all(SubtaskDisplayState::Computed, SubtaskDisplayState::Merging);
             }
             Record::Merged => {
-                self.job = JobState::Merged;
-                self.turn(State::Merging, State::Completed);
+                self.job = JobDisplayState::Merged;
+                self.transition_all(SubtaskDisplayState::Merging, SubtaskDisplayState::Completed);
             }
-            Record::Ended { status } => self.job = JobState::Ended(status),
+            Record::Ended { status } => self.job = JobDisplayState::Ended(status),
             // Only `dcrun --report` uses these.
             Record::Node { .. } | Record::Measured { .. } | Record::Raised { .. } | Record::Adjusted(_) => {}
         }
     }
 
-    fn with(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut SubtaskState)) {
+    fn update_subtask(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut SubtaskSummary)) {
         match self.subtasks.get_mut(subtask.index()) {
             Some(subtask) => change(subtask),
-            None => self.strangers += 1,
+            None => self.unknown_subtask_records += 1,
         }
     }
 
-    fn turn(&mut self, from: State, to: State) {
+    fn transition_all(&mut self, from: SubtaskDisplayState, to: SubtaskDisplayState) {
         self.subtasks.iter_mut().filter(|s| s.state == from).for_each(|s| s.state = to);
     }
 }

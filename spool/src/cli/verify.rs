@@ -1,39 +1,39 @@
 //! `dcspool verify`: reads all of a directory, and prints what is damaged, one file a line.
 
-use super::Failed;
-use super::holdings::Holdings;
-use super::place::{Place, PlaceKind};
-use super::states::States;
+use super::CliError;
+use super::holdings::SpoolInventory;
+use super::place::{InspectedSpool, InspectedSpoolKind};
+use super::states::JournalSummary;
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, ResultMeta, SubtaskId, exit};
-use dc_spool::checkpoint::Checkpoints;
-use dc_spool::journal::Tail;
+use dc_spool::checkpoint::CheckpointStore;
+use dc_spool::journal::JournalTail;
 use dc_spool::layout;
-use dc_spool::lock::Lock;
-use dc_spool::result::Results;
-use dc_sys::files::shown;
+use dc_spool::lock::JobLock;
+use dc_spool::result::ResultStore;
+use dc_sys::files::escaped;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
 /// Exit status when something is damaged.
-const BAD: u8 = 1;
+const EXIT_DAMAGED: u8 = 1;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct SpoolVerifyArgs {
     /// The job's directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
 /// Counts and prints the good and damaged files.
-struct Report<'a> {
+struct VerifyReport<'a> {
     out: &'a mut dyn Write,
     good: usize,
     bad: usize,
 }
 
-impl Report<'_> {
+impl VerifyReport<'_> {
     fn bad(&mut self, what: impl std::fmt::Display) -> io::Result<()> {
         self.bad += 1;
         writeln!(self.out, "bad: {what}")
@@ -45,53 +45,53 @@ impl Report<'_> {
 }
 
 /// Reads everything; status 0 when all is good, 1 when something is damaged.
-pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
-    let place = Place::open(&args.dir)?;
+pub fn run(args: &SpoolVerifyArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+    let spool = InspectedSpool::open(&args.dir)?;
     // Checked before reading: what a running dcrun is writing must not be reported as torn.
-    let held = Lock::is_held(&place.dir);
-    let mut report = Report { out, good: 0, bad: 0 };
+    let held = JobLock::is_held(&spool.dir);
+    let mut report = VerifyReport { out, good: 0, bad: 0 };
     let mut committed = BTreeMap::new();
-    match &place.kind {
-        PlaceKind::Job(record) => {
+    match &spool.kind {
+        InspectedSpoolKind::Job(record) => {
             report.good += 1;
-            committed = journal(&place, record, held, &mut report)?;
+            committed = verify_journal(&spool, record, held, &mut report)?;
         }
-        PlaceKind::Damaged(error) => {
+        InspectedSpoolKind::Damaged(error) => {
             report.bad(error)?;
-            journal_alone(&place, &mut report)?;
+            verify_journal_without_record(&spool, &mut report)?;
         }
-        PlaceKind::ByHand => report.good += 1,
+        InspectedSpoolKind::Standalone => report.good += 1,
     }
-    let holdings = Holdings::of(&place.dir)?;
-    checkpoints(&place, &holdings, &mut report)?;
-    results(&place, &holdings, &committed, &mut report)?;
-    for name in &holdings.others {
-        report.note(format_args!("{}: not a finished file of dc; skipped", shown(name)))?;
+    let inventory = SpoolInventory::scan(&spool.dir)?;
+    verify_checkpoints(&spool, &inventory, &mut report)?;
+    verify_results(&spool, &inventory, &committed, &mut report)?;
+    for name in &inventory.others {
+        report.note(format_args!("{}: not a finished file of dc; skipped", escaped(name)))?;
     }
     if held {
         report.note("a dcrun is running this job; files that it is writing are not checked")?;
     }
     writeln!(report.out, "{} good, {} bad", report.good, report.bad)?;
-    Ok(if report.bad == 0 { exit::OK } else { BAD })
+    Ok(if report.bad == 0 { exit::OK } else { EXIT_DAMAGED })
 }
 
 /// Verifies a job's journal; returns the results of the done subtasks.
-fn journal(
-    place: &Place,
+fn verify_journal(
+    spool: &InspectedSpool,
     record: &JobRecord,
     held: bool,
-    report: &mut Report<'_>,
+    report: &mut VerifyReport<'_>,
 ) -> io::Result<BTreeMap<SubtaskId, (Attempt, ResultMeta)>> {
-    let found = place.journal();
+    let found = spool.journal();
     report.good += found.segments.len();
     match (&found.error, found.replay.tail) {
         (Some(error), _) => {
             // The damaged segment itself may be among those that were read in part.
             report.good =
-                report.good.saturating_sub(found.segments.len()) + good_before(&found.segments, error);
+                report.good.saturating_sub(found.segments.len()) + good_segment_count(&found.segments, error);
             report.bad(error)?;
         }
-        (None, Tail::Torn { .. }) if !held => {
+        (None, JournalTail::Torn { .. }) if !held => {
             report.good -= 1;
             let tail = found.replay.tail;
             report.bad(format_args!("{tail} when the job is resumed"))?;
@@ -101,10 +101,12 @@ fn journal(
         }
         (None, _) => {}
     }
-    let states = States::of(record, &found.replay.records);
-    if states.strangers > 0 {
-        let text =
-            format!("the journal has {} records about subtasks that the job does not have", states.strangers);
+    let states = JournalSummary::from_records(record, &found.replay.records);
+    if states.unknown_subtask_records > 0 {
+        let text = format!(
+            "the journal has {} records about subtasks that the job does not have",
+            states.unknown_subtask_records
+        );
         report.bad(text)?;
     }
     let done = (0..).map(SubtaskId).zip(&states.subtasks).filter_map(|(id, state)| {
@@ -115,8 +117,8 @@ fn journal(
 }
 
 /// How many segments come before the one that an error names.
-fn good_before(
-    segments: &[dc_spool::journal::SegmentFound],
+fn good_segment_count(
+    segments: &[dc_spool::journal::JournalSegmentSummary],
     error: &dc_spool::journal::JournalError,
 ) -> usize {
     use dc_spool::journal::JournalError;
@@ -129,8 +131,8 @@ fn good_before(
 }
 
 /// Verifies the journal of a job whose record is damaged.
-fn journal_alone(place: &Place, report: &mut Report<'_>) -> io::Result<()> {
-    let found = place.journal();
+fn verify_journal_without_record(spool: &InspectedSpool, report: &mut VerifyReport<'_>) -> io::Result<()> {
+    let found = spool.journal();
     match &found.error {
         Some(error) => report.bad(error),
         None => {
@@ -140,13 +142,17 @@ fn journal_alone(place: &Place, report: &mut Report<'_>) -> io::Result<()> {
     }
 }
 
-fn checkpoints(place: &Place, holdings: &Holdings, report: &mut Report<'_>) -> Result<(), Failed> {
+fn verify_checkpoints(
+    spool: &InspectedSpool,
+    inventory: &SpoolInventory,
+    report: &mut VerifyReport<'_>,
+) -> Result<(), CliError> {
     let all =
-        || holdings.subtasks.iter().flat_map(|(id, held)| held.checkpoints.iter().map(|(at, _)| (*id, *at)));
+        || inventory.subtasks.iter().flat_map(|(id, held)| held.checkpoints.iter().map(|(at, _)| (*id, *at)));
     if all().next().is_none() {
         return Ok(());
     }
-    let open = Checkpoints::open(&place.dir, place.uuid)?;
+    let open = CheckpointStore::open(&spool.dir, spool.uuid)?;
     for (subtask, at) in all() {
         match open.open_verified(subtask, at) {
             Ok(_) => report.good += 1,
@@ -158,21 +164,21 @@ fn checkpoints(place: &Place, holdings: &Holdings, report: &mut Report<'_>) -> R
     Ok(())
 }
 
-fn results(
-    place: &Place,
-    holdings: &Holdings,
+fn verify_results(
+    spool: &InspectedSpool,
+    inventory: &SpoolInventory,
     committed: &BTreeMap<SubtaskId, (Attempt, ResultMeta)>,
-    report: &mut Report<'_>,
-) -> Result<(), Failed> {
+    report: &mut VerifyReport<'_>,
+) -> Result<(), CliError> {
     let all =
-        || holdings.subtasks.iter().flat_map(|(id, held)| held.results.iter().map(|(of, _)| (*id, *of)));
+        || inventory.subtasks.iter().flat_map(|(id, held)| held.results.iter().map(|(of, _)| (*id, *of)));
     if all().next().is_some() {
-        let open = Results::open(&place.dir, place.uuid)?;
+        let open = ResultStore::open(&spool.dir, spool.uuid)?;
         for (subtask, attempt) in all() {
             match open.open_verified(subtask, attempt) {
                 Ok(reader) => match committed.get(&subtask) {
                     Some((of, meta)) if *of == attempt && *meta != reader.meta() => {
-                        let path = shown(reader.path()).to_string();
+                        let path = escaped(reader.path()).to_string();
                         report.bad(format_args!(
                             "result {path} is intact, but not the one that was committed"
                         ))?;
@@ -185,10 +191,10 @@ fn results(
         }
     }
     for (subtask, (attempt, _)) in committed {
-        let there = holdings.subtasks.get(subtask);
+        let there = inventory.subtasks.get(subtask);
         if !there.is_some_and(|held| held.results.iter().any(|(of, _)| of == attempt)) {
             let name = layout::result(*subtask, *attempt);
-            report.bad(format_args!("{}/{name} is missing, though it was committed", layout::RESULT))?;
+            report.bad(format_args!("{}/{name} is missing, though it was committed", layout::RESULT_DIR))?;
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The encoding of a cost file, as `docs/formats/cost-format.md` describes it.
 
 use super::{CostEntry, CostKey, KernelCost};
-use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
+use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::job::ContentHash;
 use dc_model::{CostSums, layout, layouts};
 
@@ -9,25 +9,25 @@ use dc_model::{CostSums, layout, layouts};
 pub const ENTRIES_MAX: usize = 64;
 
 /// The longest file that is written or read.
-pub const COST_BYTES_MAX: u64 = (HEAD_BYTES + ENTRIES_MAX * ENTRY_BYTES + 4) as u64;
+pub const COST_BYTES_MAX: u64 = (HEADER_BYTES + ENTRIES_MAX * ENTRY_BYTES + 4) as u64;
 
 /// The version that is written, and the newest that is read.
 pub(super) const VERSION: u16 = 1;
 
 pub(super) const MAGIC: [u8; 8] = *b"\x89dcCST\x1a\n";
-pub(super) const HEAD_BYTES: usize = 32;
+pub(super) const HEADER_BYTES: usize = 32;
 pub(super) const ENTRY_BYTES: usize = 104;
 
 /// Why a cost or times file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub enum CostDecodeError {
     /// Written by a newer dc, in this version.
     Newer(u16),
     /// Not a cost file, or one of another kernel, truncated or changed.
     Damaged,
 }
 
-impl From<DecodeError> for Refused {
+impl From<DecodeError> for CostDecodeError {
     fn from(_: DecodeError) -> Self {
         Self::Damaged
     }
@@ -35,7 +35,7 @@ impl From<DecodeError> for Refused {
 
 struct CostFile;
 
-impl Format for CostFile {}
+impl ByteFormat for CostFile {}
 
 layouts! { CostFile;
     struct CostEntry { key, last_s, sums }
@@ -46,11 +46,11 @@ layouts! { CostFile;
 /// A `u32` padded with four zero bytes.
 struct Wide;
 layout!(Wide: u32, 8,
-    |number, w| w.u64((*number).into()), |r| r.u64()?.try_into().map_err(|_| DecodeError::Impossible("padding")));
+    |number, w| w.u64((*number).into()), |r| r.u64()?.try_into().map_err(|_| DecodeError::Invalid("padding")));
 
 #[must_use]
 pub fn encode(cost: &KernelCost) -> Vec<u8> {
-    let mut w = Writer { bytes: Vec::with_capacity(HEAD_BYTES + cost.entries.len() * ENTRY_BYTES + 4) };
+    let mut w = ByteWriter { bytes: Vec::with_capacity(HEADER_BYTES + cost.entries.len() * ENTRY_BYTES + 4) };
     w.raw(&MAGIC);
     w.u16(VERSION);
     w.u16(0);
@@ -62,30 +62,30 @@ pub fn encode(cost: &KernelCost) -> Vec<u8> {
 }
 
 /// Reads the whole file of a kernel.
-pub fn decode(kernel: ContentHash, bytes: &[u8]) -> Result<KernelCost, Refused> {
-    let r = &mut Reader::new(bytes);
+pub fn decode(kernel: ContentHash, bytes: &[u8]) -> Result<KernelCost, CostDecodeError> {
+    let r = &mut ByteReader::new(bytes);
     if r.array::<8>()? != MAGIC {
-        return Err(Refused::Damaged);
+        return Err(CostDecodeError::Damaged);
     }
     let version = r.u16()?;
     if version > VERSION {
         // Before the CRC: a newer dc may check its files in another way.
-        return Err(Refused::Newer(version));
+        return Err(CostDecodeError::Newer(version));
     }
-    let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Refused::Damaged)?;
+    let (content, crc) = bytes.split_last_chunk::<4>().ok_or(CostDecodeError::Damaged)?;
     if version == 0 || crc32c::crc32c(content).to_le_bytes() != *crc {
-        return Err(Refused::Damaged);
+        return Err(CostDecodeError::Damaged);
     }
     let (zero, count) = (r.u16()?, r.u32()? as usize);
     let found = ContentHash(u128::from_be_bytes(r.array()?));
     if zero != 0 || count > ENTRIES_MAX || found != kernel || r.rest().len() != count * ENTRY_BYTES + 4 {
-        return Err(Refused::Damaged);
+        return Err(CostDecodeError::Damaged);
     }
     let mut cost = KernelCost::new(kernel);
     for _ in 0..count {
         let entry: CostEntry = CostFile::get(r)?;
-        if !entry.sums.is_possible() || cost.entries.last().is_some_and(|last| last.key >= entry.key) {
-            return Err(Refused::Damaged);
+        if !entry.sums.is_plausible() || cost.entries.last().is_some_and(|last| last.key >= entry.key) {
+            return Err(CostDecodeError::Damaged);
         }
         cost.entries.push(entry);
     }

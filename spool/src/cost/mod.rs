@@ -11,7 +11,7 @@ pub use times::{decode_times, encode_times};
 
 use dc_model::CostSums;
 use dc_model::job::ContentHash;
-use dc_sys::files::{FileError, shown};
+use dc_sys::files::{FileError, escaped};
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -49,17 +49,19 @@ impl KernelCost {
 
     /// Adds a run's measurements. Older ones weigh at most [`OLD_WEIGHT_FACTOR_MAX`] times as much, so that a few runs
     /// suffice to adapt to a changed machine. Beyond [`ENTRIES_MAX`] the oldest entry is dropped.
-    pub fn add(&mut self, key: CostKey, taught: CostSums, now_s: u64) {
+    pub fn add(&mut self, key: CostKey, measured: CostSums, now_s: u64) {
         match self.entries.binary_search_by_key(&key, |entry| entry.key) {
             Ok(at) => {
                 if let Some(entry) = self.entries.get_mut(at) {
-                    entry.sums.weigh_at_most(taught.observations().max(1).saturating_mul(OLD_TIMES_MAX));
-                    entry.sums.add(taught);
+                    entry
+                        .sums
+                        .cap_weight(measured.observations().max(1).saturating_mul(OLD_WEIGHT_FACTOR_MAX));
+                    entry.sums.add(measured);
                     entry.last_s = now_s;
                 }
             }
             Err(at) => {
-                self.entries.insert(at, CostEntry { key, last_s: now_s, sums: taught });
+                self.entries.insert(at, CostEntry { key, last_s: now_s, sums: measured });
                 if self.entries.len() > ENTRIES_MAX {
                     let others = self.entries.iter().enumerate().filter(|(_, entry)| entry.key != key);
                     if let Some((oldest, _)) = others.min_by_key(|(_, entry)| entry.last_s) {
@@ -72,18 +74,18 @@ impl KernelCost {
 }
 
 /// The maximum weight of all older measurements, as a multiple of the newest run's.
-pub const OLD_TIMES_MAX: u64 = 4;
+pub const OLD_WEIGHT_FACTOR_MAX: u64 = 4;
 
 /// Why costs could not be read or stored. Callers may ignore this error.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum CostError {
+pub enum CostStoreError {
     #[error(transparent)]
     File(#[from] FileError),
     /// Another dcrun held the directory's lock for too long.
-    #[error("{} is locked by another dcrun", shown(.0))]
+    #[error("{} is locked by another dcrun", escaped(.0))]
     Busy(PathBuf),
     /// A newer dc wrote the file, which is left untouched.
-    #[error("{} was written by a newer dc (format {found}; this dc reads up to {known})", shown(.path))]
+    #[error("{} was written by a newer dc (format {found}; this dc reads up to {known})", escaped(.path))]
     Newer {
         path: PathBuf,
         found: u16,
@@ -91,7 +93,7 @@ pub enum CostError {
         known: u16,
     },
     /// The file is damaged; the next run that measures costs replaces it.
-    #[error("{} is damaged", shown(.0))]
+    #[error("{} is damaged", escaped(.0))]
     Damaged(PathBuf),
 }
 

@@ -1,14 +1,14 @@
 //! The directory of cost files. Written under a lock, so that two runs that end at once lose none of each
 //! other's data; read without one, because files are replaced atomically.
 
-use super::codec::{self, COST_BYTES_MAX, Refused, VERSION};
+use super::codec::{self, COST_BYTES_MAX, CostDecodeError, VERSION};
 use super::times::{self, TIMES_BYTES_MAX};
-use super::{CostError, CostKey, KernelCost};
+use super::{CostKey, CostStoreError, KernelCost};
 use crate::layout::{DIR_MODE, FILE_MODE};
 use dc_model::CostSums;
-use dc_model::cost::Measurements;
+use dc_model::cost::KernelMeasurements;
 use dc_model::job::ContentHash;
-use dc_sys::files::{Dir, FileError, Locked, Op, TMP_PREFIX};
+use dc_sys::files::{FileError, FileOp, LockedFile, OpenDir, TMP_PREFIX};
 use nix::errno::Errno;
 use std::ffi::OsString;
 use std::fs::{DirBuilder, File};
@@ -21,8 +21,8 @@ use std::time::Duration;
 /// The maximum number of kernels whose costs are stored; those that ran least recently are dropped.
 pub const KERNELS_MAX: usize = 256;
 
-const COST: &str = ".cost";
-const TIMES: &str = ".times";
+const COST_SUFFIX: &str = ".cost";
+const TIMES_SUFFIX: &str = ".times";
 
 /// The lock is held only while a file of a few kilobytes is read and written. A process that finds it taken retries
 /// this often, with this pause, and then stores nothing.
@@ -48,23 +48,27 @@ impl CostDir {
     }
 
     /// The costs known of a kernel; `None` where there is no file.
-    pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostError> {
+    pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostStoreError> {
         self.read_file(&name(kernel), (COST_BYTES_MAX, VERSION), |bytes| codec::decode(kernel, bytes))
     }
 
     /// The measured times stored under this key; `None` if there is no file.
-    pub fn read_times(&self, key: ContentHash) -> Result<Option<Measurements>, CostError> {
-        self.read_file(&format!("{key}{TIMES}"), (TIMES_BYTES_MAX, times::VERSION), times::decode_times)
+    pub fn read_times(&self, key: ContentHash) -> Result<Option<KernelMeasurements>, CostStoreError> {
+        self.read_file(
+            &format!("{key}{TIMES_SUFFIX}"),
+            (TIMES_BYTES_MAX, times::VERSION),
+            times::decode_times,
+        )
     }
 
     fn read_file<T>(
         &self,
         name: &str,
         (bytes_max, known): (u64, u16),
-        decode: impl FnOnce(&[u8]) -> Result<T, Refused>,
-    ) -> Result<Option<T>, CostError> {
+        decode: impl FnOnce(&[u8]) -> Result<T, CostDecodeError>,
+    ) -> Result<Option<T>, CostStoreError> {
         let path = self.path.join(name);
-        let failed = |error| FileError::io(Op::Read, &path, error);
+        let failed = |error| FileError::io(FileOp::Read, &path, error);
         // Costs one system call if the file is missing, as it is for most short jobs.
         let file = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -74,8 +78,8 @@ impl CostDir {
         file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(failed)?;
         match decode(&bytes) {
             Ok(found) => Ok(Some(found)),
-            Err(Refused::Newer(found)) => Err(CostError::Newer { path, found, known }),
-            Err(Refused::Damaged) => Err(CostError::Damaged(path)),
+            Err(CostDecodeError::Newer(found)) => Err(CostStoreError::Newer { path, found, known }),
+            Err(CostDecodeError::Damaged) => Err(CostStoreError::Damaged(path)),
         }
     }
 
@@ -83,12 +87,12 @@ impl CostDir {
     ///
     /// # Errors
     /// When the times cannot be stored; the old file is then unchanged.
-    pub fn write_times(&self, key: ContentHash, times: &Measurements) -> Result<(), CostError> {
+    pub fn write_times(&self, key: ContentHash, times: &KernelMeasurements) -> Result<(), CostStoreError> {
         let (dir, _lock) = self.open_locked()?;
-        let name = format!("{key}{TIMES}");
+        let name = format!("{key}{TIMES_SUFFIX}");
         let is_new = dir.stat(name.as_ref())?.is_none();
         self.replace(&dir, &name, &times::encode_times(times))?;
-        Ok(if is_new { prune(&dir, TIMES) } else { Ok(()) }?)
+        Ok(if is_new { prune(&dir, TIMES_SUFFIX) } else { Ok(()) }?)
     }
 
     /// Adds a run's measurements to a kernel's file.
@@ -99,62 +103,62 @@ impl CostDir {
         &self,
         kernel: ContentHash,
         key: CostKey,
-        taught: CostSums,
+        measured: CostSums,
         now_s: u64,
-    ) -> Result<(), CostError> {
+    ) -> Result<(), CostStoreError> {
         let (dir, _lock) = self.open_locked()?;
         let (mut cost, is_new) = match self.read(kernel) {
             Ok(Some(cost)) => (cost, false),
-            Ok(None) | Err(CostError::Damaged(_)) => (KernelCost::new(kernel), true),
+            Ok(None) | Err(CostStoreError::Damaged(_)) => (KernelCost::new(kernel), true),
             Err(error) => return Err(error),
         };
-        cost.add(key, taught, now_s);
+        cost.add(key, measured, now_s);
         self.replace(&dir, &name(kernel), &codec::encode(&cost))?;
         if is_new {
-            prune(&dir, COST)?;
+            prune(&dir, COST_SUFFIX)?;
         }
         Ok(())
     }
 
-    fn open_locked(&self) -> Result<(Dir, Locked), CostError> {
+    fn open_locked(&self) -> Result<(OpenDir, LockedFile), CostStoreError> {
         let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&self.path);
-        made.map_err(|error| FileError::io(Op::MakeDir, &self.path, error))?;
-        Ok((Dir::open(&self.path)?, self.lock()?))
+        made.map_err(|error| FileError::io(FileOp::MakeDir, &self.path, error))?;
+        Ok((OpenDir::open(&self.path)?, self.lock()?))
     }
 
-    fn replace(&self, dir: &Dir, name: &str, bytes: &[u8]) -> Result<(), FileError> {
+    fn replace(&self, dir: &OpenDir, name: &str, bytes: &[u8]) -> Result<(), FileError> {
         let mut file = dir.new_file(FILE_MODE)?;
-        file.write_all(bytes).map_err(|e| FileError::io(Op::Write, &self.path, e))?;
-        file.commit_hint(name)
+        file.write_all(bytes).map_err(|e| FileError::io(FileOp::Write, &self.path, e))?;
+        file.commit_unsynced(name)
     }
 
-    fn lock(&self) -> Result<Locked, CostError> {
-        let failed = |error| FileError::io(Op::Lock, &self.path, error);
+    fn lock(&self) -> Result<LockedFile, CostStoreError> {
+        let failed = |error| FileError::io(FileOp::Lock, &self.path, error);
         let mut file = File::open(&self.path).map_err(failed)?;
         for _ in 0..LOCK_TRIES {
-            match Locked::alone(file) {
+            match LockedFile::try_exclusive(file) {
                 Ok(lock) => return Ok(lock),
                 Err((back, Errno::EWOULDBLOCK)) => file = back,
-                Err((_, errno)) => return Err(FileError::os(Op::Lock, &self.path, errno).into()),
+                Err((_, errno)) => return Err(FileError::os(FileOp::Lock, &self.path, errno).into()),
             }
             std::thread::sleep(LOCK_PAUSE);
         }
-        Err(CostError::Busy(self.path.clone()))
+        Err(CostStoreError::Busy(self.path.clone()))
     }
 }
 
 fn name(kernel: ContentHash) -> String {
-    format!("{kernel}{COST}")
+    format!("{kernel}{COST_SUFFIX}")
 }
 
 /// Removes the oldest files with this suffix, and files of interrupted writers. The caller holds the lock.
-fn prune(dir: &Dir, ending: &str) -> Result<(), FileError> {
+fn prune(dir: &OpenDir, suffix: &str) -> Result<(), FileError> {
     let mut found: Vec<(i64, OsString)> = Vec::new();
     for entry in dir.list()? {
         let bytes = entry.name.as_bytes();
         if bytes.starts_with(TMP_PREFIX.as_bytes()) {
             dir.remove(&entry.name)?;
-        } else if bytes.ends_with(ending.as_bytes()) {
+        } else if bytes.ends_with(suffix.as_bytes()) {
             let changed_s = dir.stat(&entry.name)?.map_or(0, |stat| stat.st_mtime);
             found.push((changed_s, entry.name));
         }

@@ -1,11 +1,11 @@
 //! Tests of cost files: golden bytes against the documentation, damaged files, and concurrent writers.
 
-use super::codec::{self, ENTRY_BYTES, HEAD_BYTES, Refused};
+use super::codec::{self, CostDecodeError, ENTRY_BYTES, HEADER_BYTES};
 use super::*;
 use dc_model::cost::WEIGHT_ONE;
 use std::fs;
 
-const PAGE: &str = include_str!("../../../docs/formats/cost-format.md");
+const FORMAT_DOC: &str = include_str!("../../../docs/formats/cost-format.md");
 const KERNEL: ContentHash = ContentHash(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
 
 fn sums(cells: u64, ns: u64) -> CostSums {
@@ -24,18 +24,19 @@ fn sample() -> KernelCost {
 }
 
 #[test]
-fn golden_bytes_are_as_drawn() {
-    let lines = PAGE.lines().skip_while(|line| !line.contains("cost bytes, held to the code by a test"));
+fn golden_bytes_match_the_format_doc() {
+    let lines =
+        FORMAT_DOC.lines().skip_while(|line| !line.contains("cost bytes, held to the code by a test"));
     let lines = lines.skip(2).take_while(|line| line.starts_with("    "));
     let drawn: Vec<u8> =
         lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
     assert_eq!(encode(&sample()), drawn, "{:02x?}", encode(&sample()));
     assert_eq!(decode(KERNEL, &drawn), Ok(sample()));
-    assert!(PAGE.contains(&format!("| {HEAD_BYTES} + {ENTRY_BYTES} N | u32 |")));
+    assert!(FORMAT_DOC.contains(&format!("| {HEADER_BYTES} + {ENTRY_BYTES} N | u32 |")));
 }
 
 #[test]
-fn what_is_damaged_is_refused() {
+fn damaged_cost_file_is_rejected() {
     let bytes = encode(&sample());
     for bit in 0..bytes.len() * 8 {
         let mut flipped = bytes.clone();
@@ -43,26 +44,26 @@ fn what_is_damaged_is_refused() {
         assert!(decode(KERNEL, &flipped).is_err(), "bit {bit}");
     }
     for cut in 0..bytes.len() {
-        assert_eq!(decode(KERNEL, &bytes[..cut]), Err(Refused::Damaged));
+        assert_eq!(decode(KERNEL, &bytes[..cut]), Err(CostDecodeError::Damaged));
     }
-    assert_eq!(decode(ContentHash(7), &bytes), Err(Refused::Damaged), "another kernel's");
+    assert_eq!(decode(ContentHash(7), &bytes), Err(CostDecodeError::Damaged), "another kernel's");
     let mut newer = bytes;
     newer[8] = 2;
-    assert_eq!(decode(KERNEL, &newer), Err(Refused::Newer(2)));
+    assert_eq!(decode(KERNEL, &newer), Err(CostDecodeError::Newer(2)));
 }
 
 #[test]
-fn impossible_sums_are_refused_whatever_the_crc_says() {
+fn impossible_sums_are_rejected_despite_valid_crc() {
     let mut cost = sample();
     cost.entries[0].sums.xy = u128::MAX;
-    assert_eq!(decode(KERNEL, &encode(&cost)), Err(Refused::Damaged));
+    assert_eq!(decode(KERNEL, &encode(&cost)), Err(CostDecodeError::Damaged));
     let mut twice = sample();
     twice.entries.push(twice.entries[0]);
-    assert_eq!(decode(KERNEL, &encode(&twice)), Err(Refused::Damaged));
+    assert_eq!(decode(KERNEL, &encode(&twice)), Err(CostDecodeError::Damaged));
 }
 
 #[test]
-fn old_runs_count_for_less() {
+fn older_runs_weigh_less() {
     let mut cost = KernelCost::new(KERNEL);
     (0..100).for_each(|_| cost.add(key(1), sums(10, 1000), 1));
     assert_eq!(cost.entries[0].sums.observations(), 5, "four times as much as the newest, and that");
@@ -72,7 +73,7 @@ fn old_runs_count_for_less() {
 }
 
 #[test]
-fn the_oldest_entry_goes() {
+fn oldest_cost_entry_is_evicted() {
     let mut cost = KernelCost::new(KERNEL);
     for at in 0..ENTRIES_MAX as u64 + 3 {
         cost.add(key(1000 - at), sums(1, 1), 100 + at);
@@ -83,7 +84,7 @@ fn the_oldest_entry_goes() {
 }
 
 #[test]
-fn a_directory_keeps_adds_and_replaces() {
+fn cost_dir_accumulates_and_replaces_damaged_files() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = CostDir::new(tmp.path().join("state/dc/cost"));
     assert_eq!(dir.read(KERNEL), Ok(None));
@@ -95,7 +96,7 @@ fn a_directory_keeps_adds_and_replaces() {
     let file = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     for damaged in [&b""[..], b"rubbish", &vec![0; 9000]] {
         fs::write(&file, damaged).unwrap();
-        assert_eq!(dir.read(KERNEL), Err(CostError::Damaged(file.clone())));
+        assert_eq!(dir.read(KERNEL), Err(CostStoreError::Damaged(file.clone())));
     }
     dir.add(KERNEL, key(1), sums(4, 600), 11).unwrap();
     assert_eq!(dir.read(KERNEL).unwrap().unwrap().entries[0].sums.observations(), 1);
@@ -103,12 +104,12 @@ fn a_directory_keeps_adds_and_replaces() {
     let mut newer = encode(&sample());
     newer[8] = 9;
     fs::write(&file, &newer).unwrap();
-    assert!(matches!(dir.add(KERNEL, key(1), sums(4, 600), 11), Err(CostError::Newer { found: 9, .. })));
+    assert!(matches!(dir.add(KERNEL, key(1), sums(4, 600), 11), Err(CostStoreError::Newer { found: 9, .. })));
     assert_eq!(fs::read(&file).unwrap(), newer, "a newer dc's is left alone");
 }
 
 #[test]
-fn runs_that_end_at_once_lose_nothing() {
+fn concurrent_writers_lose_no_measurements() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = CostDir::new(tmp.path().join("cost"));
     std::thread::scope(|scope| {
@@ -118,7 +119,7 @@ fn runs_that_end_at_once_lose_nothing() {
                 for _ in 0..4 {
                     // On a slow machine the lock may be held longer than the retries last, which is an error.
                     while let Err(error) = dir.add(KERNEL, key(arguments), sums(1, 1), 1) {
-                        assert!(matches!(error, CostError::Busy(_)), "{error}");
+                        assert!(matches!(error, CostStoreError::Busy(_)), "{error}");
                     }
                 }
             });
@@ -130,18 +131,18 @@ fn runs_that_end_at_once_lose_nothing() {
 }
 
 #[test]
-fn who_holds_the_lock_is_not_waited_for_long() {
+fn waiting_for_the_lock_times_out() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = CostDir::new(tmp.path().to_owned());
     let file = fs::File::open(tmp.path()).unwrap();
     let held = nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusive).unwrap();
-    assert_eq!(dir.add(KERNEL, key(1), sums(1, 1), 1), Err(CostError::Busy(tmp.path().to_owned())));
+    assert_eq!(dir.add(KERNEL, key(1), sums(1, 1), 1), Err(CostStoreError::Busy(tmp.path().to_owned())));
     drop(held);
     dir.add(KERNEL, key(1), sums(1, 1), 1).unwrap();
 }
 
 #[test]
-fn a_directory_that_cannot_be_written_is_an_error_and_no_more() {
+fn unwritable_cost_dir_returns_an_error() {
     let tmp = tempfile::tempdir().unwrap();
     fs::write(tmp.path().join("file"), "").unwrap();
     let dir = CostDir::new(tmp.path().join("file/cost"));
@@ -150,7 +151,7 @@ fn a_directory_that_cannot_be_written_is_an_error_and_no_more() {
 }
 
 #[test]
-fn kernels_that_ran_least_recently_go() {
+fn least_recently_run_kernels_are_evicted() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = CostDir::new(tmp.path().to_owned());
     fs::write(tmp.path().join(".tmp-0123456789abcdef"), "left").unwrap();
@@ -168,7 +169,7 @@ fn kernels_that_ran_least_recently_go() {
 }
 
 #[test]
-fn the_codec_and_the_page_agree_on_the_magic() {
+fn magic_matches_the_format_doc() {
     let magic: Vec<_> = codec::MAGIC.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert!(PAGE.contains(&format!("`{}`", magic.join(" "))));
+    assert!(FORMAT_DOC.contains(&format!("`{}`", magic.join(" "))));
 }

@@ -1,9 +1,9 @@
 //! The encoding of a file of measured times, as `docs/formats/cost-format.md` describes it.
 
-use super::codec::Refused;
-use dc_model::codec::{Format, Layout, List, Reader, Writer};
-use dc_model::cost::{CostField, Measurements, RUNS_MAX, TIMINGS_MAX, Timing};
-use dc_model::{Block, layouts};
+use super::codec::CostDecodeError;
+use dc_model::codec::{BoundedList, ByteFormat, ByteLayout, ByteReader, ByteWriter};
+use dc_model::cost::{CostField, KernelMeasurements, RUNS_MAX, RankTiming, TIMINGS_MAX};
+use dc_model::{GridBlock, layouts};
 
 /// The longest file that is read.
 pub const TIMES_BYTES_MAX: u64 = 1 << 24;
@@ -13,28 +13,28 @@ const MAGIC: [u8; 8] = *b"\x89dcTMS\x1a\n";
 
 struct TimesFile;
 
-impl Format for TimesFile {}
+impl ByteFormat for TimesFile {}
 
-type Runs = List<List<TimesFile, TIMINGS_MAX>, RUNS_MAX>;
+type Runs = BoundedList<BoundedList<TimesFile, TIMINGS_MAX>, RUNS_MAX>;
 
 layouts! { TimesFile;
-    struct Measurements { node, arguments, last_s, start_ns, extra_ns, noise_permille, field, runs: Runs }
-    struct CostField if has_tiles else "tile" { tile, columns, values }
-    struct Timing { key, ns, core, is_doubted, blocks }
-    struct Block if has_cells else "block" { x0, y0, x1, y1 }
+    struct KernelMeasurements { node_key, arguments_key, last_run_end_s, startup_ns, extra_ns, noise_permille, cost_field, runs: Runs }
+    struct CostField if has_tiles else "tile" { tile_size, columns, values }
+    struct RankTiming { key, ns, core_key, may_be_slow_core, blocks }
+    struct GridBlock if has_cells else "block" { x0, y0, x1, y1 }
 }
 
 fn has_tiles(field: &CostField) -> bool {
-    field.tile.0 > 0 && field.tile.1 > 0
+    field.tile_size.0 > 0 && field.tile_size.1 > 0
 }
 
-fn has_cells(block: &Block) -> bool {
+fn has_cells(block: &GridBlock) -> bool {
     block.x0 < block.x1 && block.y0 < block.y1
 }
 
 #[must_use]
-pub fn encode_times(times: &Measurements) -> Vec<u8> {
-    let mut w = Writer::new();
+pub fn encode_times(times: &KernelMeasurements) -> Vec<u8> {
+    let mut w = ByteWriter::new();
     w.raw(&MAGIC);
     w.u16(VERSION);
     TimesFile::put(times, &mut w);
@@ -42,15 +42,15 @@ pub fn encode_times(times: &Measurements) -> Vec<u8> {
     w.bytes
 }
 
-pub fn decode_times(bytes: &[u8]) -> Result<Measurements, Refused> {
-    let (content, crc) = bytes.split_last_chunk::<4>().ok_or(Refused::Damaged)?;
-    let r = &mut Reader::new(content);
+pub fn decode_times(bytes: &[u8]) -> Result<KernelMeasurements, CostDecodeError> {
+    let (content, crc) = bytes.split_last_chunk::<4>().ok_or(CostDecodeError::Damaged)?;
+    let r = &mut ByteReader::new(content);
     match (r.array::<8>()?, r.u16()?) {
-        (MAGIC, version) if version > VERSION => Err(Refused::Newer(version)),
+        (MAGIC, version) if version > VERSION => Err(CostDecodeError::Newer(version)),
         (MAGIC, VERSION) if crc32c::crc32c(content).to_le_bytes() == *crc => {
             Ok(TimesFile::from_bytes(r.rest())?)
         }
-        _ => Err(Refused::Damaged),
+        _ => Err(CostDecodeError::Damaged),
     }
 }
 
@@ -59,17 +59,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_as_described_and_any_damage_is_seen() {
-        let block = Block { x0: 8, y0: 9, x1: 10, y1: 11 };
-        let times = Measurements {
-            runs: vec![vec![Timing { key: 12, blocks: vec![block], ns: 13, core: 14, is_doubted: true }]],
-            field: Some(CostField { tile: (16, 17), columns: 1, values: vec![18] }),
+    fn times_file_matches_the_format_and_detects_damage() {
+        let block = GridBlock { x0: 8, y0: 9, x1: 10, y1: 11 };
+        let times = KernelMeasurements {
+            runs: vec![vec![RankTiming {
+                key: 12,
+                blocks: vec![block],
+                ns: 13,
+                core_key: 14,
+                may_be_slow_core: true,
+            }]],
+            cost_field: Some(CostField { tile_size: (16, 17), columns: 1, values: vec![18] }),
             noise_permille: 6,
-            start_ns: 4,
+            startup_ns: 4,
             extra_ns: 5,
-            node: 1,
-            arguments: 2,
-            last_s: 3,
+            node_key: 1,
+            arguments_key: 2,
+            last_run_end_s: 3,
         };
         let bytes = encode_times(&times);
         let long = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();

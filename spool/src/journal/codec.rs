@@ -1,14 +1,14 @@
 //! The encoding of journal records. Type numbers and layouts are part of the format and never change meaning; a new
 //! kind of record gets a new number.
 
-use dc_model::codec::{Absent, DecodeError, Format, Variants, Writer};
-use dc_model::stored::Stored;
+use dc_model::codec::{ByteFormat, ByteWriter, DecodeError, EnumLayout, NotEncoded};
+use dc_model::stored::StoredFormat;
 use dc_model::{
     Attempt, GiveUp, LaunchStage, Outcome, Record, Restart, ResultMeta, StopReason, layout, layouts,
 };
 
 /// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
-pub const TYPES: [(u16, &str); 18] = [
+pub const RECORD_TYPES: [(u16, &str); 18] = [
     (EPOCH, "Epoch"),
     (GRANTED, "Granted"),
     (LAUNCHED, "Launched"),
@@ -51,15 +51,15 @@ const LAUNCHED_ON: u16 = 128;
 const RESULT_LOST: u16 = 129;
 
 /// The format of a job's journal.
-struct Journal;
+struct JobJournalFormat;
 
-impl Format for Journal {}
+impl ByteFormat for JobJournalFormat {}
 
-layouts! { Journal;
+layouts! { JobJournalFormat;
     enum Record: u16, "type of record" {
         EPOCH => Epoch { epoch },
         GRANTED => Granted { subtask, attempt },
-        LAUNCHED if *node == 0 => Launched { subtask, attempt, rank, node: Absent, cpus },
+        LAUNCHED if *node == 0 => Launched { subtask, attempt, rank, node: NotEncoded, cpus },
         LAUNCHED_ON => Launched { subtask, attempt, rank, node: NodeNumber, cpus },
         STARTED => Started { subtask, attempt, from: Fixed },
         DONE => Done { subtask, attempt, result: Fixed },
@@ -70,10 +70,10 @@ layouts! { Journal;
         MERGED => Merged,
         ENDED => Ended { status },
         NODE => Node { cores, usable, predicted_ns: Fixed, host },
-        MEASURED if *worked_ns == 0 => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: Absent },
+        MEASURED if *worked_ns == 0 => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: NotEncoded },
         MEASURED_WORK => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: Positive },
         RAISED => Raised { subtask, mem_bytes, time_s },
-        ADJUSTED => Adjusted(adjustment: Stored),
+        ADJUSTED => Adjusted(adjustment: StoredFormat),
         RESULT_LOST => ResultLost { subtask, attempt },
     }
     enum GiveUp: u8, "reason of giving up" { 1 => Stopped, 2 => StarterLost, 3 => RunLost, 4 => Gang, 5 => NodeLost }
@@ -81,37 +81,37 @@ layouts! { Journal;
 
 struct NodeNumber;
 layout!(NodeNumber: u32, 4,
-    |node, w| w.u32(*node), |r| Some(r.u32()?).filter(|node| *node != 0).ok_or(DecodeError::Impossible("node")));
+    |node, w| w.u32(*node), |r| Some(r.u32()?).filter(|node| *node != 0).ok_or(DecodeError::Invalid("node")));
 
 struct Positive;
 layout!(Positive: u64, 8,
-    |ns, w| w.u64(*ns), |r| Some(r.u64()?).filter(|ns| *ns != 0).ok_or(DecodeError::Impossible("time")));
+    |ns, w| w.u64(*ns), |r| Some(r.u64()?).filter(|ns| *ns != 0).ok_or(DecodeError::Invalid("time")));
 
 /// Fixed-length encoding of options and enums; unused bytes are zero.
 struct Fixed;
 
 layout!(Fixed: Option<u64>, 12,
-|ns, w| Journal::put(&ns.map_or((0, 0), |ns| (1u32, ns)), w),
+|ns, w| JobJournalFormat::put(&ns.map_or((0, 0), |ns| (1u32, ns)), w),
 |r| match (r.u32()?, r.u64()?) {
     (0, 0) => Ok(None),
     (1, ns) => Ok(Some(ns)),
-    _ => Err(DecodeError::Impossible("prediction")),
+    _ => Err(DecodeError::Invalid("prediction")),
 });
 
 layout!(Fixed: Option<Restart>, 16,
-|at, w| Journal::put(&at.map_or((0, 0, 0), |at| (1u32, at.attempt.0, at.step)), w),
+|at, w| JobJournalFormat::put(&at.map_or((0, 0, 0), |at| (1u32, at.attempt.0, at.step)), w),
 |r| match (r.u32()?, r.u32()?, r.u64()?) {
     (0, 0, 0) => Ok(None),
     (1, attempt, step) => Ok(Some(Restart { attempt: Attempt(attempt), step })),
-    _ => Err(DecodeError::Impossible("checkpoint")),
+    _ => Err(DecodeError::Invalid("checkpoint")),
 });
 
 layout!(Fixed: Option<ResultMeta>, 16,
-|meta, w| Journal::put(&meta.map_or((0, 0, 0), |meta| (1u32, meta.crc, meta.len)), w),
+|meta, w| JobJournalFormat::put(&meta.map_or((0, 0, 0), |meta| (1u32, meta.crc, meta.len)), w),
 |r| match (r.u32()?, r.u32()?, r.u64()?) {
     (0, 0, 0) => Ok(None),
     (1, crc, len) => Ok(Some(ResultMeta { len, crc })),
-    _ => Err(DecodeError::Impossible("result")),
+    _ => Err(DecodeError::Invalid("result")),
 });
 
 layout!(Fixed: StopReason, 2,
@@ -161,17 +161,17 @@ layout!(Fixed: (Outcome, bool, bool), 8,
 });
 
 /// The type number of a record.
-pub(super) fn number(record: &Record) -> u16 {
-    Journal::tag(record)
+pub(super) fn type_number(record: &Record) -> u16 {
+    JobJournalFormat::tag(record)
 }
 
-pub(super) fn encode(record: &Record, w: &mut Writer) {
-    Journal::put_fields(record, w);
+pub(super) fn encode(record: &Record, w: &mut ByteWriter) {
+    JobJournalFormat::put_fields(record, w);
 }
 
 /// Decodes a record of the given type number.
-pub(super) fn decode(number: u16, payload: &[u8]) -> Result<Record, DecodeError> {
-    Journal::from_payload(number, payload)
+pub(super) fn decode(type_number: u16, payload: &[u8]) -> Result<Record, DecodeError> {
+    JobJournalFormat::from_payload(type_number, payload)
 }
 
 #[cfg(test)]

@@ -5,32 +5,32 @@ use super::*;
 use dc_model::{CpuSet, Rank, SubtaskId};
 
 fn bytes(record: &Record) -> Vec<u8> {
-    let mut w = Writer::new();
+    let mut w = ByteWriter::new();
     encode(record, &mut w);
     w.bytes
 }
 
 #[test]
-fn every_type_is_read_back_and_nothing_shorter_or_longer_is() {
+fn every_record_round_trips_only_at_its_exact_length() {
     for record in records() {
         let payload = bytes(&record);
-        assert_eq!(decode(number(&record), &payload), Ok(record.clone()));
+        assert_eq!(decode(type_number(&record), &payload), Ok(record.clone()));
         for cut in 0..payload.len() {
-            assert!(decode(number(&record), &payload[..cut]).is_err(), "{record:?} cut at {cut}");
+            assert!(decode(type_number(&record), &payload[..cut]).is_err(), "{record:?} cut at {cut}");
         }
         let longer = [&payload[..], &[0]].concat();
-        assert!(decode(number(&record), &longer).is_err(), "{record:?}");
+        assert!(decode(type_number(&record), &longer).is_err(), "{record:?}");
     }
 }
 
 #[test]
-fn what_is_read_is_written_again_the_same() {
+fn record_encoding_is_canonical() {
     for record in records() {
         let payload = bytes(&record);
         for bit in 0..payload.len() * 8 {
             let mut flipped = payload.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            if let Ok(other) = decode(number(&record), &flipped) {
+            if let Ok(other) = decode(type_number(&record), &flipped) {
                 assert_eq!(bytes(&other), flipped, "one way of writing {other:?}");
             }
         }
@@ -38,7 +38,7 @@ fn what_is_read_is_written_again_the_same() {
 }
 
 #[test]
-fn the_table_of_types_is_whole() {
+fn record_type_table_is_complete() {
     let mut seen = std::collections::BTreeSet::new();
     for record in records() {
         let mut name = format!("{record:?}").split([' ', '{', '(']).next().unwrap().to_owned();
@@ -48,10 +48,10 @@ fn the_table_of_types_is_whole() {
         if matches!(record, Record::Measured { worked_ns: 1.., .. }) {
             name.push_str("Work");
         }
-        assert!(TYPES.contains(&(number(&record), name.as_str())), "{name}");
-        seen.insert(number(&record));
+        assert!(RECORD_TYPES.contains(&(type_number(&record), name.as_str())), "{name}");
+        seen.insert(type_number(&record));
     }
-    assert_eq!(seen.into_iter().collect::<Vec<_>>(), TYPES.map(|(number, _)| number));
+    assert_eq!(seen.into_iter().collect::<Vec<_>>(), RECORD_TYPES.map(|(number, _)| number));
     assert_eq!(decode(12, &[]), Err(DecodeError::Unknown("type of record")));
     assert_eq!(decode(0, &[]), Err(DecodeError::Unknown("type of record")));
 }
@@ -64,13 +64,9 @@ fn golden_bytes() {
     assert_eq!(bytes(&launched(0)), [2, 1, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 1, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0]);
     let mut on_a_node = bytes(&launched(7));
     let expected = [2, 1, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 7, 0, 0, 0, 1, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0];
-    assert_eq!((number(&launched(7)), on_a_node.as_slice()), (128, expected.as_slice()));
+    assert_eq!((type_number(&launched(7)), on_a_node.as_slice()), (128, expected.as_slice()));
     on_a_node[12] = 0;
-    assert_eq!(
-        decode(128, &on_a_node),
-        Err(DecodeError::Impossible("node")),
-        "that is a launch without a node"
-    );
+    assert_eq!(decode(128, &on_a_node), Err(DecodeError::Invalid("node")), "that is a launch without a node");
     let done = Record::Done { subtask, attempt, result: Some(ResultMeta { len: 5, crc: 6 }) };
     assert_eq!(bytes(&done), [2, 1, 0, 0, 3, 0, 0, 0, 1, 0, 0, 0, 6, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0]);
     let failed = Record::AttemptFailed {

@@ -2,19 +2,19 @@
 //! what was written, or an error; acknowledged records are never silently lost; nothing panics.
 
 use super::samples::records;
-use super::{Before, JournalError, Tail, Writer, read_all};
+use super::{JournalError, JournalTail, JournalWriter, SegmentEnd, read_all};
 use crate::layout;
 use dc_model::{JobUuid, Record};
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const JOB: JobUuid = JobUuid([5; 16]);
 
 /// A sample journal, with what must remain readable when it is damaged.
-struct Journal {
+struct SampleJobJournal {
     tmp: tempfile::TempDir,
-    dir: Dir,
+    dir: OpenDir,
     records: Vec<(u64, Record)>,
     /// The last segment's used bytes, with some of the zeros after them.
     bytes: Vec<u8>,
@@ -26,41 +26,41 @@ struct Journal {
 }
 
 /// `epochs` segments with all records each, in batches of three.
-fn journal(epochs: u32) -> Journal {
+fn sample_journal(epochs: u32) -> SampleJobJournal {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     let mut all: Vec<(u64, Record)> = Vec::new();
     let (mut last_batch, mut before_last_batch) = (0, 0);
     for epoch in 1..=epochs {
-        let before = read_all(&dir, JOB).unwrap().before;
-        let mut writer = Writer::create(&dir, JOB, epoch, before).unwrap();
+        let before = read_all(&dir, JOB).unwrap().end;
+        let mut writer = JournalWriter::create(&dir, JOB, epoch, before).unwrap();
         let numbered: Vec<_> = (before.seq + 1..).zip(records()).collect();
         for batch in numbered.chunks(3) {
-            last_batch = read_all(&dir, JOB).unwrap().before.bytes as usize;
+            last_batch = read_all(&dir, JOB).unwrap().end.bytes as usize;
             before_last_batch = all.len();
             writer.append(batch).unwrap();
             writer.sync().unwrap();
             all.extend_from_slice(batch);
         }
     }
-    let used = read_all(&dir, JOB).unwrap().before.bytes as usize;
+    let used = read_all(&dir, JOB).unwrap().end.bytes as usize;
     let path = tmp.path().join(layout::journal(epochs));
     let mut bytes = std::fs::read(&path).unwrap();
     bytes.truncate(used + 160);
-    Journal { tmp, dir, records: all, bytes, path, used, last_batch, before_last_batch }
+    SampleJobJournal { tmp, dir, records: all, bytes, path, used, last_batch, before_last_batch }
 }
 
 /// Overwrites a file, without truncating it first: some file systems sync such files when they are closed.
-fn put(path: &Path, bytes: &[u8]) {
+fn overwrite(path: &Path, bytes: &[u8]) {
     let file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
     file.write_all_at(bytes, 0).unwrap();
     file.set_len(bytes.len() as u64).unwrap();
 }
 
-impl Journal {
+impl SampleJobJournal {
     /// Reads with the last segment replaced; the result must be a prefix of what was written.
-    fn read_with(&self, bytes: &[u8], what: &str) -> Result<(usize, Tail), JournalError> {
-        put(&self.path, bytes);
+    fn read_with(&self, bytes: &[u8], what: &str) -> Result<(usize, JournalTail), JournalError> {
+        overwrite(&self.path, bytes);
         let replay = read_all(&self.dir, JOB)?;
         assert!(replay.records.len() <= self.records.len(), "{what}: more than was written");
         assert_eq!(replay.records, self.records[..replay.records.len()], "{what}: other data");
@@ -69,16 +69,16 @@ impl Journal {
 }
 
 #[test]
-fn every_flipped_bit_is_seen() {
+fn every_bit_flip_is_detected() {
     for epochs in [1, 2] {
-        let journal = journal(epochs);
+        let journal = sample_journal(epochs);
         let mut refused = 0;
         for bit in 0..journal.bytes.len() * 8 {
             let mut bytes = journal.bytes.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             match journal.read_with(&bytes, &format!("bit {bit}")) {
                 Ok((found, tail)) => {
-                    assert_ne!(tail, Tail::Clean, "bit {bit}");
+                    assert_ne!(tail, JournalTail::Clean, "bit {bit}");
                     assert!(bit / 8 >= journal.last_batch, "bit {bit}: acknowledged records were cut away");
                     assert!(found >= journal.before_last_batch, "bit {bit}");
                     assert!(found < journal.records.len() || bit / 8 >= journal.used, "bit {bit}");
@@ -94,12 +94,12 @@ fn every_flipped_bit_is_seen() {
 }
 
 #[test]
-fn every_cut_and_fill_gives_a_beginning() {
+fn every_truncation_and_fill_yields_a_prefix() {
     // Stale content of a file system block: another job's journal, and this job's own first segment.
-    let stale = [journal(1).bytes, {
+    let stale = [sample_journal(1).bytes, {
         let tmp = tempfile::tempdir().unwrap();
-        let dir = Dir::open(tmp.path()).unwrap();
-        let mut writer = Writer::create(&dir, JobUuid([6; 16]), 1, Before::default()).unwrap();
+        let dir = OpenDir::open(tmp.path()).unwrap();
+        let mut writer = JournalWriter::create(&dir, JobUuid([6; 16]), 1, SegmentEnd::default()).unwrap();
         writer.append(&(1..).zip(records()).collect::<Vec<_>>()).unwrap();
         writer.sync().unwrap();
         let mut bytes = std::fs::read(tmp.path().join(layout::journal(1))).unwrap();
@@ -108,7 +108,7 @@ fn every_cut_and_fill_gives_a_beginning() {
     }];
     let mut cuts = 0;
     for epochs in [1, 2] {
-        let journal = journal(epochs);
+        let journal = sample_journal(epochs);
         for at in 0..=journal.bytes.len() {
             let (kept, lost) = journal.bytes.split_at(at);
             let garbage: Vec<u8> = (0..lost.len()).map(|i| (i * 151 + at * 7 + 13) as u8).collect();
@@ -138,8 +138,8 @@ fn every_cut_and_fill_gives_a_beginning() {
 }
 
 #[test]
-fn every_zeroed_stretch_before_the_last_batch_is_refused() {
-    let journal = journal(2);
+fn zeroed_range_before_the_last_batch_is_rejected() {
+    let journal = sample_journal(2);
     for at in 0..journal.bytes.len() {
         for len in [1, 8, 32, 64, 512] {
             let end = (at + len).min(journal.bytes.len());
@@ -159,8 +159,8 @@ fn every_zeroed_stretch_before_the_last_batch_is_refused() {
 }
 
 #[test]
-fn an_earlier_segment_is_as_well_guarded() {
-    let journal = journal(2);
+fn damage_in_an_earlier_segment_is_detected() {
+    let journal = sample_journal(2);
     let path = journal.tmp.path().join(layout::journal(1));
     let whole = std::fs::read(&path).unwrap();
     let used = whole.iter().rposition(|b| *b != 0).unwrap() + 1;
@@ -170,7 +170,7 @@ fn an_earlier_segment_is_as_well_guarded() {
             [&whole[..at], &[whole[at] ^ 0x10], &whole[at + 1..]].concat(),
             [&whole[..at], &vec![0; whole.len() - at][..]].concat(),
         ] {
-            put(&path, &damaged);
+            overwrite(&path, &damaged);
             match read_all(&journal.dir, JOB) {
                 Ok(replay) => assert_eq!(replay.records, journal.records, "byte {at}"),
                 Err(_) => assert_ne!(damaged, whole),
@@ -181,14 +181,14 @@ fn an_earlier_segment_is_as_well_guarded() {
 
 /// A power cut in a sync: any of its sectors may have reached the disk, or not.
 #[test]
-fn every_subset_of_the_last_syncs_sectors_is_a_torn_tail_at_most() {
+fn partial_last_sync_is_at_most_a_torn_tail() {
     const SECTOR: usize = 512;
     for epochs in [1, 2] {
         for first in [true, false] {
             let tmp = tempfile::tempdir().unwrap();
-            let dir = Dir::open(tmp.path()).unwrap();
+            let dir = OpenDir::open(tmp.path()).unwrap();
             let mut all = Vec::new();
-            let mut sync = |writer: &mut Writer, count: usize| {
+            let mut sync = |writer: &mut JournalWriter, count: usize| {
                 let batch: Vec<_> =
                     (writer.next_seq()..).zip(records().into_iter().cycle().take(count)).collect();
                 writer.append(&batch).unwrap();
@@ -196,9 +196,10 @@ fn every_subset_of_the_last_syncs_sectors_is_a_torn_tail_at_most() {
                 all.extend(batch);
             };
             for epoch in 1..epochs {
-                sync(&mut Writer::create(&dir, JOB, epoch, Before::default()).unwrap(), 5);
+                sync(&mut JournalWriter::create(&dir, JOB, epoch, SegmentEnd::default()).unwrap(), 5);
             }
-            let mut writer = Writer::create(&dir, JOB, epochs, read_all(&dir, JOB).unwrap().before).unwrap();
+            let mut writer =
+                JournalWriter::create(&dir, JOB, epochs, read_all(&dir, JOB).unwrap().end).unwrap();
             let path = tmp.path().join(layout::journal(epochs));
             if !first {
                 sync(&mut writer, 20);
@@ -207,8 +208,8 @@ fn every_subset_of_the_last_syncs_sectors_is_a_torn_tail_at_most() {
             let acknowledged = read_all(&dir, JOB).unwrap();
             sync(&mut writer, 80);
             let after = std::fs::read(&path).unwrap();
-            let end = read_all(&dir, JOB).unwrap().before.bytes as usize;
-            let begin = if first { 0 } else { acknowledged.before.bytes as usize };
+            let end = read_all(&dir, JOB).unwrap().end.bytes as usize;
+            let begin = if first { 0 } else { acknowledged.end.bytes as usize };
             let sectors: Vec<usize> = (begin / SECTOR..end.div_ceil(SECTOR)).collect();
             assert!((5..14).contains(&sectors.len()), "{} sectors", sectors.len());
             for reached in 0..1u32 << sectors.len() {
@@ -220,7 +221,7 @@ fn every_subset_of_the_last_syncs_sectors_is_a_torn_tail_at_most() {
                     }
                 }
                 bytes.truncate(end.next_multiple_of(SECTOR));
-                put(&path, &bytes);
+                overwrite(&path, &bytes);
                 let replay =
                     read_all(&dir, JOB).unwrap_or_else(|error| panic!("sectors {reached:b}: {error}"));
                 assert!(replay.records.len() >= acknowledged.records.len(), "sectors {reached:b}");

@@ -13,10 +13,7 @@ pub enum JournalError {
     File(#[from] FileError),
     /// A segment's header is invalid.
     #[error("{}: {error}", layout::journal(*.segment))]
-    Header {
-        segment: u32,
-        error: HeaderError,
-    },
+    Header { segment: u32, error: HeaderError },
     /// A segment is missing, though a later one exists.
     #[error("{} is missing: the job cannot be resumed; restore the directory from a copy, or start from \
              scratch", layout::journal(*.segment))]
@@ -36,5 +33,5 @@ pub enum JournalError {
     #[error("{} has reached {bytes_max} bytes, the most that one run may write", layout::journal(*.segment))]
     Full { segment: u32, bytes_max: u64 },
     #[error("the job was resumed too often: no run numbers are left")]
-    Epochs,
+    EpochsExhausted,
 }

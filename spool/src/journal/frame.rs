@@ -15,20 +15,20 @@
 
 use super::codec;
 use dc_model::Record;
-use dc_model::codec::{Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter};
 
 /// Bytes before a record's payload.
-pub const FRAME_BYTES: usize = 32;
+pub const FRAME_HEADER_BYTES: usize = 32;
 
 /// The longest payload accepted: the largest set of CPUs fits.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 
 /// Frames begin at multiples of this.
-pub const ALIGN: usize = 8;
+pub const FRAME_ALIGN: usize = 8;
 
 /// The parameters that all frames of a segment share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shared {
+pub struct SegmentFrameParams {
     /// CRC of the segment's header.
     pub seed: u32,
     pub epoch: u32,
@@ -36,8 +36,8 @@ pub struct Shared {
 
 /// A journal frame with a valid CRC.
 #[derive(Clone, Copy, Debug)]
-pub struct Frame<'a> {
-    pub number: u16,
+pub struct JournalFrame<'a> {
+    pub type_number: u16,
     /// The record's sequence number in the journal.
     pub seq: u64,
     /// How many bytes of the segment were durable when the frame was written.
@@ -52,7 +52,7 @@ pub struct Frame<'a> {
 
 /// A record's position in the journal.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct FramePosition {
     pub seq: u64,
     /// How many bytes of the segment are durable; a multiple of [`FRAME_ALIGN`], below 32 GiB.
     pub durable_bytes: u64,
@@ -66,44 +66,46 @@ pub struct Place {
 /// When the payload is longer than a reader accepts: no record about this machine's CPUs can be.
 pub(super) fn encode(
     out: &mut Vec<u8>,
-    shared: Shared,
+    frame_params: SegmentFrameParams,
     seq: u64,
     durable_bytes: u64,
     crc_before: u32,
     record: &Record,
 ) -> u32 {
-    let place = Place { seq, durable_bytes, crc_before };
-    put(out, shared, place, codec::number(record), PAYLOAD_BYTES_MAX, |w| codec::encode(record, w))
+    let position = FramePosition { seq, durable_bytes, crc_before };
+    append_frame(out, frame_params, position, codec::type_number(record), PAYLOAD_BYTES_MAX, |w| {
+        codec::encode(record, w)
+    })
 }
 
 /// Appends a frame around the payload that `write` produces, and returns its CRC.
-pub fn put(
+pub fn append_frame(
     out: &mut Vec<u8>,
-    shared: Shared,
-    place: Place,
+    frame_params: SegmentFrameParams,
+    position: FramePosition,
     number: u16,
     payload_bytes_max: usize,
-    write: impl FnOnce(&mut Writer),
+    write: impl FnOnce(&mut ByteWriter),
 ) -> u32 {
     let start = out.len();
-    let mut w = Writer { bytes: std::mem::take(out) };
-    w.raw(&[0; FRAME_BYTES]);
+    let mut w = ByteWriter { bytes: std::mem::take(out) };
+    w.raw(&[0; FRAME_HEADER_BYTES]);
     write(&mut w);
-    let payload_bytes = w.bytes.len() - start - FRAME_BYTES;
+    let payload_bytes = w.bytes.len() - start - FRAME_HEADER_BYTES;
     assert!(payload_bytes <= payload_bytes_max, "a record of {payload_bytes} bytes");
     // Relative to the frame's start: the buffer need not begin at a multiple of 8 bytes in its segment.
-    let padded = start + (w.bytes.len() - start).next_multiple_of(ALIGN);
+    let padded = start + (w.bytes.len() - start).next_multiple_of(FRAME_ALIGN);
     w.bytes.resize(padded, 0);
 
-    let mut head = [0; FRAME_BYTES - 4];
+    let mut head = [0; FRAME_HEADER_BYTES - 4];
     head[0..4].copy_from_slice(&(payload_bytes as u32).to_le_bytes());
     head[4..6].copy_from_slice(&number.to_le_bytes());
-    head[8..16].copy_from_slice(&place.seq.to_le_bytes());
-    head[16..20].copy_from_slice(&shared.epoch.to_le_bytes());
-    head[20..24].copy_from_slice(&((place.durable_bytes / ALIGN as u64) as u32).to_le_bytes());
-    head[24..28].copy_from_slice(&place.crc_before.to_le_bytes());
+    head[8..16].copy_from_slice(&position.seq.to_le_bytes());
+    head[16..20].copy_from_slice(&frame_params.epoch.to_le_bytes());
+    head[20..24].copy_from_slice(&((position.durable_bytes / FRAME_ALIGN as u64) as u32).to_le_bytes());
+    head[24..28].copy_from_slice(&position.crc_before.to_le_bytes());
     let frame = &mut w.bytes[start..];
-    let crc = crc_of(shared.seed, &head, &frame[FRAME_BYTES..]);
+    let crc = crc_of(frame_params.seed, &head, &frame[FRAME_HEADER_BYTES..]);
     frame[..28].copy_from_slice(&head);
     frame[28..32].copy_from_slice(&crc.to_le_bytes());
     *out = w.bytes;
@@ -111,50 +113,54 @@ pub fn put(
 }
 
 /// Parses the frame at the start of `bytes`; `None` unless its CRC is valid.
-pub(super) fn parse(shared: Shared, bytes: &[u8]) -> Option<Frame<'_>> {
-    parse_within(shared, PAYLOAD_BYTES_MAX, bytes)
+pub(super) fn parse(frame_params: SegmentFrameParams, bytes: &[u8]) -> Option<JournalFrame<'_>> {
+    parse_within(frame_params, PAYLOAD_BYTES_MAX, bytes)
 }
 
 /// The frame at the start of `bytes`, if its CRC agrees and its payload is within `payload_bytes_max`.
 #[must_use]
-pub fn parse_within(shared: Shared, payload_bytes_max: usize, bytes: &[u8]) -> Option<Frame<'_>> {
-    let (head, rest) = bytes.split_at_checked(FRAME_BYTES)?;
-    let r = &mut Reader::new(head);
+pub fn parse_within(
+    frame_params: SegmentFrameParams,
+    payload_bytes_max: usize,
+    bytes: &[u8],
+) -> Option<JournalFrame<'_>> {
+    let (head, rest) = bytes.split_at_checked(FRAME_HEADER_BYTES)?;
+    let r = &mut ByteReader::new(head);
     let payload_bytes = r.u32().ok()? as usize;
-    let (number, zero) = (r.u16().ok()?, r.u16().ok()?);
+    let (type_number, zero) = (r.u16().ok()?, r.u16().ok()?);
     let seq = r.u64().ok()?;
     let epoch = r.u32().ok()?;
-    let durable_bytes = u64::from(r.u32().ok()?) * ALIGN as u64;
+    let durable_bytes = u64::from(r.u32().ok()?) * FRAME_ALIGN as u64;
     let (crc_before, crc) = (r.u32().ok()?, r.u32().ok()?);
     // Cheap checks first: this runs at every eighth byte after a bad record.
-    if payload_bytes > payload_bytes_max || zero != 0 || epoch != shared.epoch {
+    if payload_bytes > payload_bytes_max || zero != 0 || epoch != frame_params.epoch {
         return None;
     }
-    let padded = rest.get(..payload_bytes.next_multiple_of(ALIGN))?;
-    if crc_of(shared.seed, &head[..28], padded) != crc {
+    let padded = rest.get(..payload_bytes.next_multiple_of(FRAME_ALIGN))?;
+    if crc_of(frame_params.seed, &head[..28], padded) != crc {
         return None;
     }
     let (payload, padding) = padded.split_at_checked(payload_bytes)?;
     if padding.iter().any(|b| *b != 0) {
         return None;
     }
-    let len_bytes = FRAME_BYTES + padded.len();
-    Some(Frame { number, seq, durable_bytes, crc_before, crc, payload, len_bytes })
+    let len_bytes = FRAME_HEADER_BYTES + padded.len();
+    Some(JournalFrame { type_number, seq, durable_bytes, crc_before, crc, payload, len_bytes })
 }
 
 /// Scans every aligned offset from `at` on for valid frames with a sequence number above `seq`. If such a frame after a
 /// bad record reports more than `at` durable bytes, the bad record had been acknowledged.
-pub fn behind(
-    shared: Shared,
+pub fn scan_frames_after(
+    frame_params: SegmentFrameParams,
     payload_bytes_max: usize,
     segment: &[u8],
     at: usize,
     seq: u64,
-) -> impl Iterator<Item = (usize, Frame<'_>)> {
+) -> impl Iterator<Item = (usize, JournalFrame<'_>)> {
     // Frames lie at multiples of 8 bytes, as the header and every frame have such a length.
-    (at..written_bytes(segment)).step_by(ALIGN).filter_map(move |place| {
-        let frame = parse_within(shared, payload_bytes_max, segment.get(place..)?)?;
-        (frame.seq > seq).then_some((place, frame))
+    (at..written_bytes(segment)).step_by(FRAME_ALIGN).filter_map(move |position| {
+        let frame = parse_within(frame_params, payload_bytes_max, segment.get(position..)?)?;
+        (frame.seq > seq).then_some((position, frame))
     })
 }
 
@@ -183,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_ends_with_its_last_byte() {
+    fn written_bytes_ends_at_the_last_nonzero_byte() {
         let mut segment = vec![0; 3 * 4096 + 100];
         assert_eq!(written_bytes(&segment), 0);
         for last in [0, 4095, 4096, 8191 + 100, 3 * 4096 + 99] {

@@ -9,22 +9,24 @@ mod segment;
 mod tailer;
 mod writer;
 
-pub use codec::TYPES;
+pub use codec::RECORD_TYPES;
 use dc_model::Record;
-use dc_model::codec::{DecodeError, Writer as Bytes};
+use dc_model::codec::{ByteWriter as Bytes, DecodeError};
 pub use error::JournalError;
-pub use frame::{FRAME_BYTES, PAYLOAD_BYTES_MAX};
-pub use reader::{Found, Replay, SegmentFound, Tail, read_all, read_found};
-pub use segment::{Before, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
-pub use tailer::Tailer;
-pub use writer::{FIRST_CHUNK_BYTES, RESERVE_BYTES, Writer};
+pub use frame::{FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX};
+pub use reader::{
+    JobJournalReplay, JournalScan, JournalSegmentSummary, JournalTail, read_all, read_until_error,
+};
+pub use segment::{SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentEnd};
+pub use tailer::JournalTailer;
+pub use writer::{FIRST_CHUNK_BYTES, JournalWriter, RESERVE_BYTES};
 
 /// Encodes a record as its journal type number and payload, for storing it elsewhere.
 #[must_use]
 pub fn to_payload(record: &Record) -> (u16, Vec<u8>) {
     let mut bytes = Bytes::new();
     codec::encode(record, &mut bytes);
-    (codec::number(record), bytes.bytes)
+    (codec::type_number(record), bytes.bytes)
 }
 
 /// Decodes a record from its type number and payload.

@@ -1,16 +1,16 @@
 //! Compares the tables of docs/formats/spool-format.md with the journal's code.
 
 use super::samples::records;
-use super::{Before, FRAME_BYTES, SEGMENT_HEADER_BYTES, TYPES, codec, frame, segment};
-use crate::drawn_tests::{assert_without_gaps, table, type_bytes};
-use dc_model::codec::Writer;
+use super::{FRAME_HEADER_BYTES, RECORD_TYPES, SEGMENT_HEADER_BYTES, SegmentEnd, codec, frame, segment};
+use crate::drawn_tests::{assert_without_gaps, documented_table, type_bytes};
+use dc_model::codec::ByteWriter;
 use dc_model::{CpuSet, JobUuid, Record};
 
 #[test]
-fn types_have_their_numbers_and_lengths() {
-    let rows = table("type");
+fn record_types_match_the_format_doc() {
+    let rows = documented_table("type");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
-    assert_eq!(listed, TYPES);
+    assert_eq!(listed, RECORD_TYPES);
     for record in records() {
         // The CPU set's words are in addition to the fixed part.
         let record = match record {
@@ -22,28 +22,28 @@ fn types_have_their_numbers_and_lengths() {
             }
             other => other,
         };
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         codec::encode(&record, &mut w);
-        let row = rows.iter().find(|row| row[0] == codec::number(&record).to_string()).unwrap();
+        let row = rows.iter().find(|row| row[0] == codec::type_number(&record).to_string()).unwrap();
         let words = row[2].split(|c: char| !c.is_ascii_alphanumeric());
-        let mut drawn: usize = words.map(type_bytes).sum();
+        let mut documented: usize = words.map(type_bytes).sum();
         if matches!(record, Record::Launched { .. }) {
-            drawn -= 8;
+            documented -= 8;
         }
-        assert_eq!(drawn, w.bytes.len(), "{}", row[1]);
+        assert_eq!(documented, w.bytes.len(), "{}", row[1]);
     }
 }
 
 #[test]
-fn headers_of_segments_and_records_are_as_drawn() {
+fn segment_and_frame_headers_match_the_format_doc() {
     assert_without_gaps("segment", 60, SEGMENT_HEADER_BYTES);
-    assert_without_gaps("record", 0, FRAME_BYTES);
-    let before = Before { bytes: 0x1111_1111_1111, seq: 0x2222_2222_2222, crc: 0x3333_3333 };
+    assert_without_gaps("record", 0, FRAME_HEADER_BYTES);
+    let before = SegmentEnd { bytes: 0x1111_1111_1111, seq: 0x2222_2222_2222, crc: 0x3333_3333 };
     let header = segment::encode(JobUuid([0; 16]), 9, before);
-    let shared = frame::Shared { seed: segment::seed(&header), epoch: 9 };
+    let frame_params = frame::SegmentFrameParams { seed: segment::crc_seed(&header), epoch: 9 };
     let mut bytes = Vec::new();
     let record = Record::Ended { status: 7 };
-    let crc = frame::encode(&mut bytes, shared, 0x4444_4444_4444, 0x5558, 0x6666_6666, &record);
+    let crc = frame::encode(&mut bytes, frame_params, 0x4444_4444_4444, 0x5558, 0x6666_6666, &record);
     let mut covered = header.clone();
     covered.extend_from_slice(&bytes[..28]);
     covered.extend_from_slice(&bytes[32..]);
@@ -66,7 +66,7 @@ fn headers_of_segments_and_records_are_as_drawn() {
         ("record", "CRC of:", u64::from(crc)),
     ];
     for (name, start, value) in expected {
-        let row = table(name).into_iter().find(|row| row[2].starts_with(start)).unwrap();
+        let row = documented_table(name).into_iter().find(|row| row[2].starts_with(start)).unwrap();
         let (at, len) = (row[0].parse::<usize>().unwrap(), type_bytes(&row[1]));
         let from = if name == "segment" { &header } else { &bytes };
         assert_eq!(from[at..at + len], value.to_le_bytes()[..len], "{name}: {start}");

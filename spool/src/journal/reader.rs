@@ -5,17 +5,17 @@
 //! written. A bad record is damage if any good record after it shows that it had been durable. Otherwise it belongs to
 //! the last batch, which was never acknowledged and whose blocks may have reached the disk in any order.
 
-use super::frame::{self, PAYLOAD_BYTES_MAX, Shared};
-use super::segment::{self, Before, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use super::frame::{self, PAYLOAD_BYTES_MAX, SegmentFrameParams};
+use super::segment::{self, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentEnd};
 use super::{JournalError, codec};
 use crate::header::HeaderError;
 use crate::layout;
 use dc_model::{JobUuid, Record};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tail {
+pub enum JournalTail {
     Clean,
     /// The journal ends in bytes that were never acknowledged; they are ignored.
     Torn {
@@ -27,7 +27,7 @@ pub enum Tail {
     },
 }
 
-impl fmt::Display for Tail {
+impl fmt::Display for JournalTail {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Clean => f.write_str("the journal is whole"),
@@ -42,19 +42,19 @@ impl fmt::Display for Tail {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Replay {
+pub struct JobJournalReplay {
     /// Every record with its number, in order.
     pub records: Vec<(u64, Record)>,
     /// The newest epoch with a segment, even an empty one; 0 without any. The next run's is one higher.
     pub epoch: u32,
-    pub tail: Tail,
+    pub tail: JournalTail,
     /// Where the journal ends, for the next segment's header.
-    pub before: Before,
+    pub end: SegmentEnd,
 }
 
 /// Sizes of a segment, as far as it was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SegmentFound {
+pub struct JournalSegmentSummary {
     pub epoch: u32,
     pub file_bytes: u64,
     /// The length of the valid part; 0 if not even the header was acknowledged.
@@ -65,10 +65,10 @@ pub struct SegmentFound {
 
 /// The readable part of a journal, up to the first error.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
-    pub replay: Replay,
+pub struct JournalScan {
+    pub replay: JobJournalReplay,
     /// The segments that were read.
-    pub segments: Vec<SegmentFound>,
+    pub segments: Vec<JournalSegmentSummary>,
     /// Why reading stopped early, if it did.
     pub error: Option<JournalError>,
 }
@@ -78,30 +78,35 @@ pub struct Found {
 /// # Errors
 /// When an acknowledged record is damaged or missing, a segment belongs to another job or is of a newer version, or a
 /// file cannot be read.
-pub fn read_all(dir: &Dir, job: JobUuid) -> Result<Replay, JournalError> {
-    let found = read_found(dir, job);
+pub fn read_all(dir: &OpenDir, job: JobUuid) -> Result<JobJournalReplay, JournalError> {
+    let found = read_until_error(dir, job);
     found.error.map_or(Ok(found.replay), Err)
 }
 
 /// Like [`read_all`], but also returns the records before the first error.
 #[must_use]
-pub fn read_found(dir: &Dir, job: JobUuid) -> Found {
-    let replay = Replay { records: Vec::new(), epoch: 0, tail: Tail::Clean, before: Before::default() };
+pub fn read_until_error(dir: &OpenDir, job: JobUuid) -> JournalScan {
+    let replay = JobJournalReplay {
+        records: Vec::new(),
+        epoch: 0,
+        tail: JournalTail::Clean,
+        end: SegmentEnd::default(),
+    };
     let mut reader = JournalReader { dir, job, replay, segments: Vec::new() };
     let error = reader.read().err();
-    Found { replay: reader.replay, segments: reader.segments, error }
+    JournalScan { replay: reader.replay, segments: reader.segments, error }
 }
 
 struct JournalReader<'a> {
-    dir: &'a Dir,
+    dir: &'a OpenDir,
     job: JobUuid,
-    replay: Replay,
-    segments: Vec<SegmentFound>,
+    replay: JobJournalReplay,
+    segments: Vec<JournalSegmentSummary>,
 }
 
 /// Where a segment must end, according to a later segment's header.
 #[derive(Clone, Copy)]
-struct End {
+struct ExpectedJobSegmentEnd {
     seq: u64,
     crc: u32,
     /// The segment's length, known only from the directly following segment.
@@ -110,21 +115,25 @@ struct End {
 
 impl JournalReader<'_> {
     fn read(&mut self) -> Result<(), JournalError> {
-        let epochs = segments_in(self.dir)?;
+        let epochs = list_epochs(self.dir)?;
         let Some(last) = epochs.last().copied() else { return Ok(()) };
         for (segment, there) in (1..).zip(&epochs) {
             if segment != *there {
                 return Err(JournalError::Missing { segment });
             }
         }
-        let headers = epochs.iter().map(|epoch| self.header(*epoch)).collect::<Result<Vec<_>, _>>()?;
+        let headers = epochs.iter().map(|epoch| self.read_header(*epoch)).collect::<Result<Vec<_>, _>>()?;
         for (index, epoch) in epochs.iter().copied().enumerate() {
             let later = headers.get(index + 1..).unwrap_or_default();
             let end = later.iter().enumerate().find_map(|(nth, header)| {
-                header.ok().map(|h| End { seq: h.seq, crc: h.crc, bytes: (nth == 0).then_some(h.bytes) })
+                header.ok().map(|h| ExpectedJobSegmentEnd {
+                    seq: h.seq,
+                    crc: h.crc,
+                    bytes: (nth == 0).then_some(h.bytes),
+                })
             });
             let header = headers.get(index).copied().unwrap_or(Err(HeaderError::Short));
-            self.segment(epoch, header, end)?;
+            self.read_segment(epoch, header, end)?;
             self.replay.epoch = epoch;
         }
         debug_assert_eq!(self.replay.epoch, last);
@@ -133,9 +142,9 @@ impl JournalReader<'_> {
 
     /// Reads a segment's header. One of another job or of a newer dc is an error at once; any other invalid
     /// header may be one that was never acknowledged.
-    fn header(&self, epoch: u32) -> Result<Result<Before, HeaderError>, JournalError> {
+    fn read_header(&self, epoch: u32) -> Result<Result<SegmentEnd, HeaderError>, JournalError> {
         let file = self.dir.open_file(layout::journal(epoch))?;
-        let start = file.read_front(SEGMENT_HEADER_BYTES as u64)?;
+        let start = file.read_prefix(SEGMENT_HEADER_BYTES as u64)?;
         match segment::decode(self.job, epoch, &start) {
             Err(
                 error @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced),
@@ -144,27 +153,32 @@ impl JournalReader<'_> {
         }
     }
 
-    fn segment(
+    fn read_segment(
         &mut self,
         epoch: u32,
-        header: Result<Before, HeaderError>,
-        end: Option<End>,
+        header: Result<SegmentEnd, HeaderError>,
+        end: Option<ExpectedJobSegmentEnd>,
     ) -> Result<(), JournalError> {
-        let before = self.replay.before;
+        let before = self.replay.end;
         match header {
-            Ok(says) if says != before => Err(JournalError::Corrupt {
+            Ok(stated_end) if stated_end != before => Err(JournalError::Corrupt {
                 segment: epoch.saturating_sub(1).max(1),
                 at: before.bytes,
                 why: "the next segment says that it ended elsewhere",
             }),
-            Ok(_) => self.body(epoch, end),
-            Err(error) => self.headless(epoch, error, end),
+            Ok(_) => self.read_records(epoch, end),
+            Err(error) => self.read_headerless_segment(epoch, error, end),
         }
     }
 
     /// Handles a segment without a valid header, which is fine if it was never acknowledged.
-    fn headless(&mut self, epoch: u32, error: HeaderError, end: Option<End>) -> Result<(), JournalError> {
-        let before = self.replay.before;
+    fn read_headerless_segment(
+        &mut self,
+        epoch: u32,
+        error: HeaderError,
+        end: Option<ExpectedJobSegmentEnd>,
+    ) -> Result<(), JournalError> {
+        let before = self.replay.end;
         let damaged = JournalError::Header { segment: epoch, error };
         let file = self.dir.read(layout::journal(epoch), SEGMENT_BYTES_MAX)?;
         if let Some(end) = end {
@@ -173,23 +187,28 @@ impl JournalReader<'_> {
                 return Err(damaged);
             }
         } else if frame::written_bytes(&file) > 0 {
-            let seed = segment::seed(&segment::encode(self.job, epoch, before));
-            let shared = Shared { seed, epoch };
-            if acknowledged_behind(shared, &file, 0, before.seq) {
+            let seed = segment::crc_seed(&segment::encode(self.job, epoch, before));
+            let frame_params = SegmentFrameParams { seed, epoch };
+            if is_acknowledged_by_later_record(frame_params, &file, 0, before.seq) {
                 return Err(damaged);
             }
-            self.replay.tail = torn(epoch, &file, 0);
+            self.replay.tail = torn_tail(epoch, &file, 0);
         }
-        self.replay.before.bytes = 0;
-        self.segments.push(SegmentFound { epoch, file_bytes: file.len() as u64, valid_bytes: 0, records: 0 });
+        self.replay.end.bytes = 0;
+        self.segments.push(JournalSegmentSummary {
+            epoch,
+            file_bytes: file.len() as u64,
+            valid_bytes: 0,
+            records: 0,
+        });
         Ok(())
     }
 
-    fn body(&mut self, epoch: u32, end: Option<End>) -> Result<(), JournalError> {
+    fn read_records(&mut self, epoch: u32, end: Option<ExpectedJobSegmentEnd>) -> Result<(), JournalError> {
         let file = self.dir.read(layout::journal(epoch), SEGMENT_BYTES_MAX)?;
         let header = file.get(..SEGMENT_HEADER_BYTES).unwrap_or_default();
-        let shared = Shared { seed: segment::seed(header), epoch };
-        let Before { mut seq, mut crc, .. } = self.replay.before;
+        let frame_params = SegmentFrameParams { seed: segment::crc_seed(header), epoch };
+        let SegmentEnd { mut seq, mut crc, .. } = self.replay.end;
         let first = self.replay.records.len();
         let mut at = SEGMENT_HEADER_BYTES;
         let corrupt = |at: usize, why| JournalError::Corrupt { segment: epoch, at: at as u64, why };
@@ -200,9 +219,9 @@ impl JournalReader<'_> {
                 break if same { Ok(()) } else { Err(corrupt(at, why)) };
             }
             let rest = file.get(at..).unwrap_or_default();
-            match frame::parse(shared, rest) {
+            match frame::parse(frame_params, rest) {
                 Some(frame) if frame.seq == seq + 1 && frame.crc_before == crc => {
-                    let Ok(record) = codec::decode(frame.number, frame.payload) else {
+                    let Ok(record) = codec::decode(frame.type_number, frame.payload) else {
                         break Err(corrupt(
                             at,
                             "a record there is of an unknown kind, though its checksum is right",
@@ -217,20 +236,20 @@ impl JournalReader<'_> {
                     break Err(corrupt(at, "a record that was acknowledged is corrupt"));
                 }
                 None if frame::written_bytes(rest) == 0 => break Ok(()),
-                None if acknowledged_behind(shared, &file, at, seq) => {
+                None if is_acknowledged_by_later_record(frame_params, &file, at, seq) => {
                     break Err(corrupt(
                         at,
                         "a record there is corrupt, and later ones show that it was committed",
                     ));
                 }
                 None => {
-                    self.replay.tail = torn(epoch, &file, at);
+                    self.replay.tail = torn_tail(epoch, &file, at);
                     break Ok(());
                 }
             }
         };
-        self.replay.before = Before { bytes: at as u64, seq, crc };
-        self.segments.push(SegmentFound {
+        self.replay.end = SegmentEnd { bytes: at as u64, seq, crc };
+        self.segments.push(JournalSegmentSummary {
             epoch,
             file_bytes: file.len() as u64,
             valid_bytes: at as u64,
@@ -241,17 +260,23 @@ impl JournalReader<'_> {
 }
 
 /// Whether a good record after `at` shows that the bytes at `at` had been durable.
-fn acknowledged_behind(shared: Shared, file: &[u8], at: usize, seq: u64) -> bool {
-    frame::behind(shared, PAYLOAD_BYTES_MAX, file, at, seq).any(|(_, frame)| frame.durable_bytes > at as u64)
+fn is_acknowledged_by_later_record(
+    frame_params: SegmentFrameParams,
+    file: &[u8],
+    at: usize,
+    seq: u64,
+) -> bool {
+    frame::scan_frames_after(frame_params, PAYLOAD_BYTES_MAX, file, at, seq)
+        .any(|(_, frame)| frame.durable_bytes > at as u64)
 }
 
-fn torn(segment: u32, file: &[u8], at: usize) -> Tail {
+fn torn_tail(segment: u32, file: &[u8], at: usize) -> JournalTail {
     let end = frame::written_bytes(file).max(at);
-    Tail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
+    JournalTail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
 }
 
 /// The epochs that have a segment, in ascending order.
-fn segments_in(dir: &Dir) -> Result<Vec<u32>, FileError> {
+fn list_epochs(dir: &OpenDir) -> Result<Vec<u32>, FileError> {
     let mut epochs: Vec<_> =
         dir.list()?.iter().filter_map(|entry| layout::parse_journal(&entry.name)).collect();
     epochs.sort_unstable();

@@ -1,7 +1,7 @@
 //! Tests of the journal reader: consecutive segments, torn tails, and damage.
 
 use super::super::samples::records;
-use super::super::writer::Writer;
+use super::super::writer::JournalWriter;
 use super::*;
 use dc_model::{Attempt, SubtaskId};
 use std::os::unix::fs::FileExt;
@@ -14,9 +14,9 @@ fn granted(seq: u64) -> (u64, Record) {
 }
 
 /// Continues the journal with a new segment of `count` records, one batch each.
-fn epoch(dir: &Dir, count: u64) -> Writer {
+fn epoch(dir: &OpenDir, count: u64) -> JournalWriter {
     let replay = read_all(dir, JOB).unwrap();
-    let mut writer = Writer::create(dir, JOB, replay.epoch + 1, replay.before).unwrap();
+    let mut writer = JournalWriter::create(dir, JOB, replay.epoch + 1, replay.end).unwrap();
     for _ in 0..count {
         writer.append(&[granted(writer.next_seq())]).unwrap();
         writer.sync().unwrap();
@@ -24,7 +24,7 @@ fn epoch(dir: &Dir, count: u64) -> Writer {
     writer
 }
 
-fn numbers(replay: &Replay) -> Vec<u64> {
+fn sequence_numbers(replay: &JobJournalReplay) -> Vec<u64> {
     replay.records.iter().map(|(seq, _)| *seq).collect()
 }
 
@@ -36,15 +36,15 @@ fn patch(dir: &Path, segment: u32, at: u64, bytes: &[u8]) {
 #[test]
 fn epochs_follow_each_other() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     assert_eq!(read_all(&dir, JOB).unwrap().epoch, 0);
     epoch(&dir, 3);
     epoch(&dir, 0);
     epoch(&dir, 2);
-    let found = read_found(&dir, JOB);
+    let found = read_until_error(&dir, JOB);
     assert_eq!(found.error, None);
-    assert_eq!(numbers(&found.replay), [1, 2, 3, 4, 5]);
-    assert_eq!((found.replay.epoch, found.replay.tail), (3, Tail::Clean));
+    assert_eq!(sequence_numbers(&found.replay), [1, 2, 3, 4, 5]);
+    assert_eq!((found.replay.epoch, found.replay.tail), (3, JournalTail::Clean));
     assert_eq!(found.segments.iter().map(|s| s.records).collect::<Vec<_>>(), [3, 0, 2]);
     assert_eq!(found.segments.iter().map(|s| s.valid_bytes).collect::<Vec<_>>(), [88 + 120, 0, 88 + 80]);
 }
@@ -52,49 +52,49 @@ fn epochs_follow_each_other() {
 #[test]
 fn a_torn_tail_is_cut_once_and_stays_cut() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     epoch(&dir, 3);
     // The third record's batch is torn.
     patch(tmp.path(), 1, 88 + 80 + 20, &[0; 12]);
     let replay = read_all(&dir, JOB).unwrap();
-    assert_eq!(numbers(&replay), [1, 2]);
-    assert_eq!(replay.tail, Tail::Torn { segment: 1, at: 88 + 80, bytes: 37 });
+    assert_eq!(sequence_numbers(&replay), [1, 2]);
+    assert_eq!(replay.tail, JournalTail::Torn { segment: 1, at: 88 + 80, bytes: 37 });
     assert!(replay.tail.to_string().contains("journal.000001: the last 37 bytes, from byte 168 on"));
     epoch(&dir, 1);
     // The rest of the old batch is no longer read, even if it is intact again.
     let whole = read_all(&dir, JOB).unwrap();
-    assert_eq!((numbers(&whole), whole.tail), (vec![1, 2, 3], Tail::Clean));
+    assert_eq!((sequence_numbers(&whole), whole.tail), (vec![1, 2, 3], JournalTail::Clean));
 }
 
 #[test]
-fn a_crash_before_the_first_sync_leaves_a_segment_that_counts_for_nothing() {
+fn segment_without_a_first_sync_is_ignored() {
     for rubbish in [&b""[..], b"\x89dcJNL", &[0; 100], b"rubbish that never was a header"] {
         let tmp = tempfile::tempdir().unwrap();
-        let dir = Dir::open(tmp.path()).unwrap();
+        let dir = OpenDir::open(tmp.path()).unwrap();
         epoch(&dir, 2);
         for segment in [2, 3] {
             std::fs::write(tmp.path().join(layout::journal(segment)), rubbish).unwrap();
             let replay = read_all(&dir, JOB).unwrap();
-            assert_eq!((numbers(&replay), replay.epoch), (vec![1, 2], segment));
+            assert_eq!((sequence_numbers(&replay), replay.epoch), (vec![1, 2], segment));
         }
         epoch(&dir, 2);
-        assert_eq!(numbers(&read_all(&dir, JOB).unwrap()), [1, 2, 3, 4], "{rubbish:?}");
-        assert_eq!(read_all(&dir, JOB).unwrap().tail, Tail::Clean);
+        assert_eq!(sequence_numbers(&read_all(&dir, JOB).unwrap()), [1, 2, 3, 4], "{rubbish:?}");
+        assert_eq!(read_all(&dir, JOB).unwrap().tail, JournalTail::Clean);
     }
 }
 
 #[test]
 fn a_batch_that_reached_the_disk_out_of_order_is_a_torn_tail() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     let mut writer = epoch(&dir, 1);
     writer.append(&(2..300).map(granted).collect::<Vec<_>>()).unwrap();
     writer.sync().unwrap();
     // The first block of the batch was lost, the later ones were not.
     patch(tmp.path(), 1, 512, &[0; 512]);
     let replay = read_all(&dir, JOB).unwrap();
-    assert_eq!(numbers(&replay).len(), 10);
-    assert!(matches!(replay.tail, Tail::Torn { segment: 1, at: 488, .. }), "{:?}", replay.tail);
+    assert_eq!(sequence_numbers(&replay).len(), 10);
+    assert!(matches!(replay.tail, JournalTail::Torn { segment: 1, at: 488, .. }), "{:?}", replay.tail);
     // Once a later batch exists, the same damage is no torn tail.
     writer.append(&[granted(300)]).unwrap();
     writer.sync().unwrap();
@@ -102,9 +102,9 @@ fn a_batch_that_reached_the_disk_out_of_order_is_a_torn_tail() {
 }
 
 #[test]
-fn damage_before_acknowledged_records_is_refused_in_plain_words() {
+fn damage_before_acknowledged_records_has_a_clear_error() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     epoch(&dir, 3);
     patch(tmp.path(), 1, 88 + 33, b"x");
     let error = read_all(&dir, JOB).unwrap_err();
@@ -117,10 +117,10 @@ fn damage_before_acknowledged_records_is_refused_in_plain_words() {
 }
 
 #[test]
-fn an_earlier_segment_must_reach_where_the_next_one_says() {
+fn segment_must_end_where_the_next_header_states() {
     let set_up = || {
         let tmp = tempfile::tempdir().unwrap();
-        let dir = Dir::open(tmp.path()).unwrap();
+        let dir = OpenDir::open(tmp.path()).unwrap();
         epoch(&dir, 3);
         epoch(&dir, 1);
         (tmp, dir)
@@ -144,15 +144,15 @@ fn an_earlier_segment_must_reach_where_the_next_one_says() {
     // The segment is restored from an older copy, which ends earlier.
     let (tmp, dir) = set_up();
     let other = tempfile::tempdir().unwrap();
-    epoch(&Dir::open(other.path()).unwrap(), 1);
+    epoch(&OpenDir::open(other.path()).unwrap(), 1);
     std::fs::copy(other.path().join("journal.000001"), tmp.path().join("journal.000001")).unwrap();
     assert!(matches!(read_all(&dir, JOB), Err(JournalError::Corrupt { segment: 1, at: 128, .. })));
 }
 
 #[test]
-fn foreign_misplaced_and_newer_segments_are_named() {
+fn foreign_misplaced_and_newer_segments_are_reported() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
     epoch(&dir, 1);
     let other = JobUuid([6; 16]);
     let error = read_all(&dir, other).unwrap_err();
@@ -170,16 +170,16 @@ fn foreign_misplaced_and_newer_segments_are_named() {
 }
 
 #[test]
-fn what_comes_before_the_damage_can_still_be_shown() {
+fn records_before_the_damage_stay_readable() {
     let tmp = tempfile::tempdir().unwrap();
-    let dir = Dir::open(tmp.path()).unwrap();
-    let mut writer = Writer::create(&dir, JOB, 1, Before::default()).unwrap();
+    let dir = OpenDir::open(tmp.path()).unwrap();
+    let mut writer = JournalWriter::create(&dir, JOB, 1, SegmentEnd::default()).unwrap();
     for (seq, record) in (1..).zip(records()) {
         writer.append(&[(seq, record)]).unwrap();
         writer.sync().unwrap();
     }
     patch(tmp.path(), 1, 500, b"x");
-    let found = read_found(&dir, JOB);
+    let found = read_until_error(&dir, JOB);
     assert!(found.error.is_some());
     assert!(found.replay.records.len() > 5);
     assert!(found.replay.records.iter().zip(records()).all(|((_, a), b)| *a == b));

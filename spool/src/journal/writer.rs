@@ -2,11 +2,11 @@
 //! accepted, because the state on disk is unknown.
 
 use super::JournalError;
-use super::frame::{self, Shared};
-use super::segment::{self, Before, SEGMENT_BYTES_MAX};
+use super::frame::{self, SegmentFrameParams};
+use super::segment::{self, SEGMENT_BYTES_MAX, SegmentEnd};
 use crate::layout;
 use dc_model::{JobUuid, Record};
-use dc_sys::files::{Dir, FileError, Op};
+use dc_sys::files::{FileError, FileOp, OpenDir};
 use nix::errno::Errno;
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -23,11 +23,11 @@ const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes the records of one epoch.
 #[derive(Debug)]
-pub struct Writer {
-    dir: Dir,
+pub struct JournalWriter {
+    dir: OpenDir,
     file: File,
     path: PathBuf,
-    shared: Shared,
+    frame_params: SegmentFrameParams,
     /// Records that are not written yet; at first also the header.
     buffer: Vec<u8>,
     /// The file offset of the buffer; everything before it is durable.
@@ -37,17 +37,17 @@ pub struct Writer {
     last_seq: u64,
     last_crc: u32,
     durable_seq: u64,
-    failed: Option<JournalError>,
-    full: Option<FileError>,
+    first_error: Option<JournalError>,
+    disk_full_error: Option<FileError>,
 }
 
-impl Writer {
+impl JournalWriter {
     /// Creates the segment of `epoch` in the job's directory. The caller must make its name durable with
     /// [`OpenDir::sync`] before the first record is acknowledged; the first [`JournalWriter::sync`] writes the header.
     ///
     /// # Errors
     /// When the file exists already, or cannot be created.
-    pub fn create(dir: &Dir, job: JobUuid, epoch: u32, before: Before) -> Result<Self, JournalError> {
+    pub fn create(dir: &OpenDir, job: JobUuid, epoch: u32, before: SegmentEnd) -> Result<Self, JournalError> {
         let name = layout::journal(epoch);
         let file = dir.create_file(&name, layout::FILE_MODE)?;
         let header = segment::encode(job, epoch, before);
@@ -55,15 +55,15 @@ impl Writer {
             path: dir.path_of(&name),
             dir: dir.clone(),
             file,
-            shared: Shared { seed: segment::seed(&header), epoch },
+            frame_params: SegmentFrameParams { seed: segment::crc_seed(&header), epoch },
             buffer: header,
             durable_bytes: 0,
             allocated_bytes: 0,
             last_seq: before.seq,
             last_crc: before.crc,
             durable_seq: before.seq,
-            failed: None,
-            full: None,
+            first_error: None,
+            disk_full_error: None,
         };
         writer.reserve(FIRST_CHUNK_BYTES)?;
         Ok(writer)
@@ -84,8 +84,8 @@ impl Writer {
     /// Set once no more space can be reserved: the reserve still takes the ends of running attempts
     /// ([`RESERVE_BYTES`]), but nothing new should be started.
     #[must_use]
-    pub fn full(&self) -> Option<&FileError> {
-        self.full.as_ref()
+    pub fn disk_full_error(&self) -> Option<&FileError> {
+        self.disk_full_error.as_ref()
     }
 
     /// Buffers records, in order; they are in memory only until [`JournalWriter::sync`].
@@ -96,16 +96,22 @@ impl Writer {
     /// # Panics
     /// When a sequence number does not follow the last one, which means that a record was lost.
     pub fn append(&mut self, records: &[(u64, Record)]) -> Result<(), JournalError> {
-        self.check()?;
+        self.check_not_failed()?;
         for (seq, record) in records {
             assert_eq!(*seq, self.last_seq + 1, "records reach the journal in order");
-            let crc =
-                frame::encode(&mut self.buffer, self.shared, *seq, self.durable_bytes, self.last_crc, record);
+            let crc = frame::encode(
+                &mut self.buffer,
+                self.frame_params,
+                *seq,
+                self.durable_bytes,
+                self.last_crc,
+                record,
+            );
             self.last_seq = *seq;
             self.last_crc = crc;
         }
         if self.durable_bytes + self.buffer.len() as u64 > SEGMENT_BYTES_MAX {
-            let full = JournalError::Full { segment: self.shared.epoch, bytes_max: SEGMENT_BYTES_MAX };
+            let full = JournalError::Full { segment: self.frame_params.epoch, bytes_max: SEGMENT_BYTES_MAX };
             return Err(self.fail(full));
         }
         Ok(())
@@ -117,7 +123,7 @@ impl Writer {
     /// After any error, every call returns that same error. A failed sync is never retried: Linux may have dropped the
     /// unwritten data and report success the second time.
     pub fn sync(&mut self) -> Result<u64, JournalError> {
-        self.check()?;
+        self.check_not_failed()?;
         if !self.buffer.is_empty() {
             self.try_sync().map_err(|error| self.fail(error.into()))?;
         }
@@ -126,12 +132,14 @@ impl Writer {
 
     fn try_sync(&mut self) -> Result<(), FileError> {
         let end = self.durable_bytes + self.buffer.len() as u64;
-        if end + RESERVE_BYTES > self.allocated_bytes && self.full.is_none() {
+        if end + RESERVE_BYTES > self.allocated_bytes && self.disk_full_error.is_none() {
             let wanted = self.allocated_bytes.clamp(FIRST_CHUNK_BYTES, CHUNK_BYTES_MAX);
             let needed = (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_CHUNK_BYTES);
             match self.reserve(wanted.max(needed)) {
                 // This batch still fits into the reserved space; `disk_full_error` warns the caller in time.
-                Err(error) if out_of_space(&error) && end <= self.allocated_bytes => self.full = Some(error),
+                Err(error) if is_out_of_space(&error) && end <= self.allocated_bytes => {
+                    self.disk_full_error = Some(error)
+                }
                 other => other?,
             }
         }
@@ -139,14 +147,14 @@ impl Writer {
         while let Some(rest) = self.buffer.get(written..).filter(|rest| !rest.is_empty()) {
             let offset = self.durable_bytes + written as u64;
             match self.dir.disk().write(self.file.as_fd(), rest, offset) {
-                Ok(0) => return Err(FileError::os(Op::Write, &self.path, Errno::EIO)),
+                Ok(0) => return Err(FileError::os(FileOp::Write, &self.path, Errno::EIO)),
                 Ok(n) => written += n,
                 Err(Errno::EINTR) => {}
-                Err(errno) => return Err(FileError::os(Op::Write, &self.path, errno)),
+                Err(errno) => return Err(FileError::os(FileOp::Write, &self.path, errno)),
             }
         }
         let synced = self.dir.disk().sync_data(self.file.as_fd());
-        synced.map_err(|errno| FileError::os(Op::SyncData, &self.path, errno))?;
+        synced.map_err(|errno| FileError::os(FileOp::SyncData, &self.path, errno))?;
         self.durable_bytes = end;
         self.durable_seq = self.last_seq;
         self.buffer.clear();
@@ -155,23 +163,23 @@ impl Writer {
 
     fn reserve(&mut self, bytes: u64) -> Result<(), FileError> {
         let reserved = self.dir.disk().allocate(self.file.as_fd(), self.allocated_bytes, bytes);
-        reserved.map_err(|errno| FileError::os(Op::Allocate, &self.path, errno))?;
+        reserved.map_err(|errno| FileError::os(FileOp::Allocate, &self.path, errno))?;
         self.allocated_bytes += bytes;
         Ok(())
     }
 
-    fn check(&self) -> Result<(), JournalError> {
-        self.failed.clone().map_or(Ok(()), Err)
+    fn check_not_failed(&self) -> Result<(), JournalError> {
+        self.first_error.clone().map_or(Ok(()), Err)
     }
 
     fn fail(&mut self, error: JournalError) -> JournalError {
-        self.failed = Some(error.clone());
+        self.first_error = Some(error.clone());
         error
     }
 }
 
-fn out_of_space(error: &FileError) -> bool {
-    error.is_full() || error.errno() == Some(Errno::EFBIG)
+fn is_out_of_space(error: &FileError) -> bool {
+    error.is_disk_full() || error.errno() == Some(Errno::EFBIG)
 }
 
 #[cfg(test)]

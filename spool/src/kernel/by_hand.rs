@@ -3,33 +3,33 @@
 //!
 //! `by-hand` is one line: `dc-by-hand 1 UUID CRC`, where CRC is the CRC-32C of what is before it, in hexadecimal.
 
-use crate::checkpoint::Checkpoints;
-use crate::layout::{CKPT, DIR_MODE, FILE_MODE, JOB, RESULT};
-use crate::result::Results;
+use crate::checkpoint::CheckpointStore;
+use crate::layout::{CHECKPOINT_DIR, DIR_MODE, FILE_MODE, JOB_FILE, RESULT_DIR};
+use crate::result::ResultStore;
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_sys::files::{Dir, Disk, FileError, Locked, Op, shown};
+use dc_sys::files::{DiskIo, FileError, FileOp, LockedFile, OpenDir, escaped};
 use nix::errno::Errno;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-const BY_HAND: &str = "by-hand";
+const MARKER_FILE: &str = "by-hand";
 const PREFIX: &str = "dc-by-hand 1 ";
 const BYTES_MAX: u64 = 256;
 
 /// Why a standalone kernel cannot use a spool.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum ByHandError {
-    #[error("{} is the spool of a job of dcrun: run the kernel under dcrun, or set DC_SPOOL to another directory", shown(.0))]
-    Job(PathBuf),
-    #[error("another kernel uses {}: set DC_SPOOL to another directory", shown(.0))]
+pub enum StandaloneSpoolError {
+    #[error("{} is the spool of a job of dcrun: run the kernel under dcrun, or set DC_SPOOL to another directory", escaped(.0))]
+    OwnedByJob(PathBuf),
+    #[error("another kernel uses {}: set DC_SPOOL to another directory", escaped(.0))]
     Busy(PathBuf),
     /// The `by-hand` file is damaged or of a newer version.
-    #[error("{} is damaged, or a newer dc wrote it: remove the directory, or set DC_SPOOL to another", shown(.0))]
+    #[error("{} is damaged, or a newer dc wrote it: remove the directory, or set DC_SPOOL to another", escaped(.0))]
     Damaged(PathBuf),
     /// All attempt numbers are used up.
     #[error("there are no more numbers for attempts: remove the directory")]
-    Attempts,
+    AttemptsExhausted,
     /// The spool was removed while it was being created.
     #[error("the spool was removed while it was made")]
     Lost,
@@ -37,14 +37,14 @@ pub enum ByHandError {
 
 /// The spool of a standalone kernel, locked for this process until dropped.
 #[derive(Debug)]
-pub struct Claim {
-    spool: Dir,
+pub struct StandaloneSpool {
+    spool: OpenDir,
     job: JobUuid,
-    _lock: Locked,
+    _lock: LockedFile,
 }
 
-impl Claim {
-    pub(super) fn spool(&self) -> &Dir {
+impl StandaloneSpool {
+    pub(super) fn spool(&self) -> &OpenDir {
         &self.spool
     }
 
@@ -54,38 +54,44 @@ impl Claim {
 }
 
 /// Claims the spool at `path`, if there is one already.
-pub(super) fn find(disk: Arc<dyn Disk>, path: &Path) -> Result<Option<Claim>, super::KernelError> {
-    let spool = match Dir::open_on(disk, path) {
+pub(super) fn open_existing(
+    disk: Arc<dyn DiskIo>,
+    path: &Path,
+) -> Result<Option<StandaloneSpool>, super::KernelError> {
+    let spool = match OpenDir::open_on(disk, path) {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,
     };
-    if spool.kind(JOB)?.is_some() {
-        return Err(ByHandError::Job(path.to_owned()).into());
+    if spool.kind(JOB_FILE)?.is_some() {
+        return Err(StandaloneSpoolError::OwnedByJob(path.to_owned()).into());
     }
-    if spool.kind(BY_HAND)?.is_none() {
+    if spool.kind(MARKER_FILE)?.is_none() {
         return Ok(None);
     }
     claim(spool).map(Some)
 }
 
 /// Creates what is missing of the spool at `path`, and claims it.
-pub(super) fn make(disk: Arc<dyn Disk>, path: &Path) -> Result<Claim, super::KernelError> {
+pub(super) fn open_or_create(
+    disk: Arc<dyn DiskIo>,
+    path: &Path,
+) -> Result<StandaloneSpool, super::KernelError> {
     // A symbolic link is followed here: it is the user's own choice.
-    let spool = match Dir::open_on(Arc::clone(&disk), path) {
+    let spool = match OpenDir::open_on(Arc::clone(&disk), path) {
         Err(error) if error.is_not_found() => {
-            let (parent, name) = Dir::parent_on(disk, path)?;
-            parent.subdir_or_make(name, DIR_MODE)?
+            let (parent, name) = OpenDir::open_parent_on(disk, path)?;
+            parent.open_or_create_subdir(name, DIR_MODE)?
         }
         other => other?,
     };
-    spool.subdir_or_make(CKPT, DIR_MODE)?;
-    spool.subdir_or_make(RESULT, DIR_MODE)?;
-    let random = || getrandom::u64().map_err(|_| FileError::os(Op::Create, path, Errno::EIO));
+    spool.open_or_create_subdir(CHECKPOINT_DIR, DIR_MODE)?;
+    spool.open_or_create_subdir(RESULT_DIR, DIR_MODE)?;
+    let random = || getrandom::u64().map_err(|_| FileError::os(FileOp::Create, path, Errno::EIO));
     let uuid = JobUuid((u128::from(random()?) << 64 | u128::from(random()?)).to_le_bytes());
     let mut file = spool.new_file(FILE_MODE)?;
     file.append(encode(uuid).as_bytes())?;
-    match file.commit_noreplace(BY_HAND) {
-        Err(error) if error.is_exists() => {}
+    match file.commit_noreplace(MARKER_FILE) {
+        Err(error) if error.is_already_exists() => {}
         other => other?,
     }
     claim(spool)
@@ -95,40 +101,43 @@ pub(super) fn make(disk: Arc<dyn Disk>, path: &Path) -> Result<Claim, super::Ker
 ///
 /// # Errors
 /// When the `by-hand` file is unreadable or damaged.
-pub fn by_hand_job(spool: &Dir) -> Result<Option<JobUuid>, super::KernelError> {
-    if spool.kind(BY_HAND)?.is_none() {
+pub fn standalone_job_uuid(spool: &OpenDir) -> Result<Option<JobUuid>, super::KernelError> {
+    if spool.kind(MARKER_FILE)?.is_none() {
         return Ok(None);
     }
-    let bytes = spool.read(BY_HAND, BYTES_MAX)?;
+    let bytes = spool.read(MARKER_FILE, BYTES_MAX)?;
     let job = std::str::from_utf8(&bytes).ok().and_then(decode);
-    Ok(Some(job.ok_or_else(|| ByHandError::Damaged(spool.path_of(BY_HAND)))?))
+    Ok(Some(job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(MARKER_FILE)))?))
 }
 
-fn claim(spool: Dir) -> Result<Claim, super::KernelError> {
-    let file = spool.open_file(BY_HAND)?;
+fn claim(spool: OpenDir) -> Result<StandaloneSpool, super::KernelError> {
+    let file = spool.open_file(MARKER_FILE)?;
     let lock = spool.disk().lock(file.into_fd()).map_err(|(_, errno)| match errno {
-        Errno::EWOULDBLOCK => super::KernelError::from(ByHandError::Busy(spool.path().to_owned())),
-        errno => FileError::os(Op::Lock, &spool.path_of(BY_HAND), errno).into(),
+        Errno::EWOULDBLOCK => super::KernelError::from(StandaloneSpoolError::Busy(spool.path().to_owned())),
+        errno => FileError::os(FileOp::Lock, &spool.path_of(MARKER_FILE), errno).into(),
     })?;
-    let bytes = spool.read(BY_HAND, BYTES_MAX)?;
+    let bytes = spool.read(MARKER_FILE, BYTES_MAX)?;
     let job = std::str::from_utf8(&bytes).ok().and_then(decode);
-    let job = job.ok_or_else(|| ByHandError::Damaged(spool.path_of(BY_HAND)))?;
-    Ok(Claim { spool, job, _lock: lock })
+    let job = job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(MARKER_FILE)))?;
+    Ok(StandaloneSpool { spool, job, _lock: lock })
 }
 
 /// The attempt after the newest that has any file in the spool, valid or not.
 pub(super) fn next_attempt(
-    checkpoints: &Checkpoints,
-    results: &Results,
+    checkpoints: &CheckpointStore,
+    results: &ResultStore,
     subtask: SubtaskId,
 ) -> Result<Attempt, super::KernelError> {
     let saved = checkpoints.list(subtask)?.into_iter().map(|restart| restart.attempt);
     let newest = saved.max().unwrap_or_default().max(newest_result(results, subtask)?);
-    Ok(Attempt(newest.0.checked_add(1).ok_or(ByHandError::Attempts)?))
+    Ok(Attempt(newest.0.checked_add(1).ok_or(StandaloneSpoolError::AttemptsExhausted)?))
 }
 
 /// The newest attempt with a result; 0 where there is none.
-pub(super) fn newest_result(results: &Results, subtask: SubtaskId) -> Result<Attempt, super::KernelError> {
+pub(super) fn newest_result(
+    results: &ResultStore,
+    subtask: SubtaskId,
+) -> Result<Attempt, super::KernelError> {
     let of_subtask = results.list()?.into_iter().filter(|(of, _)| *of == subtask);
     Ok(of_subtask.map(|(_, attempt)| attempt).max().unwrap_or_default())
 }
@@ -148,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_is_read_as_written_and_no_other() {
+    fn marker_line_round_trips_and_rejects_damage() {
         let uuid = JobUuid([0xab; 16]);
         let line = encode(uuid);
         assert_eq!(line, "dc-by-hand 1 abababab-abab-abab-abab-abababababab eeaeb694\n");

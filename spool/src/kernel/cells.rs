@@ -2,9 +2,9 @@
 //! results, stripping the halo or checking their description.
 
 use super::{Kernel, KernelError, size_limit};
-use crate::result::{Description, Dtype, Head, Layout};
-use dc_domain::{Halo, HaloBlock};
-use dc_model::Block;
+use crate::result::{Dtype, Layout, ResultDescription, ResultFormat};
+use dc_domain::{HaloBlock, HaloSpec};
+use dc_model::GridBlock;
 use std::io::Read;
 
 impl Kernel {
@@ -12,7 +12,8 @@ impl Kernel {
     /// in a mesh.
     pub fn indices(&mut self) -> Result<impl Iterator<Item = u64>, KernelError> {
         let (domain, block) = self.domain()?;
-        let row = move |y| domain.row_runs(y, block.x0..block.x1).flatten().map(move |x| domain.index(x, y));
+        let row =
+            move |y| domain.row_runs(y, block.x0..block.x1).flatten().map(move |x| domain.cell_index(x, y));
         Ok((block.y0..block.y1).flat_map(row))
     }
 
@@ -22,7 +23,7 @@ impl Kernel {
         let (Some(block), Some((nx, ny))) = (self.block_of_domain()?, self.grid()?) else {
             return Err(KernelError::NoDomain);
         };
-        let wide = self.env.halo.unwrap_or(Halo::NONE).around(block, nx, ny);
+        let wide = self.env.halo.unwrap_or(HaloSpec::NONE).expand_block(block, nx, ny);
         let Some(mask) = mask else { return Ok(wide) };
         if mask.len() as u64 != wide.area() {
             return Err(KernelError::MaskLength { found: mask.len() as u64, expected: wide.area() });
@@ -37,16 +38,16 @@ impl Kernel {
     }
 
     /// The block and its halo, if the job has one.
-    pub(super) fn with_halo(&self) -> Option<(Block, HaloBlock)> {
+    pub(super) fn block_with_halo(&self) -> Option<(GridBlock, HaloBlock)> {
         let (block, (nx, ny)) = (self.env.block?, self.env.grid?);
-        Some((block, self.env.halo?.around(block, nx, ny)))
+        Some((block, self.env.halo?.expand_block(block, nx, ny)))
     }
 
     /// Strips the halo from `data`; `None` if `data` has no halo.
-    pub(super) fn without_halo(&self, head: Head, data: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn strip_halo(&self, head: ResultFormat, data: &[u8]) -> Option<Vec<u8>> {
         let fits =
-            |(_, wide): &(Block, HaloBlock)| head.layout == Layout::Block && head.cells() == wide.area();
-        let (block, wide) = self.with_halo().filter(fits)?;
+            |(_, wide): &(GridBlock, HaloBlock)| head.layout == Layout::Block && head.cells() == wide.area();
+        let (block, wide) = self.block_with_halo().filter(fits)?;
         let cell = head.dtype.bytes() * head.values_per_cell as usize;
         let (left, above) =
             (wide.x0.abs_diff(block.x0.into()) as usize, wide.y0.abs_diff(block.y0.into()) as usize);
@@ -66,17 +67,22 @@ impl Kernel {
         layout: Layout,
         values_per_cell: u32,
         data: &[u8],
-    ) -> Result<Head, KernelError> {
-        let head = |data: &[u8]| Head::new(dtype, layout, values_per_cell, data.len() as u64);
-        let inner = self.without_halo(head(data)?, data);
+    ) -> Result<ResultFormat, KernelError> {
+        let head = |data: &[u8]| ResultFormat::new(dtype, layout, values_per_cell, data.len() as u64);
+        let inner = self.strip_halo(head(data)?, data);
         let mut data = inner.as_deref().unwrap_or(data);
-        let description = if layout == Layout::Bytes { Description::read(data) } else { Ok(None) };
+        let description = if layout == Layout::Bytes { ResultDescription::read(data) } else { Ok(None) };
         match description.map_err(KernelError::Description)? {
             Some(it) => {
                 let values = u32::try_from(it.cell_bytes()).unwrap_or(u32::MAX);
-                self.check_fit(Head::new(Dtype::U1, it.layout, values, data.len() as u64 - it.len_bytes)?)?;
+                self.check_result_size(ResultFormat::new(
+                    Dtype::U1,
+                    it.layout,
+                    values,
+                    data.len() as u64 - it.len_bytes,
+                )?)?;
             }
-            None => self.check_fit(head(data)?)?,
+            None => self.check_result_size(head(data)?)?,
         }
         self.write_result((dtype, layout, values_per_cell), &mut data, "memory", |_, _| Ok(()))
     }
@@ -89,15 +95,20 @@ impl Kernel {
         values_per_cell: u32,
         input: &mut dyn Read,
         named: &str,
-    ) -> Result<Head, KernelError> {
-        if layout != Layout::Block || self.with_halo().is_none() {
-            return self.write_result((dtype, layout, values_per_cell), input, named, Self::check_fit);
+    ) -> Result<ResultFormat, KernelError> {
+        if layout != Layout::Block || self.block_with_halo().is_none() {
+            return self.write_result(
+                (dtype, layout, values_per_cell),
+                input,
+                named,
+                Self::check_result_size,
+            );
         }
         // Only the length shows whether the halo is there.
         let mut data = Vec::new();
-        input
-            .read_to_end(&mut data)
-            .map_err(|error| dc_sys::files::FileError::io(dc_sys::files::Op::Read, named.as_ref(), error))?;
+        input.read_to_end(&mut data).map_err(|error| {
+            dc_sys::files::FileError::io(dc_sys::files::FileOp::Read, named.as_ref(), error)
+        })?;
         self.result(dtype, layout, values_per_cell, &data)
     }
 
@@ -106,14 +117,14 @@ impl Kernel {
         (dtype, layout, values_per_cell): (Dtype, Layout, u32),
         input: &mut dyn Read,
         named: &str,
-        check: fn(&mut Self, Head) -> Result<(), KernelError>,
-    ) -> Result<Head, KernelError> {
-        size_limit::as_error(|| {
+        check: fn(&mut Self, ResultFormat) -> Result<(), KernelError>,
+    ) -> Result<ResultFormat, KernelError> {
+        size_limit::with_sigxfsz_blocked(|| {
             let subtask = self.env.subtask;
             let store = self.store()?;
             let mut writer = store.results.writer(subtask, store.attempt, dtype, layout, values_per_cell)?;
             writer.append_all(input, named)?;
-            check(self, writer.head()?)?;
+            check(self, writer.format()?)?;
             Ok(writer.finish()?)
         })
     }

@@ -1,10 +1,10 @@
 //! The domain as the kernel sees it: the job's mask and its own block of it.
 
-use super::error::DomainWhy;
+use super::error::KernelDomainError;
 use super::{Kernel, KernelError};
 use dc_domain::file::DomainFileError;
-use dc_domain::{Domain, Meaning, Selection, file};
-use dc_model::Block;
+use dc_domain::{CellInterpretation, Domain, DomainSelection, file};
+use dc_model::GridBlock;
 use std::path::Path;
 
 impl Kernel {
@@ -13,9 +13,9 @@ impl Kernel {
     pub fn use_domain(&mut self, path: &Path) -> Result<(), KernelError> {
         if self.env.job.is_none() {
             let why = |why| KernelError::Domain { path: path.to_owned(), why };
-            let (file, selection) =
-                file::split(path).map_err(|error| why(DomainWhy::Read(error.to_string())))?;
-            self.domain = Some(read(&file, Meaning::AsFound, selection).map_err(why)?);
+            let (file, selection) = file::split_path_and_selection(path)
+                .map_err(|error| why(KernelDomainError::Read(error.to_string())))?;
+            self.domain = Some(read_domain_file(&file, CellInterpretation::Auto, selection).map_err(why)?);
             self.env.domain = Some(file);
         }
         Ok(())
@@ -25,10 +25,10 @@ impl Kernel {
     ///
     /// # Errors
     /// When there is no domain, or its file is not a mask of the job's grid.
-    pub fn domain(&mut self) -> Result<(&Domain, Block), KernelError> {
+    pub fn domain(&mut self) -> Result<(&Domain, GridBlock), KernelError> {
         let path = self.env.domain.clone().ok_or(KernelError::NoDomain)?;
         if self.domain.is_none() {
-            let read = read(&path, self.env.domain_meaning, self.env.domain_selection.clone());
+            let read = read_domain_file(&path, self.env.domain_meaning, self.env.domain_selection.clone());
             let domain = read.map_err(|why| KernelError::Domain { path: path.clone(), why })?;
             self.domain = Some(domain);
         }
@@ -36,17 +36,17 @@ impl Kernel {
         let (nx, ny) = (domain.nx(), domain.ny());
         let refused = |why| Err(KernelError::Domain { path, why });
         if self.env.grid.is_some_and(|grid| grid != (nx, ny)) {
-            return refused(DomainWhy::Grid { nx, ny });
+            return refused(KernelDomainError::Grid { nx, ny });
         }
-        let block = self.env.block.unwrap_or_else(|| domain.block());
+        let block = self.env.block.unwrap_or_else(|| domain.full_block());
         if block.x1 > nx || block.y1 > ny {
-            return refused(DomainWhy::Block(block));
+            return refused(KernelDomainError::Block(block));
         }
         Ok((domain, block))
     }
 
     /// Loads the domain, if there is one, to supply a value that the environment lacks.
-    fn known_domain(&mut self) -> Result<Option<&Domain>, KernelError> {
+    fn domain_if_any(&mut self) -> Result<Option<&Domain>, KernelError> {
         if self.env.domain.is_none() {
             return Ok(None);
         }
@@ -60,23 +60,23 @@ impl Kernel {
     pub fn grid(&mut self) -> Result<Option<(u32, u32)>, KernelError> {
         match self.env.grid {
             Some(grid) => Ok(Some(grid)),
-            None => Ok(self.known_domain()?.map(|domain| (domain.nx(), domain.ny()))),
+            None => Ok(self.domain_if_any()?.map(|domain| (domain.nx(), domain.ny()))),
         }
     }
 
     /// This subtask's block; `None` without a domain, and for a standalone kernel before the mask was read.
     #[must_use]
-    pub fn block(&self) -> Option<Block> {
-        self.env.block.or_else(|| self.domain.as_ref().map(Domain::block))
+    pub fn block(&self) -> Option<GridBlock> {
+        self.env.block.or_else(|| self.domain.as_ref().map(Domain::full_block))
     }
 
     /// This subtask's block; a standalone kernel reads the mask for it. `None` without a domain.
     ///
     /// # Errors
     /// When the mask file is needed, and cannot be read.
-    pub fn block_of_domain(&mut self) -> Result<Option<Block>, KernelError> {
+    pub fn block_of_domain(&mut self) -> Result<Option<GridBlock>, KernelError> {
         if self.env.block.is_none() {
-            self.known_domain()?;
+            self.domain_if_any()?;
         }
         Ok(self.block())
     }
@@ -88,12 +88,12 @@ impl Kernel {
     pub fn cells(&mut self) -> Result<Option<u64>, KernelError> {
         match self.env.cells {
             Some(cells) => Ok(Some(cells)),
-            None => Ok(self.known_domain()?.map(Domain::cost)),
+            None => Ok(self.domain_if_any()?.map(Domain::cost)),
         }
     }
 
     /// Counts the effective cells of the block.
-    pub fn effective(&mut self) -> Result<u64, KernelError> {
+    pub fn effective_cells(&mut self) -> Result<u64, KernelError> {
         let (domain, block) = self.domain()?;
         Ok(domain.effective_in(block))
     }
@@ -118,14 +118,19 @@ impl Kernel {
     }
 }
 
-fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<Domain, DomainWhy> {
-    let is_file = std::fs::metadata(path).map_err(|error| DomainWhy::Read(error.to_string()))?.is_file();
+fn read_domain_file(
+    path: &Path,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
+) -> Result<Domain, KernelDomainError> {
+    let is_file =
+        std::fs::metadata(path).map_err(|error| KernelDomainError::Read(error.to_string()))?.is_file();
     if !is_file {
-        return Err(DomainWhy::Read("it is not a regular file".to_owned()));
+        return Err(KernelDomainError::Read("it is not a regular file".to_owned()));
     }
     match file::read_domain(path, meaning, selection) {
         Ok(domain) => Ok(domain),
-        Err(DomainFileError::Read(error)) => Err(DomainWhy::Read(error.to_string())),
+        Err(DomainFileError::Read(error)) => Err(KernelDomainError::Read(error.to_string())),
         Err(DomainFileError::Format(error)) => Err(error.into()),
     }
 }

@@ -1,7 +1,7 @@
 //! Parses the environment of a rank; dc-kernel(7) lists the variables.
 
-use dc_domain::{Halo, Meaning, Selection};
-use dc_model::{Attempt, Block, JobUuid, Rank, SubtaskId};
+use dc_domain::{CellInterpretation, DomainSelection, HaloSpec};
+use dc_model::{Attempt, GridBlock, JobUuid, Rank, SubtaskId};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use thiserror::Error;
 
 /// The spool of a standalone kernel when `DC_SPOOL` is not set.
-pub const SPOOL_BY_HAND: &str = "./dc-spool";
+pub const STANDALONE_SPOOL: &str = "./dc-spool";
 
 /// An environment variable of the kernel that cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum EnvError {
+pub enum KernelEnvError {
     /// The variable's value is invalid.
     #[error("{name}={value:?}: not {expected}")]
     Malformed {
@@ -31,7 +31,7 @@ pub enum EnvError {
 
 /// The kernel's `DC_` environment variables, parsed and validated.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Environment {
+pub struct KernelEnv {
     /// The job; `None` for a standalone kernel.
     pub job: Option<JobUuid>,
     pub spool: PathBuf,
@@ -41,15 +41,15 @@ pub struct Environment {
     pub attempt: Option<Attempt>,
     pub rank: Rank,
     pub cells: Option<u64>,
-    pub block: Option<Block>,
-    pub halo: Option<Halo>,
+    pub block: Option<GridBlock>,
+    pub halo: Option<HaloSpec>,
     /// Columns and rows of the grid.
     pub grid: Option<(u32, u32)>,
     pub domain: Option<PathBuf>,
     /// How the domain's values are interpreted.
-    pub domain_meaning: Meaning,
+    pub domain_meaning: CellInterpretation,
     /// Which part of the domain file is the domain.
-    pub domain_selection: Selection,
+    pub domain_selection: DomainSelection,
     /// Whether results are merged into a grid.
     pub merges_grid: bool,
     /// The list of this rank's subtasks, if it has several.
@@ -57,25 +57,25 @@ pub struct Environment {
     /// The checkpoint to resume from.
     pub restart_from: Option<PathBuf>,
     pub restart_from_older: Option<PathBuf>,
-    pub progress: Option<PathBuf>,
+    pub progress_file: Option<PathBuf>,
     /// The interval between checkpoints that the user chose.
-    pub interval: Option<Duration>,
+    pub checkpoint_interval: Option<Duration>,
     /// The percentage of the time that checkpoints may take.
-    pub budget: Option<f64>,
+    pub checkpoint_budget_percent: Option<f64>,
 }
 
-impl Environment {
+impl KernelEnv {
     /// Reads the variables through `get`. An empty variable counts as not set.
     ///
     /// # Errors
     /// The first variable that is malformed, or missing beside `DC_JOB_UUID`.
-    pub fn read(get: impl Fn(&'static str) -> Option<OsString>) -> Result<Self, EnvError> {
+    pub fn read(get: impl Fn(&'static str) -> Option<OsString>) -> Result<Self, KernelEnvError> {
         let get = |name| get(name).filter(|value| !value.is_empty());
         let path = |name| get(name).map(PathBuf::from);
         let job = parse(&get, "DC_JOB_UUID", "a uuid", JobUuid::parse)?;
-        let subtask = parse(&get, "DC_SUBTASK", "a subtask's number", number)?.map(SubtaskId);
+        let subtask = parse(&get, "DC_SUBTASK", "a subtask's number", parse_u32)?.map(SubtaskId);
         let attempt = parse(&get, "DC_ATTEMPT", "an attempt's number from 1 on", |text| {
-            number(text).filter(|n| *n > 0).map(Attempt)
+            parse_u32(text).filter(|n| *n > 0).map(Attempt)
         })?;
         let spool = path("DC_SPOOL");
         if job.is_some() {
@@ -85,41 +85,44 @@ impl Environment {
                 ("DC_ATTEMPT", attempt.is_some()),
             ];
             if let Some((name, _)) = needed.into_iter().find(|(_, there)| !there) {
-                return Err(EnvError::Missing(name));
+                return Err(KernelEnvError::Missing(name));
             }
         }
         Ok(Self {
             job,
-            spool: spool.unwrap_or_else(|| SPOOL_BY_HAND.into()),
+            spool: spool.unwrap_or_else(|| STANDALONE_SPOOL.into()),
             subtask: subtask.unwrap_or_default(),
             attempt,
-            rank: Rank(parse(&get, "DC_RANK", "a rank's number", number)?.unwrap_or_default()),
-            cells: parse(&get, "DC_CELLS", "a number of cells", digits)?,
+            rank: Rank(parse(&get, "DC_RANK", "a rank's number", parse_u32)?.unwrap_or_default()),
+            cells: parse(&get, "DC_CELLS", "a number of cells", parse_digits)?,
             block: parse(&get, "DC_BLOCK", "\"X0 Y0 X1 Y1\"", block)?,
-            halo: parse(&get, "DC_HALO", "\"WIDTH [x|y|xy]\"", Halo::parse)?,
+            halo: parse(&get, "DC_HALO", "\"WIDTH [x|y|xy]\"", HaloSpec::parse)?,
             grid: parse(&get, "DC_GRID", "\"NX NY\"", |text| {
-                numbers::<2>(text).filter(|n| !n.contains(&0)).map(|[nx, ny]| (nx, ny))
+                parse_u32_array::<2>(text).filter(|n| !n.contains(&0)).map(|[nx, ny]| (nx, ny))
             })?,
             domain: path("DC_DOMAIN"),
             domain_meaning: parse(&get, "DC_DOMAIN_KIND", "mask or weights", |text| match text {
-                "mask" => Some(Meaning::Mask),
-                "weights" => Some(Meaning::Weights),
+                "mask" => Some(CellInterpretation::Mask),
+                "weights" => Some(CellInterpretation::Weights),
                 _ => None,
             })?
             .unwrap_or_default(),
             domain_selection: parse(&get, "DC_DOMAIN_SELECTION", "VARIABLE:CONDITION", |text| {
-                Selection::parse(text).ok()
+                DomainSelection::parse(text).ok()
             })?
             .unwrap_or_default(),
             merges_grid: get("DC_MERGE").is_some_and(|merge| merge == "grid"),
             subtask_file: path("DC_SUBTASK_FILE"),
             restart_from: path("DC_RESTART_FROM"),
             restart_from_older: path("DC_RESTART_FROM_OLDER"),
-            progress: path("DC_PROGRESS"),
-            interval: parse(&get, "DC_CHECKPOINT_INTERVAL", "a number of seconds", seconds)?,
-            budget: parse(&get, "DC_CHECKPOINT_PERCENT", "a number above 0, up to 100", |text| {
-                text.parse().ok().filter(|percent| *percent > 0.0 && *percent <= 100.0)
-            })?,
+            progress_file: path("DC_PROGRESS"),
+            checkpoint_interval: parse(&get, "DC_CHECKPOINT_INTERVAL", "a number of seconds", parse_seconds)?,
+            checkpoint_budget_percent: parse(
+                &get,
+                "DC_CHECKPOINT_PERCENT",
+                "a number above 0, up to 100",
+                |text| text.parse().ok().filter(|percent| *percent > 0.0 && *percent <= 100.0),
+            )?,
         })
     }
 }
@@ -129,43 +132,43 @@ fn parse<T>(
     name: &'static str,
     expected: &'static str,
     read: impl Fn(&str) -> Option<T>,
-) -> Result<Option<T>, EnvError> {
+) -> Result<Option<T>, KernelEnvError> {
     let Some(value) = get(name) else { return Ok(None) };
     let parsed = value.to_str().and_then(read);
-    parsed.map(Some).ok_or_else(|| EnvError::Malformed {
+    parsed.map(Some).ok_or_else(|| KernelEnvError::Malformed {
         name,
         value: value.to_string_lossy().into_owned(),
         expected,
     })
 }
 
-pub(super) fn digits<T: std::str::FromStr>(text: &str) -> Option<T> {
+pub(super) fn parse_digits<T: std::str::FromStr>(text: &str) -> Option<T> {
     let plain = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| text.parse().ok()).flatten()
 }
 
-fn number(text: &str) -> Option<u32> {
-    digits(text)
+fn parse_u32(text: &str) -> Option<u32> {
+    parse_digits(text)
 }
 
-fn numbers<const N: usize>(text: &str) -> Option<[u32; N]> {
-    let all: Option<Vec<u32>> = text.split(' ').map(number).collect();
+fn parse_u32_array<const N: usize>(text: &str) -> Option<[u32; N]> {
+    let all: Option<Vec<u32>> = text.split(' ').map(parse_u32).collect();
     all?.try_into().ok()
 }
 
-pub(super) fn block(text: &str) -> Option<Block> {
-    let [x0, y0, x1, y1] = numbers(text)?;
-    (x0 < x1 && y0 < y1).then_some(Block { x0, y0, x1, y1 })
+pub(super) fn block(text: &str) -> Option<GridBlock> {
+    let [x0, y0, x1, y1] = parse_u32_array(text)?;
+    (x0 < x1 && y0 < y1).then_some(GridBlock { x0, y0, x1, y1 })
 }
 
 /// Seconds with or without a fraction; nothing negative, infinite or too large for a `Duration`.
-fn seconds(text: &str) -> Option<Duration> {
+fn parse_seconds(text: &str) -> Option<Duration> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     plain.then(|| text.parse().ok()).flatten().and_then(|s| Duration::try_from_secs_f64(s).ok())
 }
 
 /// For messages: which subtask and attempt this is.
-impl fmt::Display for Environment {
+impl fmt::Display for KernelEnv {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "subtask {}", self.subtask)?;
         self.attempt.map_or(Ok(()), |attempt| write!(f, ", attempt {attempt}"))
@@ -176,8 +179,8 @@ impl fmt::Display for Environment {
 mod tests {
     use super::*;
 
-    fn read(vars: &[(&'static str, &str)]) -> Result<Environment, EnvError> {
-        Environment::read(|name| vars.iter().find(|(n, _)| *n == name).map(|(_, v)| OsString::from(v)))
+    fn read(vars: &[(&'static str, &str)]) -> Result<KernelEnv, KernelEnvError> {
+        KernelEnv::read(|name| vars.iter().find(|(n, _)| *n == name).map(|(_, v)| OsString::from(v)))
     }
 
     const UUID: &str = "00010203-0405-0607-0809-0a0b0c0d0eff";
@@ -185,7 +188,7 @@ mod tests {
         [("DC_JOB_UUID", UUID), ("DC_SPOOL", "/s"), ("DC_SUBTASK", "7"), ("DC_ATTEMPT", "2")];
 
     #[test]
-    fn by_hand_nothing_is_needed() {
+    fn standalone_kernel_needs_no_variables() {
         let env = read(&[]).unwrap();
         assert_eq!((env.job, env.subtask, env.attempt), (None, SubtaskId(0), None));
         assert_eq!(env.spool, PathBuf::from("./dc-spool"));
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_says_all() {
+    fn job_variables_are_parsed() {
         let mut vars = JOB.to_vec();
         vars.extend([
             ("DC_RANK", "3"),
@@ -205,23 +208,23 @@ mod tests {
         ]);
         let env = read(&vars).unwrap();
         assert_eq!((env.subtask, env.attempt, env.rank), (SubtaskId(7), Some(Attempt(2)), Rank(3)));
-        assert_eq!(env.block, Some(Block { x0: 1, y0: 2, x1: 3, y1: 4 }));
+        assert_eq!(env.block, Some(GridBlock { x0: 1, y0: 2, x1: 3, y1: 4 }));
         assert_eq!((env.cells, env.grid), (Some(u64::MAX), Some((10, 20))));
-        assert_eq!(env.interval, Some(Duration::from_millis(250)));
+        assert_eq!(env.checkpoint_interval, Some(Duration::from_millis(250)));
         assert_eq!((env.restart_from, env.restart_from_older), (Some("/a".into()), None));
     }
 
     #[test]
-    fn half_a_job_is_refused() {
+    fn incomplete_job_variables_are_rejected() {
         for missing in 1..4 {
             let mut vars = JOB.to_vec();
             let (name, _) = vars.remove(missing);
-            assert_eq!(read(&vars), Err(EnvError::Missing(name)));
+            assert_eq!(read(&vars), Err(KernelEnvError::Missing(name)));
         }
     }
 
     #[test]
-    fn malformed_values_are_named() {
+    fn error_names_the_malformed_variable() {
         for (name, value) in [
             ("DC_JOB_UUID", "x"),
             ("DC_SUBTASK", "-1"),

@@ -1,12 +1,12 @@
 //! Errors of the kernel's interface to dc, each in one line.
 
-use super::{ByHandError, EnvError};
+use super::{KernelEnvError, StandaloneSpoolError};
 use crate::checkpoint::CheckpointError;
-use crate::record_file::RecordError;
-use crate::result::{Head, HeadError, ResultError};
+use crate::record_file::RecordFileError;
+use crate::result::{ResultFormat, ResultFormatError, ResultWriteError};
 use dc_domain::DomainError;
-use dc_model::{Attempt, Block, Restart};
-use dc_sys::files::{FileError, shown};
+use dc_model::{Attempt, GridBlock, Restart};
+use dc_sys::files::{FileError, escaped};
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -15,10 +15,10 @@ use thiserror::Error;
 pub enum KernelError {
     /// An environment variable is malformed or missing.
     #[error("{0}")]
-    Env(#[from] EnvError),
+    Env(#[from] KernelEnvError),
     /// The spool of a standalone kernel cannot be used.
     #[error("{0}")]
-    ByHand(#[from] ByHandError),
+    Standalone(#[from] StandaloneSpoolError),
     #[error("the variables of the result cannot be used: {0}")]
     Description(String),
     #[error("{0}")]
@@ -26,17 +26,17 @@ pub enum KernelError {
     #[error("{0}")]
     Checkpoint(#[from] CheckpointError),
     #[error("{0}")]
-    Result(#[from] ResultError),
+    Result(#[from] ResultWriteError),
     /// The checkpoint to resume from cannot be used, nor the one before it if there is one.
     #[error("{newest}{}; not starting from the beginning instead", .older.as_ref().map(|older| format!("; {older}")).unwrap_or_default())]
     Restart {
-        newest: Box<RecordError>,
+        newest: Box<RecordFileError>,
         /// Why the older checkpoint cannot be used.
-        older: Option<Box<RecordError>>,
+        older: Option<Box<RecordFileError>>,
     },
     /// A standalone kernel has checkpoints, but none can be used.
-    #[error("no checkpoint can be used: {first}; remove {} to start from the beginning", shown(.dir))]
-    NoneValid {
+    #[error("no checkpoint can be used: {first}; remove {} to start from the beginning", escaped(.dir))]
+    NoValidCheckpoint {
         /// Why the newest checkpoint cannot be used.
         first: String,
         dir: PathBuf,
@@ -48,8 +48,8 @@ pub enum KernelError {
     )]
     Fenced { found: Restart, own: Attempt },
     /// The mask cannot be read.
-    #[error("the domain {} {why}", shown(.path))]
-    Domain { path: PathBuf, why: DomainWhy },
+    #[error("the domain {} {why}", escaped(.path))]
+    Domain { path: PathBuf, why: KernelDomainError },
     #[error("there is no domain: DC_DOMAIN is not set")]
     NoDomain,
     /// The buffer for the mask has another length than the block.
@@ -57,17 +57,17 @@ pub enum KernelError {
     MaskLength { found: u64, expected: u64 },
     /// A result of the whole block has another number of cells.
     #[error("the result has {found} cells in the layout block, but the block {block} has {}", .block.area())]
-    CellsOfBlock { found: u64, block: Block },
+    BlockCellCount { found: u64, block: GridBlock },
     /// A result of effective cells for a grid has the wrong number of them.
     #[error(
         "the result has {} values, {} a cell; --merge grid needs them for the {effective} effective cells of the block {block}, or for all {} with the layout block",
         .head.values, .head.values_per_cell, .block.area()
     )]
-    CellsOfGrid {
-        head: Head,
+    EffectiveCellCount {
+        head: ResultFormat,
         /// Effective cells of the block.
         effective: u64,
-        block: Block,
+        block: GridBlock,
     },
     /// A result for a grid has no type of value, only bytes.
     #[error("the result is bytes without a type; --merge grid needs a type: f8, for example")]
@@ -75,17 +75,17 @@ pub enum KernelError {
     /// An array for a grid has another shape than the block.
     #[error(
         "the array has the shape {}, but the block {block} has {} ({}): {advice}",
-        shape(.found), shape(&of_block(.block, *.values)),
+        format_shape(.found), format_shape(&block_shape(.block, *.values)),
         if *.values > 1 { "rows, columns, values" } else { "rows, columns" }
     )]
-    Shape { found: Vec<u64>, values: u64, block: Block, advice: String },
+    Shape { found: Vec<u64>, values: u64, block: GridBlock, advice: String },
     /// The list of this rank's subtasks cannot be used.
-    #[error("the list of this rank's subtasks, {}, {why}", shown(.path))]
-    Subtasks { path: PathBuf, why: String },
+    #[error("the list of this rank's subtasks, {}, {why}", escaped(.path))]
+    SubtaskList { path: PathBuf, why: String },
     #[error("this rank has no subtask of index {index}: it has {count}, counted from 0")]
     NoSuchSubtask { index: u32, count: u32 },
     /// A shell kernel cannot restore a checkpoint that a program wrote.
-    #[error("{} holds {regions} regions of a program's memory, not a file that `dcspool save` wrote", shown(.path))]
+    #[error("{} holds {regions} regions of a program's memory, not a file that `dcspool save` wrote", escaped(.path))]
     NotAStream {
         path: PathBuf,
         /// Number of regions in the checkpoint.
@@ -95,7 +95,7 @@ pub enum KernelError {
 
 /// Why a mask cannot be used.
 #[derive(Clone, PartialEq, Debug, Error)]
-pub enum DomainWhy {
+pub enum KernelDomainError {
     #[error("cannot be read: {0}")]
     Read(String),
     /// The file is not a mask.
@@ -105,23 +105,23 @@ pub enum DomainWhy {
     #[error("has {nx} columns and {ny} rows, not the job's: it was changed, perhaps")]
     Grid { nx: u32, ny: u32 },
     #[error("does not cover the block {0}: it was changed, perhaps")]
-    Block(Block),
+    Block(GridBlock),
 }
 
 /// Formats a shape as numpy does.
-fn shape(lengths: &[u64]) -> String {
+fn format_shape(lengths: &[u64]) -> String {
     format!("({})", lengths.iter().map(u64::to_string).collect::<Vec<_>>().join(", "))
 }
 
 /// The shape of an array of all cells of a block.
-fn of_block(block: &Block, values: u64) -> Vec<u64> {
-    let mut shape = vec![block.height().into(), block.width().into()];
-    shape.extend((values > 1).then_some(values));
-    shape
+fn block_shape(block: &GridBlock, values: u64) -> Vec<u64> {
+    let mut format_shape = vec![block.height().into(), block.width().into()];
+    format_shape.extend((values > 1).then_some(values));
+    format_shape
 }
 
-impl From<HeadError> for KernelError {
-    fn from(error: HeadError) -> Self {
+impl From<ResultFormatError> for KernelError {
+    fn from(error: ResultFormatError) -> Self {
         Self::Result(error.into())
     }
 }

@@ -1,9 +1,9 @@
 //! Checks that a result fits its block when the kernel writes it, not only when all results are merged.
 
 use super::{Kernel, KernelError};
-use crate::result::{Dtype, Head, Layout};
-use dc_domain::Meaning;
-use dc_model::Block;
+use crate::result::{Dtype, Layout, ResultFormat};
+use dc_domain::CellInterpretation;
+use dc_model::GridBlock;
 
 impl Kernel {
     /// Like [`Kernel::result`], for an array of the given `shape`, the last axis contiguous. In a job that
@@ -19,21 +19,22 @@ impl Kernel {
         values_per_cell: u32,
         shape: &[u64],
         data: &[u8],
-    ) -> Result<Head, KernelError> {
-        let is_held = self.fits_grid() && layout != Layout::Bytes && shape.len() > 1;
-        let Some(block) = self.block().filter(|_| is_held) else {
+    ) -> Result<ResultFormat, KernelError> {
+        let is_shape_checked = self.must_fit_grid() && layout != Layout::Bytes && shape.len() > 1;
+        let Some(block) = self.block().filter(|_| is_shape_checked) else {
             return self.result(dtype, layout, values_per_cell, data);
         };
-        let found = longer(shape);
+        let found = squeeze(shape);
         let values = u64::from(values_per_cell);
-        let has_halo =
-            self.with_halo().is_some_and(|(_, it)| found == longer(&[it.height(), it.width(), values]));
-        let layout = if has_halo || found == longer(&[block.height().into(), block.width().into(), values]) {
+        let has_halo = self
+            .block_with_halo()
+            .is_some_and(|(_, it)| found == squeeze(&[it.height(), it.width(), values]));
+        let layout = if has_halo || found == squeeze(&[block.height().into(), block.width().into(), values]) {
             Layout::Block
         } else if found.len() < 2 || found.len() == 2 && values > 1 && found[1] == values {
             layout
         } else {
-            let advice = advice(shape, values, block, self.env.grid);
+            let advice = reshape_advice(shape, values, block, self.env.grid);
             return Err(KernelError::Shape { found: shape.to_vec(), values, block, advice });
         };
         self.result(dtype, layout, values_per_cell, data)
@@ -41,17 +42,17 @@ impl Kernel {
 
     /// A result of the whole block must have as many cells as the block. In a job that merges into a grid,
     /// one of effective cells must have as many as are effective.
-    pub(super) fn check_fit(&mut self, head: Head) -> Result<(), KernelError> {
+    pub(super) fn check_result_size(&mut self, head: ResultFormat) -> Result<(), KernelError> {
         let Some(block) = self.block() else { return Ok(()) };
         let found = head.cells();
         match head.layout {
             Layout::Block if found == block.area() => Ok(()),
-            Layout::Block => Err(KernelError::CellsOfBlock { found, block }),
-            _ if !self.fits_grid() => Ok(()),
+            Layout::Block => Err(KernelError::BlockCellCount { found, block }),
+            _ if !self.must_fit_grid() => Ok(()),
             Layout::Bytes => Err(KernelError::NoType),
             Layout::Effective => match self.effective_if_known() {
                 Some(effective) if found != effective => {
-                    Err(KernelError::CellsOfGrid { head, effective, block })
+                    Err(KernelError::EffectiveCellCount { head, effective, block })
                 }
                 _ => Ok(()),
             },
@@ -61,27 +62,27 @@ impl Kernel {
     /// Effective cells of the block. For a block of a mask that is its cost, which saves reading the mask.
     fn effective_if_known(&mut self) -> Option<u64> {
         match self.env.cells {
-            Some(cells) if self.env.domain_meaning == Meaning::Mask => Some(cells),
-            _ => self.effective().ok(),
+            Some(cells) if self.env.domain_meaning == CellInterpretation::Mask => Some(cells),
+            _ => self.effective_cells().ok(),
         }
     }
 }
 
 /// A shape without its axes of length 1, which do not affect the order of the values.
-fn longer(shape: &[u64]) -> Vec<u64> {
+fn squeeze(shape: &[u64]) -> Vec<u64> {
     shape.iter().copied().filter(|length| *length != 1).collect()
 }
 
 /// Advice on how to correct an array `a` of this shape, in numpy's terms.
-fn advice(shape: &[u64], values: u64, block: Block, grid: Option<(u32, u32)>) -> String {
+fn reshape_advice(shape: &[u64], values: u64, block: GridBlock, grid: Option<(u32, u32)>) -> String {
     let (rows, columns) = (u64::from(block.height()), u64::from(block.width()));
-    let found = longer(shape);
+    let found = squeeze(shape);
     if grid.is_some_and(|(nx, ny)| shape == [u64::from(ny), u64::from(nx)]) {
-        let Block { x0, y0, x1, y1 } = block;
+        let GridBlock { x0, y0, x1, y1 } = block;
         return format!("hand over its part of the grid, numpy.ascontiguousarray(a[{y0}:{y1}, {x0}:{x1}])");
     }
     let in_order = |wanted: &[u64]| {
-        let axes = transposition(shape, &longer(wanted))?;
+        let axes = transposition(shape, &squeeze(wanted))?;
         Some(if shape.len() == 2 {
             "numpy.ascontiguousarray(a.T)".to_owned()
         } else {
@@ -96,11 +97,11 @@ fn advice(shape: &[u64], values: u64, block: Block, grid: Option<(u32, u32)>) ->
     let all: u64 = shape.iter().fold(1, |product, length| product.saturating_mul(*length));
     let more = all / area;
     if values == 1 && more > 1 && all.is_multiple_of(area) {
-        if found == longer(&[rows, columns, more]) {
+        if found == squeeze(&[rows, columns, more]) {
             return format!("say values_per_cell={more}");
         }
         if let Some(call) = in_order(&[rows, columns, more]) {
-            let is_first = found == longer(&[more, rows, columns]);
+            let is_first = found == squeeze(&[more, rows, columns]);
             let one = if is_first { format!(", or one of the {more}, such as a[-1]") } else { String::new() };
             return format!("hand over {call} with values_per_cell={more}{one}");
         }

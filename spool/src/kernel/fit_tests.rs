@@ -1,7 +1,7 @@
 //! Tests of result shapes against the block, with and without a merge into a grid.
 
 use super::*;
-use crate::kernel::{Environment, Kernel};
+use crate::kernel::{Kernel, KernelEnv};
 use dc_model::JobUuid;
 use std::ffi::OsString;
 use std::path::Path;
@@ -33,18 +33,23 @@ fn kernel(dir: &Path, more: &[(&'static str, &str)]) -> Kernel {
         vars.retain(|(known, _)| known != name);
         vars.push((name, value));
     }
-    let env = Environment::read(|name| {
+    let env = KernelEnv::read(|name| {
         vars.iter().find(|(known, _)| *known == name).map(|(_, value)| OsString::from(*value))
     });
-    Kernel::new(env.unwrap(), Arc::new(dc_sys::files::Linux))
+    Kernel::new(env.unwrap(), Arc::new(dc_sys::files::RealDisk))
 }
 
-fn count(kernel: &mut Kernel, layout: Layout, values_per_cell: u32, values: usize) -> Result<Head, String> {
+fn write_values(
+    kernel: &mut Kernel,
+    layout: Layout,
+    values_per_cell: u32,
+    values: usize,
+) -> Result<ResultFormat, String> {
     kernel.result(Dtype::U1, layout, values_per_cell, &vec![0; values]).map_err(|error| error.to_string())
 }
 
 #[test]
-fn a_grid_needs_the_cells_of_the_block() {
+fn grid_merge_requires_the_blocks_cell_count() {
     let dir = tempfile::tempdir().unwrap();
     // With weights the cost is not the number of cells, so the domain's file is read.
     let weights = dir.path().join("weights.pgm");
@@ -53,17 +58,17 @@ fn a_grid_needs_the_cells_of_the_block() {
     let of_weights = [("DC_DOMAIN_KIND", "weights"), ("DC_DOMAIN", weights), ("DC_CELLS", "70")];
     for more in [&[][..], &of_weights] {
         let mut kernel = kernel(dir.path(), more);
-        count(&mut kernel, Layout::Effective, 1, 7).unwrap();
-        count(&mut kernel, Layout::Effective, 3, 21).unwrap();
-        count(&mut kernel, Layout::Block, 1, 8).unwrap();
-        let refused = count(&mut kernel, Layout::Effective, 1, 8).unwrap_err();
+        write_values(&mut kernel, Layout::Effective, 1, 7).unwrap();
+        write_values(&mut kernel, Layout::Effective, 3, 21).unwrap();
+        write_values(&mut kernel, Layout::Block, 1, 8).unwrap();
+        let refused = write_values(&mut kernel, Layout::Effective, 1, 8).unwrap_err();
         assert_eq!(
             refused,
             "the result has 8 values, 1 a cell; --merge grid needs them for the 7 effective cells of the block \
              1 0 5 2, or for all 8 with the layout block"
         );
         for (layout, values) in [(Layout::Effective, 6), (Layout::Block, 7), (Layout::Bytes, 7)] {
-            assert!(count(&mut kernel, layout, 1, values).is_err(), "{layout} {values}");
+            assert!(write_values(&mut kernel, layout, 1, values).is_err(), "{layout} {values}");
         }
         let mut piped = &[0; 8][..];
         assert!(kernel.result_stream(Dtype::U1, Layout::Effective, 1, &mut piped, "x").is_err());
@@ -72,32 +77,32 @@ fn a_grid_needs_the_cells_of_the_block() {
 }
 
 #[test]
-fn without_a_grid_any_number_will_do() {
+fn any_cell_count_is_accepted_without_grid_merge() {
     let dir = tempfile::tempdir().unwrap();
     // The environment of an older dc; and a rank with a list of subtasks, whose result may be any of theirs.
     for more in [("DC_MERGE", ""), ("DC_SUBTASK_FILE", "/list")] {
         let mut kernel = kernel(dir.path(), &[more]);
         for (layout, values) in [(Layout::Effective, 5), (Layout::Bytes, 3)] {
-            count(&mut kernel, layout, 1, values).unwrap();
+            write_values(&mut kernel, layout, 1, values).unwrap();
         }
         kernel.result_array(Dtype::U1, Layout::Effective, 1, &[3, 5], &[0; 15]).unwrap();
     }
 }
 
 #[test]
-fn an_array_has_the_shape_of_the_block() {
+fn result_array_must_match_the_block_shape() {
     let dir = tempfile::tempdir().unwrap();
     let mut kernel = kernel(dir.path(), &[]);
-    let mut hand_over = |values_per_cell: u32, shape: &[u64]| {
+    let mut write_array = |values_per_cell: u32, shape: &[u64]| {
         let data = vec![0; shape.iter().product::<u64>() as usize];
         let done = kernel.result_array(Dtype::U1, Layout::Effective, values_per_cell, shape, &data);
         done.map(|head| head.layout).map_err(|error| error.to_string())
     };
     for (values_per_cell, shape) in [(1, &[2, 4][..]), (1, &[1, 2, 4]), (3, &[2, 4, 3])] {
-        assert_eq!(hand_over(values_per_cell, shape), Ok(Layout::Block), "{shape:?}");
+        assert_eq!(write_array(values_per_cell, shape), Ok(Layout::Block), "{shape:?}");
     }
     for (values_per_cell, shape) in [(1, &[7][..]), (1, &[7, 1]), (3, &[7, 3]), (3, &[21])] {
-        assert_eq!(hand_over(values_per_cell, shape), Ok(Layout::Effective), "{shape:?}");
+        assert_eq!(write_array(values_per_cell, shape), Ok(Layout::Effective), "{shape:?}");
     }
     for (values_per_cell, shape, advice) in [
         (1, &[4, 2][..], "hand over numpy.ascontiguousarray(a.T)"),
@@ -109,11 +114,11 @@ fn an_array_has_the_shape_of_the_block() {
         (1, &[4, 5], "part of the grid, numpy.ascontiguousarray(a[0:2, 1:5])"),
         (1, &[3, 3], "hand over numpy.ravel(a)"),
     ] {
-        let refused = hand_over(values_per_cell, shape).unwrap_err();
+        let refused = write_array(values_per_cell, shape).unwrap_err();
         assert!(refused.contains(advice), "{shape:?}: {refused}");
     }
     assert_eq!(
-        hand_over(3, &[3, 2, 4]).unwrap_err(),
+        write_array(3, &[3, 2, 4]).unwrap_err(),
         "the array has the shape (3, 2, 4), but the block 1 0 5 2 has (2, 4, 3) (rows, columns, values): \
          hand over numpy.ascontiguousarray(a.transpose(1, 2, 0))"
     );

@@ -1,41 +1,41 @@
 //! The subtasks of a rank that has several, as in an MPI job: their list in `DC_SUBTASK_FILE`, and which of them the
 //! calls are for.
 
-use super::{Environment, Kernel, KernelError};
-use dc_model::{Block, SubtaskId};
+use super::{Kernel, KernelEnv, KernelError};
+use dc_model::{GridBlock, SubtaskId};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
 /// One line of `DC_SUBTASK_FILE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Listed {
+struct RankSubtask {
     subtask: SubtaskId,
     cells: u64,
-    block: Option<Block>,
+    block: Option<GridBlock>,
     restart_from: Option<PathBuf>,
     /// Cells done, as last reported.
-    done: u64,
+    cells_done: u64,
 }
 
 /// All of this rank's subtasks, and the selected one.
 #[derive(Debug)]
-pub(super) struct List {
-    subtasks: Vec<Listed>,
+pub(super) struct RankSubtaskList {
+    subtasks: Vec<RankSubtask>,
     selected: usize,
     /// How often progress was reported.
-    reports: usize,
+    report_count: usize,
 }
 
-impl List {
+impl RankSubtaskList {
     /// Records the progress of the selected subtask, and returns the subtask and progress to show in the rank's only
     /// slot. The subtasks take turns there, even if a kernel reports all of them after each step.
-    pub fn report(&mut self, cells: u64) -> (SubtaskId, u64) {
-        self.subtasks[self.selected].done = cells;
+    pub fn record_progress(&mut self, cells: u64) -> (SubtaskId, u64) {
+        self.subtasks[self.selected].cells_done = cells;
         let count = self.subtasks.len();
-        let shown = &self.subtasks[self.reports / count % count];
-        self.reports = self.reports.wrapping_add(1);
-        (shown.subtask, shown.done)
+        let shown = &self.subtasks[self.report_count / count % count];
+        self.report_count = self.report_count.wrapping_add(1);
+        (shown.subtask, shown.cells_done)
     }
 }
 
@@ -45,9 +45,9 @@ impl Kernel {
     /// # Errors
     /// When the list of subtasks cannot be read.
     pub fn subtasks(&self) -> Result<u32, KernelError> {
-        let count = match (&self.list, &self.env.subtask_file) {
+        let count = match (&self.subtask_list, &self.env.subtask_file) {
             (Some(list), _) => list.subtasks.len(),
-            (None, Some(_)) => read(&self.env)?.len(),
+            (None, Some(_)) => read_subtask_list(&self.env)?.len(),
             (None, None) => 1,
         };
         Ok(u32::try_from(count).unwrap_or(u32::MAX))
@@ -62,10 +62,14 @@ impl Kernel {
         if index >= count {
             return Err(KernelError::NoSuchSubtask { index, count });
         }
-        if self.list.is_none() && self.env.subtask_file.is_some() {
-            self.list = Some(List { subtasks: read(&self.env)?, selected: 0, reports: 0 });
+        if self.subtask_list.is_none() && self.env.subtask_file.is_some() {
+            self.subtask_list = Some(RankSubtaskList {
+                subtasks: read_subtask_list(&self.env)?,
+                selected: 0,
+                report_count: 0,
+            });
         }
-        let Some(list) = &mut self.list else { return Ok(()) };
+        let Some(list) = &mut self.subtask_list else { return Ok(()) };
         list.selected = index as usize;
         let chosen = &list.subtasks[list.selected];
         self.env.subtask = chosen.subtask;
@@ -78,30 +82,30 @@ impl Kernel {
 
     /// Whether results must fit the block of the merged grid. A kernel that has a list of subtasks and selects none may
     /// write the result of any of them.
-    pub(super) fn fits_grid(&self) -> bool {
-        self.env.merges_grid && (self.env.subtask_file.is_none() || self.list.is_some())
+    pub(super) fn must_fit_grid(&self) -> bool {
+        self.env.merges_grid && (self.env.subtask_file.is_none() || self.subtask_list.is_some())
     }
 }
 
-fn read(env: &Environment) -> Result<Vec<Listed>, KernelError> {
+fn read_subtask_list(env: &KernelEnv) -> Result<Vec<RankSubtask>, KernelError> {
     let path = env.subtask_file.clone().unwrap_or_default();
-    let refused = |path, why: String| KernelError::Subtasks { path, why };
+    let refused = |path, why: String| KernelError::SubtaskList { path, why };
     let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) => return Err(refused(path, format!("cannot be read: {error}"))),
     };
     let lines = text.strip_suffix(b"\n").unwrap_or(&text).split(|byte| *byte == b'\n');
-    let parsed: Result<Vec<Listed>, usize> =
-        lines.enumerate().map(|(i, line)| parse(line).ok_or(i + 1)).collect();
+    let parsed: Result<Vec<RankSubtask>, usize> =
+        lines.enumerate().map(|(i, line)| parse_line(line).ok_or(i + 1)).collect();
     parsed.map_err(|line| refused(path, format!("is damaged in line {line}")))
 }
 
 /// Parses the tab-separated number, cells, block or `-`, and checkpoint or `-`; arguments may follow.
-fn parse(line: &[u8]) -> Option<Listed> {
+fn parse_line(line: &[u8]) -> Option<RankSubtask> {
     let mut fields = line.split(|byte| *byte == b'\t');
     let mut text = || std::str::from_utf8(fields.next()?).ok();
-    let subtask = SubtaskId(super::env::digits(text()?)?);
-    let cells = super::env::digits(text()?)?;
+    let subtask = SubtaskId(super::env::parse_digits(text()?)?);
+    let cells = super::env::parse_digits(text()?)?;
     let block = match text()? {
         "-" => None,
         block => Some(super::env::block(block)?),
@@ -110,7 +114,7 @@ fn parse(line: &[u8]) -> Option<Listed> {
         b"-" => None,
         path => Some(OsString::from_vec(unescape(path)?).into()),
     };
-    Some(Listed { subtask, cells, block, restart_from, done: 0 })
+    Some(RankSubtask { subtask, cells, block, restart_from, cells_done: 0 })
 }
 
 fn unescape(text: &[u8]) -> Option<Vec<u8>> {

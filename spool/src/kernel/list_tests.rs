@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::checkpoint::{Region, RegionMut};
-use crate::progress::Slots;
+use crate::progress::ProgressSlots;
 use crate::result::{Dtype, Layout};
 use dc_model::{JobUuid, Rank};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn kernel(dir: &Path, attempt: &str, list: &str, more: &[(&'static str, &str)]) 
     ];
     vars.extend_from_slice(more);
     let get = |name| vars.iter().find(|(known, _)| *known == name).map(|(_, value)| OsString::from(value));
-    Kernel::new(Environment::read(get).unwrap(), Arc::new(dc_sys::files::Linux))
+    Kernel::new(KernelEnv::read(get).unwrap(), Arc::new(dc_sys::files::RealDisk))
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn each_subtask_has_its_own_files() {
         assert_eq!((first.subtask(), first.cells()), (SubtaskId(subtask), Ok(Some(cells))));
         assert_eq!(first.restore(&mut []), Ok(None));
     }
-    assert_eq!(first.block(), Some(Block { x0: 2, y0: 0, x1: 5, y1: 1 }));
+    assert_eq!(first.block(), Some(GridBlock { x0: 2, y0: 0, x1: 5, y1: 1 }));
     assert_eq!(first.select(2), Err(KernelError::NoSuchSubtask { index: 2, count: 2 }));
     assert_eq!(first.subtask(), SubtaskId(7), "the selection stays");
     for index in [0, 1] {
@@ -68,7 +68,7 @@ fn each_subtask_has_its_own_files() {
 }
 
 #[test]
-fn one_subtask_is_selected_by_zero_alone() {
+fn single_subtask_is_selected_only_by_index_zero() {
     let dir = tempfile::tempdir().unwrap();
     let mut kernel = kernel(dir.path(), "1", "", &[]);
     kernel.env.subtask_file = None;
@@ -78,7 +78,7 @@ fn one_subtask_is_selected_by_zero_alone() {
 }
 
 #[test]
-fn a_damaged_list_is_refused() {
+fn damaged_subtask_list_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     for list in
         ["", "x", "1\t2", "1\t2\t-", "1\t2\t0 0 0 0\t-", "1\t2\t-\t\\x", "1\t2\t-\t\\", "1\t2\t-\t-\n\n"]
@@ -91,9 +91,9 @@ fn a_damaged_list_is_refused() {
 }
 
 #[test]
-fn progress_of_all_is_shown_in_turn() {
+fn progress_slot_rotates_through_the_subtasks() {
     let dir = tempfile::tempdir().unwrap();
-    let slots = Slots::create(1).unwrap();
+    let slots = ProgressSlots::create(1).unwrap();
     let path = format!("/proc/self/fd/{}", slots.as_fd().as_raw_fd());
     let list = "4\t9\t-\t-\n7\t9\t-\t-\n8\t9\t-\t-\n";
     let mut kernel = kernel(dir.path(), "1", list, &[("DC_PROGRESS", &path)]);
@@ -104,10 +104,10 @@ fn progress_of_all_is_shown_in_turn() {
             kernel.progress(step + 10 * u64::from(index));
         }
         // A read after each step sees a different subtask.
-        let heard = slots.read(Rank(0)).unwrap();
-        shown.insert(heard.subtask.0, heard.cells);
+        let reported = slots.read(Rank(0)).unwrap();
+        shown.insert(reported.subtask.0, reported.cells);
     }
     assert_eq!(shown.into_iter().collect::<Vec<_>>(), [(4, 7), (7, 18), (8, 29)]);
-    slots.want_checkpoint(Rank(0), SubtaskId(4), dc_model::Attempt(1));
+    slots.request_checkpoint(Rank(0), SubtaskId(4), dc_model::Attempt(1));
     assert!(kernel.checkpoint_due(), "dc asks for it by the rank's first subtask");
 }

@@ -14,21 +14,21 @@ mod restart;
 mod size_limit;
 mod store;
 
-pub use by_hand::{ByHandError, by_hand_job};
-pub use env::{EnvError, Environment, SPOOL_BY_HAND};
-pub use error::{DomainWhy, KernelError};
-pub use pace::Pace;
+pub use by_hand::{StandaloneSpoolError, standalone_job_uuid};
+pub use env::{KernelEnv, KernelEnvError, STANDALONE_SPOOL};
+pub use error::{KernelDomainError, KernelError};
+pub use pace::CheckpointSchedule;
 
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
-use crate::progress::Slot;
+use crate::progress::ProgressSlot;
 use dc_domain::Domain;
-use dc_model::{Attempt, Rank, Restart, Step, SubtaskId};
-use dc_sys::files::{Disk, Linux};
-use list::List;
+use dc_model::{Attempt, KernelStep, Rank, Restart, SubtaskId};
+use dc_sys::files::{DiskIo, RealDisk};
+use list::RankSubtaskList;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Instant;
-use store::Store;
+use store::KernelStore;
 
 /// The only region of a shell kernel's checkpoint.
 pub const STREAM_REGION: u32 = 0;
@@ -36,17 +36,17 @@ pub const STREAM_REGION: u32 = 0;
 /// A kernel's handle to dc: its environment, its progress slot, and its part of the spool.
 #[derive(Debug)]
 pub struct Kernel {
-    env: Environment,
-    disk: Arc<dyn Disk>,
-    store: Option<Store>,
-    slot: Option<Slot>,
+    env: KernelEnv,
+    disk: Arc<dyn DiskIo>,
+    store: Option<KernelStore>,
+    slot: Option<ProgressSlot>,
     domain: Option<Domain>,
     /// Read by the first [`Kernel::select`].
-    list: Option<List>,
-    began: Instant,
-    pace: Pace,
+    subtask_list: Option<RankSubtaskList>,
+    started_at: Instant,
+    checkpoint_schedule: CheckpointSchedule,
     /// The step of the last checkpoint.
-    last_step: Option<Step>,
+    last_step: Option<KernelStep>,
 }
 
 impl Kernel {
@@ -55,7 +55,7 @@ impl Kernel {
     /// # Errors
     /// When a variable is malformed, or some of a job's variables are set and others missing.
     pub fn from_env() -> Result<Self, KernelError> {
-        Ok(Self::new(Environment::read(std::env::var_os)?, Arc::new(Linux)))
+        Ok(Self::new(KernelEnv::read(std::env::var_os)?, Arc::new(RealDisk)))
     }
 
     /// Like [`Self::from_env`], but without opening the progress slot, whose use signals to dc that the rank expects
@@ -64,16 +64,30 @@ impl Kernel {
     /// # Errors
     /// As [`Self::from_env`].
     pub fn without_progress() -> Result<Self, KernelError> {
-        Ok(Self::new(Environment { progress: None, ..Environment::read(std::env::var_os)? }, Arc::new(Linux)))
+        Ok(Self::new(
+            KernelEnv { progress_file: None, ..KernelEnv::read(std::env::var_os)? },
+            Arc::new(RealDisk),
+        ))
     }
 
     /// Uses the given environment and disk. Only the progress slot is opened at once, and it is optional.
     #[must_use]
-    pub fn new(env: Environment, disk: Arc<dyn Disk>) -> Self {
+    pub fn new(env: KernelEnv, disk: Arc<dyn DiskIo>) -> Self {
         let slot = open_slot(&env);
-        let pace = Pace::new(env.interval, env.budget);
-        let (store, domain, list, last_step) = (None, None, None, None);
-        Self { env, disk, store, slot, domain, list, began: Instant::now(), pace, last_step }
+        let checkpoint_schedule =
+            CheckpointSchedule::new(env.checkpoint_interval, env.checkpoint_budget_percent);
+        let (store, domain, subtask_list, last_step) = (None, None, None, None);
+        Self {
+            env,
+            disk,
+            store,
+            slot,
+            domain,
+            subtask_list,
+            started_at: Instant::now(),
+            checkpoint_schedule,
+            last_step,
+        }
     }
 
     /// Fills the regions from the checkpoint to resume from; returns its step, or `None` to start from the
@@ -82,12 +96,12 @@ impl Kernel {
     ///
     /// # Errors
     /// When there are checkpoints but none can be used: that is never a reason to start from the beginning.
-    pub fn restore(&mut self, regions: &mut [RegionMut<'_>]) -> Result<Option<Step>, KernelError> {
+    pub fn restore(&mut self, regions: &mut [RegionMut<'_>]) -> Result<Option<KernelStep>, KernelError> {
         let Some(checkpoint) = self.restart_point()? else { return Ok(None) };
         checkpoint.restore(regions)?;
         let step = checkpoint.restart().step;
         if self.env.job.is_none() {
-            let dir = dc_sys::files::shown(&self.env.spool);
+            let dir = dc_sys::files::escaped(&self.env.spool);
             eprintln!(
                 "dc: resuming from step {step} of an earlier run in {dir}; remove it to start from \
                  scratch"
@@ -99,16 +113,17 @@ impl Kernel {
     /// Whether a checkpoint is due.
     #[must_use]
     pub fn checkpoint_due(&self) -> bool {
-        self.slot.iter().for_each(Slot::asking);
-        self.pace.due(self.began.elapsed()) || self.slot.as_ref().is_some_and(Slot::checkpoint_wanted)
+        self.slot.iter().for_each(ProgressSlot::report_polling);
+        self.checkpoint_schedule.is_due(self.started_at.elapsed())
+            || self.slot.as_ref().is_some_and(ProgressSlot::is_checkpoint_requested)
     }
 
     /// Writes a checkpoint, which is durable on return. On an error no file is left.
     ///
     /// # Errors
     /// When a region id occurs twice, the spool cannot be used, or a step of writing fails.
-    pub fn checkpoint(&mut self, step: Step, regions: &[Region<'_>]) -> Result<(), KernelError> {
-        self.timed(step, |store, subtask, at| store.checkpoints.write(subtask, at, regions))
+    pub fn checkpoint(&mut self, step: KernelStep, regions: &[Region<'_>]) -> Result<(), KernelError> {
+        self.write_timed_checkpoint(step, |store, subtask, at| store.checkpoints.write(subtask, at, regions))
     }
 
     /// Writes all of `input` as a checkpoint with one region, [`STREAM_REGION`]. Returns its length in bytes.
@@ -117,45 +132,45 @@ impl Kernel {
     /// As [`Kernel::checkpoint`], and when `input` fails; `named` describes it in messages.
     pub fn checkpoint_stream(
         &mut self,
-        step: Step,
+        step: KernelStep,
         input: &mut dyn Read,
         named: &str,
     ) -> Result<u64, KernelError> {
-        self.timed(step, |store, subtask, at| {
+        self.write_timed_checkpoint(step, |store, subtask, at| {
             store.checkpoints.write_stream(subtask, at, STREAM_REGION, input, named)
         })
     }
 
-    fn timed<T>(
+    fn write_timed_checkpoint<T>(
         &mut self,
-        step: Step,
-        write: impl FnOnce(&Store, SubtaskId, Restart) -> Result<T, CheckpointError>,
+        step: KernelStep,
+        write: impl FnOnce(&KernelStore, SubtaskId, Restart) -> Result<T, CheckpointError>,
     ) -> Result<T, KernelError> {
         // A failed write also answers a checkpoint request.
-        self.slot.iter().for_each(Slot::answer);
+        self.slot.iter().for_each(ProgressSlot::clear_checkpoint_request);
         let subtask = self.env.subtask;
-        let begins = self.began.elapsed();
+        let write_start = self.started_at.elapsed();
         let written = self.store().and_then(|store| {
             let at = Restart { attempt: store.attempt, step };
-            size_limit::as_error(|| write(store, subtask, at)).map_err(KernelError::from)
+            size_limit::with_sigxfsz_blocked(|| write(store, subtask, at)).map_err(KernelError::from)
         });
         // A rank with several subtasks writes a checkpoint of each at the same step: they are due together.
-        let continues = self.list.is_some() && self.last_step.replace(step) == Some(step);
-        self.pace.tried(begins, self.began.elapsed(), continues);
+        let continues = self.subtask_list.is_some() && self.last_step.replace(step) == Some(step);
+        self.checkpoint_schedule.record_write(write_start, self.started_at.elapsed(), continues);
         if let (Ok(_), Some(slot)) = (&written, &self.slot) {
-            slot.checkpointed(step);
+            slot.report_checkpoint(step);
         }
         written
     }
 
     /// Reports how many cells are done.
     pub fn progress(&mut self, cells: u64) {
-        match (&self.slot, &mut self.list, self.env.attempt) {
+        match (&self.slot, &mut self.subtask_list, self.env.attempt) {
             (Some(slot), Some(list), Some(attempt)) => {
-                let (subtask, cells) = list.report(cells);
-                slot.cells_of(subtask, attempt, cells);
+                let (subtask, cells) = list.record_progress(cells);
+                slot.report_cells_for(subtask, attempt, cells);
             }
-            (Some(slot), ..) => slot.cells(cells),
+            (Some(slot), ..) => slot.report_cells(cells),
             (None, ..) => {}
         }
     }
@@ -175,13 +190,13 @@ impl Kernel {
     pub fn attempt(&mut self) -> Result<Attempt, KernelError> {
         match self.env.attempt {
             Some(attempt) => Ok(attempt),
-            None => Ok(self.store_if_there()?.map_or(Attempt(1), |store| store.attempt)),
+            None => Ok(self.store_if_exists()?.map_or(Attempt(1), |store| store.attempt)),
         }
     }
 }
 
-fn open_slot(env: &Environment) -> Option<Slot> {
-    Slot::open(env.progress.as_deref()?, env.rank, env.subtask, env.attempt?).ok()
+fn open_slot(env: &KernelEnv) -> Option<ProgressSlot> {
+    ProgressSlot::open(env.progress_file.as_deref()?, env.rank, env.subtask, env.attempt?).ok()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! The answer has the variables that change ([`encode_env_changes`]) and the descriptors of the new standard output and
 //! error. The end of the connection means that there is no further subtask.
 
-use super::{Environment, Kernel, KernelError, Pace};
+use super::{CheckpointSchedule, Kernel, KernelEnv, KernelError};
 use dc_model::JobUuid;
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Instant;
 
 /// The longest answer. A subtask with more variables gets a process of its own.
-pub const ANSWER_BYTES_MAX: usize = 128 << 10;
+pub const NEXT_ANSWER_BYTES_MAX: usize = 128 << 10;
 
 /// The name of a starter's abstract socket. `progress` is the value of `DC_PROGRESS`, which has the starter's pid.
 #[must_use]
@@ -23,12 +23,12 @@ pub fn socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
 
 /// Reports a finished subtask. The usage covers the process and its waited-for children since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Done {
+pub struct SubtaskDoneMessage {
     pub cpu_us: u64,
     pub peak_bytes: u64,
 }
 
-impl Done {
+impl SubtaskDoneMessage {
     pub const BYTES: usize = 16;
 
     #[must_use]
@@ -44,9 +44,9 @@ impl Done {
 }
 
 /// A variable's name, and its new value; `None` removes it.
-pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub type EnvVarChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
-fn split(entry: &[u8]) -> Change<'_> {
+fn split(entry: &[u8]) -> EnvVarChange<'_> {
     match entry.iter().position(|byte| *byte == b'=') {
         Some(at) => (&entry[..at], Some(&entry[at + 1..])),
         None => (entry, None),
@@ -55,7 +55,7 @@ fn split(entry: &[u8]) -> Change<'_> {
 
 /// Encodes the changes that turn the variables `old` into `new`: `NAME` or `NAME=value`, each ended by a zero byte.
 #[must_use]
-pub fn changes(old: &[CString], new: &[CString]) -> Vec<u8> {
+pub fn encode_env_changes(old: &[CString], new: &[CString]) -> Vec<u8> {
     let (was, is): (BTreeSet<_>, BTreeSet<_>) =
         (old.iter().collect(), new.iter().map(|entry| split(entry.to_bytes()).0).collect());
     let removed = old.iter().map(|entry| split(entry.to_bytes()).0).filter(|name| !is.contains(name));
@@ -64,13 +64,13 @@ pub fn changes(old: &[CString], new: &[CString]) -> Vec<u8> {
 }
 
 /// Decodes the variable changes in the starter's answer.
-pub fn read_changes(answer: &[u8]) -> impl Iterator<Item = Change<'_>> {
+pub fn decode_env_changes(answer: &[u8]) -> impl Iterator<Item = EnvVarChange<'_>> {
     answer.split(|byte| *byte == 0).map(split).filter(|(name, _)| !name.is_empty())
 }
 
 /// Where the subtask after the current one comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum NextSubtaskSource {
     /// The next subtask was selected from the rank's list; holds the encoded variable changes.
     Listed(Vec<u8>),
     /// The starter at this socket may have one.
@@ -83,16 +83,18 @@ impl Kernel {
     ///
     /// # Errors
     /// When the rank's list of subtasks cannot be read.
-    pub fn next(&mut self, taken: u32) -> Result<Next, KernelError> {
+    pub fn next_subtask_source(&mut self, taken: u32) -> Result<NextSubtaskSource, KernelError> {
         if self.env.subtask_file.is_none() {
-            let starter = self.env.job.zip(self.env.progress.as_deref());
-            return Ok(starter.map_or(Next::Nothing, |(job, path)| Next::Starter(socket_name(job, path))));
+            let starter = self.env.job.zip(self.env.progress_file.as_deref());
+            return Ok(starter.map_or(NextSubtaskSource::Nothing, |(job, path)| {
+                NextSubtaskSource::Starter(socket_name(job, path))
+            }));
         }
         if taken >= self.subtasks()? {
-            return Ok(Next::Nothing);
+            return Ok(NextSubtaskSource::Nothing);
         }
         self.select(taken)?;
-        let Environment { subtask, cells, block, restart_from, .. } = &self.env;
+        let KernelEnv { subtask, cells, block, restart_from, .. } = &self.env;
         let block = block.map_or(String::new(), |block| format!("={block}"));
         let cells = cells.unwrap_or_default();
         let mut answer =
@@ -100,16 +102,17 @@ impl Kernel {
         if let Some(path) = restart_from {
             answer.extend([b"=", path.as_os_str().as_bytes()].concat());
         }
-        Ok(Next::Listed(answer))
+        Ok(NextSubtaskSource::Listed(answer))
     }
 
     /// Switches to another attempt of the same job. The domain stays loaded, and the spool open.
-    pub fn take_over(&mut self, env: Environment) {
+    pub fn switch_attempt(&mut self, env: KernelEnv) {
         self.slot = super::open_slot(&env);
         if let (Some(store), Some(attempt)) = (&mut self.store, env.attempt) {
             store.attempt = attempt;
         }
-        (self.began, self.pace) = (Instant::now(), Pace::new(env.interval, env.budget));
+        (self.started_at, self.checkpoint_schedule) =
+            (Instant::now(), CheckpointSchedule::new(env.checkpoint_interval, env.checkpoint_budget_percent));
         self.env = env;
     }
 }
@@ -119,13 +122,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_has_only_what_changes() {
+    fn answer_contains_only_changed_variables() {
         let list = |all: &[&str]| all.iter().map(|it| CString::new(*it).unwrap()).collect::<Vec<_>>();
-        let answer = changes(&list(&["A=1", "B=2", "C=3"]), &list(&["A=1", "C=x=y", "D="]));
+        let answer = encode_env_changes(&list(&["A=1", "B=2", "C=3"]), &list(&["A=1", "C=x=y", "D="]));
         assert_eq!(answer, b"B\0C=x=y\0D=\0");
-        let expected: [Change<'_>; 3] = [(b"B", None), (b"C", Some(b"x=y")), (b"D", Some(b""))];
-        assert_eq!(read_changes(&answer).collect::<Vec<_>>(), expected);
-        let done = Done { cpu_us: u64::MAX, peak_bytes: 7 };
-        assert_eq!(Done::decode(done.encode()), done);
+        let expected: [EnvVarChange<'_>; 3] = [(b"B", None), (b"C", Some(b"x=y")), (b"D", Some(b""))];
+        assert_eq!(decode_env_changes(&answer).collect::<Vec<_>>(), expected);
+        let done = SubtaskDoneMessage { cpu_us: u64::MAX, peak_bytes: 7 };
+        assert_eq!(SubtaskDoneMessage::decode(done.encode()), done);
     }
 }

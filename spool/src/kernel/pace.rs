@@ -17,49 +17,49 @@ const BUDGET_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Decides when a checkpoint is due, from durations alone; it has no clock.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Pace {
-    fixed: Option<Duration>,
+pub struct CheckpointSchedule {
+    fixed_interval: Option<Duration>,
     /// When the last checkpoint ended, since the program's start.
-    last: Duration,
-    cost: Duration,
+    last_end: Duration,
+    last_duration: Duration,
     /// Total time spent in checkpoints, and the percentage of the run time that it may reach.
     spent: Duration,
     budget: Option<f64>,
 }
 
-impl Pace {
+impl CheckpointSchedule {
     /// `fixed` is the user's interval; without one, `budget` applies.
     #[must_use]
-    pub fn new(fixed: Option<Duration>, budget: Option<f64>) -> Self {
-        let [last, cost, spent] = [Duration::ZERO; 3];
-        Self { fixed, last, cost, spent, budget }
+    pub fn new(fixed_interval: Option<Duration>, budget: Option<f64>) -> Self {
+        let [last_end, last_duration, spent] = [Duration::ZERO; 3];
+        Self { fixed_interval, last_end, last_duration, spent, budget }
     }
 
     /// Whether a checkpoint is due at `now`.
     #[must_use]
-    pub fn due(&self, now: Duration) -> bool {
-        let since = now.saturating_sub(self.last);
-        match self.fixed {
+    pub fn is_due(&self, now: Duration) -> bool {
+        let since = now.saturating_sub(self.last_end);
+        match self.fixed_interval {
             Some(interval) => since >= interval,
             None => {
-                since >= INTERVAL_MIN.max(self.cost.saturating_mul(COST_FACTOR))
-                    && (since >= BUDGET_INTERVAL_MAX || self.affords_another(now))
+                since >= INTERVAL_MIN.max(self.last_duration.saturating_mul(COST_FACTOR))
+                    && (since >= BUDGET_INTERVAL_MAX || self.budget_allows_another(now))
             }
         }
     }
 
-    fn affords_another(&self, now: Duration) -> bool {
-        let percent = 100.0 * (self.spent + self.cost).div_duration_f64(now);
+    fn budget_allows_another(&self, now: Duration) -> bool {
+        let percent = 100.0 * (self.spent + self.last_duration).div_duration_f64(now);
         self.budget.is_none_or(|budget| percent <= budget * BUDGET_PLANNED)
     }
 
     /// Records a checkpoint write from `started` to `now`, even a failed one: on a full disk the next step need not
     /// retry. `continues`: the write belongs to the previous checkpoint, so their durations add up.
-    pub fn tried(&mut self, began: Duration, now: Duration, continues: bool) {
-        let before = if continues { self.cost } else { Duration::ZERO };
-        self.cost = before + now.saturating_sub(began);
-        self.spent += now.saturating_sub(began);
-        self.last = now;
+    pub fn record_write(&mut self, started: Duration, now: Duration, continues: bool) {
+        let before = if continues { self.last_duration } else { Duration::ZERO };
+        self.last_duration = before + now.saturating_sub(started);
+        self.spent += now.saturating_sub(started);
+        self.last_end = now;
     }
 }
 
@@ -72,36 +72,36 @@ mod tests {
     }
 
     #[test]
-    fn a_twentieth_of_the_time() {
-        let mut pace = Pace::new(None, None);
-        assert!(!pace.due(ms(999)));
-        assert!(pace.due(ms(1000)));
-        pace.tried(ms(1000), ms(1010), false);
-        assert!(!pace.due(ms(2009)) && pace.due(ms(2010)), "a second at least");
-        pace.tried(ms(2010), ms(2510), false);
-        assert!(!pace.due(ms(12_509)) && pace.due(ms(12_510)), "20 times half a second");
-        pace.tried(ms(2510), ms(2610), true);
-        assert!(!pace.due(ms(14_609)) && pace.due(ms(14_610)), "both together");
+    fn checkpoints_take_a_twentieth_of_the_time_by_default() {
+        let mut pace = CheckpointSchedule::new(None, None);
+        assert!(!pace.is_due(ms(999)));
+        assert!(pace.is_due(ms(1000)));
+        pace.record_write(ms(1000), ms(1010), false);
+        assert!(!pace.is_due(ms(2009)) && pace.is_due(ms(2010)), "a second at least");
+        pace.record_write(ms(2010), ms(2510), false);
+        assert!(!pace.is_due(ms(12_509)) && pace.is_due(ms(12_510)), "20 times half a second");
+        pace.record_write(ms(2510), ms(2610), true);
+        assert!(!pace.is_due(ms(14_609)) && pace.is_due(ms(14_610)), "both together");
     }
 
     #[test]
     fn a_budget_counts_all_checkpoints_and_the_next() {
-        let mut pace = Pace::new(None, Some(1.0));
-        assert!(!pace.due(ms(999)) && pace.due(ms(1000)));
-        pace.tried(ms(1000), ms(1030), false);
-        assert!(!pace.due(ms(7990)) && pace.due(ms(8010)));
-        pace.tried(ms(8010), ms(8040), false);
-        assert!(!pace.due(ms(11_990)) && pace.due(ms(12_010)));
-        pace.tried(ms(20_000), ms(30_000), false);
-        assert!(!pace.due(ms(629_999)) && pace.due(ms(630_000)), "ten minutes at most");
+        let mut pace = CheckpointSchedule::new(None, Some(1.0));
+        assert!(!pace.is_due(ms(999)) && pace.is_due(ms(1000)));
+        pace.record_write(ms(1000), ms(1030), false);
+        assert!(!pace.is_due(ms(7990)) && pace.is_due(ms(8010)));
+        pace.record_write(ms(8010), ms(8040), false);
+        assert!(!pace.is_due(ms(11_990)) && pace.is_due(ms(12_010)));
+        pace.record_write(ms(20_000), ms(30_000), false);
+        assert!(!pace.is_due(ms(629_999)) && pace.is_due(ms(630_000)), "ten minutes at most");
     }
 
     #[test]
     fn a_fixed_interval_is_obeyed() {
-        let mut pace = Pace::new(Some(ms(50)), Some(1.0));
-        assert!(!pace.due(ms(49)) && pace.due(ms(50)));
-        pace.tried(ms(50), ms(5050), false);
-        assert!(!pace.due(ms(5099)) && pace.due(ms(5100)));
-        assert!(Pace::new(Some(ms(0)), None).due(ms(7)), "0: each time it is asked");
+        let mut pace = CheckpointSchedule::new(Some(ms(50)), Some(1.0));
+        assert!(!pace.is_due(ms(49)) && pace.is_due(ms(50)));
+        pace.record_write(ms(50), ms(5050), false);
+        assert!(!pace.is_due(ms(5099)) && pace.is_due(ms(5100)));
+        assert!(CheckpointSchedule::new(Some(ms(0)), None).is_due(ms(7)), "0: each time it is asked");
     }
 }

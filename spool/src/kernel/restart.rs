@@ -2,9 +2,9 @@
 //! kernel the newest valid one of a run without a result.
 
 use super::{Kernel, KernelError, by_hand};
-use crate::checkpoint::Checkpoint;
+use crate::checkpoint::CheckpointReader;
 use dc_model::Restart;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::path::Path;
 
 impl Kernel {
@@ -12,12 +12,12 @@ impl Kernel {
     ///
     /// # Errors
     /// When there is a checkpoint, but neither it nor the previous one can be used.
-    pub fn restart_point(&mut self) -> Result<Option<Checkpoint>, KernelError> {
-        let Some(job) = self.env.job else { return self.newest_by_hand() };
-        let open = |path: &Path| Checkpoint::open_path(path, job, self.env.subtask);
+    pub fn restart_point(&mut self) -> Result<Option<CheckpointReader>, KernelError> {
+        let Some(job) = self.env.job else { return self.newest_standalone_checkpoint() };
+        let open = |path: &Path| CheckpointReader::open_path(path, job, self.env.subtask);
         let Some(from) = self.env.restart_from.clone() else { return Ok(None) };
         let newest = match open(&from) {
-            Ok(checkpoint) => return self.fenced(checkpoint).map(Some),
+            Ok(checkpoint) => return self.check_earlier_attempt(checkpoint).map(Some),
             Err(error) => Box::new(error),
         };
         let Some(older) = self.env.restart_from_older.clone() else {
@@ -26,14 +26,14 @@ impl Kernel {
         match open(&older) {
             Ok(checkpoint) => {
                 eprintln!("dc: {newest}; resuming from {} instead", checkpoint.restart());
-                self.fenced(checkpoint).map(Some)
+                self.check_earlier_attempt(checkpoint).map(Some)
             }
             Err(error) => Err(KernelError::Restart { newest, older: Some(error.into()) }),
         }
     }
 
     /// Refuses a checkpoint of this attempt or a later one: the starter cannot have chosen it.
-    fn fenced(&self, checkpoint: Checkpoint) -> Result<Checkpoint, KernelError> {
+    fn check_earlier_attempt(&self, checkpoint: CheckpointReader) -> Result<CheckpointReader, KernelError> {
         let found = checkpoint.restart();
         match self.env.attempt {
             Some(own) if found.attempt >= own => Err(KernelError::Fenced { found, own }),
@@ -41,13 +41,13 @@ impl Kernel {
         }
     }
 
-    fn newest_by_hand(&mut self) -> Result<Option<Checkpoint>, KernelError> {
+    fn newest_standalone_checkpoint(&mut self) -> Result<Option<CheckpointReader>, KernelError> {
         let subtask = self.env.subtask;
-        let Some(store) = self.store_if_there()? else { return Ok(None) };
+        let Some(store) = self.store_if_exists()? else { return Ok(None) };
         // A result ends its run: the next run starts from the beginning, perhaps with a changed program.
         let finished = by_hand::newest_result(&store.results, subtask)?;
         let is_unfinished = |restart: &Restart| finished < restart.attempt && restart.attempt < store.attempt;
-        let choice = store.checkpoints.newest_valid_of(subtask, is_unfinished)?;
+        let choice = store.checkpoints.newest_valid_matching(subtask, is_unfinished)?;
         let checkpoint = match choice.from {
             Some(found) => Some(
                 store
@@ -57,12 +57,12 @@ impl Kernel {
             ),
             None => None,
         };
-        match (checkpoint, choice.passed_over.first()) {
+        match (checkpoint, choice.skipped.first()) {
             (None, Some(first)) => {
-                Err(KernelError::NoneValid { first: first.clone(), dir: self.env.spool.clone() })
+                Err(KernelError::NoValidCheckpoint { first: first.clone(), dir: self.env.spool.clone() })
             }
             (checkpoint, _) => {
-                choice.passed_over.iter().for_each(|line| eprintln!("dc: {}", shown(line)));
+                choice.skipped.iter().for_each(|line| eprintln!("dc: {}", escaped(line)));
                 Ok(checkpoint)
             }
         }

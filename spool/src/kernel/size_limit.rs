@@ -5,7 +5,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 /// Runs `write` with the signal blocked in this thread, and discards one that was raised.
-pub(super) fn as_error<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+pub(super) fn with_sigxfsz_blocked<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let signal = SigSet::from(Signal::SIGXFSZ);
     let Ok(before) = signal.thread_swap_mask(SigmaskHow::SIG_BLOCK) else { return write() };
     let written = write();
@@ -25,14 +25,14 @@ mod tests {
     use nix::sys::signal::raise;
 
     #[test]
-    fn the_signal_does_not_outlive_the_error() {
+    fn sigxfsz_is_discarded_and_the_mask_restored() {
         let before = SigSet::thread_get_mask().unwrap();
         assert!(!before.contains(Signal::SIGXFSZ), "it would end this test");
         assert_eq!(
-            as_error(|| raise(Signal::SIGXFSZ).and(Err::<(), _>(nix::errno::Errno::EFBIG))),
+            with_sigxfsz_blocked(|| raise(Signal::SIGXFSZ).and(Err::<(), _>(nix::errno::Errno::EFBIG))),
             Err(nix::errno::Errno::EFBIG)
         );
-        assert_eq!(as_error(|| Ok::<_, ()>(7)), Ok(7));
+        assert_eq!(with_sigxfsz_blocked(|| Ok::<_, ()>(7)), Ok(7));
         assert_eq!(SigSet::thread_get_mask(), Ok(before));
     }
 }

@@ -1,7 +1,10 @@
 //! Reads the slots of a starter that may belong to another user: by read calls and never by mapping, so that
 //! nothing the other side does to the file can crash the reader.
 
-use super::{ASKING, CELLS, CHECKPOINTS, Progress, SLOT_BYTES, SLOT_WORDS, STEP, TAG};
+use super::{
+    CELLS_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD, SLOT_BYTES, SLOT_WORDS, STEP_WORD, SlotProgress,
+    TAG_WORD,
+};
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use std::fs::File;
@@ -11,9 +14,9 @@ use std::os::unix::fs::FileExt;
 
 /// Reads a progress file without mapping it.
 #[derive(Debug)]
-pub struct Afar(File);
+pub struct ProgressFileReader(File);
 
-impl Afar {
+impl ProgressFileReader {
     /// Wraps a descriptor received from another process.
     ///
     /// # Errors
@@ -28,21 +31,21 @@ impl Afar {
 
     /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over.
     #[must_use]
-    pub fn read(&self, rank: Rank) -> Option<Progress> {
-        let (before, after) = (self.slot(rank)?, self.slot(rank)?);
-        let tag = before[TAG];
+    pub fn read(&self, rank: Rank) -> Option<SlotProgress> {
+        let (before, after) = (self.read_slot_words(rank)?, self.read_slot_words(rank)?);
+        let tag = before[TAG_WORD];
         let attempt = Attempt((tag >> 32) as u32);
-        (tag == after[TAG] && attempt != Attempt(0)).then_some(Progress {
+        (tag == after[TAG_WORD] && attempt != Attempt(0)).then_some(SlotProgress {
             subtask: SubtaskId(tag as u32),
             attempt,
-            cells: before[CELLS],
-            step: before[STEP],
-            checkpoints: before[CHECKPOINTS],
-            is_asking: before[ASKING] != 0,
+            cells: before[CELLS_WORD],
+            step: before[STEP_WORD],
+            checkpoints: before[CHECKPOINT_COUNT_WORD],
+            polls_for_checkpoints: before[POLLING_WORD] != 0,
         })
     }
 
-    fn slot(&self, rank: Rank) -> Option<[u64; SLOT_WORDS]> {
+    fn read_slot_words(&self, rank: Rank) -> Option<[u64; SLOT_WORDS]> {
         let mut bytes = [0; SLOT_BYTES];
         self.0.read_exact_at(&mut bytes, u64::from(rank.0) * SLOT_BYTES as u64).ok()?;
         let mut words = [0; SLOT_WORDS];

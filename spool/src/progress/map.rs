@@ -16,18 +16,18 @@ use std::sync::atomic::AtomicU64;
 
 /// Words of a shared file, mapped until it is dropped.
 #[derive(Debug)]
-pub struct Words {
+pub struct MappedWords {
     start: NonNull<c_void>,
     mapped_bytes: NonZeroUsize,
     words: usize,
 }
 
 // SAFETY: the mapping belongs to no thread, and its words are atomics.
-unsafe impl Send for Words {}
+unsafe impl Send for MappedWords {}
 // SAFETY: as above; a shared reference gives out nothing but `&[AtomicU64]`.
-unsafe impl Sync for Words {}
+unsafe impl Sync for MappedWords {}
 
-impl Words {
+impl MappedWords {
     /// Maps the first `words` words of a file that is sealed against shrinking and at least as long.
     ///
     /// # Errors
@@ -57,7 +57,7 @@ impl Words {
     }
 }
 
-impl Drop for Words {
+impl Drop for MappedWords {
     fn drop(&mut self) {
         // SAFETY: exactly what `map` mapped; no reference outlives `self`. It cannot fail for a whole mapping.
         let _ = unsafe { munmap(self.start, self.mapped_bytes.get()) };

@@ -11,9 +11,9 @@ pub mod map;
 mod slot;
 mod slots;
 
-pub use afar::Afar;
-pub use slot::{Slot, leave_worked};
-pub use slots::{Progress, Slots};
+pub use afar::ProgressFileReader;
+pub use slot::{ProgressSlot, report_work_time};
+pub use slots::{ProgressSlots, SlotProgress};
 
 use dc_model::{Attempt, SubtaskId};
 
@@ -22,14 +22,14 @@ pub const SLOT_BYTES: usize = 64;
 
 const SLOT_WORDS: usize = SLOT_BYTES / size_of::<u64>();
 
-const TAG: usize = 0;
-const CELLS: usize = 1;
-const STEP: usize = 2;
-const CHECKPOINTS: usize = 3;
-const WORKED: usize = 4;
-const WORKED_IN: usize = 5;
-const ASKING: usize = 6;
-const WANTED: usize = 7;
+const TAG_WORD: usize = 0;
+const CELLS_WORD: usize = 1;
+const STEP_WORD: usize = 2;
+const CHECKPOINT_COUNT_WORD: usize = 3;
+const WORK_TIME_WORD: usize = 4;
+const WORK_TIME_ATTEMPT_WORD: usize = 5;
+const POLLING_WORD: usize = 6;
+const CHECKPOINT_REQUEST_WORD: usize = 7;
 
 /// Packs subtask and attempt into a slot's tag. Never 0 for a real attempt, since attempts count from 1.
 fn tag(subtask: SubtaskId, attempt: Attempt) -> u64 {

@@ -1,8 +1,11 @@
 //! The kernel's side of the progress file: its own slot.
 
-use super::map::Words;
-use super::{ASKING, CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
-use dc_model::{Attempt, Rank, Step, SubtaskId};
+use super::map::MappedWords;
+use super::{
+    CELLS_WORD, CHECKPOINT_COUNT_WORD, CHECKPOINT_REQUEST_WORD, POLLING_WORD, SLOT_WORDS, STEP_WORD,
+    TAG_WORD, WORK_TIME_ATTEMPT_WORD, WORK_TIME_WORD, tag,
+};
+use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use std::fs::OpenOptions;
 use std::io;
 use std::path::Path;
@@ -10,13 +13,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// One rank's progress slot, owned by one attempt.
 #[derive(Debug)]
-pub struct Slot {
-    words: Words,
+pub struct ProgressSlot {
+    words: MappedWords,
     first: usize,
     tag: u64,
 }
 
-impl Slot {
+impl ProgressSlot {
     /// Opens the progress file and takes over the rank's slot. If the same attempt owns it already (a shell kernel
     /// opens it for each command), its values are kept.
     ///
@@ -25,7 +28,7 @@ impl Slot {
     pub fn open(path: &Path, rank: Rank, subtask: SubtaskId, attempt: Attempt) -> io::Result<Self> {
         let (words, first) = map(path, rank)?;
         let slot = Self { words, first, tag: tag(subtask, attempt) };
-        if slot.word(TAG).load(Ordering::Acquire) != slot.tag {
+        if slot.word(TAG_WORD).load(Ordering::Acquire) != slot.tag {
             slot.take_over();
         }
         Ok(slot)
@@ -34,11 +37,11 @@ impl Slot {
     /// The tag is cleared first and set last, so that no reader sees another attempt's numbers under it. The
     /// word that requests a checkpoint is not reset: it names the attempt it means.
     fn take_over(&self) {
-        self.word(TAG).store(0, Ordering::SeqCst);
-        for i in [CELLS, STEP, CHECKPOINTS, ASKING] {
+        self.word(TAG_WORD).store(0, Ordering::SeqCst);
+        for i in [CELLS_WORD, STEP_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD] {
             self.word(i).store(0, Ordering::SeqCst);
         }
-        self.word(TAG).store(self.tag, Ordering::SeqCst);
+        self.word(TAG_WORD).store(self.tag, Ordering::SeqCst);
     }
 
     fn word(&self, i: usize) -> &AtomicU64 {
@@ -46,41 +49,46 @@ impl Slot {
     }
 
     /// Reports how many cells are done.
-    pub fn cells(&self, cells: u64) {
-        self.word(CELLS).store(cells, Ordering::Release);
+    pub fn report_cells(&self, cells: u64) {
+        self.word(CELLS_WORD).store(cells, Ordering::Release);
     }
 
     /// Reports the cells done in another subtask of the same rank, and retags the slot with that subtask.
-    pub fn cells_of(&self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
+    pub fn report_cells_for(&self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
         let tag = tag(subtask, attempt);
-        if self.word(TAG).load(Ordering::Acquire) == tag {
-            return self.cells(cells);
+        if self.word(TAG_WORD).load(Ordering::Acquire) == tag {
+            return self.report_cells(cells);
         }
-        self.word(TAG).store(0, Ordering::SeqCst);
-        self.word(CELLS).store(cells, Ordering::SeqCst);
-        self.word(TAG).store(tag, Ordering::SeqCst);
+        self.word(TAG_WORD).store(0, Ordering::SeqCst);
+        self.word(CELLS_WORD).store(cells, Ordering::SeqCst);
+        self.word(TAG_WORD).store(tag, Ordering::SeqCst);
     }
 
     /// Reports that a checkpoint of this step is on disk.
-    pub fn checkpointed(&self, step: Step) {
-        self.word(STEP).store(step, Ordering::Release);
-        self.word(CHECKPOINTS).fetch_add(1, Ordering::AcqRel);
+    pub fn report_checkpoint(&self, step: KernelStep) {
+        self.word(STEP_WORD).store(step, Ordering::Release);
+        self.word(CHECKPOINT_COUNT_WORD).fetch_add(1, Ordering::AcqRel);
     }
 
     /// Whether the starter requests a checkpoint of this attempt now.
     #[must_use]
-    pub fn checkpoint_wanted(&self) -> bool {
-        self.word(WANTED).load(Ordering::Acquire) == self.tag
+    pub fn is_checkpoint_requested(&self) -> bool {
+        self.word(CHECKPOINT_REQUEST_WORD).load(Ordering::Acquire) == self.tag
     }
 
     /// Reports that the kernel polls whether a checkpoint is due.
-    pub fn asking(&self) {
-        self.word(ASKING).store(1, Ordering::Relaxed);
+    pub fn report_polling(&self) {
+        self.word(POLLING_WORD).store(1, Ordering::Relaxed);
     }
 
     /// Clears a checkpoint request for this attempt.
-    pub fn answer(&self) {
-        let _ = self.word(WANTED).compare_exchange(self.tag, 0, Ordering::AcqRel, Ordering::Relaxed);
+    pub fn clear_checkpoint_request(&self) {
+        let _ = self.word(CHECKPOINT_REQUEST_WORD).compare_exchange(
+            self.tag,
+            0,
+            Ordering::AcqRel,
+            Ordering::Relaxed,
+        );
     }
 }
 
@@ -88,16 +96,16 @@ impl Slot {
 ///
 /// # Errors
 /// As [`ProgressSlot::open`].
-pub fn leave_worked(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::Result<()> {
+pub fn report_work_time(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::Result<()> {
     let (words, first) = map(path, rank)?;
-    words.words()[first + WORKED].store(ns, Ordering::SeqCst);
-    words.words()[first + WORKED_IN].store(attempt.0.into(), Ordering::SeqCst);
+    words.words()[first + WORK_TIME_WORD].store(ns, Ordering::SeqCst);
+    words.words()[first + WORK_TIME_ATTEMPT_WORD].store(attempt.0.into(), Ordering::SeqCst);
     Ok(())
 }
 
 /// Maps the file up to the end of a rank's slot. Returns the words and the index of the slot's first word.
-fn map(path: &Path, rank: Rank) -> io::Result<(Words, usize)> {
+fn map(path: &Path, rank: Rank) -> io::Result<(MappedWords, usize)> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let first = rank.0 as usize * SLOT_WORDS;
-    Ok((Words::map(&file, first + SLOT_WORDS)?, first))
+    Ok((MappedWords::map(&file, first + SLOT_WORDS)?, first))
 }

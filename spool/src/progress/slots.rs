@@ -1,8 +1,11 @@
 //! The starter's and dcrun's side: the file with all slots.
 
-use super::map::Words;
-use super::{ASKING, CELLS, CHECKPOINTS, SLOT_BYTES, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
-use dc_model::{Attempt, Rank, Step, SubtaskId};
+use super::map::MappedWords;
+use super::{
+    CELLS_WORD, CHECKPOINT_COUNT_WORD, CHECKPOINT_REQUEST_WORD, POLLING_WORD, SLOT_BYTES, SLOT_WORDS,
+    STEP_WORD, TAG_WORD, WORK_TIME_ATTEMPT_WORD, WORK_TIME_WORD, tag,
+};
+use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::fs::File;
@@ -12,29 +15,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The progress that a rank reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Progress {
+pub struct SlotProgress {
     /// The subtask that the rank works on.
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     /// Cells done; the kernel's own count.
     pub cells: u64,
     /// Step of the newest checkpoint written in this attempt; 0 while [`SlotProgress::checkpoints`] is 0.
-    pub step: Step,
+    pub step: KernelStep,
     /// Number of checkpoints written in this attempt.
     pub checkpoints: u64,
     /// Whether the kernel has polled for due checkpoints, and so would notice a request.
-    pub is_asking: bool,
+    pub polls_for_checkpoints: bool,
 }
 
 /// The progress slots of all ranks of a job.
 #[derive(Debug)]
-pub struct Slots {
+pub struct ProgressSlots {
     file: File,
-    words: Words,
+    words: MappedWords,
     ranks: u32,
 }
 
-impl Slots {
+impl ProgressSlots {
     /// Creates a memory file with a slot for each of `ranks` ranks. The descriptor is close-on-exec, and the size is
     /// sealed.
     pub fn create(ranks: u32) -> io::Result<Self> {
@@ -43,7 +46,7 @@ impl Slots {
         file.set_len(u64::from(ranks.max(1)) * SLOT_BYTES as u64)?;
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
         fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
-        Self::over(file, ranks)
+        Self::map_file(file, ranks)
     }
 
     /// Opens a file made by [`ProgressSlots::create`] and inherited from another process.
@@ -51,11 +54,11 @@ impl Slots {
     /// # Errors
     /// When the descriptor is not such a file, or has too few slots.
     pub fn from_fd(fd: OwnedFd, ranks: u32) -> io::Result<Self> {
-        Self::over(File::from(fd), ranks)
+        Self::map_file(File::from(fd), ranks)
     }
 
-    fn over(file: File, ranks: u32) -> io::Result<Self> {
-        let words = Words::map(&file, ranks.max(1) as usize * SLOT_WORDS)?;
+    fn map_file(file: File, ranks: u32) -> io::Result<Self> {
+        let words = MappedWords::map(&file, ranks.max(1) as usize * SLOT_WORDS)?;
         Ok(Self { file, words, ranks })
     }
 
@@ -69,36 +72,37 @@ impl Slots {
     /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over. The values
     /// belong to one attempt, but are not an atomic snapshot.
     #[must_use]
-    pub fn read(&self, rank: Rank) -> Option<Progress> {
+    pub fn read(&self, rank: Rank) -> Option<SlotProgress> {
         let slot = self.slot(rank)?;
-        let before = slot[TAG].load(Ordering::Acquire);
-        let [cells, step, checkpoints, asking] =
-            [CELLS, STEP, CHECKPOINTS, ASKING].map(|i| slot[i].load(Ordering::Acquire));
-        let after = slot[TAG].load(Ordering::Acquire);
+        let before = slot[TAG_WORD].load(Ordering::Acquire);
+        let [cells, step, checkpoints, asking] = [CELLS_WORD, STEP_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD]
+            .map(|i| slot[i].load(Ordering::Acquire));
+        let after = slot[TAG_WORD].load(Ordering::Acquire);
         let (subtask, attempt) = (SubtaskId(before as u32), Attempt((before >> 32) as u32));
-        (before == after && attempt != Attempt(0)).then_some(Progress {
+        (before == after && attempt != Attempt(0)).then_some(SlotProgress {
             subtask,
             attempt,
             cells,
             step,
             checkpoints,
-            is_asking: asking != 0,
+            polls_for_checkpoints: asking != 0,
         })
     }
 
     /// The time outside MPI that the rank reported for this attempt, in ns; 0 if none.
     #[must_use]
     pub fn worked_ns(&self, rank: Rank, attempt: Attempt) -> u64 {
-        let slot =
-            self.slot(rank).filter(|slot| slot[WORKED_IN].load(Ordering::Acquire) == u64::from(attempt.0));
-        slot.map_or(0, |slot| slot[WORKED].load(Ordering::Acquire))
+        let slot = self
+            .slot(rank)
+            .filter(|slot| slot[WORK_TIME_ATTEMPT_WORD].load(Ordering::Acquire) == u64::from(attempt.0));
+        slot.map_or(0, |slot| slot[WORK_TIME_WORD].load(Ordering::Acquire))
     }
 
     /// Requests a checkpoint from this attempt: its next poll reports one as due. A later attempt in the same slot is
     /// not affected.
-    pub fn want_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) {
+    pub fn request_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) {
         if let Some(slot) = self.slot(rank) {
-            slot[WANTED].store(tag(subtask, attempt), Ordering::Release);
+            slot[CHECKPOINT_REQUEST_WORD].store(tag(subtask, attempt), Ordering::Release);
         }
     }
 
@@ -109,7 +113,7 @@ impl Slots {
     }
 }
 
-impl AsFd for Slots {
+impl AsFd for ProgressSlots {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }

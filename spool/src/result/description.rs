@@ -1,9 +1,9 @@
 //! The self-description of a grid result: variables with names, attributes, extra axes and a missing value. Such a
 //! result has the layout `bytes` and starts with its description; docs/formats/spool-format.md has the format.
 
-use super::{Dtype, Head, Layout};
-use dc_domain::netcdf::Attribute;
-use dc_model::shown::shown;
+use super::{Dtype, Layout, ResultFormat};
+use dc_domain::netcdf::NetCdfAttribute;
+use dc_model::shown::escaped;
 use serde_json::Value;
 use std::io::Read;
 
@@ -11,18 +11,18 @@ const MAGIC: &[u8; 8] = b"\x89dcVAR\x1a\n";
 const TEXT_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Description {
+pub struct ResultDescription {
     /// The order of the cells; never `bytes`.
     pub layout: Layout,
     /// Each cell holds the values of these variables, in order.
-    pub variables: Vec<Variable>,
-    pub axes: Vec<Axis>,
+    pub variables: Vec<ResultVariable>,
+    pub axes: Vec<ResultAxis>,
     /// The description's encoded length, which is the offset of the values.
     pub len_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Variable {
+pub struct ResultVariable {
     pub name: Option<String>,
     pub dtype: Dtype,
     /// Values in each cell.
@@ -31,26 +31,32 @@ pub struct Variable {
     pub axes: Vec<usize>,
     /// The encoded missing value.
     pub missing: Option<Vec<u8>>,
-    pub attributes: Vec<Attribute>,
+    pub attributes: Vec<NetCdfAttribute>,
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Axis {
+pub struct ResultAxis {
     pub name: String,
     pub length: u32,
     /// The axis's coordinates; may be empty.
     pub values: Vec<f64>,
-    pub attributes: Vec<Attribute>,
+    pub attributes: Vec<NetCdfAttribute>,
 }
 
-impl Description {
+impl ResultDescription {
     /// Describes a typed result that has no description of its own: one unnamed variable.
     #[must_use]
-    pub fn plain(head: Head) -> Self {
-        let (dtype, values) = (head.dtype, head.values_per_cell);
-        let variable =
-            Variable { name: None, dtype, values, axes: Vec::new(), missing: None, attributes: Vec::new() };
-        Self { layout: head.layout, variables: vec![variable], axes: Vec::new(), len_bytes: 0 }
+    pub fn from_format(format: ResultFormat) -> Self {
+        let (dtype, values) = (format.dtype, format.values_per_cell);
+        let variable = ResultVariable {
+            name: None,
+            dtype,
+            values,
+            axes: Vec::new(),
+            missing: None,
+            attributes: Vec::new(),
+        };
+        Self { layout: format.layout, variables: vec![variable], axes: Vec::new(), len_bytes: 0 }
     }
 
     /// Reads the description at the beginning of a result's bytes; `None` if they have none.
@@ -71,9 +77,9 @@ impl Description {
         bytes.read_exact(&mut text).map_err(|error| error.to_string())?;
         let all: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
         let layout = all["layout"].as_str().and_then(Layout::parse).filter(|it| *it != Layout::Bytes);
-        let axes: Vec<Axis> = list(&all["axes"]).map(axis).collect::<Result<_, _>>()?;
-        let variables: Vec<Variable> =
-            list(&all["variables"]).map(|it| variable(it, &axes)).collect::<Result<_, _>>()?;
+        let axes: Vec<ResultAxis> = json_items(&all["axes"]).map(axis).collect::<Result<_, _>>()?;
+        let variables: Vec<ResultVariable> =
+            json_items(&all["variables"]).map(|it| variable(it, &axes)).collect::<Result<_, _>>()?;
         if variables.is_empty() {
             return Err("there are no variables".to_owned());
         }
@@ -88,27 +94,27 @@ impl Description {
     }
 }
 
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
+fn json_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn axis(of: &Value) -> Result<Axis, String> {
+fn axis(of: &Value) -> Result<ResultAxis, String> {
     let name = name(of["name"].as_str().unwrap_or_default())?;
     let length =
         of["length"].as_u64().and_then(|length| u32::try_from(length).ok()).filter(|length| *length > 0);
-    let values: Vec<f64> = list(&of["values"]).filter_map(Value::as_f64).collect();
+    let values: Vec<f64> = json_items(&of["values"]).filter_map(Value::as_f64).collect();
     let length = length.filter(|length| values.is_empty() || values.len() == *length as usize);
     let length = length.ok_or_else(|| format!("the axis {name} is empty, or lacks coordinates"))?;
-    Ok(Axis { name, length, values, attributes: attributes(of)? })
+    Ok(ResultAxis { name, length, values, attributes: attributes(of)? })
 }
 
-fn variable(of: &Value, all: &[Axis]) -> Result<Variable, String> {
+fn variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
     let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or("a variable has no type")?;
-    let axes = list(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
+    let axes = json_items(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
     let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
     let values = axes.iter().try_fold(1u32, |values, axis| values.checked_mul(all[*axis].length));
     let missing = of["missing"].as_u64().or(of["missing"].as_i64().map(i64::cast_unsigned));
-    Ok(Variable {
+    Ok(ResultVariable {
         name: of["name"].as_str().map(name).transpose()?,
         dtype,
         values: values.ok_or("a variable has too many values in a cell")?,
@@ -118,11 +124,11 @@ fn variable(of: &Value, all: &[Axis]) -> Result<Variable, String> {
     })
 }
 
-fn attributes(of: &Value) -> Result<Vec<Attribute>, String> {
+fn attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, String> {
     let one = |(key, value): (&String, &Value)| {
         Ok(match value.as_str() {
-            Some(text) => Attribute::of_text(&name(key)?, text),
-            None => Attribute::of_numbers(&name(key)?, list(value).filter_map(Value::as_f64)),
+            Some(text) => NetCdfAttribute::from_text(&name(key)?, text),
+            None => NetCdfAttribute::from_numbers(&name(key)?, json_items(value).filter_map(Value::as_f64)),
         })
     };
     of["attributes"].as_object().into_iter().flatten().map(one).collect()
@@ -138,7 +144,7 @@ fn name(text: &str) -> Result<String, String> {
         true => Ok(text.to_owned()),
         false => Err(format!(
             "'{}' is not a name for NetCDF: it begins with a letter or digit, and has no /",
-            shown(text)
+            escaped(text)
         )),
     }
 }

@@ -2,11 +2,11 @@
 
 use super::{Dtype, Layout};
 use crate::header::HeaderError;
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use thiserror::Error;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct ResultFormat {
     /// The type of a value.
     pub dtype: Dtype,
     /// The order of the values.
@@ -19,37 +19,42 @@ pub struct Head {
 
 /// An invalid combination of type, layout and counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub enum HeadError {
+pub enum ResultFormatError {
     /// A cell must have at least one value.
     #[error("a result needs at least one value a cell")]
     NoValues,
     /// Opaque bytes must have type `u1` and one value per cell.
     #[error("the layout bytes goes with type u1 and one value a cell")]
-    NotBytes,
+    BytesLayoutNeedsU1,
     /// The data do not divide evenly into values.
     #[error("{bytes} bytes are not a whole number of {dtype} values")]
-    PartOfValue { bytes: u64, dtype: Dtype },
+    PartialValue { bytes: u64, dtype: Dtype },
     /// The values do not divide evenly among cells.
     #[error("{values} values are not a whole number of cells with {values_per_cell} values each")]
-    PartOfCell { values: u64, values_per_cell: u32 },
+    PartialCell { values: u64, values_per_cell: u32 },
 }
 
-impl Head {
+impl ResultFormat {
     /// Validates and builds the format of a result of `bytes` bytes.
-    pub fn new(dtype: Dtype, layout: Layout, values_per_cell: u32, bytes: u64) -> Result<Self, HeadError> {
+    pub fn new(
+        dtype: Dtype,
+        layout: Layout,
+        values_per_cell: u32,
+        bytes: u64,
+    ) -> Result<Self, ResultFormatError> {
         let value_bytes = dtype.bytes() as u64;
         if values_per_cell == 0 {
-            return Err(HeadError::NoValues);
+            return Err(ResultFormatError::NoValues);
         }
         if layout == Layout::Bytes && (dtype != Dtype::U1 || values_per_cell != 1) {
-            return Err(HeadError::NotBytes);
+            return Err(ResultFormatError::BytesLayoutNeedsU1);
         }
         if !bytes.is_multiple_of(value_bytes) {
-            return Err(HeadError::PartOfValue { bytes, dtype });
+            return Err(ResultFormatError::PartialValue { bytes, dtype });
         }
         let values = bytes / value_bytes;
         if !values.is_multiple_of(u64::from(values_per_cell)) {
-            return Err(HeadError::PartOfCell { values, values_per_cell });
+            return Err(ResultFormatError::PartialCell { values, values_per_cell });
         }
         Ok(Self { dtype, layout, values_per_cell, values })
     }
@@ -61,7 +66,7 @@ impl Head {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         w.u8(self.dtype as u8);
         w.u8(self.layout as u8);
         w.u16(0);
@@ -71,18 +76,18 @@ impl Head {
     }
 
     /// Decodes the fields; `payload_bytes` must match them.
-    pub(super) fn decode(more: &[u8], payload_bytes: u64) -> Result<Self, HeaderError> {
+    pub(super) fn decode(extension: &[u8], payload_bytes: u64) -> Result<Self, HeaderError> {
         let fields = || {
-            let r = &mut Reader::new(more);
+            let r = &mut ByteReader::new(extension);
             let dtype = Dtype::from_number(r.u8()?).ok_or(DecodeError::Unknown("type of values"))?;
             let layout = Layout::from_number(r.u8()?).ok_or(DecodeError::Unknown("layout"))?;
             let zero = r.u16()?;
             let (values_per_cell, values) = (r.u32()?, r.u64()?);
-            r.end()?;
-            let head = Self::new(dtype, layout, values_per_cell, payload_bytes);
-            match head {
-                Ok(head) if zero == 0 && head.values == values => Ok(head),
-                _ => Err(DecodeError::Impossible("number of values")),
+            r.expect_end()?;
+            let format = Self::new(dtype, layout, values_per_cell, payload_bytes);
+            match format {
+                Ok(format) if zero == 0 && format.values == values => Ok(format),
+                _ => Err(DecodeError::Invalid("number of values")),
             }
         };
         fields().map_err(HeaderError::Content)

@@ -7,42 +7,42 @@ mod read;
 mod write;
 
 pub use dc_domain::dtype::{Dtype, Layout};
-pub use description::{Axis, Description, Variable};
-pub use head::{Head, HeadError};
-pub use read::{Payload, Reader};
-pub use write::Writer;
+pub use description::{ResultAxis, ResultDescription, ResultVariable};
+pub use head::{ResultFormat, ResultFormatError};
+pub use read::{ResultPayloadStream, ResultReader};
+pub use write::ResultWriter;
 
 use crate::layout;
-use crate::record_file::RecordError;
+use crate::record_file::RecordFileError;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use thiserror::Error;
 
 /// Why a result was not written.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum ResultError {
+pub enum ResultWriteError {
     /// A step of writing failed. No partial file is left, and an earlier result stays until the rename.
     #[error("{0}")]
     File(#[from] FileError),
     /// The data do not fit the type, layout or values per cell.
     #[error("{0}")]
-    Head(#[from] HeadError),
+    Format(#[from] ResultFormatError),
 }
 
 /// The results of one job.
 #[derive(Clone, Debug)]
-pub struct Results {
-    dir: Dir,
+pub struct ResultStore {
+    dir: OpenDir,
     job: JobUuid,
 }
 
-impl Results {
+impl ResultStore {
     /// Opens the job's results in its spool directory.
     ///
     /// # Errors
     /// When the directory is missing or may not be read.
-    pub fn open(spool: &Dir, job: JobUuid) -> Result<Self, FileError> {
-        Ok(Self { dir: spool.subdir(layout::RESULT)?, job })
+    pub fn open(spool: &OpenDir, job: JobUuid) -> Result<Self, FileError> {
+        Ok(Self { dir: spool.subdir(layout::RESULT_DIR)?, job })
     }
 
     /// The length and CRC in the header of an attempt's result; `None` where there is none, at the cost of
@@ -50,7 +50,7 @@ impl Results {
     ///
     /// # Errors
     /// When there is a file that is not this attempt's result: torn, damaged in its header, or of another job.
-    pub fn meta(&self, subtask: SubtaskId, attempt: Attempt) -> Result<Option<ResultMeta>, RecordError> {
+    pub fn meta(&self, subtask: SubtaskId, attempt: Attempt) -> Result<Option<ResultMeta>, RecordFileError> {
         match self.reader(subtask, attempt) {
             Ok(reader) => Ok(Some(reader.meta())),
             Err(error) if error.is_not_found() => Ok(None),

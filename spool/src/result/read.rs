@@ -1,74 +1,79 @@
 //! Reads a result: checks its name and job, and verifies it as a whole or while it is streamed.
 
-use super::{Head, Results};
-use crate::header::{FileKind, HeaderError};
+use super::{ResultFormat, ResultStore};
+use crate::header::{HeaderError, RecordFileKind};
 use crate::layout;
-use crate::record_file::{RecordError, RecordFile};
+use crate::record_file::{RecordFile, RecordFileError};
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_sys::files::{Dir, FileError, ReadFile};
+use dc_sys::files::{FileError, OpenDir, ReadOnlyFile};
 use std::fs::File;
 use std::io;
 use std::path::Path;
 
 /// A result with a valid header; its methods verify the payload.
 #[derive(Debug)]
-pub struct Reader {
+pub struct ResultReader {
     file: RecordFile,
-    head: Head,
+    format: ResultFormat,
 }
 
-impl Results {
+impl ResultStore {
     /// Opens an attempt's result and reads its header.
     ///
     /// # Errors
     /// When the result is missing, has a damaged header or the wrong length, or belongs to another job, subtask or
     /// attempt.
-    pub fn reader(&self, subtask: SubtaskId, attempt: Attempt) -> Result<Reader, RecordError> {
-        let file = RecordFile::open(&self.dir, &layout::result(subtask, attempt), FileKind::Result)?;
-        Reader::check(file, self.job, subtask, attempt)
+    pub fn reader(&self, subtask: SubtaskId, attempt: Attempt) -> Result<ResultReader, RecordFileError> {
+        let file = RecordFile::open(&self.dir, &layout::result(subtask, attempt), RecordFileKind::Result)?;
+        ResultReader::check_header(file, self.job, subtask, attempt)
     }
 
     /// Opens an attempt's result and verifies all of it.
-    pub fn open_verified(&self, subtask: SubtaskId, attempt: Attempt) -> Result<Reader, RecordError> {
+    pub fn open_verified(
+        &self,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    ) -> Result<ResultReader, RecordFileError> {
         let reader = self.reader(subtask, attempt)?;
         reader.verify()?;
         Ok(reader)
     }
 }
 
-impl Reader {
+impl ResultReader {
     /// Like [`ResultStore::reader`], for a file opened elsewhere; `named` is its path for messages.
-    pub fn of_file(
+    pub fn from_file(
         file: File,
         named: &Path,
         job: JobUuid,
         subtask: SubtaskId,
         attempt: Attempt,
-    ) -> Result<Self, RecordError> {
+    ) -> Result<Self, RecordFileError> {
         // Any directory will do: it only provides the disk to read the file through.
-        let file = ReadFile::of(&Dir::open(Path::new("/"))?, file, named)?;
-        let file = RecordFile::of(file, named.to_owned(), FileKind::Result)?;
-        Self::check(file, job, subtask, attempt)
+        let file = ReadOnlyFile::from_file(&OpenDir::open(Path::new("/"))?, file, named)?;
+        let file = RecordFile::from_file(file, named.to_owned(), RecordFileKind::Result)?;
+        Self::check_header(file, job, subtask, attempt)
     }
 
-    fn check(
+    fn check_header(
         file: RecordFile,
         job: JobUuid,
         subtask: SubtaskId,
         attempt: Attempt,
-    ) -> Result<Self, RecordError> {
+    ) -> Result<Self, RecordFileError> {
         let header = *file.header();
-        header.check_job(job).map_err(|why| file.refused(why))?;
+        header.check_job(job).map_err(|why| file.rejection(why))?;
         if (header.subtask, header.attempt, header.step) != (subtask, attempt, 0) {
-            return Err(file.refused(HeaderError::Misplaced));
+            return Err(file.rejection(HeaderError::Misplaced));
         }
-        let head = Head::decode(file.more(), header.payload_bytes).map_err(|why| file.refused(why))?;
-        Ok(Reader { file, head })
+        let format = ResultFormat::decode(file.header_extension(), header.payload_bytes)
+            .map_err(|why| file.rejection(why))?;
+        Ok(ResultReader { file, format })
     }
 
     #[must_use]
-    pub fn head(&self) -> Head {
-        self.head
+    pub fn format(&self) -> ResultFormat {
+        self.format
     }
 
     /// Length and CRC of the payload, from the header.
@@ -85,12 +90,12 @@ impl Reader {
 
     /// The payload's offset in the file.
     #[must_use]
-    pub fn payload_at(&self) -> u64 {
-        self.file.payload_at()
+    pub fn payload_offset(&self) -> u64 {
+        self.file.payload_offset()
     }
 
     /// Reads all of the payload once and checks its CRC.
-    pub fn verify(&self) -> Result<(), RecordError> {
+    pub fn verify(&self) -> Result<(), RecordFileError> {
         self.file.verify()
     }
 
@@ -98,34 +103,34 @@ impl Reader {
     ///
     /// # Errors
     /// When the range extends beyond the payload, or cannot be read.
-    pub fn read_at(&self, at: u64, out: &mut [u8]) -> Result<(), RecordError> {
+    pub fn read_at(&self, at: u64, out: &mut [u8]) -> Result<(), RecordFileError> {
         self.file.read(at, out)
     }
 
     /// The payload as a stream, for reading it once: damage is an error at the end, before the end of the
     /// file is reported.
     #[must_use]
-    pub fn payload(&self) -> Payload<'_> {
-        Payload { file: &self.file, at: 0, crc: 0 }
+    pub fn payload(&self) -> ResultPayloadStream<'_> {
+        ResultPayloadStream { file: &self.file, at: 0, crc: 0 }
     }
 }
 
 /// A payload as a stream; its last bytes are returned only if the CRC of the whole is right.
 #[derive(Debug)]
-pub struct Payload<'a> {
+pub struct ResultPayloadStream<'a> {
     file: &'a RecordFile,
     at: u64,
     crc: u32,
 }
 
-impl io::Read for Payload<'_> {
+impl io::Read for ResultPayloadStream<'_> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         let end = self.file.header().payload_bytes;
         let left = usize::try_from(end - self.at).unwrap_or(usize::MAX);
         let len = left.min(out.len());
         let out = &mut out[..len];
         let wrapped = |error| match error {
-            RecordError::File(error) => FileError::into(error),
+            RecordFileError::File(error) => FileError::into(error),
             refused => io::Error::new(io::ErrorKind::InvalidData, refused),
         };
         self.file.read(self.at, out).map_err(wrapped)?;

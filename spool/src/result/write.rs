@@ -1,24 +1,24 @@
 //! Writes a result, from memory or piece by piece. The file appears only when it is complete and on disk.
 
-use super::{Dtype, Head, Layout, ResultError, Results};
-use crate::header::{FileKind, Header};
+use super::{Dtype, Layout, ResultFormat, ResultStore, ResultWriteError};
+use crate::header::{RecordFileHeader, RecordFileKind};
 use crate::layout::{self, FILE_MODE};
-use crate::record_file::PIECE_BYTES;
+use crate::record_file::CHUNK_BYTES;
 use dc_model::{Attempt, ResultMeta, SubtaskId};
-use dc_sys::files::{FileError, NewFile, Op};
+use dc_sys::files::{AtomicFile, FileError, FileOp};
 use std::io::Read;
 
 /// A result being written. Leaves no file if dropped before [`ResultWriter::finish`].
 #[derive(Debug)]
-pub struct Writer {
-    file: NewFile,
-    header: Header,
+pub struct ResultWriter {
+    file: AtomicFile,
+    header: RecordFileHeader,
     dtype: Dtype,
     layout: Layout,
     values_per_cell: u32,
 }
 
-impl Results {
+impl ResultStore {
     /// Starts writing an attempt's result.
     ///
     /// # Errors
@@ -30,36 +30,37 @@ impl Results {
         dtype: Dtype,
         layout: Layout,
         values_per_cell: u32,
-    ) -> Result<Writer, ResultError> {
-        let head = Head::new(dtype, layout, values_per_cell, 0)?;
-        let header = Header { job: self.job, subtask, attempt, step: 0, payload_bytes: 0, payload_crc: 0 };
+    ) -> Result<ResultWriter, ResultWriteError> {
+        let format = ResultFormat::new(dtype, layout, values_per_cell, 0)?;
+        let header =
+            RecordFileHeader { job: self.job, subtask, attempt, step: 0, payload_bytes: 0, payload_crc: 0 };
         let mut file = self.dir.new_file(FILE_MODE)?;
         // The header comes last; until then the file is no valid result.
-        file.append(&vec![0; header.encode(FileKind::Result, &head.encode()).len()])?;
-        Ok(Writer { file, header, dtype, layout, values_per_cell })
+        file.append(&vec![0; header.encode(RecordFileKind::Result, &format.encode()).len()])?;
+        Ok(ResultWriter { file, header, dtype, layout, values_per_cell })
     }
 }
 
-impl Writer {
+impl ResultWriter {
     /// Appends bytes: values in the order of the layout, little-endian. They may be split anywhere.
-    pub fn append(&mut self, bytes: &[u8]) -> Result<(), ResultError> {
-        for piece in bytes.chunks(PIECE_BYTES) {
-            self.header.payload_crc = crc32c::crc32c_append(self.header.payload_crc, piece);
-            self.file.append(piece)?;
-            self.header.payload_bytes += piece.len() as u64;
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), ResultWriteError> {
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            self.header.payload_crc = crc32c::crc32c_append(self.header.payload_crc, chunk);
+            self.file.append(chunk)?;
+            self.header.payload_bytes += chunk.len() as u64;
         }
         Ok(())
     }
 
     /// Appends all of `input`; `named` describes it in messages.
-    pub fn append_all(&mut self, input: &mut dyn Read, named: &str) -> Result<(), ResultError> {
-        let mut piece = vec![0; PIECE_BYTES];
+    pub fn append_all(&mut self, input: &mut dyn Read, named: &str) -> Result<(), ResultWriteError> {
+        let mut chunk = vec![0; CHUNK_BYTES];
         loop {
-            match input.read(&mut piece) {
+            match input.read(&mut chunk) {
                 Ok(0) => return Ok(()),
-                Ok(n) => self.append(&piece[..n])?,
+                Ok(n) => self.append(&chunk[..n])?,
                 Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(FileError::io(Op::Read, named.as_ref(), error).into()),
+                Err(error) => return Err(FileError::io(FileOp::Read, named.as_ref(), error).into()),
             }
         }
     }
@@ -68,8 +69,8 @@ impl Writer {
     ///
     /// # Errors
     /// When the data is not a whole number of values and cells.
-    pub fn head(&self) -> Result<Head, ResultError> {
-        Ok(Head::new(self.dtype, self.layout, self.values_per_cell, self.header.payload_bytes)?)
+    pub fn format(&self) -> Result<ResultFormat, ResultWriteError> {
+        Ok(ResultFormat::new(self.dtype, self.layout, self.values_per_cell, self.header.payload_bytes)?)
     }
 
     /// Length and CRC of what was written so far.
@@ -80,21 +81,21 @@ impl Writer {
 
     /// Like [`ResultWriter::finish`], but without any sync: for a copy of a result that is durable elsewhere, and whose
     /// reader verifies length and checksum. A crash of the machine may leave it torn.
-    pub fn finish_hint(mut self) -> Result<Head, ResultError> {
-        let head = self.head()?;
-        self.file.put(&self.header.encode(FileKind::Result, &head.encode()), 0)?;
-        self.file.commit_hint(layout::result(self.header.subtask, self.header.attempt))?;
-        Ok(head)
+    pub fn finish_unsynced(mut self) -> Result<ResultFormat, ResultWriteError> {
+        let format = self.format()?;
+        self.file.write_all_at(&self.header.encode(RecordFileKind::Result, &format.encode()), 0)?;
+        self.file.commit_unsynced(layout::result(self.header.subtask, self.header.attempt))?;
+        Ok(format)
     }
 
     /// Commits the result durably, replacing an earlier one of the same attempt.
     ///
     /// # Errors
     /// When the data is not a whole number of values and cells, or a step fails.
-    pub fn finish(mut self) -> Result<Head, ResultError> {
-        let head = self.head()?;
-        self.file.put(&self.header.encode(FileKind::Result, &head.encode()), 0)?;
+    pub fn finish(mut self) -> Result<ResultFormat, ResultWriteError> {
+        let format = self.format()?;
+        self.file.write_all_at(&self.header.encode(RecordFileKind::Result, &format.encode()), 0)?;
         self.file.commit(layout::result(self.header.subtask, self.header.attempt))?;
-        Ok(head)
+        Ok(format)
     }
 }

@@ -11,13 +11,13 @@
 //!
 //! The empty directories `ckpt` and `result` are not synced themselves: there is nothing in them to lose.
 
-use super::{Spool, SpoolError, absolute, exists, remove};
+use super::{Spool, SpoolError, absolute, is_already_exists, remove};
 use crate::job::{self};
-use crate::journal::{Before, Writer};
+use crate::journal::{JournalWriter, SegmentEnd};
 use crate::layout;
-use crate::lock::{Lock, LockError};
+use crate::lock::{JobLock, JobLockError};
 use dc_model::job::JobRecord;
-use dc_sys::files::{Dir, Disk, FileError, Linux, Op};
+use dc_sys::files::{DiskIo, FileError, FileOp, OpenDir, RealDisk};
 use std::fs::FileType;
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -25,29 +25,29 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(super) fn create(
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn DiskIo>,
     path: &Path,
     job: &JobRecord,
-) -> Result<(Spool, Writer), SpoolError> {
-    let (parent, name) = Dir::parent_on(Arc::clone(&disk), path)?;
+) -> Result<(Spool, JournalWriter), SpoolError> {
+    let (parent, name) = OpenDir::open_parent_on(Arc::clone(&disk), path)?;
     // By its absolute path, because other processes are given it.
-    let parent = Dir::open_on(disk, &absolute(parent.path())?)?;
-    let (dir, made) = match parent.make_subdir(&name, layout::DIR_MODE) {
-        Err(error) if exists(&error) => (adopt(&parent, path)?, false),
+    let parent = OpenDir::open_on(disk, &absolute(parent.path())?)?;
+    let (dir, made) = match parent.create_subdir(&name, layout::DIR_MODE) {
+        Err(error) if is_already_exists(&error) => (open_if_empty(&parent, path)?, false),
         other => (other?, true),
     };
-    let undo = |dir: &Dir| {
+    let undo = |dir: &OpenDir| {
         // The job was never acknowledged, so no half of it may stay. Removal is best effort, and the first
         // error is the one reported.
-        let _ = remove::contents(dir);
+        let _ = remove::remove_contents(dir);
         if made {
             let _ = parent.remove_subdir(&name);
         }
     };
     // Before any other file is created: of two processes that take the same empty directory, the later finds
     // it taken, and leaves the other's files alone.
-    let lock = match Lock::take(&dir) {
-        Err(LockError::Held { .. }) => return Err(SpoolError::Taken(path.to_owned())),
+    let lock = match JobLock::acquire(&dir) {
+        Err(JobLockError::Held { .. }) => return Err(SpoolError::NotEmpty(path.to_owned())),
         Err(error) => {
             undo(&dir);
             return Err(error.into());
@@ -55,51 +55,51 @@ pub(super) fn create(
         Ok(lock) => lock,
     };
     if !made && dir.list()?.len() > 1 {
-        return Err(SpoolError::Taken(path.to_owned()));
+        return Err(SpoolError::NotEmpty(path.to_owned()));
     }
-    let filled = fill(&dir, job).and_then(|writer| Ok(parent.sync().map(|()| writer)?));
+    let filled = populate(&dir, job).and_then(|writer| Ok(parent.sync().map(|()| writer)?));
     let writer = filled.inspect_err(|_| undo(&dir))?;
     Ok((Spool { dir, job: job.uuid, _lock: lock }, writer))
 }
 
 /// Removes what a crash left of a job that was being created or removed: the lock file exists and is free,
 /// there is no job record, and every file is dc's.
-fn remove_remains(dir: &Dir) -> Result<(), SpoolError> {
-    if !dir.list()?.iter().any(|entry| entry.name == layout::LOCK) {
+fn remove_crash_leftovers(dir: &OpenDir) -> Result<(), SpoolError> {
+    if !dir.list()?.iter().any(|entry| entry.name == layout::LOCK_FILE) {
         return Ok(());
     }
     // Held during the check: another process may just have created its job here.
-    if let Ok(_lock) = Lock::take(dir)
-        && dir.list()?.iter().all(remove::is_remains)
+    if let Ok(_lock) = JobLock::acquire(dir)
+        && dir.list()?.iter().all(remove::may_be_leftover)
     {
-        remove::contents(dir)?;
+        remove::remove_contents(dir)?;
     }
     Ok(())
 }
 
 /// Opens an existing directory if it is empty and this user's, as `mktemp -d` makes them. What a crash left
 /// of a job counts as empty.
-fn adopt(parent: &Dir, path: &Path) -> Result<Dir, SpoolError> {
+fn open_if_empty(parent: &OpenDir, path: &Path) -> Result<OpenDir, SpoolError> {
     let name = path.file_name().unwrap_or_default();
-    let taken = || SpoolError::Taken(path.to_owned());
+    let taken = || SpoolError::NotEmpty(path.to_owned());
     let stat = std::fs::symlink_metadata(parent.path_of(name));
-    let stat = stat.map_err(|error| FileError::io(Op::Open, path, error))?;
+    let stat = stat.map_err(|error| FileError::io(FileOp::Open, path, error))?;
     if !stat.is_dir() {
-        return Err(SpoolError::NoDirectory { path: path.to_owned(), what: what(stat.file_type()) });
+        return Err(SpoolError::NotADirectory { path: path.to_owned(), what: what(stat.file_type()) });
     }
     let dir = parent.subdir(name)?;
     let is_own = stat.uid() == nix::unistd::geteuid().as_raw();
     if is_own {
-        remove_remains(&dir)?;
+        remove_crash_leftovers(&dir)?;
     }
     if !dir.list()?.is_empty() {
         return Err(taken());
     }
     if !is_own {
-        return Err(SpoolError::Owner(path.to_owned()));
+        return Err(SpoolError::WrongOwner(path.to_owned()));
     }
     let closed = dir.disk().set_mode(dir.as_fd(), layout::DIR_MODE);
-    closed.map_err(|errno| FileError::os(Op::Mode, path, errno))?;
+    closed.map_err(|errno| FileError::os(FileOp::Mode, path, errno))?;
     Ok(dir)
 }
 
@@ -113,11 +113,11 @@ fn what(kind: FileType) -> &'static str {
 }
 
 /// Creates everything in the directory but the lock.
-fn fill(dir: &Dir, job: &JobRecord) -> Result<Writer, SpoolError> {
-    dir.make_subdir(layout::CKPT, layout::DIR_MODE)?;
-    dir.make_subdir(layout::RESULT, layout::DIR_MODE)?;
+fn populate(dir: &OpenDir, job: &JobRecord) -> Result<JournalWriter, SpoolError> {
+    dir.create_subdir(layout::CHECKPOINT_DIR, layout::DIR_MODE)?;
+    dir.create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;
     let journal = |error| SpoolError::Journal { dir: dir.path().to_owned(), error };
-    let writer = Writer::create(dir, job.uuid, 1, Before::default()).map_err(journal)?;
+    let writer = JournalWriter::create(dir, job.uuid, 1, SegmentEnd::default()).map_err(journal)?;
     job::create_unsynced(dir, job)?;
     dir.sync()?;
     Ok(writer)
@@ -132,8 +132,8 @@ pub(super) fn make_parents(path: &Path) -> Result<(), FileError> {
         above = dir.parent();
     }
     for dir in missing.iter().rev() {
-        match Dir::create_new_on(Arc::new(Linux), dir, layout::DIR_MODE) {
-            Err(error) if exists(&error) => {}
+        match OpenDir::create_new_on(Arc::new(RealDisk), dir, layout::DIR_MODE) {
+            Err(error) if is_already_exists(&error) => {}
             other => drop(other?),
         }
     }

@@ -4,16 +4,16 @@ mod create;
 mod remove;
 mod used;
 
-pub use remove::Removed;
+pub use remove::SpoolRemoval;
 pub use used::used_attempts;
 
-use crate::job::{self, JobError};
-use crate::journal::{self, JournalError, Replay, Writer};
+use crate::job::{self, JobRecordError};
+use crate::journal::{self, JobJournalReplay, JournalError, JournalWriter};
 use crate::layout;
-use crate::lock::{Lock, LockError};
+use crate::lock::{JobLock, JobLockError};
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, SubtaskId};
-use dc_sys::files::{Dir, Disk, FileError, Linux, Op, shown};
+use dc_sys::files::{DiskIo, FileError, FileOp, OpenDir, RealDisk, escaped};
 use nix::errno::Errno;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
@@ -24,44 +24,44 @@ use thiserror::Error;
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SpoolError {
     /// The directory is not empty.
-    #[error("{} is not empty: name a new directory, or resume the job in it with --resume", shown(.0))]
-    Taken(PathBuf),
+    #[error("{} is not empty: name a new directory, or resume the job in it with --resume", escaped(.0))]
+    NotEmpty(PathBuf),
     /// The path is not a directory.
-    #[error("{} is {what}: name a new directory", shown(.path))]
-    NoDirectory { path: PathBuf, what: &'static str },
+    #[error("{} is {what}: name a new directory", escaped(.path))]
+    NotADirectory { path: PathBuf, what: &'static str },
     /// The directory is another user's.
-    #[error("{} belongs to another user: name a new directory", shown(.0))]
-    Owner(PathBuf),
+    #[error("{} belongs to another user: name a new directory", escaped(.0))]
+    WrongOwner(PathBuf),
     /// There is no such directory.
-    #[error("{} does not exist: there is no job to resume", shown(.0))]
-    Nowhere(PathBuf),
+    #[error("{} does not exist: there is no job to resume", escaped(.0))]
+    NotFound(PathBuf),
     #[error(transparent)]
     File(#[from] FileError),
     /// The job record is missing or invalid.
     #[error(transparent)]
-    Job(#[from] JobError),
+    Job(#[from] JobRecordError),
     /// The journal cannot be written, or not be read.
-    #[error("the journal in {}: {error}", shown(.dir))]
+    #[error("the journal in {}: {error}", escaped(.dir))]
     Journal { dir: PathBuf, error: JournalError },
     /// Another dcrun holds the job's lock.
     #[error(transparent)]
-    Lock(#[from] LockError),
+    Lock(#[from] JobLockError),
 }
 
 #[derive(Debug)]
 pub struct Spool {
-    dir: Dir,
+    dir: OpenDir,
     job: JobUuid,
-    _lock: Lock,
+    _lock: JobLock,
 }
 
 /// A locked job that is ready to resume. Nothing changes on disk until [`Spool::next_epoch`].
 #[derive(Debug)]
-pub struct Resumed {
+pub struct ResumedSpool {
     pub spool: Spool,
     pub job: JobRecord,
     /// The decisions recorded so far.
-    pub replay: Replay,
+    pub replay: JobJournalReplay,
 }
 
 impl Spool {
@@ -70,16 +70,16 @@ impl Spool {
     ///
     /// `path` must not exist, or be an empty directory owned by this user; its parent must exist
     /// ([`Spool::make_parents`]).
-    pub fn create(path: &Path, job: &JobRecord) -> Result<(Self, Writer), SpoolError> {
-        create::create(Arc::new(Linux), path, job)
+    pub fn create(path: &Path, job: &JobRecord) -> Result<(Self, JournalWriter), SpoolError> {
+        create::create(Arc::new(RealDisk), path, job)
     }
 
     /// Like [`Spool::create`], on the given disk.
     pub fn create_on(
-        disk: Arc<dyn Disk>,
+        disk: Arc<dyn DiskIo>,
         path: &Path,
         job: &JobRecord,
-    ) -> Result<(Self, Writer), SpoolError> {
+    ) -> Result<(Self, JournalWriter), SpoolError> {
         create::create(disk, path, job)
     }
 
@@ -92,21 +92,21 @@ impl Spool {
     ///
     /// # Errors
     /// When there is no job, another dcrun holds it, or it is damaged, foreign or of a newer version.
-    pub fn resume(path: &Path) -> Result<Resumed, SpoolError> {
-        Self::resume_on(Arc::new(Linux), path)
+    pub fn resume(path: &Path) -> Result<ResumedSpool, SpoolError> {
+        Self::resume_on(Arc::new(RealDisk), path)
     }
 
     /// Like [`Spool::resume`], on the given disk.
-    pub fn resume_on(disk: Arc<dyn Disk>, path: &Path) -> Result<Resumed, SpoolError> {
-        let dir = match Dir::open_on(disk, path) {
-            Err(error) if error.is_not_found() => return Err(SpoolError::Nowhere(path.to_owned())),
+    pub fn resume_on(disk: Arc<dyn DiskIo>, path: &Path) -> Result<ResumedSpool, SpoolError> {
+        let dir = match OpenDir::open_on(disk, path) {
+            Err(error) if error.is_not_found() => return Err(SpoolError::NotFound(path.to_owned())),
             other => other?,
         };
         // Checked before locking, so that no lock file is created in a directory without a job.
-        if job::load(&dir)?.is_short() {
-            return Err(JobError::OfNode { dir: dir.path().to_owned() }.into());
+        if job::load(&dir)?.is_abridged() {
+            return Err(JobRecordError::NodeDirectory { dir: dir.path().to_owned() }.into());
         }
-        let lock = Lock::take(&dir)?;
+        let lock = JobLock::acquire(&dir)?;
         let job = job::load(&dir)?;
         let replay = journal::read_all(&dir, job.uuid)
             .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
@@ -115,7 +115,7 @@ impl Spool {
             return Err(SpoolError::Journal { dir: dir.path().to_owned(), error });
         }
         let spool = Self { dir, job: job.uuid, _lock: lock };
-        Ok(Resumed { spool, job, replay })
+        Ok(ResumedSpool { spool, job, replay })
     }
 
     /// Starts the next epoch: makes the records of `replay` durable, creates a new segment after them, and removes the
@@ -123,16 +123,16 @@ impl Spool {
     ///
     /// # Errors
     /// When a step fails; the job is then unchanged, except for an empty segment that readers ignore.
-    pub fn next_epoch(&self, replay: &Replay) -> Result<Writer, SpoolError> {
+    pub fn next_epoch(&self, replay: &JobJournalReplay) -> Result<JournalWriter, SpoolError> {
         let journal = |error| SpoolError::Journal { dir: self.dir.path().to_owned(), error };
         self.sync_journal(replay)?;
-        for name in [layout::CKPT, layout::RESULT] {
-            self.dir.subdir_or_make(name, layout::DIR_MODE)?;
+        for name in [layout::CHECKPOINT_DIR, layout::RESULT_DIR] {
+            self.dir.open_or_create_subdir(name, layout::DIR_MODE)?;
         }
-        self.dir.sweep_tmp()?;
-        self.dir.subdir(layout::RESULT)?.sweep_tmp()?;
-        let epoch = replay.epoch.checked_add(1).ok_or_else(|| journal(JournalError::Epochs))?;
-        let writer = Writer::create(&self.dir, self.job, epoch, replay.before).map_err(journal)?;
+        self.dir.remove_temp_files()?;
+        self.dir.subdir(layout::RESULT_DIR)?.remove_temp_files()?;
+        let epoch = replay.epoch.checked_add(1).ok_or_else(|| journal(JournalError::EpochsExhausted))?;
+        let writer = JournalWriter::create(&self.dir, self.job, epoch, replay.end).map_err(journal)?;
         // Makes the segment's name durable before a record in it is acknowledged.
         self.dir.sync()?;
         Ok(writer)
@@ -143,23 +143,30 @@ impl Spool {
     ///
     /// # Errors
     /// When a step fails; the job has the old record then, or the new one.
-    pub fn revise(&self, job: &JobRecord, changed: &[SubtaskId], replay: &Replay) -> Result<(), SpoolError> {
+    pub fn apply_domain_edit(
+        &self,
+        job: &JobRecord,
+        changed: &[SubtaskId],
+        replay: &JobJournalReplay,
+    ) -> Result<(), SpoolError> {
         self.sync_journal(replay)?;
         // Checkpoints go first: under the new record they would be restored onto other cells.
         for subtask in changed {
-            let dir =
-                match self.dir.subdir(layout::CKPT).and_then(|all| all.subdir(layout::subtask_dir(*subtask)))
-                {
-                    Err(error) if error.is_not_found() => continue,
-                    other => other?,
-                };
+            let dir = match self
+                .dir
+                .subdir(layout::CHECKPOINT_DIR)
+                .and_then(|all| all.subdir(layout::subtask_dir(*subtask)))
+            {
+                Err(error) if error.is_not_found() => continue,
+                other => other?,
+            };
             for file in dir.list()?.iter().filter(|file| layout::parse_checkpoint(&file.name).is_some()) {
                 dir.remove(&file.name)?;
             }
             dir.sync()?;
         }
         job::replace(&self.dir, job)?;
-        let results = self.dir.subdir_or_make(layout::RESULT, layout::DIR_MODE)?;
+        let results = self.dir.open_or_create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;
         for file in results.list()? {
             if layout::parse_result(&file.name).is_some_and(|(id, _)| changed.binary_search(&id).is_ok()) {
                 results.remove(&file.name)?;
@@ -168,13 +175,13 @@ impl Spool {
         Ok(())
     }
 
-    fn sync_journal(&self, replay: &Replay) -> Result<(), FileError> {
+    fn sync_journal(&self, replay: &JobJournalReplay) -> Result<(), FileError> {
         // The last run may have been killed between a write and its sync: then the records were read from the
         // page cache, and everything from here on builds on them.
         let last = layout::journal(replay.epoch);
         let file = self.dir.open_file(&last)?;
         let synced = self.dir.disk().sync_data(file.as_fd());
-        synced.map_err(|errno| FileError::os(Op::SyncData, &self.dir.path_of(&last), errno))
+        synced.map_err(|errno| FileError::os(FileOp::SyncData, &self.dir.path_of(&last), errno))
     }
 
     /// Removes all of dc's files, and the directory if nothing else is in it. For a job whose results have been
@@ -182,7 +189,7 @@ impl Spool {
     ///
     /// # Errors
     /// When a file cannot be removed; the others may be gone.
-    pub fn remove(self) -> Result<Removed, FileError> {
+    pub fn remove(self) -> Result<SpoolRemoval, FileError> {
         remove::remove(&self.dir)
     }
 
@@ -191,12 +198,12 @@ impl Spool {
     ///
     /// # Errors
     /// When a file cannot be removed; the others may be gone.
-    pub fn remove_at(path: &Path, also: &[&str]) -> Result<Removed, FileError> {
-        remove::remove_with(&Dir::open(path)?, also)
+    pub fn remove_at(path: &Path, also: &[&str]) -> Result<SpoolRemoval, FileError> {
+        remove::remove_with(&OpenDir::open(path)?, also)
     }
 
     #[must_use]
-    pub fn dir(&self) -> &Dir {
+    pub fn dir(&self) -> &OpenDir {
         &self.dir
     }
 
@@ -214,10 +221,10 @@ impl Spool {
 
 /// The absolute path with links resolved, so that it is valid from any working directory.
 fn absolute(path: &Path) -> Result<PathBuf, FileError> {
-    std::fs::canonicalize(path).map_err(|error| FileError::io(Op::Open, path, error))
+    std::fs::canonicalize(path).map_err(|error| FileError::io(FileOp::Open, path, error))
 }
 
-fn exists(errno: &FileError) -> bool {
+fn is_already_exists(errno: &FileError) -> bool {
     errno.errno() == Some(Errno::EEXIST)
 }
 

@@ -1,27 +1,27 @@
 //! Removes a job's directory: only dc's files, recognised by name and location. Anything else stays and is reported.
 
 use crate::layout;
-use dc_sys::files::{Dir, Entry, FileError, Kind, TMP_PREFIX};
+use dc_sys::files::{DirEntryKind, FileError, OpenDir, OpenDirEntry, TMP_PREFIX};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Removed {
+pub struct SpoolRemoval {
     /// Files that are not dc's and were left. Empty: the directory is gone too.
-    pub left: Vec<PathBuf>,
+    pub foreign_files: Vec<PathBuf>,
 }
 
-pub(super) fn remove(dir: &Dir) -> Result<Removed, FileError> {
-    let left = contents(dir)?;
-    if left.is_empty() {
-        let (parent, name) = Dir::parent_on(dir.shared_disk(), dir.path())?;
+pub(super) fn remove(dir: &OpenDir) -> Result<SpoolRemoval, FileError> {
+    let foreign_files = remove_contents(dir)?;
+    if foreign_files.is_empty() {
+        let (parent, name) = OpenDir::open_parent_on(dir.shared_disk(), dir.path())?;
         parent.remove_subdir(name)?;
     }
-    Ok(Removed { left })
+    Ok(SpoolRemoval { foreign_files })
 }
 
-pub(super) fn remove_with(dir: &Dir, also: &[&str]) -> Result<Removed, FileError> {
-    dir.remove(layout::JOB)?;
+pub(super) fn remove_with(dir: &OpenDir, also: &[&str]) -> Result<SpoolRemoval, FileError> {
+    dir.remove(layout::JOB_FILE)?;
     for name in also {
         dir.remove(name)?;
     }
@@ -31,26 +31,28 @@ pub(super) fn remove_with(dir: &Dir, also: &[&str]) -> Result<Removed, FileError
 /// Removes dc's files from the directory. The job record goes first, so that a crash leaves no job. The lock
 /// goes last: by it the next job in this place recognises the remains, and removes them. Nothing is synced: a
 /// removal that a crash undoes has lost nothing, and can be repeated.
-pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
+pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> {
     let mut left = Vec::new();
-    dir.remove(layout::JOB)?;
+    dir.remove(layout::JOB_FILE)?;
     let mut has_lock = false;
     for entry in dir.list()? {
         let Some(kind) = dir.kind(&entry.name)? else { continue };
-        let is_dir = kind == Kind::Dir;
+        let is_dir = kind == DirEntryKind::OpenDir;
         match entry.name.to_str() {
-            Some(layout::LOCK) if !is_dir => has_lock = true,
-            Some(layout::CKPT) if is_dir => checkpoints(dir, &entry, &mut left)?,
-            Some(layout::RESULT) if is_dir => {
-                files(dir, &entry, &mut left, |name| layout::parse_result(name).is_some())?;
+            Some(layout::LOCK_FILE) if !is_dir => has_lock = true,
+            Some(layout::CHECKPOINT_DIR) if is_dir => remove_checkpoints(dir, &entry, &mut left)?,
+            Some(layout::RESULT_DIR) if is_dir => {
+                remove_own_files(dir, &entry, &mut left, |name| layout::parse_result(name).is_some())?;
             }
-            Some(layout::BCAST) if is_dir => files(dir, &entry, &mut left, |_| true)?,
-            Some(layout::COMMANDS) if is_dir => {
+            Some(layout::BCAST_DIR) if is_dir => remove_own_files(dir, &entry, &mut left, |_| true)?,
+            Some(layout::SLURM_COMMANDS_DIR) if is_dir => {
                 let links = dir.subdir(&entry.name)?;
-                dc_model::slurm::COMMANDS.iter().try_for_each(|name| links.remove(name).map(drop))?;
-                files(dir, &entry, &mut left, |_| false)?;
+                dc_model::slurm::EMULATED_COMMANDS
+                    .iter()
+                    .try_for_each(|name| links.remove(name).map(drop))?;
+                remove_own_files(dir, &entry, &mut left, |_| false)?;
             }
-            Some(layout::DOMAIN) if !is_dir => drop(dir.remove(&entry.name)?),
+            Some(layout::DOMAIN_FILE) if !is_dir => drop(dir.remove(&entry.name)?),
             _ if !is_dir && (is_tmp(&entry) || is_segment(&entry)) => {
                 dir.remove(&entry.name)?;
             }
@@ -58,32 +60,39 @@ pub(super) fn contents(dir: &Dir) -> Result<Vec<PathBuf>, FileError> {
         }
     }
     if has_lock {
-        dir.remove(layout::LOCK)?;
+        dir.remove(layout::LOCK_FILE)?;
     }
     Ok(left)
 }
 
 /// Whether an entry may belong to the remains of a job that has no record.
-pub(super) fn is_remains(entry: &Entry) -> bool {
-    [layout::LOCK, layout::CKPT, layout::RESULT, layout::DOMAIN, layout::BCAST, layout::COMMANDS]
-        .iter()
-        .any(|name| entry.name == *name)
+pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
+    [
+        layout::LOCK_FILE,
+        layout::CHECKPOINT_DIR,
+        layout::RESULT_DIR,
+        layout::DOMAIN_FILE,
+        layout::BCAST_DIR,
+        layout::SLURM_COMMANDS_DIR,
+    ]
+    .iter()
+    .any(|name| entry.name == *name)
         || is_tmp(entry)
         || is_segment(entry)
 }
 
-fn is_segment(entry: &Entry) -> bool {
+fn is_segment(entry: &OpenDirEntry) -> bool {
     layout::parse_journal(&entry.name).or_else(|| layout::parse_answers(&entry.name)).is_some()
 }
 
-fn checkpoints(dir: &Dir, entry: &Entry, left: &mut Vec<PathBuf>) -> Result<(), FileError> {
+fn remove_checkpoints(dir: &OpenDir, entry: &OpenDirEntry, left: &mut Vec<PathBuf>) -> Result<(), FileError> {
     let ckpt = dir.subdir(&entry.name)?;
     let before = left.len();
     for subtask in ckpt.list()? {
         let Some(kind) = ckpt.kind(&subtask.name)? else { continue };
-        if kind == Kind::Dir && layout::parse_subtask_dir(&subtask.name).is_some() {
-            files(&ckpt, &subtask, left, |name| {
-                layout::parse_checkpoint(name).is_some() || name == layout::HELD
+        if kind == DirEntryKind::OpenDir && layout::parse_subtask_dir(&subtask.name).is_some() {
+            remove_own_files(&ckpt, &subtask, left, |name| {
+                layout::parse_checkpoint(name).is_some() || name == layout::HELD_LIST_FILE
             })?;
         } else {
             left.push(ckpt.path_of(&subtask.name));
@@ -93,18 +102,18 @@ fn checkpoints(dir: &Dir, entry: &Entry, left: &mut Vec<PathBuf>) -> Result<(), 
 }
 
 /// Removes the files that are dc's by their name, then the directory, if nothing else is in it.
-fn files(
-    dir: &Dir,
-    entry: &Entry,
+fn remove_own_files(
+    dir: &OpenDir,
+    entry: &OpenDirEntry,
     left: &mut Vec<PathBuf>,
-    ours: impl Fn(&std::ffi::OsStr) -> bool,
+    is_own_file: impl Fn(&std::ffi::OsStr) -> bool,
 ) -> Result<(), FileError> {
     let sub = dir.subdir(&entry.name)?;
     let before = left.len();
     for file in sub.list()? {
         // A starter that is just ending may still prune: the file may be gone already.
         let Some(kind) = sub.kind(&file.name)? else { continue };
-        if kind == Kind::File && (is_tmp(&file) || ours(&file.name)) {
+        if kind == DirEntryKind::File && (is_tmp(&file) || is_own_file(&file.name)) {
             sub.remove(&file.name)?;
         } else {
             left.push(sub.path_of(&file.name));
@@ -113,13 +122,13 @@ fn files(
     remove_if_empty(dir, entry, left.len() == before)
 }
 
-fn remove_if_empty(dir: &Dir, entry: &Entry, empty: bool) -> Result<(), FileError> {
+fn remove_if_empty(dir: &OpenDir, entry: &OpenDirEntry, empty: bool) -> Result<(), FileError> {
     if empty {
         dir.remove_subdir(&entry.name)?;
     }
     Ok(())
 }
 
-fn is_tmp(entry: &Entry) -> bool {
+fn is_tmp(entry: &OpenDirEntry) -> bool {
     entry.name.as_bytes().starts_with(TMP_PREFIX.as_bytes())
 }

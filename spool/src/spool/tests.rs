@@ -1,9 +1,9 @@
 //! Tests of a job's directory: creation with every call failing in turn, resume, and removal.
 
 use super::*;
-use crate::journal::Tail;
+use crate::journal::JournalTail;
 use dc_model::Record;
-use dc_sys::fakes::{FailingDisk, Fault};
+use dc_sys::fakes::{DiskFault, FailingDisk};
 use std::os::unix::fs::PermissionsExt;
 
 fn job() -> JobRecord {
@@ -18,15 +18,16 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_new_job_has_all_it_needs_by_as_few_waits_as_can_be() {
+fn create_makes_only_the_documented_system_calls() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("s");
-    let disk = Arc::new(FailingDisk::never());
+    let disk = Arc::new(FailingDisk::never_failing());
     let (spool, _writer) = Spool::create_on(disk.clone(), &path, &job()).unwrap();
     assert_eq!(names(&path), ["ckpt", "job", "journal.000001", "lock", "result"]);
     let ops: Vec<_> = disk.calls().into_iter().map(|call| format!("{:?}", call.op)).collect();
-    let drawn: Vec<_> = crate::drawn_tests::table("making").into_iter().map(|row| row[0].clone()).collect();
-    assert_eq!(ops, drawn);
+    let documented: Vec<_> =
+        crate::drawn_tests::documented_table("making").into_iter().map(|row| row[0].clone()).collect();
+    assert_eq!(ops, documented);
     for name in names(&path) {
         let mode = std::fs::metadata(path.join(&name)).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, if name == "ckpt" || name == "result" { 0o700 } else { 0o600 }, "{name}");
@@ -34,15 +35,15 @@ fn a_new_job_has_all_it_needs_by_as_few_waits_as_can_be() {
     assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(spool.path(), std::fs::canonicalize(&path).unwrap());
     let error = Spool::create(&path, &job()).unwrap_err();
-    assert_eq!(error, SpoolError::Taken(path.clone()));
+    assert_eq!(error, SpoolError::NotEmpty(path.clone()));
     let error = Spool::resume(&path).unwrap_err();
-    assert!(matches!(error, SpoolError::Lock(LockError::Held { .. })), "{error}");
+    assert!(matches!(error, SpoolError::Lock(JobLockError::Held { .. })), "{error}");
 }
 
 #[test]
-fn with_any_call_failing_nothing_is_left_behind() {
+fn failed_create_leaves_nothing_behind() {
     let mut met = 0;
-    for fault in [Fault::Error(Errno::ENOSPC), Fault::DoneBut(Errno::EIO)] {
+    for fault in [DiskFault::Error(Errno::ENOSPC), DiskFault::DoneButError(Errno::EIO)] {
         for persistent in [false, true] {
             for adopted in [false, true] {
                 for n in 0.. {
@@ -59,7 +60,8 @@ fn with_any_call_failing_nothing_is_left_behind() {
                     }
                     met += 1;
                     // A directory whose creation falsely reported an error counts as an existing one.
-                    let unknown = fault == Fault::DoneBut(Errno::EIO) && disk.calls()[n].op == Op::MakeDir;
+                    let unknown =
+                        fault == DiskFault::DoneButError(Errno::EIO) && disk.calls()[n].op == FileOp::MakeDir;
                     if adopted && unknown && n == 0 && !persistent {
                         // The name is taken: the call reports that in any case, whatever the fault.
                         result.unwrap();
@@ -80,7 +82,7 @@ fn with_any_call_failing_nothing_is_left_behind() {
 }
 
 #[test]
-fn an_empty_directory_of_ones_own_is_taken_and_closed_to_others() {
+fn create_reuses_an_own_empty_directory_with_mode_0700() {
     let tmp = tempfile::tempdir().unwrap();
     std::fs::set_permissions(tmp.path(), PermissionsExt::from_mode(0o755)).unwrap();
     let (spool, _writer) = Spool::create(tmp.path(), &job()).unwrap();
@@ -89,9 +91,9 @@ fn an_empty_directory_of_ones_own_is_taken_and_closed_to_others() {
     let tmp = tempfile::tempdir().unwrap();
     std::fs::write(tmp.path().join("x"), "").unwrap();
     let error = Spool::create(tmp.path(), &job()).unwrap_err();
-    assert_eq!(error, SpoolError::Taken(tmp.path().to_owned()));
+    assert_eq!(error, SpoolError::NotEmpty(tmp.path().to_owned()));
     let error = Spool::create(&tmp.path().join("x"), &job()).unwrap_err();
-    assert_eq!(error, SpoolError::NoDirectory { path: tmp.path().join("x"), what: "a file" });
+    assert_eq!(error, SpoolError::NotADirectory { path: tmp.path().join("x"), what: "a file" });
     assert_eq!(names(tmp.path()), ["x"]);
     let deep = tmp.path().join("a/b/c");
     assert!(matches!(Spool::create(&deep, &job()), Err(SpoolError::File(error)) if error.is_not_found()));
@@ -100,7 +102,7 @@ fn an_empty_directory_of_ones_own_is_taken_and_closed_to_others() {
 }
 
 #[test]
-fn a_job_is_gone_on_with_from_what_was_acknowledged() {
+fn resume_continues_from_acknowledged_records() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("s");
     let (spool, mut writer) = Spool::create(&path, &job()).unwrap();
@@ -111,11 +113,11 @@ fn a_job_is_gone_on_with_from_what_was_acknowledged() {
     std::fs::write(path.join("result/.tmp-1"), "").unwrap();
     std::fs::remove_dir(path.join("ckpt")).unwrap();
     for epoch in 2..5 {
-        let Resumed { spool, job: found, replay } = Spool::resume(&path).unwrap();
+        let ResumedSpool { spool, job: found, replay } = Spool::resume(&path).unwrap();
         assert_eq!(found, job());
         assert_eq!(
             (replay.epoch, replay.tail, replay.records.len()),
-            (epoch - 1, Tail::Clean, epoch as usize - 1)
+            (epoch - 1, JournalTail::Clean, epoch as usize - 1)
         );
         let mut writer = spool.next_epoch(&replay).unwrap();
         writer.append(&[(writer.next_seq(), Record::Epoch { epoch: u64::from(epoch) })]).unwrap();
@@ -126,7 +128,7 @@ fn a_job_is_gone_on_with_from_what_was_acknowledged() {
 }
 
 #[test]
-fn looking_at_a_job_changes_nothing() {
+fn resume_alone_changes_no_files() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("s");
     drop(Spool::create(&path, &job()).unwrap());
@@ -135,10 +137,10 @@ fn looking_at_a_job_changes_nothing() {
     assert_eq!(names(&path), before);
     assert_eq!(
         Spool::resume(&tmp.path().join("none")).unwrap_err(),
-        SpoolError::Nowhere(tmp.path().join("none"))
+        SpoolError::NotFound(tmp.path().join("none"))
     );
     let error = Spool::resume(tmp.path()).unwrap_err();
-    assert_eq!(error, SpoolError::Job(JobError::NoJob { dir: tmp.path().to_owned() }));
+    assert_eq!(error, SpoolError::Job(JobRecordError::NoJob { dir: tmp.path().to_owned() }));
     assert_eq!(names(tmp.path()), ["s"], "no lock is left where no job is");
     std::fs::remove_file(path.join("journal.000001")).unwrap();
     let error = Spool::resume(&path).unwrap_err().to_string();
@@ -146,7 +148,7 @@ fn looking_at_a_job_changes_nothing() {
 }
 
 #[test]
-fn what_dc_did_not_make_is_left() {
+fn remove_leaves_foreign_files() {
     let tmp = tempfile::tempdir().unwrap();
     let path = tmp.path().join("s");
     let (spool, _writer) = Spool::create(&path, &job()).unwrap();
@@ -176,41 +178,44 @@ fn what_dc_did_not_make_is_left() {
         "result/00000000-a1.result",
     ];
     let removed = spool.remove().unwrap();
-    assert_eq!(removed.left, left.map(|name| base.join(name)));
+    assert_eq!(removed.foreign_files, left.map(|name| base.join(name)));
     assert!(left.iter().all(|name| path.join(name).symlink_metadata().is_ok()));
     assert_eq!(names(&path), ["ckpt", "journal.bak", "mine", "result"]);
 
     let path = tmp.path().join("t");
     let (spool, _writer) = Spool::create(&path, &job()).unwrap();
-    assert_eq!(spool.remove().unwrap(), Removed::default());
+    assert_eq!(spool.remove().unwrap(), SpoolRemoval::default());
     assert!(!path.exists());
 }
 
 #[test]
-fn killed_at_any_call_there_is_a_job_or_none() {
-    let calls = crate::drawn_tests::table("making").len();
-    let renamed = crate::drawn_tests::table("making").iter().position(|row| row[0] == "RenameNew").unwrap();
+fn kill_during_create_leaves_a_whole_job_or_none() {
+    let calls = crate::drawn_tests::documented_table("making").len();
+    let renamed =
+        crate::drawn_tests::documented_table("making").iter().position(|row| row[0] == "RenameNew").unwrap();
     for n in 0..=calls {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("s");
-        let made = Spool::create_on(Arc::new(FailingDisk::stopping(n)), &path, &job());
+        let made = Spool::create_on(Arc::new(FailingDisk::killed_at(n)), &path, &job());
         assert_eq!(made.is_ok(), n == calls, "call {n}");
         drop(made);
         match Spool::resume(&path) {
-            Ok(Resumed { job: found, replay, spool }) => {
+            Ok(ResumedSpool { job: found, replay, spool }) => {
                 assert!(n > renamed, "call {n}");
                 assert_eq!((found, replay.records.len()), (job(), 0));
                 spool.next_epoch(&replay).unwrap();
             }
-            Err(SpoolError::Nowhere(_)) => assert_eq!(n, 0),
-            Err(SpoolError::Job(JobError::NoJob { .. })) => assert!((1..=renamed).contains(&n), "call {n}"),
+            Err(SpoolError::NotFound(_)) => assert_eq!(n, 0),
+            Err(SpoolError::Job(JobRecordError::NoJob { .. })) => {
+                assert!((1..=renamed).contains(&n), "call {n}")
+            }
             Err(error) => panic!("call {n}: {error}"),
         }
     }
 }
 
 #[test]
-fn killed_at_any_call_of_a_resume_nothing_is_lost() {
+fn kill_during_resume_loses_nothing() {
     for n in 0.. {
         assert!(n < 50, "the calls end");
         let tmp = tempfile::tempdir().unwrap();
@@ -221,8 +226,8 @@ fn killed_at_any_call_of_a_resume_nothing_is_lost() {
         drop((spool, writer));
         std::fs::write(path.join(".tmp-0"), "").unwrap();
         std::fs::remove_dir(path.join("ckpt")).unwrap();
-        let disk = Arc::new(FailingDisk::stopping(n));
-        let Resumed { spool, replay, .. } = Spool::resume_on(disk.clone(), &path).unwrap();
+        let disk = Arc::new(FailingDisk::killed_at(n));
+        let ResumedSpool { spool, replay, .. } = Spool::resume_on(disk.clone(), &path).unwrap();
         assert!(disk.calls().is_empty(), "looking changes nothing");
         let acknowledged = spool.next_epoch(&replay).map_err(drop).and_then(|mut writer| {
             writer.append(&[(2, Record::Epoch { epoch: 2 })]).map_err(drop)?;
@@ -241,7 +246,7 @@ fn killed_at_any_call_of_a_resume_nothing_is_lost() {
 }
 
 #[test]
-fn killed_at_any_call_of_a_removal_its_place_is_the_next_jobs() {
+fn kill_during_remove_leaves_the_path_reusable() {
     for n in 0.. {
         assert!(n < 50, "the calls end");
         let tmp = tempfile::tempdir().unwrap();
@@ -249,7 +254,7 @@ fn killed_at_any_call_of_a_removal_its_place_is_the_next_jobs() {
         drop(Spool::create(&path, &job()).unwrap());
         std::fs::create_dir(path.join("ckpt/00000000")).unwrap();
         std::fs::write(path.join("result/00000000-a000001.result"), "x").unwrap();
-        let disk = Arc::new(FailingDisk::stopping(n));
+        let disk = Arc::new(FailingDisk::killed_at(n));
         let is_removed = Spool::resume_on(disk, &path).unwrap().spool.remove().is_ok();
         if path.join("job").exists() {
             assert_eq!(n, 0, "the job record goes first");
@@ -263,11 +268,11 @@ fn killed_at_any_call_of_a_removal_its_place_is_the_next_jobs() {
 }
 
 #[test]
-fn what_a_crash_has_left_of_a_job_is_in_nobodys_way() {
+fn crash_leftovers_do_not_block_a_new_job() {
     let tmp = tempfile::tempdir().unwrap();
     let (spool, _writer) = Spool::create(tmp.path(), &job()).unwrap();
     std::fs::remove_file(tmp.path().join("job")).unwrap();
-    let taken = SpoolError::Taken(tmp.path().to_owned());
+    let taken = SpoolError::NotEmpty(tmp.path().to_owned());
     assert_eq!(Spool::create(tmp.path(), &job()).unwrap_err(), taken, "somebody is at it");
     drop(spool);
     std::fs::write(tmp.path().join("mine"), "").unwrap();

@@ -2,31 +2,31 @@
 
 use crate::layout;
 use dc_model::{Attempt, SubtaskId};
-use dc_sys::files::{Dir, FileError};
+use dc_sys::files::{FileError, OpenDir};
 use std::collections::BTreeMap;
 
 /// The last attempt of each subtask that has left a checkpoint or a result.
 ///
 /// # Errors
 /// When a directory cannot be read.
-pub fn used_attempts(job: &Dir) -> Result<Vec<(SubtaskId, Attempt)>, FileError> {
+pub fn used_attempts(job: &OpenDir) -> Result<Vec<(SubtaskId, Attempt)>, FileError> {
     let mut last = BTreeMap::<SubtaskId, Attempt>::new();
-    let mut note = |subtask, attempt: Attempt| {
+    let mut record = |subtask, attempt: Attempt| {
         let last = last.entry(subtask).or_default();
         *last = attempt.max(*last);
     };
-    let checkpoints = job.subdir(layout::CKPT)?;
+    let checkpoints = job.subdir(layout::CHECKPOINT_DIR)?;
     for entry in checkpoints.list()? {
         let Some(subtask) = layout::parse_subtask_dir(&entry.name) else { continue };
         let files = checkpoints.subdir(&entry.name)?.list()?;
         let at = files.iter().filter_map(|file| layout::parse_checkpoint(&file.name));
-        at.for_each(|at| note(subtask, at.attempt));
+        at.for_each(|at| record(subtask, at.attempt));
     }
-    let results = job.subdir(layout::RESULT)?.list()?;
+    let results = job.subdir(layout::RESULT_DIR)?.list()?;
     results
         .iter()
         .filter_map(|file| layout::parse_result(&file.name))
-        .for_each(|(id, attempt)| note(id, attempt));
+        .for_each(|(id, attempt)| record(id, attempt));
     Ok(last.into_iter().collect())
 }
 
@@ -36,18 +36,21 @@ mod tests {
     use dc_model::Restart;
 
     #[test]
-    fn the_last_attempt_with_a_file_counts() {
-        let place = tempfile::tempdir().unwrap();
-        let of_subtask = place.path().join(layout::CKPT).join(layout::subtask_dir(SubtaskId(3)));
+    fn used_attempts_returns_the_newest_with_a_file() {
+        let tmp = tempfile::tempdir().unwrap();
+        let of_subtask = tmp.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SubtaskId(3)));
         std::fs::create_dir_all(&of_subtask).unwrap();
-        std::fs::create_dir(place.path().join(layout::RESULT)).unwrap();
+        std::fs::create_dir(tmp.path().join(layout::RESULT_DIR)).unwrap();
         for attempt in [2, 5, 4] {
             let name = layout::checkpoint(Restart { attempt: Attempt(attempt), step: 1 });
             std::fs::write(of_subtask.join(name), "").unwrap();
         }
-        std::fs::write(place.path().join(layout::RESULT).join(layout::result(SubtaskId(1), Attempt(7))), "")
-            .unwrap();
-        let used = used_attempts(&Dir::open(place.path()).unwrap()).unwrap();
+        std::fs::write(
+            tmp.path().join(layout::RESULT_DIR).join(layout::result(SubtaskId(1), Attempt(7))),
+            "",
+        )
+        .unwrap();
+        let used = used_attempts(&OpenDir::open(tmp.path()).unwrap()).unwrap();
         assert_eq!(used, [(SubtaskId(1), Attempt(7)), (SubtaskId(3), Attempt(5))]);
     }
 }

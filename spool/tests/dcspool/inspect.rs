@@ -1,12 +1,12 @@
 //! Tests of `dcspool ls`, `verify` and `dump` on intact and damaged job directories.
 #![allow(clippy::unwrap_used)]
 
-use dc_model::job::{JobOptions, JobRecord, Subtasks};
+use dc_model::job::{JobOptions, JobRecord, JobSubtasks};
 use dc_model::{Attempt, CpuSet, JobUuid, Outcome, Rank, Record, Restart, Subtask, SubtaskId};
 use dc_spool::Spool;
-use dc_spool::checkpoint::{Checkpoints, Region};
-use dc_spool::journal::Writer;
-use dc_spool::result::{Dtype, Layout, Results};
+use dc_spool::checkpoint::{CheckpointStore, Region};
+use dc_spool::journal::JournalWriter;
+use dc_spool::result::{Dtype, Layout, ResultStore};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -15,43 +15,43 @@ const JOB: JobUuid = JobUuid([7; 16]);
 const AT: Restart = Restart { attempt: Attempt(1), step: 120 };
 
 /// A job of four subtasks: one completed, one that failed and has a checkpoint, one computing, one of no cost.
-struct Job {
+struct InspectFixture {
     _tmp: tempfile::TempDir,
     path: PathBuf,
     /// `Some` while the job's lock is held.
-    owner: Option<(Spool, Writer)>,
+    owner: Option<(Spool, JournalWriter)>,
 }
 
 fn record() -> JobRecord {
-    let named = Subtask { name: Some("no\u{1b}rth".into()), ..Subtask::plain(5, 1) };
+    let named = Subtask { name: Some("no\u{1b}rth".into()), ..Subtask::unnamed(5, 1) };
     JobRecord {
         name: "ocean".to_owned(),
         kernel: dc_sys::hash::identify_bytes(Path::new("/bin/k"), b"k"),
         argv: vec![b"./k".to_vec(), b"a\nb".to_vec()],
         env: Vec::new(),
         options: JobOptions { ranks: 2, keep: true, ..JobOptions::default() },
-        subtasks: Subtasks::from_list([
-            Subtask::plain(5, 1),
+        subtasks: JobSubtasks::from_list([
+            Subtask::unnamed(5, 1),
             named,
-            Subtask::plain(5, 1),
-            Subtask::plain(0, 1),
+            Subtask::unnamed(5, 1),
+            Subtask::unnamed(0, 1),
         ])
         .unwrap(),
         ..dc_test_support::sample::record(JOB, 4)
     }
 }
 
-impl Job {
+impl InspectFixture {
     fn new() -> Self {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("s");
         let (spool, mut writer) = Spool::create(&path, &record()).unwrap();
-        let results = Results::open(spool.dir(), JOB).unwrap();
+        let results = ResultStore::open(spool.dir(), JOB).unwrap();
         let mut result = results.writer(SubtaskId(0), Attempt(1), Dtype::F8, Layout::Effective, 1).unwrap();
         result.append(&[1; 40]).unwrap();
         result.finish().unwrap();
         let meta = results.meta(SubtaskId(0), Attempt(1)).unwrap();
-        let checkpoints = Checkpoints::open(spool.dir(), JOB).unwrap();
+        let checkpoints = CheckpointStore::open(spool.dir(), JOB).unwrap();
         checkpoints.write(SubtaskId(1), AT, &[Region { id: 1, data: b"state" }]).unwrap();
 
         let mut records = vec![Record::Epoch { epoch: 1 }];
@@ -96,7 +96,7 @@ impl Job {
         (out.status.code().unwrap(), text(out.stdout), text(out.stderr))
     }
 
-    fn flip(&self, name: &str, at: usize) {
+    fn flip_bit(&self, name: &str, at: usize) {
         let path = self.path.join(name);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[at] ^= 4;
@@ -113,7 +113,7 @@ const RESULT: &str = "result/00000000-a000001.result";
 
 #[test]
 fn ls_shows_the_job_its_states_and_its_files() {
-    let job = Job::interrupted();
+    let job = InspectFixture::interrupted();
     let (status, out, err) = job.dcspool(&["ls"]);
     assert_eq!((status, err.as_str()), (0, ""), "{out}");
     let lines: Vec<_> =
@@ -137,13 +137,13 @@ fn ls_shows_the_job_its_states_and_its_files() {
     ];
     assert_eq!(lines[8..], rows, "{out}");
 
-    let (_, out, _) = Job::new().dcspool(&["ls"]);
+    let (_, out, _) = InspectFixture::new().dcspool(&["ls"]);
     assert!(out.contains("state       running\n"), "a held job runs: {out}");
 }
 
 #[test]
 fn ls_as_json_is_one_object_a_line() {
-    let job = Job::interrupted();
+    let job = InspectFixture::interrupted();
     let (status, out, _) = job.dcspool(&["ls", "--json"]);
     assert_eq!(status, 0);
     let lines: Vec<Value> = out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -166,7 +166,7 @@ fn ls_as_json_is_one_object_a_line() {
 
 #[test]
 fn verify_reads_everything_and_names_what_is_damaged() {
-    let job = Job::interrupted();
+    let job = InspectFixture::interrupted();
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!((status, out.as_str()), (0, "4 good, 0 bad\n"));
     std::fs::write(job.path.join("result/.tmp-1"), "").unwrap();
@@ -182,8 +182,8 @@ fn verify_reads_everything_and_names_what_is_damaged() {
         (CKPT, 64, "cannot be used"),
         (RESULT, 119, "its content is damaged"),
     ] {
-        let job = Job::interrupted();
-        job.flip(name, at);
+        let job = InspectFixture::interrupted();
+        job.flip_bit(name, at);
         let (status, out, _) = job.dcspool(&["verify"]);
         assert_eq!(status, 1, "{name}: {out}");
         let bad: Vec<_> = out.lines().filter(|line| line.starts_with("bad: ")).collect();
@@ -194,8 +194,8 @@ fn verify_reads_everything_and_names_what_is_damaged() {
 }
 
 #[test]
-fn verify_misses_what_was_committed_and_is_gone_or_another() {
-    let job = Job::interrupted();
+fn verify_reports_missing_or_replaced_committed_results() {
+    let job = InspectFixture::interrupted();
     std::fs::remove_file(job.path.join(RESULT)).unwrap();
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!(status, 1);
@@ -203,8 +203,8 @@ fn verify_misses_what_was_committed_and_is_gone_or_another() {
         out.contains("bad: result/00000000-a000001.result is missing, though it was committed\n"),
         "{out}"
     );
-    let dir = dc_sys::files::Dir::open(&job.path).unwrap();
-    let results = Results::open(&dir, JOB).unwrap();
+    let dir = dc_sys::files::OpenDir::open(&job.path).unwrap();
+    let results = ResultStore::open(&dir, JOB).unwrap();
     let mut result = results.writer(SubtaskId(0), Attempt(1), Dtype::F8, Layout::Effective, 1).unwrap();
     result.append(&[2; 40]).unwrap();
     result.finish().unwrap();
@@ -214,14 +214,14 @@ fn verify_misses_what_was_committed_and_is_gone_or_another() {
 }
 
 #[test]
-fn a_torn_tail_is_told_and_what_a_running_job_writes_is_not() {
-    let job = Job::interrupted();
+fn torn_tail_is_reported_unless_the_job_is_running() {
+    let job = InspectFixture::interrupted();
     let end = {
         let (_, out, _) = job.dcspool(&["ls", "--json"]);
         let segment: Value = serde_json::from_str(out.lines().nth(1).unwrap()).unwrap();
         segment["valid_bytes"].as_u64().unwrap() as usize
     };
-    job.flip("journal.000001", end + 4);
+    job.flip_bit("journal.000001", end + 4);
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!(status, 1);
     assert!(out.contains("are an unfinished write of which nothing was acknowledged"), "{out}");
@@ -229,8 +229,8 @@ fn a_torn_tail_is_told_and_what_a_running_job_writes_is_not() {
     assert_eq!((status, out.lines().count()), (0, 12));
     assert!(err.starts_with("dcspool: journal.000001: the last 5 bytes"), "{err}");
 
-    let job = Job::new();
-    job.flip("journal.000001", end + 4);
+    let job = InspectFixture::new();
+    job.flip_bit("journal.000001", end + 4);
     let (status, out, _) = job.dcspool(&["verify"]);
     assert_eq!(status, 0, "{out}");
     assert!(out.contains("note: a dcrun is running this job"), "{out}");
@@ -238,7 +238,7 @@ fn a_torn_tail_is_told_and_what_a_running_job_writes_is_not() {
 
 #[test]
 fn dump_prints_each_record_and_stops_at_damage() {
-    let job = Job::interrupted();
+    let job = InspectFixture::interrupted();
     let (status, out, _) = job.dcspool(&["dump"]);
     assert_eq!(status, 0);
     let lines: Vec<_> = out.lines().map(str::trim).collect();
@@ -253,14 +253,14 @@ fn dump_prints_each_record_and_stops_at_damage() {
     let last: Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
     assert_eq!((&last["record"], &last["outcome"]["signal"]), (&"attempt-failed".into(), &9.into()));
 
-    job.flip("journal.000001", 200);
+    job.flip_bit("journal.000001", 200);
     let (status, out, err) = job.dcspool(&["dump"]);
     assert_eq!((status, out.lines().count()), (125, 2), "{out}");
     assert!(err.contains("journal.000001 is damaged at byte"), "{err}");
 }
 
 #[test]
-fn what_is_no_spool_is_an_error_of_usage() {
+fn non_spool_directory_is_a_usage_error() {
     let tmp = tempfile::tempdir().unwrap();
     for subcommand in ["ls", "verify", "dump"] {
         for dir in [tmp.path().to_owned(), tmp.path().join("none")] {
@@ -279,8 +279,8 @@ fn what_is_no_spool_is_an_error_of_usage() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_it_quietly() {
-    let job = Job::interrupted();
+fn dump_exits_quietly_on_broken_pipe() {
+    let job = InspectFixture::interrupted();
     let (read, write) = std::io::pipe().unwrap();
     drop(read);
     let mut command = Command::new(env!("CARGO_BIN_EXE_dcspool"));
@@ -289,7 +289,7 @@ fn a_reader_that_goes_away_ends_it_quietly() {
 }
 
 #[test]
-fn a_spool_by_hand_is_looked_into_as_well() {
+fn standalone_spool_can_be_inspected() {
     let tmp = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_dcspool"));
     std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DC_")).for_each(

@@ -2,10 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Region};
-use dc_spool::progress::Slots;
-use dc_spool::result::{Dtype, Layout, Results};
-use dc_sys::files::Dir;
+use dc_spool::checkpoint::{CheckpointStore, Region};
+use dc_spool::progress::ProgressSlots;
+use dc_spool::result::{Dtype, Layout, ResultStore};
+use dc_sys::files::OpenDir;
 use dc_test_support::text;
 use std::fs::File;
 use std::io::Write;
@@ -15,14 +15,14 @@ use std::process::{Command, Output, Stdio};
 
 const JOB: JobUuid = JobUuid([5; 16]);
 
-struct Shell {
+struct ShellKernelFixture {
     dir: tempfile::TempDir,
     vars: Vec<(&'static str, String)>,
 }
 
-impl Shell {
+impl ShellKernelFixture {
     /// A standalone kernel: no variables are set, and it has its own directory.
-    fn by_hand() -> Self {
+    fn standalone() -> Self {
         Self { dir: tempfile::tempdir().unwrap(), vars: Vec::new() }
     }
 
@@ -66,7 +66,7 @@ impl Shell {
         child.wait_with_output().unwrap()
     }
 
-    fn good(&self, args: &[&str], input: &[u8]) -> Output {
+    fn run_ok(&self, args: &[&str], input: &[u8]) -> Output {
         let output = self.run(args, input);
         assert_eq!(output.status.code(), Some(0), "{args:?}: {}", text(&output.stderr));
         output
@@ -74,41 +74,41 @@ impl Shell {
 }
 
 /// Input longer than a pipe's buffer and than one write chunk.
-fn long() -> Vec<u8> {
+fn long_input() -> Vec<u8> {
     (0..1_000_003u32).map(|i| (i % 241) as u8).collect()
 }
 
 #[test]
-fn by_hand_it_saves_and_restores() {
-    let shell = Shell::by_hand();
+fn standalone_save_and_restore_round_trip() {
+    let shell = ShellKernelFixture::standalone();
     let none = shell.run(&["restore", "-v"], b"");
     assert_eq!((none.status.code(), &none.stdout[..], &none.stderr[..]), (Some(1), &b""[..], &b""[..]));
     assert!(!shell.path().join("dc-spool").exists());
-    shell.good(&["save", "--step", "10"], b"ten");
-    shell.good(&["save", "--step", "20"], &long());
-    let back = shell.good(&["restore"], b"");
-    assert!(back.stdout == long() && back.stderr.is_empty());
-    let back = shell.good(&["restore", "-v"], b"");
+    shell.run_ok(&["save", "--step", "10"], b"ten");
+    shell.run_ok(&["save", "--step", "20"], &long_input());
+    let back = shell.run_ok(&["restore"], b"");
+    assert!(back.stdout == long_input() && back.stderr.is_empty());
+    let back = shell.run_ok(&["restore", "-v"], b"");
     assert_eq!(text(&back.stderr), "20\n");
-    shell.good(&["progress", "5"], b"");
-    shell.good(&["result"], b"done");
-    shell.good(&["save", "--step", "30"], b"");
-    let back = shell.good(&["restore", "-v"], b"");
+    shell.run_ok(&["progress", "5"], b"");
+    shell.run_ok(&["result"], b"done");
+    shell.run_ok(&["save", "--step", "30"], b"");
+    let back = shell.run_ok(&["restore", "-v"], b"");
     assert_eq!((&back.stdout[..], &back.stderr[..]), (&b""[..], &b"30\n"[..]), "an empty one is one");
 }
 
 #[test]
-fn dc_spool_says_where() {
-    let mut shell = Shell::by_hand();
+fn dc_spool_variable_selects_the_directory() {
+    let mut shell = ShellKernelFixture::standalone();
     shell.vars.push(("DC_SPOOL", "elsewhere".into()));
-    shell.good(&["save", "--step", "1"], b"x");
+    shell.run_ok(&["save", "--step", "1"], b"x");
     assert!(shell.path().join("elsewhere/ckpt/00000000").exists());
 }
 
 #[test]
-fn nothing_partial_is_ever_written() {
-    let shell = Shell::by_hand();
-    shell.good(&["save", "--step", "1"], &long());
+fn restore_prints_nothing_from_a_damaged_checkpoint() {
+    let shell = ShellKernelFixture::standalone();
+    shell.run_ok(&["save", "--step", "1"], &long_input());
     let dir = shell.path().join("dc-spool/ckpt/00000000");
     let file = std::fs::read_dir(&dir).unwrap().next().unwrap().unwrap().path();
     let mut bytes = std::fs::read(&file).unwrap();
@@ -120,22 +120,22 @@ fn nothing_partial_is_ever_written() {
 }
 
 #[test]
-fn a_rank_goes_on_from_what_it_is_told() {
-    let mut shell = Shell::rank();
+fn rank_restores_the_checkpoint_in_its_environment() {
+    let mut shell = ShellKernelFixture::rank();
     assert_eq!(shell.run(&["restore"], b"").status.code(), Some(1));
     shell.vars[3].1 = "1".into();
-    shell.good(&["save", "--step", "7"], b"seven");
-    shell.good(&["save", "--step", "8"], b"eight");
+    shell.run_ok(&["save", "--step", "7"], b"seven");
+    shell.run_ok(&["save", "--step", "8"], b"eight");
     shell.vars[3].1 = "2".into();
-    let spool = Dir::open(shell.path()).unwrap();
-    let checkpoints = Checkpoints::open(&spool, JOB).unwrap();
+    let spool = OpenDir::open(shell.path()).unwrap();
+    let checkpoints = CheckpointStore::open(&spool, JOB).unwrap();
     let choice = checkpoints.newest_valid(SubtaskId(4), None, Attempt(2)).unwrap();
     let (from, older) = (choice.from.unwrap(), choice.older.unwrap());
     shell.vars.push(("DC_RESTART_FROM", from.path.to_str().unwrap().to_owned()));
     shell.vars.push(("DC_RESTART_FROM_OLDER", older.path.to_str().unwrap().to_owned()));
-    assert_eq!(shell.good(&["restore"], b"").stdout, b"eight");
+    assert_eq!(shell.run_ok(&["restore"], b"").stdout, b"eight");
     std::fs::write(&from.path, b"torn").unwrap();
-    let back = shell.good(&["restore", "-v"], b"");
+    let back = shell.run_ok(&["restore", "-v"], b"");
     assert_eq!(back.stdout, b"seven");
     let lines = text(&back.stderr);
     assert!(lines.starts_with("dc: checkpoint ") && lines.ends_with(" instead\n7\n"), "{lines}");
@@ -144,15 +144,15 @@ fn a_rank_goes_on_from_what_it_is_told() {
 }
 
 #[test]
-fn a_rank_hands_over_its_result() {
-    let shell = Shell::rank();
-    let results = Results::open(&Dir::open(shell.path()).unwrap(), JOB).unwrap();
-    let head = || results.open_verified(SubtaskId(4), Attempt(2)).unwrap().head();
-    shell.good(&["result"], b"any");
+fn rank_commits_its_result() {
+    let shell = ShellKernelFixture::rank();
+    let results = ResultStore::open(&OpenDir::open(shell.path()).unwrap(), JOB).unwrap();
+    let head = || results.open_verified(SubtaskId(4), Attempt(2)).unwrap().format();
+    shell.run_ok(&["result"], b"any");
     assert_eq!((head().dtype, head().layout, head().values), (Dtype::U1, Layout::Bytes, 3));
-    shell.good(&["result", "--dtype", "f4"], &[0; 12]);
+    shell.run_ok(&["result", "--dtype", "f4"], &[0; 12]);
     assert_eq!((head().dtype, head().layout, head().values), (Dtype::F4, Layout::Effective, 3));
-    shell.good(&["result", "--dtype", "i2", "--layout", "block", "--values", "2"], &[0; 12]);
+    shell.run_ok(&["result", "--dtype", "i2", "--layout", "block", "--values", "2"], &[0; 12]);
     assert_eq!((head().layout, head().cells()), (Layout::Block, 3));
     let odd = shell.run(&["result", "--dtype", "f8"], &[0; 12]);
     assert_eq!(odd.status.code(), Some(125));
@@ -163,22 +163,26 @@ fn a_rank_hands_over_its_result() {
 
 #[test]
 fn a_rank_shows_its_progress() {
-    let mut shell = Shell::rank();
-    let slots = Slots::create(2).unwrap();
+    let mut shell = ShellKernelFixture::rank();
+    let slots = ProgressSlots::create(2).unwrap();
     let path: PathBuf = format!("/proc/{}/fd/{}", std::process::id(), slots.as_fd().as_raw_fd()).into();
     shell.vars.push(("DC_PROGRESS", path.to_str().unwrap().to_owned()));
     shell.vars.push(("DC_RANK", "1".into()));
-    shell.good(&["progress", "12"], b"");
-    shell.good(&["save", "--step", "3"], b"x");
-    let heard = slots.read(Rank(1)).unwrap();
-    assert_eq!((heard.subtask, heard.attempt), (SubtaskId(4), Attempt(2)));
-    assert_eq!((heard.cells, heard.step, heard.checkpoints), (12, 3, 1), "each word is a process of its own");
+    shell.run_ok(&["progress", "12"], b"");
+    shell.run_ok(&["save", "--step", "3"], b"x");
+    let reported = slots.read(Rank(1)).unwrap();
+    assert_eq!((reported.subtask, reported.attempt), (SubtaskId(4), Attempt(2)));
+    assert_eq!(
+        (reported.cells, reported.step, reported.checkpoints),
+        (12, 3, 1),
+        "each word is a process of its own"
+    );
 }
 
 #[test]
-fn a_programs_checkpoint_is_not_a_file() {
-    let mut shell = Shell::rank();
-    let checkpoints = Checkpoints::open(&Dir::open(shell.path()).unwrap(), JOB).unwrap();
+fn restore_rejects_a_checkpoint_of_memory_regions() {
+    let mut shell = ShellKernelFixture::rank();
+    let checkpoints = CheckpointStore::open(&OpenDir::open(shell.path()).unwrap(), JOB).unwrap();
     let at = dc_model::Restart { attempt: Attempt(1), step: 1 };
     checkpoints.write(SubtaskId(4), at, &[Region { id: 1, data: b"memory" }]).unwrap();
     let from = checkpoints.newest_valid(SubtaskId(4), None, Attempt(2)).unwrap().from.unwrap();
@@ -189,8 +193,8 @@ fn a_programs_checkpoint_is_not_a_file() {
 }
 
 #[test]
-fn mistakes_end_with_dcs_own_status() {
-    let mut shell = Shell::by_hand();
+fn usage_errors_exit_with_125() {
+    let mut shell = ShellKernelFixture::standalone();
     for args in [
         &["save"][..],
         &["save", "--step", "-1"],
@@ -214,9 +218,9 @@ fn mistakes_end_with_dcs_own_status() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_restore_quietly() {
-    let shell = Shell::by_hand();
-    shell.good(&["save", "--step", "1"], &long());
+fn restore_exits_quietly_on_broken_pipe() {
+    let shell = ShellKernelFixture::standalone();
+    shell.run_ok(&["save", "--step", "1"], &long_input());
     let mut command = shell.command(&["restore"]);
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -226,8 +230,8 @@ fn a_reader_that_goes_away_ends_restore_quietly() {
 
 #[test]
 fn a_full_standard_output_is_an_error() {
-    let shell = Shell::by_hand();
-    shell.good(&["save", "--step", "1"], &long());
+    let shell = ShellKernelFixture::standalone();
+    shell.run_ok(&["save", "--step", "1"], &long_input());
     let full = File::options().write(true).open("/dev/full").unwrap();
     let output = shell.command(&["restore"]).stdout(full).output().unwrap();
     assert_eq!(output.status.code(), Some(125));

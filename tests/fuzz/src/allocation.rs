@@ -7,9 +7,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
     /// Bytes currently allocated, minus those that another thread allocated and this one freed.
@@ -17,7 +17,7 @@ thread_local! {
     static PEAK_BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-fn grew(bytes: usize) {
+fn record_allocation(bytes: usize) {
     // The thread-locals have no destructor, so both exist as long as the thread.
     let _ = LIVE_BYTES.try_with(|live| {
         let now = live.get().saturating_add_unsigned(bytes);
@@ -26,34 +26,34 @@ fn grew(bytes: usize) {
     });
 }
 
-fn shrank(bytes: usize) {
+fn record_deallocation(bytes: usize) {
     let _ = LIVE_BYTES.try_with(|live| live.set(live.get().saturating_sub_unsigned(bytes)));
 }
 
 // SAFETY: every call goes to the system allocator with the same arguments; counting allocates nothing.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        grew(layout.size());
+        record_allocation(layout.size());
         // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        grew(layout.size());
+        record_allocation(layout.size());
         // SAFETY: as above.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        shrank(layout.size());
+        record_deallocation(layout.size());
         // SAFETY: as above.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         // If the block has to move, old and new exist at the same time.
-        grew(bytes);
-        shrank(layout.size());
+        record_allocation(bytes);
+        record_deallocation(layout.size());
         // SAFETY: as above.
         unsafe { System.realloc(at, layout, bytes) }
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_point_is_counted() {
+    fn peak_allocation_is_measured() {
         let (len, peak) = peak_bytes(|| {
             drop(vec![1u8; 10_000]);
             vec![1u8; 5_000].len()

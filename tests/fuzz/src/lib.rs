@@ -13,5 +13,5 @@ mod scratch;
 mod seal;
 mod targets;
 
-pub use run::{Guard, Summary, corpus_dir, run_for, run_guarded};
-pub use targets::{TARGETS, Target, target};
+pub use run::{FuzzPanicGuard, FuzzSummary, corpus_dir, run_for, run_guarded};
+pub use targets::{FUZZ_TARGETS, FuzzTarget, target};

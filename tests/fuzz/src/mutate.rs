@@ -1,20 +1,20 @@
 //! Mutates an input, without coverage feedback.
 
-use crate::random::Random;
+use crate::random::FuzzRng;
 
 /// Boundary values for counts and lengths.
-const EDGES: [u64; 10] =
+const BOUNDARY_VALUES: [u64; 10] =
     [0, 1, 7, 0x7f, 0xff, 0x7fff_ffff, 0x8000_0000, 0xffff_ffff, 0x7fff_ffff_ffff_ffff, u64::MAX];
 
 /// Changes `input` in one to eight places, partly with pieces of `other`; at most `bytes_max` bytes remain.
-pub fn mutate(random: &mut Random, input: &mut Vec<u8>, other: &[u8], bytes_max: usize) {
+pub fn mutate(random: &mut FuzzRng, input: &mut Vec<u8>, other: &[u8], bytes_max: usize) {
     for _ in 0..1 << random.below(4) {
-        once(random, input, other);
+        mutate_once(random, input, other);
     }
     input.truncate(bytes_max);
 }
 
-fn once(random: &mut Random, input: &mut Vec<u8>, other: &[u8]) {
+fn mutate_once(random: &mut FuzzRng, input: &mut Vec<u8>, other: &[u8]) {
     let at = random.below(input.len());
     let longest = 1 << random.below(8);
     let len = 1 + random.below((input.len() - at).min(longest));
@@ -23,7 +23,7 @@ fn once(random: &mut Random, input: &mut Vec<u8>, other: &[u8]) {
         2 if !input.is_empty() => input[at] = random.next() as u8,
         3 => {
             let width = 1 << random.below(4);
-            let edge = EDGES[random.below(EDGES.len())].to_le_bytes();
+            let edge = BOUNDARY_VALUES[random.below(BOUNDARY_VALUES.len())].to_le_bytes();
             input.iter_mut().skip(at).zip(&edge[..width]).for_each(|(byte, edge)| *byte = *edge);
         }
         4 if !input.is_empty() => drop(input.drain(at..(at + len).min(input.len()))),

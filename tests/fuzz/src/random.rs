@@ -1,9 +1,9 @@
 //! Random numbers from a seed, the same on every machine.
 
 /// SplitMix64: one word of state, and every seed is equally good.
-pub struct Random(u64);
+pub struct FuzzRng(u64);
 
-impl Random {
+impl FuzzRng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }

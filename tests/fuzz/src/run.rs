@@ -3,8 +3,8 @@
 
 use crate::allocation::peak_bytes;
 use crate::mutate::mutate;
-use crate::random::Random;
-use crate::targets::Target;
+use crate::random::FuzzRng;
+use crate::targets::FuzzTarget;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -14,12 +14,12 @@ const INPUT_BYTES_MAX: usize = 4096;
 const INPUT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Prints the input when a target panics.
-pub struct Guard<'a> {
+pub struct FuzzPanicGuard<'a> {
     target: &'a str,
     input: &'a [u8],
 }
 
-impl Drop for Guard<'_> {
+impl Drop for FuzzPanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let hex: String = self.input.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -29,39 +29,39 @@ impl Drop for Guard<'_> {
 }
 
 /// Runs one input, and checks the limits.
-pub fn run_guarded(target: &Target, input: &[u8]) {
-    let _guard = Guard { target: target.name, input };
-    let begun = Instant::now();
+pub fn run_guarded(target: &FuzzTarget, input: &[u8]) {
+    let _guard = FuzzPanicGuard { target: target.name, input };
+    let start = Instant::now();
     let ((), peak) = peak_bytes(|| (target.run)(input));
-    let allowed = input.len() * target.times_input + target.free_bytes;
+    let allowed = input.len() * target.memory_per_input_byte + target.memory_base_bytes;
     assert!(peak <= allowed, "{} bytes of input made it allocate {peak} bytes", input.len());
-    let took = begun.elapsed();
+    let took = start.elapsed();
     assert!(took < INPUT_TIME_MAX, "{} bytes of input took {took:?}", input.len());
 }
 
-pub struct Summary {
+pub struct FuzzSummary {
     /// Inputs of the corpus, including seeds.
-    pub kept: u64,
-    pub mutated: u64,
+    pub corpus_inputs: u64,
+    pub mutated_inputs: u64,
 }
 
 /// Runs the corpus, then mutations until `mutations_max` or `time` is reached.
-pub fn run_for(target: &Target, seed: u64, mutations_max: u64, time: Duration) -> Summary {
+pub fn run_for(target: &FuzzTarget, seed: u64, mutations_max: u64, time: Duration) -> FuzzSummary {
     let mut corpus = (target.seeds)();
-    corpus.extend(corpus_of(target.name));
+    corpus.extend(load_corpus(target.name));
     assert!(!corpus.is_empty(), "{}: there is something to begin with", target.name);
     corpus.iter().for_each(|input| run_guarded(target, input));
 
-    let random = &mut Random::new(seed);
-    let (begun, mut mutated) = (Instant::now(), 0);
-    while mutated < mutations_max && begun.elapsed() < time {
+    let random = &mut FuzzRng::new(seed);
+    let (start, mut mutated_inputs) = (Instant::now(), 0);
+    while mutated_inputs < mutations_max && start.elapsed() < time {
         let mut input = corpus[random.below(corpus.len())].clone();
         let other = random.below(corpus.len());
         mutate(random, &mut input, &corpus[other], INPUT_BYTES_MAX);
         run_guarded(target, &input);
-        mutated += 1;
+        mutated_inputs += 1;
     }
-    Summary { kept: corpus.len() as u64, mutated }
+    FuzzSummary { corpus_inputs: corpus.len() as u64, mutated_inputs }
 }
 
 /// The directory of a target's corpus.
@@ -70,7 +70,7 @@ pub fn corpus_dir(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target)
 }
 
-fn corpus_of(target: &str) -> Vec<Vec<u8>> {
+fn load_corpus(target: &str) -> Vec<Vec<u8>> {
     let Ok(list) = std::fs::read_dir(corpus_dir(target)) else { return Vec::new() };
     let mut paths: Vec<_> = list.map(|entry| entry.expect("the corpus can be listed").path()).collect();
     paths.sort();

@@ -1,6 +1,6 @@
 //! Directories for decoders that read files: in memory if possible, one per thread, for speed.
 
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -12,6 +12,6 @@ pub fn directory() -> TempDir {
 }
 
 /// Opens a scratch directory as a `Dir`.
-pub fn open(path: &Path) -> Dir {
-    Dir::open(path).expect("a directory that was just made")
+pub fn open(path: &Path) -> OpenDir {
+    OpenDir::open(path).expect("a directory that was just made")
 }

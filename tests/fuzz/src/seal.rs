@@ -12,20 +12,20 @@ const FRAME_CRC_BEFORE_AT: usize = 24;
 const FRAME_CRC_AT: usize = 28;
 
 /// Corrects payload length, payload CRC and header CRC of a record file, whatever else it contains.
-pub fn record_file(file: &mut [u8]) {
+pub fn fix_record_file(file: &mut [u8]) {
     let Some(header) = header_bytes(file) else { return };
     let payload = &file[header..];
     let (len, crc) = (payload.len() as u64, crc32c::crc32c(payload));
     file[PAYLOAD_LENGTH_AT..PAYLOAD_LENGTH_AT + 8].copy_from_slice(&len.to_le_bytes());
     file[PAYLOAD_CRC_AT..PAYLOAD_CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
-    seal_header(file, header);
+    fix_header_crc(file, header);
 }
 
 /// Corrects the CRC of a journal segment's header, and those of its records, which are found by their
 /// lengths. `crc` is that of the last record before the segment; returns that of its last.
-pub fn segment(file: &mut [u8], mut crc: u32) -> u32 {
+pub fn fix_segment(file: &mut [u8], mut crc: u32) -> u32 {
     let Some(header) = header_bytes(file) else { return crc };
-    seal_header(file, header);
+    fix_header_crc(file, header);
     let seed = crc32c::crc32c(&file[..header]);
     let mut at = header;
     while let Some(length) = file.get(at..at + 4) {
@@ -48,7 +48,7 @@ pub fn segment(file: &mut [u8], mut crc: u32) -> u32 {
 }
 
 /// Sets the last four bytes to the CRC of all bytes before them, as in a cost file.
-pub fn tail(file: &mut [u8]) {
+pub fn fix_trailing_crc(file: &mut [u8]) {
     if let Some((content, crc)) = file.split_last_chunk_mut::<4>() {
         *crc = crc32c::crc32c(content).to_le_bytes();
     }
@@ -60,7 +60,7 @@ fn header_bytes(file: &[u8]) -> Option<usize> {
     (length >= HEADER_BYTES && length <= file.len()).then_some(length)
 }
 
-fn seal_header(file: &mut [u8], header: usize) {
+fn fix_header_crc(file: &mut [u8], header: usize) {
     let crc = crc32c::crc32c(&file[..header - 4]);
     file[header - 4..header].copy_from_slice(&crc.to_le_bytes());
 }

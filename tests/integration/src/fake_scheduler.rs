@@ -1,10 +1,10 @@
 //! A scripted scheduler: a thread on a Unix socket that speaks the cluster's protocol, and decides nothing.
 
-use dc_model::cluster::client::{FROM_CLIENT, FromClient, RecordBytes, ToClient, WhichJob};
+use dc_model::cluster::client::{EncodedRecord, FROM_CLIENT, FromClient, JobRef, ToClient};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, Record};
-use dc_net::{Conn, Event, LocalListener, LocalPolicy, Party, Session, Socket};
+use dc_net::{FrameSender, LinkConn, LinkEvent, LinkSession, LocalListener, LocalSocketPolicy, StreamSocket};
 use dc_test_support::link::settings;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;
@@ -16,15 +16,15 @@ use std::time::Instant;
 
 /// The scripted scheduler's reply to one client message.
 #[derive(Default)]
-pub struct Answer {
-    say: Vec<ToClient>,
+pub struct ScriptedReply {
+    send: Vec<ToClient>,
     hang_up: bool,
-    says_goodbye: bool,
+    sends_close: bool,
 }
 
-impl Answer {
-    pub fn say(&mut self, message: ToClient) {
-        self.say.push(message);
+impl ScriptedReply {
+    pub fn send(&mut self, message: ToClient) {
+        self.send.push(message);
     }
 
     /// Closes the connection after the messages of this reply.
@@ -33,8 +33,8 @@ impl Answer {
     }
 
     /// Like [`ScriptedReply::hang_up`], but first sends the close message of a scheduler that shuts down.
-    pub fn say_goodbye(&mut self) {
-        (self.hang_up, self.says_goodbye) = (true, true);
+    pub fn shut_down(&mut self) {
+        (self.hang_up, self.sends_close) = (true, true);
     }
 }
 
@@ -46,16 +46,19 @@ pub struct FakeScheduler {
 }
 
 /// The decoded contents of a `Submit` message.
-pub struct Submitted {
+pub struct SubmittedJob {
     pub key: [u8; 16],
     pub record: JobRecord,
-    pub wants: dc_model::cluster::Wants,
+    pub resource_request: dc_model::cluster::ResourceRequest,
 }
 
 impl FakeScheduler {
     /// Listens at `socket` in this directory. `script` is called with each message and the number of its
     /// connection, from 0. Queries for nodes are answered with two nodes of four cores, n1 and n2.
-    pub fn start(dir: &Path, script: impl FnMut(usize, &FromClient, &mut Answer) + Send + 'static) -> Self {
+    pub fn start(
+        dir: &Path,
+        script: impl FnMut(usize, &FromClient, &mut ScriptedReply) + Send + 'static,
+    ) -> Self {
         Self::start_with(dir, vec![node(1), node(2)], script)
     }
 
@@ -63,21 +66,27 @@ impl FakeScheduler {
     pub fn start_with(
         dir: &Path,
         nodes: Vec<NodeRow>,
-        mut script: impl FnMut(usize, &FromClient, &mut Answer) + Send + 'static,
+        mut script: impl FnMut(usize, &FromClient, &mut ScriptedReply) + Send + 'static,
     ) -> Self {
         let path = dir.join("sched");
-        let listener = LocalListener::bind(&path, LocalPolicy::Own).unwrap();
+        let listener = LocalListener::bind(&path, LocalSocketPolicy::Own).unwrap();
         let stop = Arc::new(AtomicBool::new(false));
-        let theirs = Arc::clone(&stop);
+        let thread_stop = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut connection = 0;
-            while !theirs.load(Ordering::Relaxed) {
+            while !thread_stop.load(Ordering::Relaxed) {
                 let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 50u16);
                 if let Some((stream, credentials)) = listener.accept().unwrap() {
-                    let session = Session::local(credentials, settings(&[Party::Local], &[FROM_CLIENT]), 0);
-                    serve(Conn::new(Socket::Unix(stream), session), &nodes, &theirs, |message, answer| {
-                        script(connection, message, answer);
-                    });
+                    let session =
+                        LinkSession::local(credentials, settings(&[FrameSender::Local], &[FROM_CLIENT]), 0);
+                    serve_connection(
+                        LinkConn::new(StreamSocket::Unix(stream), session),
+                        &nodes,
+                        &thread_stop,
+                        |message, answer| {
+                            script(connection, message, answer);
+                        },
+                    );
                     connection += 1;
                 }
             }
@@ -102,38 +111,38 @@ impl Drop for FakeScheduler {
     }
 }
 
-fn serve(
-    mut conn: Conn,
+fn serve_connection(
+    mut conn: LinkConn,
     nodes: &[NodeRow],
     stop: &AtomicBool,
-    mut script: impl FnMut(&FromClient, &mut Answer),
+    mut script: impl FnMut(&FromClient, &mut ScriptedReply),
 ) {
-    let began = Instant::now();
+    let start_time = Instant::now();
     loop {
-        let now_ns = began.elapsed().as_nanos() as u64;
+        let now_ns = start_time.elapsed().as_nanos() as u64;
         let mut messages = Vec::new();
         let read = conn.on_readable(now_ns);
         loop {
             match conn.next_event() {
-                Ok(Some(Event::Frame { kind, body })) => {
+                Ok(Some(LinkEvent::Frame { kind, body })) => {
                     messages.push(FromClient::decode(kind, body).unwrap());
                 }
-                Ok(Some(Event::Ended { .. })) | Err(_) => return,
+                Ok(Some(LinkEvent::Ended { .. })) | Err(_) => return,
                 Ok(Some(_)) => {}
                 Ok(None) => break,
             }
         }
         for message in messages {
-            let mut answer = Answer::default();
-            if let FromClient::ListNodes { request } | FromClient::Inquire { request, .. } = message {
-                answer.say(ToClient::Nodes { request, nodes: nodes.to_vec() });
+            let mut answer = ScriptedReply::default();
+            if let FromClient::ListNodes { request } | FromClient::Query { request, .. } = message {
+                answer.send(ToClient::Nodes { request, nodes: nodes.to_vec() });
             } else {
                 script(&message, &mut answer);
             }
-            for message in answer.say {
+            for message in answer.send {
                 conn.send(message.kind(), &message.body()).unwrap();
             }
-            if answer.says_goodbye {
+            if answer.sends_close {
                 conn.session().close("dcsched stops");
             }
             if answer.hang_up {
@@ -163,29 +172,31 @@ pub fn node(number: u32) -> NodeRow {
 }
 
 #[must_use]
-pub fn submitted(message: &FromClient) -> Submitted {
-    let FromClient::Submit { key, wants, record, .. } = message else { panic!("no submission: {message:?}") };
+pub fn decode_submission(message: &FromClient) -> SubmittedJob {
+    let FromClient::Submit { key, resource_request, record, .. } = message else {
+        panic!("no submission: {message:?}")
+    };
     let record = dc_spool::job::decode(record).unwrap();
-    Submitted { key: *key, record, wants: (**wants).clone() }
+    SubmittedJob { key: *key, record, resource_request: (**resource_request).clone() }
 }
 
 /// Builds the reply that accepts a submission as job 7.
 #[must_use]
-pub fn accepted(message: &FromClient) -> ToClient {
+pub fn accepted_reply(message: &FromClient) -> ToClient {
     let FromClient::Submit { request, .. } = message else { panic!("no submission: {message:?}") };
-    ToClient::Accepted { request: *request, id: 7, uuid: submitted(message).record.uuid }
+    ToClient::Accepted { request: *request, id: 7, uuid: decode_submission(message).record.uuid }
 }
 
 /// Returns the reply to a request to attach to job 7, the job's UUID, and the sequence number to resume after.
 #[must_use]
-pub fn attached(message: &FromClient) -> (ToClient, JobUuid, u64) {
-    let FromClient::Attach { request, job: WhichJob::Uuid(uuid), after } = message else {
+pub fn attached_reply(message: &FromClient) -> (ToClient, JobUuid, u64) {
+    let FromClient::Attach { request, job: JobRef::Uuid(uuid), after } = message else {
         panic!("no attachment: {message:?}")
     };
     let answer = ToClient::Attached {
         request: *request,
         id: 7,
-        wants: Box::default(),
+        resource_request: Box::default(),
         record: Vec::new(),
         seq: 0,
         state: Vec::new(),
@@ -198,7 +209,7 @@ pub fn attached(message: &FromClient) -> (ToClient, JobUuid, u64) {
 pub fn records(job: JobUuid, first_seq: u64, records: &[Record], durable_seq: u64) -> ToClient {
     let records = records.iter().map(|record| {
         let (kind, payload) = dc_spool::journal::to_payload(record);
-        RecordBytes { kind, payload }
+        EncodedRecord { kind, payload }
     });
     ToClient::Records { job, first_seq, records: records.collect(), durable_seq }
 }

@@ -1,6 +1,6 @@
 //! C kernels that misbehave or use dc's library, compiled on first use.
 
-use crate::commands::{built, directory, lock, root};
+use crate::commands::{built_path, directory, lock, workspace_root};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,32 +15,32 @@ pub fn fixture(name: &str) -> PathBuf {
 /// Compiles a kernel of `fixtures/`, links it with dc's C library, and returns its path.
 #[must_use]
 pub fn linked_fixture(name: &str) -> PathBuf {
-    compile(name, &[built("libdcspool.a")])
+    compile(name, &[built_path("libdcspool.a")])
 }
 
 /// Compiles a shared library of `fixtures/` for LD_PRELOAD, and returns its path.
 #[must_use]
 pub fn library_fixture(name: &str) -> PathBuf {
-    compile_by("gcc", name, &format!("{name}.so"), &[])
+    compile_with("gcc", name, &format!("{name}.so"), &[])
 }
 
 /// The directory of the C library's header.
 #[must_use]
-pub fn include() -> PathBuf {
-    root().join("spool/capi/include")
+pub fn include_dir() -> PathBuf {
+    workspace_root().join("spool/capi/include")
 }
 
 /// Compiles an MPI kernel of `fixtures/` with this `mpicc` and links it with dc's C library. Reports a skip and returns
 /// `None` if the compiler is not installed.
 #[must_use]
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
-    let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
-    if !is_there {
+    let is_installed = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
+    if !is_installed {
         dc_test_support::skip!("{mpicc} is not installed");
     }
     // If `mpicc` is a path, it has the form PREFIX/bin/mpicc.
     let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);
-    is_there.then(|| compile_by(mpicc, name, &format!("{name}-{mpi}"), &[built("libdcspool.a")]))
+    is_installed.then(|| compile_with(mpicc, name, &format!("{name}-{mpi}"), &[built_path("libdcspool.a")]))
 }
 
 /// Returns the Python in `PATH`, or the system's if only that has numpy (`tools/deps` installs numpy there).
@@ -60,22 +60,22 @@ pub fn python_with(modules: &str) -> &'static str {
 }
 
 fn compile(name: &str, libraries: &[PathBuf]) -> PathBuf {
-    compile_by("gcc", name, name, libraries)
+    compile_with("gcc", name, name, libraries)
 }
 
-fn compile_by(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]) -> PathBuf {
+fn compile_with(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]) -> PathBuf {
     let made = directory().join("dc-fixtures");
     let _lock = lock(directory());
     fs::create_dir_all(&made).unwrap();
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
     let (source, program) = (sources.join(format!("{name}.c")), made.join(made_name));
-    let newest = [&source, &sources.join("fixture.h"), &include().join("dcspool.h")];
-    let newest = newest.into_iter().chain(libraries).map(|path| changed(path)).max().unwrap();
-    if program.exists() && changed(&program) > newest {
+    let newest = [&source, &sources.join("fixture.h"), &include_dir().join("dcspool.h")];
+    let newest = newest.into_iter().chain(libraries).map(|path| modified_time(path)).max().unwrap();
+    if program.exists() && modified_time(&program) > newest {
         return program;
     }
     let mut gcc = Command::new(compiler);
-    gcc.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(include());
+    gcc.args(["-std=gnu11", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-I"]).arg(include_dir());
     if made_name.ends_with(".so") {
         gcc.args(["-shared", "-fPIC"]);
     }
@@ -93,7 +93,7 @@ fn compile_by(compiler: &str, name: &str, made_name: &str, libraries: &[PathBuf]
     program
 }
 
-fn changed(path: &Path) -> SystemTime {
+fn modified_time(path: &Path) -> SystemTime {
     let meta = fs::metadata(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     meta.modified().unwrap()
 }

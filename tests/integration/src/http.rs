@@ -5,14 +5,14 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     /// Status line and headers, in lower case.
     pub head: String,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl HttpResponse {
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
@@ -20,7 +20,12 @@ impl Answer {
 }
 
 /// Sends one request and reads the response. `line` is the method and path. Each header ends with CR LF.
-pub fn exchange(mut stream: impl Read + Write, line: &str, headers: &str, body: &str) -> io::Result<Answer> {
+pub fn send_request(
+    mut stream: impl Read + Write,
+    line: &str,
+    headers: &str,
+    body: &str,
+) -> io::Result<HttpResponse> {
     let request = format!(
         "{line} HTTP/1.1\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
@@ -33,20 +38,20 @@ pub fn exchange(mut stream: impl Read + Write, line: &str, headers: &str, body: 
     };
     let head = String::from_utf8_lossy(&bytes[..end]).to_lowercase();
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-    Ok(Answer { status, head, body: bytes.split_off(end + 4) })
+    Ok(HttpResponse { status, head, body: bytes.split_off(end + 4) })
 }
 
 /// A dcweb server on loopback. If the test started it, it is killed on drop.
-pub struct Web {
+pub struct WebServer {
     pub address: String,
     pub token: String,
     child: Option<Child>,
 }
 
-impl Web {
+impl WebServer {
     /// Parses the address and token from a line that contains dcweb's link.
     #[must_use]
-    pub fn at(line: &str) -> Option<Self> {
+    pub fn from_link(line: &str) -> Option<Self> {
         let (address, rest) = line.split_once("http://")?.1.split_once('/')?;
         Some(Self {
             address: address.to_owned(),
@@ -59,8 +64,8 @@ impl Web {
         let mut child = dcweb.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
         let line =
             child.stdout.take().and_then(|out| BufReader::new(out).lines().next()?.ok()).unwrap_or_default();
-        let mut web =
-            Self::at(&line).ok_or_else(|| io::Error::other(format!("dcweb printed no link: {line}")))?;
+        let mut web = Self::from_link(&line)
+            .ok_or_else(|| io::Error::other(format!("dcweb printed no link: {line}")))?;
         web.child = Some(child);
         Ok(web)
     }
@@ -71,19 +76,19 @@ impl Web {
         format!("Host: {}\r\nX-DC-Token: {}\r\nContent-Type: application/json\r\n", self.address, self.token)
     }
 
-    pub fn send(&self, line: &str, headers: &str, body: &str) -> io::Result<Answer> {
+    pub fn send(&self, line: &str, headers: &str, body: &str) -> io::Result<HttpResponse> {
         let stream = TcpStream::connect(&self.address)?;
         stream.set_read_timeout(Some(crate::DEADLINE))?;
-        exchange(stream, line, headers, body)
+        send_request(stream, line, headers, body)
     }
 
     /// Sends a request to a route below `api/v1/`.
-    pub fn ask(&self, method: &str, route: &str, body: &str) -> io::Result<Answer> {
+    pub fn request(&self, method: &str, route: &str, body: &str) -> io::Result<HttpResponse> {
         self.send(&format!("{method} /api/v1/{route}"), &self.headers(), body)
     }
 }
 
-impl Drop for Web {
+impl Drop for WebServer {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
             let _ = child.kill();

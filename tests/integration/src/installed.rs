@@ -1,47 +1,51 @@
 //! Runs `make install` into a test's home directory, and runs the manual pages' examples there.
 
-use crate::commands::{directory, root};
-use crate::run::{Ask, Finished};
-use crate::scratch::Scratch;
+use crate::commands::{directory, workspace_root};
+use crate::run::{FinishedCommand, TestCommand};
+use crate::scratch::TestDir;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// An installation of dc below `~/.local`, with a working directory.
-pub struct Installed {
+pub struct Installation {
     /// The test's home directory and the processes started in it.
-    pub place: Scratch,
+    pub test_dir: TestDir,
     pub dir: PathBuf,
 }
 
-impl Installed {
+impl Installation {
     /// Installs the built commands.
     #[must_use]
     pub fn new() -> Self {
-        let place = Scratch::new();
-        let home = place.path("../home").canonicalize().unwrap();
+        let test_dir = TestDir::new();
+        let home = test_dir.path("../home").canonicalize().unwrap();
         let dir = home.join("tutorial");
         fs::create_dir(&dir).unwrap();
         let set = |name: &str, path: &Path| format!("{name}={}", path.display());
-        let make = place.ask("make").dir(root()).words("-s install").arg(set("RELEASE", directory()));
-        make.arg(set("PREFIX", &home.join(".local"))).run().ends_with(0);
-        Self { place, dir }
+        let make = test_dir
+            .command("make")
+            .dir(workspace_root())
+            .args("-s install")
+            .arg(set("RELEASE", directory()));
+        make.arg(set("PREFIX", &home.join(".local"))).run().assert_status(0);
+        Self { test_dir, dir }
     }
 
     /// Builds a shell command that finds the installed commands, not those of the source tree.
     #[must_use]
-    pub fn sh(&self, line: &str) -> Ask {
+    pub fn sh(&self, line: &str) -> TestCommand {
         let built = directory();
         let path = std::env::var_os("PATH").unwrap_or_default();
         let others = std::env::split_paths(&path).filter(|dir| dir != built);
         let own = self.dir.join("../.local/bin");
         let path = std::env::join_paths(std::iter::once(own).chain(others)).unwrap();
-        self.place.ask("sh").dir(&self.dir).env("PATH", path).arg("-c").arg(line)
+        self.test_dir.command("sh").dir(&self.dir).env("PATH", path).arg("-c").arg(line)
     }
 
     /// Runs a shell command that must succeed.
-    pub fn types(&self, line: &str) -> Finished {
-        self.sh(line).run().ends_with(0)
+    pub fn run_ok(&self, line: &str) -> FinishedCommand {
+        self.sh(line).run().assert_status(0)
     }
 
     /// Writes a file shown in a manual page. A file that starts with `#!` is made executable.
@@ -59,20 +63,20 @@ impl Installed {
     }
 }
 
-impl Default for Installed {
+impl Default for Installation {
     fn default() -> Self {
         Self::new()
     }
 }
 
 /// A literal block of a manual page.
-pub struct Block {
+pub struct ManPageBlock {
     /// The last file name that the page mentions before the block.
     pub file: String,
     pub text: String,
 }
 
-impl Block {
+impl ManPageBlock {
     /// The commands typed at a prompt; lines without a prompt continue the command.
     #[must_use]
     pub fn commands(&self) -> Vec<String> {
@@ -83,9 +87,9 @@ impl Block {
 
 /// Returns the literal blocks of one section of a manual page, or of the whole page.
 #[must_use]
-pub fn blocks(page: &str, chapter: Option<&str>) -> Vec<Block> {
-    let text = fs::read_to_string(root().join("man").join(page)).unwrap();
-    let text = match chapter {
+pub fn man_page_blocks(page: &str, section: Option<&str>) -> Vec<ManPageBlock> {
+    let text = fs::read_to_string(workspace_root().join("man").join(page)).unwrap();
+    let text = match section {
         Some(title) => {
             let (_, rest) =
                 text.split_once(&format!(".Sh {title}\n")).unwrap_or_else(|| panic!("{page}: no {title}"));
@@ -97,7 +101,7 @@ pub fn blocks(page: &str, chapter: Option<&str>) -> Vec<Block> {
     for line in text.lines() {
         match (line, &mut open) {
             (".Bd -literal", _) => open = Some(String::new()),
-            (".Ed", _) => found.extend(open.take().map(|text| Block { file: file.clone(), text })),
+            (".Ed", _) => found.extend(open.take().map(|text| ManPageBlock { file: file.clone(), text })),
             (_, Some(text)) => text.push_str(&(line.replace("\\e", "\\") + "\n")),
             (_, None) => {
                 if let Some(name) = line.strip_prefix(".Pa ") {

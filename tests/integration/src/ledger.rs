@@ -12,7 +12,7 @@ pub struct Ledger {
 
 /// One attempt (one process of the kernel), as it logged itself.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Entry {
+pub struct LedgerEntry {
     pub job: String,
     pub subtask: u32,
     pub attempt: u32,
@@ -23,11 +23,11 @@ pub struct Entry {
     /// Time of the attempt's last logged heartbeat. The attempt lived at least this long.
     pub alive_ns: u64,
     /// The step that the attempt restarted from.
-    pub from: u64,
+    pub restart_step: u64,
     /// CPUs assigned to the attempt, from DC_CPUS.
     pub cpus: BTreeSet<u32>,
     /// CPUs that the process was actually bound to.
-    pub bound: BTreeSet<u32>,
+    pub bound_cpus: BTreeSet<u32>,
     /// Digest of the result that the attempt delivered, if any.
     pub digest: Option<String>,
     /// Whether the attempt ran to completion.
@@ -50,7 +50,7 @@ impl Ledger {
 
     /// Returns the `key=value` fields of each logged line that starts with `word`.
     #[must_use]
-    pub fn lines(&self, word: &str) -> Vec<BTreeMap<String, String>> {
+    pub fn fields_of_lines(&self, word: &str) -> Vec<BTreeMap<String, String>> {
         let text = String::from_utf8_lossy(&fs::read(self.dir.join("book")).unwrap_or_default()).into_owned();
         let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
         let ours = whole.filter_map(|line| line.trim_end().strip_prefix(word)?.strip_prefix(' '));
@@ -61,7 +61,7 @@ impl Ledger {
 
     /// Returns all logged attempts, sorted by start time.
     #[must_use]
-    pub fn entries(&self) -> Vec<Entry> {
+    pub fn entries(&self) -> Vec<LedgerEntry> {
         type Key = (String, String, String);
         let key = |line: &BTreeMap<String, String>| -> Key {
             (
@@ -71,7 +71,7 @@ impl Ledger {
             )
         };
         let by_key = |word: &str| -> BTreeMap<Key, BTreeMap<String, String>> {
-            self.lines(word).into_iter().map(|line| (key(&line), line)).collect()
+            self.fields_of_lines(word).into_iter().map(|line| (key(&line), line)).collect()
         };
         let (results, ends) = (by_key("result"), by_key("end"));
         let entry = |line: &BTreeMap<String, String>| {
@@ -80,7 +80,7 @@ impl Ledger {
             let name = ["job", "subtask", "attempt", "host", "pid"].map(|name| line[name].as_str()).join(".");
             let alive = fs::read_to_string(self.dir.join("alive").join(name)).unwrap_or_default();
             let (result, end) = (results.get(&key(line)), ends.get(&key(line)));
-            Entry {
+            LedgerEntry {
                 job: line["job"].clone(),
                 subtask: line["subtask"].parse().unwrap(),
                 attempt: line["attempt"].parse().unwrap(),
@@ -88,38 +88,38 @@ impl Ledger {
                 pid: line["pid"].parse().unwrap(),
                 start_ns,
                 alive_ns: alive.parse().unwrap_or(start_ns).max(end.map_or(start_ns, at)),
-                from: line["from"].parse().unwrap(),
-                cpus: crate::shown::cpu_list(&line["cpus"]).into_iter().collect(),
-                bound: crate::shown::cpu_list(&line["bound"]).into_iter().collect(),
+                restart_step: line["from"].parse().unwrap(),
+                cpus: crate::shown::parse_cpu_list(&line["cpus"]).into_iter().collect(),
+                bound_cpus: crate::shown::parse_cpu_list(&line["bound"]).into_iter().collect(),
                 digest: result.map(|line| line["digest"].clone()),
                 has_ended: end.is_some(),
             }
         };
-        let mut entries: Vec<Entry> = self.lines("start").iter().map(entry).collect();
+        let mut entries: Vec<LedgerEntry> = self.fields_of_lines("start").iter().map(entry).collect();
         entries.sort_by_key(|entry| entry.start_ns);
         entries
     }
 
     /// Returns one message per violated invariant. CPUs are checked only for attempts that were assigned some.
     #[must_use]
-    pub fn wrongs(&self) -> Vec<String> {
-        wrongs(&self.entries())
+    pub fn violations(&self) -> Vec<String> {
+        violations(&self.entries())
     }
 
     /// Like [`Ledger::violations`], but allows for paused hosts: an attempt started on such a host before the given
     /// time (CLOCK_BOOTTIME) counts as ended then. Such attempts may run again for an instant before they are killed,
     /// and their results are ignored.
     #[must_use]
-    pub fn wrongs_but(&self, still: &[(&str, u64)]) -> Vec<String> {
+    pub fn violations_with_paused(&self, paused: &[(&str, u64)]) -> Vec<String> {
         let mut entries = self.entries();
         for entry in &mut entries {
-            for (host, at_ns) in still {
+            for (host, at_ns) in paused {
                 if entry.host == *host && entry.start_ns < *at_ns {
                     entry.alive_ns = entry.alive_ns.min(*at_ns);
                 }
             }
         }
-        wrongs(&entries)
+        violations(&entries)
     }
 
     /// The current time on the log's clock, CLOCK_BOOTTIME.
@@ -131,14 +131,14 @@ impl Ledger {
 
     /// Asserts that the log has no violations.
     #[track_caller]
-    pub fn is_right(&self) {
-        let wrongs = self.wrongs();
-        assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
+    pub fn assert_consistent(&self) {
+        let violations = self.violations();
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 
     /// Returns a list of `subtasks` subtasks in the format of `--subtasks`.
     #[must_use]
-    pub fn list(subtasks: u32) -> String {
+    pub fn subtask_list(subtasks: u32) -> String {
         (0..subtasks).map(|subtask| format!("s{subtask} 1\n")).collect()
     }
 
@@ -155,27 +155,27 @@ impl Ledger {
 
     /// Returns one message per error in a merged file of `subtasks` results. `steps` returns a subtask's step count.
     #[must_use]
-    pub fn wrongs_of_merged(text: &str, subtasks: u32, steps: impl Fn(u32) -> u64) -> Vec<String> {
+    pub fn merged_file_errors(text: &str, subtasks: u32, steps: impl Fn(u32) -> u64) -> Vec<String> {
         let lines: Vec<&str> = text.lines().collect();
-        let mut wrongs = Vec::new();
+        let mut violations = Vec::new();
         if lines.len() != subtasks as usize {
-            wrongs.push(format!("{} results of {subtasks} subtasks", lines.len()));
+            violations.push(format!("{} results of {subtasks} subtasks", lines.len()));
         }
         for (subtask, line) in (0..subtasks).zip(&lines) {
             let wanted = format!("{subtask} {}", Self::digest(subtask, steps(subtask)));
             if *line != wanted {
-                wrongs.push(format!("{line:?} in the place of {wanted:?}"));
+                violations.push(format!("{line:?} in the place of {wanted:?}"));
             }
         }
-        wrongs
+        violations
     }
 }
 
 /// Returns one message per invariant that these attempts violate.
 #[must_use]
-pub fn wrongs(entries: &[Entry]) -> Vec<String> {
-    let mut wrongs = Vec::new();
-    let named = |entry: &Entry| {
+pub fn violations(entries: &[LedgerEntry]) -> Vec<String> {
+    let mut violations = Vec::new();
+    let named = |entry: &LedgerEntry| {
         format!(
             "{} subtask {} attempt {} on {} (pid {}, {} to {})",
             entry.job, entry.subtask, entry.attempt, entry.host, entry.pid, entry.start_ns, entry.alive_ns
@@ -185,34 +185,34 @@ pub fn wrongs(entries: &[Entry]) -> Vec<String> {
     let mut digests = BTreeMap::new();
     for (at, one) in entries.iter().enumerate() {
         if let Some(other) = numbers.insert((&one.job, one.subtask, one.attempt), one) {
-            wrongs.push(format!("one attempt twice: {} and {}", named(other), named(one)));
+            violations.push(format!("one attempt twice: {} and {}", named(other), named(one)));
         }
         if let Some(digest) = &one.digest
             && let Some(other) = digests.insert((&one.job, one.subtask), digest)
             && other != digest
         {
-            wrongs.push(format!("two results: {other} and {digest} of {}", named(one)));
+            violations.push(format!("two results: {other} and {digest} of {}", named(one)));
         }
         // Entries are sorted by start time, so these attempts started while this one was alive.
         for other in entries[at + 1..].iter().take_while(|other| other.start_ns < one.alive_ns) {
             if (&one.job, one.subtask) == (&other.job, other.subtask) {
-                wrongs.push(format!("two attempts at once: {} and {}", named(one), named(other)));
+                violations.push(format!("two attempts at once: {} and {}", named(one), named(other)));
             }
             if one.host == other.host && !one.cpus.is_disjoint(&other.cpus) {
                 let cpus: Vec<_> = one.cpus.intersection(&other.cpus).collect();
-                wrongs.push(format!("CPUs {cpus:?} given twice: {} and {}", named(one), named(other)));
+                violations.push(format!("CPUs {cpus:?} given twice: {} and {}", named(one), named(other)));
             }
         }
     }
-    wrongs
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn entry(subtask: u32, attempt: u32, host: &str, ns: (u64, u64), cpu: u32) -> Entry {
-        Entry {
+    fn entry(subtask: u32, attempt: u32, host: &str, ns: (u64, u64), cpu: u32) -> LedgerEntry {
+        LedgerEntry {
             job: "j".into(),
             subtask,
             attempt,
@@ -221,47 +221,47 @@ mod tests {
             start_ns: ns.0,
             alive_ns: ns.1,
             cpus: BTreeSet::from([cpu]),
-            ..Entry::default()
+            ..LedgerEntry::default()
         }
     }
 
     #[test]
-    fn what_is_right_has_no_wrongs() {
+    fn consistent_attempts_have_no_violations() {
         let right = [
             entry(0, 1, "n1", (1, 5), 0),
             entry(1, 1, "n1", (2, 9), 1),
             entry(2, 1, "n2", (3, 9), 0),
             entry(0, 2, "n1", (6, 7), 0),
         ];
-        assert_eq!(wrongs(&right), Vec::<String>::new());
+        assert_eq!(violations(&right), Vec::<String>::new());
     }
 
     #[test]
-    fn what_is_wrong_is_seen() {
-        let two = |other: Entry| wrongs(&[entry(0, 1, "n1", (1, 5), 0), other]);
+    fn each_kind_of_violation_is_detected() {
+        let two = |other: LedgerEntry| violations(&[entry(0, 1, "n1", (1, 5), 0), other]);
         let is_one = |found: Vec<String>, what: &str| {
             assert!(found.len() == 1 && found[0].starts_with(what), "{found:?}");
         };
         is_one(two(entry(0, 2, "n2", (4, 9), 0)), "two attempts at once");
         is_one(two(entry(3, 1, "n1", (4, 9), 0)), "CPUs [0] given twice");
         is_one(two(entry(0, 1, "n2", (6, 9), 0)), "one attempt twice");
-        let with = |digest: &str, mut entry: Entry| {
+        let with = |digest: &str, mut entry: LedgerEntry| {
             entry.digest = Some(digest.into());
             entry
         };
         let both = [with("a", entry(0, 1, "n1", (1, 5), 0)), with("b", entry(0, 2, "n1", (6, 7), 0))];
-        is_one(wrongs(&both), "two results");
+        is_one(violations(&both), "two results");
     }
 
     #[test]
-    fn a_merged_file_is_compared_line_by_line() {
+    fn merged_file_is_compared_line_by_line() {
         let text: String =
             (0..3).map(|subtask| format!("{subtask} {}\n", Ledger::digest(subtask, 7))).collect();
-        assert!(Ledger::wrongs_of_merged(&text, 3, |_| 7).is_empty());
-        assert_eq!(Ledger::wrongs_of_merged(&text, 4, |_| 7).len(), 1);
-        assert_eq!(Ledger::wrongs_of_merged(&text, 3, |subtask| if subtask == 1 { 8 } else { 7 }).len(), 1);
-        assert_eq!(Ledger::wrongs_of_merged("", 2, |_| 7).len(), 1);
+        assert!(Ledger::merged_file_errors(&text, 3, |_| 7).is_empty());
+        assert_eq!(Ledger::merged_file_errors(&text, 4, |_| 7).len(), 1);
+        assert_eq!(Ledger::merged_file_errors(&text, 3, |subtask| if subtask == 1 { 8 } else { 7 }).len(), 1);
+        assert_eq!(Ledger::merged_file_errors("", 2, |_| 7).len(), 1);
         let twice = text.replacen("1 ", "0 ", 1);
-        assert_eq!(Ledger::wrongs_of_merged(&twice, 3, |_| 7).len(), 1);
+        assert_eq!(Ledger::merged_file_errors(&twice, 3, |_| 7).len(), 1);
     }
 }

@@ -3,23 +3,23 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const TOPS: [(&str, &str, &str); 3] = [
+const CGROUP_ROOTS: [(&str, &str, &str); 3] = [
     ("/sys/fs/cgroup", "memory.max", "memory.swap.max"),
     ("/sys/fs/cgroup/unified", "memory.max", "memory.swap.max"),
     ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", "memory.memsw.limit_in_bytes"),
 ];
 
-pub struct MemoryGroup {
+pub struct MemoryCgroup {
     path: PathBuf,
 }
 
-impl MemoryGroup {
+impl MemoryCgroup {
     /// Creates a cgroup with this memory limit. The error explains why that is impossible here.
     pub fn new(name: &str, bytes: u64) -> Result<Self, String> {
         if !nix::unistd::geteuid().is_root() {
             return Err("needs root, to make a control group".to_owned());
         }
-        for (top, limit, swap) in TOPS {
+        for (top, limit, swap) in CGROUP_ROOTS {
             let path = Path::new(top).join(format!("dc-test-{}-{name}", std::process::id()));
             if fs::create_dir(&path).is_err() {
                 continue;
@@ -44,12 +44,12 @@ impl MemoryGroup {
 
     /// Path of `cgroup.procs`, to which a process writes its pid to enter the cgroup.
     #[must_use]
-    pub fn processes(&self) -> PathBuf {
+    pub fn procs_file(&self) -> PathBuf {
         self.path.join("cgroup.procs")
     }
 }
 
-impl Drop for MemoryGroup {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         crate::wait::within(crate::wait::DEADLINE, || fs::remove_dir(&self.path).ok());
     }

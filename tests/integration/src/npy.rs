@@ -3,7 +3,7 @@
 use std::path::Path;
 
 /// A two-dimensional array read from a .npy file.
-pub struct Npy {
+pub struct NpyArray {
     /// The type as numpy writes it, such as `<f8`.
     pub descr: String,
     pub shape: (usize, usize),
@@ -16,7 +16,7 @@ pub struct Npy {
 /// # Panics
 /// If the file is malformed or has the wrong length.
 #[must_use]
-pub fn read(path: &Path) -> Npy {
+pub fn read(path: &Path) -> NpyArray {
     let bytes = std::fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     assert_eq!(&bytes[..8], b"\x93NUMPY\x01\x00", "magic and version");
     let end = 10 + usize::from(u16::from_le_bytes([bytes[8], bytes[9]]));
@@ -42,5 +42,5 @@ pub fn read(path: &Path) -> Npy {
         ("<u4", _) => f64::from(u32::from_le_bytes(item.try_into().unwrap())),
         other => panic!("type {other:?}"),
     };
-    Npy { values: data.chunks_exact(size).map(value).collect(), shape: (shape[0], shape[1]), descr }
+    NpyArray { values: data.chunks_exact(size).map(value).collect(), shape: (shape[0], shape[1]), descr }
 }

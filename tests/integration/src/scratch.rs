@@ -1,26 +1,26 @@
 //! A directory for one test, with its own home and state directory. Processes started in it are found by its
 //! path in their XDG_STATE_HOME, and are killed with it.
 
-use crate::commands::{built, directory};
-use crate::process::{self, Process};
-use crate::run::Ask;
+use crate::commands::{built_path, directory};
+use crate::process::{self, ProcessSnapshot};
+use crate::run::TestCommand;
 use crate::wait::{DEADLINE, until, within};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-pub struct Scratch {
+pub struct TestDir {
     dir: TempDir,
 }
 
-impl Default for Scratch {
+impl Default for TestDir {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Scratch {
+impl TestDir {
     #[must_use]
     pub fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("dc-test-").tempdir().unwrap();
@@ -43,7 +43,7 @@ impl Scratch {
     }
 
     /// Writes an executable script in the directory.
-    pub fn script(&self, name: &str, text: &str) -> PathBuf {
+    pub fn write_script(&self, name: &str, text: &str) -> PathBuf {
         use std::os::unix::fs::PermissionsExt;
         let path = self.write(name, format!("#!/bin/sh\n{text}\n"));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -51,7 +51,7 @@ impl Scratch {
     }
 
     #[must_use]
-    pub fn state(&self) -> PathBuf {
+    pub fn state_dir(&self) -> PathBuf {
         self.dir.path().join("state")
     }
 
@@ -72,14 +72,14 @@ impl Scratch {
 
     /// Returns the logged lines that start with `word`.
     #[must_use]
-    pub fn noted(&self, word: &str) -> Vec<Vec<String>> {
+    pub fn logged(&self, word: &str) -> Vec<Vec<String>> {
         self.log().into_iter().filter(|line| line.first().is_some_and(|first| first == word)).collect()
     }
 
     /// Waits until `count` logged lines start with `word`, and returns them.
     #[must_use]
-    pub fn notes(&self, word: &str, count: usize) -> Vec<Vec<String>> {
-        let enough = || Some(self.noted(word)).filter(|lines| lines.len() >= count);
+    pub fn wait_for_logged(&self, word: &str, count: usize) -> Vec<Vec<String>> {
+        let enough = || Some(self.logged(word)).filter(|lines| lines.len() >= count);
         match within(DEADLINE, enough) {
             Some(lines) => lines,
             None => panic!("waited for {count} notes of {word:?}; there are {:?}", self.log()),
@@ -89,11 +89,11 @@ impl Scratch {
     /// Builds a command that runs in this directory, isolated to its home, state and log, with the built commands in
     /// `PATH`.
     #[must_use]
-    pub fn ask(&self, program: impl AsRef<std::ffi::OsStr>) -> Ask {
-        let mut ask = Ask::new(program).dir(self.path(""));
-        let strange = ["DC_", "SLURM", "PMI", "OMPI_", "OMP_", "XDG_", "RUST_", "CARGO"];
+    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> TestCommand {
+        let mut ask = TestCommand::new(program).dir(self.path(""));
+        let removed_prefixes = ["DC_", "SLURM", "PMI", "OMPI_", "OMP_", "XDG_", "RUST_", "CARGO"];
         for (name, _) in std::env::vars_os() {
-            if strange.iter().any(|begin| name.to_string_lossy().starts_with(begin)) {
+            if removed_prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
                 ask.command.env_remove(name);
             }
         }
@@ -103,7 +103,7 @@ impl Scratch {
         let home = self.dir.path().join("home");
         ask.env("PATH", path)
             .env("HOME", home)
-            .env("XDG_STATE_HOME", self.state())
+            .env("XDG_STATE_HOME", self.state_dir())
             .env("XDG_CACHE_HOME", self.dir.path().join("cache"))
             .env("DC_CLAIMS", "/nonexistent") // Tests that run side by side share CPUs, and do not say so.
             .env("NOTES", self.log_path())
@@ -111,33 +111,34 @@ impl Scratch {
 
     /// Builds a `dcrun` command with the words of `line` as arguments.
     #[must_use]
-    pub fn dcrun(&self, line: &str) -> Ask {
-        self.ask(built("dcrun")).words(line)
+    pub fn dcrun(&self, line: &str) -> TestCommand {
+        self.command(built_path("dcrun")).args(line)
     }
 
     /// Builds a `dcspool` command with the words of `line` as arguments.
     #[must_use]
-    pub fn dcspool(&self, line: &str) -> Ask {
-        self.ask(built("dcspool")).words(line)
+    pub fn dcspool(&self, line: &str) -> TestCommand {
+        self.command(built_path("dcspool")).args(line)
     }
 
     /// Returns the running processes that were started in this test directory.
     #[must_use]
-    pub fn alive(&self) -> Vec<Process> {
-        process::tagged("XDG_STATE_HOME", self.state())
+    pub fn live_processes(&self) -> Vec<ProcessSnapshot> {
+        process::with_env_variable("XDG_STATE_HOME", self.state_dir())
     }
 
     /// Waits until all processes started in this test directory have exited.
     #[track_caller]
-    pub fn nothing_runs(&self) {
-        let found = within(DEADLINE, || self.alive().is_empty().then_some(()));
-        assert!(found.is_some(), "still running: {:?}", self.alive());
+    pub fn assert_no_processes(&self) {
+        let found = within(DEADLINE, || self.live_processes().is_empty().then_some(()));
+        assert!(found.is_some(), "still running: {:?}", self.live_processes());
     }
 
     /// Returns the job directories in the state directory.
     #[must_use]
-    pub fn jobs(&self) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.state().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
+    pub fn job_dirs(&self) -> Vec<PathBuf> {
+        let entries =
+            fs::read_dir(self.state_dir().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
         // The learned costs and the job list are not jobs, and are meant to remain.
         let is_job = |path: &PathBuf| !path.ends_with("cost") && !path.ends_with("jobs");
         let mut jobs: Vec<_> = entries.filter(is_job).collect();
@@ -147,25 +148,27 @@ impl Scratch {
 
     /// Waits for a job directory to appear in the state directory, and returns it.
     #[must_use]
-    pub fn job(&self) -> PathBuf {
-        until("a job in the state directory", || self.jobs().into_iter().find(|job| job.join("job").exists()))
+    pub fn wait_for_job_dir(&self) -> PathBuf {
+        until("a job in the state directory", || {
+            self.job_dirs().into_iter().find(|job| job.join("job").exists())
+        })
     }
 
     /// Asserts that nothing is left in the state directory or the home.
     #[track_caller]
-    pub fn nothing_is_left(&self) {
-        let left = self.jobs();
+    pub fn assert_no_leftovers(&self) {
+        let left = self.job_dirs();
         assert!(left.is_empty(), "left behind: {left:?}");
         let home: Vec<_> = fs::read_dir(self.dir.path().join("home")).unwrap().flatten().collect();
         assert!(home.is_empty(), "left behind: {home:?}");
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TestDir {
     fn drop(&mut self) {
         // Processes that fork while they are killed need several rounds.
         for _ in 0..100 {
-            let left = self.alive();
+            let left = self.live_processes();
             if left.is_empty() {
                 return;
             }

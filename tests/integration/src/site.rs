@@ -1,9 +1,9 @@
 //! The same test site under Slurm or dc, with Slurm's commands in `PATH`: the login host n1, three nodes of four cores
 //! (n4 has two GPUs), three partitions and one license. Mail is appended to the file `mailbox`.
 
-use crate::hosts::{Net, Order};
-use crate::slurm::{By, Slurm};
-use crate::{Cluster, Plan, built, root};
+use crate::hosts::{HostCommand, VirtualNetwork};
+use crate::slurm::{SlurmCluster, SlurmProctrack};
+use crate::{ClusterSpec, TestCluster, built_path, workspace_root};
 
 const SLURM_CONF: &str = "\
 EnforcePartLimits=ALL
@@ -42,37 +42,42 @@ name = "matlab"
 count = 1
 "#;
 /// A mail program, installed in the directory `slurm`, that appends its arguments to `mailbox`.
-const MAIL: &str = "#!/bin/sh\necho \"$*\" >>\"${0%/*}/../mailbox\"\n";
+const MAIL_SCRIPT: &str = "#!/bin/sh\necho \"$*\" >>\"${0%/*}/../mailbox\"\n";
 
-pub enum Site {
-    Slurm(Box<Slurm>),
-    Dc(Box<Cluster>),
+pub enum BatchSite {
+    Slurm(Box<SlurmCluster>),
+    Dc(Box<TestCluster>),
 }
 
-impl Site {
+impl BatchSite {
     /// Starts the site under Slurm. Reports a skip and returns `None` if that is impossible.
     #[must_use]
-    pub fn slurm(what: &str) -> Option<Self> {
-        let files = [("gres.conf", GRES_CONF), ("mail", MAIL)];
-        Slurm::start_with(what, By::Parents, 3, SLURM_CONF, &files).map(|slurm| Self::Slurm(Box::new(slurm)))
+    pub fn start_slurm(what: &str) -> Option<Self> {
+        let files = [("gres.conf", GRES_CONF), ("mail", MAIL_SCRIPT)];
+        SlurmCluster::start_with(what, SlurmProctrack::Parents, 3, SLURM_CONF, &files)
+            .map(|slurm| Self::Slurm(Box::new(slurm)))
     }
 
     /// Starts the site under dc. Reports a skip and returns `None` if that is impossible.
     #[must_use]
-    pub fn dc(what: &str) -> Option<Self> {
-        let plan = Plan { first_node: 1, tables: DC_TABLES.to_owned(), ..Plan::new(4, 4).lease_ms(30_000) };
-        let cluster = Cluster::start(what, plan)?;
-        let links = cluster.ask(0, root().join("tools/slurm-links")).arg(built("dcrun"));
-        let _ = links.arg(cluster.net.shared().join("slurm")).run().ends_with(0);
+    pub fn start_dc(what: &str) -> Option<Self> {
+        let plan = ClusterSpec {
+            first_node: 1,
+            tables: DC_TABLES.to_owned(),
+            ..ClusterSpec::new(4, 4).lease_ms(30_000)
+        };
+        let cluster = TestCluster::start(what, plan)?;
+        let links = cluster.command(0, workspace_root().join("tools/slurm-links")).arg(built_path("dcrun"));
+        let _ = links.arg(cluster.net.shared_dir().join("slurm")).run().assert_status(0);
         let site = Self::Dc(Box::new(cluster));
         let mail = r#"printf %s "$0" >slurm/mail && chmod +x slurm/mail &&
             sed -i "/^\[scheduler\]/a mail_command = '$PWD/slurm/mail'" dc.toml && dcctl reload"#;
-        let _ = site.sh(mail).arg(MAIL).run().ends_with(0);
+        let _ = site.sh(mail).arg(MAIL_SCRIPT).run().assert_status(0);
         Some(site)
     }
 
     #[must_use]
-    pub fn net(&self) -> &Net {
+    pub fn net(&self) -> &VirtualNetwork {
         match self {
             Self::Slurm(slurm) => &slurm.net,
             Self::Dc(cluster) => &cluster.net,
@@ -80,17 +85,22 @@ impl Site {
     }
 
     /// Builds a bash command on the login host. It runs in the shared directory, which is also the home directory.
-    pub fn sh(&self, script: &str) -> Order<'_> {
+    pub fn sh(&self, script: &str) -> HostCommand<'_> {
         match self {
             Self::Slurm(slurm) => slurm.sh(script),
             Self::Dc(cluster) => {
-                let shared = cluster.net.shared();
+                let shared = cluster.net.shared_dir();
                 let path = format!(
                     "{}/slurm:{}:/usr/bin:/bin",
                     shared.display(),
                     crate::commands::directory().display()
                 );
-                cluster.ask(0, "/bin/bash").arg("-c").arg(script).env("PATH", path).env("SOURCE", root())
+                cluster
+                    .command(0, "/bin/bash")
+                    .arg("-c")
+                    .arg(script)
+                    .env("PATH", path)
+                    .env("SOURCE", workspace_root())
             }
         }
     }

@@ -1,7 +1,7 @@
 //! A dcsched and its dcds as processes of one user on this host, without a network.
 
 use crate::wait::within;
-use crate::{DEADLINE, built, until};
+use crate::{DEADLINE, built_path, until};
 use nix::unistd::Pid;
 use serde_json::Value;
 use std::fs;
@@ -10,30 +10,30 @@ use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
 /// A single-user cluster whose daemons all run on this host, without a network.
-pub struct Small {
+pub struct OneHostCluster {
     dir: TempDir,
     daemons: Vec<(String, Child)>,
     /// Variables for all commands and daemons that are started later.
     pub env: Vec<(&'static str, PathBuf)>,
 }
 
-impl Small {
+impl OneHostCluster {
     pub fn start() -> Self {
-        let mut small = Self::without_nodes();
+        let mut cluster = Self::without_nodes();
         for name in ["n1", "n2"] {
-            small.spawn("dcd", &["--name", name]);
+            cluster.spawn("dcd", &["--name", name]);
         }
-        until("two nodes", || (small.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
-        small
+        until("two nodes", || (cluster.json_rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
+        cluster
     }
 
     pub fn without_nodes() -> Self {
         let dir = tempfile::Builder::new().prefix("dc-test-").tempdir().unwrap();
-        let mut small = Self { dir, daemons: Vec::new(), env: Vec::new() };
+        let mut cluster = Self { dir, daemons: Vec::new(), env: Vec::new() };
         // Ranks must outlive a restart of dcsched, which takes many seconds on a busy machine.
-        small.configure("lease = \"60s\"");
-        small.start_dcsched();
-        small
+        cluster.configure("lease = \"60s\"");
+        cluster.start_dcsched();
+        cluster
     }
 
     /// Starts dcsched, and waits until it answers.
@@ -72,7 +72,7 @@ impl Small {
 
     /// Builds a command that uses this cluster's configuration and runs in its directory.
     pub fn command(&self, name: &str, args: &[&str]) -> Command {
-        let mut command = Command::new(built(name));
+        let mut command = Command::new(built_path(name));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DC_")) {
             command.env_remove(name);
         }
@@ -94,15 +94,15 @@ impl Small {
     }
 
     /// Runs a command, and returns its exit status, standard output and standard error.
-    pub fn said(&self, name: &str, args: &[&str]) -> (i32, String, String) {
+    pub fn run_captured(&self, name: &str, args: &[&str]) -> (i32, String, String) {
         let Output { status, stdout, stderr } = self.run(name, args);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (status.code().unwrap(), text(stdout), text(stderr))
     }
 
     /// Runs a command with `--json`, and returns the rows of its list `what`.
-    pub fn rows(&self, name: &str, args: &[&str], what: &str) -> Vec<Value> {
-        let (status, out, err) = self.said(name, &[args, &["--json"]].concat());
+    pub fn json_rows(&self, name: &str, args: &[&str], what: &str) -> Vec<Value> {
+        let (status, out, err) = self.run_captured(name, &[args, &["--json"]].concat());
         assert_eq!((status, err.as_str()), (0, ""), "{name} {args:?}: {out}");
         let document: Value = serde_json::from_str(&out).unwrap();
         assert_eq!(document["v"], 1);
@@ -110,7 +110,7 @@ impl Small {
     }
 
     /// Starts a job of `count` subtasks, and returns its dcrun and job id. The ranks exit once the file `go` exists.
-    pub fn job(&self, name: &str, count: u32) -> (Child, String) {
+    pub fn start_job(&self, name: &str, count: u32) -> (Child, String) {
         let list: String = (1..=count).map(|n| format!("s{n} {}\n", n * 100)).collect();
         fs::write(self.path("subtasks"), list).unwrap();
         let kernel = "while [ ! -e go ]; do sleep 0.05; done";
@@ -118,21 +118,21 @@ impl Small {
         let log = fs::File::create(self.path(name)).unwrap();
         let child = self.command("dcrun", &args).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let id = until("the job", || {
-            let rows = self.rows("dcqueue", &["-a", "-n", name], "jobs");
+            let rows = self.json_rows("dcqueue", &["-a", "-n", name], "jobs");
             rows.first().map(|row| row["id"].to_string())
         });
         (child, id)
     }
 
     /// Waits until two ranks of a job are computing, and returns their subtasks.
-    pub fn two_compute(&self, id: &str) -> Vec<Value> {
+    pub fn wait_for_two_ranks(&self, id: &str) -> Vec<Value> {
         until("two ranks", || {
-            let rows = self.rows("dcqueue", &["-s", id, "-t", "computing"], "subtasks");
+            let rows = self.json_rows("dcqueue", &["-s", id, "-t", "computing"], "subtasks");
             (rows.len() == 2).then_some(rows)
         })
     }
 
-    pub fn log(&self) -> String {
+    pub fn dcsched_log(&self) -> String {
         fs::read_to_string(self.path("dcsched.log")).unwrap()
     }
 
@@ -141,7 +141,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for OneHostCluster {
     fn drop(&mut self) {
         // Ends the ranks of all jobs.
         let _ = fs::write(self.path("go"), "");
@@ -156,7 +156,7 @@ impl Drop for Small {
             let _ = daemon.wait();
         }
         if std::thread::panicking() {
-            eprintln!("{}", self.log());
+            eprintln!("{}", self.dcsched_log());
         }
     }
 }

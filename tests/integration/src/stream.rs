@@ -6,23 +6,23 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Instant;
 
 #[derive(Default)]
-struct State {
+struct CaptureBuffer {
     bytes: Vec<u8>,
-    ended: bool,
+    is_closed: bool,
 }
 
 /// One output stream of a process, collected by a thread.
 #[derive(Clone, Default)]
-pub struct Stream {
-    state: Arc<(Mutex<State>, Condvar)>,
+pub struct CapturedStream {
+    state: Arc<(Mutex<CaptureBuffer>, Condvar)>,
 }
 
-impl Stream {
+impl CapturedStream {
     /// Returns an empty stream that is already closed.
     #[must_use]
-    pub fn none() -> Self {
+    pub fn empty() -> Self {
         let stream = Self::default();
-        stream.state.0.lock().unwrap().ended = true;
+        stream.state.0.lock().unwrap().is_closed = true;
         stream
     }
 
@@ -42,7 +42,7 @@ impl Stream {
                 let (state, changed) = &*shared.state;
                 let mut state = state.lock().unwrap();
                 state.bytes.extend_from_slice(&piece[..count]);
-                state.ended = count == 0;
+                state.is_closed = count == 0;
                 changed.notify_all();
                 if count == 0 {
                     return;
@@ -64,7 +64,7 @@ impl Stream {
     }
 
     /// Waits until `look` finds something in the output. Returns `None` at the deadline or at end of file.
-    pub fn until<T>(&self, mut look: impl FnMut(&[u8]) -> Option<T>) -> Option<T> {
+    pub fn wait_until<T>(&self, mut look: impl FnMut(&[u8]) -> Option<T>) -> Option<T> {
         let start = Instant::now();
         let (state, changed) = &*self.state;
         let mut state = state.lock().unwrap();
@@ -73,7 +73,7 @@ impl Stream {
                 return Some(found);
             }
             let left = DEADLINE.checked_sub(start.elapsed())?;
-            if state.ended {
+            if state.is_closed {
                 return None;
             }
             state = changed.wait_timeout(state, left).unwrap().0;
@@ -81,8 +81,8 @@ impl Stream {
     }
 
     /// Waits for a complete line that contains `part`.
-    pub fn line(&self, part: &str) -> Option<String> {
-        self.until(|bytes| {
+    pub fn wait_for_line(&self, part: &str) -> Option<String> {
+        self.wait_until(|bytes| {
             let text = String::from_utf8_lossy(bytes);
             let whole = text.split_inclusive(['\n', '\r']).filter(|line| line.ends_with(['\n', '\r']));
             whole.map(|line| line.trim_end()).find(|line| line.contains(part)).map(str::to_owned)
@@ -90,11 +90,11 @@ impl Stream {
     }
 
     /// Waits for end of file. Returns false at the deadline.
-    pub fn ended(&self) -> bool {
+    pub fn wait_for_eof(&self) -> bool {
         let start = Instant::now();
         let (state, changed) = &*self.state;
         let mut state = state.lock().unwrap();
-        while !state.ended {
+        while !state.is_closed {
             let Some(left) = DEADLINE.checked_sub(start.elapsed()) else { return false };
             state = changed.wait_timeout(state, left).unwrap().0;
         }

@@ -2,8 +2,8 @@
 //! keyboard, and closing it is like closing the window.
 
 use crate::process;
-use crate::run::Ask;
-use crate::stream::Stream;
+use crate::run::TestCommand;
+use crate::stream::CapturedStream;
 use crate::wait::{DEADLINE, until, within};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, poll};
@@ -18,17 +18,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A command that runs on its own pseudo-terminal.
-pub struct Terminal {
+pub struct PtySession {
     child: Child,
     keys: Option<File>,
     closed: Arc<AtomicBool>,
     /// What the terminal shows: the command's output on both streams, and the echo of what was typed.
-    pub screen: Stream,
+    pub screen: CapturedStream,
 }
 
 /// Wraps a command in `setsid` with these options, so that it leads its own session.
 #[must_use]
-pub fn in_own_session(ask: &Ask, words: &str) -> Ask {
+pub fn in_own_session(ask: &TestCommand, words: &str) -> TestCommand {
     let mut command = Command::new("setsid");
     command.args(words.split_whitespace()).arg(ask.command.get_program()).args(ask.command.get_args());
     for (name, value) in ask.command.get_envs() {
@@ -41,13 +41,13 @@ pub fn in_own_session(ask: &Ask, words: &str) -> Ask {
         command.current_dir(dir);
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    Ask { command }
+    TestCommand { command }
 }
 
-impl Terminal {
+impl PtySession {
     /// Starts the command as the leader of a session that has this controlling terminal.
     #[must_use]
-    pub fn start(ask: &Ask) -> Self {
+    pub fn start(ask: &TestCommand) -> Self {
         let size = nix::pty::Winsize { ws_row: 40, ws_col: 200, ws_xpixel: 0, ws_ypixel: 0 };
         let pair = openpty(Some(&size), None).unwrap();
         // Otherwise the command would keep its own terminal open.
@@ -61,10 +61,10 @@ impl Terminal {
         drop(pair.slave);
         let closed = Arc::new(AtomicBool::new(false));
         let keys = File::from(pair.master);
-        let shown = Shown { master: keys.try_clone().unwrap(), closed: closed.clone() };
+        let shown = PtyReader { master: keys.try_clone().unwrap(), closed: closed.clone() };
         // The command keeps a copy of the slave until it is dropped.
         drop(command);
-        Self { child, keys: Some(keys), closed, screen: Stream::collect(shown) }
+        Self { child, keys: Some(keys), closed, screen: CapturedStream::collect(shown) }
     }
 
     /// The process id of the session's leader.
@@ -74,14 +74,15 @@ impl Terminal {
     }
 
     /// Types these keys: `\x03` is Ctrl-C.
-    pub fn types(&mut self, keys: &str) {
+    pub fn type_keys(&mut self, keys: &str) {
         self.keys.as_mut().expect("an open window").write_all(keys.as_bytes()).unwrap();
     }
 
     /// Waits until the screen has shown this text.
     #[track_caller]
-    pub fn shows(&self, part: &str) {
-        let found = self.screen.until(|bytes| String::from_utf8_lossy(bytes).contains(part).then_some(()));
+    pub fn wait_for_text(&self, part: &str) {
+        let found =
+            self.screen.wait_until(|bytes| String::from_utf8_lossy(bytes).contains(part).then_some(()));
         assert!(found.is_some(), "the terminal never showed {part:?}:\n{}", self.screen.text());
     }
 
@@ -92,19 +93,21 @@ impl Terminal {
 
     /// Waits for the command to exit, and returns its status as a shell shows it.
     #[track_caller]
-    pub fn status(&mut self) -> i32 {
+    pub fn wait_for_exit(&mut self) -> i32 {
         let ended = within(DEADLINE, || self.child.try_wait().unwrap());
         let status = ended.unwrap_or_else(|| panic!("it does not end:\n{}", self.screen.text()));
         status.code().unwrap_or_else(|| 128 + status.signal().unwrap())
     }
 
     /// Waits until a process is in this state.
-    pub fn until_state(pid: i32, state: char) {
-        until("a process to change its state", || (process::Process::of(pid)?.state == state).then_some(()));
+    pub fn wait_for_process_state(pid: i32, state: char) {
+        until("a process to change its state", || {
+            (process::ProcessSnapshot::from_pid(pid)?.state == state).then_some(())
+        });
     }
 }
 
-impl Drop for Terminal {
+impl Drop for PtySession {
     fn drop(&mut self) {
         self.close();
         if let Ok(None) = self.child.try_wait() {
@@ -115,12 +118,12 @@ impl Drop for Terminal {
 }
 
 /// Reads the terminal's master side, until the terminal is closed.
-struct Shown {
+struct PtyReader {
     master: File,
     closed: Arc<AtomicBool>,
 }
 
-impl Read for Shown {
+impl Read for PtyReader {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         loop {
             if self.closed.load(Ordering::Acquire) {

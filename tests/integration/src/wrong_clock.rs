@@ -5,14 +5,14 @@ use std::fs;
 use std::path::PathBuf;
 
 /// A daemon's time of day, which is correct until the test sets an offset.
-pub struct WrongClock {
+pub struct FakeWallClock {
     dir: PathBuf,
 }
 
-impl WrongClock {
+impl FakeWallClock {
     /// Creates a clock whose control files are in this directory, creating the directory if needed.
     #[must_use]
-    pub fn at(dir: PathBuf) -> Self {
+    pub fn new(dir: PathBuf) -> Self {
         fs::create_dir_all(&dir).unwrap();
         Self { dir }
     }
@@ -24,16 +24,16 @@ impl WrongClock {
     }
 
     /// Sets the clock this many seconds ahead of the true time, also for running processes. 0 resets it.
-    pub fn set(&self, ahead_s: i64) {
-        self.replace("ahead", &ahead_s.to_string());
+    pub fn set_offset(&self, ahead_s: i64) {
+        self.replace_file("ahead", &ahead_s.to_string());
     }
 
     /// Changes the boot id that processes started later see, as a reboot does.
     pub fn reboot(&self) {
-        self.replace("boot", &fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap());
+        self.replace_file("boot", &fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap());
     }
 
-    fn replace(&self, name: &str, text: &str) {
+    fn replace_file(&self, name: &str, text: &str) {
         fs::write(self.dir.join("new"), text).unwrap();
         fs::rename(self.dir.join("new"), self.dir.join(name)).unwrap();
     }

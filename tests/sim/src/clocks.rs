@@ -1,39 +1,39 @@
 //! Wrong clocks: the scheduler starts on another boot, whose time of day is hours ahead or behind. The core gets the
 //! time axis that the daemon would estimate from that clock.
 
-use crate::faults::Plant;
-use crate::run::{SECOND, World};
-use crate::violation::Violation;
+use crate::faults::PlantedClusterBug;
+use crate::run::{ClusterSimulation, SECOND};
+use crate::violation::ClusterViolation;
 use dc_model::cluster::ClusterRecord;
 use dc_model::{Record, StopReason, Tick};
-use dcsched_core::cluster::Event;
+use dcsched_core::cluster::ClusterEvent;
 use std::collections::BTreeMap;
 
 const HOUR: Tick = 3600 * SECOND;
 /// Offset of the time axis at the start of a run, large enough for the clock to go back.
-const FIRST_OFFSET: Tick = 1000 * HOUR;
+const INITIAL_AXIS_OFFSET: Tick = 1000 * HOUR;
 /// The core leaves an error below 2 s uncorrected, and a run has several restarts.
-const EARLY_MAX: Tick = 5 * SECOND;
+const EARLY_TIMEOUT_TOLERANCE: Tick = 5 * SECOND;
 
 #[derive(Default, Debug)]
-pub struct HeadClock {
+pub struct SimHeadClock {
     boot: u128,
     /// The scheduler's time axis minus the true time.
     offset: Tick,
     /// The time on the axis of each record.
-    times: Vec<Tick>,
+    record_times: Vec<Tick>,
     /// The true time at which each job has first got its cores.
-    began: BTreeMap<u64, Tick>,
+    job_start_times: BTreeMap<u64, Tick>,
 }
 
-impl HeadClock {
+impl SimHeadClock {
     /// The true time of a time on the axis.
     pub fn true_time(&self, at: Tick) -> Tick {
         at.saturating_sub(self.offset)
     }
 }
 
-impl World {
+impl ClusterSimulation {
     /// The time on the scheduler's axis.
     pub fn axis_now(&self) -> Tick {
         self.queue.now + self.clock.offset
@@ -41,12 +41,13 @@ impl World {
 
     /// Continues the journal's time axis, before the core starts.
     pub fn set_head_clock(&mut self) {
-        self.clock.times.truncate(self.disk.records.len());
-        let last = self.clock.times.last().copied().unwrap_or(0);
+        self.clock.record_times.truncate(self.disk.records.len());
+        let last = self.clock.record_times.last().copied().unwrap_or(0);
         let Some(scheduler) = self.scheduler.as_ref().filter(|_| self.faults.wrong_clocks > 0) else {
-            return self.step(Event::Resumed { last, is_guessed: false });
+            return self.step(ClusterEvent::Resumed { last, is_guessed: false });
         };
-        let (known_boot, known_offset) = scheduler.cluster.axis().unwrap_or(([0; 16], FIRST_OFFSET));
+        let (known_boot, known_offset) =
+            scheduler.cluster.time_axis().unwrap_or(([0; 16], INITIAL_AXIS_OFFSET));
         self.clock.boot += u128::from(self.random.chance(self.faults.wrong_clocks));
         let boot = self.clock.boot.to_le_bytes();
         self.clock.offset = known_offset;
@@ -56,36 +57,39 @@ impl World {
             let guess = if is_ahead { known_offset + 2 * HOUR } else { known_offset - 2 * HOUR };
             self.clock.offset = guess.max((last + 1).saturating_sub(self.queue.now));
         }
-        self.step(Event::Resumed {
+        self.step(ClusterEvent::Resumed {
             last,
-            is_guessed: boot != known_boot && self.plant != Plant::ClockTrusted,
+            is_guessed: boot != known_boot && self.planted_bug != PlantedClusterBug::ClockTrusted,
         });
-        self.step(Event::Axis { boot, offset_ns: self.clock.offset });
+        self.step(ClusterEvent::TimeAxis { boot, offset_ns: self.clock.offset });
     }
 
     /// Sends the core a node's boot time, as the daemon does from the uptime in a heartbeat.
-    pub fn tell_boot_time(&mut self, node: u32) {
-        if let Some(&at) = self.numbers.get(&node).filter(|_| self.faults.wrong_clocks > 0) {
-            self.step(Event::Booted { node, at: self.nodes[at].booted + self.clock.offset });
+    pub fn report_boot_time(&mut self, node: u32) {
+        if let Some(&at) = self.node_indices.get(&node).filter(|_| self.faults.wrong_clocks > 0) {
+            self.step(ClusterEvent::Booted { node, at: self.nodes[at].booted + self.clock.offset });
         }
     }
 
     /// Checks that no job is timed out before it has had its cores for its limit. Call before the record is appended.
     pub fn check_time_limit(&mut self, record: &ClusterRecord) {
         let now = self.queue.now;
-        self.clock.times.push(self.axis_now());
+        self.clock.record_times.push(self.axis_now());
         match *record {
             ClusterRecord::AllocationBegan { allocation: job, .. } | ClusterRecord::JobBegan { job, .. } => {
-                self.clock.began.entry(job).or_insert(now);
+                self.clock.job_start_times.entry(job).or_insert(now);
             }
             ClusterRecord::AxisGap { error_ns: Some(ns), .. } if ns != 0 => {
                 self.checker.count("clocks corrected")
             }
             ClusterRecord::Job { job, record: Record::Stopping { reason: StopReason::TimeLimit } } => {
                 let view = self.scheduler.as_ref().and_then(|it| it.cluster.job(job));
-                let due = view.and_then(|view| Some(self.clock.began.get(&job)? + view.time_limit_ns()?));
-                self.checker
-                    .require(due.is_none_or(|due| due <= now + EARLY_MAX), Violation::TimedOutEarly(job));
+                let due =
+                    view.and_then(|view| Some(self.clock.job_start_times.get(&job)? + view.time_limit_ns()?));
+                self.checker.require(
+                    due.is_none_or(|due| due <= now + EARLY_TIMEOUT_TOLERANCE),
+                    ClusterViolation::TimedOutEarly(job),
+                );
             }
             _ => {}
         }

@@ -1,61 +1,68 @@
 //! A model of the scheduler's journal: a crash keeps all synced records and perhaps some more.
 
-use crate::check::Checker;
-use crate::faults::Plant;
-use crate::violation::Violation;
-use crate::work::Work;
+use crate::check::InvariantChecker;
+use crate::faults::PlantedClusterBug;
+use crate::violation::ClusterViolation;
+use crate::work::SimWorkload;
 use dc_model::CpuSet;
-use dc_model::cluster::{ClusterRecord, Wants};
-use dcsched::sim::Random;
-use dcsched_core::cluster::{Cluster, Config};
+use dc_model::cluster::{ClusterRecord, ResourceRequest};
+use dcsched::sim::SimRng;
+use dcsched_core::cluster::{Cluster, ClusterConfig};
 use dcsched_core::job::JobSpec;
 
 #[derive(Default, Debug)]
-pub struct Disk {
+pub struct SimJournal {
     /// Records, the first with number 1.
     pub records: Vec<ClusterRecord>,
     /// Number of durable records.
-    pub durable: usize,
+    pub durable_count: usize,
     /// Records that a planted bug hides.
     pub hidden: Vec<ClusterRecord>,
 }
 
-fn spec(_: &Wants, record: &[u8]) -> Option<JobSpec> {
-    Work::decode(record).map(|work| work.spec())
+fn decode_spec(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
+    SimWorkload::decode(record).map(|work| work.spec())
 }
 
-pub fn replayed(disk: &Disk, config: Config) -> Result<Cluster, Violation> {
-    let mut cluster = Cluster::new(config).with_specs(spec);
+pub fn replay_journal(disk: &SimJournal, config: ClusterConfig) -> Result<Cluster, ClusterViolation> {
+    let mut cluster = Cluster::new(config).with_spec_decoder(decode_spec);
     for record in disk.records.iter().filter(|record| !disk.hidden.contains(record)) {
-        cluster.replay(record, spec).map_err(|error| Violation::NoReplay(error.to_string()))?;
+        cluster
+            .replay(record, decode_spec)
+            .map_err(|error| ClusterViolation::ReplayFailed(error.to_string()))?;
     }
     Ok(cluster)
 }
 
-impl Disk {
+impl SimJournal {
     /// Simulates a crash: unsynced records are lost, except for those that happened to reach the disk.
-    pub fn crash(&mut self, random: &mut Random, plant: Plant, checker: &mut Checker) {
-        let unsynced = (self.records.len() - self.durable) as u64;
-        let mut left = self.durable + random.below(unsynced + 1) as usize;
-        if plant == Plant::LostRecord && random.chance(300) {
-            left = left.min(self.durable.saturating_sub(1));
+    pub fn crash(
+        &mut self,
+        random: &mut SimRng,
+        planted_bug: PlantedClusterBug,
+        checker: &mut InvariantChecker,
+    ) {
+        let unsynced = (self.records.len() - self.durable_count) as u64;
+        let mut left = self.durable_count + random.below(unsynced + 1) as usize;
+        if planted_bug == PlantedClusterBug::LostRecord && random.chance(300) {
+            left = left.min(self.durable_count.saturating_sub(1));
         }
         checker.on_records_lost(&self.records.split_off(left));
         self.make_durable(left, checker);
-        self.durable = left;
+        self.durable_count = left;
         checker.on_crash(left);
     }
 
     /// Makes the first `upto` records durable.
-    pub fn make_durable(&mut self, upto: usize, checker: &mut Checker) {
-        while self.durable < upto {
-            checker.on_durable(&self.records[self.durable]);
-            self.durable += 1;
+    pub fn make_durable(&mut self, upto: usize, checker: &mut InvariantChecker) {
+        while self.durable_count < upto {
+            checker.on_durable(&self.records[self.durable_count]);
+            self.durable_count += 1;
         }
     }
 
     /// The CPUs that an allocation holds on a node, according to the records.
-    pub fn held(&self, allocation: u64, node: u32) -> CpuSet {
+    pub fn allocation_cpus(&self, allocation: u64, node: u32) -> CpuSet {
         let mut held = CpuSet::new();
         for record in &self.records {
             match record {
@@ -74,8 +81,8 @@ impl Disk {
     }
 
     /// Checks that a replay of all records gives the live state.
-    pub fn check_replay(&self, live: &Cluster, config: Config) -> Result<(), Violation> {
-        let replayed = replayed(self, config)?;
-        if replayed.projection() == live.projection() { Ok(()) } else { Err(Violation::ReplayDiffers) }
+    pub fn check_replay(&self, live: &Cluster, config: ClusterConfig) -> Result<(), ClusterViolation> {
+        let replayed = replay_journal(self, config)?;
+        if replayed.projection() == live.projection() { Ok(()) } else { Err(ClusterViolation::ReplayDiffers) }
     }
 }

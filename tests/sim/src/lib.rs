@@ -26,6 +26,6 @@ mod users;
 mod violation;
 mod work;
 
-pub use faults::{Faults, Plant};
-pub use run::{Report, run};
-pub use violation::Violation;
+pub use faults::{FaultRates, PlantedClusterBug};
+pub use run::{SimulationReport, run_simulation};
+pub use violation::ClusterViolation;

@@ -1,35 +1,35 @@
 //! A node as dcd's agent sees it: jobs' directories, starters, and the sockets to them.
 
-use crate::starter::Starter;
+use crate::starter::SimStarter;
 use dc_model::JobUuid;
 use dc_model::cluster::FromNode;
-use dc_model::wire::{FromStarter, Hello, ToStarter};
-use dc_starter::client::privileged::Privileged;
-use dc_starter::client::{ConnectError, Event, JobDir, Lost};
-use dcd::daemon::agent::{Channel, Cleanup, Host, Refusal};
+use dc_model::wire::{FromStarter, StarterHello, ToStarter};
+use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::{NodeJobDir, StarterConnectError, StarterControlEvent, StarterDisconnect};
+use dcd::daemon::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 #[derive(Default, Debug)]
-pub struct Queues {
+pub struct SimSocketQueues {
     pub to_starter: VecDeque<ToStarter>,
-    pub to_dcd: VecDeque<Event>,
+    pub to_dcd: VecDeque<StarterControlEvent>,
 }
 
 /// One end of a control connection.
 #[derive(Default, Debug)]
-pub struct Socket(pub Rc<RefCell<Queues>>);
+pub struct SimSocket(pub Rc<RefCell<SimSocketQueues>>);
 
-impl Socket {
+impl SimSocket {
     /// Whether the other end is closed.
     pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.0) == 1
     }
 }
 
-impl Channel for Socket {
+impl StarterChannel for SimSocket {
     fn send(&mut self, message: &ToStarter) {
         self.0.borrow_mut().to_starter.push_back(message.clone());
     }
@@ -38,9 +38,9 @@ impl Channel for Socket {
         0
     }
 
-    fn next_event(&mut self) -> Result<Option<Event>, Lost> {
+    fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {
         match self.0.borrow_mut().to_dcd.pop_front() {
-            None if self.is_closed() => Err(Lost::Ended),
+            None if self.is_closed() => Err(StarterDisconnect::Ended),
             event => Ok(event),
         }
     }
@@ -48,111 +48,111 @@ impl Channel for Socket {
 
 /// A model of a job's directory on a node.
 #[derive(Default, Debug)]
-pub struct Directory {
+pub struct SimJobDirectory {
     /// The number of the directory's last starter.
-    pub number: u64,
+    pub starter_number: u64,
     /// A killed starter has left its socket and lock files.
-    pub has_remains: bool,
+    pub has_leftovers: bool,
     /// The saved end reports; `saved_at` is when they were written.
     pub ends: Vec<FromStarter>,
-    pub saved: u64,
+    pub saved_at: u64,
 }
 
-impl Directory {
+impl SimJobDirectory {
     pub fn load_ends(&self, clock: u64) -> Vec<FromStarter> {
-        self.ends.iter().map(|end| end.clone().aged(clock - self.saved)).collect()
+        self.ends.iter().map(|end| end.clone().with_added_age(clock - self.saved_at)).collect()
     }
 }
 
 /// Background work of dcd's threads.
 #[derive(Clone, Debug)]
-pub enum Task {
+pub enum SimDcdTask {
     Open(JobUuid, u64),
-    Nodes(JobUuid),
-    CleanUp(Cleanup),
+    Connect(JobUuid),
+    CleanUp(StarterCleanup),
 }
 
 #[derive(Debug)]
-pub enum Request {
+pub enum SimAgentRequest {
     Send(FromNode),
     HangUp(String),
-    Work(Task),
+    Work(SimDcdTask),
 }
 
 #[derive(Default, Debug)]
-pub struct Machine {
+pub struct SimMachine {
     /// dcd acts through dc-exec.
     pub has_exec: bool,
     pub epoch_seen: u32,
-    pub directories: BTreeMap<JobUuid, Directory>,
-    pub starters: BTreeMap<JobUuid, Starter>,
+    pub directories: BTreeMap<JobUuid, SimJobDirectory>,
+    pub starters: BTreeMap<JobUuid, SimStarter>,
     /// What the agent has asked for during the current event.
-    pub requests: Vec<Request>,
+    pub requests: Vec<SimAgentRequest>,
 }
 
-impl Machine {
+impl SimMachine {
     /// Returns a job directory that is only a name: nothing is opened or executed.
-    pub fn site_of(&self, job: JobUuid) -> JobDir {
-        let exec = Privileged::new(Path::new(""));
-        JobDir::new(job, PathBuf::new(), self.has_exec.then_some((&exec, 1000)))
+    pub fn job_dir_of(&self, job: JobUuid) -> NodeJobDir {
+        let exec = DcExecClient::new(Path::new(""));
+        NodeJobDir::new(job, PathBuf::new(), self.has_exec.then_some((&exec, 1000)))
     }
 
-    pub fn connect(&mut self, job: JobUuid) -> Result<Socket, ConnectError> {
-        let starter = self.starters.get_mut(&job).ok_or(ConnectError::Dead { dir: String::new() })?;
-        let socket = Socket::default();
-        starter.backlog = Some(Socket(Rc::clone(&socket.0)));
+    pub fn connect(&mut self, job: JobUuid) -> Result<SimSocket, StarterConnectError> {
+        let starter = self.starters.get_mut(&job).ok_or(StarterConnectError::Dead { dir: String::new() })?;
+        let socket = SimSocket::default();
+        starter.backlog = Some(SimSocket(Rc::clone(&socket.0)));
         Ok(socket)
     }
 }
 
-impl Host for Machine {
-    type Channel = Socket;
+impl AgentHost for SimMachine {
+    type StarterChannel = SimSocket;
     type Opening = ();
 
     fn send(&mut self, message: &FromNode, _: u64) -> Result<(), String> {
-        self.requests.push(Request::Send(message.clone()));
+        self.requests.push(SimAgentRequest::Send(message.clone()));
         Ok(())
     }
 
-    fn hang_up(&mut self, why: &str, _: bool, _: u64) {
-        self.requests.push(Request::HangUp(why.to_owned()));
+    fn disconnect(&mut self, why: &str, _: bool, _: u64) {
+        self.requests.push(SimAgentRequest::HangUp(why.to_owned()));
     }
 
     fn epoch_seen(&self) -> u32 {
         self.epoch_seen
     }
 
-    fn obey(&mut self, epoch: u32, _: u64) -> Result<(), String> {
+    fn accept_scheduler(&mut self, epoch: u32, _: u64) -> Result<(), String> {
         self.epoch_seen = epoch;
         Ok(())
     }
 
-    fn prepare(&mut self, _: u64, _: u32, _: Vec<u8>, _: &mut Hello) -> Result<(), Refusal> {
+    fn prepare(&mut self, _: u64, _: u32, _: Vec<u8>, _: &mut StarterHello) -> Result<(), JobOpenRefusal> {
         Ok(())
     }
 
-    fn open(&mut self, job: JobUuid, (): (), number: u64) -> JobDir {
-        self.requests.push(Request::Work(Task::Open(job, number)));
-        self.site_of(job)
+    fn open(&mut self, job: JobUuid, (): (), number: u64) -> NodeJobDir {
+        self.requests.push(SimAgentRequest::Work(SimDcdTask::Open(job, number)));
+        self.job_dir_of(job)
     }
 
-    fn job_dir(&self, job: JobUuid) -> Option<JobDir> {
-        self.directories.contains_key(&job).then(|| self.site_of(job))
+    fn job_dir(&self, job: JobUuid) -> Option<NodeJobDir> {
+        self.directories.contains_key(&job).then(|| self.job_dir_of(job))
     }
 
-    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Socket, ConnectError>> {
+    fn connect_starter(&mut self, job_dir: NodeJobDir) -> Option<Result<SimSocket, StarterConnectError>> {
         if !self.has_exec {
             return Some(self.connect(job_dir.job()));
         }
-        self.requests.push(Request::Work(Task::Nodes(job_dir.job())));
+        self.requests.push(SimAgentRequest::Work(SimDcdTask::Connect(job_dir.job())));
         None
     }
 
-    fn is_alive(&self, job_dir: &JobDir) -> bool {
+    fn is_alive(&self, job_dir: &NodeJobDir) -> bool {
         self.starters.contains_key(&job_dir.job())
     }
 
-    fn clean_up(&mut self, cleanup: Cleanup) {
-        self.requests.push(Request::Work(Task::CleanUp(cleanup)));
+    fn clean_up(&mut self, cleanup: StarterCleanup) {
+        self.requests.push(SimAgentRequest::Work(SimDcdTask::CleanUp(cleanup)));
     }
 }

@@ -1,10 +1,10 @@
 //! The scheduler's orders to starters: batched for each starter, as dcsched does.
 
-use crate::any::{index, uuid};
-use crate::run::World;
-use crate::violation::Key;
+use crate::any::{job_index, job_uuid};
+use crate::run::ClusterSimulation;
+use crate::violation::SimAttemptKey;
 use dc_model::cluster::ToNode;
-use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, OpenMp, ToStarter};
+use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, OpenMpSetup, StarterHello, ToStarter};
 use dc_model::{CpuSet, JobUuid, Rank};
 use dcsched_core::cluster::Cluster;
 
@@ -15,11 +15,11 @@ pub fn read_report(frame: &[u8]) -> Option<FromStarter> {
     FromStarter::decode(kind, body).ok()
 }
 
-impl World {
+impl ClusterSimulation {
     pub fn open_job(&mut self, node: u32, id: u64, job: JobUuid) {
-        let wanted = &self.jobs[index(job)];
+        let wanted = &self.jobs[job_index(job)];
         let (uid, mut hello) = (wanted.uid, Vec::new());
-        let first = Hello {
+        let first = StarterHello {
             job,
             spool: Vec::new(),
             cwd: b"/".to_vec(),
@@ -28,38 +28,45 @@ impl World {
             env: Vec::new(),
             ranks: wanted.work.ranks,
             grace_ms: 1000,
-            openmp: OpenMp::Untold,
+            openmp: OpenMpSetup::Unchanged,
             streams: Default::default(),
             limits: None,
-            place: None,
+            placement: None,
             options: Default::default(),
             broadcast_dir: None,
             host: Default::default(),
         };
         ToStarter::Hello(Box::new(first)).encode(&mut hello);
         self.send_orders(node, job);
-        self.send_down(node, ToNode::Open { job, id, uid, record: Vec::new(), hello });
+        self.send_to_node(node, ToNode::Open { job, id, uid, record: Vec::new(), hello });
     }
 
     /// Checks a launch that the core has decided on, and builds its order.
-    pub fn launch(&mut self, node: u32, id: u64, key: Key, rank: Rank, cpus: &CpuSet) -> Launch {
+    pub fn checked_launch(
+        &mut self,
+        node: u32,
+        id: u64,
+        key: SimAttemptKey,
+        rank: Rank,
+        cpus: &CpuSet,
+    ) -> AttemptLaunch {
         let (job, subtask, attempt) = key;
-        self.check_holds(node, id, cpus);
-        self.check_waits(id, key);
+        self.check_allocation_cpus(node, id, cpus);
+        self.check_launch_allowed(id, key);
         self.check_script_nodes(node, id, key);
-        self.checker.on_ordered(key, self.numbers[&node], node, cpus, self.queue.now);
+        self.checker.on_launch_ordered(key, self.node_indices[&node], node, cpus, self.queue.now);
         let is_rerun =
             |cluster: &Cluster| cluster.job(id).is_some_and(|view| view.interruption(subtask).is_some());
         if let Some(scheduler) = &mut self.scheduler
-            && (self.jobs[job].wants.no_requeue
-                || self.jobs[job].wants.step.is_some()
+            && (self.jobs[job].request.no_requeue
+                || self.jobs[job].request.step.is_some()
                 || is_rerun(&scheduler.cluster))
         {
-            scheduler.marks.insert(uuid(job), self.disk.records.len());
+            scheduler.held_until_durable.insert(job_uuid(job), self.disk.records.len());
         }
-        self.maybe_crash_soon(self.numbers[&node]);
+        self.maybe_crash_soon(self.node_indices[&node]);
         let need = self.jobs[job].work.needs[subtask.index()];
-        Launch {
+        AttemptLaunch {
             subtask,
             attempt,
             rank,
@@ -70,12 +77,12 @@ impl World {
             cells: need.cells,
             block: None,
             args: Vec::new(),
-            before: None,
-            after: None,
+            resume_before: None,
+            predecessor: None,
         }
     }
 
-    pub fn order(&mut self, node: u32, job: JobUuid, order: &ToStarter) {
+    pub fn queue_order(&mut self, node: u32, job: JobUuid, order: &ToStarter) {
         if let Some(scheduler) = &mut self.scheduler {
             order.encode(scheduler.orders.entry((node, job)).or_default());
         }
@@ -83,14 +90,15 @@ impl World {
 
     pub fn send_orders(&mut self, node: u32, job: JobUuid) {
         if let Some(frames) = self.scheduler.as_mut().and_then(|it| it.orders.remove(&(node, job))) {
-            self.send_down(node, ToNode::Order { job, frames });
+            self.send_to_node(node, ToNode::StarterFrames { job, frames });
         }
     }
 
     pub fn send_all_orders(&mut self) {
         let Some(scheduler) = &mut self.scheduler else { return };
-        scheduler.marks.retain(|_, mark| *mark > self.disk.durable);
-        let ready = scheduler.orders.keys().filter(|(_, job)| !scheduler.marks.contains_key(job));
+        scheduler.held_until_durable.retain(|_, mark| *mark > self.disk.durable_count);
+        let ready =
+            scheduler.orders.keys().filter(|(_, job)| !scheduler.held_until_durable.contains_key(job));
         for (node, job) in ready.copied().collect::<Vec<_>>() {
             self.send_orders(node, job);
         }

@@ -1,65 +1,78 @@
 //! Runs with a queue that preempts: their policy, and the checks of the scheduler's victims.
 
-use crate::any::{Wanted, uuid};
-use crate::check::Run;
-use crate::run::{SECOND, SIGKILL, World};
-use crate::starter::{Context, Starter};
-use crate::violation::Violation;
-use crate::work::Kind;
+use crate::any::{SimJob, job_uuid};
+use crate::check::AttemptTrace;
+use crate::run::{ClusterSimulation, SECOND, SIGKILL};
+use crate::starter::{SimStarter, SimStarterContext};
+use crate::violation::ClusterViolation;
+use crate::work::SimJobKind;
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::{Attempt, Outcome, Record, SubtaskId};
-use dcsched::sim::Random;
-use dcsched_core::cluster::{Calendar, Event, Policy, Queue};
+use dcsched::sim::SimRng;
+use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
 
-const URGENT: &str = "urgent";
+const URGENT_QUEUE: &str = "urgent";
 
-pub fn rules() -> Event {
+pub fn preemption_policy_event() -> ClusterEvent {
     let queues = vec![
-        Queue { name: "main".to_owned(), preempt_grace_ns: 2 * SECOND, ..Queue::default() },
-        Queue { name: URGENT.to_owned(), preempts: vec![0], ..Queue::default() },
+        QueuePolicy { name: "main".to_owned(), preempt_grace_ns: 2 * SECOND, ..QueuePolicy::default() },
+        QueuePolicy { name: URGENT_QUEUE.to_owned(), preempts: vec![0], ..QueuePolicy::default() },
     ];
-    Event::Policy(Box::new((Policy { queues, ..Policy::default() }, Calendar::default())))
+    ClusterEvent::Policy(Box::new((
+        SchedulingPolicy { queues, ..SchedulingPolicy::default() },
+        SiteCalendar::default(),
+    )))
 }
 
-pub fn make_some_urgent(random: &mut Random, jobs: &mut [Wanted]) {
-    jobs.iter_mut().filter(|_| random.chance(400)).for_each(|job| job.wants.ticket.queue = URGENT.to_owned());
+pub fn make_some_urgent(random: &mut SimRng, jobs: &mut [SimJob]) {
+    jobs.iter_mut()
+        .filter(|_| random.chance(400))
+        .for_each(|job| job.request.scheduling.queue = URGENT_QUEUE.to_owned());
 }
 
-impl Run {
+impl AttemptTrace {
     /// Whether a script has lost its step while it was being stopped.
     pub fn is_cut_short(&self) -> bool {
         self.has_lost_step && (self.is_preempted || self.is_requeued)
     }
 }
 
-impl Starter {
+impl SimStarter {
     /// Lets some scripts end before the signal of their stop: at once, or when their step is over.
-    pub fn outruns(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8, cx: &mut Context) -> bool {
+    pub fn maybe_end_before_signal(
+        &mut self,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        signal: u8,
+        cx: &mut SimStarterContext,
+    ) -> bool {
         let may_end =
             signal != SIGKILL && self.paused_since().is_none() && cx.jobs[self.job].work.kind.is_script();
         let Some(process) = self.processes.get_mut(&subtask).filter(|it| it.launch.attempt == attempt) else {
             return false;
         };
         let is_step_accepted = process.step.is_none_or(|step| cx.jobs[step].id.is_some());
-        if !(may_end && process.ends.is_some() && is_step_accepted && cx.random.chance(400)) {
+        if !(may_end && process.ends_at.is_some() && is_step_accepted && cx.random.chance(400)) {
             return false;
         }
-        (process.ends, process.steps_left) = (Some(cx.clock), 0);
+        (process.ends_at, process.steps_left) = (Some(cx.clock), 0);
         self.reap(cx);
         true
     }
 }
 
-impl World {
+impl ClusterSimulation {
     /// Checks that a script that ended by itself keeps its status, unless the stop has taken its step from it.
     /// [`ClusterViolation::Recomputed`] checks that it never runs again.
     pub fn check_own_ends(&mut self, at: usize, status: u8) {
         let (job, mut counts, mut violations) = (&self.jobs[at], Vec::new(), Vec::new());
         let stopped = self
             .checker
-            .of_job(at)
+            .attempts_of_job(at)
             .filter(|(_, run)| (run.is_preempted || run.is_requeued) && !run.is_stopped_for_step);
-        for (&key, run) in stopped.filter(|(_, run)| job.work.kind.is_script() && run.reported.is_some()) {
+        for (&key, run) in
+            stopped.filter(|(_, run)| job.work.kind.is_script() && run.reported_at_seq.is_some())
+        {
             let records = || self.disk.records.iter();
             let is_of_run = |subtask: &SubtaskId, attempt: &Attempt| (at, *subtask, *attempt) == key;
             let recorded = records().find_map(|it| match it {
@@ -68,7 +81,7 @@ impl World {
                     Record::AttemptFailed { subtask, attempt, outcome, .. }
                         if is_of_run(subtask, attempt) =>
                     {
-                        Some(outcome.status())
+                        Some(outcome.exit_status())
                     }
                     _ => None,
                 },
@@ -79,19 +92,20 @@ impl World {
                     if Some(*id) == job.id && is_of_run(subtask, attempt))
             });
             // With `--no-requeue` a script ends for good when its node is lost; a later report cannot change that.
-            if job.wants.no_requeue && records().any(|it| *it == ClusterRecord::NodeLost { node: run.number })
+            if job.request.no_requeue
+                && records().any(|it| *it == ClusterRecord::NodeLost { node: run.node_id })
             {
                 continue;
             }
             if !run.has_lost_step {
                 counts.push("scripts ended before their signal");
-                let is_kept =
-                    recorded == run.exit && (job.work.kind != Kind::Script || run.exit == Some(status));
-                violations.extend((!is_kept).then_some(Violation::OwnEndIgnored(key)));
+                let is_status_kept = recorded == run.exit_status
+                    && (job.work.kind != SimJobKind::Script || run.exit_status == Some(status));
+                violations.extend((!is_status_kept).then_some(ClusterViolation::OwnEndIgnored(key)));
             } else if is_noted || !self.faults.loses_nodes() {
                 // With other faults the step may have failed before the stop.
                 counts.push("scripts ended without their stopped step");
-                violations.extend((recorded == Some(0)).then_some(Violation::StepNotDone(key)));
+                violations.extend((recorded == Some(0)).then_some(ClusterViolation::StepNotDone(key)));
             }
         }
         counts.into_iter().for_each(|what| self.checker.count(what));
@@ -107,18 +121,18 @@ impl World {
         else {
             return;
         };
-        let Some(at) = self.index_of(*job).filter(|_| self.faults.preempts) else { return };
-        let script = self.jobs[at].step_of.map(|(script, _)| script);
+        let Some(at) = self.job_index_of(*job).filter(|_| self.faults.preempts) else { return };
+        let script = self.jobs[at].parent_run.map(|(script, _)| script);
         match record {
             ClusterRecord::Preempted { subtask, by, .. } => {
-                let is_urgent = |at: usize| self.jobs[at].wants.ticket.queue == URGENT;
+                let is_urgent = |at: usize| self.jobs[at].request.scheduling.queue == URGENT_QUEUE;
                 let is_right =
-                    !is_urgent(at) && script.is_none() && self.index_of(*by).is_some_and(is_urgent);
-                self.checker.require(is_right, Violation::WronglyPreempted(at));
+                    !is_urgent(at) && script.is_none() && self.job_index_of(*by).is_some_and(is_urgent);
+                self.checker.require(is_right, ClusterViolation::WronglyPreempted(at));
                 self.checker.count(if subtask.is_some() { "subtasks preempted" } else { "jobs preempted" });
                 for (_, run) in self
                     .checker
-                    .runs
+                    .attempts
                     .iter_mut()
                     .filter(|(key, _)| key.0 == at && subtask.is_none_or(|it| it == key.1))
                 {
@@ -128,19 +142,24 @@ impl World {
             ClusterRecord::Job {
                 record: Record::AttemptFailed { subtask, attempt, outcome, .. }, ..
             } => {
-                let is_own = matches!(outcome, Outcome::Exited(_)) || self.jobs[at].wants.no_requeue;
+                let is_own = matches!(outcome, Outcome::Exited(_)) || self.jobs[at].request.no_requeue;
                 let is_counted = !is_own
-                    && self.checker.runs.get(&(at, *subtask, *attempt)).is_some_and(|run| run.is_preempted);
-                return self
-                    .checker
-                    .require(!is_counted || self.faults.loses_nodes(), Violation::PreemptionCounted(at));
+                    && self
+                        .checker
+                        .attempts
+                        .get(&(at, *subtask, *attempt))
+                        .is_some_and(|run| run.is_preempted);
+                return self.checker.require(
+                    !is_counted || self.faults.loses_nodes(),
+                    ClusterViolation::PreemptionCounted(at),
+                );
             }
             ClusterRecord::Changed { change, .. } if change.requeue => {}
             ClusterRecord::Job { record: Record::Stopping { .. }, .. } if script.is_some() => {}
             _ => return,
         }
         if let Some(scheduler) = &mut self.scheduler {
-            scheduler.marks.insert(uuid(at), self.disk.records.len() + 1);
+            scheduler.held_until_durable.insert(job_uuid(at), self.disk.records.len() + 1);
         }
     }
 }

@@ -1,22 +1,22 @@
 //! A model of a starter's ranks: their launches, stops and ends.
 
-use crate::faults::Plant;
+use crate::faults::PlantedClusterBug;
 use crate::run::{MS, SECOND, SIGKILL};
-use crate::starter::{Context, Starter};
-use crate::steps::{any_step, has_mpirun_aborted};
-use crate::violation::Key;
-use crate::work::SubmitCommand;
-use dc_model::wire::{FromStarter, Known, KnownPhase, Launch};
+use crate::starter::{SimStarter, SimStarterContext};
+use crate::steps::{has_mpirun_aborted, random_step};
+use crate::violation::SimAttemptKey;
+use crate::work::SimSubmitCommand;
+use dc_model::wire::{AttemptLaunch, FromStarter, StarterAttempt, StarterAttemptPhase};
 use dc_model::{Attempt, LaunchStage, Outcome, ResultMeta, SubtaskId, Tick};
 
 /// A script's end is saved if it is not acknowledged within this time.
-const SAVE_AFTER: Tick = 20 * MS;
+const SAVE_END_AFTER: Tick = 20 * MS;
 
 #[derive(Debug)]
-pub struct Process {
-    pub launch: Launch,
+pub struct SimProcess {
+    pub launch: AttemptLaunch,
     /// When the process ends; `None` while it waits for the end of another attempt.
-    pub ends: Option<Tick>,
+    pub ends_at: Option<Tick>,
     /// The signal by which dc stops the process.
     signal: Option<u8>,
     /// The step that this script waits for.
@@ -24,31 +24,43 @@ pub struct Process {
     pub steps_left: u32,
 }
 
-impl Process {
+impl SimProcess {
     /// Lets a script submit its next step; returns whether it has one.
-    fn begin_step(&mut self, key @ (script, _, attempt): Key, cx: &mut Context) -> bool {
+    fn submit_next_step(
+        &mut self,
+        key @ (script, _, attempt): SimAttemptKey,
+        cx: &mut SimStarterContext,
+    ) -> bool {
         let Some(left) = self.steps_left.checked_sub(1) else { return false };
         (self.step, self.steps_left) = (Some(cx.jobs.len()), left);
-        let nodes = &cx.checker.run(key).script_nodes;
-        cx.jobs.push(any_step(cx.random, &cx.jobs[script], (script, attempt), nodes));
+        let nodes = &cx.checker.attempt_mut(key).script_nodes;
+        cx.jobs.push(random_step(cx.random, &cx.jobs[script], (script, attempt), nodes));
         true
     }
 
     /// Whether a script waits for a step.
-    fn runs_on(&mut self, key: Key, cx: &mut Context) -> bool {
+    fn is_waiting_for_step(&mut self, key: SimAttemptKey, cx: &mut SimStarterContext) -> bool {
         let Some(step) = self.step else { return false };
         !has_mpirun_aborted(cx.checker, cx.jobs, step)
-            && (!cx.jobs[step].is_over() || self.begin_step(key, cx))
+            && (!cx.jobs[step].is_finished() || self.submit_next_step(key, cx))
     }
 }
 
-pub fn known(launch: &Launch, phase: KnownPhase) -> Known {
-    let Launch { subtask, attempt, rank, .. } = *launch;
-    Known { subtask, attempt, rank, cpus: launch.cpus.clone(), devices: Vec::new(), phase, from: None }
+pub fn known_attempt(launch: &AttemptLaunch, phase: StarterAttemptPhase) -> StarterAttempt {
+    let AttemptLaunch { subtask, attempt, rank, .. } = *launch;
+    StarterAttempt {
+        subtask,
+        attempt,
+        rank,
+        cpus: launch.cpus.clone(),
+        devices: Vec::new(),
+        phase,
+        from: None,
+    }
 }
 
-impl Starter {
-    fn select(&self, wanted: impl Fn(&Process) -> bool) -> Vec<Key> {
+impl SimStarter {
+    fn select_attempts(&self, wanted: impl Fn(&SimProcess) -> bool) -> Vec<SimAttemptKey> {
         self.processes
             .values()
             .filter(|it| wanted(it))
@@ -56,136 +68,156 @@ impl Starter {
             .collect()
     }
 
-    pub fn begun(&self) -> Vec<Key> {
-        self.select(|process| process.ends.is_some())
+    pub fn started_attempts(&self) -> Vec<SimAttemptKey> {
+        self.select_attempts(|process| process.ends_at.is_some())
     }
 
-    fn has(&self, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
+    fn has_attempt(&self, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
         self.processes.get(&subtask).is_some_and(|process| process.launch.attempt == attempt)
     }
 
-    pub fn launch(&mut self, mut launch: Launch, cx: &mut Context) {
-        let Launch { subtask, attempt, .. } = launch;
-        if self.fences.get(&subtask).is_some_and(|newest| *newest >= attempt) {
+    pub fn launch(&mut self, mut launch: AttemptLaunch, cx: &mut SimStarterContext) {
+        let AttemptLaunch { subtask, attempt, .. } = launch;
+        if self.newest_attempts.get(&subtask).is_some_and(|newest| *newest >= attempt) {
             return;
         }
-        self.fences.insert(subtask, attempt);
+        self.newest_attempts.insert(subtask, attempt);
         if !self.has_lease() {
             return self.report_end(&launch, Outcome::Signalled(SIGKILL), true, 0, cx);
         }
         if let Some(older) = self.processes.get(&subtask) {
             self.stop(subtask, older.launch.attempt, SIGKILL, cx);
         }
-        launch.after = launch.after.filter(|ahead| self.has(*ahead));
-        while launch.after.is_some()
-            && let Some(next) = self.processes.values().find(|it| it.launch.after == launch.after)
+        launch.predecessor = launch.predecessor.filter(|ahead| self.has_attempt(*ahead));
+        while launch.predecessor.is_some()
+            && let Some(next) = self.processes.values().find(|it| it.launch.predecessor == launch.predecessor)
         {
-            launch.after = Some((next.launch.subtask, next.launch.attempt));
+            launch.predecessor = Some((next.launch.subtask, next.launch.attempt));
         }
-        let waits = launch.after.is_some();
+        let waits = launch.predecessor.is_some();
         self.processes.insert(
             subtask,
-            Process { launch, ends: None, signal: None, step: None, steps_left: cx.jobs[self.job].steps },
+            SimProcess {
+                launch,
+                ends_at: None,
+                signal: None,
+                step: None,
+                steps_left: cx.jobs[self.job].steps_per_run,
+            },
         );
         if !waits {
-            self.begin(subtask, cx);
+            self.start_process(subtask, cx);
         }
     }
 
-    fn begin(&mut self, subtask: SubtaskId, cx: &mut Context) {
+    fn start_process(&mut self, subtask: SubtaskId, cx: &mut SimStarterContext) {
         let Some(process) = self.processes.get_mut(&subtask) else { return };
         let attempt = process.launch.attempt;
         let key = (self.job, subtask, attempt);
         if cx.starts_fail {
             cx.checker.count("starts failed");
-            cx.checker.run(key).has_failed_to_start = true;
-            return self.end(subtask, Outcome::NotLaunched { stage: LaunchStage::Directory, errno: 2 }, cx);
+            cx.checker.attempt_mut(key).has_failed_to_start = true;
+            return self.end_process(
+                subtask,
+                Outcome::NotLaunched { stage: LaunchStage::Directory, errno: 2 },
+                cx,
+            );
         }
-        process.ends = Some(cx.clock + process.launch.cells * MS * cx.slowness_permille / 1000);
+        process.ends_at = Some(cx.clock + process.launch.cells * MS * cx.slowness_permille / 1000);
         cx.checker.on_start(key, cx.jobs);
-        process.begin_step(key, cx);
-        self.tell(FromStarter::Started { subtask, attempt, pid: 1, from: None }, None);
+        process.submit_next_step(key, cx);
+        self.send_report(FromStarter::Started { subtask, attempt, pid: 1, from: None }, None);
     }
 
-    pub fn stop(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8, cx: &mut Context) {
+    pub fn stop(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8, cx: &mut SimStarterContext) {
         let from = self.paused_since().unwrap_or(cx.clock);
         let Some(process) = self.processes.get_mut(&subtask).filter(|it| it.launch.attempt == attempt) else {
             return;
         };
         process.signal = Some(signal);
-        match &mut process.ends {
+        match &mut process.ends_at {
             Some(ends) if signal != SIGKILL => *ends = (*ends).min(from + cx.random.below(SECOND)),
-            _ => self.end(subtask, Outcome::Signalled(signal), cx),
+            _ => self.end_process(subtask, Outcome::Signalled(signal), cx),
         }
     }
 
-    pub fn drop_unstarted(&mut self, cx: &mut Context) {
-        for (_, subtask, attempt) in self.select(|process| process.ends.is_none()) {
+    pub fn drop_unstarted(&mut self, cx: &mut SimStarterContext) {
+        for (_, subtask, attempt) in self.select_attempts(|process| process.ends_at.is_none()) {
             self.stop(subtask, attempt, SIGKILL, cx);
         }
     }
 
     /// Ends the processes whose time has come.
-    pub fn reap(&mut self, cx: &mut Context) {
+    pub fn reap(&mut self, cx: &mut SimStarterContext) {
         if self.paused_since().is_some() {
             return;
         }
         for key @ (job, subtask, _) in
-            self.select(|process| process.ends.is_some_and(|ends| ends <= cx.clock))
+            self.select_attempts(|process| process.ends_at.is_some_and(|ends| ends <= cx.clock))
         {
             let Some(process) = self.processes.get_mut(&subtask) else { continue };
             let outcome = if let Some(signal) = process.signal {
                 Outcome::Signalled(signal)
-            } else if process.runs_on(key, cx) {
-                process.ends = Some(cx.clock + 2 * SECOND);
+            } else if process.is_waiting_for_step(key, cx) {
+                process.ends_at = Some(cx.clock + 2 * SECOND);
                 continue;
             } else if !cx.jobs[job].work.kind.is_script()
-                && cx.jobs[job].work.launcher == SubmitCommand::Dc
+                && cx.jobs[job].work.launcher == SimSubmitCommand::Dc
                 && cx.random.chance(cx.rank_killed)
             {
-                cx.checker.run(key).is_excused = true;
-                if cx.plant == Plant::KilledEndedWell {
+                cx.checker.attempt_mut(key).is_excused = true;
+                if cx.planted_bug == PlantedClusterBug::KilledReportedAsSuccess {
                     Outcome::Exited(0)
                 } else {
                     Outcome::Signalled(SIGKILL)
                 }
             } else {
-                let status = if subtask.0 == 0 { cx.jobs[job].exits } else { 0 };
-                cx.checker.run(key).exit = Some(status);
-                cx.checker.run(key).has_lost_step = process
-                    .step
-                    .is_some_and(|it| ![Some(0), Some(cx.jobs[it].exits)].contains(&cx.jobs[it].status));
+                let status = if subtask.0 == 0 { cx.jobs[job].exit_status } else { 0 };
+                cx.checker.attempt_mut(key).exit_status = Some(status);
+                cx.checker.attempt_mut(key).has_lost_step = process.step.is_some_and(|it| {
+                    ![Some(0), Some(cx.jobs[it].exit_status)].contains(&cx.jobs[it].status)
+                });
                 Outcome::Exited(status)
             };
-            self.end(subtask, outcome, cx);
+            self.end_process(subtask, outcome, cx);
         }
     }
 
-    fn end(&mut self, subtask: SubtaskId, outcome: Outcome, cx: &mut Context) {
-        let Some(Process { launch, ends, signal, .. }) = self.processes.remove(&subtask) else { return };
+    fn end_process(&mut self, subtask: SubtaskId, outcome: Outcome, cx: &mut SimStarterContext) {
+        let Some(SimProcess { launch, ends_at, signal, .. }) = self.processes.remove(&subtask) else {
+            return;
+        };
         cx.checker.on_halted((self.job, subtask, launch.attempt));
-        self.report_end(&launch, outcome, signal.is_some(), ends.map_or(0, |_| launch.cells.max(1) * MS), cx);
-        let follower =
-            self.processes.iter_mut().find(|(_, it)| it.launch.after == Some((subtask, launch.attempt)));
-        if let Some((&next, process)) = follower {
-            process.launch.after = launch.after;
-            if launch.after.is_none() {
-                self.begin(next, cx);
+        self.report_end(
+            &launch,
+            outcome,
+            signal.is_some(),
+            ends_at.map_or(0, |_| launch.cells.max(1) * MS),
+            cx,
+        );
+        let successor = self
+            .processes
+            .iter_mut()
+            .find(|(_, it)| it.launch.predecessor == Some((subtask, launch.attempt)));
+        if let Some((&next, process)) = successor {
+            process.launch.predecessor = launch.predecessor;
+            if launch.predecessor.is_none() {
+                self.start_process(next, cx);
             }
         }
     }
 
     fn report_end(
         &mut self,
-        launch: &Launch,
+        launch: &AttemptLaunch,
         outcome: Outcome,
         stopped: bool,
         ran_ns: u64,
-        cx: &mut Context,
+        cx: &mut SimStarterContext,
     ) {
-        let is_mistaken = cx.plant == Plant::LateEndAccepted && cx.random.chance(100);
+        let is_mistaken = cx.planted_bug == PlantedClusterBug::LateEndAccepted && cx.random.chance(100);
         let (subtask, attempt) = (launch.subtask, Attempt(launch.attempt.0 + u32::from(is_mistaken)));
-        let result = outcome.success().then_some(ResultMeta { len: 1, crc: attempt.0 });
+        let result = outcome.is_success().then_some(ResultMeta { len: 1, crc: attempt.0 });
         let report = FromStarter::Ended {
             subtask,
             attempt,
@@ -195,13 +227,13 @@ impl Starter {
             checkpoint: None,
             progress_cells: 0,
             result,
-            memory_short: false,
+            oom_seen: false,
             usage: Default::default(),
         };
-        self.ended.insert((subtask, attempt), cx.clock);
-        self.tell(report, Some(known(launch, KnownPhase::Ended)));
+        self.end_times.insert((subtask, attempt), cx.clock);
+        self.send_report(report, Some(known_attempt(launch, StarterAttemptPhase::Ended)));
         if !stopped && cx.jobs[self.job].work.kind.is_script() {
-            self.save_due.get_or_insert(cx.clock + SAVE_AFTER);
+            self.save_deadline.get_or_insert(cx.clock + SAVE_END_AFTER);
         }
     }
 }

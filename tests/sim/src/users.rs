@@ -1,84 +1,92 @@
 //! Simulated users: they submit jobs and steps, hold, release and requeue them, and expect holds and dependencies to be
 //! obeyed.
 
-use crate::any::uuid;
-use crate::faults::Plant;
-use crate::run::{SECOND, What, World};
-use crate::violation::{Key, Violation};
-use crate::work::Kind;
+use crate::any::job_uuid;
+use crate::faults::PlantedClusterBug;
+use crate::run::{ClusterSimulation, SECOND, SimEvent};
+use crate::violation::{ClusterViolation, SimAttemptKey};
+use crate::work::SimJobKind;
 use dc_model::Record;
-use dc_model::cluster::{After, Change, ClusterRecord, Hold, Wants, When};
-use dcsched_core::cluster::{Event, Submission, Told};
+use dc_model::cluster::{After, Change, ClusterRecord, Hold, ResourceRequest, When};
+use dcsched_core::cluster::{ClusterEvent, DecodedSubmission, JobSubmission};
 
-impl World {
-    fn id_of(&self, job: usize) -> Option<u64> {
-        self.scheduler.as_ref()?.cluster.job_by_uuid(uuid(job))
+impl ClusterSimulation {
+    fn job_id_of(&self, job: usize) -> Option<u64> {
+        self.scheduler.as_ref()?.cluster.job_by_uuid(job_uuid(job))
     }
 
     /// Submits a job, again and again until that is acknowledged.
     pub fn submit(&mut self, at: usize) {
-        if self.jobs[at].id.is_some() || self.jobs[at].is_over() {
+        if self.jobs[at].id.is_some() || self.jobs[at].is_finished() {
             return;
         }
-        self.queue.after(5 * SECOND, What::Submit(at));
+        self.queue.schedule_after(5 * SECOND, SimEvent::Submit(at));
         if self.scheduler.is_none() || self.waits_for_allocation(at) {
             return;
         }
-        if let Some((when, other)) = self.jobs[at].after {
+        if let Some((when, other)) = self.jobs[at].dependency {
             let Some(job) = self.jobs[other].id else { return };
-            self.jobs[at].wants.waits.after = vec![After::new(when, job)];
+            self.jobs[at].request.waits.after = vec![After::new(when, job)];
         }
-        if let Some((script, _)) = self.jobs[at].step_of {
-            let mut starters =
-                self.nodes.iter().filter_map(|node| Some((node, node.machine.starters.get(&uuid(script))?)));
+        if let Some((script, _)) = self.jobs[at].parent_run {
+            let mut starters = self
+                .nodes
+                .iter()
+                .filter_map(|node| Some((node, node.machine.starters.get(&job_uuid(script))?)));
             let Some((node, starter)) =
                 starters.find(|(_, it)| it.processes.values().any(|it| it.step == Some(at)))
             else {
-                self.jobs[at].is_abandoned = self.id_of(at).is_none();
+                self.jobs[at].is_abandoned = self.job_id_of(at).is_none();
                 return;
             };
-            if starter.paused_since().is_some() || node.missed.is_some() || node.cut_until > self.queue.now {
+            if starter.paused_since().is_some()
+                || node.missed_events.is_some()
+                || node.cut_until > self.queue.now
+            {
                 return;
             }
-            self.jobs[at].wants.allocation = self.id_of(script);
-            if self.scheduler.as_ref().is_some_and(|it| it.cluster.must_step_wait(&self.jobs[at].wants)) {
+            self.jobs[at].request.allocation = self.job_id_of(script);
+            if self.scheduler.as_ref().is_some_and(|it| it.cluster.must_step_wait(&self.jobs[at].request)) {
                 return;
             }
         }
         let job = &mut self.jobs[at];
         job.submitted.get_or_insert(self.queue.now);
-        let no_requeue = job.wants.no_requeue && self.plant != Plant::NoRequeueDropped;
-        let submission = Submission {
-            uuid: uuid(at),
-            key: uuid(at).0,
+        let no_requeue = job.request.no_requeue && self.planted_bug != PlantedClusterBug::NoRequeueDropped;
+        let submission = JobSubmission {
+            uuid: job_uuid(at),
+            key: job_uuid(at).0,
             uid: job.uid,
-            wants: Box::new(Wants { no_requeue, ..job.wants.clone() }),
+            resource_request: Box::new(ResourceRequest { no_requeue, ..job.request.clone() }),
             record: job.work.encode().into(),
-            told: Told::of(job.work.spec()),
+            decoded: DecodedSubmission::from_spec(job.work.spec()),
         };
-        self.step(Event::Submit { request: at as u64, job: Box::new(submission) });
+        self.step(ClusterEvent::Submit { request: at as u64, job: Box::new(submission) });
     }
 
     /// Holds or requeues some job, or both.
-    pub fn change_any(&mut self) {
+    pub fn change_random_job(&mut self) {
         let at = self.random.below(self.jobs.len() as u64) as usize;
         let requeue = self.random.chance(600);
         let held = (!requeue || self.random.chance(300)).then_some(Hold::ByUser);
-        if self.jobs[at].step_of.is_some() || !self.change(at, Change { requeue, held, ..Change::default() })
+        if self.jobs[at].parent_run.is_some()
+            || !self.change(at, Change { requeue, held, ..Change::default() })
         {
             return;
         }
         self.checker.count(if requeue { "jobs requeued" } else { "jobs held" });
-        for (_, run) in self.checker.runs.iter_mut().filter(|(key, _)| requeue && key.0 == at) {
+        for (_, run) in self.checker.attempts.iter_mut().filter(|(key, _)| requeue && key.0 == at) {
             (run.is_requeued, run.is_excused) = (true, true);
         }
     }
 
     /// Releases each held job sooner or later.
-    pub fn release_some(&mut self) {
+    pub fn release_some_held_jobs(&mut self) {
         for at in 0..self.jobs.len() {
             let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.job(id));
-            if view.is_some_and(|view| view.wants().waits.held != Hold::No) && self.random.chance(100) {
+            if view.is_some_and(|view| view.resource_request().waits.held != Hold::No)
+                && self.random.chance(100)
+            {
                 self.change(at, Change { held: Some(Hold::No), ..Change::default() });
             }
         }
@@ -88,20 +96,25 @@ impl World {
         let (Some(job), Some(scheduler)) = (self.jobs[at].id, &self.scheduler) else { return false };
         let is_allowed = scheduler.cluster.check_change(job, &change).is_ok();
         if is_allowed {
-            self.step(Event::Change { job, change: Box::new(change) });
+            self.step(ClusterEvent::Change { job, change: Box::new(change) });
         }
         is_allowed
     }
 
     /// Checks by the journal that a launched job is not held and that its dependency is met.
-    pub fn check_waits(&mut self, id: u64, key: Key) {
+    pub fn check_launch_allowed(&mut self, id: u64, key: SimAttemptKey) {
         let job = &self.jobs[key.0];
         let held = self.disk.records.iter().rev().find_map(|record| match record {
             ClusterRecord::Changed { job, change } if *job == id => change.held,
             _ => None,
         });
-        self.checker.require(held.unwrap_or(job.wants.waits.held) == Hold::No, Violation::TooEarly(key));
-        let Some((when, other)) = job.after.map(|(when, other)| (when, &self.jobs[other])) else { return };
+        self.checker.require(
+            held.unwrap_or(job.request.waits.held) == Hold::No,
+            ClusterViolation::LaunchedTooEarly(key),
+        );
+        let Some((when, other)) = job.dependency.map(|(when, other)| (when, &self.jobs[other])) else {
+            return;
+        };
         let meets = |record: &Record| match (when, record) {
             (When::After, Record::Launched { .. }) | (When::After | When::AfterAny, Record::Ended { .. }) => {
                 true
@@ -109,12 +122,13 @@ impl World {
             (When::AfterOk | When::AfterCorr, Record::Ended { status }) => *status == 0,
             (When::AfterNotOk, Record::Ended { status }) => *status != 0,
             (When::AfterCorr, Record::Done { subtask, .. }) => {
-                *subtask == key.1 && (job.work.kind, other.work.kind) == (Kind::Array, Kind::Array)
+                *subtask == key.1
+                    && (job.work.kind, other.work.kind) == (SimJobKind::Array, SimJobKind::Array)
             }
             _ => false,
         };
         let is_met = self.disk.records.iter().any(|record| matches!(record, ClusterRecord::Job { job, record } if Some(*job) == other.id && meets(record)));
         self.checker.count("launches after a dependency");
-        self.checker.require(is_met, Violation::TooEarly(key));
+        self.checker.require(is_met, ClusterViolation::LaunchedTooEarly(key));
     }
 }

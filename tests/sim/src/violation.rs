@@ -3,55 +3,55 @@
 use dc_model::{Attempt, CpuSet, SubtaskId};
 
 /// An attempt of a job's subtask.
-pub type Key = (usize, SubtaskId, Attempt);
+pub type SimAttemptKey = (usize, SubtaskId, Attempt);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Violation {
+pub enum ClusterViolation {
     /// The attempt started or resumed while another attempt of its subtask ran unpaused.
-    TwoAttempts(Key),
+    TwoAttempts(SimAttemptKey),
     /// The attempt was abandoned as lost while it ran.
-    NotLost(Key),
-    StartedTwice(Key),
+    AbandonedWhileRunning(SimAttemptKey),
+    StartedTwice(SimAttemptKey),
     /// The two attempts ran on one CPU at once.
-    Overbooked(Key, Key),
+    Overbooked(SimAttemptKey, SimAttemptKey),
     /// A rank has CPUs that another allocation holds, or not those of its own.
-    NotItsCores(u64, CpuSet),
+    WrongAllocationCpus(u64, CpuSet),
     /// Some ranks of an MPI job were launched without the others.
-    HalfAGang(u64),
+    PartialGangLaunch(u64),
     /// A job was preempted by one whose queue may not do that.
     WronglyPreempted(usize),
     /// Without any other fault, a preempted attempt has counted as a failure.
     PreemptionCounted(usize),
     /// A script had ended before any signal, and has not kept its status.
-    OwnEndIgnored(Key),
+    OwnEndIgnored(SimAttemptKey),
     /// A script counts as done although its stop had taken its step from it.
-    StepNotDone(Key),
+    StepNotDone(SimAttemptKey),
     /// The attempt started before its grant was on disk.
-    LaunchedBeforeDurable(Key),
+    LaunchedBeforeDurable(SimAttemptKey),
     /// The attempt started after its subtask's commit was on disk.
-    RanAfterCommit(Key),
-    CommittedTwice(Key),
+    RanAfterCommit(SimAttemptKey),
+    CommittedTwice(SimAttemptKey),
     /// The attempt was committed without having succeeded.
-    WrongResult(Key),
+    WrongResult(SimAttemptKey),
     /// The journal names another node than the one with the attempt's result, so a merge would have it computed again.
-    ResultMisplaced(Key),
+    ResultMisplaced(SimAttemptKey),
     /// The attempt had finished and its subtask started again, although its end was reported or no fault had lost that
     /// report.
-    Recomputed(Key),
+    Recomputed(SimAttemptKey),
     /// The attempt was running and was replaced, although no fault had hit it.
-    AttemptLost(Key),
+    AttemptLost(SimAttemptKey),
     /// A script with `--no-requeue` started again without a user's request.
-    RerunForbidden(Key),
+    RerunForbidden(SimAttemptKey),
     /// A rank of a step ran beside a later run of its script.
-    StepOutlived(Key),
+    StepOutlived(SimAttemptKey),
     /// A script was launched with fewer nodes than it has asked for.
-    NodesMissing(Key),
+    NodesMissing(SimAttemptKey),
     /// This run of a script has completed, although tasks of that step have not run to their end.
-    WorkMissing(Key, usize),
+    WorkMissing(SimAttemptKey, usize),
     /// A script was stopped for a lost step, although no fault had hit one.
-    StoppedInVain(Key),
+    StoppedWithoutFault(SimAttemptKey),
     /// The attempt was launched while its job was held, or before its dependency was met.
-    TooEarly(Key),
+    LaunchedTooEarly(SimAttemptKey),
     /// dcd closed a working connection to the scheduler, with this reason.
     NeedlessHangUp(usize, String),
     /// The scheduler drained a node on which no start had failed.
@@ -61,13 +61,13 @@ pub enum Violation {
     /// A job succeeded although this subtask was not committed.
     SubtaskLost(usize, SubtaskId),
     /// A job ended with a status that nothing in the simulation explains.
-    Failed(usize, u8),
+    UnexplainedFailure(usize, u8),
     /// The job of this number was stopped at a time limit that it had not reached.
     TimedOutEarly(u64),
     /// Replaying the journal gives another state than the live one.
     ReplayDiffers,
     /// The journal does not replay.
-    NoReplay(String),
+    ReplayFailed(String),
     /// These jobs never ended.
     Stuck(Vec<usize>),
     /// A starter is still there after all jobs have ended.

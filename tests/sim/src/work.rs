@@ -1,26 +1,26 @@
 //! A simulated job's subtasks, and the bytes that stand for its job record.
 
-use dc_model::codec::{Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::Array;
-use dc_model::{Distribution, MpiFamily, RestartOn};
-use dcsched_core::job::{JobSpec, Need};
+use dc_model::{MpiFamily, RankDistribution, RestartCauseSet};
+use dcsched_core::job::{JobSpec, SubtaskNeed};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum SimJobKind {
     Plain,
     Gang,
     Script,
     Array,
 }
 
-impl Kind {
+impl SimJobKind {
     pub fn is_script(self) -> bool {
         matches!(self, Self::Script | Self::Array)
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SubmitCommand {
+pub enum SimSubmitCommand {
     Dc,
     /// srun, for tasks that may fail singly.
     Srun,
@@ -31,19 +31,19 @@ pub enum SubmitCommand {
 }
 
 #[derive(Clone, Debug)]
-pub struct Work {
-    pub kind: Kind,
-    pub launcher: SubmitCommand,
+pub struct SimWorkload {
+    pub kind: SimJobKind,
+    pub launcher: SimSubmitCommand,
     pub ranks: u32,
     /// The fewest ranks of a gang.
     pub ranks_min: u32,
     /// The subtasks' needs. A cell takes a millisecond on a normal node.
-    pub needs: Vec<Need>,
+    pub needs: Vec<SubtaskNeed>,
 }
 
-impl Work {
+impl SimWorkload {
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         [self.kind as u32, self.launcher as u32, self.ranks, self.ranks_min]
             .into_iter()
             .for_each(|value| w.u32(value));
@@ -55,13 +55,18 @@ impl Work {
     }
 
     pub fn decode(record: &[u8]) -> Option<Self> {
-        let mut r = Reader::new(record);
-        let kind = *[Kind::Plain, Kind::Gang, Kind::Script, Kind::Array].get(r.u32().ok()? as usize)?;
-        let launchers =
-            [SubmitCommand::Dc, SubmitCommand::Srun, SubmitCommand::SrunMpi, SubmitCommand::Mpirun];
+        let mut r = ByteReader::new(record);
+        let kind = *[SimJobKind::Plain, SimJobKind::Gang, SimJobKind::Script, SimJobKind::Array]
+            .get(r.u32().ok()? as usize)?;
+        let launchers = [
+            SimSubmitCommand::Dc,
+            SimSubmitCommand::Srun,
+            SimSubmitCommand::SrunMpi,
+            SimSubmitCommand::Mpirun,
+        ];
         let launcher = *launchers.get(r.u32().ok()? as usize)?;
         let (ranks, ranks_min) = (r.u32().ok()?, r.u32().ok()?);
-        let need = || Some(Need { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
+        let need = || Some(SubtaskNeed { cells: r.u64().ok()?, cores: r.u32().ok()?, mem_bytes: 0 });
         Some(Self { kind, launcher, ranks, ranks_min, needs: std::iter::from_fn(need).collect() })
     }
 
@@ -69,31 +74,33 @@ impl Work {
         let mut spec = JobSpec::plain(self.needs.clone(), self.ranks);
         spec.topology.cores.clear();
         spec.topology.numa.clear();
-        spec.releases = true;
+        spec.releases_cores = true;
         let options = &mut spec.options;
         options.failure.restarts = 20;
         if self.kind.is_script() {
-            (options.failure.restarts, options.failure.restart_on) = (0, RestartOn::NONE);
+            (options.failure.restarts, options.failure.restart_on) = (0, RestartCauseSet::NONE);
         }
-        if self.launcher != SubmitCommand::Dc {
+        if self.launcher != SimSubmitCommand::Dc {
             (options.is_step, options.failure.restarts) = (true, 0);
-            options.distribution = Distribution::Block;
-            options.failure.keep_going = self.launcher != SubmitCommand::SrunMpi;
+            options.distribution = RankDistribution::Block;
+            options.failure.keep_going = self.launcher != SimSubmitCommand::SrunMpi;
         }
         match self.kind {
-            Kind::Gang => (options.mpi, options.ranks_min) = (Some(MpiFamily::Pmi), Some(self.ranks_min)),
-            Kind::Array => {
-                options.array = Array::of((0..self.needs.len() as u32).collect()).ok();
+            SimJobKind::Gang => {
+                (options.mpi, options.ranks_min) = (Some(MpiFamily::Pmi), Some(self.ranks_min))
+            }
+            SimJobKind::Array => {
+                options.array = Array::from_indices((0..self.needs.len() as u32).collect()).ok();
                 options.failure.keep_going = true;
             }
-            Kind::Plain | Kind::Script => {}
+            SimJobKind::Plain | SimJobKind::Script => {}
         }
         spec
     }
 
     /// Cores that the job needs at once.
-    pub fn most_cores(&self) -> u32 {
+    pub fn cores_needed_at_once(&self) -> u32 {
         let cores = self.needs.iter().map(|need| need.cores);
-        if self.kind == Kind::Gang { cores.sum() } else { cores.max().unwrap_or(1) }
+        if self.kind == SimJobKind::Gang { cores.sum() } else { cores.max().unwrap_or(1) }
     }
 }

@@ -3,26 +3,28 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use dc_sim::{Faults, Plant, failover, run};
+use dc_sim::{FaultRates, PlantedClusterBug, failover, run};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-fn number(name: &str) -> Option<u64> {
+fn env_number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
 fn seeds(usual: u64) -> Range<u64> {
-    match number("DC_SEED") {
-        Some(seed) => seed..seed + number("DC_SEEDS").unwrap_or(1),
-        None => 0..number("DC_SEEDS").unwrap_or(usual),
+    match env_number("DC_SEED") {
+        Some(seed) => seed..seed + env_number("DC_SEEDS").unwrap_or(1),
+        None => 0..env_number("DC_SEEDS").unwrap_or(usual),
     }
 }
 
 /// Runs the seeds, and requires that each of `expected` has occurred.
-fn check(name: &str, seeds: Range<u64>, faults: Faults, expected: &[&str]) {
+fn check_seeds(name: &str, seeds: Range<u64>, faults: FaultRates, expected: &[&str]) {
     let (mut counts, mut failures) = (BTreeMap::<_, u32>::new(), Vec::new());
     for seed in seeds.clone() {
-        let Ok(report) = std::panic::catch_unwind(|| run(seed, faults, Plant::Nothing)) else {
+        let Ok(report) =
+            std::panic::catch_unwind(|| run_simulation(seed, faults, PlantedClusterBug::Nothing))
+        else {
             failures.push(format!("DC_SEED={seed}: a panic"));
             continue;
         };
@@ -50,21 +52,21 @@ fn without_faults_nothing_runs_twice() {
         "arrays",
         "launches after a dependency",
     ];
-    check("without faults", seeds(40), Faults::NONE, &kinds);
+    check_seeds("without faults", seeds(40), FaultRates::NONE, &kinds);
 }
 
 #[test]
 fn an_outage_of_the_scheduler_loses_no_attempt() {
     let expected = ["outages of up to 12 leases", "schedulers isolated", "ranks resumed"];
-    check("with outages", seeds(40), Faults::OUTAGES, &expected);
+    check_seeds("with outages", seeds(40), FaultRates::OUTAGES, &expected);
 }
 
 #[test]
 fn a_restart_of_any_daemon_fails_no_step() {
-    check(
+    check_seeds(
         "with restarts",
         seeds(40),
-        Faults::RESTARTS,
+        FaultRates::RESTARTS,
         &["handovers", "dcds killed", "lost launches repeated", "srun steps", "mpirun steps"],
     );
 }
@@ -72,30 +74,32 @@ fn a_restart_of_any_daemon_fails_no_step() {
 #[test]
 fn a_wrong_clock_times_out_no_job() {
     let expected = ["clocks ahead", "clocks behind", "clocks corrected"];
-    let outages = Faults { wrong_clocks: 500, ..Faults::OUTAGES };
-    check("with wrong clocks and outages", seeds(30), outages, &expected);
-    check(
+    let outages = FaultRates { wrong_clocks: 500, ..FaultRates::OUTAGES };
+    check_seeds("with wrong clocks and outages", seeds(30), outages, &expected);
+    check_seeds(
         "with wrong clocks and all faults",
         seeds(40),
-        Faults { wrong_clocks: 500, ..Faults::ALL },
+        FaultRates { wrong_clocks: 500, ..FaultRates::ALL },
         &expected,
     );
-    let is_early = |it| matches!(it, dc_sim::Violation::TimedOutEarly(_));
-    assert!((0..200).any(|seed| run(seed, outages, Plant::ClockTrusted).violation.is_some_and(is_early)));
+    let is_early = |it| matches!(it, dc_sim::ClusterViolation::TimedOutEarly(_));
+    assert!((0..200).any(|seed| {
+        run_simulation(seed, outages, PlantedClusterBug::ClockTrusted).violation.is_some_and(is_early)
+    }));
 }
 
 #[test]
 fn jobs_leave_a_node_where_starts_fail() {
-    check(
+    check_seeds(
         "with a bad node",
         seeds(40),
-        Faults::BAD_NODE,
+        FaultRates::BAD_NODE,
         &["starts failed", "opens failed", "bad nodes drained"],
     );
 }
 
 #[test]
-fn every_promise_holds_whatever_dies() {
+fn invariants_hold_under_all_faults() {
     let expected = [
         "schedulers killed",
         "dcds killed",
@@ -114,59 +118,73 @@ fn every_promise_holds_whatever_dies() {
         "jobs held",
         "jobs requeued",
     ];
-    check("with all faults", seeds(60), Faults::ALL, &expected);
+    check_seeds("with all faults", seeds(60), FaultRates::ALL, &expected);
 }
 
 #[test]
-fn preemption_is_no_failure_and_keeps_every_promise_whatever_dies() {
+fn invariants_hold_with_preemption_under_all_faults() {
     let expected = ["jobs preempted", "subtasks preempted", "scripts ended before their signal"];
-    check("with preemption and outages", seeds(30), Faults { preempts: true, ..Faults::OUTAGES }, &expected);
-    check("with preemption and all faults", seeds(30), Faults { preempts: true, ..Faults::ALL }, &expected);
+    check_seeds(
+        "with preemption and outages",
+        seeds(30),
+        FaultRates { preempts: true, ..FaultRates::OUTAGES },
+        &expected,
+    );
+    check_seeds(
+        "with preemption and all faults",
+        seeds(30),
+        FaultRates { preempts: true, ..FaultRates::ALL },
+        &expected,
+    );
 }
 
 #[test]
-fn a_seed_repeats_its_run() {
-    assert_eq!(run(1, Faults::ALL, Plant::Nothing), run(1, Faults::ALL, Plant::Nothing));
+fn same_seed_gives_same_run() {
+    assert_eq!(
+        run_simulation(1, FaultRates::ALL, PlantedClusterBug::Nothing),
+        run_simulation(1, FaultRates::ALL, PlantedClusterBug::Nothing)
+    );
 }
 
 /// Each planted bug is found by some seed.
 #[test]
 fn planted_bugs_are_found() {
     let plants = [
-        Plant::EarlyAcknowledgement,
-        Plant::LostRecord,
-        Plant::NoLeaseKill,
-        Plant::LeaseFromReceipt,
-        Plant::NoMargin,
-        Plant::KilledEndedWell,
-        Plant::SilentNode,
-        Plant::LateEndAccepted,
-        Plant::LateLaunch,
-        Plant::TwinTaken,
-        Plant::LostHold,
-        Plant::ResumeByLease,
-        Plant::TermsIgnored,
-        Plant::ByeIgnored,
-        Plant::NoRequeueDropped,
+        PlantedClusterBug::EarlyAcknowledgement,
+        PlantedClusterBug::LostRecord,
+        PlantedClusterBug::NoLeaseKill,
+        PlantedClusterBug::LeaseFromReceipt,
+        PlantedClusterBug::NoMargin,
+        PlantedClusterBug::KilledReportedAsSuccess,
+        PlantedClusterBug::SilentNode,
+        PlantedClusterBug::LateEndAccepted,
+        PlantedClusterBug::LateLaunch,
+        PlantedClusterBug::DuplicateNodeAccepted,
+        PlantedClusterBug::AllocationCpusLost,
+        PlantedClusterBug::ResumeByLease,
+        PlantedClusterBug::TermsIgnored,
+        PlantedClusterBug::ByeIgnored,
+        PlantedClusterBug::NoRequeueDropped,
     ];
-    for plant in plants {
-        let found = (0..400).find_map(|seed| Some((seed, run(seed, Faults::ALL, plant).violation?)));
-        let (seed, violation) = found.unwrap_or_else(|| panic!("{plant:?} is never found"));
+    for planted_bug in plants {
+        let found = (0..400)
+            .find_map(|seed| Some((seed, run_simulation(seed, FaultRates::ALL, planted_bug).violation?)));
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{planted_bug:?} is never found"));
         assert_eq!(
-            run(seed, Faults::ALL, Plant::Nothing).violation,
+            run_simulation(seed, FaultRates::ALL, PlantedClusterBug::Nothing).violation,
             None,
-            "seed {seed} fails without {plant:?}"
+            "seed {seed} fails without {planted_bug:?}"
         );
-        println!("{plant:?}: seed {seed}: {violation:?}");
+        println!("{planted_bug:?}: seed {seed}: {violation:?}");
     }
 }
 
 #[test]
-fn one_member_leads_and_nothing_acknowledged_is_lost() {
+fn failover_has_one_leader_and_loses_no_acknowledged_job() {
     let (mut takeovers, mut hand_overs, mut deletions, mut acknowledged) = (0, 0, 0, 0);
     let seeds = seeds(60);
     for seed in seeds.clone() {
-        let counts = failover::run(seed, failover::Plant::Nothing);
+        let counts = failover::run(seed, failover::PlantedFailoverBug::Nothing);
         let counts = counts.unwrap_or_else(|violation| panic!("DC_SEED={seed}: {violation:?}"));
         takeovers += counts.takeovers;
         hand_overs += counts.hand_overs;
@@ -186,20 +204,22 @@ fn one_member_leads_and_nothing_acknowledged_is_lost() {
 
 #[test]
 fn planted_bugs_of_fail_over_are_found() {
-    use failover::{Plant, Violation};
-    type IsExpected = fn(&Violation) -> bool;
-    let expected: [(Plant, IsExpected); 6] = [
-        (Plant::LeaseFromAnswer, |it| *it == Violation::TwoLeaders),
-        (Plant::IgnoresLease, |it| *it == Violation::TwoLeaders),
-        (Plant::AcknowledgesEarly, |it| matches!(it, Violation::Lost(_))),
-        (Plant::NoCompare, |it| matches!(it, Violation::TwoLeaders | Violation::Stopped(_))),
-        (Plant::IgnoresReports, |it| matches!(it, Violation::Stopped(_))),
-        (Plant::NeverHandsOver, |it| *it == Violation::NoLeader),
+    use failover::{FailoverViolation, PlantedFailoverBug};
+    type IsExpected = fn(&FailoverViolation) -> bool;
+    let expected: [(PlantedFailoverBug, IsExpected); 6] = [
+        (PlantedFailoverBug::LeaseFromAnswer, |it| *it == FailoverViolation::TwoLeaders),
+        (PlantedFailoverBug::IgnoresLease, |it| *it == FailoverViolation::TwoLeaders),
+        (PlantedFailoverBug::AcknowledgesEarly, |it| matches!(it, FailoverViolation::SubmissionLost(_))),
+        (PlantedFailoverBug::NoCompare, |it| {
+            matches!(it, FailoverViolation::TwoLeaders | FailoverViolation::Stopped(_))
+        }),
+        (PlantedFailoverBug::IgnoresReports, |it| matches!(it, FailoverViolation::Stopped(_))),
+        (PlantedFailoverBug::NeverHandsOver, |it| *it == FailoverViolation::NoLeader),
     ];
-    for (plant, is_expected) in expected {
+    for (planted_bug, is_expected) in expected {
         assert!(
-            (0..200).any(|seed| failover::run(seed, plant).is_err_and(|it| is_expected(&it))),
-            "{plant:?}"
+            (0..200).any(|seed| failover::run(seed, planted_bug).is_err_and(|it| is_expected(&it))),
+            "{planted_bug:?}"
         );
     }
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 
 #[must_use]
-pub fn root() -> PathBuf {
+pub fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
@@ -18,7 +18,7 @@ pub fn root() -> PathBuf {
 /// # Panics
 /// If the build fails or does not produce it.
 #[must_use]
-pub fn built(name: &str) -> PathBuf {
+pub fn built_path(name: &str) -> PathBuf {
     let path = directory().join(name);
     assert!(path.is_file(), "the build has made no {}", path.display());
     path
@@ -27,7 +27,7 @@ pub fn built(name: &str) -> PathBuf {
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Uses the commands in this directory as they are, without a build.
-pub fn use_built(directory: &Path) {
+pub fn use_prebuilt(directory: &Path) {
     DIRECTORY.get_or_init(|| directory.to_owned());
 }
 
@@ -35,10 +35,10 @@ pub fn use_built(directory: &Path) {
 #[must_use]
 pub fn directory() -> &'static Path {
     DIRECTORY.get_or_init(|| {
-        let directory = beside_this_test();
+        let directory = profile_directory();
         let _lock = lock(&directory);
         let stamp = directory.join(".dc-integration-built");
-        let run = run_of_tests();
+        let run = test_run_id();
         if run.is_none() || fs::read_to_string(&stamp).ok() != run {
             build(&directory);
             fs::write(&stamp, run.unwrap_or_default()).unwrap();
@@ -57,7 +57,7 @@ pub fn lock(directory: &Path) -> Flock<File> {
 
 /// `target/debug` for `target/debug/deps/launch-0123`.
 #[must_use]
-pub fn beside_this_test() -> PathBuf {
+pub fn profile_directory() -> PathBuf {
     let test = std::env::current_exe().unwrap();
     let deps = test.parent().unwrap();
     let directory = if deps.ends_with("deps") { deps.parent().unwrap() } else { deps };
@@ -65,11 +65,11 @@ pub fn beside_this_test() -> PathBuf {
 }
 
 /// An id of this test run; `None` if unknown, as for a test started by hand.
-fn run_of_tests() -> Option<String> {
+fn test_run_id() -> Option<String> {
     if let Ok(id) = std::env::var("NEXTEST_RUN_ID") {
         return Some(id);
     }
-    let parent = process::Process::of(std::os::unix::process::parent_id() as i32)?;
+    let parent = process::ProcessSnapshot::from_pid(std::os::unix::process::parent_id() as i32)?;
     (parent.name == "cargo").then(|| format!("{}-{}", parent.pid, parent.start_ticks))
 }
 
@@ -90,7 +90,7 @@ fn build(directory: &Path) {
     // The whole workspace, as .ci/run builds it: for single packages cargo would choose other features.
     command.args(["build", "--quiet", "--workspace", "--profile", profile, "--target-dir"]);
     command.arg(directory.parent().unwrap());
-    let output = command.current_dir(root()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?}: {}\n{said}", output.status);
+    let output = command.current_dir(workspace_root()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {}\n{stderr}", output.status);
 }

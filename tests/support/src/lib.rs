@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 /// A temporary directory in memory, where possible, for tests that are not about the disk.
 #[must_use]
-pub fn dir_in_memory() -> TempDir {
+pub fn tempdir_in_memory() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 

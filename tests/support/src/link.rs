@@ -1,17 +1,17 @@
 //! Connections of fake schedulers, nodes and commands.
 
-use dc_model::cluster::Kind;
-use dc_net::{Parties, Party, Rule, Rules, Settings};
+use dc_model::cluster::MessageKindSpec;
+use dc_net::{FrameRule, FrameRules, FrameSender, FrameSenderSet, LinkSettings};
 use std::sync::Arc;
 
 /// Accepts the messages of these tables from these parties. The send queue takes the largest message.
 #[must_use]
-pub fn settings(from: &[Party], tables: &[&[Kind]]) -> Settings {
-    let from = Parties::of(from);
-    let rule = |(kind, _, bytes): Kind| Rule { kind, from, body_bytes_max: bytes };
-    let rules: Vec<Rule> = tables.concat().into_iter().map(rule).collect();
-    Settings {
+pub fn settings(from: &[FrameSender], tables: &[&[MessageKindSpec]]) -> LinkSettings {
+    let from = FrameSenderSet::new(from);
+    let rule = |(kind, _, bytes): MessageKindSpec| FrameRule { kind, from, body_bytes_max: bytes };
+    let rules: Vec<FrameRule> = tables.concat().into_iter().map(rule).collect();
+    LinkSettings {
         outbox_bytes_max: 32 << 20,
-        ..Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).unwrap()))
+        ..LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules).unwrap()))
     }
 }

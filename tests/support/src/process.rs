@@ -8,7 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 /// A snapshot of a process.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Process {
+pub struct ProcessSnapshot {
     pub pid: i32,
     pub parent: i32,
     /// The process's name, at most 15 bytes.
@@ -19,10 +19,10 @@ pub struct Process {
     pub start_ticks: u64,
 }
 
-impl Process {
+impl ProcessSnapshot {
     /// Reads a process; `None` if it does not exist.
     #[must_use]
-    pub fn of(pid: i32) -> Option<Self> {
+    pub fn from_pid(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (head, rest) = stat.rsplit_once(')')?;
         let mut fields = rest.split_whitespace();
@@ -39,14 +39,14 @@ impl Process {
 
     /// Whether the same process is still there, and not a zombie.
     #[must_use]
-    pub fn lives(&self) -> bool {
-        Self::of(self.pid).is_some_and(|now| now.start_ticks == self.start_ticks && now.state != 'Z')
+    pub fn is_alive(&self) -> bool {
+        Self::from_pid(self.pid).is_some_and(|now| now.start_ticks == self.start_ticks && now.state != 'Z')
     }
 }
 
 #[must_use]
-pub fn all() -> Vec<Process> {
-    pids().filter_map(Process::of).collect()
+pub fn all() -> Vec<ProcessSnapshot> {
+    pids().filter_map(ProcessSnapshot::from_pid).collect()
 }
 
 fn pids() -> impl Iterator<Item = i32> {
@@ -55,25 +55,25 @@ fn pids() -> impl Iterator<Item = i32> {
 
 /// Whether the process exists and is not a zombie.
 #[must_use]
-pub fn lives(pid: i32) -> bool {
-    Process::of(pid).is_some_and(|process| process.state != 'Z')
+pub fn is_alive(pid: i32) -> bool {
+    ProcessSnapshot::from_pid(pid).is_some_and(|process| process.state != 'Z')
 }
 
 /// The letter of a process's state; `None` if it does not exist.
 #[must_use]
 pub fn state(pid: i32) -> Option<char> {
-    Process::of(pid).map(|process| process.state)
+    ProcessSnapshot::from_pid(pid).map(|process| process.state)
 }
 
 /// Living children of a process.
 #[must_use]
-pub fn children(pid: i32) -> Vec<Process> {
+pub fn children(pid: i32) -> Vec<ProcessSnapshot> {
     all().into_iter().filter(|process| process.parent == pid && process.state != 'Z').collect()
 }
 
 /// Living processes started with this variable in their environment, except the caller.
 #[must_use]
-pub fn tagged(name: &str, value: impl AsRef<OsStr>) -> Vec<Process> {
+pub fn with_env_variable(name: &str, value: impl AsRef<OsStr>) -> Vec<ProcessSnapshot> {
     let wanted = [name.as_bytes(), b"=", value.as_ref().as_bytes()].concat();
     let own = std::process::id() as i32;
     let has = |pid: &i32| {
@@ -82,7 +82,7 @@ pub fn tagged(name: &str, value: impl AsRef<OsStr>) -> Vec<Process> {
     };
     pids()
         .filter(|pid| *pid != own && has(pid))
-        .filter_map(Process::of)
+        .filter_map(ProcessSnapshot::from_pid)
         .filter(|it| it.state != 'Z')
         .collect()
 }

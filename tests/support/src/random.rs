@@ -4,26 +4,26 @@ use std::time::SystemTime;
 
 /// The size of a test that has a short and a long form: the value of this variable, else `usual`.
 #[must_use]
-pub fn count(variable: &str, usual: u64) -> u64 {
+pub fn count_from_env(variable: &str, usual: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(usual)
 }
 
 /// How often a test repeats all its rounds: DC_ROUNDS, else once.
 #[must_use]
 pub fn rounds() -> u64 {
-    count("DC_ROUNDS", 1)
+    count_from_env("DC_ROUNDS", 1)
 }
 
 /// A small generator (splitmix64).
-pub struct Random {
+pub struct TestRng {
     seed: u64,
     state: u64,
 }
 
-impl Random {
+impl TestRng {
     /// Seeded from DC_TEST_SEED, else from the clock; prints the seed.
     #[must_use]
-    pub fn of_this_run(test: &str) -> Self {
+    pub fn for_test(test: &str) -> Self {
         let clock = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_nanos() as u64;
         let given = std::env::var("DC_TEST_SEED").ok();
         let seed = given.map_or(clock, |text| text.parse().expect("DC_TEST_SEED is a number"));
@@ -32,7 +32,7 @@ impl Random {
     }
 
     #[must_use]
-    pub fn of(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         Self { seed, state: seed }
     }
 

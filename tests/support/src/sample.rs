@@ -1,14 +1,14 @@
 //! Valid sample records and messages. A test changes only the fields that it is about.
 
-use dc_model::job::{ContentHash, FileIdentity, JobOptions, JobRecord, Subtasks};
-use dc_model::wire::{Hello, Launch, OpenMp, StreamPlan};
+use dc_model::job::{ContentHash, FileIdentity, JobOptions, JobRecord, JobSubtasks};
+use dc_model::wire::{AttemptLaunch, OpenMpSetup, StarterHello, StreamPlan};
 use dc_model::{Attempt, CpuSet, JobUuid, Rank, SubtaskId};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A UUID that no other test uses: tests run side by side, and find processes by it.
 #[must_use]
-pub fn new_job() -> JobUuid {
+pub fn unique_job_uuid() -> JobUuid {
     static JOBS: AtomicU32 = AtomicU32::new(0);
     let mut uuid = JobUuid([0xdc; 16]);
     uuid.0[..4].copy_from_slice(&std::process::id().to_le_bytes());
@@ -30,15 +30,15 @@ pub fn record(uuid: JobUuid, subtasks: u32) -> JobRecord {
         limits: None,
         options: JobOptions { ranks: subtasks, ..JobOptions::default() },
         domain: None,
-        subtasks: Subtasks::plain(subtasks, 1, 1).unwrap(),
+        subtasks: JobSubtasks::uniform(subtasks, 1, 1).unwrap(),
     }
 }
 
 /// A starter's first message for 16 ranks of the shell. `dir` is the job's directory and the ranks' working directory.
 #[must_use]
-pub fn shell_hello(job: JobUuid, dir: &Path) -> Hello {
+pub fn shell_hello(job: JobUuid, dir: &Path) -> StarterHello {
     let dir = dir.as_os_str().as_encoded_bytes().to_vec();
-    Hello {
+    StarterHello {
         job,
         spool: dir.clone(),
         cwd: dir,
@@ -47,10 +47,10 @@ pub fn shell_hello(job: JobUuid, dir: &Path) -> Hello {
         env: vec![b"PATH=/usr/bin:/bin".to_vec()],
         ranks: 16,
         grace_ms: 30_000,
-        openmp: OpenMp::Untold,
+        openmp: OpenMpSetup::Unchanged,
         streams: StreamPlan::default(),
         limits: None,
-        place: None,
+        placement: None,
         options: Default::default(),
         broadcast_dir: None,
         host: Default::default(),
@@ -59,8 +59,8 @@ pub fn shell_hello(job: JobUuid, dir: &Path) -> Hello {
 
 /// Attempt 1 of a subtask that runs a shell script, unbound, on the rank of the same number.
 #[must_use]
-pub fn shell(subtask: u32, script: &str) -> Launch {
-    Launch {
+pub fn shell_launch(subtask: u32, script: &str) -> AttemptLaunch {
+    AttemptLaunch {
         subtask: SubtaskId(subtask),
         attempt: Attempt(1),
         rank: Rank(subtask),
@@ -70,8 +70,8 @@ pub fn shell(subtask: u32, script: &str) -> Launch {
         cells: 10,
         block: None,
         args: vec![b"-c".to_vec(), script.as_bytes().to_vec()],
-        before: None,
-        after: None,
+        resume_before: None,
+        predecessor: None,
         resources: Default::default(),
     }
 }

@@ -55,14 +55,14 @@ mod tests {
     fn a_skip_is_listed_and_fails_in_ci() {
         let list = tempfile::NamedTempFile::new().unwrap();
         let passed = run("", list.path());
-        let said = String::from_utf8(passed.stderr).unwrap();
+        let stderr = String::from_utf8(passed.stderr).unwrap();
         assert!(passed.status.success());
         assert!(
-            said.starts_with("skipped: skip::tests::lacks_a_tool: needs a tool (tests/support/"),
-            "{said}"
+            stderr.starts_with("skipped: skip::tests::lacks_a_tool: needs a tool (tests/support/"),
+            "{stderr}"
         );
         run("", list.path());
-        assert_eq!(std::fs::read_to_string(list.path()).unwrap(), said.repeat(2));
+        assert_eq!(std::fs::read_to_string(list.path()).unwrap(), stderr.repeat(2));
         assert_eq!(run("true", list.path()).status.code(), Some(101));
     }
 }

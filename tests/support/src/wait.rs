@@ -8,8 +8,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Polls until `probe` returns `Some`; panics after [`DEADLINE`].
-pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
-    within(DEADLINE, look).unwrap_or_else(|| panic!("waited {DEADLINE:?} for {what}"))
+pub fn until<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
+    within(DEADLINE, probe).unwrap_or_else(|| panic!("waited {DEADLINE:?} for {what}"))
 }
 
 /// Polls until the condition holds, for tests in which the limit matters.
@@ -18,11 +18,11 @@ pub fn holds_within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool
 }
 
 /// As [`until`], with another deadline, and without a panic.
-pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn within<T>(limit: Duration, mut probe: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
         let before = Instant::now();
-        if let Some(found) = look() {
+        if let Some(found) = probe() {
             return Some(found);
         }
         if start.elapsed() > limit {

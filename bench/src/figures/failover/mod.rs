@@ -4,12 +4,12 @@
 mod rates;
 mod takeover;
 
-use crate::Setting;
+use crate::BenchSettings;
 use crate::error::BenchError;
 use serde_json::{Map, Value, json};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub enum Part {
+pub enum FailoverBenchPart {
     /// From the leader's death to the next accepted submission
     Takeover,
     /// The same for Slurm with a backup controller
@@ -19,18 +19,23 @@ pub enum Part {
 }
 
 /// Measures these parts, or all if none is named.
-pub fn measure(setting: &Setting, parts: &[Part]) -> Result<Value, BenchError> {
-    setting.dcrun()?;
-    let bin = setting.bin.canonicalize().map_err(BenchError::io("find", &setting.bin))?;
-    dc_integration::commands::use_built(&bin);
-    let wants = |part| parts.is_empty() || parts.contains(&part);
+pub fn measure(settings: &BenchSettings, parts: &[FailoverBenchPart]) -> Result<Value, BenchError> {
+    settings.dcrun()?;
+    let bin = settings.bin.canonicalize().map_err(BenchError::io("find", &settings.bin))?;
+    dc_integration::commands::use_prebuilt(&bin);
+    let is_selected = |part| parts.is_empty() || parts.contains(&part);
     let (mut all, mut targets) = (Map::new(), Vec::new());
-    if wants(Part::Takeover) || wants(Part::Slurm) {
-        let value = takeover::measure(setting, wants(Part::Takeover), wants(Part::Slurm), &mut targets);
+    if is_selected(FailoverBenchPart::Takeover) || is_selected(FailoverBenchPart::Slurm) {
+        let value = takeover::measure(
+            settings,
+            is_selected(FailoverBenchPart::Takeover),
+            is_selected(FailoverBenchPart::Slurm),
+            &mut targets,
+        );
         all.insert("takeover_s".to_owned(), value);
     }
-    if wants(Part::Rates) {
-        all.insert("rates".to_owned(), rates::measure(setting, &mut targets)?);
+    if is_selected(FailoverBenchPart::Rates) {
+        all.insert("rates".to_owned(), rates::measure(settings, &mut targets)?);
     }
     all.insert("targets".to_owned(), json!(targets));
     Ok(Value::Object(all))

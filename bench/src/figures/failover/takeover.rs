@@ -1,14 +1,14 @@
 //! From the death of the leader, or of Slurm's primary controller, to the next accepted submission.
 
-use crate::random::Random;
-use crate::statistics::Sample;
-use crate::submitter::Submitter;
-use crate::target::Target;
-use crate::{Setting, table};
-use dc_integration::hosts::Order;
-use dc_integration::slurm::{By, Slurm};
+use crate::random::XorShiftRng;
+use crate::statistics::SortedSample;
+use crate::submitter::BenchSubmitter;
+use crate::target::BenchTarget;
+use crate::{BenchSettings, table};
+use dc_integration::hosts::HostCommand;
+use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
 use dc_integration::wait::within;
-use dc_integration::{Heads, Plan};
+use dc_integration::{ClusterSpec, FailoverCluster};
 use serde_json::{Map, Value};
 use std::time::{Duration, Instant};
 
@@ -16,30 +16,35 @@ const DEADLINE: Duration = Duration::from_secs(240);
 /// Jobs in the long queue.
 const QUEUED: u64 = 100_000;
 /// Slurm's timeouts as low as dc's `takeover`.
-const TUNED: &str = "SlurmctldTimeout=3\nMessageTimeout=2\nTCPTimeout=1";
+const TUNED_SLURM_CONF: &str = "SlurmctldTimeout=3\nMessageTimeout=2\nTCPTimeout=1";
 
 /// Starts a submission four times a second, so that no command's own retries count, and ends all of them once one is
 /// accepted.
 const PROBES: &str =
     "while :; do ($0 -H -o /dev/null --wrap true >/dev/null && echo accepted && kill 0) & sleep 0.25; done";
 
-const MEDIAN: Target = Target::at_most("from the leader's death to the next submission, s (median)", 5.0);
-const WORST: Target = Target::at_most("the same, s (worst)", 10.0);
+const MEDIAN_TAKEOVER_TARGET: BenchTarget =
+    BenchTarget::at_most("from the leader's death to the next submission, s (median)", 5.0);
+const WORST_TAKEOVER_TARGET: BenchTarget = BenchTarget::at_most("the same, s (worst)", 10.0);
 
-pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec<Value>) -> Value {
+pub fn measure(settings: &BenchSettings, of_dc: bool, of_slurm: bool, targets: &mut Vec<Value>) -> Value {
     println!("from the controller's death to the next accepted submission, all hosts on this machine:");
     let slurm = |conf: &str, repeats: usize| (0..repeats).filter_map(|_| slurm(conf)).collect::<Vec<_>>();
-    let queued = if setting.quick { 1000 } else { QUEUED };
+    let queued = if settings.quick { 1000 } else { QUEUED };
     let ([killed, off], long, tuned, default) = std::thread::scope(|scope| {
         // Slurm with default timeouts waits two minutes and needs almost no CPU, so it runs in parallel.
-        let default = scope.spawn(|| slurm("", usize::from(of_slurm && !setting.quick)));
-        let short = of_dc.then(|| dc(setting.repeats(6), 0)).flatten().unwrap_or_default();
-        let long = of_dc.then(|| dc(setting.repeats(2), queued)).flatten().unwrap_or_default().concat();
-        let tuned = slurm(TUNED, if of_slurm { setting.repeats(4) } else { 0 });
+        let default = scope.spawn(|| slurm("", usize::from(of_slurm && !settings.quick)));
+        let short = of_dc.then(|| time_dc_takeovers(settings.repeats(6), 0)).flatten().unwrap_or_default();
+        let long = of_dc
+            .then(|| time_dc_takeovers(settings.repeats(2), queued))
+            .flatten()
+            .unwrap_or_default()
+            .concat();
+        let tuned = slurm(TUNED_SLURM_CONF, if of_slurm { settings.repeats(4) } else { 0 });
         (short, long, tuned, default.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
 
-    let both = Sample::new([&killed[..], &off].concat());
+    let both = SortedSample::new([&killed[..], &off].concat());
     let (mut rows, mut all) = (Vec::new(), Map::new());
     for (name, title, times) in [
         ("dc_killed", "dc, dcsched killed and its state erased", killed),
@@ -49,46 +54,51 @@ pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec
         ("slurm_tuned", "Slurm, slurmctld killed, SlurmctldTimeout=3", tuned),
     ] {
         if !times.is_empty() {
-            let (count, sample) = (times.len(), Sample::new(times));
+            let (count, sample) = (times.len(), SortedSample::new(times));
             rows.push(vec![title.to_owned(), sample.shown(1), count.to_string()]);
             all.insert(name.to_owned(), sample.to_json());
         }
     }
     table::print(&["", "s, median (range)", "times"], &rows);
     if of_dc {
-        targets.extend([MEDIAN.judge(both.median(), 1), WORST.judge(both.max(), 1)]);
+        targets.extend([
+            MEDIAN_TAKEOVER_TARGET.check_and_print(both.median(), 1),
+            WORST_TAKEOVER_TARGET.check_and_print(both.max(), 1),
+        ]);
     }
     Value::Object(all)
 }
 
 /// Seconds from the call of `fault` until [`PROBES`] has an answer; infinite at the deadline.
-fn outage(probes: Order<'_>, fault: impl FnOnce()) -> f64 {
-    let began = Instant::now();
+fn time_outage(probes: HostCommand<'_>, fault: impl FnOnce()) -> f64 {
+    let started_at = Instant::now();
     fault();
     let probes = probes.start();
-    let accepted = within(DEADLINE, || probes.out().contains("accepted").then(|| began.elapsed()));
+    let accepted =
+        within(DEADLINE, || probes.stdout_text().contains("accepted").then(|| started_at.elapsed()));
     accepted.map_or(f64::INFINITY, |took| took.as_secs_f64())
 }
 
 /// Waits for up to a second, so that faults hit any moment between two heartbeats.
-fn any_moment() {
-    std::thread::sleep(Duration::from_millis(Random::new(Random::fresh_seed()).below(1000)));
+fn sleep_random_fraction() {
+    std::thread::sleep(Duration::from_millis(XorShiftRng::new(XorShiftRng::fresh_seed()).below(1000)));
 }
 
 /// The times after a kill of dcsched, and after a power cut of its host.
-fn dc(repeats: usize, queued: u64) -> Option<[Vec<f64>; 2]> {
-    let mut heads = Heads::start("dc's fail-over", Plan::with_heads(2, 2))?;
-    heads.ask(0, "dcctl").words("drain n[5-6]").run().ends_with(0);
-    let socket = heads.host(heads.until_settled()).outside("/run/dc/socket");
-    let filled = Submitter::connect(&socket).and_then(|mut it| it.submit(0..queued, 256));
+fn time_dc_takeovers(repeats: usize, queued: u64) -> Option<[Vec<f64>; 2]> {
+    let mut heads = FailoverCluster::start("dc's fail-over", ClusterSpec::with_heads(2, 2))?;
+    heads.command(0, "dcctl").args("drain n[5-6]").run().assert_status(0);
+    let socket = heads.host(heads.wait_until_settled()).outside_path("/run/dc/socket");
+    let filled = BenchSubmitter::connect(&socket).and_then(|mut it| it.submit(0..queued, 256));
     filled.inspect_err(|error| println!("the queue was not filled: {error}")).ok()?;
     let mut times = [Vec::new(), Vec::new()];
     for round in 0..2 * repeats {
-        let (old, is_host) = (heads.until_settled(), round % 2 == 1);
-        any_moment();
-        let fault = || if is_host { heads.host(old).power_off() } else { heads.erase(old) };
-        times[round % 2].push(outage(heads.ask(0, "bash").arg("-c").arg(PROBES).arg("dcbatch"), fault));
-        let new = heads.until_leader_is_not(old);
+        let (old, is_host) = (heads.wait_until_settled(), round % 2 == 1);
+        sleep_random_fraction();
+        let fault = || if is_host { heads.host(old).power_off() } else { heads.erase_state(old) };
+        times[round % 2]
+            .push(time_outage(heads.command(0, "bash").arg("-c").arg(PROBES).arg("dcbatch"), fault));
+        let new = heads.wait_for_new_leader(old);
         if is_host {
             heads.net.power_on(old);
             heads.start_etcd();
@@ -103,11 +113,11 @@ fn dc(repeats: usize, queued: u64) -> Option<[Vec<f64>; 2]> {
 /// Times Slurm's fail-over. The backup runs on the first node and shares the primary's state directory.
 fn slurm(conf: &str) -> Option<f64> {
     let what = "Slurm's fail-over";
-    let slurm = Slurm::start(what, By::Parents, 2, &format!("SlurmctldHost=n2\n{conf}"))?;
+    let slurm = SlurmCluster::start(what, SlurmProctrack::Parents, 2, &format!("SlurmctldHost=n2\n{conf}"))?;
     slurm.start_backup(1);
     slurm.submit("-H --wrap true");
-    any_moment();
-    Some(outage(slurm.sh(PROBES).arg("sbatch"), || {
-        slurm.net.host(0).kill_called("slurmctld");
+    sleep_random_fraction();
+    Some(time_outage(slurm.sh(PROBES).arg("sbatch"), || {
+        slurm.net.host(0).kill_named("slurmctld");
     }))
 }

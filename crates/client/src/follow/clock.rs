@@ -12,9 +12,9 @@ pub struct JobClock {
     /// When the last attempt ended, by this axis and by this process's clock.
     last_ns: Option<(u64, u64)>,
     /// Whether the scheduler may have restarted, so that the offset must be computed again.
-    is_open: bool,
+    needs_resync: bool,
     /// When the first measured attempt started.
-    began_ns: Option<u64>,
+    started_ns: Option<u64>,
     /// The rank of each running subtask, and the time that each rank has run.
     ranks: BTreeMap<SubtaskId, Rank>,
     busy_ns: BTreeMap<Rank, u64>,
@@ -23,7 +23,7 @@ pub struct JobClock {
 impl JobClock {
     /// Handles a reconnect to the scheduler.
     pub fn on_connected(&mut self) {
-        self.is_open = true;
+        self.needs_resync = true;
     }
 
     pub fn on_launched(&mut self, subtask: SubtaskId, rank: Rank) {
@@ -32,7 +32,7 @@ impl JobClock {
 
     /// Adds a subtask's run time to its rank's total, and returns the total. The subtasks of an MPI rank each have a
     /// share of its time.
-    pub fn rank_ns(&mut self, subtask: SubtaskId, ran_ns: u64) -> u64 {
+    pub fn add_rank_time(&mut self, subtask: SubtaskId, ran_ns: u64) -> u64 {
         let Some(rank) = self.ranks.remove(&subtask) else { return ran_ns };
         let busy_ns = self.busy_ns.entry(rank).or_default();
         *busy_ns = busy_ns.saturating_add(ran_ns);
@@ -42,16 +42,16 @@ impl JobClock {
     /// Handles the end of an attempt at `ended_ns` by the scheduler's clock and `now_ns` by this process's, after its
     /// rank has run for `ran_ns`. Returns the time from the first attempt's start to that end.
     pub fn on_ended(&mut self, ended_ns: u64, ran_ns: u64, now_ns: u64) -> u64 {
-        if std::mem::take(&mut self.is_open)
+        if std::mem::take(&mut self.needs_resync)
             && let Some((last_ns, at_ns)) = self.last_ns
         {
             self.offset_ns = last_ns.saturating_add(now_ns.saturating_sub(at_ns)).saturating_sub(ended_ns);
         }
         let ended_ns = ended_ns.saturating_add(self.offset_ns);
         self.last_ns = Some((ended_ns, now_ns));
-        let began_ns = ended_ns.saturating_sub(ran_ns);
-        let first_ns = self.began_ns.map_or(began_ns, |first_ns| first_ns.min(began_ns));
-        self.began_ns = Some(first_ns);
+        let started_ns = ended_ns.saturating_sub(ran_ns);
+        let first_ns = self.started_ns.map_or(started_ns, |first_ns| first_ns.min(started_ns));
+        self.started_ns = Some(first_ns);
         ended_ns - first_ns
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scheduler_that_is_started_again_does_not_turn_back_time() {
+    fn job_clock_is_monotonic_across_scheduler_restart() {
         let mut clock = JobClock::default();
         assert_eq!(clock.on_ended(1000, 100, 50), 100);
         assert_eq!(clock.on_ended(1300, 400, 350), 400);

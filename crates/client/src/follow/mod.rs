@@ -4,16 +4,16 @@
 mod clock;
 mod reconnect;
 
-use crate::{ClusterError, Connection, Interrupt, Target};
+use crate::{ClusterError, InterruptSource, SchedulerConnection, SchedulerTarget};
 use clock::JobClock;
-use dc_model::cluster::client::{FromClient, RecordBytes, ToClient, WhichJob};
-use dc_model::cluster::{JobRow, NodeRow, RankProgress, SubtaskRow, Wants};
+use dc_model::cluster::client::{EncodedRecord, FromClient, JobRef, ToClient};
+use dc_model::cluster::{JobRow, NodeRow, RankProgress, ResourceRequest, SubtaskRow};
 use dc_model::codec::DecodeError;
 use dc_model::job::JobRecord;
 use dc_model::wire::{FrameBuffer, FromStarter};
 use dc_model::{JobUuid, Record};
 use nix::poll::{PollFd, PollTimeout, poll};
-use reconnect::Link;
+use reconnect::ReconnectingLink;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,46 +21,61 @@ use thiserror::Error;
 
 /// The scheduler's answer to a request to subscribe to a job.
 #[derive(Debug)]
-pub struct Attached {
+pub struct JobAttachment {
     pub id: u64,
-    pub wants: Wants,
+    pub resource_request: ResourceRequest,
     /// The encoded state after record `seq`; empty if the job's records are sent from the first one.
     pub state: Vec<u8>,
     seq: u64,
     record: Vec<u8>,
     is_passive: bool,
-    keeps_times: bool,
+    keeps_scheduler_times: bool,
 }
 
-impl Attached {
-    pub(crate) fn of(answer: ToClient) -> Option<Self> {
-        let ToClient::Attached { id, wants, record, seq, state, .. } = answer else { return None };
-        Some(Self { id, wants: *wants, state, seq, record, is_passive: false, keeps_times: false })
+impl JobAttachment {
+    pub(crate) fn from_answer(answer: ToClient) -> Option<Self> {
+        let ToClient::Attached { id, resource_request, record, seq, state, .. } = answer else { return None };
+        Some(Self {
+            id,
+            resource_request: *resource_request,
+            state,
+            seq,
+            record,
+            is_passive: false,
+            keeps_scheduler_times: false,
+        })
     }
 
     pub fn record(&self) -> Result<JobRecord, DecodeError> {
-        dc_spool::job::decode(&self.record).map_err(|_| DecodeError::Impossible("job record"))
+        dc_spool::job::decode(&self.record).map_err(|_| DecodeError::Invalid("job record"))
     }
 }
 
-impl Connection {
+impl SchedulerConnection {
     /// Subscribes to a job. A [`JobSubscription`] then takes over the connection.
-    pub fn attach(&mut self, job: WhichJob, signals: &impl Interrupt) -> Result<Attached, ClusterError> {
-        let answer = self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
-        Attached::of(answer).map_or_else(|| self.unexpected(), Ok)
+    pub fn attach(
+        &mut self,
+        job: JobRef,
+        signals: &impl InterruptSource,
+    ) -> Result<JobAttachment, ClusterError> {
+        let answer = self.round_trip(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
+        JobAttachment::from_answer(answer).map_or_else(|| self.unexpected_answer(), Ok)
     }
 
     /// Like [`SchedulerConnection::attach`], but without any effect on the job. Times in the records stay on the
     /// scheduler's axis.
-    pub fn watch(&mut self, job: WhichJob) -> Result<Attached, ClusterError> {
+    pub fn watch(&mut self, job: JobRef) -> Result<JobAttachment, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release that cannot show a job live: it must be upgraded first";
-            return Err(ClusterError::Refused { status: dc_model::exit::DC_ERROR, text: text.to_owned() });
+            return Err(ClusterError::Refused {
+                exit_status: dc_model::exit::DC_ERROR,
+                text: text.to_owned(),
+            });
         }
-        let answer = self.ask(|request| FromClient::Watch { request, job, after: 0 }, &())?;
-        Attached::of(answer).map_or_else(
-            || self.unexpected(),
-            |it| Ok(Attached { is_passive: true, keeps_times: true, ..it }),
+        let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, &())?;
+        JobAttachment::from_answer(answer).map_or_else(
+            || self.unexpected_answer(),
+            |it| Ok(JobAttachment { is_passive: true, keeps_scheduler_times: true, ..it }),
         )
     }
 
@@ -68,20 +83,21 @@ impl Connection {
     /// [`JobSubscription::offer_merge`].
     pub fn attach_passively(
         &mut self,
-        job: WhichJob,
-        signals: &impl Interrupt,
-    ) -> Result<Attached, ClusterError> {
+        job: JobRef,
+        signals: &impl InterruptSource,
+    ) -> Result<JobAttachment, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             return self.attach(job, signals);
         }
-        let answer = self.ask(|request| FromClient::Watch { request, job, after: 0 }, signals)?;
-        Attached::of(answer).map_or_else(|| self.unexpected(), |it| Ok(Attached { is_passive: true, ..it }))
+        let answer = self.round_trip(|request| FromClient::Watch { request, job, after: 0 }, signals)?;
+        JobAttachment::from_answer(answer)
+            .map_or_else(|| self.unexpected_answer(), |it| Ok(JobAttachment { is_passive: true, ..it }))
     }
 }
 
 /// An update about a subscribed job.
 #[derive(Debug)]
-pub enum Update {
+pub enum SubscriptionUpdate {
     /// A record, with its sequence number. Its times count from the start of the first attempt that was seen.
     Record(u64, Record),
     /// The encoded state after the record with this sequence number. It replaces records that the scheduler no longer
@@ -107,11 +123,11 @@ pub enum Update {
         was_reported: bool,
     },
     /// The job cannot be followed any further.
-    Failed(FollowError),
+    Failed(SubscriptionError),
 }
 
 #[derive(Debug, Error)]
-pub enum FollowError {
+pub enum SubscriptionError {
     /// The connection failed for good. The job may still be running.
     #[error(transparent)]
     Connection(ClusterError),
@@ -127,74 +143,74 @@ pub enum FollowError {
 
 /// An update that is held back until it and all earlier records are durable.
 #[derive(Debug)]
-enum Pending {
-    Record(u64, RecordBytes),
+enum UndeliveredUpdate {
+    Record(u64, EncodedRecord),
     Report(u32, Box<FromStarter>),
 }
 
 /// A subscription to one job's records. Never blocks, except in [`JobSubscription::wait`].
-pub struct Follower {
+pub struct JobSubscription {
     job: JobUuid,
     /// If true, the scheduler does not count this client as one of the job's commands, and does not ask it to merge.
     is_passive: bool,
     /// If true, times in records stay on the scheduler's axis.
-    keeps_times: bool,
-    link: Link,
+    keeps_scheduler_times: bool,
+    link: ReconnectingLink,
     /// The id of the last request to subscribe again.
     attach_request: Option<u64>,
-    pending: VecDeque<Pending>,
+    pending: VecDeque<UndeliveredUpdate>,
     /// The sequence numbers of the last record received, the last durable one, and the last one delivered.
     received_seq: u64,
     durable_seq: u64,
-    given_seq: u64,
+    delivered_seq: u64,
     clock: JobClock,
-    began: Instant,
-    updates: Vec<Update>,
+    started_at: Instant,
+    updates: Vec<SubscriptionUpdate>,
 }
 
-impl Follower {
+impl JobSubscription {
     pub fn new(
-        connection: Connection,
-        target: Arc<Target>,
+        connection: SchedulerConnection,
+        target: Arc<SchedulerTarget>,
         job: JobUuid,
-        attached: Attached,
+        attached: JobAttachment,
     ) -> Result<Self, ClusterError> {
-        let mut follower = Self {
+        let mut subscription = Self {
             job,
             is_passive: attached.is_passive,
-            keeps_times: attached.keeps_times,
-            link: Link::new(connection, target)?,
+            keeps_scheduler_times: attached.keeps_scheduler_times,
+            link: ReconnectingLink::new(connection, target)?,
             attach_request: None,
             pending: VecDeque::new(),
             received_seq: 0,
             durable_seq: 0,
-            given_seq: 0,
+            delivered_seq: 0,
             clock: JobClock::default(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             updates: Vec::new(),
         };
-        follower.on_state(attached.seq, attached.state);
-        Ok(follower)
+        subscription.on_snapshot(attached.seq, attached.state);
+        Ok(subscription)
     }
 
     /// Sends and receives without blocking, reconnects when that is due, and returns the new updates.
-    pub fn turn(&mut self) -> Vec<Update> {
-        if self.link.redial(&mut self.updates) {
+    pub fn pump(&mut self) -> Vec<SubscriptionUpdate> {
+        if self.link.drive_reconnect(&mut self.updates) {
             self.clock.on_connected();
             self.pending.clear();
-            self.received_seq = self.given_seq;
-            self.attach_again();
+            self.received_seq = self.delivered_seq;
+            self.resubscribe();
         }
         let mut messages = Vec::new();
         let failure = self.link.receive(&mut messages);
         messages.into_iter().for_each(|message| self.on_message(message));
-        self.give_durable();
-        self.updates.extend(failure.map(Update::Failed));
+        self.deliver_durable();
+        self.updates.extend(failure.map(SubscriptionUpdate::Failed));
         std::mem::take(&mut self.updates)
     }
 
-    fn attach_again(&mut self) {
-        let (job, after, is_passive) = (WhichJob::Uuid(self.job), self.given_seq, self.is_passive);
+    fn resubscribe(&mut self) {
+        let (job, after, is_passive) = (JobRef::Uuid(self.job), self.delivered_seq, self.is_passive);
         self.attach_request = Some(self.link.send_first(|request| match is_passive {
             true => FromClient::Watch { request, job, after },
             false => FromClient::Attach { request, job, after },
@@ -204,7 +220,7 @@ impl Follower {
     /// Makes the scheduler count this client as one of the job's commands, so that it may be asked to merge.
     pub fn offer_merge(&mut self) {
         if std::mem::take(&mut self.is_passive) && self.link.is_connected() {
-            self.attach_again();
+            self.resubscribe();
         }
     }
 
@@ -215,7 +231,7 @@ impl Follower {
 
     /// Queues a signal for all ranks of the job; [`FromClient::Signal`] explains the flags.
     pub fn signal(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
-        let (job, subtask) = (WhichJob::Uuid(self.job), None);
+        let (job, subtask) = (JobRef::Uuid(self.job), None);
         self.send(|request| FromClient::Signal {
             request,
             job,
@@ -228,19 +244,19 @@ impl Follower {
 
     /// Sends queued messages, as far as possible without blocking.
     pub fn flush(&mut self) {
-        self.updates.extend(self.link.flush().map(Update::Failed));
+        self.updates.extend(self.link.flush().map(SubscriptionUpdate::Failed));
     }
 
     /// Returns the descriptor to poll, and the longest time until the next [`JobSubscription::pump`].
     #[must_use]
-    pub fn interest(&self) -> (PollFd<'_>, Duration) {
-        (self.link.descriptor(), if self.updates.is_empty() { self.link.timeout() } else { Duration::ZERO })
+    pub fn poll_interest(&self) -> (PollFd<'_>, Duration) {
+        (self.link.poll_fd(), if self.updates.is_empty() { self.link.timeout() } else { Duration::ZERO })
     }
 
     /// Blocks until [`JobSubscription::pump`] has work to do.
     pub fn wait(&mut self) {
         self.flush();
-        let (descriptor, timeout) = self.interest();
+        let (descriptor, timeout) = self.poll_interest();
         // Errors such as EINTR are ignored: the next `pump` checks what has arrived.
         let _ = poll(&mut [descriptor], PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
     }
@@ -256,8 +272,8 @@ impl Follower {
     }
 
     /// Limits reconnecting to a lost scheduler to one minute from here on.
-    pub fn limit_patience(&mut self) {
-        self.link.gives_up = true;
+    pub fn limit_reconnect_time(&mut self) {
+        self.link.has_reconnect_limit = true;
     }
 
     /// Closes the connection, and does not reconnect.
@@ -267,101 +283,107 @@ impl Follower {
 
     fn on_message(&mut self, message: ToClient) {
         let update = match message {
-            ToClient::Attached { seq, state, .. } => return self.on_state(seq, state),
+            ToClient::Attached { seq, state, .. } => return self.on_snapshot(seq, state),
             ToClient::Records { job, first_seq, records, durable_seq, .. } if job == self.job => {
                 for (seq, record) in (first_seq..).zip(records) {
                     if seq > self.received_seq {
                         self.received_seq = seq;
-                        self.pending.push_back(Pending::Record(seq, record));
+                        self.pending.push_back(UndeliveredUpdate::Record(seq, record));
                     }
                 }
                 self.durable_seq = self.durable_seq.max(durable_seq);
                 return;
             }
             ToClient::Report { job, node, frame, .. } if job == self.job => {
-                return self.pending.extend(report(&frame).map(|report| Pending::Report(node, report)));
+                return self
+                    .pending
+                    .extend(report(&frame).map(|report| UndeliveredUpdate::Report(node, report)));
             }
             ToClient::Merge { job } if job == self.job => {
-                self.give_durable();
-                Update::Merge
+                self.deliver_durable();
+                SubscriptionUpdate::Merge
             }
             ToClient::Ended { job, status, .. } if job == self.job => {
-                self.give_durable();
-                Update::Ended(status)
+                self.deliver_durable();
+                SubscriptionUpdate::Ended(status)
             }
-            ToClient::Progress { job, said, .. } if job == self.job => Update::Progress(said),
-            ToClient::Nodes { nodes, .. } => Update::Nodes(nodes),
+            ToClient::Progress { job, ranks, .. } if job == self.job => SubscriptionUpdate::Progress(ranks),
+            ToClient::Nodes { nodes, .. } => SubscriptionUpdate::Nodes(nodes),
             ToClient::Jobs { jobs, .. } => {
                 return self
                     .updates
-                    .extend(jobs.into_iter().find(|row| row.uuid == self.job).map(Update::Job));
+                    .extend(jobs.into_iter().find(|row| row.uuid == self.job).map(SubscriptionUpdate::Job));
             }
-            ToClient::Subtasks { subtasks, .. } => Update::Subtasks(subtasks),
+            ToClient::Subtasks { subtasks, .. } => SubscriptionUpdate::Subtasks(subtasks),
             ToClient::Refused { request, text, .. } if Some(request) == self.attach_request => {
-                Update::Failed(FollowError::Refused(text))
+                SubscriptionUpdate::Failed(SubscriptionError::Refused(text))
             }
-            ToClient::Refused { text, .. } => Update::Refused(text),
+            ToClient::Refused { text, .. } => SubscriptionUpdate::Refused(text),
             _ => return,
         };
         self.updates.push(update);
     }
 
-    fn on_state(&mut self, seq: u64, state: Vec<u8>) {
-        if state.is_empty() || seq <= self.given_seq {
+    fn on_snapshot(&mut self, seq: u64, state: Vec<u8>) {
+        if state.is_empty() || seq <= self.delivered_seq {
             return;
         }
-        self.give_durable();
-        self.pending.retain(|pending| !matches!(pending, Pending::Record(of, _) if *of <= seq));
-        (self.received_seq, self.durable_seq, self.given_seq) = (seq, seq, seq);
-        self.updates.push(Update::State(seq, state));
+        self.deliver_durable();
+        self.pending.retain(|pending| !matches!(pending, UndeliveredUpdate::Record(of, _) if *of <= seq));
+        (self.received_seq, self.durable_seq, self.delivered_seq) = (seq, seq, seq);
+        self.updates.push(SubscriptionUpdate::State(seq, state));
     }
 
     /// Delivers the durable records and the reports between them, and acknowledges them.
-    fn give_durable(&mut self) {
-        let before = self.given_seq;
+    fn deliver_durable(&mut self) {
+        let before = self.delivered_seq;
         while let Some(next) = self.pending.front() {
-            if matches!(next, Pending::Record(seq, _) if *seq > self.durable_seq) {
+            if matches!(next, UndeliveredUpdate::Record(seq, _) if *seq > self.durable_seq) {
                 break;
             }
             match self.pending.pop_front() {
-                Some(Pending::Record(seq, bytes)) => self.give_record(seq, &bytes),
-                Some(Pending::Report(node, report)) => self.updates.push(Update::Report(node, report)),
+                Some(UndeliveredUpdate::Record(seq, bytes)) => self.deliver_record(seq, &bytes),
+                Some(UndeliveredUpdate::Report(node, report)) => {
+                    self.updates.push(SubscriptionUpdate::Report(node, report))
+                }
                 None => {}
             }
         }
-        let (job, seq) = (self.job, self.given_seq);
+        let (job, seq) = (self.job, self.delivered_seq);
         if seq > before {
-            self.send(|_| FromClient::Window { job, seq });
+            self.send(|_| FromClient::AckRecords { job, seq });
         }
     }
 
-    fn give_record(&mut self, seq: u64, bytes: &RecordBytes) {
+    fn deliver_record(&mut self, seq: u64, bytes: &EncodedRecord) {
         let record = dc_spool::journal::from_payload(bytes.kind, &bytes.payload);
-        let Some(mut record) = record.ok().filter(|_| seq == self.given_seq + 1) else {
+        let Some(mut record) = record.ok().filter(|_| seq == self.delivered_seq + 1) else {
             self.pending.clear();
-            return self.updates.push(Update::Failed(self.contradiction(seq)));
+            return self.updates.push(SubscriptionUpdate::Failed(self.inconsistency_error(seq)));
         };
-        self.given_seq = seq;
+        self.delivered_seq = seq;
         let mut status = None;
         match &mut record {
-            Record::Launched { .. } | Record::Measured { .. } if self.keeps_times => {}
+            Record::Launched { .. } | Record::Measured { .. } if self.keeps_scheduler_times => {}
             Record::Launched { subtask, rank, .. } => self.clock.on_launched(*subtask, *rank),
             Record::Measured { subtask, ended_ns, ran_ns, .. } => {
-                let now_ns = u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-                let rank_ns = self.clock.rank_ns(*subtask, *ran_ns);
+                let now_ns = u64::try_from(self.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
+                let rank_ns = self.clock.add_rank_time(*subtask, *ran_ns);
                 *ended_ns = self.clock.on_ended(*ended_ns, rank_ns, now_ns);
             }
             Record::Ended { status: ended } => status = Some(*ended),
             _ => {}
         }
-        self.updates.push(Update::Record(seq, record));
-        self.updates.extend(status.map(Update::Ended));
+        self.updates.push(SubscriptionUpdate::Record(seq, record));
+        self.updates.extend(status.map(SubscriptionUpdate::Ended));
     }
 
     /// Returns the error for a record that contradicts the job's state.
     #[must_use]
-    pub fn contradiction(&self, seq: u64) -> FollowError {
-        FollowError::Refused(ClusterError::Contradiction { place: self.link.target.shown(), seq }.to_string())
+    pub fn inconsistency_error(&self, seq: u64) -> SubscriptionError {
+        SubscriptionError::Refused(
+            ClusterError::InconsistentHistory { place: self.link.target.display_address(), seq }.to_string(),
+        )
     }
 }
 

@@ -1,10 +1,10 @@
 //! A subscription's connection to the scheduler. While it is lost, messages are queued, and reconnects are tried with
 //! growing delays.
 
-use super::{FollowError, Update};
-use crate::mailbox::{LOOK_AGAIN, Mailbox};
-use crate::request::number;
-use crate::{ClusterError, Connection, PATIENCE, Target};
+use super::{SubscriptionError, SubscriptionUpdate};
+use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
+use crate::request::answered_request_id;
+use crate::{ClusterError, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget};
 use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, ToClient};
 use nix::poll::{PollFd, PollFlags};
@@ -14,33 +14,33 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The first and the longest delay between two reconnect tries.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
 /// Shorter outages are not reported: the scheduler may just be restarting.
-const REPORT_AFTER: Duration = Duration::from_secs(2);
+const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// With several schedulers, the leader is pinged after this time without a message.
-const QUIET_MAX: Duration = Duration::from_secs(1);
+const PING_AFTER_SILENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Outage {
+struct SubscriptionOutage {
     since: Instant,
-    why: String,
+    last_error: String,
     /// When to try connecting next; `None` while a try is under way.
     next_dial: Option<Instant>,
-    pause: Duration,
+    retry_delay: Duration,
     /// When to report the outage; `None` until a search among several schedulers has found the reason.
     report_at: Option<Instant>,
     is_reported: bool,
 }
 
 /// A connection to the scheduler that reconnects by itself, with the state of the current outage.
-pub(super) struct Link {
-    pub target: Arc<Target>,
+pub(super) struct ReconnectingLink {
+    pub target: Arc<SchedulerTarget>,
     /// Whether reconnecting is abandoned after [`REQUEST_RETRY_TIMEOUT`].
-    pub gives_up: bool,
-    connection: Option<Connection>,
-    outage: Option<Outage>,
-    dialled: Mailbox<Result<Connection, ClusterError>>,
+    pub has_reconnect_limit: bool,
+    connection: Option<SchedulerConnection>,
+    outage: Option<SubscriptionOutage>,
+    connect_results: Mailbox<Result<SchedulerConnection, ClusterError>>,
     unsent: VecDeque<FromClient>,
     /// Stop and signal requests that were sent but not answered, with their ids.
     unanswered: Vec<(u64, FromClient)>,
@@ -49,26 +49,29 @@ pub(super) struct Link {
     /// When to ping the scheduler; `None` with a single scheduler, and while a ping is unanswered.
     ping_at: Option<Instant>,
     /// The last request id. It counts across connections, because queued messages outlive them.
-    last_request: u64,
+    last_request_id: u64,
 }
 
-fn next_ping(target: &Target) -> Option<Instant> {
-    target.has_several().then(|| Instant::now() + QUIET_MAX)
+fn next_ping(target: &SchedulerTarget) -> Option<Instant> {
+    target.has_failover().then(|| Instant::now() + PING_AFTER_SILENCE)
 }
 
-impl Link {
-    pub fn new(mut connection: Connection, target: Arc<Target>) -> Result<Self, ClusterError> {
+impl ReconnectingLink {
+    pub fn new(
+        mut connection: SchedulerConnection,
+        target: Arc<SchedulerTarget>,
+    ) -> Result<Self, ClusterError> {
         let system = |source| ClusterError::System { what: "create an event queue", source };
         Ok(Self {
-            gives_up: target.is_private,
+            has_reconnect_limit: target.is_private,
             ping_at: next_ping(&target),
             unanswered: Vec::new(),
             horizon: None,
             target,
-            last_request: connection.next_request(),
+            last_request_id: connection.next_request_id(),
             connection: Some(connection),
             outage: None,
-            dialled: Mailbox::new().map_err(system)?,
+            connect_results: Mailbox::new().map_err(system)?,
             unsent: VecDeque::new(),
         })
     }
@@ -78,30 +81,30 @@ impl Link {
     }
 
     pub fn version(&mut self) -> Option<u16> {
-        self.connection.as_mut().map(Connection::version)
+        self.connection.as_mut().map(SchedulerConnection::version)
     }
 
     pub fn send(&mut self, message: impl FnOnce(u64) -> FromClient) {
-        self.last_request += 1;
-        self.unsent.push_back(message(self.last_request));
+        self.last_request_id += 1;
+        self.unsent.push_back(message(self.last_request_id));
     }
 
     /// Queues a message ahead of all others, and returns its request id.
     pub fn send_first(&mut self, message: impl FnOnce(u64) -> FromClient) -> u64 {
-        self.last_request += 1;
-        self.unsent.push_front(message(self.last_request));
-        self.last_request
+        self.last_request_id += 1;
+        self.unsent.push_front(message(self.last_request_id));
+        self.last_request_id
     }
 
     /// Moves queued messages into the connection's outbox, until that is full.
-    fn fill_outbox(&mut self) -> Option<&mut Connection> {
+    fn fill_outbox(&mut self) -> Option<&mut SchedulerConnection> {
         let connection = self.connection.as_mut()?;
         while self.unsent.front().is_some_and(|message| connection.send(message).is_ok()) {
             match self.unsent.pop_front() {
                 Some(order @ (FromClient::Stop { request, .. } | FromClient::Signal { request, .. })) => {
                     self.unanswered.push((request, order));
                 }
-                Some(FromClient::Horizon { job, left_ns }) => {
+                Some(FromClient::TimeHorizon { job, left_ns }) => {
                     self.horizon =
                         Instant::now().checked_add(Duration::from_nanos(left_ns)).map(|at| (job, at));
                 }
@@ -111,16 +114,17 @@ impl Link {
         Some(connection)
     }
 
-    pub fn flush(&mut self) -> Option<FollowError> {
+    pub fn flush(&mut self) -> Option<SubscriptionError> {
         let error = self.fill_outbox()?.flush().err()?;
         self.on_lost(error)
     }
 
-    pub fn receive(&mut self, messages: &mut Vec<ToClient>) -> Option<FollowError> {
-        let turned = self.fill_outbox()?.turn(messages);
+    pub fn receive(&mut self, messages: &mut Vec<ToClient>) -> Option<SubscriptionError> {
+        let turned = self.fill_outbox()?.pump(messages);
         if !messages.is_empty() {
             self.ping_at = next_ping(&self.target);
-            self.unanswered.retain(|(request, _)| messages.iter().all(|it| number(it) != Some(*request)));
+            self.unanswered
+                .retain(|(request, _)| messages.iter().all(|it| answered_request_id(it) != Some(*request)));
         }
         if let Err(error) = turned {
             return self.on_lost(error);
@@ -133,11 +137,11 @@ impl Link {
     }
 
     /// Requeues the messages that the lost scheduler may have missed, where that is safe.
-    fn repeat_orders(&mut self, updates: &mut Vec<Update>) {
+    fn requeue_unanswered(&mut self, updates: &mut Vec<SubscriptionUpdate>) {
         if let Some((job, at)) = self.horizon.take() {
             let left_ns =
                 u64::try_from(at.saturating_duration_since(Instant::now()).as_nanos()).unwrap_or(u64::MAX);
-            self.unsent.push_front(FromClient::Horizon { job, left_ns });
+            self.unsent.push_front(FromClient::TimeHorizon { job, left_ns });
         }
         for (_, order) in std::mem::take(&mut self.unanswered).into_iter().rev() {
             match order {
@@ -145,25 +149,25 @@ impl Link {
                     let text = format!(
                         "the scheduler was lost: it is unknown whether the ranks got signal {signal}"
                     );
-                    updates.push(Update::Refused(text));
+                    updates.push(SubscriptionUpdate::Refused(text));
                 }
                 order => self.unsent.push_front(order),
             }
         }
     }
 
-    fn on_lost(&mut self, error: ClusterError) -> Option<FollowError> {
+    fn on_lost(&mut self, error: ClusterError) -> Option<SubscriptionError> {
         self.connection = None;
         if !error.is_transient() {
-            return Some(FollowError::Connection(error));
+            return Some(SubscriptionError::Connection(error));
         }
-        let (since, why) = (Instant::now(), error.to_string());
-        let report_at = (!self.target.has_several()).then(|| since + REPORT_AFTER);
-        self.outage = Some(Outage {
+        let (since, last_error) = (Instant::now(), error.to_string());
+        let report_at = (!self.target.has_failover()).then(|| since + OUTAGE_REPORT_DELAY);
+        self.outage = Some(SubscriptionOutage {
             since,
-            why,
+            last_error,
             next_dial: Some(since),
-            pause: PAUSE_MIN,
+            retry_delay: RECONNECT_DELAY_MIN,
             report_at,
             is_reported: false,
         });
@@ -171,59 +175,60 @@ impl Link {
     }
 
     /// Does the work that is due during an outage. Returns whether there is a new connection.
-    pub fn redial(&mut self, updates: &mut Vec<Update>) -> bool {
+    pub fn drive_reconnect(&mut self, updates: &mut Vec<SubscriptionUpdate>) -> bool {
         let mut dialled = Vec::new();
-        self.dialled.drain(&mut dialled);
+        self.connect_results.drain(&mut dialled);
         let Some(mut outage) = self.outage.take() else { return false };
         let failure = match dialled.pop() {
             Some(Ok(connection)) => {
                 (self.connection, self.ping_at) = (Some(connection), next_ping(&self.target));
-                self.repeat_orders(updates);
-                updates.push(Update::Reconnected { was_reported: outage.is_reported });
+                self.requeue_unanswered(updates);
+                updates.push(SubscriptionUpdate::Reconnected { was_reported: outage.is_reported });
                 return true;
             }
             // A private scheduler is never restarted.
-            Some(Err(error)) if self.target.is_private && error.is_absent() => {
-                Some(FollowError::SchedulerEnded)
+            Some(Err(error)) if self.target.is_private && error.is_scheduler_absent() => {
+                Some(SubscriptionError::SchedulerEnded)
             }
-            Some(Err(error)) if !error.is_transient() => Some(FollowError::Connection(error)),
+            Some(Err(error)) if !error.is_transient() => Some(SubscriptionError::Connection(error)),
             Some(Err(error)) => {
-                (outage.why, outage.next_dial) = (error.to_string(), Some(Instant::now() + outage.pause));
+                (outage.last_error, outage.next_dial) =
+                    (error.to_string(), Some(Instant::now() + outage.retry_delay));
                 outage.report_at.get_or_insert_with(Instant::now);
-                if !self.target.has_several() {
-                    outage.pause = (outage.pause * 2).min(PAUSE_MAX);
+                if !self.target.has_failover() {
+                    outage.retry_delay = (outage.retry_delay * 2).min(RECONNECT_DELAY_MAX);
                 }
                 None
             }
             None => None,
         };
         let lasted = outage.since.elapsed();
-        let is_over = self.gives_up && lasted >= PATIENCE;
-        if let Some(failure) =
-            failure.or_else(|| is_over.then(|| FollowError::Unreachable { lasted, why: outage.why.clone() }))
-        {
-            updates.push(Update::Failed(failure));
+        let is_over = self.has_reconnect_limit && lasted >= REQUEST_RETRY_TIMEOUT;
+        if let Some(failure) = failure.or_else(|| {
+            is_over.then(|| SubscriptionError::Unreachable { lasted, why: outage.last_error.clone() })
+        }) {
+            updates.push(SubscriptionUpdate::Failed(failure));
             return false;
         }
         if outage.report_at.is_some_and(|due| due <= Instant::now())
             && !std::mem::replace(&mut outage.is_reported, true)
         {
-            updates.push(Update::Disconnected(outage.why.clone()));
+            updates.push(SubscriptionUpdate::Disconnected(outage.last_error.clone()));
         }
         if outage.next_dial.is_some_and(|due| due <= Instant::now()) {
-            let (target, dialled) = (Arc::clone(&self.target), self.dialled.clone());
+            let (target, dialled) = (Arc::clone(&self.target), self.connect_results.clone());
             let thread = std::thread::Builder::new().name("dial".to_owned());
-            let started = thread.spawn(move || dialled.push(Connection::dial(&target)));
-            outage.next_dial = started.is_err().then(|| Instant::now() + outage.pause);
+            let started = thread.spawn(move || dialled.push(SchedulerConnection::connect(&target)));
+            outage.next_dial = started.is_err().then(|| Instant::now() + outage.retry_delay);
         }
         self.outage = Some(outage);
         false
     }
 
-    pub fn descriptor(&self) -> PollFd<'_> {
+    pub fn poll_fd(&self) -> PollFd<'_> {
         match &self.connection {
-            Some(connection) => PollFd::new(connection.as_fd(), connection.flags()),
-            None => PollFd::new(self.dialled.as_fd(), PollFlags::POLLIN),
+            Some(connection) => PollFd::new(connection.as_fd(), connection.poll_flags()),
+            None => PollFd::new(self.connect_results.as_fd(), PollFlags::POLLIN),
         }
     }
 
@@ -236,13 +241,13 @@ impl Link {
         dues.chain([self.ping_at.filter(|_| self.is_connected())])
             .flatten()
             .map(|due| due.saturating_duration_since(Instant::now()))
-            .chain(self.connection.as_ref().map(Connection::timeout))
-            .fold(LOOK_AGAIN, Duration::min)
+            .chain(self.connection.as_ref().map(SchedulerConnection::timeout))
+            .fold(MAILBOX_RECHECK_INTERVAL, Duration::min)
     }
 
     pub fn close(&mut self) {
         self.fill_outbox();
-        self.connection.take().into_iter().for_each(Connection::close);
+        self.connection.take().into_iter().for_each(SchedulerConnection::close);
         self.outage = None;
     }
 }

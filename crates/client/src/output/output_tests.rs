@@ -2,42 +2,43 @@
 //! fakes that speak dcd's protocol.
 
 use super::*;
-use crate::nodes::Unreached;
-use crate::output::Missing;
-use crate::output::Streams;
-use crate::replica::Lane;
+use crate::nodes::NodeUnreachable;
+use crate::output::MissingOutput;
+use crate::output::OutputReaderHandle;
+use crate::replica::PlacedAttempt;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::peer::{FROM_PEER, FromPeer, StreamEnd, ToPeer};
-use dc_model::wire::{FrameBuffer, OutputAt, ToStarter};
+use dc_model::wire::{FrameBuffer, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, Rank};
 use dc_net::{
-    Conn, Event, LocalListener, LocalPolicy, Parties, Party, Rule, Rules, Session, Settings, Socket,
+    FrameRule, FrameRules, FrameSender, FrameSenderSet, LinkConn, LinkEvent, LinkSession, LinkSettings,
+    LocalListener, LocalSocketPolicy, StreamSocket,
 };
-use dc_node_client::client::Stream;
+use dc_node_client::client::JobStreamClient;
 use std::io::Read;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The node's end of a connection.
-struct FakeNode {
+struct FakeOutputNode {
     number: u32,
-    conn: Conn,
+    conn: LinkConn,
     sent: u64,
 }
 
-impl FakeNode {
+impl FakeOutputNode {
     /// Receives dcrun's next message. Returns `None` if dcrun has closed the connection.
-    fn hear(&mut self) -> Option<FromPeer> {
-        let end = Instant::now() + DEADLINE;
+    fn receive(&mut self) -> Option<FromPeer> {
+        let end = Instant::now() + TEST_TIMEOUT;
         loop {
             match self.conn.next_event() {
-                Ok(Some(Event::Frame { kind, body })) => match FromPeer::decode(kind, body).unwrap() {
-                    FromPeer::Alive => {}
+                Ok(Some(LinkEvent::Frame { kind, body })) => match FromPeer::decode(kind, body).unwrap() {
+                    FromPeer::KeepAlive => {}
                     message => return Some(message),
                 },
-                Ok(Some(Event::Up(_))) => {}
+                Ok(Some(LinkEvent::Up(_))) => {}
                 Ok(None) => {
                     assert!(Instant::now() < end, "dcrun was to say something");
                     let mut flags = PollFlags::POLLIN;
@@ -52,111 +53,131 @@ impl FakeNode {
     }
 
     /// Receives the attach request, and returns the position up to which dcrun has all output.
-    fn attached(&mut self) -> Option<OutputAt> {
-        match self.hear() {
-            Some(FromPeer::Attach { have, .. }) => have,
+    fn expect_attach(&mut self) -> Option<OutputPosition> {
+        match self.receive() {
+            Some(FromPeer::Attach { received, .. }) => received,
             other => panic!("{other:?}"),
         }
     }
 
-    fn say(&mut self, message: &ToPeer) {
+    fn send(&mut self, message: &ToPeer) {
         self.conn.send(message.kind(), &message.body()).unwrap();
         self.conn.on_writable(0).unwrap();
     }
 
-    fn from(&mut self, offset: u64) {
+    fn start_at(&mut self, offset: u64) {
         self.sent = offset;
-        self.say(&ToPeer::From(OutputAt { starter_inc: 9, offset }));
+        self.send(&ToPeer::OutputStart(OutputPosition { starter_incarnation: 9, offset }));
     }
 
     /// Sends output of subtask 0.
-    fn print(&mut self, text: &str, last: bool) {
+    fn print(&mut self, text: &str, is_last: bool) {
         let (subtask, attempt, rank) = (SubtaskId(0), Attempt(1), Rank(0));
         let bytes = text.as_bytes().to_vec();
-        let frame = Output { subtask, attempt, rank, stderr: false, last, bytes };
+        let frame = OutputFrame { subtask, attempt, rank, is_stderr: false, is_last, bytes };
         let mut encoded = Vec::new();
         frame.encode(&mut encoded);
         self.sent += encoded.len() as u64;
-        self.say(&ToPeer::Output { end: self.sent, frame });
+        self.send(&ToPeer::Output { end: self.sent, frame });
     }
 
-    fn hears(&mut self, what: &FromPeer) {
-        while self.hear().expect("it is still connected") != *what {}
+    fn wait_for_message(&mut self, what: &FromPeer) {
+        while self.receive().expect("it is still connected") != *what {}
     }
 }
 
-struct Made {
+struct FakeNodeConnector {
     dir: tempfile::TempDir,
-    made: Mutex<Sender<FakeNode>>,
+    new_nodes: Mutex<Sender<FakeOutputNode>>,
     fails: Arc<Mutex<Option<String>>>,
     tries: Arc<Mutex<u32>>,
 }
 
-impl Reach for Made {
-    fn streams(&self, node: &NodeRow, job: JobUuid, have: Option<OutputAt>) -> Result<Stream, Unreached> {
+impl NodeConnector for FakeNodeConnector {
+    fn open_streams(
+        &self,
+        node: &NodeRow,
+        job: JobUuid,
+        have: Option<OutputPosition>,
+    ) -> Result<JobStreamClient, NodeUnreachable> {
         let number = {
             let mut tries = self.tries.lock().unwrap();
             *tries += 1;
             *tries
         };
         if let Some(why) = self.fails.lock().unwrap().clone() {
-            return Err(Unreached(why));
+            return Err(NodeUnreachable(why));
         }
         let path = self.dir.path().join(number.to_string());
-        let listener = LocalListener::bind(&path, LocalPolicy::Own).unwrap();
-        let stream =
-            Stream::dial(&dc_node_client::client::NodeAt::Local(path, Vec::new()), job, have).unwrap();
+        let listener = LocalListener::bind(&path, LocalSocketPolicy::Own).unwrap();
+        let stream = JobStreamClient::dial(
+            &dc_node_client::client::NodeDialTarget::Local(path, Vec::new()),
+            job,
+            have,
+        )
+        .unwrap();
         let (socket, who) = listener.accept().unwrap().unwrap();
-        let from = Parties::of(&[Party::Local]);
-        let rule = |(kind, _, bytes): &(u8, &str, usize)| Rule { kind: *kind, from, body_bytes_max: *bytes };
-        let rules: Vec<Rule> = FROM_PEER.iter().map(rule).collect();
-        let settings = Settings::new(dc_model::VERSIONS, Arc::new(Rules::new(&rules).unwrap()));
-        let conn = Conn::new(Socket::Unix(socket), Session::local(who, settings, 0));
-        self.made.lock().unwrap().send(FakeNode { number: node.number, conn, sent: 0 }).unwrap();
+        let from = FrameSenderSet::new(&[FrameSender::Local]);
+        let rule =
+            |(kind, _, bytes): &(u8, &str, usize)| FrameRule { kind: *kind, from, body_bytes_max: *bytes };
+        let rules: Vec<FrameRule> = FROM_PEER.iter().map(rule).collect();
+        let settings =
+            LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules).unwrap()));
+        let conn = LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, 0));
+        self.new_nodes.lock().unwrap().send(FakeOutputNode { number: node.number, conn, sent: 0 }).unwrap();
         Ok(stream)
     }
 
-    fn at(&self, _: &NodeRow) -> Result<dc_node_client::client::NodeAt, Unreached> {
-        Err(Unreached("nobody asks".to_owned()))
+    fn resolve_address(
+        &self,
+        _: &NodeRow,
+    ) -> Result<dc_node_client::client::NodeDialTarget, NodeUnreachable> {
+        Err(NodeUnreachable("nobody asks".to_owned()))
     }
 }
 
-struct Stage {
-    streams: Streams,
-    made: Receiver<FakeNode>,
-    told: Receiver<Told>,
+struct OutputFixture {
+    streams: OutputReaderHandle,
+    new_nodes: Receiver<FakeOutputNode>,
+    events: Receiver<OutputReaderEvent>,
     console: UnixStream,
     fails: Arc<Mutex<Option<String>>>,
     tries: Arc<Mutex<u32>>,
 }
 
-fn stage(room: usize) -> Stage {
-    stage_of(plan(room))
+fn fixture(connections_max: usize) -> OutputFixture {
+    fixture_with(plan(connections_max))
 }
 
-fn plan(room: usize) -> Plan {
-    Plan {
+fn plan(connections_max: usize) -> OutputReaderConfig {
+    OutputReaderConfig {
         job: JobUuid([1; 16]),
-        streams: 1,
+        streams_per_attempt: 1,
         has_input: false,
         is_gang: false,
-        room,
+        connections_max,
         has_submitted: true,
         may_have_run_before: false,
     }
 }
 
-fn stage_of(plan: Plan) -> Stage {
-    let (sender, made) = channel();
+fn fixture_with(plan: OutputReaderConfig) -> OutputFixture {
+    let (sender, new_nodes) = channel();
     let (fails, tries) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(0)));
     let dir = tempfile::tempdir().unwrap();
-    let made_by =
-        Made { dir, made: Mutex::new(sender), fails: Arc::clone(&fails), tries: Arc::clone(&tries) };
+    let made_by = FakeNodeConnector {
+        dir,
+        new_nodes: Mutex::new(sender),
+        fails: Arc::clone(&fails),
+        tries: Arc::clone(&tries),
+    };
     let (ours, console) = UnixStream::pair().unwrap();
-    console.set_read_timeout(Some(DEADLINE)).unwrap();
-    let (tell, told) = channel();
-    let streams = Streams::start(Arc::new(made_by), plan, ours, move |what| drop(tell.send(what))).unwrap();
-    Stage { streams, made, told, console, fails, tries }
+    console.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+    let (event_sender, events) = channel();
+    let streams =
+        OutputReaderHandle::start(Arc::new(made_by), plan, ours, move |what| drop(event_sender.send(what)))
+            .unwrap();
+    OutputFixture { streams, new_nodes, events, console, fails, tries }
 }
 
 fn row(number: u32) -> NodeRow {
@@ -164,16 +185,16 @@ fn row(number: u32) -> NodeRow {
     NodeRow { number, name: format!("n{number}"), address, state: NodeState::Up, ..NodeRow::default() }
 }
 
-fn lane(node: u32) -> Lane {
-    Lane { subtask: SubtaskId(0), attempt: Attempt(1), rank: Rank(0), node }
+fn placed(node: u32) -> PlacedAttempt {
+    PlacedAttempt { subtask: SubtaskId(0), attempt: Attempt(1), rank: Rank(0), node }
 }
 
 /// Returns the next text that the console would show, or `None` at the end.
-fn shown(console: &mut UnixStream) -> Option<String> {
+fn next_console_text(console: &mut UnixStream) -> Option<String> {
     let mut frames = FrameBuffer::default();
     loop {
         if let Some((kind, body)) = frames.next_frame().unwrap() {
-            return Some(String::from_utf8(Output::decode(kind, body).unwrap().bytes).unwrap());
+            return Some(String::from_utf8(OutputFrame::decode(kind, body).unwrap().bytes).unwrap());
         }
         let mut byte = [0];
         match console.read(&mut byte) {
@@ -185,240 +206,266 @@ fn shown(console: &mut UnixStream) -> Option<String> {
 }
 
 fn wait<T>(receiver: &Receiver<T>) -> T {
-    receiver.recv_timeout(DEADLINE).unwrap()
+    receiver.recv_timeout(TEST_TIMEOUT).unwrap()
 }
 
 #[test]
-fn a_new_connection_goes_on_from_what_was_taken() {
-    let mut stage = stage_of(Plan { has_submitted: false, ..plan(9) });
-    stage.streams.launched(row(3), lane(3));
-    let mut node = wait(&stage.made);
-    assert_eq!((node.number, node.attached()), (3, None));
-    node.from(100);
+fn reconnect_resumes_after_acknowledged_output() {
+    let mut fixture = fixture_with(OutputReaderConfig { has_submitted: false, ..plan(9) });
+    fixture.streams.on_launched(row(3), placed(3));
+    let mut node = wait(&fixture.new_nodes);
+    assert_eq!((node.number, node.expect_attach()), (3, None));
+    node.start_at(100);
     node.print("a\n", false);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("a\n"));
+    assert_eq!(next_console_text(&mut fixture.console).as_deref(), Some("a\n"));
     let end = node.sent;
     drop(node);
-    let mut node = wait(&stage.made);
-    assert_eq!(node.attached(), Some(OutputAt { starter_inc: 9, offset: end }));
-    node.from(end);
+    let mut node = wait(&fixture.new_nodes);
+    assert_eq!(node.expect_attach(), Some(OutputPosition { starter_incarnation: 9, offset: end }));
+    node.start_at(end);
     node.print("b\n", true);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("b\n"));
-    node.hears(&FromPeer::Taken { at: OutputAt { starter_inc: 9, offset: node.sent } });
-    stage.streams.ended(lane(3));
-    stage.streams.job_ended();
-    node.hears(&FromPeer::JobEnded);
-    node.say(&ToPeer::Nothing);
-    assert_eq!(shown(&mut stage.console), None, "all was had");
-    assert!(stage.told.try_recv().is_err(), "nothing is missing");
+    assert_eq!(next_console_text(&mut fixture.console).as_deref(), Some("b\n"));
+    node.wait_for_message(&FromPeer::AckOutput {
+        at: OutputPosition { starter_incarnation: 9, offset: node.sent },
+    });
+    fixture.streams.on_attempt_ended(placed(3));
+    fixture.streams.on_job_ended();
+    node.wait_for_message(&FromPeer::JobEnded);
+    node.send(&ToPeer::NoMoreOutput);
+    assert_eq!(next_console_text(&mut fixture.console), None, "all was had");
+    assert!(fixture.events.try_recv().is_err(), "nothing is missing");
 }
 
 #[test]
-fn a_silent_node_is_waited_for_after_the_jobs_end() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(1), lane(1));
-    let mut node = wait(&stage.made);
-    stage.streams.ended(lane(1));
-    stage.streams.job_ended();
+fn silent_node_is_awaited_after_job_end() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(1), placed(1));
+    let mut node = wait(&output_fixture.new_nodes);
+    output_fixture.streams.on_attempt_ended(placed(1));
+    output_fixture.streams.on_job_ended();
     // Keep the node silent until the user is told of the wait.
-    assert_eq!(wait(&stage.told), Told::Waits(vec!["n1 (host1:7701)".to_owned()]));
-    assert_eq!(node.attached(), None);
-    node.from(0);
+    assert_eq!(
+        wait(&output_fixture.events),
+        OutputReaderEvent::WaitingForNodes(vec!["n1 (host1:7701)".to_owned()])
+    );
+    assert_eq!(node.expect_attach(), None);
+    node.start_at(0);
     node.print("late\n", true);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("late\n"));
-    assert_eq!(shown(&mut stage.console), None);
-    assert!(stage.told.try_recv().is_err(), "nothing is missing");
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some("late\n"));
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    assert!(output_fixture.events.try_recv().is_err(), "nothing is missing");
 }
 
 #[test]
-fn a_node_that_has_lost_the_output_is_named() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(1), lane(1));
-    let mut node = wait(&stage.made);
-    stage.streams.ended(lane(1));
-    stage.streams.job_ended();
-    node.hears(&FromPeer::JobEnded);
-    node.say(&ToPeer::Nothing);
-    assert_eq!(shown(&mut stage.console), None);
-    let Told::Missed(nodes) = wait(&stage.told) else { panic!("it was to be missed") };
+fn node_that_lost_output_is_reported() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(1), placed(1));
+    let mut node = wait(&output_fixture.new_nodes);
+    output_fixture.streams.on_attempt_ended(placed(1));
+    output_fixture.streams.on_job_ended();
+    node.wait_for_message(&FromPeer::JobEnded);
+    node.send(&ToPeer::NoMoreOutput);
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    let OutputReaderEvent::OutputMissing(nodes) = wait(&output_fixture.events) else {
+        panic!("it was to be missed")
+    };
     assert_eq!(nodes[0].0, "n1 (host1:7701)");
 }
 
 #[test]
-fn a_lost_node_that_owes_nothing_is_not_waited_for() {
-    let mut stage = stage(9);
-    *stage.fails.lock().unwrap() = Some("no route to host".to_owned());
+fn lost_node_without_outstanding_output_is_not_awaited() {
+    let mut output_fixture = fixture(9);
+    *output_fixture.fails.lock().unwrap() = Some("no route to host".to_owned());
     for (number, is_repeated) in [(1, true), (2, false)] {
-        stage.streams.launched(row(number), lane(number));
+        output_fixture.streams.on_launched(row(number), placed(number));
         match is_repeated {
-            true => stage.streams.void(lane(number)),
-            false => stage.streams.ended(lane(number)),
+            true => output_fixture.streams.on_attempt_abandoned(placed(number)),
+            false => output_fixture.streams.on_attempt_ended(placed(number)),
         }
-        stage.streams.node(&NodeRow { state: NodeState::Lost, ..row(number) });
+        output_fixture.streams.update_node(&NodeRow { state: NodeState::Lost, ..row(number) });
     }
-    stage.streams.job_ended();
-    assert_eq!(shown(&mut stage.console), None);
-    let missing = Missing { why: "the node is lost".to_owned(), is_kept: false, is_certain: true };
-    let missed = Told::Missed(vec![("n2 (host2:7701)".to_owned(), missing)]);
-    assert_eq!(wait(&stage.told), missed, "the other node's attempt is repeated elsewhere");
+    output_fixture.streams.on_job_ended();
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    let missing =
+        MissingOutput { reason: "the node is lost".to_owned(), is_still_on_node: false, is_certain: true };
+    let missing_output = OutputReaderEvent::OutputMissing(vec![("n2 (host2:7701)".to_owned(), missing)]);
+    assert_eq!(
+        wait(&output_fixture.events),
+        missing_output,
+        "the other node's attempt is repeated elsewhere"
+    );
 }
 
 #[test]
-fn a_node_that_cannot_be_reached_is_tried_with_pauses_and_named() {
-    let mut stage = stage(9);
-    *stage.fails.lock().unwrap() = Some("no such host".to_owned());
-    stage.streams.launched(row(1), lane(1));
-    stage.streams.ended(lane(1));
-    stage.streams.job_ended();
-    let missing = Missing { why: "no such host".to_owned(), is_kept: true, is_certain: true };
-    let missed = vec![("n1 (host1:7701)".to_owned(), missing)];
-    let told = std::iter::repeat_with(|| wait(&stage.told)).find(|told| !matches!(told, Told::Waits(_)));
-    assert_eq!(told, Some(Told::Missed(missed)));
-    assert_eq!(shown(&mut stage.console), None);
-    let tries = *stage.tries.lock().unwrap();
+fn unreachable_node_is_retried_with_backoff_and_reported() {
+    let mut output_fixture = fixture(9);
+    *output_fixture.fails.lock().unwrap() = Some("no such host".to_owned());
+    output_fixture.streams.on_launched(row(1), placed(1));
+    output_fixture.streams.on_attempt_ended(placed(1));
+    output_fixture.streams.on_job_ended();
+    let missing =
+        MissingOutput { reason: "no such host".to_owned(), is_still_on_node: true, is_certain: true };
+    let missing_output = vec![("n1 (host1:7701)".to_owned(), missing)];
+    let events = std::iter::repeat_with(|| wait(&output_fixture.events))
+        .find(|events| !matches!(events, OutputReaderEvent::WaitingForNodes(_)));
+    assert_eq!(events, Some(OutputReaderEvent::OutputMissing(missing_output)));
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    let tries = *output_fixture.tries.lock().unwrap();
     assert!((3..30).contains(&tries), "{tries} tries");
 }
 
 #[test]
-fn nodes_take_turns_where_descriptors_are_few() {
-    let mut stage = stage(2);
+fn nodes_take_turns_when_descriptors_are_scarce() {
+    let mut output_fixture = fixture(2);
     let nodes = 7;
-    (0..nodes).for_each(|number| stage.streams.launched(row(number), lane(number)));
+    (0..nodes).for_each(|number| output_fixture.streams.on_launched(row(number), placed(number)));
     let mut others = BTreeMap::new();
     let mut left: BTreeSet<u32> = (0..nodes).collect();
     // Each node sends its line on its second connection at the earliest, so that all have to wait for their turns.
     while !left.is_empty() {
-        let mut node = wait(&stage.made);
+        let mut node = wait(&output_fixture.new_nodes);
         let number = node.number;
         if others.insert(number, ()).is_none() {
-            assert_eq!(node.attached(), None);
-            node.from(0);
-            while node.hear().is_some() {}
+            assert_eq!(node.expect_attach(), None);
+            node.start_at(0);
+            while node.receive().is_some() {}
             continue;
         }
-        node.attached();
-        node.from(0);
+        node.expect_attach();
+        node.start_at(0);
         node.print(&format!("{number}\n"), true);
-        assert_eq!(shown(&mut stage.console), Some(format!("{number}\n")));
+        assert_eq!(next_console_text(&mut output_fixture.console), Some(format!("{number}\n")));
         left.remove(&number);
     }
 }
 
 #[test]
-fn another_dcrun_that_attaches_gets_the_output() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(1), lane(1));
-    let mut node = wait(&stage.made);
-    node.attached();
-    node.say(&ToPeer::Elsewhere);
-    assert_eq!(wait(&stage.told), Told::Elsewhere);
-    stage.streams.ended(lane(1));
-    stage.streams.job_ended();
-    assert_eq!(shown(&mut stage.console), None);
-    assert!(missed(&stage).why.contains("another dcrun"));
+fn output_goes_to_the_dcrun_that_attached_last() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(1), placed(1));
+    let mut node = wait(&output_fixture.new_nodes);
+    node.expect_attach();
+    node.send(&ToPeer::Superseded);
+    assert_eq!(wait(&output_fixture.events), OutputReaderEvent::TakenByOtherClient);
+    output_fixture.streams.on_attempt_ended(placed(1));
+    output_fixture.streams.on_job_ended();
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    assert!(missing_output(&output_fixture).reason.contains("another dcrun"));
 }
 
 /// Returns the missing output reported for the only node.
-fn missed(stage: &Stage) -> Missing {
-    let Told::Missed(mut nodes) = wait(&stage.told) else { panic!("it was to be missed") };
+fn missing_output(fixture: &OutputFixture) -> MissingOutput {
+    let OutputReaderEvent::OutputMissing(mut nodes) = wait(&fixture.events) else {
+        panic!("it was to be missed")
+    };
     nodes.remove(0).1
 }
 
 #[test]
-fn output_that_another_dcrun_took_in_between_is_missed() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(1), lane(1));
-    let mut node = wait(&stage.made);
-    node.attached();
-    node.from(0);
-    node.from(50);
+fn output_taken_by_another_dcrun_is_reported_missing() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(1), placed(1));
+    let mut node = wait(&output_fixture.new_nodes);
+    node.expect_attach();
+    node.start_at(0);
+    node.start_at(50);
     node.print("rest\n", true);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("rest\n"));
-    stage.streams.job_ended();
-    assert_eq!(shown(&mut stage.console), None);
-    assert!(missed(&stage).why.contains("another dcrun"));
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some("rest\n"));
+    output_fixture.streams.on_job_ended();
+    assert_eq!(next_console_text(&mut output_fixture.console), None);
+    assert!(missing_output(&output_fixture).reason.contains("another dcrun"));
 }
 
 #[test]
-fn output_taken_before_the_first_connection_is_missed_unless_the_job_ran_before() {
+fn earlier_output_is_reported_missing_only_on_first_run() {
     for may_have_run_before in [false, true] {
-        let mut stage = stage_of(Plan { may_have_run_before, ..plan(9) });
-        stage.streams.launched(row(1), lane(1));
-        let mut node = wait(&stage.made);
-        node.attached();
-        node.from(50);
+        let mut fixture = fixture_with(OutputReaderConfig { may_have_run_before, ..plan(9) });
+        fixture.streams.on_launched(row(1), placed(1));
+        let mut node = wait(&fixture.new_nodes);
+        node.expect_attach();
+        node.start_at(50);
         node.print("rest\n", true);
-        assert_eq!(shown(&mut stage.console).as_deref(), Some("rest\n"));
-        stage.streams.job_ended();
-        assert_eq!(shown(&mut stage.console), None);
-        let is_missed = stage.told.try_iter().any(|told| matches!(told, Told::Missed(_)));
+        assert_eq!(next_console_text(&mut fixture.console).as_deref(), Some("rest\n"));
+        fixture.streams.on_job_ended();
+        assert_eq!(next_console_text(&mut fixture.console), None);
+        let is_missed =
+            fixture.events.try_iter().any(|events| matches!(events, OutputReaderEvent::OutputMissing(_)));
         assert_eq!(is_missed, !may_have_run_before);
     }
 }
 
 #[test]
-fn a_late_command_misses_only_what_nobody_has_fetched() {
+fn late_client_reports_only_unfetched_output_missing() {
     let end = |attempt| StreamEnd { subtask: SubtaskId(0), attempt: Attempt(attempt), rank: Rank(0) };
-    let second = Lane { attempt: Attempt(2), ..lane(1) };
-    let why = "the node does not have it any more".to_owned();
-    let lost = vec![("n1 (host1:7701)".to_owned(), Missing { why, is_kept: false, is_certain: false })];
+    let second = PlacedAttempt { attempt: Attempt(2), ..placed(1) };
+    let reason = "the node does not have it any more".to_owned();
+    let lost = vec![(
+        "n1 (host1:7701)".to_owned(),
+        MissingOutput { reason, is_still_on_node: false, is_certain: false },
+    )];
     for (fetched, wanted) in [
         (vec![end(1), end(2)], None),
-        (vec![end(1)], Some(Told::Missed(lost))),
-        (vec![end(2)], Some(Told::MissedFailures(1))),
+        (vec![end(1)], Some(OutputReaderEvent::OutputMissing(lost))),
+        (vec![end(2)], Some(OutputReaderEvent::FailureOutputMissing(1))),
     ] {
-        let mut stage = stage_of(Plan { has_submitted: false, ..plan(9) });
+        let mut fixture = fixture_with(OutputReaderConfig { has_submitted: false, ..plan(9) });
         let events = vec![
             SkippedEvent::Launched(second),
             SkippedEvent::Ended(second),
             SkippedEvent::FailedBefore(second, 1),
         ];
-        stage.streams.0.push(Command::Skipped(vec![row(1)], events));
-        stage.streams.ask(&row(1));
-        stage.streams.job_ended();
-        let mut node = wait(&stage.made);
-        node.hears(&FromPeer::JobEnded);
-        node.say(&ToPeer::Fetched(fetched));
-        node.say(&ToPeer::Nothing);
-        assert_eq!(shown(&mut stage.console), None);
-        assert_eq!(stage.told.try_iter().find(|told| !matches!(told, Told::Waits(_))), wanted);
+        fixture.streams.0.push(OutputReaderCommand::RecordsSkipped(vec![row(1)], events));
+        fixture.streams.fetch_earlier_output(&row(1));
+        fixture.streams.on_job_ended();
+        let mut node = wait(&fixture.new_nodes);
+        node.wait_for_message(&FromPeer::JobEnded);
+        node.send(&ToPeer::Fetched(fetched));
+        node.send(&ToPeer::NoMoreOutput);
+        assert_eq!(next_console_text(&mut fixture.console), None);
+        assert_eq!(
+            fixture.events.try_iter().find(|event| !matches!(event, OutputReaderEvent::WaitingForNodes(_))),
+            wanted
+        );
     }
 }
 
 #[test]
-fn several_nodes_at_once_and_input_for_one() {
-    let mut stage = stage(9);
+fn output_comes_from_all_nodes_and_input_goes_to_one() {
+    let mut output_fixture = fixture(9);
     let mut nodes = BTreeMap::new();
     for number in [1, 2] {
-        stage.streams.launched(row(number), lane(number));
+        output_fixture.streams.on_launched(row(number), placed(number));
     }
     for _ in 0..2 {
-        let mut node = wait(&stage.made);
-        node.attached();
-        node.from(0);
+        let mut node = wait(&output_fixture.new_nodes);
+        node.expect_attach();
+        node.start_at(0);
         nodes.insert(node.number, node);
     }
     let second = nodes.get_mut(&2).unwrap();
     second.print("2\n", false);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("2\n"));
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some("2\n"));
     let (subtask, attempt) = (SubtaskId(5), Attempt(2));
-    second.say(&ToPeer::WantInput(FromStarter::WantInput { subtask, attempt, at: 7, room: 9 }));
-    assert_eq!(wait(&stage.told), Told::Wants { node: 2, subtask, attempt, at: 7, room: 9 });
-    let then = dc_model::wire::InputThen::End;
+    second.send(&ToPeer::WantInput(FromStarter::WantInput { subtask, attempt, at: 7, room: 9 }));
+    assert_eq!(
+        wait(&output_fixture.events),
+        OutputReaderEvent::InputRequested { node: 2, subtask, attempt, at: 7, capacity: 9 }
+    );
+    let then = dc_model::wire::InputContinuation::End;
     let input = ToStarter::Input { subtask, attempt, at: 7, bytes: vec![1, 2], then };
-    stage.streams.send(2, &input);
-    second.hears(&FromPeer::Input(Box::new(input)));
+    output_fixture.streams.send_input(2, &input);
+    second.wait_for_message(&FromPeer::Input(Box::new(input)));
     nodes.get_mut(&1).unwrap().print("1\n", false);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("1\n"));
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some("1\n"));
 }
 
 #[test]
-fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(1), lane(1));
-    let mut node = wait(&stage.made);
-    node.attached();
-    node.from(0);
+fn stalled_console_applies_backpressure_to_nodes() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(1), placed(1));
+    let mut node = wait(&output_fixture.new_nodes);
+    node.expect_attach();
+    node.start_at(0);
     let line = format!("{}\n", "x".repeat(60_000));
     // Send until nothing more is accepted for a while.
     let (mut since, mut sent) = (Instant::now(), 0);
@@ -433,19 +480,22 @@ fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
     }
     assert!(sent < 16 << 20, "{sent} bytes were taken, and nobody read them");
     assert!(sent > 60_000);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some(line.as_str()));
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some(line.as_str()));
 }
 
 #[test]
-fn the_last_acknowledgement_is_repeated_after_a_lost_connection() {
-    let mut stage = stage(9);
-    stage.streams.launched(row(3), lane(3));
-    let mut node = wait(&stage.made);
-    node.attached();
-    node.from(0);
+fn last_acknowledgement_is_repeated_after_reconnect() {
+    let mut output_fixture = fixture(9);
+    output_fixture.streams.on_launched(row(3), placed(3));
+    let mut node = wait(&output_fixture.new_nodes);
+    node.expect_attach();
+    node.start_at(0);
     node.print("all\n", true);
-    assert_eq!(shown(&mut stage.console).as_deref(), Some("all\n"));
+    assert_eq!(next_console_text(&mut output_fixture.console).as_deref(), Some("all\n"));
     let offset = node.sent;
     drop(node);
-    assert_eq!(wait(&stage.made).attached(), Some(OutputAt { starter_inc: 9, offset }));
+    assert_eq!(
+        wait(&output_fixture.new_nodes).expect_attach(),
+        Some(OutputPosition { starter_incarnation: 9, offset })
+    );
 }

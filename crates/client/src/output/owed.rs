@@ -5,64 +5,64 @@ use dc_model::{Attempt, SubtaskId};
 use std::collections::BTreeMap;
 
 /// Identifies an attempt's streams. For a gang, whose subtasks may share a process, the rank takes the subtask's place.
-pub type Key = (SubtaskId, Attempt);
+pub type OutputStreamKey = (SubtaskId, Attempt);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Entry {
+struct OutstandingStreams {
     /// The number of last frames still expected. Negative while they arrive before the scheduler's report of the
     /// launch.
-    left: i8,
+    open_streams: i8,
     /// The attempt has run and ended by itself.
     has_ended: bool,
 }
 
 #[derive(Debug, Default)]
-pub struct Owed(BTreeMap<Key, Entry>);
+pub struct OutstandingOutput(BTreeMap<OutputStreamKey, OutstandingStreams>);
 
-impl Owed {
+impl OutstandingOutput {
     /// Records the launch of an attempt that sends this many streams to this client.
-    pub fn launched(&mut self, key: Key, streams: i8) {
-        self.add(key, streams);
+    pub fn on_launched(&mut self, key: OutputStreamKey, streams: i8) {
+        self.adjust_open_streams(key, streams);
     }
 
     /// Records the last frame of one of an attempt's streams.
-    pub fn on_last(&mut self, key: Key) {
-        self.add(key, -1);
+    pub fn on_last_frame(&mut self, key: OutputStreamKey) {
+        self.adjust_open_streams(key, -1);
     }
 
     /// Records that an attempt has run and ended by itself, so its streams must have last frames.
-    pub fn ended(&mut self, key: Key) {
+    pub fn on_ended(&mut self, key: OutputStreamKey) {
         self.0.entry(key).and_modify(|entry| entry.has_ended = true);
     }
 
     /// Stops expecting output from an attempt that never ran, or was lost with its starter or node and is repeated.
-    pub fn void(&mut self, key: Key) {
+    pub fn on_abandoned(&mut self, key: OutputStreamKey) {
         self.0.remove(&key);
     }
 
     /// Whether more output may arrive.
     #[must_use]
-    pub fn waits(&self) -> bool {
-        self.0.values().any(|entry| entry.left > 0)
+    pub fn expects_more(&self) -> bool {
+        self.0.values().any(|entry| entry.open_streams > 0)
     }
 
     /// Whether output is missing from an attempt that ended by itself.
     #[must_use]
-    pub fn misses(&self) -> bool {
-        self.0.values().any(|entry| entry.left > 0 && entry.has_ended)
+    pub fn is_missing_output(&self) -> bool {
+        self.0.values().any(|entry| entry.open_streams > 0 && entry.has_ended)
     }
 
     /// Counts a subtask's attempts whose streams have all arrived although their launch was never reported.
     #[must_use]
     pub fn count_unreported(&self, subtask: SubtaskId, streams: i8) -> usize {
         let attempts = self.0.range((subtask, Attempt(0))..=(subtask, Attempt(u32::MAX)));
-        attempts.filter(|(_, entry)| entry.left <= -streams).count()
+        attempts.filter(|(_, entry)| entry.open_streams <= -streams).count()
     }
 
-    fn add(&mut self, key: Key, frames: i8) {
+    fn adjust_open_streams(&mut self, key: OutputStreamKey, frames: i8) {
         let entry = self.0.entry(key).or_default();
-        entry.left = entry.left.saturating_add(frames);
-        if entry.left == 0 {
+        entry.open_streams = entry.open_streams.saturating_add(frames);
+        if entry.open_streams == 0 {
             self.0.remove(&key);
         }
     }

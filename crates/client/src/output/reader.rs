@@ -5,16 +5,16 @@
 //! After the job's end the thread waits until every stream has ended, or its node reports that it has nothing more. A
 //! silent node is awaited as long as the scheduler says that it is alive.
 
-use super::node::{AGAIN_MIN, Left, Node, Way};
-use super::owed::Key;
+use super::node::{NODE_RETRY_DELAY_MIN, NodeStreamState, OutputSourceNode, RemainingOutput};
+use super::owed::OutputStreamKey;
 use super::skipped::SkippedEvent;
-use super::{Command, Plan, Told};
-use crate::mailbox::{LOOK_AGAIN, Mailbox};
-use crate::nodes::Reach;
+use super::{OutputReaderCommand, OutputReaderConfig, OutputReaderEvent};
+use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
+use crate::nodes::NodeConnector;
 use dc_model::SubtaskId;
 use dc_model::cluster::NodeRow;
-use dc_model::wire::{FromStarter, Output};
-use dc_node_client::client::{StreamError, StreamEvent};
+use dc_model::wire::{FromStarter, OutputFrame};
+use dc_node_client::client::{JobStreamError, JobStreamEvent};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Write};
@@ -24,69 +24,69 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The limit on output queued for the console. Above it, nodes are not read.
-const UNSHOWN_BYTES_MAX: usize = 256 << 10;
+const CONSOLE_BACKLOG_BYTES_MAX: usize = 256 << 10;
 /// How many bytes one node may add before the next one is read.
-const TURN_BYTES: usize = 64 << 10;
+const BYTES_PER_NODE_TURN: usize = 64 << 10;
 /// The maximum number of threads that connect to nodes at the same time.
-const DIALS_MAX: usize = 64;
+const PARALLEL_CONNECTS_MAX: usize = 64;
 /// With fewer descriptors than nodes, how long each connection is kept before another node has its turn.
-const TURN: Duration = Duration::from_millis(300);
+const CONNECTION_TIME_SLICE: Duration = Duration::from_millis(300);
 /// How long after the job's end the user is told which nodes dcrun is waiting for.
-const WAITS: Duration = Duration::from_secs(3);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(3);
 /// After all output has arrived, the longest wait for nodes to get the acknowledgement.
-const GOODBYE: Duration = Duration::from_millis(300);
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_millis(300);
 /// How often timeouts are checked after the job's end.
-const TICK: Duration = Duration::from_millis(50);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-pub struct Reader<F> {
-    reach: Arc<dyn Reach>,
-    plan: Plan,
+pub struct JobOutputReader<F> {
+    connector: Arc<dyn NodeConnector>,
+    config: OutputReaderConfig,
     /// The socket to the console; `None` once its reader has gone.
     console: Option<UnixStream>,
     /// Output that the console has not taken yet.
-    unshown: Vec<u8>,
-    told: F,
-    commands: Mailbox<Command>,
-    nodes: BTreeMap<u32, Node>,
+    console_backlog: Vec<u8>,
+    notify: F,
+    commands: Mailbox<OutputReaderCommand>,
+    nodes: BTreeMap<u32, OutputSourceNode>,
     /// The ranks of a gang whose launch was reported. Their other subtasks have no streams.
-    gang: BTreeSet<Key>,
+    launched_gang_ranks: BTreeSet<OutputStreamKey>,
     /// Failed attempts whose launches were skipped, counted by subtask.
     skipped_failures: BTreeMap<SubtaskId, usize>,
     /// The node to read first in the next round.
-    next: u32,
+    next_node: u32,
     /// Whether there are more nodes than descriptors.
-    is_crowded: bool,
-    is_blind: bool,
-    has_told_waits: bool,
-    has_told_elsewhere: bool,
-    ended: Option<Instant>,
+    is_short_of_descriptors: bool,
+    is_scheduler_gone: bool,
+    has_reported_waiting: bool,
+    has_reported_other_client: bool,
+    job_ended_at: Option<Instant>,
 }
 
-impl<F: Fn(Told)> Reader<F> {
+impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
     /// Creates the reader. The ranks' output goes into `console`, which must be non-blocking.
     pub fn new(
-        reach: Arc<dyn Reach>,
-        plan: Plan,
+        connector: Arc<dyn NodeConnector>,
+        config: OutputReaderConfig,
         console: UnixStream,
-        told: F,
-        commands: Mailbox<Command>,
+        notify: F,
+        commands: Mailbox<OutputReaderCommand>,
     ) -> Self {
         Self {
-            reach,
-            plan,
+            connector,
+            config,
             console: Some(console),
-            unshown: Vec::new(),
-            told,
+            console_backlog: Vec::new(),
+            notify,
             commands,
             nodes: BTreeMap::new(),
-            gang: BTreeSet::new(),
+            launched_gang_ranks: BTreeSet::new(),
             skipped_failures: BTreeMap::new(),
-            next: 0,
-            is_crowded: false,
-            is_blind: false,
-            has_told_waits: false,
-            has_told_elsewhere: false,
-            ended: None,
+            next_node: 0,
+            is_short_of_descriptors: false,
+            is_scheduler_gone: false,
+            has_reported_waiting: false,
+            has_reported_other_client: false,
+            job_ended_at: None,
         }
     }
 
@@ -96,149 +96,173 @@ impl<F: Fn(Told)> Reader<F> {
         loop {
             self.commands.drain(&mut commands);
             commands.drain(..).for_each(|command| self.on_command(command));
-            self.show();
-            self.dial();
-            if self.is_over() {
+            self.flush_to_console();
+            self.connect_due_nodes();
+            if self.check_finished() {
                 // Closing a connection acknowledges the output received.
                 self.nodes.values_mut().for_each(|node| node.close(Instant::now()));
                 return;
             }
-            let ready = self.wait();
-            self.serve(&ready);
+            let ready = self.poll_ready();
+            self.serve_ready_nodes(&ready);
         }
     }
 
-    fn on_command(&mut self, command: Command) {
+    fn on_command(&mut self, command: OutputReaderCommand) {
         let now = Instant::now();
         match command {
-            Command::Node(row) => {
+            OutputReaderCommand::UpdateNode(row) => {
                 if let Some(node) = self.nodes.get_mut(&row.number) {
                     node.on_row(row);
                 }
             }
-            Command::Ask(row) => self.node(row, now).is_asked = true,
-            Command::Runs(row, key) => {
-                let id = self.node(row, now).row.number;
+            OutputReaderCommand::FetchEarlierOutput(row) => {
+                self.upsert_node(row, now).may_have_earlier_output = true
+            }
+            OutputReaderCommand::AttemptLaunched(row, key) => {
+                let id = self.upsert_node(row, now).row.number;
                 self.on_launched(id, key);
             }
-            Command::Skipped(rows, events) => {
-                rows.into_iter().for_each(|row| _ = self.node(row, now));
+            OutputReaderCommand::RecordsSkipped(rows, events) => {
+                rows.into_iter().for_each(|row| _ = self.upsert_node(row, now));
                 events.into_iter().for_each(|event| self.on_skipped(event));
             }
-            Command::Ended(id, key) => drop(self.nodes.get_mut(&id).map(|node| node.owed.ended(key))),
-            Command::Void(id, key) => drop(self.nodes.get_mut(&id).map(|node| node.owed.void(key))),
-            Command::Dialled(id, result) => {
-                let has_ended = self.ended.is_some();
+            OutputReaderCommand::AttemptEnded(id, key) => {
+                drop(self.nodes.get_mut(&id).map(|node| node.outstanding.on_ended(key)))
+            }
+            OutputReaderCommand::AttemptAbandoned(id, key) => {
+                drop(self.nodes.get_mut(&id).map(|node| node.outstanding.on_abandoned(key)))
+            }
+            OutputReaderCommand::ConnectFinished(id, result) => {
+                let has_ended = self.job_ended_at.is_some();
                 let Some(node) = self.nodes.get_mut(&id) else { return };
                 match result {
                     Ok(mut stream) => {
                         // The stream is not up yet, so this sends nothing and cannot fail.
                         let _ = has_ended.then(|| stream.job_ended());
-                        node.way = Way::Up { stream, since: now, heard: now };
+                        node.connection = NodeStreamState::Up { stream, since: now, last_received: now };
                     }
-                    Err(why) => node.lose(&why.to_string(), false, now),
+                    Err(why) => node.on_connection_failed(&why.to_string(), false, now),
                 }
             }
-            Command::Send(id, input) => {
+            OutputReaderCommand::SendInput(id, input) => {
                 if let Some(node) = self.nodes.get_mut(&id)
-                    && let Way::Up { stream, .. } = &mut node.way
+                    && let NodeStreamState::Up { stream, .. } = &mut node.connection
                     && stream.is_up()
-                    && let Err(error) = stream.input(*input)
+                    && let Err(error) = stream.send_input(*input)
                 {
-                    node.lose(&error.to_string(), false, now);
+                    node.on_connection_failed(&error.to_string(), false, now);
                 }
             }
-            Command::JobEnded => {
-                self.ended.get_or_insert(now);
+            OutputReaderCommand::JobEnded => {
+                self.job_ended_at.get_or_insert(now);
                 self.nodes.values_mut().for_each(|node| node.on_job_ended(now));
             }
-            Command::Blind => self.is_blind = true,
+            OutputReaderCommand::SchedulerGone => self.is_scheduler_gone = true,
         }
     }
 
-    fn on_launched(&mut self, id: u32, key: Key) {
-        if (!self.plan.is_gang || self.gang.insert(key))
+    fn on_launched(&mut self, id: u32, key: OutputStreamKey) {
+        if (!self.config.is_gang || self.launched_gang_ranks.insert(key))
             && let Some(node) = self.nodes.get_mut(&id)
         {
-            node.owed.launched(key, self.plan.streams);
+            node.outstanding.on_launched(key, self.config.streams_per_attempt);
         }
     }
 
     fn on_skipped(&mut self, event: SkippedEvent) {
-        let plan = self.plan;
+        let config = self.config;
         match event {
-            SkippedEvent::Launched(lane) => self.on_launched(lane.node, plan.key_of(lane)),
-            SkippedEvent::Ended(lane) => self.on_command(Command::Ended(lane.node, plan.key_of(lane))),
-            SkippedEvent::Void(lane) => self.on_command(Command::Void(lane.node, plan.key_of(lane))),
-            SkippedEvent::FailedBefore(lane, count) => {
-                *self.skipped_failures.entry(plan.key_of(lane).0).or_default() += count as usize;
+            SkippedEvent::Launched(placed) => self.on_launched(placed.node, config.stream_key_of(placed)),
+            SkippedEvent::Ended(placed) => {
+                self.on_command(OutputReaderCommand::AttemptEnded(placed.node, config.stream_key_of(placed)))
+            }
+            SkippedEvent::Abandoned(placed) => self
+                .on_command(OutputReaderCommand::AttemptAbandoned(placed.node, config.stream_key_of(placed))),
+            SkippedEvent::FailedBefore(placed, count) => {
+                *self.skipped_failures.entry(config.stream_key_of(placed).0).or_default() += count as usize;
             }
         }
     }
 
     /// Counts the failed attempts whose launches were skipped and whose output no node has delivered.
     fn count_missed_failures(&self) -> usize {
-        if self.plan.streams == 0 || self.nodes.values().any(|node| node.is_unaccountable) {
+        if self.config.streams_per_attempt == 0 || self.nodes.values().any(|node| node.lacks_fetch_history) {
             return 0;
         }
         let given = |subtask| -> usize {
-            self.nodes.values().map(|node| node.owed.count_unreported(subtask, self.plan.streams)).sum()
+            self.nodes
+                .values()
+                .map(|node| node.outstanding.count_unreported(subtask, self.config.streams_per_attempt))
+                .sum()
         };
         self.skipped_failures.iter().map(|(subtask, count)| count.saturating_sub(given(*subtask))).sum()
     }
 
-    fn node(&mut self, row: NodeRow, now: Instant) -> &mut Node {
-        let new = || Node::new(row.clone(), self.plan, now);
+    fn upsert_node(&mut self, row: NodeRow, now: Instant) -> &mut OutputSourceNode {
+        let new = || OutputSourceNode::new(row.clone(), self.config, now);
         let node = self.nodes.entry(row.number).or_insert_with(new);
         node.on_row(row);
         node
     }
 
     /// Starts connecting to nodes that are due, as far as there are descriptors.
-    fn dial(&mut self) {
-        let (now, has_ended) = (Instant::now(), self.ended.is_some());
-        let has_input = self.plan.has_input && !has_ended;
+    fn connect_due_nodes(&mut self) {
+        let (now, has_ended) = (Instant::now(), self.job_ended_at.is_some());
+        let has_input = self.config.has_input && !has_ended;
         let mut due: Vec<(Instant, u32)> = self
             .nodes
             .iter()
             .filter(|(_, node)| node.is_due(now) && (has_input || node.needs_connection()))
-            .map(|(id, node)| (node.again_at, *id))
+            .map(|(id, node)| (node.retry_at, *id))
             .collect();
-        self.is_crowded = false;
+        self.is_short_of_descriptors = false;
         if due.is_empty() {
             return;
         }
         due.sort_unstable();
-        let dialling = self.nodes.values().filter(|node| matches!(node.way, Way::Dialling)).count();
-        let mut used =
-            dialling + self.nodes.values().filter(|node| matches!(node.way, Way::Up { .. })).count();
-        for (_, id) in due.into_iter().take(DIALS_MAX.saturating_sub(dialling)) {
-            if used >= self.plan.room && !self.make_room(now) {
-                self.is_crowded = true;
+        let dialling =
+            self.nodes.values().filter(|node| matches!(node.connection, NodeStreamState::Dialling)).count();
+        let mut used = dialling
+            + self
+                .nodes
+                .values()
+                .filter(|node| matches!(node.connection, NodeStreamState::Up { .. }))
+                .count();
+        for (_, id) in due.into_iter().take(PARALLEL_CONNECTS_MAX.saturating_sub(dialling)) {
+            if used >= self.config.connections_max && !self.free_one_connection(now) {
+                self.is_short_of_descriptors = true;
                 return;
             }
-            used = (used + 1).min(self.plan.room);
+            used = (used + 1).min(self.config.connections_max);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
-            let (reach, job, row, have) =
-                (Arc::clone(&self.reach), self.plan.job, node.row.clone(), node.have);
+            let (connector, job, row, have) =
+                (Arc::clone(&self.connector), self.config.job, node.row.clone(), node.received_up_to);
             let commands = self.commands.clone();
             let thread = std::thread::Builder::new().name("dial".to_owned());
             let dial = move || {
-                commands.push(Command::Dialled(id, reach.streams(&row, job, have).map(Box::new)));
+                commands.push(OutputReaderCommand::ConnectFinished(
+                    id,
+                    connector.open_streams(&row, job, have).map(Box::new),
+                ));
             };
             match thread.spawn(dial) {
-                Ok(_) => node.way = Way::Dialling,
-                Err(error) => node.lose(&error.to_string(), true, now),
+                Ok(_) => node.connection = NodeStreamState::Dialling,
+                Err(error) => node.on_connection_failed(&error.to_string(), true, now),
             }
         }
     }
 
     /// Closes a connection that is not needed or has had its turn. Returns whether there was one.
-    fn make_room(&mut self, now: Instant) -> bool {
-        let since = |node: &Node| match &node.way {
-            Way::Up { since, .. } if !node.is_wanted() => Some((false, *since)),
+    fn free_one_connection(&mut self, now: Instant) -> bool {
+        let since = |node: &OutputSourceNode| match &node.connection {
+            NodeStreamState::Up { since, .. } if !node.has_output_to_fetch() => Some((false, *since)),
             // A node that has not answered yet keeps its connection until that times out.
-            Way::Up { since, stream, .. } if stream.is_up() && *since + TURN <= now => Some((true, *since)),
+            NodeStreamState::Up { since, stream, .. }
+                if stream.is_up() && *since + CONNECTION_TIME_SLICE <= now =>
+            {
+                Some((true, *since))
+            }
             _ => None,
         };
         let oldest = self.nodes.iter().filter_map(|(id, node)| Some((since(node)?, *id))).min();
@@ -249,48 +273,49 @@ impl<F: Fn(Told)> Reader<F> {
 
     /// Whether all output has arrived or never will, so that the console's socket can be closed. Also reports delays
     /// and losses.
-    fn is_over(&mut self) -> bool {
+    fn check_finished(&mut self) -> bool {
         let now = Instant::now();
-        let Some(ended) = self.ended else {
+        let Some(ended) = self.job_ended_at else {
             for node in self.nodes.values_mut() {
-                if let Some(why) = node.take_news_of_failing(now) {
-                    (self.told)(Told::Unreached(node.shown(), why));
+                if let Some(why) = node.take_unreachable_reason(now) {
+                    (self.notify)(OutputReaderEvent::NodeUnreachable(node.display_name(), why));
                 }
             }
             return false;
         };
         let (mut waits, mut missed, mut is_heard) = (Vec::new(), Vec::new(), true);
         for node in self.nodes.values() {
-            match node.left(ended, self.is_blind, now) {
-                Left::Nothing => {}
-                Left::More => waits.push(node.shown()),
-                Left::Lost(missing) => missed.push((node.shown(), missing)),
+            match node.remaining_output(ended, self.is_scheduler_gone, now) {
+                RemainingOutput::Nothing => {}
+                RemainingOutput::More => waits.push(node.display_name()),
+                RemainingOutput::Lost(missing) => missed.push((node.display_name(), missing)),
             }
-            is_heard &= node.has_nothing || !(matches!(node.way, Way::Up { .. }) || node.needs_connection());
+            is_heard &= node.is_drained
+                || !(matches!(node.connection, NodeStreamState::Up { .. }) || node.needs_connection());
         }
         if !waits.is_empty() {
-            if now >= ended + WAITS && !std::mem::replace(&mut self.has_told_waits, true) {
-                (self.told)(Told::Waits(waits));
+            if now >= ended + WAIT_NOTICE_DELAY && !std::mem::replace(&mut self.has_reported_waiting, true) {
+                (self.notify)(OutputReaderEvent::WaitingForNodes(waits));
             }
             return false;
         }
-        if !self.unshown.is_empty() || !(is_heard || now >= ended + GOODBYE) {
+        if !self.console_backlog.is_empty() || !(is_heard || now >= ended + FINAL_ACK_TIMEOUT) {
             return false;
         }
         if !missed.is_empty() {
-            (self.told)(Told::Missed(missed));
+            (self.notify)(OutputReaderEvent::OutputMissing(missed));
         } else if let count @ 1.. = self.count_missed_failures() {
-            (self.told)(Told::MissedFailures(count));
+            (self.notify)(OutputReaderEvent::FailureOutputMissing(count));
         }
         true
     }
 
     /// Writes as much queued output as the console accepts.
-    fn show(&mut self) {
-        while !self.unshown.is_empty() {
-            let Some(console) = &mut self.console else { return self.unshown.clear() };
-            match console.write(&self.unshown) {
-                Ok(n) => drop(self.unshown.drain(..n)),
+    fn flush_to_console(&mut self) {
+        while !self.console_backlog.is_empty() {
+            let Some(console) = &mut self.console else { return self.console_backlog.clear() };
+            match console.write(&self.console_backlog) {
+                Ok(n) => drop(self.console_backlog.drain(..n)),
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return,
                 Err(_) => self.console = None,
@@ -299,28 +324,31 @@ impl<F: Fn(Told)> Reader<F> {
     }
 
     /// Waits until there is work. Returns the poll events of each node's connection.
-    fn wait(&self) -> BTreeMap<u32, PollFlags> {
+    fn poll_ready(&self) -> BTreeMap<u32, PollFlags> {
         let mut fds = vec![PollFd::new(self.commands.as_fd(), PollFlags::POLLIN)];
-        if let Some(console) = self.console.as_ref().filter(|_| !self.unshown.is_empty()) {
+        if let Some(console) = self.console.as_ref().filter(|_| !self.console_backlog.is_empty()) {
             fds.push(PollFd::new(console.as_fd(), PollFlags::POLLOUT));
         }
         let others = fds.len();
         let mut ids = Vec::new();
         for (id, node) in &self.nodes {
-            if let Way::Up { stream, .. } = &node.way {
-                let (fd, flags) = stream.wants(false);
+            if let NodeStreamState::Up { stream, .. } = &node.connection {
+                let (fd, flags) = stream.poll_interest(false);
                 fds.push(PollFd::new(fd, flags));
                 ids.push(*id);
             }
         }
         let now = Instant::now();
-        let has_input = self.plan.has_input && self.ended.is_none();
+        let has_input = self.config.has_input && self.job_ended_at.is_none();
         let down = self.nodes.values().filter(|node| {
-            matches!(node.way, Way::Down) && !self.is_crowded && (has_input || node.needs_connection())
+            matches!(node.connection, NodeStreamState::Down)
+                && !self.is_short_of_descriptors
+                && (has_input || node.needs_connection())
         });
-        let again = down.map(|node| node.again_at.saturating_duration_since(now) + Duration::from_millis(1));
-        let tick = (self.ended.is_some() || self.is_crowded).then_some(TICK);
-        let left = again.chain(tick).min().unwrap_or(LOOK_AGAIN).min(LOOK_AGAIN);
+        let again = down.map(|node| node.retry_at.saturating_duration_since(now) + Duration::from_millis(1));
+        let tick =
+            (self.job_ended_at.is_some() || self.is_short_of_descriptors).then_some(TIMEOUT_CHECK_INTERVAL);
+        let left = again.chain(tick).min().unwrap_or(MAILBOX_RECHECK_INTERVAL).min(MAILBOX_RECHECK_INTERVAL);
         // Errors such as EINTR are ignored: all inputs are checked next.
         let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::ZERO));
         let flags = fds.iter().skip(others).map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
@@ -328,11 +356,15 @@ impl<F: Fn(Told)> Reader<F> {
     }
 
     /// Serves the connections and reads their output, round-robin.
-    fn serve(&mut self, ready: &BTreeMap<u32, PollFlags>) {
-        let (before, after): (Vec<u32>, Vec<u32>) = ready.keys().partition(|id| **id < self.next);
+    fn serve_ready_nodes(&mut self, ready: &BTreeMap<u32, PollFlags>) {
+        let (before, after): (Vec<u32>, Vec<u32>) = ready.keys().partition(|id| **id < self.next_node);
         for id in after.into_iter().chain(before) {
             let flags = ready.get(&id).copied().unwrap_or(PollFlags::empty());
-            let Some(Node { way: Way::Up { stream, since, heard }, .. }) = self.nodes.get_mut(&id) else {
+            let Some(OutputSourceNode {
+                connection: NodeStreamState::Up { stream, since, last_received },
+                ..
+            }) = self.nodes.get_mut(&id)
+            else {
                 continue;
             };
             let now = Instant::now();
@@ -340,63 +372,83 @@ impl<F: Fn(Told)> Reader<F> {
                 *since = now;
             }
             if flags.contains(PollFlags::POLLIN) {
-                *heard = now;
+                *last_received = now;
             }
             let served = stream.on_ready(flags);
             // Output that arrived before an error is read too.
-            let taken = self.take(id);
+            let taken = self.read_node_events(id);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             if let Err(error) = served.and(taken) {
-                let is_slow = matches!(&node.way, Way::Up { stream, .. } if stream.is_slow(&error));
-                node.lose(&error.to_string(), is_slow, now);
+                let is_slow =
+                    matches!(&node.connection, NodeStreamState::Up { stream, .. } if stream.is_slow(&error));
+                node.on_connection_failed(&error.to_string(), is_slow, now);
             }
         }
     }
 
-    fn take(&mut self, id: u32) -> Result<(), StreamError> {
+    fn read_node_events(&mut self, id: u32) -> Result<(), JobStreamError> {
         let Some(node) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let Way::Up { stream, .. } = &mut node.way else { return Ok(()) };
-        let until = (self.unshown.len() + TURN_BYTES).min(UNSHOWN_BYTES_MAX);
+        let NodeStreamState::Up { stream, .. } = &mut node.connection else { return Ok(()) };
+        let until = (self.console_backlog.len() + BYTES_PER_NODE_TURN).min(CONSOLE_BACKLOG_BYTES_MAX);
         loop {
-            if stream.is_up() && self.unshown.len() >= until {
-                self.next = id.wrapping_add(1);
+            if stream.is_up() && self.console_backlog.len() >= until {
+                self.next_node = id.wrapping_add(1);
                 return Ok(());
             }
             let Some(event) = stream.next_event()? else { return Ok(()) };
-            (node.failing, node.pause) = (None, AGAIN_MIN);
+            (node.failing, node.retry_delay) = (None, NODE_RETRY_DELAY_MIN);
             match event {
-                StreamEvent::From(at) => {
-                    let had = node.have.filter(|have| have.starter_inc == at.starter_inc);
+                JobStreamEvent::OutputStart(at) => {
+                    let had =
+                        node.received_up_to.filter(|have| have.starter_incarnation == at.starter_incarnation);
                     node.has_gap |= node.expects_all && at.offset > had.map_or(0, |have| have.offset);
-                    (node.have, node.is_elsewhere, node.expects_all) = (Some(at), false, true);
+                    (node.received_up_to, node.is_taken_by_other_client, node.expects_all) =
+                        (Some(at), false, true);
                 }
-                StreamEvent::Output { frame, at } => {
-                    if frame.last {
-                        node.owed.on_last(self.plan.key(frame.subtask, frame.attempt, frame.rank));
+                JobStreamEvent::Output { frame, at } => {
+                    if frame.is_last {
+                        node.outstanding.on_last_frame(self.config.stream_key(
+                            frame.subtask,
+                            frame.attempt,
+                            frame.rank,
+                        ));
                     }
                     if self.console.is_some() {
-                        Output::encode(&frame, &mut self.unshown);
+                        OutputFrame::encode(&frame, &mut self.console_backlog);
                     }
-                    node.have = Some(at);
-                    stream.taken(at)?;
+                    node.received_up_to = Some(at);
+                    stream.mark_consumed(at)?;
                 }
-                StreamEvent::WantInput(FromStarter::WantInput { subtask, attempt, at, room }) => {
-                    (self.told)(Told::Wants { node: id, subtask, attempt, at, room });
+                JobStreamEvent::WantInput(FromStarter::WantInput {
+                    subtask,
+                    attempt,
+                    at,
+                    room: capacity,
+                }) => {
+                    (self.notify)(OutputReaderEvent::InputRequested {
+                        node: id,
+                        subtask,
+                        attempt,
+                        at,
+                        capacity,
+                    });
                 }
-                StreamEvent::WantInput(_) => {}
-                StreamEvent::Fetched(_) if self.plan.has_submitted => {}
-                StreamEvent::Fetched(ends) => {
-                    let keys = ends.iter().map(|end| self.plan.key(end.subtask, end.attempt, end.rank));
-                    keys.for_each(|key| node.owed.on_last(key));
+                JobStreamEvent::WantInput(_) => {}
+                JobStreamEvent::Fetched(_) if self.config.has_submitted => {}
+                JobStreamEvent::Fetched(ends) => {
+                    let keys =
+                        ends.iter().map(|end| self.config.stream_key(end.subtask, end.attempt, end.rank));
+                    keys.for_each(|key| node.outstanding.on_last_frame(key));
                 }
-                StreamEvent::Nothing => {
-                    node.has_nothing = true;
-                    node.is_unaccountable = !self.plan.has_submitted && !stream.lists_fetched();
+                JobStreamEvent::Exhausted => {
+                    node.is_drained = true;
+                    node.lacks_fetch_history =
+                        !self.config.has_submitted && !stream.reports_fetched_streams();
                 }
-                StreamEvent::Elsewhere => {
-                    (node.is_elsewhere, node.expects_all) = (true, true);
-                    if !std::mem::replace(&mut self.has_told_elsewhere, true) {
-                        (self.told)(Told::Elsewhere);
+                JobStreamEvent::AttachedElsewhere => {
+                    (node.is_taken_by_other_client, node.expects_all) = (true, true);
+                    if !std::mem::replace(&mut self.has_reported_other_client, true) {
+                        (self.notify)(OutputReaderEvent::TakenByOtherClient);
                     }
                 }
             }

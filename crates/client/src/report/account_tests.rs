@@ -1,13 +1,13 @@
 //! Tests that build job reports from sequences of records.
 
 use super::*;
-use crate::report::Why;
+use crate::report::SlownessCause;
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Restart, Subtask};
 
-const S: u64 = 1_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
 
-fn job(cells: &[u64], cores: u32) -> Subtasks {
-    Subtasks::from_list(cells.iter().map(|cells| Subtask::plain(*cells, cores))).unwrap()
+fn job(cells: &[u64], cores: u32) -> JobSubtasks {
+    JobSubtasks::from_list(cells.iter().map(|cells| Subtask::unnamed(*cells, cores))).unwrap()
 }
 
 fn launched(subtask: u32, attempt: u32, cpu: u32) -> [Record; 2] {
@@ -32,18 +32,18 @@ fn node(predicted_ns: Option<u64>) -> Record {
     Record::Node { host: "n1".to_owned(), cores: 8, usable: 4, predicted_ns }
 }
 
-fn account(job: &Subtasks, records: &[Record]) -> Account {
-    let mut account = Account::new(job);
-    records.iter().for_each(|record| account.on_record(record));
-    account
+fn report_builder(job: &JobSubtasks, records: &[Record]) -> JobReportBuilder {
+    let mut report_builder = JobReportBuilder::new(job);
+    records.iter().for_each(|record| report_builder.on_record(record));
+    report_builder
 }
 
 #[test]
-fn a_run_with_a_failure() {
-    let mut records = vec![Record::Epoch { epoch: 1 }, node(Some(9 * S))];
+fn report_counts_lost_time_of_failed_attempt() {
+    let mut records = vec![Record::Epoch { epoch: 1 }, node(Some(9 * SECOND_NS))];
     records.extend(launched(0, 1, 0));
     records.extend(launched(1, 1, 2));
-    records.extend([measured(1, 1, 3 * S, 3 * S, S)]);
+    records.extend([measured(1, 1, 3 * SECOND_NS, 3 * SECOND_NS, SECOND_NS)]);
     records.push(Record::AttemptFailed {
         subtask: SubtaskId(1),
         attempt: Attempt(1),
@@ -55,60 +55,64 @@ fn a_run_with_a_failure() {
     records.extend(launched(1, 2, 2));
     let from = Some(Restart { attempt: Attempt(1), step: 4 });
     records.push(Record::Started { subtask: SubtaskId(1), attempt: Attempt(2), from });
-    records.extend([measured(0, 1, 5 * S, 5 * S, 0), done(0, 1)]);
-    records.extend([measured(1, 2, 10 * S, 7 * S, 0), done(1, 2)]);
-    let report = account(&job(&[10, 30, 0], 2), &records).report().unwrap();
+    records.extend([measured(0, 1, 5 * SECOND_NS, 5 * SECOND_NS, 0), done(0, 1)]);
+    records.extend([measured(1, 2, 10 * SECOND_NS, 7 * SECOND_NS, 0), done(1, 2)]);
+    let report = report_builder(&job(&[10, 30, 0], 2), &records).report().unwrap();
     assert_eq!((report.runs, report.done, report.subtasks_total, report.restarts), (1, 3, 3, 1));
-    assert_eq!((report.wall_ns, report.predicted_ns), (10 * S, Some(9 * S)));
-    assert_eq!(report.core_ns, 2 * 15 * S, "two cores each");
-    assert_eq!((report.lost_ns, report.attempts_lost, report.unmeasured), (2 * 2 * S, 1, 0));
+    assert_eq!((report.wall_ns, report.predicted_ns), (10 * SECOND_NS, Some(9 * SECOND_NS)));
+    assert_eq!(report.core_ns, 2 * 15 * SECOND_NS, "two cores each");
+    assert_eq!((report.lost_ns, report.attempts_lost, report.unmeasured), (2 * 2 * SECOND_NS, 1, 0));
     assert!((report.efficiency - 30.0 / 40.0).abs() < 1e-9);
     assert!((report.balance - 1.5).abs() < 1e-9 && (report.balance_time.unwrap() - 10.0 / 7.5).abs() < 1e-9);
     let slowest = report.slowest.unwrap();
-    assert_eq!((slowest.subtask, slowest.why), (SubtaskId(0), Why::Unknown), "the other is a part");
+    assert_eq!(
+        (slowest.subtask, slowest.cause),
+        (SubtaskId(0), SlownessCause::Unknown),
+        "the other is a part"
+    );
 }
 
 #[test]
-fn runs_add_up_and_the_first_prediction_stands() {
-    let mut records = vec![Record::Epoch { epoch: 1 }, node(Some(9 * S))];
+fn report_sums_runs_and_keeps_first_prediction() {
+    let mut records = vec![Record::Epoch { epoch: 1 }, node(Some(9 * SECOND_NS))];
     records.extend(launched(0, 1, 0));
     let (subtask, attempt) = (SubtaskId(0), Attempt(1));
-    records.extend([measured(0, 1, 4 * S, 3 * S, 0)]);
+    records.extend([measured(0, 1, 4 * SECOND_NS, 3 * SECOND_NS, 0)]);
     records.push(Record::GivenUp { subtask, attempt, why: GiveUp::Stopped });
-    records.extend([Record::Epoch { epoch: 2 }, node(Some(S))]);
+    records.extend([Record::Epoch { epoch: 2 }, node(Some(SECOND_NS))]);
     records.extend(launched(0, 2, 0));
     // This dcrun dies. The next one knows that the attempt ran, but not for how long.
     records.extend([Record::Epoch { epoch: 3 }]);
     records.push(Record::GivenUp { subtask, attempt: Attempt(2), why: GiveUp::RunLost });
     records.extend(launched(0, 3, 0));
-    records.extend([measured(0, 3, 2 * S, 2 * S, 0), done(0, 3)]);
-    let report = account(&job(&[10], 1), &records).report().unwrap();
-    assert_eq!((report.runs, report.wall_ns, report.predicted_ns), (3, 6 * S, Some(9 * S)));
-    assert_eq!((report.lost_ns, report.attempts_lost, report.unmeasured), (3 * S, 2, 1));
+    records.extend([measured(0, 3, 2 * SECOND_NS, 2 * SECOND_NS, 0), done(0, 3)]);
+    let report = report_builder(&job(&[10], 1), &records).report().unwrap();
+    assert_eq!((report.runs, report.wall_ns, report.predicted_ns), (3, 6 * SECOND_NS, Some(9 * SECOND_NS)));
+    assert_eq!((report.lost_ns, report.attempts_lost, report.unmeasured), (3 * SECOND_NS, 2, 1));
     assert!((report.efficiency - 5.0 / 24.0).abs() < 1e-9);
 }
 
 #[test]
-fn nothing_ran_nothing_to_tell() {
+fn no_report_without_a_measured_attempt() {
     let job = job(&[1, 0], 1);
-    assert_eq!(account(&job, &[]).report(), None);
+    assert_eq!(report_builder(&job, &[]).report(), None);
     let mut records = vec![Record::Epoch { epoch: 1 }];
     records.push(Record::Granted { subtask: SubtaskId(0), attempt: Attempt(1) });
     // Granted in advance but never launched: only the attempt's number is used up.
     let why = GiveUp::RunLost;
     records.push(Record::Epoch { epoch: 2 });
     records.push(Record::GivenUp { subtask: SubtaskId(0), attempt: Attempt(1), why });
-    assert_eq!(account(&job, &records).report(), None);
+    assert_eq!(report_builder(&job, &records).report(), None);
     // An old journal has no measurements.
     records.extend(launched(0, 2, 0));
-    assert!(!account(&job, &records).is_of_old(), "nothing has ended");
+    assert!(!report_builder(&job, &records).is_from_unmeasured_run(), "nothing has ended");
     records.extend([done(0, 2), done(77, 1)]);
-    assert_eq!(account(&job, &records).report(), None);
-    assert!(account(&job, &records).is_of_old());
+    assert_eq!(report_builder(&job, &records).report(), None);
+    assert!(report_builder(&job, &records).is_from_unmeasured_run());
 }
 
 #[test]
-fn what_an_old_run_did_not_measure_is_no_time() {
+fn report_leaves_out_unmeasured_attempts_of_old_runs() {
     let subtasks = job(&[10, 10, 10], 1);
     let mut records = vec![Record::Epoch { epoch: 1 }];
     records.extend(launched(0, 1, 0));
@@ -117,15 +121,15 @@ fn what_an_old_run_did_not_measure_is_no_time() {
     let (subtask, attempt) = (SubtaskId(1), Attempt(1));
     let why = GiveUp::Stopped;
     records.push(Record::GivenUp { subtask, attempt, why });
-    assert_eq!(account(&subtasks, &records).report(), None, "not 0.000 s on 0 cores");
-    assert!(account(&subtasks, &records).is_of_old());
+    assert_eq!(report_builder(&subtasks, &records).report(), None, "not 0.000 s on 0 cores");
+    assert!(report_builder(&subtasks, &records).is_from_unmeasured_run());
     // Resume the job with a dc that records times.
     records.extend([Record::Epoch { epoch: 2 }, node(None)]);
     records.extend(launched(1, 2, 2));
-    records.extend([measured(1, 2, S, S, 0), done(1, 2)]);
+    records.extend([measured(1, 2, SECOND_NS, SECOND_NS, 0), done(1, 2)]);
     records.extend(launched(2, 1, 2));
-    records.extend([measured(2, 1, 2 * S, S, 0), done(2, 1)]);
-    let report = account(&subtasks, &records).report().unwrap();
+    records.extend([measured(2, 1, 2 * SECOND_NS, SECOND_NS, 0), done(2, 1)]);
+    let report = report_builder(&subtasks, &records).report().unwrap();
     assert!((report.balance_time.unwrap() - 1.0).abs() < 1e-9, "of the two that were measured: {report:?}");
     assert_eq!((report.done, report.unmeasured), (3, 1));
 }

@@ -6,15 +6,15 @@ mod resized;
 mod slowest;
 mod standing;
 
-pub use account::{Account, Took};
-pub use resized::Resized;
-pub use slowest::{Place, Slowest, Why};
-pub use standing::{Standing, State};
+pub use account::{JobReportBuilder, SubtaskTiming};
+pub use resized::RequestResizeSummary;
+pub use slowest::{AttemptLocation, SlowestSubtask, SlownessCause};
+pub use standing::{JobRunProgress, JobRunState};
 
 /// The figures of a job's report.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Report {
-    pub standing: Standing,
+pub struct JobRunReport {
+    pub progress: JobRunProgress,
     pub runs: u64,
     /// The host of the last run.
     pub host: String,
@@ -46,7 +46,7 @@ pub struct Report {
     pub core_ns: u64,
     /// The wasted part of `core_ns`: the time that unsuccessful attempts ran after their newest checkpoint.
     pub lost_ns: u64,
-    pub resized: Resized,
+    pub resized: RequestResizeSummary,
     /// The subtask that took longest.
-    pub slowest: Option<Slowest>,
+    pub slowest: Option<SlowestSubtask>,
 }

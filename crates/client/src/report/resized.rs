@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The changes of a job's memory and time requests; 0 means no change. Also the object `resized` of the JSON report.
 #[derive(Clone, Copy, PartialEq, Default, Debug, Serialize)]
-pub struct Resized {
+pub struct RequestResizeSummary {
     pub mem_raises: u64,
     pub mem_most_bytes: u64,
     pub later_mem_factor: f64,
@@ -14,7 +14,7 @@ pub struct Resized {
     pub later_time_s: u32,
 }
 
-impl Resized {
+impl RequestResizeSummary {
     pub fn on_record(&mut self, record: &Record) {
         match record {
             Record::Raised { mem_bytes, time_s, .. } => {

@@ -7,10 +7,10 @@ use dcsched_core::cost::CostModel;
 /// The ratio of actual to expected time, in per mille, from which a subtask counts as slow.
 const SLOW_PER_MILLE: u64 = 1250;
 /// How many other subtasks must have ended before a time can be predicted.
-const OTHERS_MIN: u64 = 3;
+const COMPARISON_SUBTASKS_MIN: u64 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Place {
+pub enum AttemptLocation {
     /// The first of the CPUs that the attempt was bound to.
     Cpu {
         /// The node's number in the cluster; 0 for a job on one machine.
@@ -21,7 +21,7 @@ pub enum Place {
     Rank(u32),
 }
 
-impl Default for Place {
+impl Default for AttemptLocation {
     fn default() -> Self {
         Self::Rank(0)
     }
@@ -29,19 +29,19 @@ impl Default for Place {
 
 /// The cost and run time of a finished subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Times {
+pub struct FinishedSubtaskTimes {
     pub subtask: SubtaskId,
     pub cells: u64,
     /// The run time of the attempt that completed the subtask, in ns.
     pub ran_ns: u64,
-    pub place: Place,
+    pub place: AttemptLocation,
     /// Whether that attempt computed the whole subtask, without resuming from a checkpoint.
     pub is_whole: bool,
 }
 
 /// Why the slowest subtask took as long as it did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Why {
+pub enum SlownessCause {
     /// The subtask is just large: it took less than 1.25 times the time expected from the other subtasks.
     Cells,
     /// The core was slow: other subtasks on it were slow by at least half as much.
@@ -54,7 +54,7 @@ pub enum Why {
     Unknown,
 }
 
-impl Why {
+impl SlownessCause {
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -69,51 +69,51 @@ impl Why {
 
 /// The subtask that took longest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Slowest {
+pub struct SlowestSubtask {
     pub subtask: SubtaskId,
     /// How long the subtask ran, in ns.
     pub ran_ns: u64,
     /// Run time expected from the other subtasks' time per cell, in ns.
     pub expected_ns: Option<u64>,
-    pub place: Place,
+    pub place: AttemptLocation,
     /// The ratio of actual to expected time of the other subtasks on the same core, in per mille.
     pub core_per_mille: Option<u64>,
-    pub why: Why,
+    pub cause: SlownessCause,
 }
 
 /// Finds the longest subtask, or the first among equals. Subtasks that did not resume from a checkpoint are preferred.
 #[must_use]
-pub fn slowest(all: &[Times]) -> Option<Slowest> {
-    let key = |one: &&Times| (one.is_whole, one.ran_ns, std::cmp::Reverse(one.subtask));
+pub fn slowest(all: &[FinishedSubtaskTimes]) -> Option<SlowestSubtask> {
+    let key = |one: &&FinishedSubtaskTimes| (one.is_whole, one.ran_ns, std::cmp::Reverse(one.subtask));
     let one = *all.iter().max_by_key(key)?;
     let others = || all.iter().filter(|other| other.is_whole && other.subtask != one.subtask);
     let mut model = CostModel::default();
     others().for_each(|other| model.observe(other.cells, other.ran_ns));
-    let is_told = one.is_whole && model.observations() >= OTHERS_MIN;
-    let expected_ns = model.predict_ns(one.cells).filter(|ns| is_told && *ns > 0);
+    let is_predictable = one.is_whole && model.observations() >= COMPARISON_SUBTASKS_MIN;
+    let expected_ns = model.predict_ns(one.cells).filter(|ns| is_predictable && *ns > 0);
     let on_its_core = others().filter(|other| other.place == one.place);
     let (ran, expected) = on_its_core.fold((0u128, 0u128), |(ran, expected), other| {
         let expected_ns = model.predict_ns(other.cells).unwrap_or(0);
         (ran + u128::from(other.ran_ns), expected + u128::from(expected_ns))
     });
-    let core_per_mille = per_mille(ran, expected).filter(|_| is_told);
-    let why = match expected_ns.and_then(|ns| per_mille(one.ran_ns.into(), ns.into())) {
-        None => Why::Unknown,
-        Some(own) if own < SLOW_PER_MILLE => Why::Cells,
+    let core_per_mille = per_mille(ran, expected).filter(|_| is_predictable);
+    let cause = match expected_ns.and_then(|ns| per_mille(one.ran_ns.into(), ns.into())) {
+        None => SlownessCause::Unknown,
+        Some(own) if own < SLOW_PER_MILLE => SlownessCause::Cells,
         Some(own) => match core_per_mille {
-            None => Why::Alone,
+            None => SlownessCause::Alone,
             // The core's other subtasks were at least half as slow as this one.
-            Some(core) if core.saturating_sub(1000).saturating_mul(2) >= own - 1000 => Why::Core,
-            Some(_) => Why::Subtask,
+            Some(core) if core.saturating_sub(1000).saturating_mul(2) >= own - 1000 => SlownessCause::Core,
+            Some(_) => SlownessCause::Subtask,
         },
     };
-    Some(Slowest {
+    Some(SlowestSubtask {
         subtask: one.subtask,
         ran_ns: one.ran_ns,
         expected_ns,
         place: one.place,
         core_per_mille,
-        why,
+        cause,
     })
 }
 
@@ -127,55 +127,59 @@ mod tests {
     use super::*;
 
     /// Returns 20 subtasks of 1000 to 20,000 cells on 4 CPUs, at 10 ns per cell.
-    fn even() -> Vec<Times> {
-        let one = |id: u32| Times {
+    fn uniform_subtasks() -> Vec<FinishedSubtaskTimes> {
+        let one = |id: u32| FinishedSubtaskTimes {
             subtask: SubtaskId(id),
             cells: u64::from(id + 1) * 1000,
             ran_ns: u64::from(id + 1) * 10_000,
-            place: Place::Cpu { node: 0, cpu: id % 4 },
+            place: AttemptLocation::Cpu { node: 0, cpu: id % 4 },
             is_whole: true,
         };
         (0..20).map(one).collect()
     }
 
     #[test]
-    fn the_dearest_took_what_its_cells_take() {
-        let slowest = slowest(&even()).unwrap();
-        assert_eq!((slowest.subtask, slowest.why), (SubtaskId(19), Why::Cells));
+    fn slowest_subtask_is_explained_by_its_cells() {
+        let slowest = slowest(&uniform_subtasks()).unwrap();
+        assert_eq!((slowest.subtask, slowest.cause), (SubtaskId(19), SlownessCause::Cells));
         assert!(slowest.expected_ns.unwrap().abs_diff(200_000) < 300);
         assert!(slowest.core_per_mille.unwrap().abs_diff(1000) < 5);
     }
 
     #[test]
-    fn a_subtask_may_be_slow_by_itself() {
-        let mut all = even();
+    fn slow_subtask_is_blamed_on_itself() {
+        let mut all = uniform_subtasks();
         all[5].ran_ns = 500_000;
         let slowest = slowest(&all).unwrap();
-        assert_eq!((slowest.subtask, slowest.why), (SubtaskId(5), Why::Subtask));
+        assert_eq!((slowest.subtask, slowest.cause), (SubtaskId(5), SlownessCause::Subtask));
     }
 
     #[test]
-    fn a_core_may_be_slow() {
-        let mut all = even();
+    fn slow_core_is_detected() {
+        let mut all = uniform_subtasks();
         all.iter_mut()
-            .filter(|one| one.place == Place::Cpu { node: 0, cpu: 3 })
+            .filter(|one| one.place == AttemptLocation::Cpu { node: 0, cpu: 3 })
             .for_each(|one| one.ran_ns *= 3);
         let found = slowest(&all).unwrap();
-        assert_eq!((found.subtask, found.why), (SubtaskId(19), Why::Core));
+        assert_eq!((found.subtask, found.cause), (SubtaskId(19), SlownessCause::Core));
         assert!(found.core_per_mille.unwrap() > 1500, "{found:?}");
     }
 
     #[test]
-    fn where_nothing_can_be_told_nothing_is() {
+    fn slowness_cause_is_not_guessed_without_data() {
         assert_eq!(slowest(&[]), None);
-        let two = &even()[..2];
-        assert_eq!(slowest(two).unwrap().why, Why::Unknown);
-        let mut all = even();
-        all[7] = Times { ran_ns: 900_000, place: Place::Cpu { node: 0, cpu: 9 }, ..all[7] };
-        assert_eq!(slowest(&all).unwrap().why, Why::Alone);
+        let two = &uniform_subtasks()[..2];
+        assert_eq!(slowest(two).unwrap().cause, SlownessCause::Unknown);
+        let mut all = uniform_subtasks();
+        all[7] = FinishedSubtaskTimes {
+            ran_ns: 900_000,
+            place: AttemptLocation::Cpu { node: 0, cpu: 9 },
+            ..all[7]
+        };
+        assert_eq!(slowest(&all).unwrap().cause, SlownessCause::Alone);
         all[7].is_whole = false;
         assert_eq!(slowest(&all).unwrap().subtask, SubtaskId(19), "part of a subtask's time is no subtask's");
-        let extreme = Times { ran_ns: u64::MAX, cells: u64::MAX, ..all[3] };
+        let extreme = FinishedSubtaskTimes { ran_ns: u64::MAX, cells: u64::MAX, ..all[3] };
         assert!(slowest(&[extreme; 5]).is_some());
     }
 }

@@ -1,13 +1,13 @@
 //! A job's state and progress, as its records show them.
 
 use dc_model::{Record, StopReason, exit};
-use dcsched_core::job::{Durable, JobPhase, Phase};
+use dcsched_core::job::{DurableJobState, JobPhase, SubtaskPhase};
 use serde::{Deserialize, Serialize};
 
 /// Whether a job is running, or how its last run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum JobRunState {
     Running,
     Done,
     /// The job was stopped, or its dcrun died.
@@ -16,7 +16,7 @@ pub enum State {
     Failed,
 }
 
-impl State {
+impl JobRunState {
     /// The state's name, also used in JSON.
     #[must_use]
     pub fn word(self) -> &'static str {
@@ -31,8 +31,8 @@ impl State {
 
 /// A job's state, and how many of its subtasks are done or failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Standing {
-    pub state: State,
+pub struct JobRunProgress {
+    pub state: JobRunState,
     pub done: u64,
     /// The number of subtasks that failed for good in the last run.
     pub failed: u64,
@@ -41,13 +41,13 @@ pub struct Standing {
 
 /// Tracks how the last run ended, from its records.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Fate {
+pub(super) struct RunEndTracker {
     failed: u64,
     stopped: bool,
     status: Option<u8>,
 }
 
-impl Fate {
+impl RunEndTracker {
     pub fn on_record(&mut self, record: &Record) {
         match record {
             Record::Epoch { .. } => *self = Self::default(),
@@ -60,20 +60,21 @@ impl Fate {
         }
     }
 
-    pub fn take_state(&mut self, state: &Durable) {
-        self.failed = state.entries.iter().filter(|entry| entry.phase == Phase::Failed).count() as u64;
+    pub fn restore_snapshot(&mut self, state: &DurableJobState) {
+        self.failed =
+            state.subtasks.iter().filter(|entry| entry.phase == SubtaskPhase::Failed).count() as u64;
         self.status = if let JobPhase::Ended(status) = state.phase { Some(status) } else { None };
     }
 
-    pub fn standing(self, is_running: bool, done: u64, total: u64) -> Standing {
+    pub fn progress(self, is_running: bool, done: u64, total: u64) -> JobRunProgress {
         let state = match self.status {
-            _ if is_running => State::Running,
-            Some(exit::OK) => State::Done,
-            _ if self.stopped => State::Interrupted,
-            None if self.failed == 0 => State::Interrupted,
-            _ => State::Failed,
+            _ if is_running => JobRunState::Running,
+            Some(exit::OK) => JobRunState::Done,
+            _ if self.stopped => JobRunState::Interrupted,
+            None if self.failed == 0 => JobRunState::Interrupted,
+            _ => JobRunState::Failed,
         };
-        Standing { state, done, failed: self.failed, total }
+        JobRunProgress { state, done, failed: self.failed, total }
     }
 }
 
@@ -83,7 +84,7 @@ mod tests {
     use dc_model::{Attempt, Outcome, SubtaskId};
 
     #[test]
-    fn the_last_run_says_what_became_of_the_job() {
+    fn job_state_follows_its_last_run() {
         let failed = |retry| Record::AttemptFailed {
             subtask: SubtaskId(0),
             attempt: Attempt(1),
@@ -96,17 +97,20 @@ mod tests {
         let epoch = Record::Epoch { epoch: 1 };
         let ended = |status| Record::Ended { status };
         let state = |records: &[Record]| {
-            let mut fate = Fate::default();
-            records.iter().for_each(|record| fate.on_record(record));
-            fate.standing(false, 0, 1).state
+            let mut tracker = RunEndTracker::default();
+            records.iter().for_each(|record| tracker.on_record(record));
+            tracker.progress(false, 0, 1).state
         };
-        assert_eq!(state(&[epoch.clone(), failed(true), ended(0)]), State::Done);
-        assert_eq!(state(&[epoch.clone(), failed(true)]), State::Interrupted, "its dcrun was killed");
+        assert_eq!(state(&[epoch.clone(), failed(true), ended(0)]), JobRunState::Done);
+        assert_eq!(state(&[epoch.clone(), failed(true)]), JobRunState::Interrupted, "its dcrun was killed");
         assert_eq!(
             state(&[epoch.clone(), failed(false), stopping(StopReason::SubtaskFailed), ended(1)]),
-            State::Failed
+            JobRunState::Failed
         );
-        assert_eq!(state(&[epoch.clone(), stopping(StopReason::TimeLimit), ended(124)]), State::Interrupted);
-        assert_eq!(state(&[epoch.clone(), failed(false), ended(1), epoch, ended(0)]), State::Done);
+        assert_eq!(
+            state(&[epoch.clone(), stopping(StopReason::TimeLimit), ended(124)]),
+            JobRunState::Interrupted
+        );
+        assert_eq!(state(&[epoch.clone(), failed(false), ended(1), epoch, ended(0)]), JobRunState::Done);
     }
 }

@@ -1,104 +1,110 @@
 //! Value kinds for addresses: to listen at, and of schedulers, nodes and relays.
 
-use super::{Kind, not, text, written};
-use crate::choices::Relay;
+use super::{ValueKind, invalid_value_error, text, toml_string};
+use crate::choices::RelaySetting;
 use crate::error::quoted;
 use crate::pattern;
-use crate::place::{HostPort, Place, read_host};
+use crate::place::{HostPort, ServiceEndpoint, parse_host};
 use std::path::Path;
 use toml::de::DeValue;
 
 /// An address to listen at; must not be empty.
 #[derive(Clone, Copy, Debug)]
-pub struct Listen;
+pub struct ListenAddressKind;
 
-impl Kind for Listen {
+impl ValueKind for ListenAddressKind {
     type Value = Option<HostPort>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"HOST:PORT\", where HOST may be * for all addresses (0: any that is free)".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
         let found = text(self, value)?;
-        let place = HostPort::parse(found).map_err(|_| not(self, found))?;
-        Ok(Some(place))
+        let endpoint = HostPort::parse(found).map_err(|_| invalid_value_error(self, found))?;
+        Ok(Some(endpoint))
     }
 
-    fn show(&self, value: &Option<HostPort>) -> String {
-        value.as_ref().map_or_else(String::new, |place| written(&place.to_string()))
+    fn format(&self, value: &Option<HostPort>) -> String {
+        value.as_ref().map_or_else(String::new, |endpoint| toml_string(&endpoint.to_string()))
     }
 }
 
 /// The address of a server to connect to.
 #[derive(Clone, Copy, Debug)]
-pub struct ServerAddress;
+pub struct ServerAddressKind;
 
-impl Kind for ServerAddress {
+impl ValueKind for ServerAddressKind {
     type Value = Option<HostPort>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"HOST:PORT\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
         let found = text(self, value)?;
-        let server = HostPort::parse(found).ok().filter(|it| !it.is_any() && it.port != 0);
-        server.map(Some).ok_or_else(|| not(self, found))
+        let server = HostPort::parse(found).ok().filter(|it| !it.is_wildcard() && it.port != 0);
+        server.map(Some).ok_or_else(|| invalid_value_error(self, found))
     }
 
-    fn show(&self, value: &Option<HostPort>) -> String {
-        Listen.show(value)
+    fn format(&self, value: &Option<HostPort>) -> String {
+        ListenAddressKind.format(value)
     }
 }
 
 /// An address that other hosts cannot reach.
 #[derive(Clone, Copy, Debug)]
-pub struct LocalPlace;
+pub struct LocalEndpointKind;
 
-impl Kind for LocalPlace {
-    type Value = Option<Place>;
+impl ValueKind for LocalEndpointKind {
+    type Value = Option<ServiceEndpoint>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"127.0.0.1:PORT\", \"[::1]:PORT\", or the path of a socket that begins with / or ./".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<Place>, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<ServiceEndpoint>, String> {
         let found = text(self, value)?;
-        let is_local = |place: &Place| match place {
-            Place::Tcp(at) => at.addresses().first().is_some_and(|address| address.ip().is_loopback()),
-            Place::Unix(_) => true,
+        let is_local = |endpoint: &ServiceEndpoint| match endpoint {
+            ServiceEndpoint::Tcp(at) => {
+                at.addresses().first().is_some_and(|address| address.ip().is_loopback())
+            }
+            ServiceEndpoint::Unix(_) => true,
         };
-        Place::parse(found, base).ok().filter(is_local).map(Some).ok_or_else(|| not(self, found))
+        ServiceEndpoint::parse(found, base)
+            .ok()
+            .filter(is_local)
+            .map(Some)
+            .ok_or_else(|| invalid_value_error(self, found))
     }
 
-    fn show(&self, value: &Option<Place>) -> String {
-        value.as_ref().map_or_else(String::new, place_text)
+    fn format(&self, value: &Option<ServiceEndpoint>) -> String {
+        value.as_ref().map_or_else(String::new, format_endpoint)
     }
 }
 
-fn place_text(place: &Place) -> String {
-    match place {
-        Place::Tcp(place) => written(&place.to_string()),
-        Place::Unix(path) => written(&path.to_string_lossy()),
+fn format_endpoint(endpoint: &ServiceEndpoint) -> String {
+    match endpoint {
+        ServiceEndpoint::Tcp(endpoint) => toml_string(&endpoint.to_string()),
+        ServiceEndpoint::Unix(path) => toml_string(&path.to_string_lossy()),
     }
 }
 
 /// The address of the scheduler, or those of several; empty only as a default.
 #[derive(Clone, Copy, Debug)]
-pub struct SchedulerPlace;
+pub struct SchedulerEndpointsKind;
 
 /// The most scheduler addresses; each is tried in every search for the leader.
 const SCHEDULERS_MAX: usize = 16;
 
-impl Kind for SchedulerPlace {
-    type Value = Vec<Place>;
+impl ValueKind for SchedulerEndpointsKind {
+    type Value = Vec<ServiceEndpoint>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"HOST:PORT\", the path of a socket that begins with / or ./, or a list of those".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Vec<Place>, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Vec<ServiceEndpoint>, String> {
         let items = match value {
             DeValue::Array(items) => items.iter().map(|item| item.get_ref()).collect(),
             one => vec![one],
@@ -106,85 +112,89 @@ impl Kind for SchedulerPlace {
         if !(1..=SCHEDULERS_MAX).contains(&items.len()) {
             return Err(format!("the list has {} addresses: wanted 1 to {SCHEDULERS_MAX}", items.len()));
         }
-        let mut places = Vec::new();
+        let mut endpoints = Vec::new();
         for item in items {
             let found = text(self, item)?;
-            let place = Place::parse(found, base).map_err(|_| not(self, found))?;
-            if places.contains(&place) {
+            let endpoint =
+                ServiceEndpoint::parse(found, base).map_err(|_| invalid_value_error(self, found))?;
+            if endpoints.contains(&endpoint) {
                 return Err(format!("{} is in the list twice", quoted(found)));
             }
-            places.push(place);
+            endpoints.push(endpoint);
         }
-        Ok(places)
+        Ok(endpoints)
     }
 
-    fn show(&self, places: &Vec<Place>) -> String {
-        let list = places.iter().map(place_text).collect::<Vec<_>>().join(", ");
-        if places.len() > 1 { format!("[{list}]") } else { list }
+    fn format(&self, endpoints: &Vec<ServiceEndpoint>) -> String {
+        let list = endpoints.iter().map(format_endpoint).collect::<Vec<_>>().join(", ");
+        if endpoints.len() > 1 { format!("[{list}]") } else { list }
     }
 }
 
 /// The address at which others reach a node: a host, with a port if that differs from the one it listens at.
 #[derive(Clone, Copy, Debug)]
-pub struct Told;
+pub struct AdvertisedAddressKind;
 
-impl Told {
+impl AdvertisedAddressKind {
     /// The host and, if there is one, the port. `text` must not contain `%` patterns.
     pub(crate) fn split(text: &str) -> Option<(String, Option<u16>)> {
         let is_bare = text.ends_with(']') || !text.contains(':');
         let (host, port) = if is_bare {
-            (read_host(text).ok()?, None)
+            (parse_host(text).ok()?, None)
         } else {
-            let place = HostPort::parse(text).ok()?;
-            (place.host, Some(place.port))
+            let endpoint = HostPort::parse(text).ok()?;
+            (endpoint.host, Some(endpoint.port))
         };
         (host != "*" && port != Some(0)).then_some((host, port))
     }
 }
 
-impl Kind for Told {
+impl ValueKind for AdvertisedAddressKind {
     type Value = String;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"HOST\" or \"HOST:PORT\", in which %n is the node's name and %h its host's name".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = text(self, value)?;
         // Checked with sample names in place of the patterns.
-        let is_good = pattern::is_good(found) && Self::split(&pattern::filled(found, "n", "h")).is_some();
-        if is_good { Ok(found.to_owned()) } else { Err(not(self, found)) }
+        let is_good = pattern::is_valid_pattern(found)
+            && Self::split(&pattern::expand_pattern(found, "n", "h")).is_some();
+        if is_good { Ok(found.to_owned()) } else { Err(invalid_value_error(self, found)) }
     }
 
-    fn show(&self, value: &String) -> String {
-        written(value)
+    fn format(&self, value: &String) -> String {
+        toml_string(value)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct RelayOf;
+pub struct RelayKind;
 
-impl Kind for RelayOf {
-    type Value = Relay;
+impl ValueKind for RelayKind {
+    type Value = RelaySetting;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"none\" or \"HOST:PORT\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Relay, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<RelaySetting, String> {
         match text(self, value)? {
-            "none" => Ok(Relay::None),
+            "none" => Ok(RelaySetting::None),
             found => {
-                let place = HostPort::parse(found).ok().filter(|place| place.port > 0 && !place.is_any());
-                place.map(Relay::At).ok_or_else(|| not(self, found))
+                let endpoint = HostPort::parse(found)
+                    .ok()
+                    .filter(|endpoint| endpoint.port > 0 && !endpoint.is_wildcard());
+                endpoint.map(RelaySetting::At).ok_or_else(|| invalid_value_error(self, found))
             }
         }
     }
 
-    fn show(&self, value: &Relay) -> String {
+    fn format(&self, value: &RelaySetting) -> String {
         match value {
-            Relay::None => written("none"),
-            Relay::At(place) => written(&place.to_string()),
+            RelaySetting::None => toml_string("none"),
+            RelaySetting::At(endpoint) => toml_string(&endpoint.to_string()),
         }
     }
 }

@@ -3,32 +3,35 @@
 mod addresses;
 mod numbers;
 
-pub use addresses::{Listen, LocalPlace, RelayOf, SchedulerPlace, ServerAddress, Told};
-pub use numbers::{AllOrSize, Count, Factor, Size, Time};
+pub use addresses::{
+    AdvertisedAddressKind, ListenAddressKind, LocalEndpointKind, RelayKind, SchedulerEndpointsKind,
+    ServerAddressKind,
+};
+pub use numbers::{AllOrSizeKind, ByteSizeKind, CountKind, DurationKind, SpeedFactorKind};
 
-use crate::choices::{Choice, Partner, Topology};
+use crate::choices::{KeywordValue, PartnerSetting, TopologySetting};
 use crate::error::quoted;
-use crate::near::nearest;
+use crate::near::closest_match;
 use crate::pattern;
-use dc_model::{Counts, CpuSet, resources};
-use dc_net::Name;
+use dc_model::{CpuSet, GresCounts, resources};
+use dc_net::PeerName;
 use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
-pub trait Kind {
+pub trait ValueKind {
     type Value: Clone + PartialEq + Debug;
     /// The accepted values, in words.
-    fn says(&self) -> String;
+    fn describe(&self) -> String;
     /// Parses a value. Relative paths are resolved against `base`. The error describes the fault, without the
     /// key.
     ///
     /// # Errors
     /// When the value has another type or is out of range.
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String>;
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String>;
     /// The value in the syntax of the file.
-    fn show(&self, value: &Self::Value) -> String;
+    fn format(&self, value: &Self::Value) -> String;
     /// The unit to suggest for a number that was written without quotation marks.
     fn unit(&self) -> &'static str {
         ""
@@ -37,7 +40,7 @@ pub trait Kind {
 
 /// Formats a TOML string. Control characters, which only escapes can have put into the text, are escaped
 /// again.
-pub(crate) fn written(text: &str) -> String {
+pub(crate) fn toml_string(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
         match c {
@@ -49,7 +52,7 @@ pub(crate) fn written(text: &str) -> String {
     out + "\""
 }
 
-pub(crate) fn other_type(kind: &impl Kind, value: &DeValue<'_>) -> String {
+pub(crate) fn wrong_type_error(kind: &impl ValueKind, value: &DeValue<'_>) -> String {
     let found = match value {
         DeValue::String(_) => "a text",
         DeValue::Integer(_) => "a whole number",
@@ -59,71 +62,71 @@ pub(crate) fn other_type(kind: &impl Kind, value: &DeValue<'_>) -> String {
         DeValue::Array(_) => "a list",
         DeValue::Table(_) => "a table",
     };
-    format!("wanted {}, and found {found}", kind.says())
+    format!("wanted {}, and found {found}", kind.describe())
 }
 
 /// The text of a value; an error if it has another type.
-pub(crate) fn text<'a>(kind: &impl Kind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
+pub(crate) fn text<'a>(kind: &impl ValueKind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     let text = value.as_str().ok_or_else(|| match value {
         DeValue::Integer(number) => {
             format!(
                 "{}: write it with quotation marks, such as \"{number}{}\"",
-                other_type(kind, value),
+                wrong_type_error(kind, value),
                 kind.unit()
             )
         }
-        value => other_type(kind, value),
+        value => wrong_type_error(kind, value),
     })?;
     if text.contains('\0') { Err(format!("{} holds a zero byte", quoted(text))) } else { Ok(text) }
 }
 
-pub(crate) fn not(kind: &impl Kind, text: &str) -> String {
-    format!("{} is not {}", quoted(text), kind.says())
+pub(crate) fn invalid_value_error(kind: &impl ValueKind, text: &str) -> String {
+    format!("{} is not {}", quoted(text), kind.describe())
 }
 
 /// One keyword from a fixed set.
 #[derive(Clone, Copy, Debug)]
-pub struct OneOf<T: Choice>(pub PhantomData<T>);
+pub struct KeywordKind<T: KeywordValue>(pub PhantomData<T>);
 
-impl<T: Choice> Kind for OneOf<T> {
+impl<T: KeywordValue> ValueKind for KeywordKind<T> {
     type Value = T;
 
-    fn says(&self) -> String {
-        let words: Vec<String> = T::ALL.iter().map(|(word, _)| written(word)).collect();
+    fn describe(&self) -> String {
+        let words: Vec<String> = T::ALL.iter().map(|(word, _)| toml_string(word)).collect();
         match words.split_last() {
             Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
             _ => words.join(""),
         }
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<T, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<T, String> {
         let found = text(self, value)?;
         let known = T::ALL.iter().find(|(word, _)| *word == found);
         known.map(|(_, choice)| *choice).ok_or_else(|| {
-            let near = nearest(found, T::ALL.iter().map(|(word, _)| *word));
+            let near = closest_match(found, T::ALL.iter().map(|(word, _)| *word));
             let meant = near.map(|word| format!(": did you mean \"{word}\"?")).unwrap_or_default();
-            not(self, found) + &meant
+            invalid_value_error(self, found) + &meant
         })
     }
 
-    fn show(&self, value: &T) -> String {
+    fn format(&self, value: &T) -> String {
         let word = T::ALL.iter().find(|(_, choice)| choice == value);
-        written(word.map_or("", |(word, _)| word))
+        toml_string(word.map_or("", |(word, _)| word))
     }
 }
 
 /// A path; must not be empty. A relative one is resolved against the file's directory.
 #[derive(Clone, Copy, Debug)]
-pub struct File;
+pub struct PathKind;
 
-impl Kind for File {
+impl ValueKind for PathKind {
     type Value = Option<PathBuf>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a path".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
         match text(self, value)? {
             "" => Err("the path is empty".to_owned()),
             found if found.starts_with('~') => Err(format!(
@@ -134,176 +137,182 @@ impl Kind for File {
         }
     }
 
-    fn show(&self, value: &Option<PathBuf>) -> String {
-        value.as_ref().map_or_else(String::new, |path| written(&path.to_string_lossy()))
+    fn format(&self, value: &Option<PathBuf>) -> String {
+        value.as_ref().map_or_else(String::new, |path| toml_string(&path.to_string_lossy()))
     }
 }
 
 /// A path that may contain `%n` and `%h`.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeFile;
+pub struct NodePathKind;
 
-impl Kind for NodeFile {
+impl ValueKind for NodePathKind {
     type Value = Option<PathBuf>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a path, in which %n is the node's name, %h its host's name, and %% a %".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
         let found = text(self, value)?;
-        if !pattern::is_good(found) {
-            return Err(not(self, found));
+        if !pattern::is_valid_pattern(found) {
+            return Err(invalid_value_error(self, found));
         }
-        File.read(value, base)
+        PathKind.parse(value, base)
     }
 
-    fn show(&self, value: &Option<PathBuf>) -> String {
-        File.show(value)
+    fn format(&self, value: &Option<PathBuf>) -> String {
+        PathKind.format(value)
     }
 }
 
 /// The counted resources of a node.
 #[derive(Clone, Copy, Debug)]
-pub struct Resources;
+pub struct ResourcesKind;
 
-impl Kind for Resources {
-    type Value = Counts;
+impl ValueKind for ResourcesKind {
+    type Value = GresCounts;
 
-    fn says(&self) -> String {
-        format!("a text with {}", resources::FORM)
+    fn describe(&self) -> String {
+        format!("a text with {}", resources::GRES_SYNTAX)
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Counts, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<GresCounts, String> {
         let found = text(self, value)?;
         if found == "auto" {
-            Ok(Counts::NONE)
+            Ok(GresCounts::NONE)
         } else {
-            Counts::parse(found).filter(|counts| !counts.is_empty()).ok_or_else(|| not(self, found))
+            GresCounts::parse(found)
+                .filter(|counts| !counts.is_empty())
+                .ok_or_else(|| invalid_value_error(self, found))
         }
     }
 
-    fn show(&self, counts: &Counts) -> String {
-        if counts.is_empty() { written("auto") } else { written(&counts.to_string()) }
+    fn format(&self, counts: &GresCounts) -> String {
+        if counts.is_empty() { toml_string("auto") } else { toml_string(&counts.to_string()) }
     }
 }
 
 /// A name, with the same rules as in the peers file, of at most so many bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct NameOf(pub usize);
+pub struct NameKind(pub usize);
 
-impl NameOf {
+impl NameKind {
     pub const ANY: Self = Self(64);
 }
 
-impl Kind for NameOf {
+impl ValueKind for NameKind {
     type Value = String;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         format!(
             "a name: 1 to {} letters, digits, dots, hyphens or underscores, beginning with no dot or hyphen",
             self.0
         )
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = text(self, value)?;
-        (found.len() <= self.0 && Name::parse(found).is_ok())
+        (found.len() <= self.0 && PeerName::parse(found).is_ok())
             .then(|| found.to_owned())
-            .ok_or_else(|| not(self, found))
+            .ok_or_else(|| invalid_value_error(self, found))
     }
 
-    fn show(&self, value: &String) -> String {
-        written(value)
+    fn format(&self, value: &String) -> String {
+        toml_string(value)
     }
 }
 
 /// The source of a node's topology.
 #[derive(Clone, Copy, Debug)]
-pub struct TopologyOf;
+pub struct TopologyKind;
 
 /// The prefix of a synthetic topology description.
-const SYNTHETIC: &str = "synthetic:";
+const SYNTHETIC_PREFIX: &str = "synthetic:";
 /// The longest description, in bytes.
 const SYNTHETIC_BYTES_MAX: usize = 4096;
 
-impl Kind for TopologyOf {
-    type Value = Topology;
+impl ValueKind for TopologyKind {
+    type Value = TopologySetting;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"auto\", or \"synthetic:\" and hwloc's description of a machine".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Topology, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<TopologySetting, String> {
         match text(self, value)? {
-            "auto" => Ok(Topology::Auto),
+            "auto" => Ok(TopologySetting::Auto),
             found => {
-                let described = found.strip_prefix(SYNTHETIC).map(str::trim);
+                let described = found.strip_prefix(SYNTHETIC_PREFIX).map(str::trim);
                 let described =
                     described.filter(|text| !text.is_empty() && text.len() <= SYNTHETIC_BYTES_MAX);
-                described.map(|text| Topology::Synthetic(text.to_owned())).ok_or_else(|| not(self, found))
+                described
+                    .map(|text| TopologySetting::Synthetic(text.to_owned()))
+                    .ok_or_else(|| invalid_value_error(self, found))
             }
         }
     }
 
-    fn show(&self, value: &Topology) -> String {
+    fn format(&self, value: &TopologySetting) -> String {
         match value {
-            Topology::Auto => written("auto"),
-            Topology::Synthetic(text) => written(&format!("{SYNTHETIC}{text}")),
+            TopologySetting::Auto => toml_string("auto"),
+            TopologySetting::Synthetic(text) => toml_string(&format!("{SYNTHETIC_PREFIX}{text}")),
         }
     }
 }
 
 /// CPUs by the operating system's numbers, or all.
 #[derive(Clone, Copy, Debug)]
-pub struct Cpus;
+pub struct CpuListKind;
 
-impl Kind for Cpus {
+impl ValueKind for CpuListKind {
     type Value = Option<CpuSet>;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"all\", or a list of the OS's CPU numbers such as \"0-7,16-23\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<CpuSet>, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<CpuSet>, String> {
         match text(self, value)? {
             "all" => Ok(None),
             found => {
                 let cpus = CpuSet::parse(found).filter(|cpus| !cpus.is_empty());
-                cpus.map(Some).ok_or_else(|| not(self, found))
+                cpus.map(Some).ok_or_else(|| invalid_value_error(self, found))
             }
         }
     }
 
-    fn show(&self, value: &Option<CpuSet>) -> String {
-        value.as_ref().map_or_else(|| written("all"), |cpus| written(&cpus.to_string()))
+    fn format(&self, value: &Option<CpuSet>) -> String {
+        value.as_ref().map_or_else(|| toml_string("all"), |cpus| toml_string(&cpus.to_string()))
     }
 }
 
 /// The node that keeps copies of a node's checkpoints.
 #[derive(Clone, Copy, Debug)]
-pub struct PartnerOf;
+pub struct PartnerKind;
 
-impl Kind for PartnerOf {
-    type Value = Partner;
+impl ValueKind for PartnerKind {
+    type Value = PartnerSetting;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "\"auto\", \"none\" or a node's name".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Partner, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<PartnerSetting, String> {
         match text(self, value)? {
-            "auto" => Ok(Partner::Auto),
-            "none" => Ok(Partner::None),
-            found => Name::parse(found).map(Partner::Named).map_err(|_| not(self, found)),
+            "auto" => Ok(PartnerSetting::Auto),
+            "none" => Ok(PartnerSetting::None),
+            found => PeerName::parse(found)
+                .map(PartnerSetting::Named)
+                .map_err(|_| invalid_value_error(self, found)),
         }
     }
 
-    fn show(&self, value: &Partner) -> String {
+    fn format(&self, value: &PartnerSetting) -> String {
         match value {
-            Partner::Auto => written("auto"),
-            Partner::None => written("none"),
-            Partner::Named(name) => written(name.as_str()),
+            PartnerSetting::Auto => toml_string("auto"),
+            PartnerSetting::None => toml_string("none"),
+            PartnerSetting::Named(name) => toml_string(name.as_str()),
         }
     }
 }

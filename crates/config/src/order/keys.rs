@@ -1,109 +1,180 @@
 //! The keys of priorities, limits, queues, accounts, QOS, licenses, reservations and maintenance. A reload applies all of them.
 
-use super::kinds::{Hosts, HoursOf, List, LocalTime, Or, UserName, Word};
-use crate::key::{AnyKey, Key};
-use crate::keys::{D, S, live};
-use crate::kinds::{Count, Kind, NameOf, Size, Time};
+use super::kinds::{
+    CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, UserNameKind, WeeklyHoursKind,
+};
+use crate::key::{AnyConfigKey, ConfigKey};
+use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
+use crate::kinds::{ByteSizeKind, CountKind, DurationKind, NameKind, ValueKind};
 use jiff::civil::DateTime;
 
-const WEIGHT: Count = Count { min: 0, max: 1_000_000 };
-const AMOUNT: Count = Count { min: 1, max: 1_000_000_000 };
+const WEIGHT_RANGE: CountKind = CountKind { min: 0, max: 1_000_000 };
+const AMOUNT_RANGE: CountKind = CountKind { min: 1, max: 1_000_000_000 };
 /// A limit on GPUs may be 0.
-const GPUS: Or<Count> = Or("none", Count { min: 0, ..AMOUNT });
-const SPAN: Time = Time { min_ms: S, max_ms: 3650 * D };
+const GPU_LIMIT_RANGE: KeywordOrKind<CountKind> = KeywordOrKind("none", CountKind { min: 0, ..AMOUNT_RANGE });
+const DURATION_RANGE: DurationKind = DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS };
 
-const fn required<K: Kind>(table: &'static str, name: &'static str, kind: K, initial: K::Value) -> Key<K> {
-    Key { table, name, kind, initial, follows: Some("none, it is required"), is_live: true }
+const fn required_key<K: ValueKind>(
+    table: &'static str,
+    name: &'static str,
+    kind: K,
+    default_value: K::Value,
+) -> ConfigKey<K> {
+    ConfigKey {
+        table,
+        name,
+        kind,
+        default_value,
+        derived_default: Some("none, it is required"),
+        is_reloadable: true,
+    }
 }
 
-pub static PRIORITY_AGE: Key<Count> = live("priority", "age", WEIGHT, 20_000);
-pub static PRIORITY_SIZE: Key<Count> = live("priority", "size", WEIGHT, 15_000);
-pub static PRIORITY_FAIR_SHARE: Key<Count> = live("priority", "fair_share", WEIGHT, 10_000);
-pub static PRIORITY_GPU_CORES: Key<Count> = live("priority", "gpu_cores", Count { min: 0, max: 10_000 }, 8);
-pub static PRIORITY_AGE_MAX: Key<Time> = live("priority", "age_max", SPAN, 7 * D);
-pub static PRIORITY_HALF_LIFE: Key<Time> = live("priority", "half_life", SPAN, 7 * D);
-pub static PRIORITY_OVERDUE: Key<Time> = live("priority", "overdue", SPAN, 4 * D);
-pub static PRIORITY_RESERVATIONS: Key<Count> = live("priority", "reservations", Count { min: 1, max: 64 }, 2);
+pub static PRIORITY_AGE: ConfigKey<CountKind> = reloadable_key("priority", "age", WEIGHT_RANGE, 20_000);
+pub static PRIORITY_SIZE: ConfigKey<CountKind> = reloadable_key("priority", "size", WEIGHT_RANGE, 15_000);
+pub static PRIORITY_FAIR_SHARE: ConfigKey<CountKind> =
+    reloadable_key("priority", "fair_share", WEIGHT_RANGE, 10_000);
+pub static PRIORITY_GPU_CORES: ConfigKey<CountKind> =
+    reloadable_key("priority", "gpu_cores", CountKind { min: 0, max: 10_000 }, 8);
+pub static PRIORITY_AGE_MAX: ConfigKey<DurationKind> =
+    reloadable_key("priority", "age_max", DURATION_RANGE, 7 * DAY_MS);
+pub static PRIORITY_HALF_LIFE: ConfigKey<DurationKind> =
+    reloadable_key("priority", "half_life", DURATION_RANGE, 7 * DAY_MS);
+pub static PRIORITY_OVERDUE: ConfigKey<DurationKind> =
+    reloadable_key("priority", "overdue", DURATION_RANGE, 4 * DAY_MS);
+pub static PRIORITY_RESERVATIONS: ConfigKey<CountKind> =
+    reloadable_key("priority", "reservations", CountKind { min: 1, max: 64 }, 2);
 
-pub static LIMIT_JOBS: Key<Or<Count>> = live("limits", "jobs", Or("auto", AMOUNT), None);
-pub static LIMIT_SUBTASKS: Key<Or<Count>> = live("limits", "subtasks", Or("auto", AMOUNT), None);
-pub static LIMIT_BYTES: Key<Or<Size>> =
-    live("limits", "bytes", Or("auto", Size { min_bytes: 1 << 10, max_bytes: 1 << 40 }), None);
-pub static LIMIT_CORES: Key<Or<Count>> = live("limits", "cores", Or("none", AMOUNT), None);
-pub static LIMIT_GPUS: Key<Or<Count>> = live("limits", "gpus", GPUS, None);
-pub static LIMIT_CONNECTIONS: Key<Or<Count>> = live("limits", "connections", Or("auto", AMOUNT), None);
+pub static LIMIT_JOBS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("limits", "jobs", KeywordOrKind("auto", AMOUNT_RANGE), None);
+pub static LIMIT_SUBTASKS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("limits", "subtasks", KeywordOrKind("auto", AMOUNT_RANGE), None);
+pub static LIMIT_BYTES: ConfigKey<KeywordOrKind<ByteSizeKind>> = reloadable_key(
+    "limits",
+    "bytes",
+    KeywordOrKind("auto", ByteSizeKind { min_bytes: 1 << 10, max_bytes: 1 << 40 }),
+    None,
+);
+pub static LIMIT_CORES: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("limits", "cores", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static LIMIT_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("limits", "gpus", GPU_LIMIT_RANGE, None);
+pub static LIMIT_CONNECTIONS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("limits", "connections", KeywordOrKind("auto", AMOUNT_RANGE), None);
 
-pub static QUEUE_NAME: Key<NameOf> = required("queues", "name", NameOf::ANY, String::new());
-pub static QUEUE_NODES: Key<Or<Hosts>> = live("queues", "nodes", Or("all", Hosts), None);
-pub static QUEUE_USERS: Key<Or<List<UserName>>> = live("queues", "users", Or("all", List(UserName)), None);
-pub static QUEUE_ACCOUNTS: Key<Or<List<NameOf>>> =
-    live("queues", "accounts", Or("all", List(NameOf::ANY)), None);
-pub static QUEUE_HOURS: Key<Or<List<HoursOf>>> = live("queues", "hours", Or("all", List(HoursOf)), None);
-pub static QUEUE_PRIORITY: Key<Count> = live("queues", "priority", WEIGHT, 0);
-pub static QUEUE_TIME_DEFAULT: Key<Or<Time>> = live("queues", "time_default", Or("none", SPAN), None);
-pub static QUEUE_TIME_MAX: Key<Or<Time>> = live("queues", "time_max", Or("none", SPAN), None);
-pub static QUEUE_PREEMPTS: Key<List<NameOf>> = live("queues", "preempts", List(NameOf::ANY), Vec::new());
-pub static QUEUE_PREEMPT_GRACE: Key<Time> =
-    live("queues", "preempt_grace", Time { min_ms: 0, max_ms: D }, 120 * S);
-pub static QUEUE_PREEMPT_AFTER: Key<Or<Time>> = live("queues", "preempt_after", Or("none", SPAN), None);
-pub static QUEUE_JOBS_PER_USER: Key<Or<Count>> = live("queues", "jobs_per_user", Or("none", AMOUNT), None);
-pub static QUEUE_CORES_PER_USER: Key<Or<Count>> = live("queues", "cores_per_user", Or("none", AMOUNT), None);
-pub static QUEUE_JOBS_PER_ACCOUNT: Key<Or<Count>> =
-    live("queues", "jobs_per_account", Or("none", AMOUNT), None);
-pub static QUEUE_CORES_PER_ACCOUNT: Key<Or<Count>> =
-    live("queues", "cores_per_account", Or("none", AMOUNT), None);
-pub static QUEUE_GPUS_PER_USER: Key<Or<Count>> = live("queues", "gpus_per_user", GPUS, None);
-pub static QUEUE_GPUS_PER_ACCOUNT: Key<Or<Count>> = live("queues", "gpus_per_account", GPUS, None);
+pub static QUEUE_NAME: ConfigKey<NameKind> = required_key("queues", "name", NameKind::ANY, String::new());
+pub static QUEUE_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
+    reloadable_key("queues", "nodes", KeywordOrKind("all", HostListKind), None);
+pub static QUEUE_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
+    reloadable_key("queues", "users", KeywordOrKind("all", ListKind(UserNameKind)), None);
+pub static QUEUE_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("queues", "accounts", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
+pub static QUEUE_HOURS: ConfigKey<KeywordOrKind<ListKind<WeeklyHoursKind>>> =
+    reloadable_key("queues", "hours", KeywordOrKind("all", ListKind(WeeklyHoursKind)), None);
+pub static QUEUE_PRIORITY: ConfigKey<CountKind> = reloadable_key("queues", "priority", WEIGHT_RANGE, 0);
+pub static QUEUE_TIME_DEFAULT: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("queues", "time_default", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QUEUE_TIME_MAX: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("queues", "time_max", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QUEUE_PREEMPTS: ConfigKey<ListKind<NameKind>> =
+    reloadable_key("queues", "preempts", ListKind(NameKind::ANY), Vec::new());
+pub static QUEUE_PREEMPT_GRACE: ConfigKey<DurationKind> =
+    reloadable_key("queues", "preempt_grace", DurationKind { min_ms: 0, max_ms: DAY_MS }, 120 * SECOND_MS);
+pub static QUEUE_PREEMPT_AFTER: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("queues", "preempt_after", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QUEUE_JOBS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "jobs_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QUEUE_CORES_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "cores_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QUEUE_JOBS_PER_ACCOUNT: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "jobs_per_account", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QUEUE_CORES_PER_ACCOUNT: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "cores_per_account", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QUEUE_GPUS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "gpus_per_user", GPU_LIMIT_RANGE, None);
+pub static QUEUE_GPUS_PER_ACCOUNT: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "gpus_per_account", GPU_LIMIT_RANGE, None);
 
-pub static ACCOUNT_NAME: Key<NameOf> = required("accounts", "name", NameOf::ANY, String::new());
-pub static ACCOUNT_PARENT: Key<Or<NameOf>> = live("accounts", "parent", Or("none", NameOf::ANY), None);
-pub static ACCOUNT_USERS: Key<Or<List<UserName>>> =
-    live("accounts", "users", Or("all", List(UserName)), Some(Vec::new()));
-pub static ACCOUNT_SHARES: Key<Count> = live("accounts", "shares", AMOUNT, 1);
-pub static ACCOUNT_BUDGET: Key<Or<Count>> =
-    live("accounts", "budget", Or("none", Count { min: 0, max: 1_000_000_000_000 }), None);
-pub static ACCOUNT_JOBS: Key<Or<Count>> = live("accounts", "jobs", Or("none", AMOUNT), None);
-pub static ACCOUNT_CORES: Key<Or<Count>> = live("accounts", "cores", Or("none", AMOUNT), None);
-pub static ACCOUNT_GPUS: Key<Or<Count>> = live("accounts", "gpus", GPUS, None);
+pub static ACCOUNT_NAME: ConfigKey<NameKind> = required_key("accounts", "name", NameKind::ANY, String::new());
+pub static ACCOUNT_PARENT: ConfigKey<KeywordOrKind<NameKind>> =
+    reloadable_key("accounts", "parent", KeywordOrKind("none", NameKind::ANY), None);
+pub static ACCOUNT_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
+    reloadable_key("accounts", "users", KeywordOrKind("all", ListKind(UserNameKind)), Some(Vec::new()));
+pub static ACCOUNT_SHARES: ConfigKey<CountKind> = reloadable_key("accounts", "shares", AMOUNT_RANGE, 1);
+pub static ACCOUNT_BUDGET: ConfigKey<KeywordOrKind<CountKind>> = reloadable_key(
+    "accounts",
+    "budget",
+    KeywordOrKind("none", CountKind { min: 0, max: 1_000_000_000_000 }),
+    None,
+);
+pub static ACCOUNT_JOBS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "jobs", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static ACCOUNT_CORES: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "cores", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static ACCOUNT_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "gpus", GPU_LIMIT_RANGE, None);
 
-pub static QOS_NAME: Key<NameOf> = required("qos", "name", NameOf::ANY, String::new());
-pub static QOS_USERS: Key<Or<List<UserName>>> = live("qos", "users", Or("all", List(UserName)), None);
-pub static QOS_ACCOUNTS: Key<Or<List<NameOf>>> = live("qos", "accounts", Or("all", List(NameOf::ANY)), None);
-pub static QOS_QUEUES: Key<Or<List<NameOf>>> = live("qos", "queues", Or("all", List(NameOf::ANY)), None);
-pub static QOS_PRIORITY: Key<Count> = live("qos", "priority", WEIGHT, 0);
-pub static QOS_TIME_MAX: Key<Or<Time>> = live("qos", "time_max", Or("none", SPAN), None);
-pub static QOS_JOBS_PER_USER: Key<Or<Count>> = live("qos", "jobs_per_user", Or("none", AMOUNT), None);
-pub static QOS_RUNNING_PER_USER: Key<Or<Count>> = live("qos", "running_per_user", Or("none", AMOUNT), None);
-pub static QOS_CORES_PER_USER: Key<Or<Count>> = live("qos", "cores_per_user", Or("none", AMOUNT), None);
-pub static QOS_GPUS_PER_USER: Key<Or<Count>> = live("qos", "gpus_per_user", GPUS, None);
-pub static QOS_CORES: Key<Or<Count>> = live("qos", "cores", Or("none", AMOUNT), None);
-pub static QOS_GPUS: Key<Or<Count>> = live("qos", "gpus", GPUS, None);
+pub static QOS_NAME: ConfigKey<NameKind> = required_key("qos", "name", NameKind::ANY, String::new());
+pub static QOS_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
+    reloadable_key("qos", "users", KeywordOrKind("all", ListKind(UserNameKind)), None);
+pub static QOS_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("qos", "accounts", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
+pub static QOS_QUEUES: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("qos", "queues", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
+pub static QOS_PRIORITY: ConfigKey<CountKind> = reloadable_key("qos", "priority", WEIGHT_RANGE, 0);
+pub static QOS_TIME_MAX: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("qos", "time_max", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QOS_JOBS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "jobs_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QOS_RUNNING_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "running_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QOS_CORES_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "cores_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QOS_GPUS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "gpus_per_user", GPU_LIMIT_RANGE, None);
+pub static QOS_CORES: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "cores", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QOS_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("qos", "gpus", GPU_LIMIT_RANGE, None);
 
-pub static LICENSE_NAME: Key<Word> = required("licenses", "name", Word::LICENSE, String::new());
-pub static LICENSE_COUNT: Key<Count> = required("licenses", "count", Count { min: 0, ..AMOUNT }, 0);
+pub static LICENSE_NAME: ConfigKey<CheckedWordKind> =
+    required_key("licenses", "name", CheckedWordKind::LICENSE, String::new());
+pub static LICENSE_COUNT: ConfigKey<CountKind> =
+    required_key("licenses", "count", CountKind { min: 0, ..AMOUNT_RANGE }, 0);
 
-pub static RESERVATION_NAME: Key<NameOf> = required("reservations", "name", NameOf::ANY, String::new());
-pub static RESERVATION_NODES: Key<Hosts> = required("reservations", "nodes", Hosts, String::new());
-pub static RESERVATION_FROM: Key<LocalTime> = required("reservations", "from", LocalTime, DateTime::ZERO);
-pub static RESERVATION_UNTIL: Key<LocalTime> = required("reservations", "until", LocalTime, DateTime::ZERO);
-pub static RESERVATION_NOTICE: Key<Time> = live("reservations", "notice", SPAN, D);
-pub static RESERVATION_USERS: Key<Or<List<UserName>>> =
-    live("reservations", "users", Or("all", List(UserName)), None);
-pub static RESERVATION_ACCOUNTS: Key<Or<List<NameOf>>> =
-    live("reservations", "accounts", Or("all", List(NameOf::ANY)), None);
+pub static RESERVATION_NAME: ConfigKey<NameKind> =
+    required_key("reservations", "name", NameKind::ANY, String::new());
+pub static RESERVATION_NODES: ConfigKey<HostListKind> =
+    required_key("reservations", "nodes", HostListKind, String::new());
+pub static RESERVATION_FROM: ConfigKey<LocalTimeKind> =
+    required_key("reservations", "from", LocalTimeKind, DateTime::ZERO);
+pub static RESERVATION_UNTIL: ConfigKey<LocalTimeKind> =
+    required_key("reservations", "until", LocalTimeKind, DateTime::ZERO);
+pub static RESERVATION_NOTICE: ConfigKey<DurationKind> =
+    reloadable_key("reservations", "notice", DURATION_RANGE, DAY_MS);
+pub static RESERVATION_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
+    reloadable_key("reservations", "users", KeywordOrKind("all", ListKind(UserNameKind)), None);
+pub static RESERVATION_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
+    reloadable_key("reservations", "accounts", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
 
-pub static NODE_FEATURES: Key<List<Word>> = live("node", "features", List(Word::FEATURE), Vec::new());
+pub static NODE_FEATURES: ConfigKey<ListKind<CheckedWordKind>> =
+    reloadable_key("node", "features", ListKind(CheckedWordKind::FEATURE), Vec::new());
 
-pub static MAINTENANCE_NAME: Key<NameOf> = required("maintenance", "name", NameOf::ANY, String::new());
-pub static MAINTENANCE_NODES: Key<Or<Hosts>> = live("maintenance", "nodes", Or("all", Hosts), None);
-pub static MAINTENANCE_FROM: Key<LocalTime> = required("maintenance", "from", LocalTime, DateTime::ZERO);
-pub static MAINTENANCE_UNTIL: Key<LocalTime> = required("maintenance", "until", LocalTime, DateTime::ZERO);
-pub static MAINTENANCE_NOTICE: Key<Time> = live("maintenance", "notice", SPAN, D);
-pub static MAINTENANCE_USERS: Key<Or<List<UserName>>> =
-    live("maintenance", "users", Or("all", List(UserName)), Some(Vec::new()));
+pub static MAINTENANCE_NAME: ConfigKey<NameKind> =
+    required_key("maintenance", "name", NameKind::ANY, String::new());
+pub static MAINTENANCE_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
+    reloadable_key("maintenance", "nodes", KeywordOrKind("all", HostListKind), None);
+pub static MAINTENANCE_FROM: ConfigKey<LocalTimeKind> =
+    required_key("maintenance", "from", LocalTimeKind, DateTime::ZERO);
+pub static MAINTENANCE_UNTIL: ConfigKey<LocalTimeKind> =
+    required_key("maintenance", "until", LocalTimeKind, DateTime::ZERO);
+pub static MAINTENANCE_NOTICE: ConfigKey<DurationKind> =
+    reloadable_key("maintenance", "notice", DURATION_RANGE, DAY_MS);
+pub static MAINTENANCE_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
+    reloadable_key("maintenance", "users", KeywordOrKind("all", ListKind(UserNameKind)), Some(Vec::new()));
 
 /// The keys of tables that may be repeated.
-pub static LISTED: &[&dyn AnyKey] = &[
+pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_NAME,
     &QUEUE_NODES,
     &QUEUE_USERS,

@@ -1,7 +1,7 @@
 //! Kinds of values for queues, accounts and maintenance.
 
 use crate::error::quoted;
-use crate::kinds::{Kind, not, other_type, text, written};
+use crate::kinds::{ValueKind, invalid_value_error, text, toml_string, wrong_type_error};
 use dc_model::cluster::{Constraint, Licenses};
 use dc_model::hostlist;
 use jiff::civil::DateTime;
@@ -10,122 +10,126 @@ use toml::de::DeValue;
 
 /// A keyword that stands for `None`, or a value of another kind.
 #[derive(Clone, Copy, Debug)]
-pub struct Or<K>(pub &'static str, pub K);
+pub struct KeywordOrKind<K>(pub &'static str, pub K);
 
-impl<K: Kind> Kind for Or<K> {
+impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
     type Value = Option<K::Value>;
 
-    fn says(&self) -> String {
-        format!("\"{}\" or {}", self.0, self.1.says())
+    fn describe(&self) -> String {
+        format!("\"{}\" or {}", self.0, self.1.describe())
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
         if value.as_str() == Some(self.0) {
             return Ok(None);
         }
-        self.1.read(value, base).map(Some).map_err(|why| why.replacen(&self.1.says(), &self.says(), 1))
+        self.1
+            .parse(value, base)
+            .map(Some)
+            .map_err(|why| why.replacen(&self.1.describe(), &self.describe(), 1))
     }
 
-    fn show(&self, value: &Self::Value) -> String {
-        value.as_ref().map_or_else(|| written(self.0), |value| self.1.show(value))
+    fn format(&self, value: &Self::Value) -> String {
+        value.as_ref().map_or_else(|| toml_string(self.0), |value| self.1.format(value))
     }
 }
 
 /// A TOML array of values of one kind.
 #[derive(Clone, Copy, Debug)]
-pub struct List<K>(pub K);
+pub struct ListKind<K>(pub K);
 
-impl<K: Kind> Kind for List<K> {
+impl<K: ValueKind> ValueKind for ListKind<K> {
     type Value = Vec<K::Value>;
 
-    fn says(&self) -> String {
-        format!("a list, each item {}", self.0.says())
+    fn describe(&self) -> String {
+        format!("a list, each item {}", self.0.describe())
     }
 
-    fn read(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
         match value {
-            DeValue::Array(items) => items.iter().map(|item| self.0.read(item.get_ref(), base)).collect(),
-            _ => Err(other_type(self, value)),
+            DeValue::Array(items) => items.iter().map(|item| self.0.parse(item.get_ref(), base)).collect(),
+            _ => Err(wrong_type_error(self, value)),
         }
     }
 
-    fn show(&self, items: &Self::Value) -> String {
-        format!("[{}]", items.iter().map(|item| self.0.show(item)).collect::<Vec<_>>().join(", "))
+    fn format(&self, items: &Self::Value) -> String {
+        format!("[{}]", items.iter().map(|item| self.0.format(item)).collect::<Vec<_>>().join(", "))
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct UserName;
+pub struct UserNameKind;
 
-impl Kind for UserName {
+impl ValueKind for UserNameKind {
     type Value = String;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a user's name or number".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let name = match value {
             DeValue::Integer(number) => number.to_string(),
             _ => text(self, value)?.to_owned(),
         };
         let is_odd = name.is_empty() || name.contains(|c: char| c.is_control() || " ,*".contains(c));
-        if is_odd { Err(not(self, &name)) } else { Ok(name) }
+        if is_odd { Err(invalid_value_error(self, &name)) } else { Ok(name) }
     }
 
-    fn show(&self, name: &String) -> String {
-        written(name)
+    fn format(&self, name: &String) -> String {
+        toml_string(name)
     }
 }
 
 /// A string that must pass a validity check.
 #[derive(Clone, Copy, Debug)]
-pub struct Word {
-    says: &'static str,
+pub struct CheckedWordKind {
+    description: &'static str,
     is_valid: fn(&str) -> bool,
 }
 
-impl Word {
-    pub const FEATURE: Self = Self { says: Constraint::FEATURE_FORM, is_valid: Constraint::is_feature };
-    pub const LICENSE: Self = Self { says: Licenses::NAME_FORM, is_valid: Licenses::is_name };
+impl CheckedWordKind {
+    pub const FEATURE: Self =
+        Self { description: Constraint::FEATURE_SYNTAX, is_valid: Constraint::is_valid_feature };
+    pub const LICENSE: Self = Self { description: Licenses::NAME_SYNTAX, is_valid: Licenses::is_valid_name };
 }
 
-impl Kind for Word {
+impl ValueKind for CheckedWordKind {
     type Value = String;
 
-    fn says(&self) -> String {
-        self.says.to_owned()
+    fn describe(&self) -> String {
+        self.description.to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = text(self, value)?;
-        if (self.is_valid)(found) { Ok(found.to_owned()) } else { Err(not(self, found)) }
+        if (self.is_valid)(found) { Ok(found.to_owned()) } else { Err(invalid_value_error(self, found)) }
     }
 
-    fn show(&self, word: &String) -> String {
-        written(word)
+    fn format(&self, word: &String) -> String {
+        toml_string(word)
     }
 }
 
 /// A checked host list, kept as text.
 #[derive(Clone, Copy, Debug)]
-pub struct Hosts;
+pub struct HostListKind;
 
-impl Kind for Hosts {
+impl ValueKind for HostListKind {
     type Value = String;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "nodes such as \"n[01-16],gpu1\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = text(self, value)?;
         hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quoted(found)))?;
         Ok(found.to_owned())
     }
 
-    fn show(&self, list: &String) -> String {
-        written(list)
+    fn format(&self, list: &String) -> String {
+        toml_string(list)
     }
 }
 
@@ -134,14 +138,14 @@ const DAY_MINUTES: u16 = 24 * 60;
 
 /// A weekly time window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Hours {
+pub struct WeeklyHours {
     /// The first and last day on which the window opens; Monday is 0.
     days: (usize, usize),
     /// Minutes after the midnight that begins the day; the end may be on the next day.
     pub minutes: (u16, u16),
 }
 
-impl Hours {
+impl WeeklyHours {
     #[must_use]
     pub fn opens_on(&self, day: usize) -> bool {
         (day + 7 - self.days.0) % 7 <= (self.days.1 + 7 - self.days.0) % 7
@@ -171,47 +175,47 @@ impl Hours {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct HoursOf;
+pub struct WeeklyHoursKind;
 
-impl Kind for HoursOf {
-    type Value = Hours;
+impl ValueKind for WeeklyHoursKind {
+    type Value = WeeklyHours;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "days, hours or both, such as \"Mon-Fri 20:00-06:00\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<Hours, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<WeeklyHours, String> {
         let found = text(self, value)?;
-        Hours::parse(found).ok_or_else(|| not(self, found))
+        WeeklyHours::parse(found).ok_or_else(|| invalid_value_error(self, found))
     }
 
-    fn show(&self, Hours { days, minutes }: &Hours) -> String {
+    fn format(&self, WeeklyHours { days, minutes }: &WeeklyHours) -> String {
         let [from, to] = [minutes.0, minutes.1].map(|all| format!("{:02}:{:02}", all / 60 % 24, all % 60));
-        written(&format!("{}-{} {from}-{to}", DAYS[days.0], DAYS[days.1]))
+        toml_string(&format!("{}-{} {from}-{to}", DAYS[days.0], DAYS[days.1]))
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct LocalTime;
+pub struct LocalTimeKind;
 
-impl Kind for LocalTime {
+impl ValueKind for LocalTimeKind {
     type Value = DateTime;
 
-    fn says(&self) -> String {
+    fn describe(&self) -> String {
         "a date and time without a zone, such as \"2027-03-01 08:00\"".to_owned()
     }
 
-    fn read(&self, value: &DeValue<'_>, _: &Path) -> Result<DateTime, String> {
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<DateTime, String> {
         let found = match value {
             DeValue::Datetime(time) => time.to_string(),
             _ => text(self, value)?.to_owned(),
         };
         // The parser would silently drop a time zone.
         let has_zone = found.contains('[') || found.parse::<jiff::Timestamp>().is_ok();
-        found.parse().ok().filter(|_| !has_zone).ok_or_else(|| not(self, &found))
+        found.parse().ok().filter(|_| !has_zone).ok_or_else(|| invalid_value_error(self, &found))
     }
 
-    fn show(&self, time: &DateTime) -> String {
-        written(&time.to_string())
+    fn format(&self, time: &DateTime) -> String {
+        toml_string(&time.to_string())
     }
 }

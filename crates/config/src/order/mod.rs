@@ -5,12 +5,12 @@ pub(crate) mod keys;
 mod kinds;
 mod site;
 
-pub use kinds::Hours;
-pub use site::{License, Qos, Reservation};
+pub use kinds::WeeklyHours;
+pub use site::{LicenseSettings, QosSettings, ReservationSettings};
 
-use crate::kinds::{Kind, NameOf};
-use crate::reader::{Reader, Section};
-use crate::{AnyKey, Entry, Key};
+use crate::kinds::{NameKind, ValueKind};
+use crate::reader::{ConfigReader, ConfigSection};
+use crate::{AnyConfigKey, ConfigKey, EffectiveSetting};
 use jiff::civil::DateTime;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -21,24 +21,24 @@ const ACCOUNTS_MAX: usize = 2000;
 const LICENSES_MAX: usize = 1000;
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Order {
-    pub priority: Priority,
-    pub limits: Limits,
-    pub queues: Vec<Queue>,
+pub struct PolicySettings {
+    pub priority: PrioritySettings,
+    pub limits: UserLimitSettings,
+    pub queues: Vec<QueueSettings>,
     /// Parents come before their children.
-    pub accounts: Vec<Account>,
-    pub qos: Vec<Qos>,
-    pub licenses: Vec<License>,
-    pub reservations: Vec<Reservation>,
-    pub maintenance: Vec<Maintenance>,
+    pub accounts: Vec<AccountSettings>,
+    pub qos: Vec<QosSettings>,
+    pub licenses: Vec<LicenseSettings>,
+    pub reservations: Vec<ReservationSettings>,
+    pub maintenance: Vec<MaintenanceSettings>,
     /// The effective keys of each repeated table.
-    pub(crate) tables: Tables,
+    pub(crate) tables: RepeatedTables,
 }
 
-type Tables = Vec<(&'static str, Vec<Entry>)>;
+type RepeatedTables = Vec<(&'static str, Vec<EffectiveSetting>)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Priority {
+pub struct PrioritySettings {
     pub age: u64,
     pub size: u64,
     pub fair_share: u64,
@@ -50,7 +50,7 @@ pub struct Priority {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Limits {
+pub struct UserLimitSettings {
     pub jobs: Option<u64>,
     pub subtasks: Option<u64>,
     pub bytes: Option<u64>,
@@ -60,13 +60,13 @@ pub struct Limits {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Queue {
+pub struct QueueSettings {
     pub name: String,
     /// A valid host list.
     pub nodes: Option<String>,
     pub users: Option<Vec<String>>,
     pub accounts: Option<Vec<String>>,
-    pub hours: Option<Vec<Hours>>,
+    pub hours: Option<Vec<WeeklyHours>>,
     pub priority: u64,
     pub time_default: Option<u64>,
     pub time_max: Option<u64>,
@@ -83,7 +83,7 @@ pub struct Queue {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Account {
+pub struct AccountSettings {
     pub name: String,
     /// Index in [`PolicySettings::accounts`].
     pub parent: Option<usize>,
@@ -96,7 +96,7 @@ pub struct Account {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Maintenance {
+pub struct MaintenanceSettings {
     pub name: String,
     pub nodes: Option<String>,
     pub from: DateTime,
@@ -105,10 +105,10 @@ pub struct Maintenance {
     pub users: Option<Vec<String>>,
 }
 
-impl Order {
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Self {
+impl PolicySettings {
+    pub(crate) fn read(reader: &mut ConfigReader<'_>) -> Self {
         let mut section = reader.section("priority");
-        let priority = Priority {
+        let priority = PrioritySettings {
             age: section.value(&keys::PRIORITY_AGE),
             size: section.value(&keys::PRIORITY_SIZE),
             fair_share: section.value(&keys::PRIORITY_FAIR_SHARE),
@@ -120,7 +120,7 @@ impl Order {
         };
         section.finish();
         let mut section = reader.section("limits");
-        let limits = Limits {
+        let limits = UserLimitSettings {
             jobs: section.value(&keys::LIMIT_JOBS),
             subtasks: section.value(&keys::LIMIT_SUBTASKS),
             bytes: section.value(&keys::LIMIT_BYTES),
@@ -130,28 +130,36 @@ impl Order {
         };
         section.finish();
         let mut tables = Vec::new();
-        let accounts = each(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), account);
-        let places = RefCell::new(Vec::new());
-        let queues = each(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
-            places.borrow_mut().push(it.at());
-            queue(it, name, &accounts)
-        });
-        let qos = each(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
+        let accounts =
+            read_repeated_tables(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), account);
+        let offsets = RefCell::new(Vec::new());
+        let queues =
+            read_repeated_tables(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
+                offsets.borrow_mut().push(it.offset());
+                queue(it, name, &accounts)
+            });
+        let qos = read_repeated_tables(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
             site::qos(it, name, &accounts, &queues)
         });
-        let licenses = each(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
-            site::license(it, name)
-        });
-        let reservations =
-            each(reader, &mut tables, (&keys::RESERVATION_NAME, QUEUES_MAX), |it, name, before| {
-                site::reservation(it, name, &accounts, before)
+        let licenses =
+            read_repeated_tables(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
+                site::license(it, name)
             });
-        for (queue, at) in queues.iter().zip(places.into_inner()) {
-            check_preempts(queue, &queues).unwrap_or_else(|why| reader.mistake(at, why));
+        let reservations = read_repeated_tables(
+            reader,
+            &mut tables,
+            (&keys::RESERVATION_NAME, QUEUES_MAX),
+            |it, name, before| site::reservation(it, name, &accounts, before),
+        );
+        for (queue, at) in queues.iter().zip(offsets.into_inner()) {
+            check_preempts(queue, &queues).unwrap_or_else(|why| reader.add_problem(at, why));
         }
-        let maintenance = each(reader, &mut tables, (&keys::MAINTENANCE_NAME, QUEUES_MAX), |it, name, _| {
-            maintenance(it, name)
-        });
+        let maintenance = read_repeated_tables(
+            reader,
+            &mut tables,
+            (&keys::MAINTENANCE_NAME, QUEUES_MAX),
+            |it, name, _| maintenance(it, name),
+        );
         Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
     }
 
@@ -170,23 +178,24 @@ impl Order {
 }
 
 /// Reads all repeated tables of one kind. `read` gets a table, its name, and the tables before it.
-fn each<T, K: Kind<Value = String> + Sync>(
-    reader: &mut Reader<'_>,
-    tables: &mut Tables,
-    (key, max): (&'static Key<K>, usize),
-    read: impl Fn(&mut Section<'_, '_>, String, &[T]) -> T,
+fn read_repeated_tables<T, K: ValueKind<Value = String> + Sync>(
+    reader: &mut ConfigReader<'_>,
+    tables: &mut RepeatedTables,
+    (key, max): (&'static ConfigKey<K>, usize),
+    read: impl Fn(&mut ConfigSection<'_, '_>, String, &[T]) -> T,
 ) -> Vec<T> {
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
     for (at, table) in reader.list(key.table) {
         if all.len() == max {
-            reader.mistake(at, format!("there are more than {max} tables [[{}]]", key.table));
+            reader.add_problem(at, format!("there are more than {max} tables [[{}]]", key.table));
             break;
         }
         let first = reader.entries.len();
         let mut section = reader.list_section(key.table, at, table);
-        let name = required(&mut section, key);
+        let name = read_required(&mut section, key);
         if !name.is_empty() && !names.insert(name.clone()) {
-            section.mistake(section.last(), format!("{}.name: {name} is defined twice", key.table));
+            section
+                .add_problem(section.last_offset(), format!("{}.name: {name} is defined twice", key.table));
         }
         all.push(read(&mut section, name, &all));
         section.finish();
@@ -195,36 +204,41 @@ fn each<T, K: Kind<Value = String> + Sync>(
     all
 }
 
-fn required<K: Kind>(section: &mut Section<'_, '_>, key: &'static Key<K>) -> K::Value
+fn read_required<K: ValueKind>(section: &mut ConfigSection<'_, '_>, key: &'static ConfigKey<K>) -> K::Value
 where
-    Key<K>: AnyKey,
+    ConfigKey<K>: AnyConfigKey,
 {
     if !section.has(key) {
-        section.mistake(section.at(), format!("[[{}]] needs the key `{}`", key.table, key.name));
+        section.add_problem(section.offset(), format!("[[{}]] needs the key `{}`", key.table, key.name));
     }
     section.value(key)
 }
 
-fn known_accounts(
-    section: &mut Section<'_, '_>,
-    key: &'static Key<kinds::Or<kinds::List<NameOf>>>,
-    known: &[Account],
+fn read_known_accounts(
+    section: &mut ConfigSection<'_, '_>,
+    key: &'static ConfigKey<kinds::KeywordOrKind<kinds::ListKind<NameKind>>>,
+    known: &[AccountSettings],
 ) -> Option<Vec<String>> {
     let accounts = section.value(key);
-    if let Some(odd) = accounts.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
-        section.mistake(section.last(), format!("{}.accounts: no account is called {odd}", key.table));
+    if let Some(unknown) = accounts.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
+        section.add_problem(
+            section.last_offset(),
+            format!("{}.accounts: no account is called {unknown}", key.table),
+        );
     }
     accounts
 }
 
-fn account(section: &mut Section<'_, '_>, name: String, before: &[Account]) -> Account {
+fn account(section: &mut ConfigSection<'_, '_>, name: String, before: &[AccountSettings]) -> AccountSettings {
     let named = section.value(&keys::ACCOUNT_PARENT);
     let parent = before.iter().position(|it| Some(&it.name) == named.as_ref());
     if let (Some(named), None) = (named, parent) {
-        section
-            .mistake(section.last(), format!("accounts.parent: no account above this one is called {named}"));
+        section.add_problem(
+            section.last_offset(),
+            format!("accounts.parent: no account above this one is called {named}"),
+        );
     }
-    Account {
+    AccountSettings {
         name,
         parent,
         users: section.value(&keys::ACCOUNT_USERS),
@@ -236,19 +250,21 @@ fn account(section: &mut Section<'_, '_>, name: String, before: &[Account]) -> A
     }
 }
 
-fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queue {
-    let accounts = known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
+fn queue(section: &mut ConfigSection<'_, '_>, name: String, known: &[AccountSettings]) -> QueueSettings {
+    let accounts = read_known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
     let hours = section.value(&keys::QUEUE_HOURS);
     if hours.as_ref().is_some_and(Vec::is_empty) {
-        section
-            .mistake(section.last(), "queues.hours: with an empty list no job would ever start".to_owned());
+        section.add_problem(
+            section.last_offset(),
+            "queues.hours: with an empty list no job would ever start".to_owned(),
+        );
     }
     let (time_max, time_default) =
         (section.value(&keys::QUEUE_TIME_MAX), section.value(&keys::QUEUE_TIME_DEFAULT));
     if time_max.is_some() && time_default > time_max {
-        section.mistake(section.last(), "queues.time_default is longer than time_max".to_owned());
+        section.add_problem(section.last_offset(), "queues.time_default is longer than time_max".to_owned());
     }
-    Queue {
+    QueueSettings {
         name,
         nodes: section.value(&keys::QUEUE_NODES),
         users: section.value(&keys::QUEUE_USERS),
@@ -270,10 +286,10 @@ fn queue(section: &mut Section<'_, '_>, name: String, known: &[Account]) -> Queu
 }
 
 /// Rejects preemption cycles: queues that preempt each other, even indirectly, would stop each other's jobs forever.
-fn check_preempts(queue: &Queue, all: &[Queue]) -> Result<(), String> {
+fn check_preempts(queue: &QueueSettings, all: &[QueueSettings]) -> Result<(), String> {
     let named = |name: &String| all.iter().find(|it| it.name == *name);
-    if let Some(odd) = queue.preempts.iter().find(|name| named(name).is_none()) {
-        return Err(format!("queues.preempts: no queue is called {odd}"));
+    if let Some(unknown) = queue.preempts.iter().find(|name| named(name).is_none()) {
+        return Err(format!("queues.preempts: no queue is called {unknown}"));
     }
     let (mut open, mut seen): (Vec<_>, _) = (queue.preempts.iter().collect(), BTreeSet::new());
     while let Some(name) = open.pop() {
@@ -289,13 +305,13 @@ fn check_preempts(queue: &Queue, all: &[Queue]) -> Result<(), String> {
     }
 }
 
-fn maintenance(section: &mut Section<'_, '_>, name: String) -> Maintenance {
+fn maintenance(section: &mut ConfigSection<'_, '_>, name: String) -> MaintenanceSettings {
     let (from, until) =
-        (required(section, &keys::MAINTENANCE_FROM), required(section, &keys::MAINTENANCE_UNTIL));
+        (read_required(section, &keys::MAINTENANCE_FROM), read_required(section, &keys::MAINTENANCE_UNTIL));
     if until <= from && until != DateTime::ZERO {
-        section.mistake(section.last(), "maintenance.until must be later than from".to_owned());
+        section.add_problem(section.last_offset(), "maintenance.until must be later than from".to_owned());
     }
-    Maintenance {
+    MaintenanceSettings {
         name,
         nodes: section.value(&keys::MAINTENANCE_NODES),
         from,

@@ -1,14 +1,14 @@
 //! The tables of QOS, licenses and reservations.
 
-use super::{Account, Queue, keys, known_accounts, required};
+use super::{AccountSettings, QueueSettings, keys, read_known_accounts, read_required};
 use crate::NODES_MAX;
-use crate::reader::Section;
+use crate::reader::ConfigSection;
 use dc_model::hostlist;
 use jiff::civil::DateTime;
 use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Qos {
+pub struct QosSettings {
     pub name: String,
     pub users: Option<Vec<String>>,
     pub accounts: Option<Vec<String>>,
@@ -24,13 +24,13 @@ pub struct Qos {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct License {
+pub struct LicenseSettings {
     pub name: String,
     pub count: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Reservation {
+pub struct ReservationSettings {
     pub name: String,
     /// A valid host list.
     pub nodes: String,
@@ -41,16 +41,21 @@ pub struct Reservation {
     pub accounts: Option<Vec<String>>,
 }
 
-pub(super) fn qos(section: &mut Section<'_, '_>, name: String, accounts: &[Account], known: &[Queue]) -> Qos {
+pub(super) fn qos(
+    section: &mut ConfigSection<'_, '_>,
+    name: String,
+    accounts: &[AccountSettings],
+    known: &[QueueSettings],
+) -> QosSettings {
     let queues = section.value(&keys::QOS_QUEUES);
-    if let Some(odd) = queues.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
-        section.mistake(section.last(), format!("qos.queues: no queue is called {odd}"));
+    if let Some(unknown) = queues.iter().flatten().find(|name| known.iter().all(|it| it.name != **name)) {
+        section.add_problem(section.last_offset(), format!("qos.queues: no queue is called {unknown}"));
     }
-    Qos {
+    QosSettings {
         name,
         queues,
         users: section.value(&keys::QOS_USERS),
-        accounts: known_accounts(section, &keys::QOS_ACCOUNTS, accounts),
+        accounts: read_known_accounts(section, &keys::QOS_ACCOUNTS, accounts),
         priority: section.value(&keys::QOS_PRIORITY),
         time_max: section.value(&keys::QOS_TIME_MAX),
         jobs_per_user: section.value(&keys::QOS_JOBS_PER_USER),
@@ -62,43 +67,44 @@ pub(super) fn qos(section: &mut Section<'_, '_>, name: String, accounts: &[Accou
     }
 }
 
-pub(super) fn license(section: &mut Section<'_, '_>, name: String) -> License {
-    License { name, count: required(section, &keys::LICENSE_COUNT) }
+pub(super) fn license(section: &mut ConfigSection<'_, '_>, name: String) -> LicenseSettings {
+    LicenseSettings { name, count: read_required(section, &keys::LICENSE_COUNT) }
 }
 
 pub(super) fn reservation(
-    section: &mut Section<'_, '_>,
+    section: &mut ConfigSection<'_, '_>,
     name: String,
-    accounts: &[Account],
-    before: &[Reservation],
-) -> Reservation {
+    accounts: &[AccountSettings],
+    before: &[ReservationSettings],
+) -> ReservationSettings {
     if !section.has(&keys::RESERVATION_USERS) && !section.has(&keys::RESERVATION_ACCOUNTS) {
-        section.mistake(section.at(), "[[reservations]] needs the key `users` or `accounts`".to_owned());
+        section
+            .add_problem(section.offset(), "[[reservations]] needs the key `users` or `accounts`".to_owned());
     }
     let (from, until) =
-        (required(section, &keys::RESERVATION_FROM), required(section, &keys::RESERVATION_UNTIL));
+        (read_required(section, &keys::RESERVATION_FROM), read_required(section, &keys::RESERVATION_UNTIL));
     if until <= from && until != DateTime::ZERO {
-        section.mistake(section.last(), "reservations.until must be later than from".to_owned());
+        section.add_problem(section.last_offset(), "reservations.until must be later than from".to_owned());
     }
-    let nodes = required(section, &keys::RESERVATION_NODES);
+    let nodes = read_required(section, &keys::RESERVATION_NODES);
     let names = |list: &str| hostlist::parse(list, NODES_MAX).unwrap_or_default();
     let own: BTreeSet<String> = names(&nodes).into_iter().collect();
     let mut meanwhile = before.iter().filter(|it| it.from < until && from < it.until);
     let shared =
         meanwhile.find_map(|it| Some((&it.name, names(&it.nodes).into_iter().find(|it| own.contains(it))?)));
     if let Some((other, node)) = shared {
-        section.mistake(
-            section.last(),
+        section.add_problem(
+            section.last_offset(),
             format!("reservations.nodes: {node} is in reservation {other} at that time"),
         );
     }
-    Reservation {
+    ReservationSettings {
         name,
         nodes,
         from,
         until,
         notice: section.value(&keys::RESERVATION_NOTICE),
         users: section.value(&keys::RESERVATION_USERS),
-        accounts: known_accounts(section, &keys::RESERVATION_ACCOUNTS, accounts),
+        accounts: read_known_accounts(section, &keys::RESERVATION_ACCOUNTS, accounts),
     }
 }

@@ -1,56 +1,58 @@
 //! Opens the formats that have variables: NetCDF, GeoTIFF and raw values.
 
 use super::{netcdf4, raw, tiff};
-use crate::netcdf::{Header, MAGIC};
-use crate::{Dataset, DomainError, Map, Selection};
+use crate::netcdf::{NETCDF_MAGIC, NetCdfHeader};
+use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference};
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Enough bytes to hold the signature of every format, and the header of an ESRI grid.
-const BEGIN_BYTES: u64 = 4096;
+const PREFIX_BYTES: u64 = 4096;
 
 /// An open file with variables.
 #[derive(Debug)]
-pub(super) struct Opened {
-    pub data: Box<dyn Dataset>,
+pub(super) struct OpenDataset {
+    pub data: Box<dyn ArrayDataset>,
     /// Whether the file is NetCDF; other formats have a single variable, named by dc.
     pub is_netcdf: bool,
-    pub map: Option<Map>,
+    pub map: Option<GeoReference>,
 }
 
 /// Opens a file with variables; `None` for other formats. `path` is `None` if the file is in memory only.
 pub(super) fn open(
     file: &File,
     path: Option<&Path>,
-    selection: &Selection,
-) -> Result<Option<Opened>, DomainError> {
-    let netcdf = |data| Ok(Some(Opened { data, is_netcdf: true, map: None }));
+    selection: &DomainSelection,
+) -> Result<Option<OpenDataset>, DomainError> {
+    let netcdf = |data| Ok(Some(OpenDataset { data, is_netcdf: true, map: None }));
     let own = || file.try_clone().map_err(unreadable);
-    if let Some(shape) = selection.variable.as_deref().and_then(raw::Shape::parse) {
-        return Ok(Some(Opened { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));
+    if let Some(shape) = selection.variable.as_deref().and_then(raw::RawArrayShape::parse) {
+        return Ok(Some(OpenDataset { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));
     }
-    match &first_bytes(file, BEGIN_BYTES)?[..] {
-        begin if begin.starts_with(MAGIC) => netcdf(Box::new(Classic::open(own()?)?)),
+    match &first_bytes(file, PREFIX_BYTES)?[..] {
+        read_prefix if read_prefix.starts_with(NETCDF_MAGIC) => {
+            netcdf(Box::new(ClassicNetCdfFile::open(own()?)?))
+        }
         [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
         [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
-            let (data, map) = tiff::open(own()?, selection.at.first().copied().unwrap_or(0))?;
-            Ok(Some(Opened { data: Box::new(data), is_netcdf: false, map: Some(map) }))
+            let (data, map) = tiff::open(own()?, selection.indices.first().copied().unwrap_or(0))?;
+            Ok(Some(OpenDataset { data: Box::new(data), is_netcdf: false, map: Some(map) }))
         }
         _ => Ok(None),
     }
 }
 
-pub(super) fn begin(file: &File) -> Result<Vec<u8>, DomainError> {
-    first_bytes(file, BEGIN_BYTES)
+pub(super) fn read_prefix(file: &File) -> Result<Vec<u8>, DomainError> {
+    first_bytes(file, PREFIX_BYTES)
 }
 
 /// Reads up to `limit` bytes from the start of the file, then rewinds it.
-pub(super) fn first_bytes(mut file: &File, most: u64) -> Result<Vec<u8>, DomainError> {
+pub(super) fn first_bytes(mut file: &File, limit: u64) -> Result<Vec<u8>, DomainError> {
     let mut bytes = Vec::new();
     let rewind = |mut file: &File| io::Seek::rewind(&mut file);
-    rewind(file).and_then(|()| (&mut file).take(most).read_to_end(&mut bytes)).map_err(unreadable)?;
+    rewind(file).and_then(|()| (&mut file).take(limit).read_to_end(&mut bytes)).map_err(unreadable)?;
     rewind(file).map(|()| bytes).map_err(unreadable)
 }
 
@@ -62,9 +64,9 @@ pub(super) fn unreadable(error: io::Error) -> DomainError {
 }
 
 /// Allocates a zeroed buffer whose size comes from a file; fails if memory is short.
-pub(super) fn buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
+pub(super) fn try_alloc_buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
     let (mut all, len) = (Vec::new(), usize::try_from(bytes).unwrap_or(usize::MAX));
-    all.try_reserve_exact(len).map_err(|_| DomainError::Memory { bytes })?;
+    all.try_reserve_exact(len).map_err(|_| DomainError::OutOfMemory { bytes })?;
     all.resize(len, 0);
     Ok(all)
 }
@@ -78,31 +80,31 @@ pub(super) fn to_big_endian(values: &mut [u8], size: usize) {
 
 /// A file of NetCDF's classic formats.
 #[derive(Debug)]
-struct Classic {
+struct ClassicNetCdfFile {
     file: File,
-    header: Header,
+    header: NetCdfHeader,
     len_bytes: u64,
 }
 
-impl Classic {
+impl ClassicNetCdfFile {
     fn open(file: File) -> Result<Self, DomainError> {
         let len_bytes = file.metadata().map_err(unreadable)?.len();
-        let mut most = BEGIN_BYTES;
+        let mut limit = PREFIX_BYTES;
         loop {
-            if let Some(mut header) = Header::parse(&first_bytes(&file, most)?)? {
-                header.count_records(len_bytes);
+            if let Some(mut header) = NetCdfHeader::parse(&first_bytes(&file, limit)?)? {
+                header.infer_record_count(len_bytes);
                 return Ok(Self { file, header, len_bytes });
             }
-            if most >= len_bytes {
-                return Err(DomainError::NetCdfCut);
+            if limit >= len_bytes {
+                return Err(DomainError::NetCdfHeaderTruncated);
             }
-            most *= 4;
+            limit *= 4;
         }
     }
 }
 
-impl Dataset for Classic {
-    fn header(&self) -> &Header {
+impl ArrayDataset for ClassicNetCdfFile {
+    fn header(&self) -> &NetCdfHeader {
         &self.header
     }
 
@@ -116,31 +118,36 @@ impl Dataset for Classic {
 }
 
 /// A format that yields a variable's values in slabs of its own choice.
-pub(super) trait Slabs: std::fmt::Debug {
+pub(super) trait SlabSource: std::fmt::Debug {
     /// Returns the slab that contains byte `at` of a variable: its starting offset and its big-endian values.
-    fn slab(&mut self, header: &Header, variable: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError>;
+    fn slab(
+        &mut self,
+        header: &NetCdfHeader,
+        variable: usize,
+        at: u64,
+    ) -> Result<(u64, Vec<u8>), DomainError>;
 }
 
 /// Presents a [`SlabSource`] as a classic NetCDF file.
 #[derive(Debug)]
-pub(super) struct Arranged<S> {
-    header: Header,
+pub(super) struct SlabDataset<S> {
+    header: NetCdfHeader,
     len_bytes: u64,
     slabs: S,
     /// The last slab, and its position in the presented file.
-    last: (u64, Vec<u8>),
+    cached_slab: (u64, Vec<u8>),
 }
 
-impl<S: Slabs> Arranged<S> {
+impl<S: SlabSource> SlabDataset<S> {
     /// No variable may have an axis of length 0.
-    pub(super) fn new(mut header: Header, slabs: S) -> Self {
-        let len_bytes = header.arrange();
-        Self { header, len_bytes, slabs, last: (0, Vec::new()) }
+    pub(super) fn new(mut header: NetCdfHeader, slabs: S) -> Self {
+        let len_bytes = header.assign_offsets();
+        Self { header, len_bytes, slabs, cached_slab: (0, Vec::new()) }
     }
 }
 
-impl<S: Slabs> Dataset for Arranged<S> {
-    fn header(&self) -> &Header {
+impl<S: SlabSource> ArrayDataset for SlabDataset<S> {
+    fn header(&self) -> &NetCdfHeader {
         &self.header
     }
 
@@ -151,18 +158,19 @@ impl<S: Slabs> Dataset for Arranged<S> {
     fn read_at(&mut self, mut at: u64, mut out: &mut [u8]) -> Result<(), DomainError> {
         let beyond = || unreadable(io::ErrorKind::UnexpectedEof.into());
         while !out.is_empty() {
-            if at < self.last.0 || at - self.last.0 >= self.last.1.len() as u64 {
+            if at < self.cached_slab.0 || at - self.cached_slab.0 >= self.cached_slab.1.len() as u64 {
                 let nth = self.header.variables.partition_point(|variable| variable.begin <= at);
                 let nth = nth.checked_sub(1).ok_or_else(beyond)?;
                 let variable = &self.header.variables[nth];
                 if at - variable.begin >= self.header.value_bytes(variable) {
                     return Err(beyond());
                 }
-                self.last.1 = Vec::new();
-                let (begin, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
-                self.last = (variable.begin + begin, values);
+                self.cached_slab.1 = Vec::new();
+                let (read_prefix, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
+                self.cached_slab = (variable.begin + read_prefix, values);
             }
-            let there = self.last.1.get((at - self.last.0) as usize..).filter(|rest| !rest.is_empty());
+            let there =
+                self.cached_slab.1.get((at - self.cached_slab.0) as usize..).filter(|rest| !rest.is_empty());
             let count = io::Write::write(&mut out, there.ok_or_else(beyond)?).map_err(unreadable)?;
             at += count as u64;
         }

@@ -1,47 +1,52 @@
 //! The coordinates that a NetCDF result file inherits from the domain file.
 
-use super::datasets::{self, Opened};
+use super::datasets::{self, OpenDataset};
 use super::{DomainFile, DomainFileError};
-use crate::mesh::{Cells, Origin};
-use crate::{Dataset, DomainError, Frame, Map, Selection};
-use dc_model::shown::shown;
+use crate::mesh::{MeshConnectivity, MeshOrigin};
+use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference, NetCdfOutputLayout};
+use dc_model::shown::escaped;
 use dc_sys::hash::identify;
 use std::fs::File;
 use std::path::Path;
 
 /// A coordinate frame, and the dataset that holds its coordinate values.
-type Framed = (Frame, Option<Box<dyn Dataset>>);
+type FrameWithDataset = (NetCdfOutputLayout, Option<Box<dyn ArrayDataset>>);
 
 impl DomainFile {
     /// Reads the domain's coordinate frame.
     ///
     /// # Errors
     /// When the domain file cannot be read, or has coordinates and has changed since the job read it.
-    pub fn frame(&self) -> Result<Framed, DomainFileError> {
+    pub fn frame(&self) -> Result<FrameWithDataset, DomainFileError> {
         let (path, nx, ny) = (&self.file.path, self.domain.nx(), self.domain.ny());
-        if self.domain.order().is_some() {
-            return origin(path)
-                .map_or_else(|| Ok((Frame::of_cells(nx), None)), |origin| of_mesh(&origin, nx));
+        if self.domain.mesh_order().is_some() {
+            return mesh_origin(path).map_or_else(
+                || Ok((NetCdfOutputLayout::for_plain_mesh(nx), None)),
+                |origin| frame_from_mesh(&origin, nx),
+            );
         }
-        let plain = || Ok((Frame::plain(nx, ny), None));
+        let plain = || Ok((NetCdfOutputLayout::for_plain_grid(nx, ny), None));
         let file = match File::open(path) {
             Err(_) if self.selection.variable.is_none() => return plain(),
             file => file?,
         };
-        let begin = datasets::begin(&file)?;
-        if self.selection.variable.is_none() && begin.starts_with(b"P") {
-            return Ok((Frame::of_map(nx, ny, &Map::of_image(ny)), None));
+        let prefix = datasets::read_prefix(&file)?;
+        if self.selection.variable.is_none() && prefix.starts_with(b"P") {
+            return Ok((
+                NetCdfOutputLayout::for_georeferenced_grid(nx, ny, &GeoReference::for_plain_image(ny)),
+                None,
+            ));
         }
-        let esri = Map::of_esri(&begin, ny).map(|map| with_projection(map, path));
+        let esri = GeoReference::from_esri_header(&prefix, ny).map(|map| with_projection(map, path));
         if esri.is_some() || self.selection.variable.is_some() {
-            check(path, &self.file.hash.to_string())?;
+            check_unchanged(path, &self.file.hash.to_string())?;
         }
         match (datasets::open(&file, Some(path), &self.selection)?, esri) {
-            (Some(Opened { data, is_netcdf: true, .. }), _) => {
-                Ok((Frame::of(data.header(), &self.selection)?, Some(data)))
+            (Some(OpenDataset { data, is_netcdf: true, .. }), _) => {
+                Ok((NetCdfOutputLayout::for_selected_grid(data.header(), &self.selection)?, Some(data)))
             }
-            (Some(Opened { map: Some(map), .. }), _) | (None, Some(map)) => {
-                Ok((Frame::of_map(nx, ny, &map), None))
+            (Some(OpenDataset { map: Some(map), .. }), _) | (None, Some(map)) => {
+                Ok((NetCdfOutputLayout::for_georeferenced_grid(nx, ny, &map), None))
             }
             _ => plain(),
         }
@@ -50,34 +55,35 @@ impl DomainFile {
 
 /// The user's original mesh file, if `path` holds the parts of a mesh that came from a regular file.
 #[must_use]
-pub fn origin(path: &Path) -> Option<Origin> {
-    let opened = datasets::open(&File::open(path).ok()?, Some(path), &Selection::default()).ok()??;
-    Origin::of(opened.data.header()).filter(|origin| !origin.hash.is_empty())
+pub fn mesh_origin(path: &Path) -> Option<MeshOrigin> {
+    let opened = datasets::open(&File::open(path).ok()?, Some(path), &DomainSelection::default()).ok()??;
+    MeshOrigin::from_header(opened.data.header()).filter(|mesh_origin| !mesh_origin.hash.is_empty())
 }
 
-fn of_mesh(origin: &Origin, cells: u32) -> Result<Framed, DomainFileError> {
-    check(&origin.path, &origin.hash)?;
-    let selection = Selection::parse(&origin.selection).unwrap_or_default();
-    let data = datasets::open(&File::open(&origin.path)?, Some(&origin.path), &selection)?.map(|it| it.data);
-    let frame = data
-        .as_ref()
-        .and_then(|it| Some(Frame::of_mesh(it.header(), &Cells::find(it.header(), &selection)?)));
-    Ok((frame.unwrap_or_else(|| Frame::of_cells(cells)), data))
+fn frame_from_mesh(mesh_origin: &MeshOrigin, cells: u32) -> Result<FrameWithDataset, DomainFileError> {
+    check_unchanged(&mesh_origin.path, &mesh_origin.hash)?;
+    let selection = DomainSelection::parse(&mesh_origin.selection).unwrap_or_default();
+    let data = datasets::open(&File::open(&mesh_origin.path)?, Some(&mesh_origin.path), &selection)?
+        .map(|it| it.data);
+    let frame = data.as_ref().and_then(|it| {
+        Some(NetCdfOutputLayout::for_mesh(it.header(), &MeshConnectivity::find(it.header(), &selection)?))
+    });
+    Ok((frame.unwrap_or_else(|| NetCdfOutputLayout::for_plain_mesh(cells)), data))
 }
 
-fn check(path: &Path, hash: &str) -> Result<(), DomainError> {
+fn check_unchanged(path: &Path, hash: &str) -> Result<(), DomainError> {
     if identify(path).is_ok_and(|file| file.hash.to_string() == hash) {
         return Ok(());
     }
     Err(DomainError::Unreadable(format!(
         "the merged grid takes its coordinates from {}, which has changed since the job read it: put it back, or \
          merge into grid:FILE.npy",
-        shown(path)
+        escaped(path)
     )))
 }
 
 /// Adds the reference system from the `.prj` file beside an ESRI grid.
-fn with_projection(map: Map, grid: &Path) -> Map {
+fn with_projection(map: GeoReference, grid: &Path) -> GeoReference {
     let wkt = std::fs::read_to_string(grid.with_extension("prj")).ok().filter(|text| text.contains('['));
-    Map { is_geographic: wkt.as_ref().is_some_and(|wkt| wkt.starts_with("GEOG")), wkt, ..map }
+    GeoReference { is_geographic: wkt.as_ref().is_some_and(|wkt| wkt.starts_with("GEOG")), wkt, ..map }
 }

@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use crate::DomainError;
-use dc_model::shown::{plain, shown};
+use dc_model::shown::{escape_controls, escaped};
 use nix::libc::{self, c_int, c_void};
 use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 /// A C library to load at run time, and the advice to print if it is missing.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct LibrarySpec {
     /// The feature that needs the library, for messages.
     pub purpose: &'static str,
     /// The library's file name without `.so`.
@@ -31,45 +31,50 @@ pub struct LibraryDependency {
     pub name: &'static str,
     pub versions: &'static [u32],
     /// Substrings of the loader's error that show that this dependency is missing.
-    pub signs: &'static [&'static str],
+    pub error_markers: &'static [&'static str],
     pub remedy: &'static str,
 }
 
 /// A loaded library. It is never unloaded.
 #[derive(Debug)]
-pub struct Library {
+pub struct LoadedLibrary {
     handle: *mut c_void,
     name: &'static str,
 }
 
-impl Wanted {
+impl LibrarySpec {
     /// Loads the file that the environment variable names. Otherwise searches the system's paths, then the `lib`
     /// directories beside those in `PATH`, as conda and environment modules lay them out.
     ///
     /// # Errors
     /// The message says how to install the library, or why the loader rejects it.
-    pub fn load(&self) -> Result<Library, DomainError> {
+    pub fn load(&self) -> Result<LoadedLibrary, DomainError> {
         let Self { purpose, name, variable, install, .. } = self;
         let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
         let files =
-            given.clone().map_or_else(|| candidates(name, self.versions, directories()), |file| vec![file]);
+            given.clone().map_or_else(|| candidates(name, self.versions, search_dirs()), |file| vec![file]);
         let mut refusal = None;
         for file in files {
             match self.open_with_dependency(&file) {
-                Ok(handle) => return Ok(Library { handle, name }),
-                Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
-                Err(LoadError::NotFound) => {}
+                Ok(handle) => return Ok(LoadedLibrary { handle, name }),
+                Err(LibraryLoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+                Err(LibraryLoadError::NotFound) => {}
             }
         }
         let why = match refusal {
             Some(reason) => {
-                let remedy =
-                    self.dependency.as_ref().filter(|it| it.signs.iter().any(|it| reason.contains(it)));
+                let remedy = self
+                    .dependency
+                    .as_ref()
+                    .filter(|it| it.error_markers.iter().any(|it| reason.contains(it)));
                 let remedy = remedy.map_or("load the module that it was built with", |it| it.remedy);
-                format!("cannot be loaded ({}): {remedy}, or set {variable} to another file", plain(&reason))
+                format!(
+                    "cannot be loaded ({}): {remedy}, or set {variable} to another file",
+                    escape_controls(&reason)
+                )
             }
             None => {
-                let at = given.map(|file| format!(" at {}", shown(&file))).unwrap_or_default();
+                let at = given.map(|file| format!(" at {}", escaped(&file))).unwrap_or_default();
                 format!(
                     "is not found{at}: install it ({install}), load its module, or set {variable} to its file"
                 )
@@ -79,14 +84,14 @@ impl Wanted {
     }
 
     /// The dependency is loaded only after a failure: its symbols would replace those of a build that has its own.
-    fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LoadError> {
+    fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LibraryLoadError> {
         let opened = open(file, libc::RTLD_LOCAL);
-        let (Err(LoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
+        let (Err(LibraryLoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
             return opened;
         };
         let own = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-        let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(beside(dir)));
-        let files = candidates(dependency.name, dependency.versions, near.chain(directories()).collect());
+        let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(sibling_lib_dirs(dir)));
+        let files = candidates(dependency.name, dependency.versions, near.chain(search_dirs()).collect());
         if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
             return open(file, libc::RTLD_LOCAL);
         }
@@ -95,26 +100,26 @@ impl Wanted {
 }
 
 /// The `lib` and `lib64` siblings of this directory.
-fn beside(dir: &Path) -> [PathBuf; 2] {
+fn sibling_lib_dirs(dir: &Path) -> [PathBuf; 2] {
     ["lib", "lib64"].map(|lib| dir.with_file_name(lib))
 }
 
 /// The directories to search. The first is empty, and stands for the system's.
-fn directories() -> Vec<PathBuf> {
+fn search_dirs() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let bins = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
-    [PathBuf::new()].into_iter().chain(bins.flat_map(|bin| beside(&bin))).collect()
+    [PathBuf::new()].into_iter().chain(bins.flat_map(|bin| sibling_lib_dirs(&bin))).collect()
 }
 
-fn candidates(name: &str, versions: &[u32], directories: Vec<PathBuf>) -> Vec<PathBuf> {
+fn candidates(name: &str, versions: &[u32], search_dirs: Vec<PathBuf>) -> Vec<PathBuf> {
     let versions = versions.iter().map(|version| format!("{name}.so.{version}"));
     let names: Vec<String> = versions.chain([format!("{name}.so")]).collect();
-    directories.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))).collect()
+    search_dirs.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))).collect()
 }
 
 /// Why a library was not loaded.
 #[derive(Debug)]
-pub enum LoadError {
+pub enum LibraryLoadError {
     NotFound,
     /// The file exists; this is the loader's reason.
     Refused(String),
@@ -124,10 +129,10 @@ pub enum LoadError {
 ///
 /// # Errors
 /// Distinguishes a missing file from an unusable one.
-pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LoadError> {
-    let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LoadError::NotFound)?;
+pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
+    let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LibraryLoadError::NotFound)?;
     if name.as_bytes().contains(&b'/') && !file.exists() {
-        return Err(LoadError::NotFound);
+        return Err(LibraryLoadError::NotFound);
     }
     // SAFETY: a C string.
     let handle = unsafe { libc::dlopen(name.as_ptr(), libc::RTLD_NOW | scope) };
@@ -141,10 +146,10 @@ pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LoadError> {
     };
     // The reason begins with the name of what is missing, which may be a library that this one needs.
     let is_missing = reason.starts_with(&format!("{}: ", file.display())) && reason.ends_with(&no_file);
-    Err(if is_missing { LoadError::NotFound } else { LoadError::Refused(reason) })
+    Err(if is_missing { LibraryLoadError::NotFound } else { LibraryLoadError::Refused(reason) })
 }
 
-impl Library {
+impl LoadedLibrary {
     /// # Safety
     /// `F` is the pointer type of this function.
     ///
@@ -175,7 +180,7 @@ macro_rules! functions {
         struct $api { $($name: $type,)+ }
 
         impl $api {
-            fn load(wanted: &$crate::file::library::Wanted) -> Result<Self, $crate::DomainError> {
+            fn load(wanted: &$crate::file::library::LibrarySpec) -> Result<Self, $crate::DomainError> {
                 let library = wanted.load()?;
                 let text = |name: &'static str| std::ffi::CStr::from_bytes_until_nul(name.as_bytes()).unwrap_or_default();
                 // SAFETY: the types are those of the library's header.

@@ -7,16 +7,17 @@ mod netcdf4;
 mod raw;
 mod tiff;
 
-pub use frame::origin;
+pub use frame::mesh_origin;
 
 use super::{
-    Dataset, Domain, DomainError, DomainReader, Meaning, Selection, SelectionError, doubt, level_axis,
+    ArrayDataset, CellInterpretation, Domain, DomainError, DomainReader, DomainSelection,
+    DomainSelectionError, level_axis, packed_limits_warning,
 };
-use crate::mesh::{Cells, Mesh, Origin, Parts};
-use datasets::Opened;
+use crate::mesh::{MeshConnectivity, MeshGraph, MeshOrigin, PartitionedMesh};
+use datasets::OpenDataset;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
-use dc_model::shown::shown;
-use dc_sys::hash::each_piece;
+use dc_model::shown::escaped;
+use dc_sys::hash::hash_chunks;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -40,7 +41,7 @@ pub struct DomainFile {
     pub domain: Domain,
     pub file: FileIdentity,
     /// The selection, with the name of the variable that was read.
-    pub selection: Selection,
+    pub selection: DomainSelection,
     /// Notices for the user about how the file was read.
     pub notes: Vec<String>,
 }
@@ -65,92 +66,96 @@ impl DomainFile {
 ///
 /// # Errors
 /// When the text after the file name is not a valid selection.
-pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
+pub fn split_path_and_selection(given: &Path) -> Result<(PathBuf, DomainSelection), DomainSelectionError> {
     let bytes = given.as_os_str().as_bytes();
-    let is_there = |path: &Path| std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
+    let exists = |path: &Path| std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
     let colons = bytes.iter().enumerate().rev().filter(|(_, byte)| **byte == b':').map(|(at, _)| at);
-    let colons = if is_there(given) { None } else { Some(colons) };
+    let colons = if exists(given) { None } else { Some(colons) };
     for at in colons.into_iter().flatten() {
         let (file, selection) = (&bytes[..at], &bytes[at + 1..]);
         let file = Path::new(OsStr::from_bytes(file));
-        if is_there(file) {
+        if exists(file) {
             // NetCDF names are UTF-8, so a name with other bytes matches nothing anyway.
             let selection = String::from_utf8_lossy(selection);
             if selection.is_empty() {
-                return Err(SelectionError::Nothing);
+                return Err(DomainSelectionError::EmptyPart);
             }
-            return Ok((file.to_owned(), Selection::parse(&selection)?));
+            return Ok((file.to_owned(), DomainSelection::parse(&selection)?));
         }
     }
-    Ok((given.to_owned(), Selection::default()))
+    Ok((given.to_owned(), DomainSelection::default()))
 }
 
 /// Reads a domain. A pipe or similar file is buffered in memory, because its length is known only at its end.
 ///
 /// # Errors
 /// When the file cannot be read or holds no domain.
-pub fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<DomainFile, DomainFileError> {
+pub fn read(
+    path: &Path,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
+) -> Result<DomainFile, DomainFileError> {
     let mut file = File::open(path)?;
     if file.metadata()?.is_file() {
-        return identified(file, path, Some(path), meaning, selection);
+        return read_with_identity(file, path, Some(path), meaning, selection);
     }
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    of_bytes(path, &bytes, meaning, selection)
+    from_bytes(path, &bytes, meaning, selection)
 }
 
 /// As [`read`], from the content of a file.
-pub fn of_bytes(
+pub fn from_bytes(
     path: &Path,
     bytes: &[u8],
-    meaning: Meaning,
-    selection: Selection,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
 ) -> Result<DomainFile, DomainFileError> {
-    identified(in_memory(bytes)?, path, None, meaning, selection)
+    read_with_identity(memfd_with(bytes)?, path, None, meaning, selection)
 }
 
 /// `on_disk`: the path at which the file can be opened again.
-fn identified(
+fn read_with_identity(
     file: File,
     path: &Path,
     on_disk: Option<&Path>,
-    meaning: Meaning,
-    selection: Selection,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
 ) -> Result<DomainFile, DomainFileError> {
     let identity = |(len_bytes, hash)| FileIdentity { path: path.to_owned(), len_bytes, hash };
     let Some(mut opened) = datasets::open(&file, on_disk, &selection)? else {
         let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
-        let file = identity(each_piece(file, |piece| reader.push(piece).map_err(DomainFileError::from))?);
+        let file = identity(hash_chunks(file, |chunk| reader.push(chunk).map_err(DomainFileError::from))?);
         let (domain, selection) = reader.finish()?;
         return Ok(DomainFile { domain, file, selection, notes: Vec::new() });
     };
     let is_named = selection.variable.is_some() || !opened.is_netcdf;
-    let (domain, selection) = of_dataset(&mut *opened.data, meaning, selection)?;
+    let (domain, selection) = domain_from_dataset(&mut *opened.data, meaning, selection)?;
     let (header, name) = (opened.data.header(), selection.variable.as_deref().unwrap_or_default());
     let notes = [
-        (!is_named).then(|| format!("the domain is its variable {}", shown(name))),
+        (!is_named).then(|| format!("the domain is its variable {}", escaped(name))),
         level_axis(header, &selection)
-            .map(|axis| format!("a cell costs the number of its effective levels along {}", shown(axis))),
-        header.variable(name).and_then(doubt),
+            .map(|axis| format!("a cell costs the number of its effective levels along {}", escaped(axis))),
+        header.variable(name).and_then(packed_limits_warning),
     ];
     (&file).rewind()?;
-    let file = identity(each_piece(file, |_| io::Result::Ok(()))?);
+    let file = identity(hash_chunks(file, |_| io::Result::Ok(()))?);
     Ok(DomainFile { domain, file, selection, notes: notes.into_iter().flatten().collect() })
 }
 
-fn of_dataset(
-    data: &mut dyn Dataset,
-    meaning: Meaning,
-    selection: Selection,
-) -> Result<(Domain, Selection), DomainError> {
-    let (mut domain, selection) = Domain::of_dataset(data, meaning, selection)?;
-    if selection == Parts::selection() {
-        Parts::order(data, &mut domain)?;
+fn domain_from_dataset(
+    data: &mut dyn ArrayDataset,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
+) -> Result<(Domain, DomainSelection), DomainError> {
+    let (mut domain, selection) = Domain::from_dataset(data, meaning, selection)?;
+    if selection == PartitionedMesh::selection() {
+        PartitionedMesh::load_cell_order(data, &mut domain)?;
     }
     Ok((domain, selection))
 }
 
-fn in_memory(bytes: &[u8]) -> io::Result<File> {
+fn memfd_with(bytes: &[u8]) -> io::Result<File> {
     let mut file = File::from(memfd_create(c"domain", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(bytes)?;
     file.rewind().map(|()| file)
@@ -161,16 +166,22 @@ fn in_memory(bytes: &[u8]) -> io::Result<File> {
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Result<Domain, DomainFileError> {
+pub fn read_domain(
+    path: &Path,
+    meaning: CellInterpretation,
+    selection: DomainSelection,
+) -> Result<Domain, DomainFileError> {
     let file = File::open(path)?;
     let mut opened = datasets::open(&file, Some(path), &selection)?;
-    if let Some(mesh) = mesh_in(&file, opened.as_mut(), meaning, &selection)? {
-        let parts = Parts::new(&mesh, &vec![0; mesh.weights.len()], &Origin::default());
-        return Ok(of_bytes(path, &parts.file, Meaning::Weights, Parts::selection())?.domain);
+    if let Some(mesh) = read_mesh_from(&file, opened.as_mut(), meaning, &selection)? {
+        let parts = PartitionedMesh::new(&mesh, &vec![0; mesh.weights.len()], &MeshOrigin::default());
+        return Ok(
+            from_bytes(path, &parts.file, CellInterpretation::Weights, PartitionedMesh::selection())?.domain
+        );
     }
     match opened {
-        Some(mut opened) => Ok(of_dataset(&mut *opened.data, meaning, selection)?.0),
-        None => Ok(identified(file, path, Some(path), meaning, selection)?.domain),
+        Some(mut opened) => Ok(domain_from_dataset(&mut *opened.data, meaning, selection)?.0),
+        None => Ok(read_with_identity(file, path, Some(path), meaning, selection)?.domain),
     }
 }
 
@@ -182,31 +193,31 @@ pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Resul
 pub fn mesh(
     path: &Path,
     piped: Option<&[u8]>,
-    meaning: Meaning,
-    selection: &Selection,
-) -> Result<Option<Mesh>, DomainFileError> {
-    let file = piped.map_or_else(|| File::open(path), in_memory)?;
+    meaning: CellInterpretation,
+    selection: &DomainSelection,
+) -> Result<Option<MeshGraph>, DomainFileError> {
+    let file = piped.map_or_else(|| File::open(path), memfd_with)?;
     let mut opened = datasets::open(&file, piped.is_none().then_some(path), selection)?;
-    Ok(mesh_in(&file, opened.as_mut(), meaning, selection)?)
+    Ok(read_mesh_from(&file, opened.as_mut(), meaning, selection)?)
 }
 
-fn mesh_in(
+fn read_mesh_from(
     file: &File,
-    opened: Option<&mut Opened>,
-    meaning: Meaning,
-    selection: &Selection,
-) -> Result<Option<Mesh>, DomainError> {
-    if let Some(Opened { data, .. }) = opened {
-        let cells = Cells::find(data.header(), selection);
+    opened: Option<&mut OpenDataset>,
+    meaning: CellInterpretation,
+    selection: &DomainSelection,
+) -> Result<Option<MeshGraph>, DomainError> {
+    if let Some(OpenDataset { data, .. }) = opened {
+        let cells = MeshConnectivity::find(data.header(), selection);
         return cells.map(|cells| cells.read(&mut **data, meaning, selection)).transpose();
     }
-    if !Mesh::is_graph(&datasets::begin(file)?) {
+    if !MeshGraph::looks_like_metis_graph(&datasets::read_prefix(file)?) {
         return Ok(None);
     }
     if !selection.is_default() {
-        return Err(DomainError::NoVariables { given: selection.to_string() });
+        return Err(DomainError::FormatHasNoVariables { given: selection.to_string() });
     }
-    Mesh::of_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
+    MeshGraph::from_metis_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
 }
 
 #[cfg(test)]
@@ -214,18 +225,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_in_pieces_is_the_file_as_a_whole() {
+    fn chunked_read_matches_whole_file_read() {
         let dir = tempfile::tempdir().unwrap();
         let (nx, ny) = (1000u32, 300u32);
         let mut bytes = format!("P5\n{nx} {ny}\n255\n").into_bytes();
         bytes.extend((0..nx * ny).map(|i| (i % 251) as u8));
         let path = dir.path().join("a.pgm");
         std::fs::write(&path, &bytes).unwrap();
-        let found = read(&path, Meaning::AsFound, Selection::default()).unwrap();
+        let found = read(&path, CellInterpretation::Auto, DomainSelection::default()).unwrap();
         assert_eq!(found.domain, Domain::read(&bytes).unwrap());
         assert_eq!(found.file, dc_sys::hash::identify_bytes(&path, &bytes));
-        assert_eq!(read_domain(&path, Meaning::AsFound, Selection::default()).unwrap(), found.domain);
-        let of_directory = read(dir.path(), Meaning::AsFound, Selection::default());
+        assert_eq!(
+            read_domain(&path, CellInterpretation::Auto, DomainSelection::default()).unwrap(),
+            found.domain
+        );
+        let of_directory = read(dir.path(), CellInterpretation::Auto, DomainSelection::default());
         assert!(matches!(of_directory, Err(DomainFileError::Read(_))));
     }
 
@@ -238,7 +252,8 @@ mod tests {
         let length = [text.len() as u8, 0];
         std::fs::write(&path, [b"\x93NUMPY\x01\x00", &length[..], text.as_bytes(), &[1; 9]].concat())
             .unwrap();
-        let error = read(&path, Meaning::AsFound, Selection::default()).unwrap_err().to_string();
+        let error =
+            read(&path, CellInterpretation::Auto, DomainSelection::default()).unwrap_err().to_string();
         assert!(error.starts_with("truncated: expected 4611686014132420609 bytes"), "{error}");
     }
 }

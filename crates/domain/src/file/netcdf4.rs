@@ -3,10 +3,10 @@
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
 
-use super::datasets::{Arranged, Slabs, buffer, first_bytes, to_big_endian, unreadable};
-use super::library::Wanted;
+use super::datasets::{SlabDataset, SlabSource, first_bytes, to_big_endian, try_alloc_buffer, unreadable};
+use super::library::LibrarySpec;
 use crate::DomainError;
-use crate::netcdf::{Attribute, Dimension, Header, Type, Variable};
+use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
 use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};
@@ -16,7 +16,7 @@ use std::path::Path;
 use std::ptr::null_mut;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-const LIBRARY: Wanted = Wanted {
+const LIBRARY: LibrarySpec = LibrarySpec {
     purpose: "a NetCDF-4 file",
     name: "libnetcdf",
     versions: &[23, 22, 19, 18, 15, 13, 11, 7],
@@ -24,9 +24,9 @@ const LIBRARY: Wanted = Wanted {
     dependency: None,
     install: "apt install netcdf-bin, dnf install netcdf, conda install libnetcdf",
 };
-const GLOBAL: c_int = -1;
-const STRING: c_int = 12;
-const ENUM: c_int = 15;
+const NC_GLOBAL: c_int = -1;
+const NC_STRING: c_int = 12;
+const NC_ENUM: c_int = 15;
 /// `NC_MAX_NAME`, and the zero after it.
 const NAME_BYTES: usize = 257;
 const SLAB_BYTES: u64 = 32 << 20;
@@ -41,16 +41,16 @@ fn lock_library() -> MutexGuard<'static, ()> {
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-type Ids = unsafe extern "C" fn(c_int, *mut c_int, *mut c_int) -> c_int;
+type ListIdsFn = unsafe extern "C" fn(c_int, *mut c_int, *mut c_int) -> c_int;
 
 crate::functions! {
-    struct Api {
+    struct NetCdfApi {
         nc_open: unsafe extern "C" fn(*const c_char, c_int, *mut c_int) -> c_int,
         nc_open_mem: unsafe extern "C" fn(*const c_char, c_int, usize, *mut c_void, *mut c_int) -> c_int,
         nc_close: unsafe extern "C" fn(c_int) -> c_int,
         nc_strerror: unsafe extern "C" fn(c_int) -> *const c_char,
-        nc_inq_grps: Ids,
-        nc_inq_varids: Ids,
+        nc_inq_grps: ListIdsFn,
+        nc_inq_varids: ListIdsFn,
         nc_inq_grpname: unsafe extern "C" fn(c_int, *mut c_char) -> c_int,
         nc_inq_dim: unsafe extern "C" fn(c_int, c_int, *mut c_char, *mut usize) -> c_int,
         nc_inq_var: unsafe extern "C" fn(c_int, c_int, *mut c_char, *mut c_int, *mut c_int, *mut c_int, *mut c_int) -> c_int,
@@ -66,8 +66,8 @@ crate::functions! {
 }
 
 #[derive(Debug)]
-pub(super) struct NetCdf4 {
-    api: Api,
+pub(super) struct NetCdf4File {
+    api: NetCdfApi,
     root: Option<c_int>,
     /// The content of a file that has no path; the library reads it until it is closed.
     memory: Vec<u8>,
@@ -77,9 +77,14 @@ pub(super) struct NetCdf4 {
     cached: Option<usize>,
 }
 
-pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>, DomainError> {
-    let mut it =
-        NetCdf4 { api: Api::load(&LIBRARY)?, root: None, memory: Vec::new(), ids: Vec::new(), cached: None };
+pub(super) fn open(file: &File, path: Option<&Path>) -> Result<SlabDataset<NetCdf4File>, DomainError> {
+    let mut it = NetCdf4File {
+        api: NetCdfApi::load(&LIBRARY)?,
+        root: None,
+        memory: Vec::new(),
+        ids: Vec::new(),
+        cached: None,
+    };
     // Declared after `it`, so that an error releases the lock before `drop` takes it.
     let _lock = lock_library();
     silence_hdf5();
@@ -101,10 +106,10 @@ pub(super) fn open(file: &File, path: Option<&Path>) -> Result<Arranged<NetCdf4>
     };
     it.check(status)?;
     it.root = Some(root);
-    let mut header = Header::new([]);
-    header.attributes = it.attributes(root, GLOBAL)?;
+    let mut header = NetCdfHeader::new([]);
+    header.attributes = it.attributes(root, NC_GLOBAL)?;
     it.add_group(root, "", &mut header, &mut BTreeMap::new())?;
-    Ok(Arranged::new(header, it))
+    Ok(SlabDataset::new(header, it))
 }
 
 /// HDF5 prints its errors, also those that libnetcdf expects, in every thread but the first that libnetcdf ran in.
@@ -118,7 +123,7 @@ fn silence_hdf5() {
     }
 }
 
-impl Drop for NetCdf4 {
+impl Drop for NetCdf4File {
     fn drop(&mut self) {
         let _lock = lock_library();
         // SAFETY: the file is open; nothing was written that could be lost.
@@ -130,7 +135,7 @@ fn text(name: &[u8]) -> String {
     CStr::from_bytes_until_nul(name).unwrap_or_default().to_string_lossy().into_owned()
 }
 
-impl NetCdf4 {
+impl NetCdf4File {
     fn check(&self, status: c_int) -> Result<(), DomainError> {
         if status == 0 {
             return Ok(());
@@ -143,13 +148,13 @@ impl NetCdf4 {
         )))
     }
 
-    fn list(&self, ask: Ids, group: c_int) -> Result<Vec<c_int>, DomainError> {
+    fn list_ids(&self, inquire: ListIdsFn, group: c_int) -> Result<Vec<c_int>, DomainError> {
         let mut count = 0;
         // SAFETY: without a list the library only counts.
-        self.check(unsafe { ask(group, &raw mut count, null_mut()) })?;
+        self.check(unsafe { inquire(group, &raw mut count, null_mut()) })?;
         let mut ids = vec![0; count.max(0) as usize];
         // SAFETY: there is room for as many as it has counted.
-        self.check(unsafe { ask(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
+        self.check(unsafe { inquire(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
     }
 
     /// Adds the group's numeric and character variables. `known`: the header's index of each dimension seen so far.
@@ -157,15 +162,15 @@ impl NetCdf4 {
         &mut self,
         group: c_int,
         prefix: &str,
-        header: &mut Header,
+        header: &mut NetCdfHeader,
         known: &mut BTreeMap<c_int, usize>,
     ) -> Result<(), DomainError> {
         let mut name = [0u8; NAME_BYTES];
-        for id in self.list(self.api.nc_inq_varids, group)? {
-            let (mut kind, mut count, ask) = (0, 0, self.api.nc_inq_var);
+        for id in self.list_ids(self.api.nc_inq_varids, group)? {
+            let (mut kind, mut count, inquire) = (0, 0, self.api.nc_inq_var);
             // SAFETY: the name has room, and null pointers are not written.
             self.check(unsafe {
-                ask(
+                inquire(
                     group,
                     id,
                     name.as_mut_ptr().cast(),
@@ -175,15 +180,15 @@ impl NetCdf4 {
                     null_mut(),
                 )
             })?;
-            let Some(kind) = self.kind(group, kind) else { continue };
+            let Some(kind) = self.value_type(group, kind) else { continue };
             let mut axes = vec![0; count.max(0) as usize];
             // SAFETY: there is room for as many as it has counted.
             self.check(unsafe {
-                ask(group, id, null_mut(), null_mut(), null_mut(), axes.as_mut_ptr(), null_mut())
+                inquire(group, id, null_mut(), null_mut(), null_mut(), axes.as_mut_ptr(), null_mut())
             })?;
             let attributes = self.attributes(group, id)?;
             let mut variable =
-                Variable::new(&format!("{prefix}{}", text(&name)), kind, Vec::new(), attributes);
+                NetCdfVariable::new(&format!("{prefix}{}", text(&name)), kind, Vec::new(), attributes);
             for axis in axes {
                 let mut length = 0;
                 // SAFETY: the name has room.
@@ -191,7 +196,7 @@ impl NetCdf4 {
                     (self.api.nc_inq_dim)(group, axis, name.as_mut_ptr().cast(), &raw mut length)
                 })?;
                 variable.dimensions.push(*known.entry(axis).or_insert_with(|| {
-                    header.dimensions.push(Dimension { name: text(&name), length: length as u64 });
+                    header.dimensions.push(NetCdfDimension { name: text(&name), length: length as u64 });
                     header.dimensions.len() - 1
                 }));
             }
@@ -200,7 +205,7 @@ impl NetCdf4 {
                 self.ids.push((group, id));
             }
         }
-        for inner in self.list(self.api.nc_inq_grps, group)? {
+        for inner in self.list_ids(self.api.nc_inq_grps, group)? {
             // SAFETY: the name has room.
             self.check(unsafe { (self.api.nc_inq_grpname)(inner, name.as_mut_ptr().cast()) })?;
             if prefix.matches('/').count() < DEPTH_MAX {
@@ -211,18 +216,18 @@ impl NetCdf4 {
     }
 
     /// Maps a NetCDF type id to a numeric or character type; an enumeration maps to its base type.
-    fn kind(&self, group: c_int, kind: c_int) -> Option<Type> {
-        Type::of_number(kind as u32).or_else(|| {
-            let (mut base, mut class, ask) = (0, 0, self.api.nc_inq_user_type);
+    fn value_type(&self, group: c_int, kind: c_int) -> Option<NetCdfType> {
+        NetCdfType::from_code(kind as u32).or_else(|| {
+            let (mut base, mut class, inquire) = (0, 0, self.api.nc_inq_user_type);
             // SAFETY: null pointers are not written.
             let status = unsafe {
-                ask(group, kind, null_mut(), null_mut(), &raw mut base, null_mut(), &raw mut class)
+                inquire(group, kind, null_mut(), null_mut(), &raw mut base, null_mut(), &raw mut class)
             };
-            Type::of_number(base as u32).filter(|_| status == 0 && class == ENUM)
+            NetCdfType::from_code(base as u32).filter(|_| status == 0 && class == NC_ENUM)
         })
     }
 
-    fn attributes(&self, group: c_int, id: c_int) -> Result<Vec<Attribute>, DomainError> {
+    fn attributes(&self, group: c_int, id: c_int) -> Result<Vec<NetCdfAttribute>, DomainError> {
         let (mut all, mut count, api) = (Vec::new(), 0, &self.api);
         // SAFETY: a place for the result.
         self.check(unsafe { (api.nc_inq_varnatts)(group, id, &raw mut count) })?;
@@ -238,7 +243,7 @@ impl NetCdf4 {
             let get = |to: *mut c_void| {
                 self.check(unsafe { (api.nc_get_att)(group, id, name.as_ptr().cast(), to) })
             };
-            if kind == STRING {
+            if kind == NC_STRING {
                 let mut strings: Vec<*mut c_char> = vec![null_mut(); len];
                 get(strings.as_mut_ptr().cast())?;
                 // SAFETY: the library has made C strings.
@@ -248,21 +253,21 @@ impl NetCdf4 {
                     strings.iter().filter(|string| !string.is_null()).map(read).collect();
                 // SAFETY: they are the library's, and not used again.
                 unsafe { (api.nc_free_string)(len, strings.as_mut_ptr()) };
-                all.push(Attribute::of_text(&text(&name), &texts.join(" ")));
-            } else if let Some(kind) = self.kind(group, kind) {
-                let mut bytes = buffer((len as u64).saturating_mul(kind.bytes().into()))?;
+                all.push(NetCdfAttribute::from_text(&text(&name), &texts.join(" ")));
+            } else if let Some(kind) = self.value_type(group, kind) {
+                let mut bytes = try_alloc_buffer((len as u64).saturating_mul(kind.bytes().into()))?;
                 get(bytes.as_mut_ptr().cast())?;
                 to_big_endian(&mut bytes, kind.bytes().into());
-                all.push(Attribute { name: text(&name), kind, bytes });
+                all.push(NetCdfAttribute { name: text(&name), kind, bytes });
             }
         }
         Ok(all)
     }
 }
 
-impl Slabs for NetCdf4 {
+impl SlabSource for NetCdf4File {
     /// Reads whole rows of the last two axes.
-    fn slab(&mut self, header: &Header, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+    fn slab(&mut self, header: &NetCdfHeader, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();
         if self.cached.replace(nth) != Some(nth) {
@@ -281,7 +286,7 @@ impl Slabs for NetCdf4 {
         let count = (SLAB_BYTES / row_bytes).clamp(1, lengths[rows] - starts[rows] as u64);
         counts[rows] = count as usize;
         counts.iter_mut().zip(&lengths).skip(rows + 1).for_each(|(count, length)| *count = *length as usize);
-        let mut values = buffer(count * row_bytes)?;
+        let mut values = try_alloc_buffer(count * row_bytes)?;
         let to = values.as_mut_ptr().cast();
         // SAFETY: both lists have an entry for each axis, and the buffer has room for the product of the counts.
         self.check(unsafe { (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to) })?;

@@ -1,10 +1,10 @@
 //! Raw values without a header, as MITgcm writes them. The shape and type replace the variable name:
 //! `COLUMNSxROWS[xLEVELS…],TYPE`, as in `90x40,f4be`.
 
-use super::datasets::{Arranged, Slabs, buffer, unreadable};
+use super::datasets::{SlabDataset, SlabSource, try_alloc_buffer, unreadable};
 use crate::DomainError;
 use crate::dtype::Dtype;
-use crate::netcdf::{Attribute, Header, Variable};
+use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfVariable};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
@@ -12,7 +12,7 @@ const SLAB_BYTES: u64 = 1 << 20;
 const AXES: [&str; 4] = ["x", "y", "level", "record"];
 
 #[derive(Debug)]
-pub(super) struct Shape<'a> {
+pub(super) struct RawArrayShape<'a> {
     text: &'a str,
     /// The fastest axis first.
     lengths: Vec<u64>,
@@ -21,12 +21,12 @@ pub(super) struct Shape<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct Raw {
+pub(super) struct RawArrayFile {
     file: File,
     is_little_endian: bool,
 }
 
-impl<'a> Shape<'a> {
+impl<'a> RawArrayShape<'a> {
     /// `None` for a text that does not begin with a shape and a comma.
     pub(super) fn parse(text: &'a str) -> Option<Result<Self, DomainError>> {
         let (shape, kind) = text.split_once(',')?;
@@ -44,12 +44,12 @@ impl<'a> Shape<'a> {
         })
     }
 
-    pub(super) fn open(self, file: File) -> Result<Arranged<Raw>, DomainError> {
-        let mut header = Header::new(AXES.into_iter().zip(self.lengths.iter().copied()));
+    pub(super) fn open(self, file: File) -> Result<SlabDataset<RawArrayFile>, DomainError> {
+        let mut header = NetCdfHeader::new(AXES.into_iter().zip(self.lengths.iter().copied()));
         let axes = (0..self.lengths.len()).rev().collect();
         // NetCDF's default fill values are numbers like any other here.
-        let no_fill = Attribute::of_numbers("_FillValue", [f64::NAN]);
-        let variable = Variable::new(self.text, self.dtype.in_netcdf(), axes, vec![no_fill]);
+        let no_fill = NetCdfAttribute::from_numbers("_FillValue", [f64::NAN]);
+        let variable = NetCdfVariable::new(self.text, self.dtype.netcdf_type(), axes, vec![no_fill]);
         let (expected, found) = (header.value_bytes(&variable), file.metadata().map_err(unreadable)?.len());
         if expected != found {
             return Err(DomainError::Unreadable(format!(
@@ -58,18 +58,23 @@ impl<'a> Shape<'a> {
             )));
         }
         header.variables.push(variable);
-        Ok(Arranged::new(header, Raw { file, is_little_endian: self.is_little_endian }))
+        Ok(SlabDataset::new(header, RawArrayFile { file, is_little_endian: self.is_little_endian }))
     }
 }
 
-impl Slabs for Raw {
-    fn slab(&mut self, header: &Header, variable: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
-        let (variable, begin) = (&header.variables[variable], at - at % SLAB_BYTES);
-        let mut values = buffer((header.value_bytes(variable) - begin).min(SLAB_BYTES))?;
-        self.file.read_exact_at(&mut values, begin).map_err(unreadable)?;
+impl SlabSource for RawArrayFile {
+    fn slab(
+        &mut self,
+        header: &NetCdfHeader,
+        variable: usize,
+        at: u64,
+    ) -> Result<(u64, Vec<u8>), DomainError> {
+        let (variable, start) = (&header.variables[variable], at - at % SLAB_BYTES);
+        let mut values = try_alloc_buffer((header.value_bytes(variable) - start).min(SLAB_BYTES))?;
+        self.file.read_exact_at(&mut values, start).map_err(unreadable)?;
         if self.is_little_endian {
             values.chunks_exact_mut(variable.kind.bytes().into()).for_each(<[u8]>::reverse);
         }
-        Ok((begin, values))
+        Ok((start, values))
     }
 }

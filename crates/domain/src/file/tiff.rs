@@ -4,11 +4,11 @@
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
 
-use super::datasets::{Arranged, Slabs, buffer, to_big_endian};
-use super::library::Wanted;
+use super::datasets::{SlabDataset, SlabSource, to_big_endian, try_alloc_buffer};
+use super::library::LibrarySpec;
 use crate::dtype::Dtype;
-use crate::netcdf::{Attribute, Header, Variable};
-use crate::{DomainError, Map};
+use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfVariable};
+use crate::{DomainError, GeoReference};
 use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 use std::fs::File;
@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, IntoRawFd};
 use std::ptr::null;
 use std::sync::{Mutex, PoisonError};
 
-const LIBRARY: Wanted = Wanted {
+const LIBRARY: LibrarySpec = LibrarySpec {
     purpose: "a TIFF file",
     name: "libtiff",
     versions: &[6, 5],
@@ -47,29 +47,29 @@ const YCBCR: u16 = 6;
 /// The field's length is passed in 32 bits, not in 16.
 const LONG_COUNT: c_int = -3;
 
-type Handle = *mut c_void;
-type Get = unsafe extern "C" fn(Handle, u32, ...) -> c_int;
-type OfField = unsafe extern "C" fn(*const c_void) -> c_int;
+type TiffHandle = *mut c_void;
+type GetFieldFn = unsafe extern "C" fn(TiffHandle, u32, ...) -> c_int;
+type FieldQueryFn = unsafe extern "C" fn(*const c_void) -> c_int;
 type SetHandler = unsafe extern "C" fn(*const c_void) -> *const c_void;
-type Decode = unsafe extern "C" fn(Handle, u32, *mut c_void, isize) -> isize;
+type DecodeFn = unsafe extern "C" fn(TiffHandle, u32, *mut c_void, isize) -> isize;
 
 crate::functions! {
-    struct Api {
-        TIFFFdOpen: unsafe extern "C" fn(c_int, *const c_char, *const c_char) -> Handle,
-        TIFFClose: unsafe extern "C" fn(Handle),
+    struct TiffApi {
+        TIFFFdOpen: unsafe extern "C" fn(c_int, *const c_char, *const c_char) -> TiffHandle,
+        TIFFClose: unsafe extern "C" fn(TiffHandle),
         TIFFSetWarningHandler: SetHandler,
         TIFFSetErrorHandler: SetHandler,
-        TIFFGetField: Get,
-        TIFFFindField: unsafe extern "C" fn(Handle, u32, c_int) -> *const c_void,
-        TIFFFieldPassCount: OfField,
-        TIFFFieldReadCount: OfField,
-        TIFFRawStripSize64: unsafe extern "C" fn(Handle, u32) -> u64,
-        TIFFReadEncodedStrip: Decode,
-        TIFFReadEncodedTile: Decode,
+        TIFFGetField: GetFieldFn,
+        TIFFFindField: unsafe extern "C" fn(TiffHandle, u32, c_int) -> *const c_void,
+        TIFFFieldPassCount: FieldQueryFn,
+        TIFFFieldReadCount: FieldQueryFn,
+        TIFFRawStripSize64: unsafe extern "C" fn(TiffHandle, u32) -> u64,
+        TIFFReadEncodedStrip: DecodeFn,
+        TIFFReadEncodedTile: DecodeFn,
     }
 }
 
-impl Api {
+impl TiffApi {
     /// Keeps the library's messages off standard error. A kernel's own handlers are put back.
     fn quietly<T>(&self, call: impl FnOnce() -> T) -> T {
         // The handlers are global: a second thread would save the first one's null, and restore that.
@@ -88,14 +88,14 @@ impl Api {
 }
 
 #[derive(Debug)]
-pub(super) struct Tiff {
-    api: Api,
-    handle: Handle,
-    shape: Shape,
+pub(super) struct TiffFile {
+    api: TiffApi,
+    handle: TiffHandle,
+    shape: TiffGeometry,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Shape {
+struct TiffGeometry {
     nx: u64,
     ny: u64,
     /// Columns and rows of a tile or strip.
@@ -106,32 +106,32 @@ struct Shape {
     /// Number of bands interleaved in one tile.
     interleaved: u64,
     /// The value of tiles that the file leaves out.
-    absent: [u8; 8],
+    fill_value: [u8; 8],
 }
 
-impl Drop for Tiff {
+impl Drop for TiffFile {
     fn drop(&mut self) {
         // SAFETY: it is open.
         unsafe { (self.api.TIFFClose)(self.handle) }
     }
 }
 
-fn refused(why: &str) -> DomainError {
+fn tiff_error(why: &str) -> DomainError {
     DomainError::Unreadable(format!("this TIFF file {why}"))
 }
 
 /// `band` is the one whose scale applies.
-pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Map), DomainError> {
-    let api = Api::load(&LIBRARY)?;
+pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoReference), DomainError> {
+    let api = TiffApi::load(&LIBRARY)?;
     // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
     let handle =
         api.quietly(|| unsafe { (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr()) });
     if handle.is_null() {
-        return Err(refused("is damaged or truncated: copy or download it again"));
+        return Err(tiff_error("is damaged or truncated: copy or download it again"));
     }
     // The library closes it.
     let _ = file.into_raw_fd();
-    let mut it = Tiff { api, handle, shape: Shape::default() };
+    let mut it = TiffFile { api, handle, shape: TiffGeometry::default() };
     let long = |tag| it.number::<u32>(tag).map(u64::from);
     let short = |tag| it.number::<u16>(tag).map_or(1, u64::from);
     let (nx, ny, bands, bits) =
@@ -141,35 +141,35 @@ pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Map), Domai
     let is_plain =
         bits.is_power_of_two() && (bits >= 8 || letter == "u") && it.number(COLOURS) != Some(YCBCR);
     let dtype = dtype.filter(|_| is_plain).ok_or_else(|| {
-        refused("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
+        tiff_error("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
     })?;
     let (width, height) = match (long(TILE_WIDTH), long(TILE_HEIGHT)) {
         (Some(width), Some(height)) => (width, height),
         _ => (nx, long(STRIP_HEIGHT).unwrap_or(ny).min(ny)),
     };
     if [nx, ny, bands, width, height].contains(&0) {
-        return Err(refused("has no cells"));
+        return Err(tiff_error("has no cells"));
     }
     let nodata = it.text(GDAL_NODATA).trim().parse().ok();
     let (is_tiled, interleaved) = (long(TILE_WIDTH).is_some(), if short(PLANES) == 2 { 1 } else { bands });
-    let absent = native(dtype, nodata.unwrap_or(0.0));
-    it.shape = Shape { nx, ny, width, height, is_tiled, bits, interleaved, absent };
+    let fill_value = to_native_bytes(dtype, nodata.unwrap_or(0.0));
+    it.shape = TiffGeometry { nx, ny, width, height, is_tiled, bits, interleaved, fill_value };
     // Without a declared value none is missing, whatever NetCDF's default is.
-    let mut attributes = vec![Attribute::of_numbers("_FillValue", [nodata.unwrap_or(f64::NAN)])];
+    let mut attributes = vec![NetCdfAttribute::from_numbers("_FillValue", [nodata.unwrap_or(f64::NAN)])];
     let metadata = it.text(GDAL_METADATA);
     for (role, name) in [("scale", "scale_factor"), ("offset", "add_offset")] {
         let item = metadata.split_once(&format!("sample=\"{band}\" role=\"{role}\">"));
         let number = item.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
-        attributes.extend(number.map(|number| Attribute::of_numbers(name, [number])));
+        attributes.extend(number.map(|number| NetCdfAttribute::from_numbers(name, [number])));
     }
-    let mut header = Header::new([("band", bands), ("y", ny), ("x", nx)]);
-    header.variables.push(Variable::new(VARIABLE, dtype.in_netcdf(), vec![0, 1, 2], attributes));
-    let map = it.map().unwrap_or_else(|| Map::of_image(ny as u32));
-    Ok((Arranged::new(header, it), map))
+    let mut header = NetCdfHeader::new([("band", bands), ("y", ny), ("x", nx)]);
+    header.variables.push(NetCdfVariable::new(VARIABLE, dtype.netcdf_type(), vec![0, 1, 2], attributes));
+    let map = it.map().unwrap_or_else(|| GeoReference::for_plain_image(ny as u32));
+    Ok((SlabDataset::new(header, it), map))
 }
 
 /// Encodes a number as `dtype` in native byte order, in the leading bytes.
-fn native(dtype: Dtype, number: f64) -> [u8; 8] {
+fn to_native_bytes(dtype: Dtype, number: f64) -> [u8; 8] {
     let bits = match dtype {
         Dtype::F4 => (number as f32).to_bits().into(),
         Dtype::F8 => number.to_bits(),
@@ -178,7 +178,7 @@ fn native(dtype: Dtype, number: f64) -> [u8; 8] {
     (if cfg!(target_endian = "big") { bits << (64 - 8 * dtype.bytes()) } else { bits }).to_ne_bytes()
 }
 
-impl Tiff {
+impl TiffFile {
     /// Reads a scalar tag. `T` must be libtiff's type for the tag.
     fn number<T: Default>(&self, tag: u32) -> Option<T> {
         let mut value = T::default();
@@ -215,7 +215,7 @@ impl Tiff {
     }
 
     /// The georeferencing; `None` if there is none, or if rows do not run along x.
-    fn map(&self) -> Option<Map> {
+    fn map(&self) -> Option<GeoReference> {
         let keys = self.list::<u16>(GEO_KEYS);
         let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
         let [scale, ties, matrix] =
@@ -229,7 +229,13 @@ impl Tiff {
         let half = if key(1025) == Some(2) { 0.0 } else { 0.5 };
         let is_geographic = key(1024) == Some(2);
         let epsg = key(if is_geographic { 2048 } else { 3072 }).filter(|code| (1..32767).contains(code));
-        Some(Map { first: [x + half * step[0], y + half * step[1]], step, is_geographic, wkt: None, epsg })
+        Some(GeoReference {
+            first_centre: [x + half * step[0], y + half * step[1]],
+            step,
+            is_geographic,
+            wkt: None,
+            epsg,
+        })
     }
 
     /// Decodes a tile or strip; `false` if the file leaves it out.
@@ -245,24 +251,24 @@ impl Tiff {
             if matches!(unsafe { (api.TIFFRawStripSize64)(self.handle, number) }, 0 | u64::MAX) {
                 return Ok(false);
             }
-            Err(refused("is damaged or truncated, or this libtiff lacks its compression: try gdal_translate FILE OUT.tif"))
+            Err(tiff_error("is damaged or truncated, or this libtiff lacks its compression: try gdal_translate FILE OUT.tif"))
         })
     }
 }
 
-impl Slabs for Tiff {
+impl SlabSource for TiffFile {
     /// A strip, or a row of tiles, of one band.
-    fn slab(&mut self, _: &Header, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
-        let Shape { nx, ny, width, height, bits, interleaved, absent, .. } = self.shape;
+    fn slab(&mut self, _: &NetCdfHeader, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+        let TiffGeometry { nx, ny, width, height, bits, interleaved, fill_value, .. } = self.shape;
         let size = bits.div_ceil(8);
         let (band, y) = (at / size / nx / ny, at / size / nx % ny);
         let (across, top) = (nx.div_ceil(width), y - y % height);
         let (plane, sample) = (band / interleaved, band % interleaved);
         let line_bytes = (width * interleaved * bits).div_ceil(8);
-        let mut tile = buffer(line_bytes.saturating_mul(height))?;
-        let mut values = buffer((nx * size).saturating_mul(height.min(ny - top)))?;
+        let mut tile = try_alloc_buffer(line_bytes.saturating_mul(height))?;
+        let mut values = try_alloc_buffer((nx * size).saturating_mul(height.min(ny - top)))?;
         for column in 0..across {
-            let is_there =
+            let is_present =
                 self.decode((plane * ny.div_ceil(height) + y / height) * across + column, &mut tile)?;
             for (row, line) in
                 values.chunks_exact_mut((nx * size) as usize).zip(tile.chunks_exact(line_bytes as usize))
@@ -270,9 +276,9 @@ impl Slabs for Tiff {
                 let cells = row[(column * width * size) as usize..].chunks_exact_mut(size as usize);
                 for (x, value) in (0..width).zip(cells) {
                     let bit = (x * interleaved + sample) * bits;
-                    let from = if is_there { &line[(bit / 8) as usize..] } else { &absent };
+                    let from = if is_present { &line[(bit / 8) as usize..] } else { &fill_value };
                     value.copy_from_slice(&from[..size as usize]);
-                    if is_there && bits < 8 {
+                    if is_present && bits < 8 {
                         value[0] = value[0] << (bit % 8) >> (8 - bits);
                     }
                 }

@@ -1,24 +1,24 @@
 //! METIS's graph files: `CELLS EDGES [FORMAT [WEIGHTS]]`, then a line for each cell with its size and weights, as far
 //! as the digits of the format say so, and its neighbours from 1 on.
 
-use super::{Mesh, check_size};
-use crate::{DomainError, Meaning};
+use super::{MeshGraph, check_size};
+use crate::{CellInterpretation, DomainError};
 
-impl Mesh {
+impl MeshGraph {
     /// Whether a file begins like a graph: with a comment, or with a line of two to four numbers.
     #[must_use]
-    pub fn is_graph(begin: &[u8]) -> bool {
+    pub fn looks_like_metis_graph(begin: &[u8]) -> bool {
         let first = lines(begin).find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
-        first.starts_with(b"%") || numbers(first).is_ok_and(|header| (2..=4).contains(&header.len()))
+        first.starts_with(b"%") || parse_numbers(first).is_ok_and(|header| (2..=4).contains(&header.len()))
     }
 
     /// # Errors
     /// Names the first line that is wrong.
-    pub fn of_graph(text: &[u8], meaning: Meaning) -> Result<Self, DomainError> {
+    pub fn from_metis_graph(text: &[u8], meaning: CellInterpretation) -> Result<Self, DomainError> {
         let at = |line| move |what| DomainError::Graph { line, what };
         let mut lines = (1..).zip(lines(text)).filter(|(_, line)| !line.starts_with(b"%"));
         let (first, header) = lines.find(|(_, line)| !line.trim_ascii().is_empty()).unwrap_or((1, b""));
-        let (cells, edges, format) = match numbers(header).map_err(at(first))?[..] {
+        let (cells, edges, format) = match parse_numbers(header).map_err(at(first))?[..] {
             [cells @ 1..=u32::MAX, edges] => (cells, edges, 0),
             [
                 cells @ 1..=u32::MAX,
@@ -34,14 +34,18 @@ impl Mesh {
             _ => return Err(at(first)("the header should be CELLS EDGES [FORMAT]".to_owned())),
         };
         let [has_size, has_weight, has_edge_weights] = [100, 10, 1].map(|digit| format / digit % 10 == 1);
-        if meaning == Meaning::Weights && !has_weight {
+        if meaning == CellInterpretation::Weights && !has_weight {
             return Err(DomainError::NoWeights);
         }
-        let mut mesh =
-            Self { weights: Vec::new(), begins: vec![0], neighbours: Vec::new(), edge_weights: Vec::new() };
+        let mut mesh = Self {
+            weights: Vec::new(),
+            neighbour_offsets: vec![0],
+            neighbours: Vec::new(),
+            edge_weights: Vec::new(),
+        };
         let mut line_of = Vec::new();
         for (line, text) in lines {
-            let all = numbers(text).map_err(at(line))?;
+            let all = parse_numbers(text).map_err(at(line))?;
             if mesh.weights.len() == cells as usize {
                 if all.is_empty() {
                     continue;
@@ -51,7 +55,7 @@ impl Mesh {
             let mut all = all.into_iter().skip(has_size.into());
             let weight = if has_weight { all.next() } else { Some(1) };
             let weight = weight.ok_or_else(|| at(line)("the cell's weight is missing".to_owned()))?;
-            mesh.weights.push(if meaning == Meaning::Mask { weight.min(1) } else { weight });
+            mesh.weights.push(if meaning == CellInterpretation::Mask { weight.min(1) } else { weight });
             line_of.push(line);
             while let Some(other) = all.next() {
                 if !(1..=cells).contains(&other) || other as usize == mesh.weights.len() {
@@ -63,7 +67,7 @@ impl Mesh {
                     mesh.edge_weights.push(all.next().filter(|weight| *weight > 0).ok_or_else(none)?);
                 }
             }
-            mesh.begins.push(check_size(mesh.neighbours.len() as u64)?);
+            mesh.neighbour_offsets.push(check_size(mesh.neighbours.len() as u64)?);
         }
         if mesh.weights.len() < cells as usize {
             return Err(at(first)(format!(
@@ -100,7 +104,7 @@ fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n')
 }
 
-fn numbers(line: &[u8]) -> Result<Vec<u32>, String> {
+fn parse_numbers(line: &[u8]) -> Result<Vec<u32>, String> {
     let number = |word: &[u8]| {
         let parsed = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
         let shown = || word.get(..20).unwrap_or(word).escape_ascii();
@@ -114,18 +118,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_weights_and_a_cell_without_neighbours() {
-        let mesh =
-            Mesh::of_graph(b"% a\r\n3 1 111\r\n9 5 2 7\r\n% b\r\n9 0 1 7\r\n9 2\r\n\r\n", Meaning::AsFound)
-                .unwrap();
-        assert_eq!((mesh.weights, mesh.begins), (vec![5, 0, 2], vec![0, 1, 2, 2]));
+    fn graph_with_sizes_weights_and_isolated_cell_is_read() {
+        let mesh = MeshGraph::from_metis_graph(
+            b"% a\r\n3 1 111\r\n9 5 2 7\r\n% b\r\n9 0 1 7\r\n9 2\r\n\r\n",
+            CellInterpretation::Auto,
+        )
+        .unwrap();
+        assert_eq!((mesh.weights, mesh.neighbour_offsets), (vec![5, 0, 2], vec![0, 1, 2, 2]));
         assert_eq!((mesh.neighbours, mesh.edge_weights), (vec![1, 0], vec![7, 7]));
-        assert_eq!(Mesh::of_graph(b"3 1\n2\n1\n\n", Meaning::AsFound).unwrap().weights, [1, 1, 1]);
+        assert_eq!(
+            MeshGraph::from_metis_graph(b"3 1\n2\n1\n\n", CellInterpretation::Auto).unwrap().weights,
+            [1, 1, 1]
+        );
     }
 
     #[test]
-    fn a_fault_names_its_line() {
-        for (text, said) in [
+    fn graph_errors_name_their_line() {
+        for (text, reported) in [
             ("2 1\n2\n\n", "line 2: the neighbour 2 does not have the same edge"),
             ("2 2\n2 2\n1 1\n", "line 2: the neighbour 2 is listed twice"),
             ("2 1\n0\n1\n", "line 2: 0 is not another of the cells 1 to 2"),
@@ -136,8 +145,10 @@ mod tests {
             ("2 1 10 2\n1 1 2\n1 1 1\n", "line 1: a cell has several weights"),
             ("4000000000 0\n", "the file has 0"),
         ] {
-            let error = Mesh::of_graph(text.as_bytes(), Meaning::AsFound).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            let error = MeshGraph::from_metis_graph(text.as_bytes(), CellInterpretation::Auto)
+                .unwrap_err()
+                .to_string();
+            assert!(error.contains(reported), "{error}");
         }
     }
 }

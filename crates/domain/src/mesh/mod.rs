@@ -5,26 +5,26 @@ mod connectivity;
 mod graph;
 mod parts;
 
-pub use connectivity::Cells;
-pub use parts::{Origin, Parts};
+pub use connectivity::MeshConnectivity;
+pub use parts::{MeshOrigin, PartitionedMesh};
 
-use super::{DomainError, SIDE_MAX};
+use super::{DomainError, GRID_SIDE_MAX};
 
 /// A graph as METIS takes it. Each edge is listed at both its ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Mesh {
+pub struct MeshGraph {
     /// The cost of each cell; 0 where it is not effective.
     pub weights: Vec<u32>,
     /// Start of each cell's entries in `neighbours`, followed by the end of the last.
-    pub begins: Vec<u32>,
+    pub neighbour_offsets: Vec<u32>,
     pub neighbours: Vec<u32>,
     /// One weight for each entry of `neighbours`; empty if all are 1.
     pub edge_weights: Vec<u32>,
 }
 
-impl Mesh {
+impl MeshGraph {
     /// Builds a mesh of cells of weight 1 from adjacent pairs, which may be in either direction and repeated.
-    fn of_pairs(cells: u32, mut pairs: Vec<(u32, u32)>) -> Result<Self, DomainError> {
+    fn from_edge_pairs(cells: u32, mut pairs: Vec<(u32, u32)>) -> Result<Self, DomainError> {
         pairs.retain(|(one, other)| one != other);
         pairs.extend_from_within(..);
         let half = pairs.len() / 2;
@@ -32,14 +32,15 @@ impl Mesh {
         pairs.sort_unstable();
         pairs.dedup();
         check_size(pairs.len() as u64)?;
-        let begins = (0..=cells).map(|cell| pairs.partition_point(|pair| pair.0 < cell) as u32).collect();
+        let neighbour_offsets =
+            (0..=cells).map(|cell| pairs.partition_point(|pair| pair.0 < cell) as u32).collect();
         let neighbours = pairs.into_iter().map(|pair| pair.1).collect();
-        Ok(Self { weights: vec![1; cells as usize], begins, neighbours, edge_weights: Vec::new() })
+        Ok(Self { weights: vec![1; cells as usize], neighbour_offsets, neighbours, edge_weights: Vec::new() })
     }
 
     /// Every edge in both directions: its two cells, and its weight.
     fn edges(&self) -> impl Iterator<Item = (u32, u32, u32)> {
-        let of_cell = (0..).zip(self.begins.windows(2));
+        let of_cell = (0..).zip(self.neighbour_offsets.windows(2));
         of_cell
             .flat_map(|(cell, ends)| (ends[0] as usize..ends[1] as usize).map(move |at| (cell, at)))
             .map(|(cell, at)| (cell, self.neighbours[at], self.edge_weights.get(at).copied().unwrap_or(1)))
@@ -47,21 +48,20 @@ impl Mesh {
 
     /// The number of edges between cells of different parts.
     #[must_use]
-    pub fn cut(&self, part_of: &[u32]) -> u64 {
+    pub fn edge_cut(&self, part_of: &[u32]) -> u64 {
         let part = |cell: u32| part_of.get(cell as usize);
         self.edges().filter(|(one, other, _)| one < other && part(*one) != part(*other)).count() as u64
     }
 
     #[must_use]
-    pub fn effective(&self) -> u32 {
+    pub fn effective_cells(&self) -> u32 {
         self.weights.iter().filter(|weight| **weight > 0).count() as u32
     }
 }
 
 /// Checks that a count of cells or neighbours fits in 31 bits.
 fn check_size(count: u64) -> Result<u32, DomainError> {
-    u32::try_from(count)
-        .ok()
-        .filter(|count| *count <= SIDE_MAX)
-        .ok_or_else(|| DomainError::Mesh(format!("the mesh has more than {SIDE_MAX} cells or neighbours")))
+    u32::try_from(count).ok().filter(|count| *count <= GRID_SIDE_MAX).ok_or_else(|| {
+        DomainError::Mesh(format!("the mesh has more than {GRID_SIDE_MAX} cells or neighbours"))
+    })
 }

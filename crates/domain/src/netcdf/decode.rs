@@ -1,77 +1,94 @@
 //! Reads a header from the first bytes of a file. Nothing is allocated by a count alone: each entry must be
 //! there before it takes memory.
 
-use super::{Attribute, Dimension, Header, HeaderError, MAGIC, Type, Variable, Version};
+use super::{
+    NETCDF_MAGIC, NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfHeaderError, NetCdfType,
+    NetCdfVariable, NetCdfVersion,
+};
 
 /// The longest header accepted; files of hundreds of variables have some tens of kilobytes.
 pub const HEADER_BYTES_MAX: usize = 16 << 20;
 
 /// Tags of the header's lists.
-pub(super) const DIMENSIONS: u32 = 10;
-pub(super) const VARIABLES: u32 = 11;
-pub(super) const ATTRIBUTES: u32 = 12;
+pub(super) const DIMENSIONS_TAG: u32 = 10;
+pub(super) const VARIABLES_TAG: u32 = 11;
+pub(super) const ATTRIBUTES_TAG: u32 = 12;
 
 /// Why parsing of a header stopped.
-enum Stop {
+enum NetCdfParseStop {
     /// The bytes end before the header does.
-    More,
-    Bad(HeaderError),
+    NeedMoreBytes,
+    Invalid(NetCdfHeaderError),
 }
 
-impl Header {
+impl NetCdfHeader {
     /// Reads the header at the beginning of `bytes`; `None` if it continues beyond them.
     ///
     /// # Errors
     /// The header is malformed, or too long.
-    pub fn parse(bytes: &[u8]) -> Result<Option<Self>, HeaderError> {
-        let mut reader = Reader { bytes, at: 0, is_wide: false };
+    pub fn parse(bytes: &[u8]) -> Result<Option<Self>, NetCdfHeaderError> {
+        let mut reader = NetCdfHeaderParser { bytes, at: 0, is_wide: false };
         match reader.header() {
             Ok(header) => Ok(Some(header)),
-            Err(Stop::Bad(error)) => Err(error),
-            Err(Stop::More) if bytes.len() > HEADER_BYTES_MAX => Err(HeaderError::Length),
-            Err(Stop::More) => Ok(None),
+            Err(NetCdfParseStop::Invalid(error)) => Err(error),
+            Err(NetCdfParseStop::NeedMoreBytes) if bytes.len() > HEADER_BYTES_MAX => {
+                Err(NetCdfHeaderError::TooLong)
+            }
+            Err(NetCdfParseStop::NeedMoreBytes) => Ok(None),
         }
     }
 }
 
-struct Reader<'a> {
+struct NetCdfHeaderParser<'a> {
     bytes: &'a [u8],
     at: usize,
     /// Whether sizes have 64 bits.
     is_wide: bool,
 }
 
-impl<'a> Reader<'a> {
-    fn header(&mut self) -> Result<Header, Stop> {
-        if self.take(MAGIC.len() as u64)? != MAGIC {
-            return Err(Stop::Bad(HeaderError::Malformed { what: "no magic bytes", at: 0 }));
+impl<'a> NetCdfHeaderParser<'a> {
+    fn header(&mut self) -> Result<NetCdfHeader, NetCdfParseStop> {
+        if self.take(NETCDF_MAGIC.len() as u64)? != NETCDF_MAGIC {
+            return Err(NetCdfParseStop::Invalid(NetCdfHeaderError::Malformed {
+                what: "no magic bytes",
+                at: 0,
+            }));
         }
         let version = match self.take(1)? {
-            [1] => Version::Classic,
-            [2] => Version::Offset64,
-            [5] => Version::Data64,
-            other => return Err(Stop::Bad(HeaderError::Version(other.first().copied().unwrap_or(0)))),
+            [1] => NetCdfVersion::Classic,
+            [2] => NetCdfVersion::Offset64,
+            [5] => NetCdfVersion::Data64,
+            other => {
+                return Err(NetCdfParseStop::Invalid(NetCdfHeaderError::UnsupportedVersion(
+                    other.first().copied().unwrap_or(0),
+                )));
+            }
         };
-        self.is_wide = version == Version::Data64;
+        self.is_wide = version == NetCdfVersion::Data64;
         let unstated = if self.is_wide { u64::MAX } else { u32::MAX.into() };
         let records = Some(self.size()?).filter(|records| *records != unstated);
-        let dimensions = self.list(DIMENSIONS, "no list of dimensions", |r| {
-            Ok(Dimension { name: r.name()?, length: r.size()? })
+        let dimensions = self.list(DIMENSIONS_TAG, "no list of dimensions", |r| {
+            Ok(NetCdfDimension { name: r.name()?, length: r.size()? })
         })?;
         let attributes = self.attributes()?;
-        let variables = self.list(VARIABLES, "no list of variables", |r| r.variable(version, &dimensions))?;
-        Ok(Header { version, records, dimensions, attributes, variables })
+        let variables =
+            self.list(VARIABLES_TAG, "no list of variables", |r| r.variable(version, &dimensions))?;
+        Ok(NetCdfHeader { version, records, dimensions, attributes, variables })
     }
 
-    fn variable(&mut self, version: Version, dimensions: &[Dimension]) -> Result<Variable, Stop> {
+    fn variable(
+        &mut self,
+        version: NetCdfVersion,
+        dimensions: &[NetCdfDimension],
+    ) -> Result<NetCdfVariable, NetCdfParseStop> {
         let name = self.name()?;
         let mut axes = Vec::new();
         for nth in 0..self.size()? {
             let axis = usize::try_from(self.size()?).unwrap_or(usize::MAX);
             match dimensions.get(axis) {
-                None => return Err(self.bad("a variable's dimension that is not there")),
+                None => return Err(self.malformed("a variable's dimension that is not there")),
                 Some(dimension) if dimension.length == 0 && nth > 0 => {
-                    return Err(self.bad("a variable whose records are not its first dimension"));
+                    return Err(self.malformed("a variable whose records are not its first dimension"));
                 }
                 Some(_) => axes.push(axis),
             }
@@ -80,16 +97,16 @@ impl<'a> Reader<'a> {
         let kind = self.kind()?;
         // Skips the size of the values, which follows from type and dimensions, and overflows in large files.
         self.size()?;
-        let begin = if version == Version::Classic { self.u32()?.into() } else { self.u64()? };
-        Ok(Variable { name, dimensions: axes, attributes, kind, begin })
+        let begin = if version == NetCdfVersion::Classic { self.u32()?.into() } else { self.u64()? };
+        Ok(NetCdfVariable { name, dimensions: axes, attributes, kind, begin })
     }
 
-    fn attributes(&mut self) -> Result<Vec<Attribute>, Stop> {
-        self.list(ATTRIBUTES, "no list of attributes", |r| {
+    fn attributes(&mut self) -> Result<Vec<NetCdfAttribute>, NetCdfParseStop> {
+        self.list(ATTRIBUTES_TAG, "no list of attributes", |r| {
             let (name, kind) = (r.name()?, r.kind()?);
             let count = r.size()?;
             let bytes = r.padded(count.saturating_mul(kind.bytes().into()))?.to_vec();
-            Ok(Attribute { name, kind, bytes })
+            Ok(NetCdfAttribute { name, kind, bytes })
         })
     }
 
@@ -97,12 +114,12 @@ impl<'a> Reader<'a> {
         &mut self,
         tag: u32,
         what: &'static str,
-        mut one: impl FnMut(&mut Self) -> Result<T, Stop>,
-    ) -> Result<Vec<T>, Stop> {
+        mut one: impl FnMut(&mut Self) -> Result<T, NetCdfParseStop>,
+    ) -> Result<Vec<T>, NetCdfParseStop> {
         let (found, count) = (self.u32()?, self.size()?);
         // An empty list may have the tag 0.
         if found != tag && (found, count) != (0, 0) {
-            return Err(self.bad(what));
+            return Err(self.malformed(what));
         }
         let mut all = Vec::new();
         for _ in 0..count {
@@ -111,45 +128,45 @@ impl<'a> Reader<'a> {
         Ok(all)
     }
 
-    fn kind(&mut self) -> Result<Type, Stop> {
+    fn kind(&mut self) -> Result<NetCdfType, NetCdfParseStop> {
         let number = self.u32()?;
-        Type::of_number(number).ok_or_else(|| self.bad("an unknown type"))
+        NetCdfType::from_code(number).ok_or_else(|| self.malformed("an unknown type"))
     }
 
-    fn name(&mut self) -> Result<String, Stop> {
+    fn name(&mut self) -> Result<String, NetCdfParseStop> {
         let length = self.size()?;
         Ok(String::from_utf8_lossy(self.padded(length)?).into_owned())
     }
 
     /// Reads `length` bytes and skips the padding to a multiple of 4.
-    fn padded(&mut self, length: u64) -> Result<&'a [u8], Stop> {
+    fn padded(&mut self, length: u64) -> Result<&'a [u8], NetCdfParseStop> {
         let bytes = self.take(length)?;
         self.take(length.wrapping_neg() % 4)?;
         Ok(bytes)
     }
 
     /// A count, a length or an index.
-    fn size(&mut self) -> Result<u64, Stop> {
+    fn size(&mut self) -> Result<u64, NetCdfParseStop> {
         if self.is_wide { self.u64() } else { self.u32().map(u64::from) }
     }
 
-    fn u32(&mut self) -> Result<u32, Stop> {
+    fn u32(&mut self) -> Result<u32, NetCdfParseStop> {
         Ok(self.take(4)?.iter().fold(0, |all, byte| all << 8 | u32::from(*byte)))
     }
 
-    fn u64(&mut self) -> Result<u64, Stop> {
+    fn u64(&mut self) -> Result<u64, NetCdfParseStop> {
         Ok(self.take(8)?.iter().fold(0, |all, byte| all << 8 | u64::from(*byte)))
     }
 
-    fn take(&mut self, length: u64) -> Result<&'a [u8], Stop> {
+    fn take(&mut self, length: u64) -> Result<&'a [u8], NetCdfParseStop> {
         let end = usize::try_from(length).ok().and_then(|length| self.at.checked_add(length));
         let taken = end.and_then(|end| Some((end, self.bytes.get(self.at..end)?)));
-        let (end, bytes) = taken.ok_or(Stop::More)?;
+        let (end, bytes) = taken.ok_or(NetCdfParseStop::NeedMoreBytes)?;
         self.at = end;
         Ok(bytes)
     }
 
-    fn bad(&self, what: &'static str) -> Stop {
-        Stop::Bad(HeaderError::Malformed { what, at: self.at })
+    fn malformed(&self, what: &'static str) -> NetCdfParseStop {
+        NetCdfParseStop::Invalid(NetCdfHeaderError::Malformed { what, at: self.at })
     }
 }

@@ -1,44 +1,44 @@
 //! Encodes a NetCDF header, and assigns the file offsets of its variables.
 
-use super::decode::{ATTRIBUTES, DIMENSIONS, VARIABLES};
-use super::{Attribute, Header, MAGIC, Type, Version};
+use super::decode::{ATTRIBUTES_TAG, DIMENSIONS_TAG, VARIABLES_TAG};
+use super::{NETCDF_MAGIC, NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVersion};
 
 /// The longest dimension, and the largest variable before the last, that CDF-2 has room for.
 const LENGTH_MAX: u64 = i32::MAX as u64 - 3;
 const VARIABLE_BYTES_MAX: u64 = u32::MAX as u64 - 3;
 
-impl Header {
+impl NetCdfHeader {
     /// Chooses the oldest version that supports the header's sizes and types, and assigns offsets. Returns the file's
     /// length. For a header without records.
-    pub fn settle(&mut self) -> u64 {
+    pub fn choose_version_and_offsets(&mut self) -> u64 {
         let before = self.variables.split_last().map_or(&[][..], |(_, before)| before);
         let attributes = self.variables.iter().flat_map(|variable| &variable.attributes);
         let mut kinds = attributes.chain(&self.attributes).map(|attribute| attribute.kind);
-        let is_new = |kind: Type| !kind.is_classic();
+        let is_new = |kind: NetCdfType| !kind.is_classic();
         let needs_data64 = self.dimensions.iter().any(|dimension| dimension.length > LENGTH_MAX)
             || before.iter().any(|variable| self.value_bytes(variable) > VARIABLE_BYTES_MAX)
             || self.variables.iter().any(|variable| is_new(variable.kind))
             || kinds.any(is_new);
-        self.version = if needs_data64 { Version::Data64 } else { Version::Classic };
-        let length = self.arrange();
+        self.version = if needs_data64 { NetCdfVersion::Data64 } else { NetCdfVersion::Classic };
+        let length = self.assign_offsets();
         if needs_data64 || length <= LENGTH_MAX {
             return length;
         }
-        self.version = Version::Offset64;
-        self.arrange()
+        self.version = NetCdfVersion::Offset64;
+        self.assign_offsets()
     }
 
     /// Places the values of all variables behind the header, those with records last, each at a multiple of 4
     /// bytes. Returns the position of the first record; without records it is the file's length.
-    pub fn arrange(&mut self) -> u64 {
+    pub fn assign_offsets(&mut self) -> u64 {
         let begin = self.encode().len() as u64;
-        let first_record = self.place(false, begin);
-        self.place(true, first_record);
+        let first_record = self.assign_offsets_from(false, begin);
+        self.assign_offsets_from(true, first_record);
         first_record
     }
 
     /// Places the variables with or without records from `at` on; returns the position after them.
-    fn place(&mut self, has_records: bool, mut at: u64) -> u64 {
+    fn assign_offsets_from(&mut self, has_records: bool, mut at: u64) -> u64 {
         let sizes: Vec<_> = self.variables.iter().map(|v| (self.is_record(v), self.value_bytes(v))).collect();
         for (variable, (is_record, bytes)) in self.variables.iter_mut().zip(sizes) {
             if is_record == has_records {
@@ -52,15 +52,15 @@ impl Header {
     /// Encodes the header. The length does not depend on the variables' offsets.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer { bytes: MAGIC.to_vec(), version: self.version };
+        let mut w = NetCdfHeaderWriter { bytes: NETCDF_MAGIC.to_vec(), version: self.version };
         w.bytes.push(self.version as u8);
         w.size(self.records.unwrap_or(u64::MAX));
-        w.list(DIMENSIONS, &self.dimensions, |w, dimension| {
+        w.list(DIMENSIONS_TAG, &self.dimensions, |w, dimension| {
             w.name(&dimension.name);
             w.size(dimension.length);
         });
         w.attributes(&self.attributes);
-        w.list(VARIABLES, &self.variables, |w, variable| {
+        w.list(VARIABLES_TAG, &self.variables, |w, variable| {
             w.name(&variable.name);
             w.size(variable.dimensions.len() as u64);
             variable.dimensions.iter().for_each(|at| w.size(*at as u64));
@@ -68,7 +68,7 @@ impl Header {
             w.u32(variable.kind as u32);
             w.size(self.value_bytes(variable).saturating_add(3) & !3);
             match self.version {
-                Version::Classic => w.u32(variable.begin as u32),
+                NetCdfVersion::Classic => w.u32(variable.begin as u32),
                 _ => w.bytes.extend(variable.begin.to_be_bytes()),
             }
         });
@@ -76,14 +76,14 @@ impl Header {
     }
 }
 
-struct Writer {
+struct NetCdfHeaderWriter {
     bytes: Vec<u8>,
-    version: Version,
+    version: NetCdfVersion,
 }
 
-impl Writer {
-    fn attributes(&mut self, attributes: &[Attribute]) {
-        self.list(ATTRIBUTES, attributes, |w, attribute| {
+impl NetCdfHeaderWriter {
+    fn attributes(&mut self, attributes: &[NetCdfAttribute]) {
+        self.list(ATTRIBUTES_TAG, attributes, |w, attribute| {
             w.name(&attribute.name);
             w.u32(attribute.kind as u32);
             w.size(attribute.bytes.len() as u64 / u64::from(attribute.kind.bytes()));
@@ -111,7 +111,7 @@ impl Writer {
     /// for the size of large variables.
     fn size(&mut self, size: u64) {
         match self.version {
-            Version::Data64 => self.bytes.extend(size.to_be_bytes()),
+            NetCdfVersion::Data64 => self.bytes.extend(size.to_be_bytes()),
             _ => self.u32(u32::try_from(size).unwrap_or(u32::MAX)),
         }
     }

@@ -12,12 +12,12 @@ pub use decode::HEADER_BYTES_MAX;
 use thiserror::Error;
 
 /// The magic bytes, which precede the version byte.
-pub const MAGIC: &[u8; 3] = b"CDF";
+pub const NETCDF_MAGIC: &[u8; 3] = b"CDF";
 
 /// The format, which determines how wide sizes and positions are in the header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Version {
+pub enum NetCdfVersion {
     /// Positions of 32 bits.
     Classic = 1,
     /// Positions of 64 bits.
@@ -29,7 +29,7 @@ pub enum Version {
 /// The type of a variable or an attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Type {
+pub enum NetCdfType {
     Byte = 1,
     Char = 2,
     Short = 3,
@@ -44,53 +44,53 @@ pub enum Type {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Dimension {
+pub struct NetCdfDimension {
     pub name: String,
     /// 0 for the record dimension, whose length is [`NetCdfHeader::records`].
     pub length: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Attribute {
+pub struct NetCdfAttribute {
     pub name: String,
-    pub kind: Type,
+    pub kind: NetCdfType,
     /// The attribute's values, big-endian, without padding.
     pub bytes: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Variable {
+pub struct NetCdfVariable {
     pub name: String,
     /// Indices into [`NetCdfHeader::dimensions`], slowest-varying first.
     pub dimensions: Vec<usize>,
-    pub attributes: Vec<Attribute>,
-    pub kind: Type,
+    pub attributes: Vec<NetCdfAttribute>,
+    pub kind: NetCdfType,
     /// File offset of the variable's first value.
     pub begin: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Header {
-    pub version: Version,
+pub struct NetCdfHeader {
+    pub version: NetCdfVersion,
     /// The number of records; `None` if the file was written without stating it.
     pub records: Option<u64>,
-    pub dimensions: Vec<Dimension>,
-    pub attributes: Vec<Attribute>,
-    pub variables: Vec<Variable>,
+    pub dimensions: Vec<NetCdfDimension>,
+    pub attributes: Vec<NetCdfAttribute>,
+    pub variables: Vec<NetCdfVariable>,
 }
 
 /// Why bytes are not a valid NetCDF header.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum HeaderError {
+pub enum NetCdfHeaderError {
     #[error("is of version {0} of the format; 1, 2 and 5 are read")]
-    Version(u8),
+    UnsupportedVersion(u8),
     #[error("has a malformed header: {what} at byte {at}")]
     Malformed { what: &'static str, at: usize },
     #[error("has a header of more than {HEADER_BYTES_MAX} bytes, which is too long")]
-    Length,
+    TooLong,
 }
 
-impl Type {
+impl NetCdfType {
     const ALL: [Self; 11] = [
         Self::Byte,
         Self::Char,
@@ -107,7 +107,7 @@ impl Type {
 
     /// The type for its code in a header, which is also the NetCDF library's.
     #[must_use]
-    pub fn of_number(number: u32) -> Option<Self> {
+    pub fn from_code(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u32 == number)
     }
 
@@ -158,7 +158,7 @@ impl Type {
 
     /// Decodes one value from its bytes. 64-bit integers are rounded.
     #[must_use]
-    pub fn number(self, bytes: &[u8]) -> f64 {
+    pub fn decode_number(self, bytes: &[u8]) -> f64 {
         // Faster than a loop over so few bytes.
         let bits = match *bytes {
             [a] => a.into(),
@@ -178,70 +178,75 @@ impl Type {
     }
 }
 
-impl Attribute {
+impl NetCdfAttribute {
     #[must_use]
-    pub fn of_text(name: &str, text: &str) -> Self {
-        Self { name: name.to_owned(), kind: Type::Char, bytes: text.as_bytes().to_vec() }
+    pub fn from_text(name: &str, text: &str) -> Self {
+        Self { name: name.to_owned(), kind: NetCdfType::Char, bytes: text.as_bytes().to_vec() }
     }
 
     #[must_use]
-    pub fn of_numbers(name: &str, numbers: impl IntoIterator<Item = f64>) -> Self {
+    pub fn from_numbers(name: &str, numbers: impl IntoIterator<Item = f64>) -> Self {
         let bytes = numbers.into_iter().flat_map(f64::to_be_bytes).collect();
-        Self { name: name.to_owned(), kind: Type::Double, bytes }
+        Self { name: name.to_owned(), kind: NetCdfType::Double, bytes }
     }
 
     /// The numbers; none for text.
     pub fn numbers(&self) -> impl Iterator<Item = f64> {
         let values = self.bytes.chunks_exact(self.kind.bytes().into());
-        values.filter(|_| self.kind != Type::Char).map(|value| self.kind.number(value))
+        values.filter(|_| self.kind != NetCdfType::Char).map(|value| self.kind.decode_number(value))
     }
 
     /// The text; `None` for numbers.
     #[must_use]
     pub fn text(&self) -> Option<String> {
-        (self.kind == Type::Char).then(|| String::from_utf8_lossy(&self.bytes).into_owned())
+        (self.kind == NetCdfType::Char).then(|| String::from_utf8_lossy(&self.bytes).into_owned())
     }
 }
 
-impl Variable {
+impl NetCdfVariable {
     /// A variable whose values are not placed yet.
     #[must_use]
-    pub fn new(name: &str, kind: Type, dimensions: Vec<usize>, attributes: Vec<Attribute>) -> Self {
+    pub fn new(
+        name: &str,
+        kind: NetCdfType,
+        dimensions: Vec<usize>,
+        attributes: Vec<NetCdfAttribute>,
+    ) -> Self {
         Self { name: name.to_owned(), dimensions, attributes, kind, begin: 0 }
     }
 
     /// The text of an attribute; empty if there is none.
     #[must_use]
-    pub fn text(&self, name: &str) -> String {
-        let text = self.attribute(name).and_then(Attribute::text).unwrap_or_default();
+    pub fn attribute_text(&self, name: &str) -> String {
+        let text = self.attribute(name).and_then(NetCdfAttribute::text).unwrap_or_default();
         text.trim_end_matches('\0').to_owned()
     }
 
     #[must_use]
-    pub fn attribute(&self, name: &str) -> Option<&Attribute> {
+    pub fn attribute(&self, name: &str) -> Option<&NetCdfAttribute> {
         self.attributes.iter().find(|attribute| attribute.name == name)
     }
 }
 
-impl Header {
+impl NetCdfHeader {
     /// A header with these dimensions alone, and without records.
     #[must_use]
     pub fn new<'a>(dimensions: impl IntoIterator<Item = (&'a str, u64)>) -> Self {
         let dimensions = dimensions
             .into_iter()
-            .map(|(name, length)| Dimension { name: name.to_owned(), length })
+            .map(|(name, length)| NetCdfDimension { name: name.to_owned(), length })
             .collect();
         let (attributes, variables) = (Vec::new(), Vec::new());
-        Self { version: Version::Data64, records: Some(0), dimensions, attributes, variables }
+        Self { version: NetCdfVersion::Data64, records: Some(0), dimensions, attributes, variables }
     }
 
     #[must_use]
-    pub fn variable(&self, name: &str) -> Option<&Variable> {
+    pub fn variable(&self, name: &str) -> Option<&NetCdfVariable> {
         self.variables.iter().find(|variable| variable.name == name)
     }
 
     /// If the header does not state the number of records, derives it from a file length of `len_bytes`.
-    pub fn count_records(&mut self, len_bytes: u64) {
+    pub fn infer_record_count(&mut self, len_bytes: u64) {
         let begins = self.variables.iter().filter(|variable| self.is_record(variable)).map(|v| v.begin);
         let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
         self.records = self.records.or(Some(bytes.checked_div(self.record_bytes()).unwrap_or(0)));
@@ -249,12 +254,12 @@ impl Header {
 
     /// Whether a variable has values in each record.
     #[must_use]
-    pub fn is_record(&self, variable: &Variable) -> bool {
-        variable.dimensions.first().is_some_and(|first| self.length(*first) == 0)
+    pub fn is_record(&self, variable: &NetCdfVariable) -> bool {
+        variable.dimensions.first().is_some_and(|first| self.dimension_length(*first) == 0)
     }
 
     /// The name and the length of each axis of a variable, the slowest first.
-    pub fn shape<'a>(&'a self, variable: &'a Variable) -> impl Iterator<Item = (&'a str, u64)> {
+    pub fn shape<'a>(&'a self, variable: &'a NetCdfVariable) -> impl Iterator<Item = (&'a str, u64)> {
         let dimensions = variable.dimensions.iter().filter_map(|at| self.dimensions.get(*at));
         dimensions.map(|dimension| match dimension.length {
             0 => (dimension.name.as_str(), self.records.unwrap_or(0)),
@@ -264,9 +269,11 @@ impl Header {
 
     /// Bytes of a variable's values, of one record if it has records, without padding.
     #[must_use]
-    pub fn value_bytes(&self, variable: &Variable) -> u64 {
+    pub fn value_bytes(&self, variable: &NetCdfVariable) -> u64 {
         let lengths = variable.dimensions.iter().skip(usize::from(self.is_record(variable)));
-        lengths.fold(variable.kind.bytes().into(), |bytes: u64, at| bytes.saturating_mul(self.length(*at)))
+        lengths.fold(variable.kind.bytes().into(), |bytes: u64, at| {
+            bytes.saturating_mul(self.dimension_length(*at))
+        })
     }
 
     /// The stride between records: the values of all record variables, each padded to 4 bytes unless there is only one
@@ -283,7 +290,7 @@ impl Header {
         }
     }
 
-    fn length(&self, dimension: usize) -> u64 {
+    fn dimension_length(&self, dimension: usize) -> u64 {
         self.dimensions.get(dimension).map_or(0, |dimension| dimension.length)
     }
 }

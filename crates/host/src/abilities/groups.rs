@@ -2,91 +2,94 @@
 //! each.
 
 use super::{CPUSET, FREEZER, MEMORY, PIDS};
-use crate::cgroup::own::{Hierarchy, directory};
+use crate::cgroup::own::{CgroupVersion, own_cgroup_dir};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GroupFacts {
+pub struct CgroupProbe {
     /// The cgroup v2 hierarchy; `None` if it is not mounted, or this process is in none of its groups.
-    pub v2: Option<V2>,
+    pub v2: Option<CgroupV2Probe>,
     /// Mounted controllers of version 1.
-    pub v1: Vec<V1>,
+    pub v1: Vec<CgroupV1Probe>,
 }
 
 /// What this process may do in its cgroup v2 group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct V2 {
+pub struct CgroupV2Probe {
     pub dir: PathBuf,
     /// Whether subgroups can be created.
-    pub can_make: bool,
+    pub can_create: bool,
     /// Whether subgroups have cgroup.kill (Linux 5.14).
     pub has_kill: bool,
     /// Controllers available to the group (cgroup.controllers).
     pub controllers: BTreeSet<String>,
     /// Controllers enabled for subgroups (cgroup.subtree_control).
-    pub handed_on: BTreeSet<String>,
+    pub subtree_controllers: BTreeSet<String>,
     /// Whether more controllers can be enabled for subgroups.
-    pub can_hand_on: bool,
+    pub can_enable_controllers: bool,
 }
 
 /// What this process may do in its group of one cgroup v1 controller.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct V1 {
+pub struct CgroupV1Probe {
     pub controller: &'static str,
     pub dir: PathBuf,
     /// Whether subgroups can be created.
-    pub can_make: bool,
+    pub can_create: bool,
 }
 
-impl V2 {
+impl CgroupV2Probe {
     /// Whether subgroups can be limited by this controller.
     #[must_use]
-    pub fn limits(&self, controller: &str) -> bool {
+    pub fn can_limit(&self, controller: &str) -> bool {
         let has = self.controllers.contains(controller);
-        self.can_make && has && (self.can_hand_on || self.handed_on.contains(controller))
+        self.can_create
+            && has
+            && (self.can_enable_controllers || self.subtree_controllers.contains(controller))
     }
 }
 
-impl GroupFacts {
+impl CgroupProbe {
     /// Whether groups can be created for this controller of version 1.
     #[must_use]
-    pub fn can_make_v1(&self, controller: &str) -> bool {
-        self.v1.iter().any(|v1| v1.controller == controller && v1.can_make)
+    pub fn can_create_v1(&self, controller: &str) -> bool {
+        self.v1.iter().any(|v1| v1.controller == controller && v1.can_create)
     }
 }
 
 /// Detects control groups by creating and removing a group in each hierarchy.
 #[must_use]
-pub fn probe() -> GroupFacts {
+pub fn probe_cgroups() -> CgroupProbe {
     let v1 = [MEMORY, PIDS, CPUSET, FREEZER].into_iter().filter_map(|controller| {
-        let (dir, _) = directory(Hierarchy::V1(controller))?;
-        Some(V1 { controller, can_make: try_make(&dir).0, dir })
+        let (dir, _) = own_cgroup_dir(CgroupVersion::V1(controller))?;
+        Some(CgroupV1Probe { controller, can_create: try_create_subgroup(&dir).0, dir })
     });
-    GroupFacts { v2: directory(Hierarchy::V2).map(|(dir, _)| probe_v2(dir)), v1: v1.collect() }
+    CgroupProbe { v2: own_cgroup_dir(CgroupVersion::V2).map(|(dir, _)| probe_v2(dir)), v1: v1.collect() }
 }
 
-fn probe_v2(dir: PathBuf) -> V2 {
+fn probe_v2(dir: PathBuf) -> CgroupV2Probe {
     let words = |file: &str| -> BTreeSet<String> {
         let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
         text.split_whitespace().map(str::to_owned).collect()
     };
-    let (can_make, has_kill) = try_make(&dir);
+    let (can_create, has_kill) = try_create_subgroup(&dir);
     // Opened but not written: controllers are enabled only when needed.
-    let can_hand_on = fs::File::options().write(true).open(dir.join("cgroup.subtree_control")).is_ok();
-    V2 {
-        can_make,
+    let can_enable_controllers =
+        fs::File::options().write(true).open(dir.join("cgroup.subtree_control")).is_ok();
+    CgroupV2Probe {
+        can_create,
         has_kill,
         controllers: words("cgroup.controllers"),
-        handed_on: words("cgroup.subtree_control"),
-        can_hand_on,
+        subtree_controllers: words("cgroup.subtree_control"),
+        can_enable_controllers,
         dir,
     }
 }
 
 /// Whether a subgroup can be created, and whether it has cgroup.kill.
-fn try_make(dir: &Path) -> (bool, bool) {
+fn try_create_subgroup(dir: &Path) -> (bool, bool) {
     let inner = dir.join(format!("dc-probe-{}", std::process::id()));
     if fs::create_dir(&inner).is_err() {
         return (false, false);

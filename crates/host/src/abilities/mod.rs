@@ -3,10 +3,10 @@
 
 mod groups;
 
-pub use groups::{GroupFacts, V1, V2, probe};
+pub use groups::{CgroupProbe, CgroupV1Probe, CgroupV2Probe, probe_cgroups};
 
-use dc_config::Kill;
-use dc_model::cluster::node::{KillMode, LimitModes};
+use dc_config::KillSetting;
+use dc_model::cluster::node::{CgroupLimitSupport, KillMode};
 
 /// Controllers for limits, with the same names in both versions.
 pub const MEMORY: &str = "memory";
@@ -16,34 +16,34 @@ pub const CPUSET: &str = "cpuset";
 pub const FREEZER: &str = "freezer";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Abilities {
+pub struct HostCapabilities {
     pub kill: KillMode,
-    pub limits: LimitModes,
+    pub limits: CgroupLimitSupport,
 }
 
-impl Abilities {
+impl HostCapabilities {
     /// Detects the abilities of this process, by creating and removing a control group in each hierarchy.
     #[must_use]
     pub fn detect() -> Self {
-        Self::of(&probe())
+        Self::from_probe(&probe_cgroups())
     }
 
     /// Derives the capabilities from the control group probe.
     #[must_use]
-    pub fn of(groups: &GroupFacts) -> Self {
+    pub fn from_probe(groups: &CgroupProbe) -> Self {
         let kill = match &groups.v2 {
-            Some(v2) if v2.can_make && v2.has_kill => KillMode::Cgroup2,
+            Some(v2) if v2.can_create && v2.has_kill => KillMode::Cgroup2,
             // Without cgroup.kill, processes are frozen and then killed one by one, as in version 1.
-            Some(v2) if v2.can_make => KillMode::Cgroup1,
-            _ if groups.can_make_v1(FREEZER) => KillMode::Cgroup1,
+            Some(v2) if v2.can_create => KillMode::Cgroup1,
+            _ if groups.can_create_v1(FREEZER) => KillMode::Cgroup1,
             _ => KillMode::Subreaper,
         };
         let limits = |controller: &str| {
-            groups.v2.as_ref().is_some_and(|v2| v2.limits(controller)) || groups.can_make_v1(controller)
+            groups.v2.as_ref().is_some_and(|v2| v2.can_limit(controller)) || groups.can_create_v1(controller)
         };
         Self {
             kill,
-            limits: LimitModes {
+            limits: CgroupLimitSupport {
                 memory: limits(MEMORY),
                 pids: limits(PIDS),
                 cpuset: limits(CPUSET),
@@ -56,12 +56,12 @@ impl Abilities {
     ///
     /// # Errors
     /// If the host does not support the named mode. The error is a one-line message for users.
-    pub fn choose(&self, wanted: Kill) -> Result<KillMode, String> {
+    pub fn choose_kill_mode(&self, wanted: KillSetting) -> Result<KillMode, String> {
         let (named, word) = match wanted {
-            Kill::Auto => return Ok(self.kill),
-            Kill::Subreaper => (KillMode::Subreaper, "subreaper"),
-            Kill::Cgroup1 => (KillMode::Cgroup1, "cgroup1"),
-            Kill::Cgroup2 => (KillMode::Cgroup2, "cgroup2"),
+            KillSetting::Auto => return Ok(self.kill),
+            KillSetting::Subreaper => (KillMode::Subreaper, "subreaper"),
+            KillSetting::Cgroup1 => (KillMode::Cgroup1, "cgroup1"),
+            KillSetting::Cgroup2 => (KillMode::Cgroup2, "cgroup2"),
         };
         // The subreaper mode always works; the two cgroup modes cannot replace each other.
         if named == self.kill || named == KillMode::Subreaper {

@@ -1,7 +1,7 @@
 //! A control group for all processes of a starter: they stay in it even if they leave their parents, session
 //! and environment. Named after the job, so that a resume finds it when both dcrun and the starter are dead.
 
-use super::own::{Hierarchy, directory};
+use super::own::{CgroupVersion, own_cgroup_dir};
 use crate::process::calls::PidFd;
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -13,45 +13,45 @@ use std::time::{Duration, Instant};
 
 /// The environment variable that controls the use of a control group: 0 means never, 1 from the start; otherwise it is
 /// used after a delay.
-pub const VARIABLE: &str = "DC_CGROUP";
+pub const CGROUP_VARIABLE: &str = "DC_CGROUP";
 
 /// The hierarchies that can hold the group, in order of preference.
-const HIERARCHIES: [Hierarchy<'static>; 2] = [Hierarchy::V2, Hierarchy::V1("freezer")];
+const HIERARCHIES: [CgroupVersion<'static>; 2] = [CgroupVersion::V2, CgroupVersion::V1("freezer")];
 /// The most groups searched for a name.
-const LOOKED_AT_MAX: usize = 50_000;
+const SEARCHED_GROUPS_MAX: usize = 50_000;
 /// How long to keep killing when no process ends.
-const PATIENCE: Duration = Duration::from_secs(2);
-const LOOK_AGAIN_MS: u16 = 10;
+const KILL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+const RESCAN_MS: u16 = 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Group {
+pub struct JobCgroup {
     dir: PathBuf,
 }
 
-impl Group {
+impl JobCgroup {
     /// Creates a job's group below this process's own group, if permitted. This process does not enter it.
     #[must_use]
-    pub fn make(job: JobUuid) -> Option<Self> {
-        Self::make_as(&name(job))
+    pub fn create(job: JobUuid) -> Option<Self> {
+        Self::create_named(&name(job))
     }
 
     /// Like [`JobCgroup::create`], for a single starter: if two nodes share a host, each has its own group.
     #[must_use]
-    pub fn make_for(job: JobUuid, starter: u64) -> Option<Self> {
-        Self::make_as(&format!("{}.{starter:016x}", name(job)))
+    pub fn create_for_starter(job: JobUuid, starter: u64) -> Option<Self> {
+        Self::create_named(&format!("{}.{starter:016x}", name(job)))
     }
 
     /// Whether the directory's name is that of a group of the job.
     #[must_use]
-    pub fn is_of(dir: &Path, job: JobUuid) -> bool {
+    pub fn belongs_to_job(dir: &Path, job: JobUuid) -> bool {
         let named = dir.file_name().and_then(|found| found.to_str());
         let rest = named.and_then(|found| found.strip_prefix(&name(job)));
         dir.is_absolute() && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
-    fn make_as(name: &str) -> Option<Self> {
+    fn create_named(name: &str) -> Option<Self> {
         HIERARCHIES.into_iter().find_map(|hierarchy| {
-            let (own, _) = directory(hierarchy)?;
+            let (own, _) = own_cgroup_dir(hierarchy)?;
             let group = Self { dir: own.join(name) };
             match fs::create_dir(&group.dir) {
                 Ok(()) => {}
@@ -65,21 +65,21 @@ impl Group {
 
     /// A group at a known path.
     #[must_use]
-    pub fn at(dir: PathBuf) -> Self {
+    pub fn from_dir(dir: PathBuf) -> Self {
         Self { dir }
     }
 
     /// All groups of a job that this user can see.
     #[must_use]
-    pub fn of_job(job: JobUuid) -> Vec<Self> {
+    pub fn find_for_job(job: JobUuid) -> Vec<Self> {
         let name = name(job);
         let mut found = Vec::new();
         let mut looked_at = 0;
-        for (_, top) in HIERARCHIES.into_iter().filter_map(directory) {
+        for (_, top) in HIERARCHIES.into_iter().filter_map(own_cgroup_dir) {
             let mut left = vec![top];
             while let Some(dir) = left.pop() {
                 looked_at += 1;
-                if looked_at > LOOKED_AT_MAX {
+                if looked_at > SEARCHED_GROUPS_MAX {
                     return found;
                 }
                 for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -106,7 +106,7 @@ impl Group {
     ///
     /// # Errors
     /// When this is not permitted, or the process has ended.
-    pub fn take(&self, pid: Pid) -> io::Result<()> {
+    pub fn add_process(&self, pid: Pid) -> io::Result<()> {
         fs::write(self.dir.join("cgroup.procs"), pid.to_string())
     }
 
@@ -118,7 +118,7 @@ impl Group {
 
     /// Whether a process is in the group.
     #[must_use]
-    pub fn has(&self, pid: Pid) -> bool {
+    pub fn contains(&self, pid: Pid) -> bool {
         let pids = fs::read_to_string(self.dir.join("cgroup.procs")).unwrap_or_default();
         pids.lines().any(|line| line.parse() == Ok(pid.as_raw()))
     }
@@ -143,22 +143,22 @@ impl Group {
             }
             let fds: Vec<PidFd> = pids.iter().filter_map(|pid| PidFd::open(*pid).ok()).collect();
             if fs::write(self.dir.join("cgroup.kill"), "1").is_err() {
-                self.kill_held(&fds);
+                self.kill_frozen(&fds);
             }
             if pids.iter().filter(|pid| seen.insert(**pid)).count() > 0 {
                 last_change = Instant::now();
-            } else if last_change.elapsed() > PATIENCE {
+            } else if last_change.elapsed() > KILL_STALL_TIMEOUT {
                 return Err(Errno::ETIMEDOUT.into());
             }
             match fds.first() {
-                Some(fd) => fd.wait_end(LOOK_AGAIN_MS),
+                Some(fd) => fd.wait_for_exit(RESCAN_MS),
                 None => std::thread::yield_now(),
             }
         }
     }
 
     /// For kernels without cgroup.kill: freezes the group, so that no process forks while it is being killed.
-    fn kill_held(&self, fds: &[PidFd]) {
+    fn kill_frozen(&self, fds: &[PidFd]) {
         let hold = |v2: &str, v1: &str| {
             let _ = fs::write(self.dir.join("cgroup.freeze"), v2);
             let _ = fs::write(self.dir.join("freezer.state"), v1);
@@ -186,24 +186,24 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn all_in_it_are_killed_and_it_is_found_by_its_job() {
+    fn job_cgroup_is_found_by_uuid_and_kills_its_processes() {
         let job = JobUuid(std::array::from_fn(|i| i as u8 ^ std::process::id() as u8));
-        let Some(group) = Group::make(job) else {
+        let Some(group) = JobCgroup::create(job) else {
             dc_test_support::skip!("no control group can be made here");
             return;
         };
         let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
-        if let Err(error) = group.take(Pid::from_raw(child.id() as i32)) {
+        if let Err(error) = group.add_process(Pid::from_raw(child.id() as i32)) {
             child.kill().unwrap();
             child.wait().unwrap();
             group.remove();
             dc_test_support::skip!("no process can be put into a control group here: {error}");
             return;
         }
-        assert_eq!(Group::of_job(job).first(), Some(&group));
+        assert_eq!(JobCgroup::find_for_job(job).first(), Some(&group));
         std::thread::spawn(move || child.wait());
         assert_eq!(group.kill().unwrap(), 1);
-        assert_eq!(Group::of_job(job), []);
+        assert_eq!(JobCgroup::find_for_job(job), []);
         assert_eq!(group.kill().unwrap(), 0, "it is gone already");
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the directories in which this process can create control groups with limits.
 
-use super::own::{Hierarchy, directory};
+use super::own::{CgroupVersion, own_cgroup_dir};
 use crate::abilities::{CPUSET, MEMORY};
-use dc_model::wire::Enforced;
+use dc_model::wire::EnforcedLimits;
 use nix::unistd::{AccessFlags, Pid, access, getpid};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,19 +11,19 @@ use std::path::{Path, PathBuf};
 pub const DEVICES: &str = "devices";
 /// In version 2 a group with processes cannot limit its subgroups, so dc's own processes live in a subgroup of
 /// this name, beside those of the ranks.
-const LEAF: &str = "dc-main";
+const MAIN_LEAF_NAME: &str = "dc-main";
 /// The cgroup v2 file that lists the controllers enabled for subgroups.
-pub(super) const ENABLED: &str = "cgroup.subtree_control";
+pub(super) const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Home {
+pub struct CgroupParent {
     pub dir: PathBuf,
     pub is_v2: bool,
     pub controllers: Vec<&'static str>,
 }
 
 #[must_use]
-pub fn controllers(wanted: Enforced) -> Vec<&'static str> {
+pub fn controllers(wanted: EnforcedLimits) -> Vec<&'static str> {
     wanted
         .cores
         .then_some(CPUSET)
@@ -34,9 +34,9 @@ pub fn controllers(wanted: Enforced) -> Vec<&'static str> {
 
 /// The requested limits that these parent groups can enforce.
 #[must_use]
-pub fn enforced(homes: &[Home], wanted: Enforced) -> Enforced {
-    let has = |controller| homes.iter().any(|home| home.controllers.contains(&controller));
-    Enforced {
+pub fn enforceable_limits(parents: &[CgroupParent], wanted: EnforcedLimits) -> EnforcedLimits {
+    let has = |controller| parents.iter().any(|parent| parent.controllers.contains(&controller));
+    EnforcedLimits {
         cores: wanted.cores && has(CPUSET),
         memory: wanted.memory && has(MEMORY),
         scripts: wanted.scripts && has(MEMORY),
@@ -44,81 +44,89 @@ pub fn enforced(homes: &[Home], wanted: Enforced) -> Enforced {
 }
 
 /// The parent directory for a controller's groups.
-pub(super) fn locate(controller: &'static str) -> Option<Home> {
+pub(super) fn locate_parent(controller: &'static str) -> Option<CgroupParent> {
     let controllers = vec![controller];
-    if let Some((dir, _)) = directory(Hierarchy::V1(controller)) {
-        return Some(Home { dir, is_v2: false, controllers });
+    if let Some((dir, _)) = own_cgroup_dir(CgroupVersion::V1(controller)) {
+        return Some(CgroupParent { dir, is_v2: false, controllers });
     }
-    let (mut dir, _) = directory(Hierarchy::V2)?;
-    if dir.ends_with(LEAF) {
+    let (mut dir, _) = own_cgroup_dir(CgroupVersion::V2)?;
+    if dir.ends_with(MAIN_LEAF_NAME) {
         dir.pop();
     }
-    lists(&dir, "cgroup.controllers", controller).then_some(Home { dir, is_v2: true, controllers })
+    lists_controller(&dir, "cgroup.controllers", controller).then_some(CgroupParent {
+        dir,
+        is_v2: true,
+        controllers,
+    })
 }
 
 /// Prepares a parent group for each available controller. `companion` may be moved to the leaf group with this process.
 #[must_use]
-pub fn prepare(controllers: &[&'static str], companion: Option<Pid>) -> Vec<Home> {
-    let mut homes: Vec<Home> = Vec::new();
+pub fn prepare_parents(controllers: &[&'static str], companion: Option<Pid>) -> Vec<CgroupParent> {
+    let mut parents: Vec<CgroupParent> = Vec::new();
     for controller in controllers {
-        let Some(home) = locate(controller) else { continue };
-        if access(&home.dir, AccessFlags::W_OK).is_err()
-            || home.is_v2 && !enable(&home.dir, controller, companion)
+        let Some(parent) = locate_parent(controller) else { continue };
+        if access(&parent.dir, AccessFlags::W_OK).is_err()
+            || parent.is_v2 && !enable_controller(&parent.dir, controller, companion)
         {
             continue;
         }
-        match homes.iter_mut().find(|known| known.dir == home.dir) {
+        match parents.iter_mut().find(|known| known.dir == parent.dir) {
             Some(known) => known.controllers.push(controller),
-            None => homes.push(home),
+            None => parents.push(parent),
         }
     }
-    homes
+    parents
 }
 
 /// The limits that a node's starters can enforce. With dc-exec they have only the groups that it delegates to them.
 #[must_use]
-pub fn of_node(wanted: Enforced, has_exec: bool) -> Enforced {
+pub fn enforceable_on_node(wanted: EnforcedLimits, has_exec: bool) -> EnforcedLimits {
     let mut controllers = controllers(wanted);
     if !has_exec {
-        return enforced(&prepare(&controllers, None), wanted);
+        return enforceable_limits(&prepare_parents(&controllers, None), wanted);
     }
-    let config = fs::read(dc_exec::CONFIG_PATH).ok().and_then(|text| dc_exec::Config::parse(&text).ok());
-    let Some(config) = config else { return Enforced::default() };
-    let mut homes = Vec::new();
+    let config =
+        fs::read(dc_exec::CONFIG_PATH).ok().and_then(|text| dc_exec::DcExecConfig::parse(&text).ok());
+    let Some(config) = config else { return EnforcedLimits::default() };
+    let mut parents = Vec::new();
     for dir in config.cgroups_v1 {
         let files = [(CPUSET, "cpuset.cpus"), (MEMORY, "memory.limit_in_bytes")].into_iter();
         let controllers = files.filter(|(_, file)| dir.join(file).exists()).map(|(name, _)| name).collect();
-        homes.push(Home { dir, is_v2: false, controllers });
+        parents.push(CgroupParent { dir, is_v2: false, controllers });
     }
     if let Some(dir) = config.cgroup {
-        controllers.retain(|name| lists(&dir, "cgroup.controllers", name) && enable(&dir, name, None));
-        homes.push(Home { dir, is_v2: true, controllers });
+        controllers.retain(|name| {
+            lists_controller(&dir, "cgroup.controllers", name) && enable_controller(&dir, name, None)
+        });
+        parents.push(CgroupParent { dir, is_v2: true, controllers });
     }
-    enforced(&homes, wanted)
+    enforceable_limits(&parents, wanted)
 }
 
-fn lists(dir: &Path, file: &str, controller: &str) -> bool {
+fn lists_controller(dir: &Path, file: &str, controller: &str) -> bool {
     fs::read_to_string(dir.join(file))
         .is_ok_and(|text| text.split_whitespace().any(|word| word == controller))
 }
 
 /// Enables a controller of version 2 for the subgroups.
-fn enable(dir: &Path, controller: &str, companion: Option<Pid>) -> bool {
+fn enable_controller(dir: &Path, controller: &str, companion: Option<Pid>) -> bool {
     // The root of the hierarchy has no type, and may have processes.
     let is_root = !dir.join("cgroup.type").exists();
-    (is_root || vacate(dir, companion))
-        && (lists(dir, ENABLED, controller) || fs::write(dir.join(ENABLED), format!("+{controller}")).is_ok())
+    (is_root || move_processes_to_leaf(dir, companion))
+        && (lists_controller(dir, SUBTREE_CONTROL, controller)
+            || fs::write(dir.join(SUBTREE_CONTROL), format!("+{controller}")).is_ok())
 }
 
 /// Moves the processes of a group to its leaf, if all are dc's own; returns whether none is left.
-fn vacate(dir: &Path, companion: Option<Pid>) -> bool {
+fn move_processes_to_leaf(dir: &Path, companion: Option<Pid>) -> bool {
     let Ok(pids) = fs::read_to_string(dir.join("cgroup.procs")) else { return false };
     let is_own =
         |pid: &str| pid.parse().map(Pid::from_raw).is_ok_and(|pid| pid == getpid() || Some(pid) == companion);
     // systemd starts a service's next process in the same group, and an outer starter its next rank.
     let is_entered_again =
-        dir.extension().is_some_and(|kind| kind == "service" || kind == super::ranks::EXTENSION);
-    let leaf = dir.join(LEAF);
+        dir.extension().is_some_and(|kind| kind == "service" || kind == super::ranks::RANK_GROUP_EXTENSION);
+    let leaf = dir.join(MAIN_LEAF_NAME);
     pids.is_empty()
         || !is_entered_again
             && pids.lines().all(is_own)
@@ -131,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_of_version_2_is_divided_only_if_it_is_ours_alone() {
+    fn v2_group_is_subdivided_only_if_all_processes_are_ours() {
         let top = tempfile::tempdir().unwrap();
         let me = getpid().to_string();
         for (name, pids, is_enabled, is_moved) in [
@@ -144,9 +152,9 @@ mod tests {
             fs::create_dir(&dir).unwrap();
             fs::write(dir.join("cgroup.type"), "domain").unwrap();
             fs::write(dir.join("cgroup.procs"), pids).unwrap();
-            assert_eq!(enable(&dir, MEMORY, None), is_enabled, "{name}");
-            assert_eq!(lists(&dir, "cgroup.subtree_control", "+memory"), is_enabled, "{name}");
-            assert_eq!(lists(&dir.join(LEAF), "cgroup.procs", &me), is_moved, "{name}");
+            assert_eq!(enable_controller(&dir, MEMORY, None), is_enabled, "{name}");
+            assert_eq!(lists_controller(&dir, "cgroup.subtree_control", "+memory"), is_enabled, "{name}");
+            assert_eq!(lists_controller(&dir.join(MAIN_LEAF_NAME), "cgroup.procs", &me), is_moved, "{name}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Control groups that confine a rank to its CPUs, memory and GPUs. A group is reused by later ranks with the same
 //! limits, because creating one costs more than a launch.
 
-use super::group::Group;
-use super::homes::{DEVICES, ENABLED, Home, locate};
+use super::group::JobCgroup;
+use super::homes::{CgroupParent, DEVICES, SUBTREE_CONTROL, locate_parent};
 use crate::abilities::{CPUSET, MEMORY};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
@@ -14,29 +14,29 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// The suffix of a rank group's name.
-pub(super) const EXTENSION: &str = "rank";
+pub(super) const RANK_GROUP_EXTENSION: &str = "rank";
 /// The most idle groups kept for reuse.
-const IDLE_MAX: usize = 256;
+const IDLE_GROUPS_MAX: usize = 256;
 /// The lowest memory limit; with less, the exec itself may fail.
 const MEMORY_BYTES_MIN: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Limits {
+pub struct RankCgroupLimits {
     /// The allowed CPUs; empty means all.
     pub cpus: CpuSet,
     /// The memory limit; 0 means none.
     pub mem_bytes: u64,
     /// Character devices that cannot be opened, by major and minor number.
-    pub denied: Vec<(u32, u32)>,
+    pub denied_devices: Vec<(u32, u32)>,
 }
 
 /// A rank's group in each hierarchy; removed when it is dropped.
 #[derive(Default, Debug)]
-pub struct RankGroup {
-    limits: Limits,
+pub struct RankCgroup {
+    limits: RankCgroupLimits,
     dirs: Vec<PathBuf>,
     /// The files to which a process writes 0 to enter.
-    pub entrances: Vec<CString>,
+    pub join_files: Vec<CString>,
     /// The files with the count of OOM kills, and with the memory in use.
     memory_files: Option<[PathBuf; 2]>,
     /// Why other GPUs could not be denied, though this process is root.
@@ -45,72 +45,82 @@ pub struct RankGroup {
 
 /// The rank control groups of one starter.
 #[derive(Debug)]
-pub struct RankGroups {
-    homes: Vec<Home>,
+pub struct RankCgroupPool {
+    parents: Vec<CgroupParent>,
     /// The memory controller's group that contains all rank groups, if they have a joint limit.
-    common: Option<Home>,
+    common: Option<CgroupParent>,
     prefix: String,
-    made: u64,
-    idle: VecDeque<RankGroup>,
+    created_count: u64,
+    idle: VecDeque<RankCgroup>,
 }
 
-impl RankGroups {
+impl RankCgroupPool {
     /// `node_job_dir` is the job's directory on a node of a cluster.
     #[must_use]
-    pub fn new(homes: Vec<Home>, job: JobUuid, served: Option<&Path>) -> Self {
-        Self { homes, common: None, prefix: prefix(job, served), made: 0, idle: VecDeque::new() }
+    pub fn new(parents: Vec<CgroupParent>, job: JobUuid, node_job_dir: Option<&Path>) -> Self {
+        Self {
+            parents,
+            common: None,
+            prefix: prefix(job, node_job_dir),
+            created_count: 0,
+            idle: VecDeque::new(),
+        }
     }
 
     #[must_use]
     pub fn is_v2(&self) -> bool {
-        self.homes.iter().any(|home| home.is_v2)
+        self.parents.iter().any(|parent| parent.is_v2)
     }
 
     /// Limits the memory of all later groups together.
-    pub fn limit_all(&mut self, mem_bytes: u64) -> io::Result<()> {
-        let Some(home) = self.homes.iter().find(|home| home.controllers.contains(&MEMORY)) else {
+    pub fn set_joint_memory_limit(&mut self, mem_bytes: u64) -> io::Result<()> {
+        let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY)) else {
             return Ok(());
         };
         let name = format!("{}{}", self.prefix, std::process::id());
-        let (mut group, dir) = (RankGroup::default(), home.dir.join(&name));
-        group.add(home, &name, &Limits { mem_bytes, ..Limits::default() })?;
-        if home.is_v2 {
-            home.controllers.iter().try_for_each(|name| fs::write(dir.join(ENABLED), format!("+{name}")))?;
+        let (mut group, dir) = (RankCgroup::default(), parent.dir.join(&name));
+        group.add(parent, &name, &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() })?;
+        if parent.is_v2 {
+            parent
+                .controllers
+                .iter()
+                .try_for_each(|name| fs::write(dir.join(SUBTREE_CONTROL), format!("+{name}")))?;
         } else {
             // Always on from Linux 5.11, and fixed where a parent has it.
             let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
         }
         // The joint group is removed by its prefix, after the groups in it.
         group.dirs.clear();
-        self.common = Some(Home { dir, ..home.clone() });
+        self.common = Some(CgroupParent { dir, ..parent.clone() });
         Ok(())
     }
 
     /// Returns an idle group with these limits, or creates one.
-    pub fn take(&mut self, limits: Limits) -> io::Result<RankGroup> {
+    pub fn acquire(&mut self, limits: RankCgroupLimits) -> io::Result<RankCgroup> {
         let idle = self.idle.iter().rposition(|group| group.limits == limits);
         if let Some(group) = idle.and_then(|at| self.idle.remove(at)) {
             return Ok(group);
         }
-        self.made += 1;
-        let name = format!("{}{}-{}.{EXTENSION}", self.prefix, std::process::id(), self.made);
-        let mut group = RankGroup::default();
-        for home in &self.homes {
-            let common = self.common.as_ref().filter(|common| common.controllers == home.controllers);
-            group.add(common.unwrap_or(home), &name, &limits)?;
+        self.created_count += 1;
+        let name =
+            format!("{}{}-{}.{RANK_GROUP_EXTENSION}", self.prefix, std::process::id(), self.created_count);
+        let mut group = RankCgroup::default();
+        for parent in &self.parents {
+            let common = self.common.as_ref().filter(|common| common.controllers == parent.controllers);
+            group.add(common.unwrap_or(parent), &name, &limits)?;
         }
         group.limits = limits;
         Ok(group)
     }
 
     /// Keeps a group for the next rank, unless the last one has left something that would count against it.
-    pub fn give_back(&mut self, group: RankGroup) {
+    pub fn release(&mut self, group: RankCgroup) {
         if group.limits.mem_bytes > 0
-            && (group.has_run_out() || group.used_bytes() > group.limits.mem_bytes / 16)
+            && (group.was_oom_killed() || group.used_bytes() > group.limits.mem_bytes / 16)
         {
             return;
         }
-        if self.idle.len() == IDLE_MAX {
+        if self.idle.len() == IDLE_GROUPS_MAX {
             self.idle.pop_front();
         }
         self.idle.push_back(group);
@@ -119,31 +129,31 @@ impl RankGroups {
     /// Removes all groups, and kills what still runs in them.
     pub fn remove(mut self) {
         self.idle.clear();
-        let _ = kill_in(&self.homes, &self.prefix);
+        let _ = kill_groups_with_prefix(&self.parents, &self.prefix);
     }
 }
 
-impl RankGroup {
-    fn add(&mut self, home: &Home, name: &str, limits: &Limits) -> io::Result<()> {
-        let has = |controller| home.controllers.contains(&controller);
+impl RankCgroup {
+    fn add(&mut self, parent: &CgroupParent, name: &str, limits: &RankCgroupLimits) -> io::Result<()> {
+        let has = |controller| parent.controllers.contains(&controller);
         let cpus = has(CPUSET) && !limits.cpus.is_empty();
         let memory = has(MEMORY) && limits.mem_bytes > 0;
-        let devices = has(DEVICES) && !limits.denied.is_empty();
+        let devices = has(DEVICES) && !limits.denied_devices.is_empty();
         // In version 2 the group also finds what is left of a rank.
-        if !(cpus || memory || devices || home.is_v2) {
+        if !(cpus || memory || devices || parent.is_v2) {
             return Ok(());
         }
-        let dir = home.dir.join(name);
+        let dir = parent.dir.join(name);
         fs::create_dir(&dir)?;
         self.dirs.push(dir.clone());
         let set = |file: &str, value: &str| fs::write(dir.join(file), value);
         // A new cpuset of version 1 is empty, also where it is only mounted together with another controller.
-        if !home.is_v2
-            && let Ok(nodes) = fs::read_to_string(home.dir.join("cpuset.mems"))
+        if !parent.is_v2
+            && let Ok(nodes) = fs::read_to_string(parent.dir.join("cpuset.mems"))
         {
             set("cpuset.mems", &nodes)?;
             if !cpus {
-                set("cpuset.cpus", &fs::read_to_string(home.dir.join("cpuset.cpus"))?)?;
+                set("cpuset.cpus", &fs::read_to_string(parent.dir.join("cpuset.cpus"))?)?;
             }
         }
         if cpus {
@@ -151,37 +161,38 @@ impl RankGroup {
         }
         if memory {
             let bytes = limits.mem_bytes.max(MEMORY_BYTES_MIN).to_string();
-            set(if home.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }, &bytes)?;
+            set(if parent.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }, &bytes)?;
             // Not every kernel accounts swap.
-            let _ = if home.is_v2 {
+            let _ = if parent.is_v2 {
                 set("memory.swap.max", "0")
             } else {
                 set("memory.memsw.limit_in_bytes", &bytes)
             };
         }
         if has(MEMORY) {
-            let files = if home.is_v2 {
+            let files = if parent.is_v2 {
                 ["memory.events", "memory.current"]
             } else {
                 ["memory.oom_control", "memory.usage_in_bytes"]
             };
             self.memory_files = Some(files.map(|file| dir.join(file)));
         }
-        for (major, minor) in limits.denied.iter().filter(|_| devices) {
+        for (major, minor) in limits.denied_devices.iter().filter(|_| devices) {
             set("devices.deny", &format!("c {major}:{minor} rwm"))?;
         }
-        if home.is_v2 && !limits.denied.is_empty() && nix::unistd::geteuid().is_root() {
-            self.devices_error = dc_exec::deny_devices(fs::File::open(&dir)?.as_fd(), &limits.denied).err();
+        if parent.is_v2 && !limits.denied_devices.is_empty() && nix::unistd::geteuid().is_root() {
+            self.devices_error =
+                dc_exec::deny_devices(fs::File::open(&dir)?.as_fd(), &limits.denied_devices).err();
         }
         // A thread that moves itself by `tasks` does not stop the forks of the whole system.
-        let entrance = dir.join(if home.is_v2 { "cgroup.procs" } else { "tasks" });
-        self.entrances.push(CString::new(entrance.into_os_string().into_vec())?);
+        let entrance = dir.join(if parent.is_v2 { "cgroup.procs" } else { "tasks" });
+        self.join_files.push(CString::new(entrance.into_os_string().into_vec())?);
         Ok(())
     }
 
     /// Whether the kernel has killed one of the group's processes for lack of memory.
     #[must_use]
-    pub fn has_run_out(&self) -> bool {
+    pub fn was_oom_killed(&self) -> bool {
         self.memory_files.as_ref().and_then(|[kills, _]| oom_kills(kills)).is_some_and(|count| count > 0)
     }
 
@@ -196,7 +207,7 @@ impl RankGroup {
     }
 }
 
-impl Drop for RankGroup {
+impl Drop for RankCgroup {
     fn drop(&mut self) {
         // A group whose processes are still dying is removed at the starter's end.
         self.dirs.iter().for_each(|dir| drop(fs::remove_dir(dir)));
@@ -211,18 +222,19 @@ pub fn oom_kills(path: &Path) -> Option<u64> {
 }
 
 /// The name prefix of a starter's groups. Two nodes on one host differ by the inode of the job's directory.
-fn prefix(job: JobUuid, served: Option<&Path>) -> String {
-    format!("dc-{job}-{}-", served.and_then(|dir| fs::metadata(dir).ok()).map_or(0, |dir| dir.ino()))
+fn prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String {
+    format!("dc-{job}-{}-", node_job_dir.and_then(|dir| fs::metadata(dir).ok()).map_or(0, |dir| dir.ino()))
 }
 
 /// Kills and removes the groups of a dead starter; returns how many processes were seen.
-pub fn kill_left(job: JobUuid, served: Option<&Path>) -> io::Result<usize> {
-    let homes: Vec<Home> = [CPUSET, MEMORY, DEVICES].into_iter().filter_map(locate).collect();
-    kill_in(&homes, &prefix(job, served))
+pub fn kill_leftover_groups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
+    let parents: Vec<CgroupParent> =
+        [CPUSET, MEMORY, DEVICES].into_iter().filter_map(locate_parent).collect();
+    kill_groups_with_prefix(&parents, &prefix(job, node_job_dir))
 }
 
-fn kill_in(homes: &[Home], prefix: &str) -> io::Result<usize> {
-    let entries = homes.iter().flat_map(|home| fs::read_dir(&home.dir)).flatten().flatten();
+fn kill_groups_with_prefix(parents: &[CgroupParent], prefix: &str) -> io::Result<usize> {
+    let entries = parents.iter().flat_map(|parent| fs::read_dir(&parent.dir)).flatten().flatten();
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
     own.map(|entry| kill_tree(entry.path())).sum()
 }
@@ -231,7 +243,8 @@ fn kill_in(homes: &[Home], prefix: &str) -> io::Result<usize> {
 fn kill_tree(dir: PathBuf) -> io::Result<usize> {
     let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
     let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    Ok(below.map(|entry| kill_tree(entry.path())).sum::<io::Result<usize>>()? + Group::at(dir).kill()?)
+    Ok(below.map(|entry| kill_tree(entry.path())).sum::<io::Result<usize>>()?
+        + JobCgroup::from_dir(dir).kill()?)
 }
 
 #[cfg(test)]
@@ -239,25 +252,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_of_version_2_is_used_again_while_it_is_clean() {
+    fn v2_rank_group_is_reused_while_clean() {
         let top = tempfile::tempdir().unwrap();
-        let home = Home { dir: top.path().to_owned(), is_v2: true, controllers: vec![CPUSET, MEMORY] };
-        let mut groups = RankGroups::new(vec![home], JobUuid([1; 16]), None);
-        let limits = Limits { cpus: CpuSet::from_iter(2..5), mem_bytes: 1 << 30, denied: Vec::new() };
+        let parent =
+            CgroupParent { dir: top.path().to_owned(), is_v2: true, controllers: vec![CPUSET, MEMORY] };
+        let mut groups = RankCgroupPool::new(vec![parent], JobUuid([1; 16]), None);
+        let limits = RankCgroupLimits {
+            cpus: CpuSet::from_iter(2..5),
+            mem_bytes: 1 << 30,
+            denied_devices: Vec::new(),
+        };
         for (file, text, is_kept) in [
             ("memory.current", "4096\n", true),
             ("memory.current", "500000000\n", false),
             ("memory.events", "oom 1\noom_kill 1\n", false),
         ] {
-            let group = groups.take(limits.clone()).unwrap();
+            let group = groups.acquire(limits.clone()).unwrap();
             let dir = group.dirs[0].clone();
             let set = ["cpuset.cpus", "memory.max", "memory.swap.max"]
                 .map(|file| fs::read_to_string(dir.join(file)).unwrap());
             assert_eq!(set, ["2-4", "1073741824", "0"]);
             fs::write(dir.join(file), text).unwrap();
-            groups.give_back(group);
-            assert_ne!(groups.take(Limits::default()).unwrap().dirs[0], dir);
-            assert_eq!(groups.take(limits.clone()).unwrap().dirs[0] == dir, is_kept, "{text}");
+            groups.release(group);
+            assert_ne!(groups.acquire(RankCgroupLimits::default()).unwrap().dirs[0], dir);
+            assert_eq!(groups.acquire(limits.clone()).unwrap().dirs[0] == dir, is_kept, "{text}");
         }
     }
 }

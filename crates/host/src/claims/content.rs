@@ -3,15 +3,15 @@
 use dc_model::{CpuSet, JobUuid};
 
 /// The first line of a claim. Other versions have another first line and are ignored.
-const HEADING: &str = "dc-claim 2";
+const CLAIM_HEADER: &str = "dc-claim 2";
 /// Limit of the job name in a claim, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Limit of enclosing jobs in a claim; with deeper nesting the outermost ones count as neighbours.
-pub const WITHIN_MAX: usize = 64;
+pub const ENCLOSING_JOBS_MAX: usize = 64;
 
 /// The content of a CPU claim file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Says {
+pub struct ClaimContent {
     /// Process ID in the owner's own PID namespace. For display only: in another namespace it may be a different
     /// process.
     pub pid: u32,
@@ -19,43 +19,49 @@ pub struct Says {
     /// The job's name, cut to [`NAME_BYTES_MAX`].
     pub name: String,
     /// The enclosing jobs, innermost first: they share their CPUs with this one on purpose.
-    pub within: Vec<JobUuid>,
+    pub enclosing_jobs: Vec<JobUuid>,
     /// The CPUs in use, by the host's numbers; empty if the ranks are not bound.
     pub cpus: CpuSet,
     /// The names of the GPUs in use.
     pub gpus: Vec<String>,
 }
 
-pub(super) fn show(says: &Says) -> String {
-    let within: Vec<String> = says.within.iter().take(WITHIN_MAX).map(JobUuid::to_string).collect();
-    let Says { pid, job, name, cpus, .. } = says;
+pub(super) fn show(content: &ClaimContent) -> String {
+    let enclosing_jobs: Vec<String> =
+        content.enclosing_jobs.iter().take(ENCLOSING_JOBS_MAX).map(JobUuid::to_string).collect();
+    let ClaimContent { pid, job, name, cpus, .. } = content;
     let mut end = name.len().min(NAME_BYTES_MAX);
     while !name.is_char_boundary(end) {
         end -= 1;
     }
     let name = name[..end].replace('\n', " ");
-    let gpus = if says.gpus.is_empty() { String::new() } else { format!("gpus {}\n", says.gpus.join(",")) };
-    format!("{HEADING}\npid {pid}\njob {job}\nname {name}\nwithin {}\ncpus {cpus}\n{gpus}", within.join(","))
+    let gpus =
+        if content.gpus.is_empty() { String::new() } else { format!("gpus {}\n", content.gpus.join(",")) };
+    format!(
+        "{CLAIM_HEADER}\npid {pid}\njob {job}\nname {name}\nwithin {}\ncpus {cpus}\n{gpus}",
+        enclosing_jobs.join(",")
+    )
 }
 
 /// Parses what [`format_claim`] writes; `None` for anything else.
-pub(super) fn parse(text: &str) -> Option<Says> {
+pub(super) fn parse_claim(text: &str) -> Option<ClaimContent> {
     let mut lines = text.strip_suffix('\n')?.split('\n');
-    if lines.next() != Some(HEADING) {
+    if lines.next() != Some(CLAIM_HEADER) {
         return None;
     }
     let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
     let pid = field("pid")?.parse().ok()?;
     let job = JobUuid::parse(field("job")?)?;
     let name = field("name").filter(|name| name.len() <= NAME_BYTES_MAX)?.to_owned();
-    let within = field("within")?;
-    let within = within.split(',').filter(|uuid| !uuid.is_empty());
-    let within = within.take(WITHIN_MAX + 1).map(JobUuid::parse).collect::<Option<Vec<_>>>()?;
+    let enclosing_jobs = field("within")?;
+    let enclosing_jobs = enclosing_jobs.split(',').filter(|uuid| !uuid.is_empty());
+    let enclosing_jobs =
+        enclosing_jobs.take(ENCLOSING_JOBS_MAX + 1).map(JobUuid::parse).collect::<Option<Vec<_>>>()?;
     let cpus = CpuSet::parse(field("cpus")?)?;
     let gpus = match lines.next() {
         Some(line) => line.strip_prefix("gpus ")?.split(',').map(str::to_owned).collect(),
         None => Vec::new(),
     };
-    let is_whole = lines.next().is_none() && within.len() <= WITHIN_MAX;
-    is_whole.then_some(Says { pid, job, name, within, cpus, gpus })
+    let is_whole = lines.next().is_none() && enclosing_jobs.len() <= ENCLOSING_JOBS_MAX;
+    is_whole.then_some(ClaimContent { pid, job, name, enclosing_jobs, cpus, gpus })
 }

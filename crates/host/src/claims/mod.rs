@@ -5,10 +5,10 @@
 mod content;
 mod view;
 
-pub use content::{NAME_BYTES_MAX, Says, WITHIN_MAX};
-pub use view::{Neighbour, crowd, overlapping};
+pub use content::{ClaimContent, ENCLOSING_JOBS_MAX, NAME_BYTES_MAX};
+pub use view::{NeighbourClaim, core_contention, overlapping_claims};
 
-use dc_sys::files::Locked;
+use dc_sys::files::LockedFile;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, mkdirat};
@@ -20,22 +20,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The environment variable that names the parent of the claims directory.
-pub const PLACE_VARIABLE: &str = "DC_CLAIMS";
+pub const CLAIMS_DIR_VARIABLE: &str = "DC_CLAIMS";
 /// Name of the claims directory.
-const NAME: &str = "dc-claims";
-const SUFFIX: &str = ".claim";
+const CLAIMS_DIR_NAME: &str = "dc-claims";
+const CLAIM_SUFFIX: &str = ".claim";
 /// Longer files are not claims.
-const BYTES_MAX: u64 = 16 << 10;
+const CLAIM_BYTES_MAX: u64 = 16 << 10;
 /// The most directory entries read: anybody can fill the directory, and that must not delay a start.
-const FILES_MAX: usize = 1024;
+const CLAIM_FILES_MAX: usize = 1024;
 /// How long to wait for the lock before continuing without it. Others hold it for well below a millisecond, unless they
 /// are malicious.
-const TURN_PATIENCE: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// An unfinished claim of this age that is not locked was left by a killed dcrun.
-const BEGUN_MAX: Duration = Duration::from_secs(60);
+const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub struct Claims {
+pub struct CpuClaimDir {
     dir: OwnedFd,
     path: PathBuf,
 }
@@ -43,50 +43,50 @@ pub struct Claims {
 /// The lock for choosing and claiming cores: held by one dcrun at a time, so that two never choose the same
 /// free cores.
 #[derive(Debug)]
-pub struct Turn {
-    _dir: Option<Locked>,
+pub struct ClaimLock {
+    _dir: Option<LockedFile>,
 }
 
-impl Turn {
+impl ClaimLock {
     /// Whether the lock was obtained, rather than timed out.
     #[must_use]
-    pub fn is_had(&self) -> bool {
+    pub fn is_held(&self) -> bool {
         self._dir.is_some()
     }
 }
 
 /// This dcrun's own claim: removed when dropped; unlocked by the kernel if its owner is killed.
 #[derive(Debug)]
-pub struct Claim {
+pub struct CpuClaimGuard {
     dir: OwnedFd,
     name: String,
-    _file: Locked,
+    _file: LockedFile,
 }
 
 /// The result of reading the claims directory.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct ClaimScan {
     /// Claims of living processes, sorted by file name.
-    pub neighbours: Vec<Neighbour>,
+    pub neighbours: Vec<NeighbourClaim>,
     /// Names of locked files that are not valid claims.
-    pub foreign: Vec<String>,
+    pub invalid_files: Vec<String>,
 }
 
 /// The classification of a file in the claims directory.
-enum Entry {
-    Alive(Neighbour),
-    Foreign,
-    Nothing,
+enum ClaimFileKind {
+    Alive(NeighbourClaim),
+    Invalid,
+    Ignored,
 }
 
-impl Claims {
+impl CpuClaimDir {
     /// Opens the claims of this host: below the directory that [`CLAIMS_DIR_VARIABLE`] names, else in memory if
     /// possible, so that they do not survive a reboot.
     ///
     /// # Errors
     /// When the directory does not exist and cannot be created.
-    pub fn of_host() -> io::Result<Self> {
-        match std::env::var_os(PLACE_VARIABLE).filter(|named| !named.is_empty()) {
+    pub fn open_for_host() -> io::Result<Self> {
+        match std::env::var_os(CLAIMS_DIR_VARIABLE).filter(|named| !named.is_empty()) {
             Some(named) => Self::open_in(Path::new(&named)),
             None => Self::open_in(Path::new("/dev/shm")).or_else(|_| Self::open_in(Path::new("/tmp"))),
         }
@@ -98,14 +98,14 @@ impl Claims {
     /// When `parent` is not a directory, the name is taken by something else, or the directory lets anybody
     /// remove other users' files.
     pub fn open_in(parent: &Path) -> io::Result<Self> {
-        let path = parent.join(NAME);
+        let path = parent.join(CLAIMS_DIR_NAME);
         // Do not follow links: another user could choose where this process writes.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let dir = match open(&path, flags, Mode::empty()) {
             Ok(dir) => dir,
             Err(Errno::ENOENT) => {
                 let flags = flags.difference(OFlag::O_NOFOLLOW);
-                make(&open(parent, flags, Mode::empty())?)?
+                create_claims_dir(&open(parent, flags, Mode::empty())?)?
             }
             Err(errno) => return Err(errno.into()),
         };
@@ -123,20 +123,20 @@ impl Claims {
 
     /// Waits a limited time for the lock on choosing cores.
     #[must_use]
-    pub fn turn(&self) -> Turn {
-        let until = Instant::now() + TURN_PATIENCE;
+    pub fn lock(&self) -> ClaimLock {
+        let until = Instant::now() + LOCK_TIMEOUT;
         let mut pause = Duration::from_micros(200);
         // The lock belongs to the open file, so open a separate one that closes with the `ClaimLock`.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let Ok(mut dir) = openat(&self.dir, ".", flags, Mode::empty()).map(File::from) else {
-            return Turn { _dir: None };
+            return ClaimLock { _dir: None };
         };
         loop {
-            match Locked::alone(dir) {
-                Ok(locked) => return Turn { _dir: Some(locked) },
+            match LockedFile::try_exclusive(dir) {
+                Ok(locked) => return ClaimLock { _dir: Some(locked) },
                 Err((back, Errno::EWOULDBLOCK | Errno::EINTR)) if Instant::now() < until => dir = back,
                 // Held for too long, or not supported by the file system.
-                Err(_) => return Turn { _dir: None },
+                Err(_) => return ClaimLock { _dir: None },
             }
             std::thread::sleep(pause);
             pause = (pause * 2).min(Duration::from_millis(5));
@@ -144,77 +144,79 @@ impl Claims {
     }
 
     /// Reads the claims of living processes. Removes stale claims of the same user; root removes anybody's.
-    pub fn look(&self) -> io::Result<Seen> {
+    pub fn scan(&self) -> io::Result<ClaimScan> {
         let mut names = Vec::new();
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let mut list = nix::dir::Dir::openat(&self.dir, ".", flags, Mode::empty())?;
-        for entry in list.iter().take(FILES_MAX) {
+        for entry in list.iter().take(CLAIM_FILES_MAX) {
             let entry = entry?;
             let name = entry.file_name().to_str().ok();
-            names.extend(name.filter(|name| name.ends_with(SUFFIX)).map(str::to_owned));
+            names.extend(name.filter(|name| name.ends_with(CLAIM_SUFFIX)).map(str::to_owned));
         }
         names.sort();
-        let mut seen = Seen::default();
+        let mut scan = ClaimScan::default();
         for name in names {
-            match self.entry(&name) {
-                Entry::Alive(neighbour) => seen.neighbours.push(neighbour),
-                Entry::Foreign => seen.foreign.push(name),
-                Entry::Nothing => {}
+            match self.read_claim_file(&name) {
+                ClaimFileKind::Alive(neighbour) => scan.neighbours.push(neighbour),
+                ClaimFileKind::Invalid => scan.invalid_files.push(name),
+                ClaimFileKind::Ignored => {}
             }
         }
-        Ok(seen)
+        Ok(scan)
     }
 
-    fn entry(&self, name: &str) -> Entry {
+    fn read_claim_file(&self, name: &str) -> ClaimFileKind {
         // Must not block, neither on a pipe nor on a lock.
         let flags =
             OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
         let Ok(file) = openat(&self.dir, name, flags, Mode::empty()).map(File::from) else {
-            return Entry::Nothing;
+            return ClaimFileKind::Ignored;
         };
-        let Ok(stat) = fstat(&file) else { return Entry::Nothing };
+        let Ok(stat) = fstat(&file) else { return ClaimFileKind::Ignored };
         let is_file = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT == SFlag::S_IFREG;
         // A hard link to a file elsewhere is not a claim.
         if !is_file || stat.st_nlink > 1 {
-            return Entry::Nothing;
+            return ClaimFileKind::Ignored;
         }
         // Names that begin with a dot are unfinished claims.
-        let is_begun = name.starts_with('.');
-        match Locked::shared(file) {
+        let is_unfinished = name.starts_with('.');
+        match LockedFile::try_shared(file) {
             // The file is not locked, so its owner is dead.
             Ok(_stale) => {
                 let is_ours = [0, stat.st_uid].contains(&Uid::effective().as_raw());
-                if is_ours && (!is_begun || is_old(&stat)) {
+                if is_ours && (!is_unfinished || is_old(&stat)) {
                     let _ = unlinkat(&self.dir, name, UnlinkatFlags::NoRemoveDir);
                 }
-                Entry::Nothing
+                ClaimFileKind::Ignored
             }
-            Err((file, Errno::EWOULDBLOCK)) if !is_begun => {
+            Err((file, Errno::EWOULDBLOCK)) if !is_unfinished => {
                 let mut bytes = Vec::new();
-                let read = file.take(BYTES_MAX).read_to_end(&mut bytes);
-                let says = read.ok().and_then(|_| content::parse(std::str::from_utf8(&bytes).ok()?));
-                says.map_or(Entry::Foreign, |says| Entry::Alive(Neighbour { uid: stat.st_uid, says }))
+                let read = file.take(CLAIM_BYTES_MAX).read_to_end(&mut bytes);
+                let content = read.ok().and_then(|_| content::parse_claim(std::str::from_utf8(&bytes).ok()?));
+                content.map_or(ClaimFileKind::Invalid, |content| {
+                    ClaimFileKind::Alive(NeighbourClaim { uid: stat.st_uid, content })
+                })
             }
-            Err(_) => Entry::Nothing,
+            Err(_) => ClaimFileKind::Ignored,
         }
     }
 
     /// Publishes which CPUs this dcrun uses. Others see the claim complete and locked, or not at all.
-    pub fn claim(&self, says: &Says) -> io::Result<Claim> {
-        let name = format!("{}-{}{SUFFIX}", says.job, says.pid);
+    pub fn publish(&self, content: &ClaimContent) -> io::Result<CpuClaimGuard> {
+        let name = format!("{}-{}{CLAIM_SUFFIX}", content.job, content.pid);
         let hidden = format!(".{name}");
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let file = File::from(openat(&self.dir, &*hidden, flags, Mode::from_bits_truncate(0o644))?);
         let published = (|| {
             // Independent of the umask.
             fchmod(&file, Mode::from_bits_truncate(0o644))?;
-            (&file).write_all(content::show(says).as_bytes())?;
-            let file = Locked::alone(file).map_err(|(_, errno)| errno)?;
+            (&file).write_all(content::show(content).as_bytes())?;
+            let file = LockedFile::try_exclusive(file).map_err(|(_, errno)| errno)?;
             nix::fcntl::renameat(&self.dir, &*hidden, &self.dir, &*name)?;
             Ok(file)
         })();
         match published {
-            Ok(file) => Ok(Claim { dir: self.dir.try_clone()?, name, _file: file }),
+            Ok(file) => Ok(CpuClaimGuard { dir: self.dir.try_clone()?, name, _file: file }),
             Err(error) => {
                 let _ = unlinkat(&self.dir, &*hidden, UnlinkatFlags::NoRemoveDir);
                 Err(error)
@@ -225,26 +227,27 @@ impl Claims {
 
 /// Creates the claims directory, writable for all. It is renamed into place after its permissions are set, so that a
 /// dcrun that starts at the same time can use it at once.
-fn make(parent: &OwnedFd) -> io::Result<OwnedFd> {
+fn create_claims_dir(parent: &OwnedFd) -> io::Result<OwnedFd> {
     // Process IDs may be equal in another PID namespace; the time makes the name unique.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-    let begun = format!(".{NAME}-{}-{:?}-{now}", std::process::id(), std::thread::current().id());
+    let temporary_name =
+        format!(".{CLAIMS_DIR_NAME}-{}-{:?}-{now}", std::process::id(), std::thread::current().id());
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    mkdirat(parent, &*begun, Mode::from_bits_truncate(0o700))?;
+    mkdirat(parent, &*temporary_name, Mode::from_bits_truncate(0o700))?;
     let made = (|| {
-        let dir = openat(parent, &*begun, flags, Mode::empty())?;
+        let dir = openat(parent, &*temporary_name, flags, Mode::empty())?;
         // Everyone may add files, but only remove their own; independent of the umask.
         fchmod(&dir, Mode::from_bits_truncate(0o1777))?;
         // A plain rename would replace another user's empty directory.
         let whole = nix::fcntl::RenameFlags::RENAME_NOREPLACE;
-        nix::fcntl::renameat2(parent, &*begun, parent, NAME, whole)?;
+        nix::fcntl::renameat2(parent, &*temporary_name, parent, CLAIMS_DIR_NAME, whole)?;
         Ok(dir)
     })();
     match made {
         Err(error) => {
-            let _ = unlinkat(parent, &*begun, UnlinkatFlags::RemoveDir);
+            let _ = unlinkat(parent, &*temporary_name, UnlinkatFlags::RemoveDir);
             match error {
-                Errno::EEXIST => Ok(openat(parent, NAME, flags, Mode::empty())?),
+                Errno::EEXIST => Ok(openat(parent, CLAIMS_DIR_NAME, flags, Mode::empty())?),
                 errno => Err(errno.into()),
             }
         }
@@ -254,10 +257,10 @@ fn make(parent: &OwnedFd) -> io::Result<OwnedFd> {
 
 fn is_old(stat: &FileStat) -> bool {
     let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(stat.st_mtime.unsigned_abs());
-    changed.elapsed().is_ok_and(|age| age > BEGUN_MAX)
+    changed.elapsed().is_ok_and(|age| age > UNFINISHED_AGE_MAX)
 }
 
-impl Drop for Claim {
+impl Drop for CpuClaimGuard {
     fn drop(&mut self) {
         // Removed while still locked, so that nobody takes it for a stale claim.
         let _ = unlinkat(self.dir.as_fd(), &*self.name, UnlinkatFlags::NoRemoveDir);

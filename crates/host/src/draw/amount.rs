@@ -2,7 +2,7 @@
 
 /// A duration: `0.4 s`, `12 s`, `1:05`, `2:03:04`, `3-04:05:06`.
 #[must_use]
-pub fn duration(ns: u64) -> String {
+pub fn format_duration(ns: u64) -> String {
     let s = ns / 1_000_000_000;
     let (days, hours, minutes, seconds) = (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60);
     match (days, hours, minutes) {
@@ -16,16 +16,16 @@ pub fn duration(ns: u64) -> String {
 
 /// A duration for comparison with others: three decimals below 100 seconds.
 #[must_use]
-pub fn measured(ns: u64) -> String {
+pub fn format_precise_duration(ns: u64) -> String {
     match ns {
         0..100_000_000_000 => format!("{}.{:03} s", ns / 1_000_000_000, ns / 1_000_000 % 1000),
-        _ => duration(ns),
+        _ => format_duration(ns),
     }
 }
 
 /// A count with thousands separators.
 #[must_use]
-pub fn count(n: u64) -> String {
+pub fn format_count(n: u64) -> String {
     let digits = n.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (i, digit) in digits.chars().enumerate() {
@@ -51,13 +51,13 @@ pub fn plural(n: u64, one: &'static str, many: &'static str) -> &'static str {
 
 /// A count with its noun: `1 rank`, `2,500 ranks`.
 #[must_use]
-pub fn counted(n: u64, one: &'static str, many: &'static str) -> String {
-    format!("{} {}", count(n), plural(n, one, many))
+pub fn count_with_noun(n: u64, one: &'static str, many: &'static str) -> String {
+    format!("{} {}", format_count(n), plural(n, one, many))
 }
 
 /// An amount of memory: `64 GiB`, `1.5 TiB`; rounded.
 #[must_use]
-pub fn memory(bytes: u64) -> String {
+pub fn format_memory(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     let mut size = bytes as f64 / 1024.0;
     let mut unit = 0;
@@ -74,28 +74,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn duration_format_depends_on_length() {
         let s = 1_000_000_000;
-        let shown: Vec<_> = [0, s * 4 / 10, 9 * s, 59 * s, 65 * s, 3600 * s, 90_061 * s].map(duration).into();
+        let shown: Vec<_> =
+            [0, s * 4 / 10, 9 * s, 59 * s, 65 * s, 3600 * s, 90_061 * s].map(format_duration).into();
         assert_eq!(shown, ["0.0 s", "0.4 s", "9.0 s", "59 s", "1:05", "1:00:00", "1-01:01:01"]);
     }
 
     #[test]
-    fn measured_ones() {
-        let shown: Vec<_> = [0, 12_345_678, 99_999_000_000, 100_000_000_000].map(measured).into();
+    fn precise_duration_has_three_decimals() {
+        let shown: Vec<_> =
+            [0, 12_345_678, 99_999_000_000, 100_000_000_000].map(format_precise_duration).into();
         assert_eq!(shown, ["0.000 s", "0.012 s", "99.999 s", "1:40"]);
     }
 
     #[test]
-    fn memories() {
-        let shown = [0, 1 << 20, 3 << 29, 64 << 30, u64::MAX].map(memory);
+    fn memory_is_formatted_in_binary_units() {
+        let shown = [0, 1 << 20, 3 << 29, 64 << 30, u64::MAX].map(format_memory);
         assert_eq!(shown, ["0 KiB", "1 MiB", "1.5 GiB", "64 GiB", "16384 PiB"]);
     }
 
     #[test]
-    fn counts() {
-        assert_eq!([1, 2500].map(|n| counted(n, "rank", "ranks")), ["1 rank", "2,500 ranks"]);
-        assert_eq!([0, 999, 1000, 1_234_567].map(count), ["0", "999", "1,000", "1,234,567"]);
+    fn counts_have_thousands_separators() {
+        assert_eq!([1, 2500].map(|n| count_with_noun(n, "rank", "ranks")), ["1 rank", "2,500 ranks"]);
+        assert_eq!([0, 999, 1000, 1_234_567].map(format_count), ["0", "999", "1,000", "1,234,567"]);
         assert_eq!(
             [percent(1, 3), percent(3, 3), percent(0, 0), percent(u64::MAX, u64::MAX)],
             [33, 100, 100, 100]

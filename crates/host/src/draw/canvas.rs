@@ -9,47 +9,47 @@ const WIDTH_MIN: usize = 40;
 
 /// Width and character set of the output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Canvas {
+pub struct TextCanvas {
     pub width: usize,
     /// Whether box-drawing characters can be used, rather than only ASCII.
-    pub has_boxes: bool,
+    pub has_box_chars: bool,
 }
 
-impl Canvas {
+impl TextCanvas {
     /// Uses the width of the terminal at standard output, or 80 columns without one, and the locale's
     /// character set.
     #[must_use]
-    pub fn of<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> Self {
+    pub fn for_terminal<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> Self {
         let terminal = terminal_size::terminal_size_of(std::io::stdout());
         let width = terminal.map_or(80, |(width, _)| usize::from(width.0)).clamp(WIDTH_MIN, WIDTH_MAX);
-        Self { width, has_boxes: is_utf8(var) }
+        Self { width, has_box_chars: is_utf8(var) }
     }
 
     /// Draws a box around lines. The lines and the title are cut to the width.
     #[must_use]
-    pub fn boxed(self, title: &str, lines: Vec<String>, width: usize) -> Vec<String> {
+    pub fn draw_box(self, title: &str, lines: Vec<String>, width: usize) -> Vec<String> {
         let (down, corners) =
-            if self.has_boxes { ("│", ["┌", "┐", "└", "┘"]) } else { ("|", ["+"; 4]) };
+            if self.has_box_chars { ("│", ["┌", "┐", "└", "┘"]) } else { ("|", ["+"; 4]) };
         let inner = width.saturating_sub(4);
-        let mut out = vec![self.rule(corners[0], title, corners[1], width)];
+        let mut out = vec![self.horizontal_rule(corners[0], title, corners[1], width)];
         for line in lines {
-            let line = self.cut(&line, inner);
+            let line = self.truncate(&line, inner);
             out.push(format!(
                 "{down} {line}{} {down}",
                 " ".repeat(inner.saturating_sub(line.chars().count()))
             ));
         }
-        out.push(self.rule(corners[2], "", corners[3], width));
+        out.push(self.horizontal_rule(corners[2], "", corners[3], width));
         out
     }
 
     /// A horizontal line with a title in it.
     #[must_use]
-    pub fn rule(self, left: &str, title: &str, right: &str, width: usize) -> String {
-        let across = if self.has_boxes { "─" } else { "-" };
+    pub fn horizontal_rule(self, left: &str, title: &str, right: &str, width: usize) -> String {
+        let across = if self.has_box_chars { "─" } else { "-" };
         let title = match title {
             "" => String::new(),
-            title => format!("{across} {} ", self.cut(title, width.saturating_sub(6))),
+            title => format!("{across} {} ", self.truncate(title, width.saturating_sub(6))),
         };
         let ends = left.chars().count() + right.chars().count();
         let rest = width.saturating_sub(title.chars().count() + ends);
@@ -82,13 +82,13 @@ impl Canvas {
         out
     }
 
-    fn cut(self, line: &str, width: usize) -> String {
+    fn truncate(self, line: &str, width: usize) -> String {
         if line.chars().count() <= width {
             return line.to_owned();
         }
-        let dots = if self.has_boxes { "…" } else { "..." };
-        let kept: String = line.chars().take(width.saturating_sub(dots.chars().count())).collect();
-        kept + dots
+        let dots = if self.has_box_chars { "…" } else { "..." };
+        let prefix: String = line.chars().take(width.saturating_sub(dots.chars().count())).collect();
+        prefix + dots
     }
 }
 
@@ -104,18 +104,18 @@ fn is_utf8<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> bool {
 mod tests {
     use super::*;
 
-    const ASCII: Canvas = Canvas { width: 40, has_boxes: false };
+    const ASCII: TextCanvas = TextCanvas { width: 40, has_box_chars: false };
 
     #[test]
-    fn a_box_cuts_what_is_too_long() {
+    fn box_truncates_long_lines() {
         let lines =
-            ASCII.boxed("a title", vec!["one".to_owned(), "longer than there is room".to_owned()], 20);
+            ASCII.draw_box("a title", vec!["one".to_owned(), "longer than there is room".to_owned()], 20);
         let expected =
             ["+- a title --------+", "| one              |", "| longer than t... |", "+------------------+"];
         assert_eq!(lines, expected);
-        let boxes = Canvas { has_boxes: true, ..ASCII }.boxed("", vec!["x".to_owned()], 6);
+        let boxes = TextCanvas { has_box_chars: true, ..ASCII }.draw_box("", vec!["x".to_owned()], 6);
         assert_eq!(boxes, ["┌────┐", "│ x  │", "└────┘"]);
-        assert_eq!(ASCII.boxed("a very long title", Vec::new(), 14)[0], "+- a ver... -+");
+        assert_eq!(ASCII.draw_box("a very long title", Vec::new(), 14)[0], "+- a ver... -+");
     }
 
     #[test]
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn locales() {
+    fn utf8_is_detected_from_locale_variables() {
         let of = |set: &'static [(&str, &str)]| {
             is_utf8(|name| set.iter().find(|(n, _)| *n == name).map(|(_, value)| OsStr::new(*value)))
         };

@@ -6,7 +6,7 @@
 //! thread-local data (errno).
 #![allow(unsafe_code)]
 
-use super::raw::call;
+use super::raw::raw_syscall;
 use dc_model::LaunchStage;
 use nix::errno::Errno;
 use nix::libc::{self, c_char, c_int, c_ulong, c_void};
@@ -16,28 +16,28 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize};
 
 /// Words of a CPU mask, as long as any kernel's.
-pub const MASK_WORDS: usize = dc_model::cpuset::CPUS_MAX as usize / 64;
+pub const CPU_MASK_WORDS: usize = dc_model::cpuset::CPUS_MAX as usize / 64;
 /// Words of a mask of NUMA nodes: 1024 of them, as many as Linux can be built for.
-pub const NODE_WORDS: usize = 16;
+pub const NUMA_MASK_WORDS: usize = 16;
 const MPOL_PREFERRED: usize = 1;
 const SHELL: &std::ffi::CStr = c"/bin/sh";
 /// Bytes of the kernel's signal set.
 const KERNEL_SIGSET_BYTES: usize = 8;
 
 /// The descriptor number of an MPI rank's socket.
-pub const PMI: RawFd = 3;
+pub const PMI_FD: RawFd = 3;
 
 /// The descriptor number of the predecessor's pidfd in a held child. Higher descriptors are closed.
-const PIDFD: RawFd = 3;
+const PREDECESSOR_PIDFD: RawFd = 3;
 
 /// States of the gate before exec: the child waits, has passed, or must never pass.
-const HELD: u32 = 0;
-const GOING: u32 = 1;
-const REVOKED: u32 = 2;
+const GATE_HELD: u32 = 0;
+const GATE_PASSED: u32 = 1;
+const GATE_REVOKED: u32 = 2;
 
 /// The child's parameters, and its report. Pointers are to memory that outlives the exec.
 #[derive(Debug)]
-pub struct Orders {
+pub struct ChildParams {
     pub program: *const c_char,
     pub parent: libc::pid_t,
     /// One free slot, then argv, then null: with the slot filled it is the argv of a shell.
@@ -48,7 +48,7 @@ pub struct Orders {
     pub groups: Vec<std::ffi::CString>,
     /// The CPU mask to bind to; empty means unbound.
     pub cpus: Vec<u64>,
-    pub nodes: Option<[c_ulong; NODE_WORDS]>,
+    pub nodes: Option<[c_ulong; NUMA_MASK_WORDS]>,
     pub stdin: Option<RawFd>,
     pub stdout: RawFd,
     pub stderr: RawFd,
@@ -58,83 +58,83 @@ pub struct Orders {
     /// Set if the child shares its parent's descriptors: it copies only those below this number.
     pub shares_files_from: Option<RawFd>,
     /// The pidfd of the process whose end the child waits for before exec.
-    pub forerunner: Option<RawFd>,
-    pub report: Report,
+    pub predecessor: Option<RawFd>,
+    pub report: ChildLaunchReport,
 }
 
 #[derive(Debug)]
-pub struct Report {
+pub struct ChildLaunchReport {
     /// 0, or the number of the stage that failed.
     stage: AtomicU8,
     errno: AtomicI32,
     memory_errno: AtomicI32,
     bound_bytes: AtomicUsize,
-    bound: [AtomicU64; MASK_WORDS],
+    bound: [AtomicU64; CPU_MASK_WORDS],
     gate: AtomicU32,
     /// When the child passed the gate, by CLOCK_MONOTONIC.
-    began_ns: AtomicU64,
+    released_ns: AtomicU64,
     /// Nonzero until the child has left this memory, by exec or exit: the kernel clears it.
-    pub inside: AtomicU32,
+    pub in_parent_memory: AtomicU32,
 }
 
-impl Default for Report {
+impl Default for ChildLaunchReport {
     fn default() -> Self {
         Self {
             stage: AtomicU8::new(0),
             errno: AtomicI32::new(0),
             memory_errno: AtomicI32::new(0),
             bound_bytes: AtomicUsize::new(0),
-            bound: [const { AtomicU64::new(0) }; MASK_WORDS],
-            gate: AtomicU32::new(HELD),
-            began_ns: AtomicU64::new(0),
-            inside: AtomicU32::new(0),
+            bound: [const { AtomicU64::new(0) }; CPU_MASK_WORDS],
+            gate: AtomicU32::new(GATE_HELD),
+            released_ns: AtomicU64::new(0),
+            in_parent_memory: AtomicU32::new(0),
         }
     }
 }
 
-impl Report {
+impl ChildLaunchReport {
     /// Resets the report for a new child; the old CPU mask stays in `bound`, but does not count.
     pub fn reset(&mut self, inside: u32) {
         *self.stage.get_mut() = 0;
         *self.errno.get_mut() = 0;
         *self.memory_errno.get_mut() = 0;
         *self.bound_bytes.get_mut() = 0;
-        *self.gate.get_mut() = HELD;
-        *self.began_ns.get_mut() = 0;
-        *self.inside.get_mut() = inside;
+        *self.gate.get_mut() = GATE_HELD;
+        *self.released_ns.get_mut() = 0;
+        *self.in_parent_memory.get_mut() = inside;
     }
 
     /// The stage that failed, and its errno.
-    pub fn failed(&self) -> Option<(LaunchStage, i32)> {
+    pub fn failed_stage(&self) -> Option<(LaunchStage, i32)> {
         let stage = LaunchStage::from_number(self.stage.load(Acquire))?;
         Some((stage, self.errno.load(Relaxed)))
     }
 
     /// The errno if the system does not let us set a memory policy.
-    pub fn memory_refused(&self) -> Option<i32> {
+    pub fn mempolicy_errno(&self) -> Option<i32> {
         let errno = self.memory_errno.load(Relaxed);
         (errno != 0).then_some(errno)
     }
 
     /// The words of the CPU mask that the child was actually bound to; `None` if no binding was requested.
     pub fn bound(&self) -> Option<Vec<u64>> {
-        let words = (self.bound_bytes.load(Acquire) / 8).min(MASK_WORDS);
+        let words = (self.bound_bytes.load(Acquire) / 8).min(CPU_MASK_WORDS);
         (words > 0).then(|| self.bound[..words].iter().map(|word| word.load(Relaxed)).collect())
     }
 
     /// When the child continued to its exec; `None` if it has not.
-    pub fn began_ns(&self) -> Option<u64> {
-        (self.gate.load(Acquire) == GOING).then(|| self.began_ns.load(Acquire))
+    pub fn released_ns(&self) -> Option<u64> {
+        (self.gate.load(Acquire) == GATE_PASSED).then(|| self.released_ns.load(Acquire))
     }
 
     /// Permanently keeps the child from its exec. Returns `false` if it has already continued.
     pub fn try_revoke(&self) -> bool {
-        self.gate.compare_exchange(HELD, REVOKED, AcqRel, Acquire).is_ok()
+        self.gate.compare_exchange(GATE_HELD, GATE_REVOKED, AcqRel, Acquire).is_ok()
     }
 
     /// Whether the child still runs in this memory.
-    pub fn is_inside(&self) -> bool {
-        self.inside.load(Acquire) != 0
+    pub fn is_in_parent_memory(&self) -> bool {
+        self.in_parent_memory.load(Acquire) != 0
     }
 }
 
@@ -142,55 +142,59 @@ impl Report {
 pub extern "C" fn run(argument: *mut c_void) -> c_int {
     // SAFETY: the parent's `Orders` stay in place until exec or exit; only the report is written.
     unsafe {
-        let orders = &*argument.cast::<Orders>();
-        if let Err((stage, errno)) = become_rank(orders) {
-            orders.report.errno.store(errno as i32, Relaxed);
-            orders.report.stage.store(stage as u8, Release);
+        let params = &*argument.cast::<ChildParams>();
+        if let Err((stage, errno)) = set_up_and_exec(params) {
+            params.report.errno.store(errno as i32, Relaxed);
+            params.report.stage.store(stage as u8, Release);
         }
-        let _ = call(libc::SYS_exit_group, [127]);
+        let _ = raw_syscall(libc::SYS_exit_group, [127]);
     }
     127
 }
 
-type Failed = (LaunchStage, Errno);
+type StageFailure = (LaunchStage, Errno);
 
 /// Runs the stages in order; returns when one fails, or when the child was revoked.
 ///
 /// # Safety
 /// Only in the child, with orders made by the launcher.
-unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
-    let Orders { report, .. } = orders;
+unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), StageFailure> {
+    let ChildParams { report, .. } = params;
     let at = |stage| move |errno| (stage, errno);
     // SAFETY: the calls below take plain numbers, or pointers to memory of the parent's that outlives them.
     unsafe {
-        if let Some(first) = orders.shares_files_from {
+        if let Some(first) = params.shares_files_from {
             let unshare = [first as usize, u32::MAX as usize, libc::CLOSE_RANGE_UNSHARE as usize];
-            call(libc::SYS_close_range, unshare).map_err(at(LaunchStage::Streams))?;
+            raw_syscall(libc::SYS_close_range, unshare).map_err(at(LaunchStage::Streams))?;
         }
-        call(libc::SYS_setpgid, [0, 0]).map_err(at(LaunchStage::Group))?;
+        raw_syscall(libc::SYS_setpgid, [0, 0]).map_err(at(LaunchStage::Group))?;
         let death = [libc::PR_SET_PDEATHSIG as usize, libc::SIGKILL as usize, 0, 0, 0];
-        call(libc::SYS_prctl, death).map_err(at(LaunchStage::DeathSignal))?;
-        if call(libc::SYS_getppid, []) != Ok(orders.parent as usize) {
+        raw_syscall(libc::SYS_prctl, death).map_err(at(LaunchStage::DeathSignal))?;
+        if raw_syscall(libc::SYS_getppid, []) != Ok(params.parent as usize) {
             // The starter died before PR_SET_PDEATHSIG took effect.
             return Err((LaunchStage::DeathSignal, Errno::ESRCH));
         }
         // Lets Yama allow the starter's other children to attach, for `dcctl stacks`. Without Yama the call fails.
-        let _ = call(libc::SYS_prctl, [libc::PR_SET_PTRACER as usize, orders.parent as usize, 0, 0, 0]);
+        let _ =
+            raw_syscall(libc::SYS_prctl, [libc::PR_SET_PTRACER as usize, params.parent as usize, 0, 0, 0]);
         // Join the control groups before binding, since a cpuset would reset the binding.
-        for group in &orders.groups {
-            enter(group).map_err(at(LaunchStage::Limits))?;
+        for group in &params.groups {
+            join_cgroup(group).map_err(at(LaunchStage::Limits))?;
         }
-        if !orders.cpus.is_empty() {
-            let cpus = &orders.cpus[..];
+        if !params.cpus.is_empty() {
+            let cpus = &params.cpus[..];
             let set = [0, size_of_val(cpus), cpus.as_ptr() as usize];
-            call(libc::SYS_sched_setaffinity, set).map_err(at(LaunchStage::Affinity))?;
+            raw_syscall(libc::SYS_sched_setaffinity, set).map_err(at(LaunchStage::Affinity))?;
             // The kernel silently drops CPUs that are not allowed, so read the mask back.
-            let get = [0, MASK_WORDS * 8, report.bound.as_ptr() as usize];
-            let bytes = call(libc::SYS_sched_getaffinity, get).map_err(at(LaunchStage::Affinity))?;
+            let get = [0, CPU_MASK_WORDS * 8, report.bound.as_ptr() as usize];
+            let bytes = raw_syscall(libc::SYS_sched_getaffinity, get).map_err(at(LaunchStage::Affinity))?;
             report.bound_bytes.store(bytes, Release);
         }
-        if let Some(nodes) = &orders.nodes {
-            match call(libc::SYS_set_mempolicy, [MPOL_PREFERRED, nodes.as_ptr() as usize, NODE_WORDS * 64]) {
+        if let Some(nodes) = &params.nodes {
+            match raw_syscall(
+                libc::SYS_set_mempolicy,
+                [MPOL_PREFERRED, nodes.as_ptr() as usize, NUMA_MASK_WORDS * 64],
+            ) {
                 // EINVAL: the NUMA node has CPUs but no memory, so there is none to prefer.
                 Ok(_) | Err(Errno::EINVAL) => {}
                 Err(errno @ (Errno::EPERM | Errno::ENOSYS)) => {
@@ -199,52 +203,52 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
                 Err(errno) => return Err((LaunchStage::Memory, errno)),
             }
         }
-        if !orders.cwd.is_null() {
-            call(libc::SYS_chdir, [orders.cwd as usize]).map_err(at(LaunchStage::Directory))?;
+        if !params.cwd.is_null() {
+            raw_syscall(libc::SYS_chdir, [params.cwd as usize]).map_err(at(LaunchStage::Directory))?;
         }
-        if let Some(stdin) = orders.stdin {
-            connect(stdin, libc::STDIN_FILENO).map_err(at(LaunchStage::Streams))?;
+        if let Some(stdin) = params.stdin {
+            redirect_fd(stdin, libc::STDIN_FILENO).map_err(at(LaunchStage::Streams))?;
         }
-        connect(orders.stdout, libc::STDOUT_FILENO).map_err(at(LaunchStage::Streams))?;
-        connect(orders.stderr, libc::STDERR_FILENO).map_err(at(LaunchStage::Streams))?;
-        if let Some(pmi) = orders.pmi {
-            connect(pmi, PMI).map_err(at(LaunchStage::Streams))?;
+        redirect_fd(params.stdout, libc::STDOUT_FILENO).map_err(at(LaunchStage::Streams))?;
+        redirect_fd(params.stderr, libc::STDERR_FILENO).map_err(at(LaunchStage::Streams))?;
+        if let Some(pmi) = params.pmi {
+            redirect_fd(pmi, PMI_FD).map_err(at(LaunchStage::Streams))?;
         }
-        if let Some((soft, hard)) = orders.files_max {
+        if let Some((soft, hard)) = params.files_max {
             let limit = [soft, hard];
             let set = [0, libc::RLIMIT_NOFILE as usize, limit.as_ptr() as usize, 0];
-            call(libc::SYS_prlimit64, set).map_err(at(LaunchStage::Streams))?;
+            raw_syscall(libc::SYS_prlimit64, set).map_err(at(LaunchStage::Streams))?;
         }
-        if let Some(forerunner) = orders.forerunner {
+        if let Some(predecessor) = params.predecessor {
             // A waiting child must not keep descriptors such as pipes whose end another process waits for.
-            let stays = [forerunner as usize, PIDFD as usize, libc::O_CLOEXEC as usize];
-            if forerunner != PIDFD {
-                call(libc::SYS_dup3, stays).map_err(at(LaunchStage::Streams))?;
+            let stays = [predecessor as usize, PREDECESSOR_PIDFD as usize, libc::O_CLOEXEC as usize];
+            if predecessor != PREDECESSOR_PIDFD {
+                raw_syscall(libc::SYS_dup3, stays).map_err(at(LaunchStage::Streams))?;
             }
-            call(libc::SYS_close_range, [PIDFD as usize + 1, u32::MAX as usize, 0])
+            raw_syscall(libc::SYS_close_range, [PREDECESSOR_PIDFD as usize + 1, u32::MAX as usize, 0])
                 .map_err(at(LaunchStage::Streams))?;
-            wait_end(PIDFD).map_err(at(LaunchStage::Clone))?;
-            if report.gate.compare_exchange(HELD, GOING, AcqRel, Acquire).is_err() {
+            wait_for_exit(PREDECESSOR_PIDFD).map_err(at(LaunchStage::Clone))?;
+            if report.gate.compare_exchange(GATE_HELD, GATE_PASSED, AcqRel, Acquire).is_err() {
                 return Ok(());
             }
-            report.began_ns.store(now_ns(), Release);
+            report.released_ns.store(now_ns(), Release);
         }
         // Signal handlers are reset by exec, but signals that Rust ignores would stay ignored. Zeroes are the
         // kernel's struct for the default action.
         let default_action = [0usize; 4];
         let reset = [libc::SIGPIPE as usize, default_action.as_ptr() as usize, 0, KERNEL_SIGSET_BYTES];
-        call(libc::SYS_rt_sigaction, reset).map_err(at(LaunchStage::Signals))?;
-        let mask = (&raw const orders.mask) as usize;
+        raw_syscall(libc::SYS_rt_sigaction, reset).map_err(at(LaunchStage::Signals))?;
+        let mask = (&raw const params.mask) as usize;
         let unmask = [libc::SIG_SETMASK as usize, mask, 0, KERNEL_SIGSET_BYTES];
-        call(libc::SYS_rt_sigprocmask, unmask).map_err(at(LaunchStage::Signals))?;
-        let (program, envp) = (orders.program as usize, orders.envp as usize);
-        let argv = orders.argv.add(1);
-        let mut result = call(libc::SYS_execve, [program, argv as usize, envp]);
-        if result == Err(Errno::ENOEXEC) && is_text(orders.program) {
+        raw_syscall(libc::SYS_rt_sigprocmask, unmask).map_err(at(LaunchStage::Signals))?;
+        let (program, envp) = (params.program as usize, params.envp as usize);
+        let argv = params.argv.add(1);
+        let mut result = raw_syscall(libc::SYS_execve, [program, argv as usize, envp]);
+        if result == Err(Errno::ENOEXEC) && is_text(params.program) {
             // A script without an interpreter line is run by a shell, as in execvp(3).
-            orders.argv.write(SHELL.as_ptr());
-            argv.write(orders.program);
-            result = call(libc::SYS_execve, [SHELL.as_ptr() as usize, orders.argv as usize, envp]);
+            params.argv.write(SHELL.as_ptr());
+            argv.write(params.program);
+            result = raw_syscall(libc::SYS_execve, [SHELL.as_ptr() as usize, params.argv as usize, envp]);
         }
         Err((LaunchStage::Exec, result.err().unwrap_or(Errno::UnknownErrno)))
     }
@@ -254,13 +258,13 @@ unsafe fn become_rank(orders: &Orders) -> Result<(), Failed> {
 ///
 /// # Safety
 /// As for [`set_up_and_exec`].
-unsafe fn enter(list: &std::ffi::CStr) -> Result<(), Errno> {
+unsafe fn join_cgroup(list: &std::ffi::CStr) -> Result<(), Errno> {
     // SAFETY: a terminated path, and one byte of a constant.
     unsafe {
         let flags = (libc::O_WRONLY | libc::O_CLOEXEC) as usize;
-        let fd = call(libc::SYS_openat, [libc::AT_FDCWD as usize, list.as_ptr() as usize, flags, 0])?;
-        let written = call(libc::SYS_write, [fd, c"0".as_ptr() as usize, 1]);
-        let _ = call(libc::SYS_close, [fd]);
+        let fd = raw_syscall(libc::SYS_openat, [libc::AT_FDCWD as usize, list.as_ptr() as usize, flags, 0])?;
+        let written = raw_syscall(libc::SYS_write, [fd, c"0".as_ptr() as usize, 1]);
+        let _ = raw_syscall(libc::SYS_close, [fd]);
         written.map(drop)
     }
 }
@@ -269,12 +273,12 @@ unsafe fn enter(list: &std::ffi::CStr) -> Result<(), Errno> {
 ///
 /// # Safety
 /// As for [`set_up_and_exec`].
-unsafe fn connect(from: RawFd, to: RawFd) -> Result<(), Errno> {
+unsafe fn redirect_fd(from: RawFd, to: RawFd) -> Result<(), Errno> {
     // SAFETY: plain numbers.
     unsafe {
         let stays_open = [to as usize, libc::F_SETFD as usize, 0];
-        let same = || call(libc::SYS_fcntl, stays_open);
-        let other = || call(libc::SYS_dup3, [from as usize, to as usize, 0]);
+        let same = || raw_syscall(libc::SYS_fcntl, stays_open);
+        let other = || raw_syscall(libc::SYS_dup3, [from as usize, to as usize, 0]);
         if from == to { same() } else { other() }.map(drop)
     }
 }
@@ -283,12 +287,12 @@ unsafe fn connect(from: RawFd, to: RawFd) -> Result<(), Errno> {
 ///
 /// # Safety
 /// As for [`set_up_and_exec`].
-unsafe fn wait_end(pidfd: RawFd) -> Result<(), Errno> {
+unsafe fn wait_for_exit(pidfd: RawFd) -> Result<(), Errno> {
     loop {
         let mut fd = libc::pollfd { fd: pidfd, events: libc::POLLIN, revents: 0 };
         let (fds, forever) = ((&raw mut fd) as usize, null::<libc::timespec>() as usize);
         // SAFETY: one pollfd that lives on this stack.
-        match unsafe { call(libc::SYS_ppoll, [fds, 1, forever, 0, KERNEL_SIGSET_BYTES]) } {
+        match unsafe { raw_syscall(libc::SYS_ppoll, [fds, 1, forever, 0, KERNEL_SIGSET_BYTES]) } {
             Ok(_) if fd.revents != 0 => return Ok(()),
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno),
@@ -303,8 +307,9 @@ unsafe fn wait_end(pidfd: RawFd) -> Result<(), Errno> {
 pub unsafe fn now_ns() -> u64 {
     let mut now = [0i64; 2];
     // SAFETY: room for one timespec of the kernel's.
-    let _ =
-        unsafe { call(libc::SYS_clock_gettime, [libc::CLOCK_MONOTONIC as usize, now.as_mut_ptr() as usize]) };
+    let _ = unsafe {
+        raw_syscall(libc::SYS_clock_gettime, [libc::CLOCK_MONOTONIC as usize, now.as_mut_ptr() as usize])
+    };
     (now[0] as u64).wrapping_mul(1_000_000_000).wrapping_add(now[1] as u64)
 }
 
@@ -318,11 +323,11 @@ unsafe fn is_text(path: *const c_char) -> bool {
     // SAFETY: a terminated path, and a buffer of the given length.
     let count = unsafe {
         let flags = (libc::O_RDONLY | libc::O_CLOEXEC) as usize;
-        let Ok(fd) = call(libc::SYS_openat, [libc::AT_FDCWD as usize, path as usize, flags, 0]) else {
+        let Ok(fd) = raw_syscall(libc::SYS_openat, [libc::AT_FDCWD as usize, path as usize, flags, 0]) else {
             return false;
         };
-        let count = call(libc::SYS_read, [fd, head.as_mut_ptr() as usize, head.len()]);
-        let _ = call(libc::SYS_close, [fd]);
+        let count = raw_syscall(libc::SYS_read, [fd, head.as_mut_ptr() as usize, head.len()]);
+        let _ = raw_syscall(libc::SYS_close, [fd]);
         count.unwrap_or(0)
     };
     let head = head.get(..count).unwrap_or_default();

@@ -6,7 +6,7 @@ mod clone;
 mod raw;
 mod stack;
 
-pub use clone::{Fate, Launcher};
+pub use clone::{HeldLaunchState, ProcessLauncher};
 
 use dc_model::{CpuSet, LaunchStage};
 use nix::sys::signal::SigSet;
@@ -14,12 +14,12 @@ use nix::unistd::Pid;
 use std::ffi::{CStr, CString};
 use std::os::fd::BorrowedFd;
 
-pub use child::PMI;
+pub use child::PMI_FD;
 
 /// The program to launch and its process settings. Arguments and environment have two parts: one common to all
 /// launches, and one for this launch.
 #[derive(Debug)]
-pub struct Plan<'a> {
+pub struct ProcessLaunchPlan<'a> {
     pub program: &'a CStr,
     /// The arguments, argv\[0\] first.
     pub argv: [&'a [CString]; 2],
@@ -27,7 +27,7 @@ pub struct Plan<'a> {
     /// The working directory; `None`: the launcher's own.
     pub cwd: Option<&'a CStr>,
     /// The files by which the process enters its control groups.
-    pub groups: &'a [CString],
+    pub cgroup_join_files: &'a [CString],
     /// CPUs to bind the process to; empty: not bound.
     pub cpus: &'a CpuSet,
     /// The NUMA node to prefer memory from.
@@ -37,7 +37,7 @@ pub struct Plan<'a> {
     pub stdout: BorrowedFd<'a>,
     pub stderr: BorrowedFd<'a>,
     /// The initial signal mask.
-    pub mask: &'a SigSet,
+    pub signal_mask: &'a SigSet,
     /// The soft and hard limit of open files; `None`: the launcher's own.
     pub files_max: Option<(u64, u64)>,
     /// The socket by which a rank of an MPI job finds the others. Becomes descriptor [`PMI_FD`].
@@ -46,18 +46,18 @@ pub struct Plan<'a> {
 
 /// A rank whose exec has succeeded.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Launched {
+pub struct LaunchedProcess {
     /// The process, which is the leader of its group.
     pub pid: Pid,
     /// The errno if the system does not let us set a memory policy.
-    pub memory_refused: Option<i32>,
+    pub mempolicy_errno: Option<i32>,
     /// The CPUs that the process was actually bound to, read back before exec; `None` if no binding was requested.
-    pub bound: Option<CpuSet>,
+    pub bound_cpus: Option<CpuSet>,
 }
 
 /// A failed launch. No process is left behind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Refused {
+pub struct ProcessLaunchError {
     pub stage: LaunchStage,
     pub errno: i32,
 }

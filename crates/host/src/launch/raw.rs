@@ -8,13 +8,15 @@ use nix::errno::Errno;
 use nix::libc::c_long;
 
 /// Whether a child can run at the same time as its parent on this machine.
-const CAN_HOLD: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
+const HAS_RAW_SYSCALLS: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
 /// Whether this kernel supports everything that a held child needs.
 #[must_use]
-pub fn can_hold() -> bool {
+pub fn can_hold_child() -> bool {
     // SAFETY: no descriptor has this number.
-    CAN_HOLD && unsafe { call(nix::libc::SYS_close_range, [u32::MAX as usize, u32::MAX as usize, 0]) }.is_ok()
+    HAS_RAW_SYSCALLS
+        && unsafe { raw_syscall(nix::libc::SYS_close_range, [u32::MAX as usize, u32::MAX as usize, 0]) }
+            .is_ok()
 }
 
 /// The largest errno that Linux returns.
@@ -24,12 +26,12 @@ const ERRNO_MAX: isize = 4095;
 ///
 /// # Safety
 /// The requirements of the system call apply.
-pub unsafe fn call<const N: usize>(number: c_long, arguments: [usize; N]) -> Result<usize, Errno> {
+pub unsafe fn raw_syscall<const N: usize>(number: c_long, arguments: [usize; N]) -> Result<usize, Errno> {
     const { assert!(N <= 6, "a system call has six arguments at most") };
     let mut six = [0; 6];
     six[..N].copy_from_slice(&arguments);
     // SAFETY: as the caller guarantees.
-    let result = unsafe { trap(number as usize, six) };
+    let result = unsafe { arch_syscall(number as usize, six) };
     if (-ERRNO_MAX..0).contains(&result) {
         return Err(Errno::from_raw(-result as i32));
     }
@@ -37,7 +39,7 @@ pub unsafe fn call<const N: usize>(number: c_long, arguments: [usize; N]) -> Res
 }
 
 #[cfg(target_arch = "x86_64")]
-unsafe fn trap(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
+unsafe fn arch_syscall(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
     let result;
     // SAFETY: Linux's convention on this machine; rcx and r11 are lost, the stack is left alone.
     unsafe {
@@ -59,7 +61,7 @@ unsafe fn trap(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
 }
 
 #[cfg(target_arch = "aarch64")]
-unsafe fn trap(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
+unsafe fn arch_syscall(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
     let result;
     // SAFETY: Linux's convention on this machine; the stack is left alone.
     unsafe {
@@ -79,7 +81,7 @@ unsafe fn trap(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
 }
 
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-unsafe fn trap(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
+unsafe fn arch_syscall(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
     use nix::libc;
     // SAFETY: as the caller guarantees; errno is not used by the parent, which waits (see `CAN_HOLD`).
     let result = unsafe { libc::syscall(number as c_long, a, b, c, d, e, f) };
@@ -92,13 +94,13 @@ mod tests {
     use nix::libc;
 
     #[test]
-    fn results_and_errors_are_told_apart_and_errno_stays() {
+    fn raw_syscall_returns_errors_without_touching_errno() {
         Errno::set_raw(7);
         // SAFETY: neither call touches memory.
         unsafe {
-            assert_eq!(call(libc::SYS_getpid, []), Ok(std::process::id() as usize));
-            assert_eq!(call(libc::SYS_close, [usize::MAX]), Err(Errno::EBADF));
+            assert_eq!(raw_syscall(libc::SYS_getpid, []), Ok(std::process::id() as usize));
+            assert_eq!(raw_syscall(libc::SYS_close, [usize::MAX]), Err(Errno::EBADF));
         }
-        assert!(!CAN_HOLD || Errno::last_raw() == 7);
+        assert!(!HAS_RAW_SYSCALLS || Errno::last_raw() == 7);
     }
 }

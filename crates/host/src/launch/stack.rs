@@ -14,12 +14,12 @@ use std::ptr::NonNull;
 const STACK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
-pub struct Stack {
+pub struct ChildStack {
     start: NonNull<c_void>,
     mapped_bytes: usize,
 }
 
-impl Stack {
+impl ChildStack {
     pub fn new() -> nix::Result<Self> {
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?.ok_or(Errno::EINVAL)? as usize;
         let mapped_bytes = page_bytes + STACK_BYTES.next_multiple_of(page_bytes);
@@ -41,7 +41,7 @@ impl Stack {
     }
 }
 
-impl Drop for Stack {
+impl Drop for ChildStack {
     fn drop(&mut self) {
         // SAFETY: exactly what `new` mapped; a child on it has executed or ended before `launch` returned.
         let _ = unsafe { munmap(self.start, self.mapped_bytes) };

@@ -7,7 +7,7 @@
 pub use super::pidfd::PidFd;
 use dc_model::CpuSet;
 use dc_model::cpuset::CPUS_MAX;
-use dc_model::wire::Usage;
+use dc_model::wire::AttemptUsage;
 use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::Pid;
@@ -16,7 +16,7 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum ProcessTermination {
     /// The process exited with this status.
     Exited(u8),
     /// The process was killed by this signal.
@@ -32,20 +32,20 @@ pub fn signal_text(signal: u8) -> String {
 
 /// Which children to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Whose {
+pub enum WaitTarget {
     Any,
     Pid(Pid),
 }
 
 /// Sets the size of a terminal; its foreground processes get SIGWINCH.
-pub fn set_window(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> nix::Result<()> {
+pub fn set_terminal_size(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> nix::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the kernel reads one winsize there.
     Errno::result(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) }).map(drop)
 }
 
 /// Makes a command the leader of a new session, with its standard input as the controlling terminal.
-pub fn lead_session(command: &mut std::process::Command) {
+pub fn make_session_leader(command: &mut std::process::Command) {
     use std::os::unix::process::CommandExt;
     let lead = || {
         nix::unistd::setsid()?;
@@ -57,10 +57,10 @@ pub fn lead_session(command: &mut std::process::Command) {
     unsafe { command.pre_exec(lead) };
 }
 
-fn wait(whose: Whose, flags: libc::c_int) -> nix::Result<Option<(Pid, End)>> {
-    let (kind, id) = match whose {
-        Whose::Any => (libc::P_ALL, 0),
-        Whose::Pid(pid) => (libc::P_PID, pid.as_raw() as libc::id_t),
+fn wait(target: WaitTarget, flags: libc::c_int) -> nix::Result<Option<(Pid, ProcessTermination)>> {
+    let (kind, id) = match target {
+        WaitTarget::Any => (libc::P_ALL, 0),
+        WaitTarget::Pid(pid) => (libc::P_PID, pid.as_raw() as libc::id_t),
     };
     let mut info = MaybeUninit::<libc::siginfo_t>::zeroed();
     // SAFETY: the kernel writes one siginfo_t there; zeroes are a valid one, and stay when nothing has ended.
@@ -75,45 +75,45 @@ fn wait(whose: Whose, flags: libc::c_int) -> nix::Result<Option<(Pid, End)>> {
         return Ok(None);
     }
     let end = match code {
-        libc::CLD_EXITED => End::Exited(status as u8),
-        _ => End::Signalled(status as u8),
+        libc::CLD_EXITED => ProcessTermination::Exited(status as u8),
+        _ => ProcessTermination::Signalled(status as u8),
     };
     Ok(Some((Pid::from_raw(pid), end)))
 }
 
 /// Returns a child that has ended, without reaping it: its pid and group number are not reused. Never blocks.
-pub fn peek(whose: Whose) -> nix::Result<Option<(Pid, End)>> {
-    wait(whose, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
+pub fn peek_exited_child(target: WaitTarget) -> nix::Result<Option<(Pid, ProcessTermination)>> {
+    wait(target, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
 }
 
 /// The usage of a child that has ended and is not reaped; zero for any other process.
 #[must_use]
-pub fn usage(pid: Pid) -> Usage {
-    let mut usage = MaybeUninit::<libc::rusage>::zeroed();
+pub fn child_usage(pid: Pid) -> AttemptUsage {
+    let mut child_usage = MaybeUninit::<libc::rusage>::zeroed();
     let (flags, no_info) =
         (libc::WEXITED | libc::WNOHANG | libc::WNOWAIT, std::ptr::null_mut::<libc::siginfo_t>());
     // SAFETY: the kernel writes at most one rusage, and zeroes are a valid one. libc's waitid lacks that argument.
-    let usage = unsafe {
-        libc::syscall(libc::SYS_waitid, libc::P_PID, pid.as_raw(), no_info, flags, usage.as_mut_ptr());
-        usage.assume_init()
+    let child_usage = unsafe {
+        libc::syscall(libc::SYS_waitid, libc::P_PID, pid.as_raw(), no_info, flags, child_usage.as_mut_ptr());
+        child_usage.assume_init()
     };
     let us = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
-    Usage {
-        cpu_us: us(usage.ru_utime) + us(usage.ru_stime),
-        peak_bytes: usage.ru_maxrss as u64 * 1024,
-        ..Usage::default()
+    AttemptUsage {
+        cpu_us: us(child_usage.ru_utime) + us(child_usage.ru_stime),
+        peak_bytes: child_usage.ru_maxrss as u64 * 1024,
+        ..AttemptUsage::default()
     }
 }
 
 /// Reaps a child that has ended. Never blocks.
-pub fn reap(whose: Whose) -> nix::Result<Option<(Pid, End)>> {
-    wait(whose, libc::WEXITED | libc::WNOHANG)
+pub fn reap(target: WaitTarget) -> nix::Result<Option<(Pid, ProcessTermination)>> {
+    wait(target, libc::WEXITED | libc::WNOHANG)
 }
 
 /// Waits for the end of a child that is about to end, and reaps it.
 pub fn reap_blocking(pid: Pid) -> nix::Result<()> {
     loop {
-        match wait(Whose::Pid(pid), libc::WEXITED) {
+        match wait(WaitTarget::Pid(pid), libc::WEXITED) {
             Err(Errno::EINTR) => {}
             done => return done.map(drop),
         }
@@ -144,7 +144,7 @@ pub fn signal_group(leader: Pid, signal: u8) -> nix::Result<()> {
 pub fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
     // SAFETY: plain numbers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
-    Errno::result(fd).map(|fd| own(fd as RawFd))
+    Errno::result(fd).map(|fd| take_ownership(fd as RawFd))
 }
 
 /// Signals the process of a pidfd, or of a directory in /proc (Linux 5.1).
@@ -156,7 +156,7 @@ pub(super) fn pidfd_signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<
 
 /// Takes ownership of a descriptor that was just received.
 #[must_use]
-pub fn own(fd: RawFd) -> OwnedFd {
+pub fn take_ownership(fd: RawFd) -> OwnedFd {
     // SAFETY: the system has just created the descriptor, and nobody else owns it.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
@@ -185,7 +185,7 @@ pub fn close_from(first: RawFd) -> io::Result<()> {
 ///
 /// # Errors
 /// `EAGAIN` when there is nothing yet; others when one of them is no pipe.
-pub fn copy_pipe(from: BorrowedFd<'_>, to: BorrowedFd<'_>, bytes_max: usize) -> nix::Result<usize> {
+pub fn tee_pipe(from: BorrowedFd<'_>, to: BorrowedFd<'_>, bytes_max: usize) -> nix::Result<usize> {
     // SAFETY: two open descriptors, and numbers.
     let copied = unsafe { libc::tee(from.as_raw_fd(), to.as_raw_fd(), bytes_max, libc::SPLICE_F_NONBLOCK) };
     Errno::result(copied).map(|copied| usize::try_from(copied).unwrap_or(0))
@@ -200,7 +200,7 @@ pub fn bytes_readable(pipe: &impl AsFd) -> nix::Result<usize> {
 }
 
 /// The CPUs a thread may run on; 0 means the calling one. nix's own function stops at 1024 CPUs.
-pub fn affinity(thread: Pid) -> nix::Result<CpuSet> {
+pub fn cpu_affinity(thread: Pid) -> nix::Result<CpuSet> {
     let mut words = vec![0_u64; CPUS_MAX as usize / 64];
     // SAFETY: the kernel writes at most as many bytes as it is told there are.
     let bytes = unsafe {

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// The current children of all threads of a process; none when the process is gone.
-pub fn of(pid: Pid) -> io::Result<Vec<Pid>> {
+pub fn children_of(pid: Pid) -> io::Result<Vec<Pid>> {
     let mut children = Vec::new();
     let tasks = match std::fs::read_dir(format!("/proc/{pid}/task")) {
         Ok(tasks) => tasks,
@@ -19,10 +19,10 @@ pub fn of(pid: Pid) -> io::Result<Vec<Pid>> {
     };
     for task in tasks.flatten() {
         match std::fs::read(task.path().join("children")) {
-            Ok(text) => children.extend(numbers(&text)),
+            Ok(text) => children.extend(parse_pids(&text)),
             // An ended thread has no children. On a kernel without these lists, scan all processes.
             Err(_) if Path::new("/proc/thread-self/children").exists() => {}
-            Err(_) => return by_parent(pid),
+            Err(_) => return scan_for_children(pid),
         }
     }
     Ok(children)
@@ -31,12 +31,12 @@ pub fn of(pid: Pid) -> io::Result<Vec<Pid>> {
 /// Lists the children of this process's first thread, to which orphans are reparented. Cheap to read repeatedly. If
 /// other threads have children too, use [`children_of`].
 #[derive(Debug)]
-pub struct Own {
+pub struct OwnChildList {
     list: Option<File>,
     text: Vec<u8>,
 }
 
-impl Own {
+impl OwnChildList {
     /// Opens the list; must be called by the first thread.
     #[must_use]
     pub fn open() -> Self {
@@ -45,15 +45,15 @@ impl Own {
     }
 
     /// The current children, including zombies.
-    pub fn now(&mut self) -> io::Result<Vec<Pid>> {
-        let Some(list) = &self.list else { return by_parent(nix::unistd::getpid()) };
+    pub fn read(&mut self) -> io::Result<Vec<Pid>> {
+        let Some(list) = &self.list else { return scan_for_children(nix::unistd::getpid()) };
         let mut filled = 0;
         loop {
             if filled == self.text.len() {
                 self.text.resize(filled + 4096, 0);
             }
             match list.read_at(&mut self.text[filled..], filled as u64)? {
-                0 => return Ok(numbers(&self.text[..filled]).collect()),
+                0 => return Ok(parse_pids(&self.text[..filled]).collect()),
                 bytes => filled += bytes,
             }
         }
@@ -61,12 +61,12 @@ impl Own {
 }
 
 /// Finds children by the parent of every process: for kernels without lists of children.
-fn by_parent(parent: Pid) -> io::Result<Vec<Pid>> {
-    Ok(all()?.into_iter().filter(|pid| parent_of(*pid) == Some(parent)).collect())
+fn scan_for_children(parent: Pid) -> io::Result<Vec<Pid>> {
+    Ok(all_pids()?.into_iter().filter(|pid| parent_of(*pid) == Some(parent)).collect())
 }
 
 /// All processes that /proc shows.
-pub fn all() -> io::Result<Vec<Pid>> {
+pub fn all_pids() -> io::Result<Vec<Pid>> {
     let entries = std::fs::read_dir("/proc")?;
     Ok(entries.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok().map(Pid::from_raw)).collect())
 }
@@ -84,16 +84,16 @@ pub fn parent_of(pid: Pid) -> Option<Pid> {
 /// All descendants of a process, parents before their children.
 #[must_use]
 pub fn descendants(pid: Pid) -> Vec<Pid> {
-    let mut found = of(pid).unwrap_or_default();
+    let mut found = children_of(pid).unwrap_or_default();
     let mut next = 0;
     while let Some(pid) = found.get(next).copied() {
-        found.extend(of(pid).unwrap_or_default());
+        found.extend(children_of(pid).unwrap_or_default());
         next += 1;
     }
     found
 }
 
-fn numbers(text: &[u8]) -> impl Iterator<Item = Pid> {
+fn parse_pids(text: &[u8]) -> impl Iterator<Item = Pid> {
     text.split(u8::is_ascii_whitespace)
         .filter_map(|word| std::str::from_utf8(word).ok()?.parse().ok())
         .map(Pid::from_raw)
@@ -105,17 +105,17 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_child_is_listed_until_it_is_reaped() {
+    fn child_is_listed_until_reaped() {
         let mut child = Command::new("/bin/cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(child.id() as i32);
         let me = nix::unistd::getpid();
-        assert!(of(me).unwrap().contains(&pid));
-        assert!(Own::open().now().unwrap().contains(&pid));
-        assert!(by_parent(me).unwrap().contains(&pid));
+        assert!(children_of(me).unwrap().contains(&pid));
+        assert!(OwnChildList::open().read().unwrap().contains(&pid));
+        assert!(scan_for_children(me).unwrap().contains(&pid));
         assert_eq!(parent_of(pid), Some(me));
         drop(child.stdin.take());
         child.wait().unwrap();
-        assert!(!of(me).unwrap().contains(&pid));
-        assert_eq!(of(pid).unwrap(), []);
+        assert!(!children_of(me).unwrap().contains(&pid));
+        assert_eq!(children_of(pid).unwrap(), []);
     }
 }

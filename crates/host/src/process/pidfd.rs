@@ -1,7 +1,7 @@
 //! A handle of a process that stays valid after its pid is reused: a pidfd, or before Linux 5.3 the process's
 //! directory in /proc.
 
-use super::calls::{Whose, peek, pidfd_open, pidfd_signal};
+use super::calls::{WaitTarget, peek_exited_child, pidfd_open, pidfd_signal};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::poll::{PollFd, PollFlags, poll};
@@ -15,20 +15,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Without a pidfd, the polling interval grows from this minimum to the maximum below.
-const PAUSE_MIN: Duration = Duration::from_micros(200);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MIN: Duration = Duration::from_micros(200);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
-pub struct PidFd(Handle);
+pub struct PidFd(PidHandle);
 
 #[derive(Debug)]
-enum Handle {
+enum PidHandle {
     Native(OwnedFd),
-    Polled(Arc<Polled>),
+    PolledProcess(Arc<PolledProcess>),
 }
 
 #[derive(Debug)]
-struct Polled {
+struct PolledProcess {
     pid: Pid,
     /// The process's /proc directory, unreadable once it is reaped. `None` for a child that /proc hides (hidepid).
     dir: Option<OwnedFd>,
@@ -42,8 +42,10 @@ impl PidFd {
     pub fn open(pid: Pid) -> nix::Result<Self> {
         match pidfd_open(pid) {
             // Seccomp filters return either of these errors.
-            Err(Errno::ENOSYS | Errno::EPERM) => Ok(Self(Handle::Polled(Arc::new(Polled::open(pid)?)))),
-            opened => opened.map(|fd| Self(Handle::Native(fd))),
+            Err(Errno::ENOSYS | Errno::EPERM) => {
+                Ok(Self(PidHandle::PolledProcess(Arc::new(PolledProcess::open(pid)?))))
+            }
+            opened => opened.map(|fd| Self(PidHandle::Native(fd))),
         }
     }
 
@@ -54,8 +56,8 @@ impl PidFd {
 
     pub fn signal(&self, signal: i32) -> nix::Result<()> {
         match &self.0 {
-            Handle::Native(fd) => pidfd_signal(fd.as_fd(), signal),
-            Handle::Polled(process) => process.signal(signal),
+            PidHandle::Native(fd) => pidfd_signal(fd.as_fd(), signal),
+            PidHandle::PolledProcess(process) => process.signal(signal),
         }
     }
 
@@ -63,9 +65,9 @@ impl PidFd {
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.0 {
-            Handle::Native(fd) => fd.as_fd(),
-            Handle::Polled(process) => {
-                Polled::watch(process);
+            PidHandle::Native(fd) => fd.as_fd(),
+            PidHandle::PolledProcess(process) => {
+                PolledProcess::watch(process);
                 process.end.as_fd()
             }
         }
@@ -73,21 +75,21 @@ impl PidFd {
 
     /// The descriptor by which dc-exec signals the process.
     #[must_use]
-    pub fn name(&self) -> Option<BorrowedFd<'_>> {
+    pub fn signal_fd(&self) -> Option<BorrowedFd<'_>> {
         match &self.0 {
-            Handle::Native(fd) => Some(fd.as_fd()),
-            Handle::Polled(process) => process.dir.as_ref().map(AsFd::as_fd),
+            PidHandle::Native(fd) => Some(fd.as_fd()),
+            PidHandle::PolledProcess(process) => process.dir.as_ref().map(AsFd::as_fd),
         }
     }
 
     /// Waits at most `ms_max` ms for the process to end.
-    pub fn wait_end(&self, ms_max: u16) {
+    pub fn wait_for_exit(&self, ms_max: u16) {
         match &self.0 {
-            Handle::Native(fd) => drop(poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], ms_max)),
-            Handle::Polled(process) => {
-                let began = Instant::now();
-                while !process.has_ended() && began.elapsed() < Duration::from_millis(ms_max.into()) {
-                    pause(began);
+            PidHandle::Native(fd) => drop(poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], ms_max)),
+            PidHandle::PolledProcess(process) => {
+                let started = Instant::now();
+                while !process.has_ended() && started.elapsed() < Duration::from_millis(ms_max.into()) {
+                    sleep_before_poll(started);
                 }
             }
         }
@@ -96,8 +98,8 @@ impl PidFd {
     #[must_use]
     pub fn has_ended(&self) -> bool {
         match &self.0 {
-            Handle::Native(fd) => poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], 0u8) == Ok(1),
-            Handle::Polled(process) => process.has_ended(),
+            PidHandle::Native(fd) => poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], 0u8) == Ok(1),
+            PidHandle::PolledProcess(process) => process.has_ended(),
         }
     }
 }
@@ -108,12 +110,12 @@ impl AsFd for PidFd {
     }
 }
 
-impl Polled {
+impl PolledProcess {
     fn open(pid: Pid) -> nix::Result<Self> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let dir = match open(format!("/proc/{pid}").as_str(), flags, Mode::empty()) {
             Ok(dir) => Some(dir),
-            Err(_) if pid.as_raw() > 0 && peek(Whose::Pid(pid)).is_ok() => None,
+            Err(_) if pid.as_raw() > 0 && peek_exited_child(WaitTarget::Pid(pid)).is_ok() => None,
             Err(Errno::ENOENT) => return Err(Errno::ESRCH),
             Err(errno) => return Err(errno),
         };
@@ -122,7 +124,7 @@ impl Polled {
     }
 
     fn has_ended(&self) -> bool {
-        if let Ok(end) = peek(Whose::Pid(self.pid)) {
+        if let Ok(end) = peek_exited_child(WaitTarget::Pid(self.pid)) {
             return end.is_some();
         }
         let Some(dir) = &self.dir else { return true };
@@ -150,7 +152,7 @@ impl Polled {
         if this.is_watched.swap(true, Ordering::Relaxed) {
             return;
         }
-        let (process, began) = (Arc::downgrade(this), Instant::now());
+        let (process, started) = (Arc::downgrade(this), Instant::now());
         let watch = move || {
             while let Some(process) = process.upgrade() {
                 if process.has_ended() {
@@ -158,7 +160,7 @@ impl Polled {
                     return;
                 }
                 drop(process);
-                pause(began);
+                sleep_before_poll(started);
             }
         };
         // The thread inherits the mask, and must not take the signals that other threads wait for.
@@ -169,8 +171,8 @@ impl Polled {
     }
 }
 
-fn pause(began: Instant) {
-    std::thread::sleep((began.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX));
+fn sleep_before_poll(started: Instant) {
+    std::thread::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
 }
 
 /// Whether /proc/PID/stat shows a zombie without other threads.
@@ -187,14 +189,15 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn without_a_pidfd_a_child_and_a_grandchild_are_followed() {
+    fn polling_fallback_tracks_child_and_grandchild() {
         // The second sleep never reaps the first.
         let mut shell = Command::new("sh");
         let mut child =
             shell.args(["-c", "sleep 600 & echo $!; exec sleep 600"]).stdout(Stdio::piped()).spawn().unwrap();
         let grandchild = BufReader::new(child.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let pids = [grandchild.parse().unwrap(), child.id() as i32].map(Pid::from_raw);
-        let processes = pids.map(|pid| PidFd(Handle::Polled(Arc::new(Polled::open(pid).unwrap()))));
+        let processes =
+            pids.map(|pid| PidFd(PidHandle::PolledProcess(Arc::new(PolledProcess::open(pid).unwrap()))));
         for process in &processes {
             let is_readable =
                 |ms: u16| poll(&mut [PollFd::new(process.as_fd(), PollFlags::POLLIN)], ms) == Ok(1);

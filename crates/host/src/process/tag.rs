@@ -9,19 +9,19 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How long an exec may take.
-const EXEC_TAKES: Duration = Duration::from_millis(20);
+const EXEC_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// The variable with the job's uuid.
-pub const JOB: &str = "DC_JOB_UUID";
+pub const JOB_UUID_VARIABLE: &str = "DC_JOB_UUID";
 /// The variable with the job's directory.
-pub const SPOOL: &str = "DC_SPOOL";
+pub const SPOOL_VARIABLE: &str = "DC_SPOOL";
 /// The variable with the job's directory on a node, if [`SPOOL_VARIABLE`] names one that all nodes share.
-pub const NODE_SPOOL: &str = "DC_NODE_SPOOL";
+pub const NODE_SPOOL_VARIABLE: &str = "DC_NODE_SPOOL";
 /// All variables of a tag.
-pub const NAMES: [&str; 3] = [JOB, "DC_SUBTASK", "DC_ATTEMPT"];
+pub const TAG_VARIABLES: [&str; 3] = [JOB_UUID_VARIABLE, "DC_SUBTASK", "DC_ATTEMPT"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tag {
+pub struct ProcessJobTag {
     pub job: JobUuid,
     /// The subtask, if the tag is a rank's.
     pub subtask: Option<SubtaskId>,
@@ -31,7 +31,7 @@ pub struct Tag {
 
 /// The tag of a process, if it has a readable one.
 #[must_use]
-pub fn of(pid: Pid) -> Option<Tag> {
+pub fn read_tag(pid: Pid) -> Option<ProcessJobTag> {
     parse(&environment(pid)?)
 }
 
@@ -39,7 +39,7 @@ pub fn of(pid: Pid) -> Option<Tag> {
 /// again.
 fn environment(pid: Pid) -> Option<Vec<u8>> {
     let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}")).ok();
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let environ = read("environ")?;
         // Kernel threads and zombies have no executable.
@@ -47,7 +47,7 @@ fn environment(pid: Pid) -> Option<Vec<u8>> {
             read("cmdline").is_some_and(|arguments| arguments.is_empty())
                 && std::fs::read_link(format!("/proc/{pid}/exe")).is_ok()
         };
-        if !environ.is_empty() || begun.elapsed() > EXEC_TAKES || !is_in_exec() {
+        if !environ.is_empty() || started.elapsed() > EXEC_TIME_MAX || !is_in_exec() {
             return Some(environ);
         }
         std::thread::yield_now();
@@ -61,17 +61,19 @@ pub fn spool_of(pid: Pid) -> Option<PathBuf> {
     let value = |name: &str| {
         environ.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     };
-    value(NODE_SPOOL).or_else(|| value(SPOOL)).map(|value| PathBuf::from(OsStr::from_bytes(value)))
+    value(NODE_SPOOL_VARIABLE)
+        .or_else(|| value(SPOOL_VARIABLE))
+        .map(|value| PathBuf::from(OsStr::from_bytes(value)))
 }
 
-fn parse(environ: &[u8]) -> Option<Tag> {
+fn parse(environ: &[u8]) -> Option<ProcessJobTag> {
     let value = |name: &[u8]| {
         environ
             .split(|b| *b == 0)
             .find_map(|entry| entry.strip_prefix(name))
             .and_then(|value| std::str::from_utf8(value).ok())
     };
-    Some(Tag {
+    Some(ProcessJobTag {
         job: JobUuid::parse(value(b"DC_JOB_UUID=")?)?,
         subtask: value(b"DC_SUBTASK=").and_then(|v| v.parse().ok()).map(SubtaskId),
         attempt: value(b"DC_ATTEMPT=").and_then(|v| v.parse().ok()).map(Attempt),
@@ -83,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_is_read_from_an_environment() {
+    fn job_tag_is_parsed_from_environment() {
         let job = JobUuid([3; 16]);
         let text = format!("A=1\0DC_JOB_UUID={job}\0DC_SUBTASK=7\0DC_ATTEMPT=2\0");
-        let tag = Tag { job, subtask: Some(SubtaskId(7)), attempt: Some(Attempt(2)) };
+        let tag = ProcessJobTag { job, subtask: Some(SubtaskId(7)), attempt: Some(Attempt(2)) };
         assert_eq!(parse(text.as_bytes()), Some(tag));
         assert_eq!(parse(b"A=1\0"), None);
         assert_eq!(parse(b"DC_JOB_UUID=\xff\0"), None);

@@ -21,28 +21,28 @@ pub struct TreeProcess {
     /// Whether the executable is a shell. `name` is then that of its script.
     pub is_shell: bool,
     /// Whether the process catches, blocks or ignores the signal.
-    pub survives: bool,
+    pub survives_signal: bool,
     /// The standard input, if it is a pipe.
-    pub reads: Option<PipeId>,
-    pub writes: Vec<PipeId>,
+    pub stdin_pipe: Option<PipeId>,
+    pub write_pipes: Vec<PipeId>,
     /// The standard output, if it is a pipe.
-    pub prints: Option<PipeId>,
+    pub stdout_pipe: Option<PipeId>,
     /// The pipes that the process has open for reading only, as a shell has for `$(command)`.
-    pub collects: Vec<PipeId>,
+    pub read_pipes: Vec<PipeId>,
 }
 
 /// Lists these processes and their descendants, parents first. Processes that end meanwhile are left out.
 #[must_use]
-pub fn snapshot(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
+pub fn snapshot_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
     let mut tree: Vec<_> = roots.iter().filter_map(|pid| read(*pid, None, signal)).collect();
     let mut next = 0;
     while let Some(pid) = tree.get(next).map(|process| process.pid) {
-        let children = children::of(pid).unwrap_or_default();
+        let children = children::children_of(pid).unwrap_or_default();
         tree.extend(children.into_iter().filter_map(|child| read(child, Some(next), signal)));
         next += 1;
     }
     // Descriptors are listed only where a pipe could matter.
-    if tree.len() > 1 && tree.iter().any(|process| process.survives) {
+    if tree.len() > 1 && tree.iter().any(|process| process.survives_signal) {
         tree.iter_mut().for_each(list_pipes);
     }
     tree
@@ -74,11 +74,14 @@ fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
         name: field(&status, "Name:")?.to_owned(),
         is_shell: fs::read_link(format!("/proc/{pid}/exe"))
             .is_ok_and(|exe| SHELLS.iter().any(|it| exe.ends_with(it))),
-        survives: ["SigCgt:", "SigBlk:", "SigIgn:"].into_iter().filter_map(mask).any(|mask| mask & bit != 0),
-        reads: pipe(format!("/proc/{pid}/fd/0").as_ref()),
-        writes: Vec::new(),
-        prints: None,
-        collects: Vec::new(),
+        survives_signal: ["SigCgt:", "SigBlk:", "SigIgn:"]
+            .into_iter()
+            .filter_map(mask)
+            .any(|mask| mask & bit != 0),
+        stdin_pipe: pipe(format!("/proc/{pid}/fd/0").as_ref()),
+        write_pipes: Vec::new(),
+        stdout_pipe: None,
+        read_pipes: Vec::new(),
     })
 }
 
@@ -92,9 +95,9 @@ fn pipe(descriptor: &Path) -> Option<PipeId> {
 fn list_pipes(process: &mut TreeProcess) {
     for (descriptor, is_writing) in descriptors(process.pid) {
         let Some(pipe) = pipe(&descriptor) else { continue };
-        if is_writing { &mut process.writes } else { &mut process.collects }.push(pipe);
+        if is_writing { &mut process.write_pipes } else { &mut process.read_pipes }.push(pipe);
         if descriptor.ends_with("1") {
-            process.prints = Some(pipe);
+            process.stdout_pipe = Some(pipe);
         }
     }
 }

@@ -1,77 +1,77 @@
 //! Measures the CPU and write activity of processes and their descendants, from /proc.
 
 use super::children;
-use dc_model::wire::Usage;
+use dc_model::wire::AttemptUsage;
 use nix::unistd::Pid;
 use std::collections::HashMap;
 use std::time::Duration;
 
 /// The unit of CPU times in /proc.
-const TICK: Duration = Duration::from_millis(10);
+const CLOCK_TICK: Duration = Duration::from_millis(10);
 /// Using one core for at least the elapsed time divided by this counts as work.
-const CORE_PARTS: u32 = 20;
+const BUSY_CORE_DIVISOR: u32 = 20;
 /// Writing at least this many bytes a second counts as work.
-const BYTES_A_SECOND: u128 = 64 << 10;
+const BUSY_BYTES_PER_SECOND: u128 = 64 << 10;
 /// The most processes examined.
-const LOOKED_AT_MAX: usize = 1000;
+const PROCESSES_MAX: usize = 1000;
 
 /// The CPU time and written bytes of processes since they started.
 #[derive(Clone, Default, Debug)]
-pub struct Work {
-    each: HashMap<Pid, Done>,
+pub struct ProcessActivity {
+    by_pid: HashMap<Pid, ActivityCounters>,
     is_busy: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct Done {
+struct ActivityCounters {
     ticks: u64,
     written_bytes: u64,
 }
 
-impl Work {
+impl ProcessActivity {
     /// Measures these processes and all their descendants.
     #[must_use]
-    pub fn of(pids: &[Pid]) -> Self {
+    pub fn measure(pids: &[Pid]) -> Self {
         let (mut work, mut left) = (Self::default(), pids.to_vec());
         while let Some(pid) = left.pop() {
-            if work.each.len() >= LOOKED_AT_MAX {
+            if work.by_pid.len() >= PROCESSES_MAX {
                 break;
             }
             let Some((state, ticks)) = stat(pid) else { continue };
             // Ready to run, or waiting for a disk.
             work.is_busy |= matches!(state, b'R' | b'D');
-            work.each.insert(pid, Done { ticks, written_bytes: written_bytes(pid) });
-            left.extend(children::of(pid).unwrap_or_default());
+            work.by_pid.insert(pid, ActivityCounters { ticks, written_bytes: written_bytes(pid) });
+            left.extend(children::children_of(pid).unwrap_or_default());
         }
         work
     }
 
     /// The processes' total CPU time, and the peak memory of the largest.
     #[must_use]
-    pub fn usage(&self) -> Usage {
-        let cpu_us = self.each.values().map(|done| done.ticks * TICK.as_micros() as u64).sum();
-        let peak_bytes = self.each.keys().filter_map(|pid| peak_bytes(*pid)).max().unwrap_or(0);
-        Usage { cpu_us, peak_bytes, ..Usage::default() }
+    pub fn usage(&self) -> AttemptUsage {
+        let cpu_us = self.by_pid.values().map(|done| done.ticks * CLOCK_TICK.as_micros() as u64).sum();
+        let peak_bytes = self.by_pid.keys().filter_map(|pid| peak_bytes(*pid)).max().unwrap_or(0);
+        AttemptUsage { cpu_us, peak_bytes, ..AttemptUsage::default() }
     }
 
     /// Whether the processes have done anything at all since an earlier measurement.
     #[must_use]
     pub fn has_changed(&self, earlier: &Self) -> bool {
-        self.is_busy || self.each != earlier.each
+        self.is_busy || self.by_pid != earlier.by_pid
     }
 
     /// Whether the processes have done significant work since an earlier measurement.
     #[must_use]
-    pub fn is_more_than(&self, earlier: &Self, elapsed: Duration) -> bool {
+    pub fn has_worked_since(&self, earlier: &Self, elapsed: Duration) -> bool {
         let (mut ticks, mut written_bytes) = (0, 0);
-        for (pid, now) in &self.each {
-            let then = earlier.each.get(pid).copied().unwrap_or_default();
+        for (pid, now) in &self.by_pid {
+            let then = earlier.by_pid.get(pid).copied().unwrap_or_default();
             ticks += now.ticks.saturating_sub(then.ticks);
             written_bytes += now.written_bytes.saturating_sub(then.written_bytes);
         }
-        let ran = TICK.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX));
-        let has_run = ticks > 0 && ran >= elapsed / CORE_PARTS;
-        let bytes_min = BYTES_A_SECOND * elapsed.as_millis() / 1000;
+        let ran = CLOCK_TICK.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX));
+        let has_run = ticks > 0 && ran >= elapsed / BUSY_CORE_DIVISOR;
+        let bytes_min = BUSY_BYTES_PER_SECOND * elapsed.as_millis() / 1000;
         self.is_busy || has_run || (written_bytes > 0 && u128::from(written_bytes) >= bytes_min)
     }
 }
@@ -107,12 +107,15 @@ fn written_bytes(pid: Pid) -> u64 {
 mod tests {
     use super::*;
 
-    fn work(ticks: u64, written_bytes: u64) -> Work {
-        Work { each: HashMap::from([(Pid::from_raw(7), Done { ticks, written_bytes })]), is_busy: false }
+    fn work(ticks: u64, written_bytes: u64) -> ProcessActivity {
+        ProcessActivity {
+            by_pid: HashMap::from([(Pid::from_raw(7), ActivityCounters { ticks, written_bytes })]),
+            is_busy: false,
+        }
     }
 
     #[test]
-    fn a_monitor_is_idle_and_a_computation_works() {
+    fn light_activity_does_not_count_as_work() {
         let second = Duration::from_secs(1);
         for (ticks, written, expected) in
             [(0, 0, false), (2, 500, false), (5, 0, true), (0, 64 << 10, true), (0, 1 << 10, false)]
@@ -120,21 +123,21 @@ mod tests {
             let now = work(100 + ticks, 1000 + written);
             assert_eq!(now.has_changed(&work(100, 1000)), ticks + written > 0);
             assert_eq!(
-                now.is_more_than(&work(100, 1000), second),
+                now.has_worked_since(&work(100, 1000), second),
                 expected,
                 "{ticks} ticks, {written} bytes"
             );
         }
-        assert!(!work(0, 0).is_more_than(&work(0, 0), Duration::ZERO));
-        assert!(Work { is_busy: true, ..work(0, 0) }.is_more_than(&work(0, 0), second));
+        assert!(!work(0, 0).has_worked_since(&work(0, 0), Duration::ZERO));
+        assert!(ProcessActivity { is_busy: true, ..work(0, 0) }.has_worked_since(&work(0, 0), second));
     }
 
     #[test]
-    fn this_process_is_found_at_work() {
+    fn own_writes_count_as_work() {
         let me = nix::unistd::getpid();
-        let before = Work::of(&[me]);
-        assert!(before.each.contains_key(&me));
+        let before = ProcessActivity::measure(&[me]);
+        assert!(before.by_pid.contains_key(&me));
         std::fs::write("/dev/null", vec![0; 1 << 20]).unwrap();
-        assert!(Work::of(&[me]).is_more_than(&before, Duration::from_secs(1)));
+        assert!(ProcessActivity::measure(&[me]).has_worked_since(&before, Duration::from_secs(1)));
     }
 }

@@ -2,37 +2,37 @@
 //! time. An entry is valid for the same boot, online CPUs, allowed CPUs and memory size. If the file is
 //! missing, damaged or from another version, hwloc is simply run again.
 
-use super::{Found, MemoryNode, Source, TopologyError, discover};
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::{Core, CpuSet, NumaDomain, Topology};
+use super::{DiscoveredTopology, MemoryOnlyNode, TopologyError, TopologySource, discover_topology};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::{CpuCore, CpuSet, NumaDomain, Topology};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 /// Version of the file format; others are ignored.
-const FORMAT: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 /// The cache levels that hwloc is asked for.
-const CACHES: [&str; 3] = ["L1", "L2", "L3"];
+const CACHE_LEVELS: [&str; 3] = ["L1", "L2", "L3"];
 
 /// The cache file for this host, and the key its content must match.
 #[derive(Clone, Debug)]
-pub struct Cache {
+pub struct TopologyCache {
     path: PathBuf,
     key: Vec<u8>,
 }
 
-impl Cache {
+impl TopologyCache {
     /// The cache in this directory; `None` for a described machine, or if the key cannot be read.
     #[must_use]
-    pub fn of(source: &Source, dir: &Path) -> Option<Self> {
+    pub fn new(source: &TopologySource, dir: &Path) -> Option<Self> {
         let host = source.host(None);
-        let key = source.is_plain().then(|| key(&host))??;
+        let key = source.is_default_local().then(|| key(&host))??;
         Some(Self { path: dir.join(format!("cores.{host}")), key })
     }
 
     /// The cached result, if it is still valid.
     #[must_use]
-    pub fn found(&self) -> Option<Found> {
+    pub fn load(&self) -> Option<DiscoveredTopology> {
         decode(&fs::read(&self.path).ok()?, &self.key).ok()
     }
 
@@ -40,10 +40,10 @@ impl Cache {
     ///
     /// # Errors
     /// As for [`discover_topology`].
-    pub fn discover(&self, source: &Source) -> Result<Found, TopologyError> {
-        let found = discover(source)?;
+    pub fn discover_and_store(&self, source: &TopologySource) -> Result<DiscoveredTopology, TopologyError> {
+        let found = discover_topology(source)?;
         // If writing fails, the next process runs hwloc again.
-        let _ = keep(&self.path, &encode(&found, &self.key));
+        let _ = write_atomically(&self.path, &encode(&found, &self.key));
         Ok(found)
     }
 }
@@ -60,16 +60,16 @@ fn key(host: &str) -> Option<Vec<u8>> {
     Some(text.into_bytes())
 }
 
-fn keep(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     // Written under another name and renamed, as other processes may read and write at the same time.
     let new = path.with_file_name(format!(".cores.{}", std::process::id()));
     fs::write(&new, bytes).and_then(|()| fs::rename(&new, path)).inspect_err(|_| drop(fs::remove_file(&new)))
 }
 
-fn encode(found: &Found, key: &[u8]) -> Vec<u8> {
-    let w = &mut Writer::new();
-    w.u32(FORMAT);
+fn encode(found: &DiscoveredTopology, key: &[u8]) -> Vec<u8> {
+    let w = &mut ByteWriter::new();
+    w.u32(FORMAT_VERSION);
     w.bytes(key);
     let Topology { host, cores, numa } = &found.topology;
     w.bytes(host.as_bytes());
@@ -85,8 +85,8 @@ fn encode(found: &Found, key: &[u8]) -> Vec<u8> {
     }
     w.u32(
         found
-            .cache
-            .and_then(|name| CACHES.iter().position(|known| *known == name))
+            .cache_level
+            .and_then(|name| CACHE_LEVELS.iter().position(|known| *known == name))
             .map_or(0, |at| at as u32 + 1),
     );
     w.u32(found.memory_only.len() as u32);
@@ -95,47 +95,58 @@ fn encode(found: &Found, key: &[u8]) -> Vec<u8> {
         w.u64(node.memory_bytes);
         w.u8(u8::from(node.kind.is_some()));
         w.bytes(node.kind.as_deref().unwrap_or_default().as_bytes());
-        w.u32(node.near.len() as u32);
-        node.near.iter().for_each(|near| w.u32(*near));
+        w.u32(node.local_domains.len() as u32);
+        node.local_domains.iter().for_each(|near| w.u32(*near));
     }
-    found.left_out.encode(w);
+    found.unused_cpus.encode(w);
     std::mem::take(&mut w.bytes)
 }
 
-fn decode(bytes: &[u8], key: &[u8]) -> Result<Found, DecodeError> {
-    let r = &mut Reader::new(bytes);
-    if r.u32()? != FORMAT || r.bytes()? != key {
+fn decode(bytes: &[u8], key: &[u8]) -> Result<DiscoveredTopology, DecodeError> {
+    let r = &mut ByteReader::new(bytes);
+    if r.u32()? != FORMAT_VERSION || r.bytes()? != key {
         return Err(DecodeError::Unknown("machine"));
     }
     let host = text(r)?;
     let mut cores = Vec::new();
     for _ in 0..r.count(20)? {
         let (logical, l3, numa, package) = (r.u32()?, r.u32()?, r.u32()?, r.u32()?);
-        cores.push(Core { logical, l3, numa, package, cpus: CpuSet::decode(r)? });
+        cores.push(CpuCore { logical, l3, numa, package, cpus: CpuSet::decode(r)? });
     }
     let numa: Vec<NumaDomain> = (0..r.count(12)?)
         .map(|_| Ok(NumaDomain { os_index: r.u32()?, memory_bytes: r.u64()? }))
         .collect::<Result<_, DecodeError>>()?;
-    let cache = match r.u32()? {
+    let cache_level = match r.u32()? {
         0 => None,
-        at => Some(*CACHES.get(at as usize - 1).ok_or(DecodeError::Unknown("cache"))?),
+        at => Some(*CACHE_LEVELS.get(at as usize - 1).ok_or(DecodeError::Unknown("cache"))?),
     };
     let mut memory_only = Vec::new();
     for _ in 0..r.count(21)? {
         let (os_index, memory_bytes, has_kind, kind) = (r.u32()?, r.u64()?, r.bool()?, text(r)?);
-        let near = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
-        memory_only.push(MemoryNode { os_index, memory_bytes, kind: has_kind.then_some(kind), near });
+        let local_domains = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
+        memory_only.push(MemoryOnlyNode {
+            os_index,
+            memory_bytes,
+            kind: has_kind.then_some(kind),
+            local_domains,
+        });
     }
-    let left_out = CpuSet::decode(r)?;
-    r.end()?;
-    let is_whole = |core: &Core| !core.cpus.is_empty() && (core.numa as usize) < numa.len();
+    let unused_cpus = CpuSet::decode(r)?;
+    r.expect_end()?;
+    let is_whole = |core: &CpuCore| !core.cpus.is_empty() && (core.numa as usize) < numa.len();
     if cores.is_empty() || !cores.iter().all(is_whole) {
-        return Err(DecodeError::Impossible("core"));
+        return Err(DecodeError::Invalid("core"));
     }
-    Ok(Found { topology: Topology { host, cores, numa }, described_by: None, cache, memory_only, left_out })
+    Ok(DiscoveredTopology {
+        topology: Topology { host, cores, numa },
+        described_by: None,
+        cache_level,
+        memory_only,
+        unused_cpus,
+    })
 }
 
-fn text(r: &mut Reader<'_>) -> Result<String, DecodeError> {
+fn text(r: &mut ByteReader<'_>) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(r.bytes()?).into_owned())
 }
 
@@ -143,23 +154,23 @@ fn text(r: &mut Reader<'_>) -> Result<String, DecodeError> {
 mod tests {
     use super::*;
 
-    fn found() -> Found {
-        Found {
+    fn found() -> DiscoveredTopology {
+        DiscoveredTopology {
             topology: Topology::uniform(4, 2, 2),
             described_by: None,
-            cache: Some("L3"),
-            memory_only: vec![MemoryNode {
+            cache_level: Some("L3"),
+            memory_only: vec![MemoryOnlyNode {
                 os_index: 7,
                 memory_bytes: 9,
                 kind: Some("HBM".into()),
-                near: vec![1],
+                local_domains: vec![1],
             }],
-            left_out: CpuSet::from_iter([70]),
+            unused_cpus: CpuSet::from_iter([70]),
         }
     }
 
     #[test]
-    fn it_is_read_back_for_the_same_machine_alone() {
+    fn topology_cache_decodes_only_with_same_key() {
         let bytes = encode(&found(), b"key");
         assert_eq!(decode(&bytes, b"key"), Ok(found()));
         assert!(decode(&bytes, b"other").is_err());
@@ -169,18 +180,18 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_costs_time_alone() {
+    fn damaged_topology_cache_is_rebuilt() {
         let dir = tempfile::tempdir().unwrap();
-        let source = Source::of_environment();
-        let cache = Cache::of(&source, dir.path()).unwrap();
-        assert_eq!(cache.found(), None);
-        let first = cache.discover(&source).unwrap();
-        assert_eq!(cache.found(), Some(first.clone()));
+        let source = TopologySource::from_environment();
+        let cache = TopologyCache::new(&source, dir.path()).unwrap();
+        assert_eq!(cache.load(), None);
+        let first = cache.discover_and_store(&source).unwrap();
+        assert_eq!(cache.load(), Some(first.clone()));
         fs::write(&cache.path, "nothing").unwrap();
-        assert_eq!(cache.found(), None);
-        assert_eq!(cache.discover(&source).unwrap(), first);
-        assert_eq!(cache.found(), Some(first));
-        let other = Cache { key: b"another boot".to_vec(), ..cache };
-        assert_eq!(other.found(), None);
+        assert_eq!(cache.load(), None);
+        assert_eq!(cache.discover_and_store(&source).unwrap(), first);
+        assert_eq!(cache.load(), Some(first));
+        let other = TopologyCache { key: b"another boot".to_vec(), ..cache };
+        assert_eq!(other.load(), None);
     }
 }

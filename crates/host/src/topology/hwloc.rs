@@ -14,7 +14,7 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 /// `HWLOC_OBJ_NUMANODE` in all 2.x versions.
 const NUMA_NODE: c_int = 13;
 /// The major version whose structures and numbers of object types this file and the crate know.
-const API: c_uint = 2;
+const API_MAJOR_VERSION: c_uint = 2;
 
 unsafe extern "C" {
     /// The version of the loaded library's interface: the major one in the upper 16 bits.
@@ -22,28 +22,28 @@ unsafe extern "C" {
 }
 
 fn check_api(version: c_uint) -> Result<(), TopologyError> {
-    if version >> 16 == API { Ok(()) } else { Err(TopologyError::Api(version >> 16)) }
+    if version >> 16 == API_MAJOR_VERSION { Ok(()) } else { Err(TopologyError::Api(version >> 16)) }
 }
 
 /// A machine's processing units and NUMA nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shape {
+pub(super) struct HwlocMachine {
     /// Whether hwloc has read this machine rather than a description.
     pub is_native: bool,
     /// The host's name, if a description has it.
     pub host: Option<String>,
     /// The cache level that [`HwlocThread::cache`] refers to.
     pub cache: Option<&'static str>,
-    pub units: Vec<Unit>,
+    pub units: Vec<HwlocThread>,
     /// Sorted by OS index.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<HwlocNumaNode>,
     /// All CPUs, including offline and hidden ones.
-    pub known: CpuSet,
+    pub all_cpus: CpuSet,
 }
 
 /// A hardware thread, with the logical indices of the objects that contain it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Unit {
+pub(super) struct HwlocThread {
     pub os_index: u32,
     pub logical: u32,
     pub core: Option<u32>,
@@ -54,7 +54,7 @@ pub(super) struct Unit {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Node {
+pub(super) struct HwlocNumaNode {
     pub os_index: u32,
     pub memory_bytes: u64,
     /// hwloc's subtype, such as `HBM`.
@@ -64,7 +64,7 @@ pub(super) struct Node {
 }
 
 /// Runs hwloc, which reads its own environment variables.
-pub(super) fn load(is_described: bool) -> Result<Shape, TopologyError> {
+pub(super) fn load(is_described: bool) -> Result<HwlocMachine, TopologyError> {
     check_api(hwloc_get_api_version())?;
     let machine = hwloc2::Topology::new().ok_or(TopologyError::Load)?;
     let depth = |kind: ObjectType| machine.depth_for_type(&kind).ok();
@@ -73,41 +73,41 @@ pub(super) fn load(is_described: bool) -> Result<Shape, TopologyError> {
     let cache = caches.into_iter().find_map(|(kind, name)| Some((depth(kind)?, name)));
     let (core_depth, package_depth) = (depth(ObjectType::Core), depth(ObjectType::Package));
     let units = machine.objects_at_depth(unit_depth).into_iter().map(|unit| {
-        let at = |depth: Option<u32>| above(unit, depth?).map(TopologyObject::logical_index);
-        Ok(Unit {
-            os_index: bounded(unit.os_index())?,
+        let at = |depth: Option<u32>| ancestor_at_depth(unit, depth?).map(TopologyObject::logical_index);
+        Ok(HwlocThread {
+            os_index: checked_cpu_number(unit.os_index())?,
             logical: unit.logical_index(),
             core: at(core_depth),
             cache: at(cache.map(|(depth, _)| depth)),
             package: at(package_depth),
-            nodes: unit.nodeset().map(|nodes| numbers(&nodes)).unwrap_or_default(),
+            nodes: unit.nodeset().map(|nodes| bitmap_to_set(&nodes)).unwrap_or_default(),
         })
     });
-    let units = units.collect::<Result<Vec<Unit>, TopologyError>>()?;
+    let units = units.collect::<Result<Vec<HwlocThread>, TopologyError>>()?;
     let root = machine.object_at_root();
-    let known = root.complete_cpuset().map(|cpus| numbers(&cpus)).unwrap_or_default();
-    Ok(Shape {
+    let all_cpus = root.complete_cpuset().map(|cpus| bitmap_to_set(&cpus)).unwrap_or_default();
+    Ok(HwlocMachine {
         // hwloc reports binding support only for the local machine.
         is_native: machine.support().cpu().set_current_process(),
         // Only needed for a description: the local host name is known.
         host: is_described.then(|| info(root, c"HostName")).flatten(),
         cache: cache.map(|(_, name)| name),
         units,
-        nodes: nodes_below(root),
-        known,
+        nodes: numa_nodes_below(root),
+        all_cpus,
     })
 }
 
-fn above(object: &TopologyObject, depth: u32) -> Option<&TopologyObject> {
+fn ancestor_at_depth(object: &TopologyObject, depth: u32) -> Option<&TopologyObject> {
     std::iter::successors(Some(object), |object| object.parent()).find(|object| object.depth() == depth)
 }
 
-fn bounded(cpu: u32) -> Result<u32, TopologyError> {
+fn checked_cpu_number(cpu: u32) -> Result<u32, TopologyError> {
     if cpu < CPUS_MAX { Ok(cpu) } else { Err(TopologyError::CpuNumber(cpu)) }
 }
 
 /// The numbers in a bitmap below the limit; an infinite bitmap contains all of them.
-fn numbers(bitmap: &Bitmap) -> CpuSet {
+fn bitmap_to_set(bitmap: &Bitmap) -> CpuSet {
     let last = u32::try_from(bitmap.last()).unwrap_or(CPUS_MAX).min(CPUS_MAX - 1);
     match u32::try_from(bitmap.first()) {
         Ok(first) => (first..=last).filter(|number| bitmap.is_set(*number)).collect(),
@@ -115,7 +115,7 @@ fn numbers(bitmap: &Bitmap) -> CpuSet {
     }
 }
 
-fn nodes_below(root: &TopologyObject) -> Vec<Node> {
+fn numa_nodes_below(root: &TopologyObject) -> Vec<HwlocNumaNode> {
     let mut nodes = Vec::new();
     let mut open = vec![root];
     while let Some(object) = open.pop() {
@@ -123,9 +123,9 @@ fn nodes_below(root: &TopologyObject) -> Vec<Node> {
             open.extend(object.children());
         }
         // Memory objects are in a separate list of children; a memory-side cache has its memory as a child.
-        let mut memory = view(object).memory_first_child();
+        let mut memory = as_raw_object(object).memory_first_child();
         while let Some(object) = memory {
-            let raw = view(object);
+            let raw = as_raw_object(object);
             if raw.object_type == NUMA_NODE {
                 nodes.push(raw.node(object));
             } else {
@@ -134,7 +134,7 @@ fn nodes_below(root: &TopologyObject) -> Vec<Node> {
             memory = object.next_sibling();
         }
     }
-    nodes.sort_by_key(|node: &Node| node.os_index);
+    nodes.sort_by_key(|node: &HwlocNumaNode| node.os_index);
     nodes
 }
 
@@ -190,7 +190,7 @@ struct Info {
     value: *const c_char,
 }
 
-fn view(object: &TopologyObject) -> &Raw {
+fn as_raw_object(object: &TopologyObject) -> &Raw {
     // SAFETY: the crate's object is hwloc's own structure, and Raw has the same layout (the size is checked
     // above). It lives as long as the topology that the reference borrows from, and nothing modifies it.
     unsafe { &*std::ptr::from_ref(object).cast::<Raw>() }
@@ -203,21 +203,21 @@ impl Raw {
     }
 
     /// Only for objects of type `NUMA_NODE`.
-    fn node(&self, object: &TopologyObject) -> Node {
+    fn node(&self, object: &TopologyObject) -> HwlocNumaNode {
         // SAFETY: null, or the attributes that hwloc gives to objects of this type.
         let attributes = unsafe { self.attr.as_ref() };
-        Node {
+        HwlocNumaNode {
             os_index: self.os_index,
             memory_bytes: attributes.map_or(0, |attributes| attributes.local_memory),
             kind: text(self.subtype),
-            cpus: object.cpuset().map(|cpus| numbers(&cpus)).unwrap_or_default(),
+            cpus: object.cpuset().map(|cpus| bitmap_to_set(&cpus)).unwrap_or_default(),
         }
     }
 }
 
 /// The value of an hwloc info attribute.
 fn info(object: &TopologyObject, name: &CStr) -> Option<String> {
-    let raw = view(object);
+    let raw = as_raw_object(object);
     if raw.infos.is_null() {
         return None;
     }
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_api_is_refused() {
+    fn other_hwloc_major_version_is_rejected() {
         assert!(check_api(hwloc_get_api_version()).is_ok());
         assert!(check_api(0x0002_0b00).is_ok());
         for (version, major) in [(0x0003_0000, 3), (0x0001_0b06, 1)] {

@@ -8,10 +8,10 @@ mod probe;
 mod reading;
 mod source;
 
-pub use cache::Cache;
-pub use source::{Source, prepare_described, prepare_environment};
+pub use cache::TopologyCache;
+pub use source::{TopologySource, prepare_hwloc_environment, prepare_synthetic_topology};
 
-use crate::process::calls::affinity;
+use crate::process::calls::cpu_affinity;
 use dc_model::{CpuSet, Topology};
 use nix::unistd::Pid;
 use std::path::PathBuf;
@@ -66,41 +66,41 @@ pub enum TopologyError {
 
 /// A machine's usable cores, and further facts for display.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct DiscoveredTopology {
     /// The cores that may be used.
     pub topology: Topology,
     /// The variable that describes the machine; `None` for this machine.
     pub described_by: Option<&'static str>,
     /// The cache level that [`dc_model::Core::l3`] refers to, such as `L3`; `None` if there is no cache.
-    pub cache: Option<&'static str>,
+    pub cache_level: Option<&'static str>,
     /// NUMA nodes without usable cores.
-    pub memory_only: Vec<MemoryNode>,
+    pub memory_only: Vec<MemoryOnlyNode>,
     /// CPUs of the machine that are missing in the topology: offline, hidden or not allowed.
-    pub left_out: CpuSet,
+    pub unused_cpus: CpuSet,
 }
 
-impl Found {
+impl DiscoveredTopology {
     /// Restricts the machine to these CPUs: hardware threads that are not listed are removed, then cores
     /// without threads and NUMA domains without cores.
-    pub fn restricted(mut self, cpus: &CpuSet) -> Result<Self, TopologyError> {
+    pub fn restricted_to(mut self, cpus: &CpuSet) -> Result<Self, TopologyError> {
         for core in &mut self.topology.cores {
-            let kept: CpuSet = core.cpus.iter().filter(|cpu| cpus.contains(*cpu)).collect();
+            let retained: CpuSet = core.cpus.iter().filter(|cpu| cpus.contains(*cpu)).collect();
             let gone: Vec<u32> = core.cpus.iter().filter(|cpu| !cpus.contains(*cpu)).collect();
-            self.left_out = self.left_out.iter().chain(gone).collect();
-            core.cpus = kept;
+            self.unused_cpus = self.unused_cpus.iter().chain(gone).collect();
+            core.cpus = retained;
         }
         self.topology.cores.retain(|core| !core.cpus.is_empty());
         if self.topology.cores.is_empty() {
             return Err(TopologyError::NoneAllowed(cpus.clone()));
         }
         let used = |at: u32| self.topology.cores.iter().any(|core| core.numa == at);
-        let kept: Vec<u32> = (0..self.topology.numa.len() as u32).filter(|at| used(*at)).collect();
-        let new = |at: u32| kept.iter().position(|kept| *kept == at).map(|at| at as u32);
+        let retained: Vec<u32> = (0..self.topology.numa.len() as u32).filter(|at| used(*at)).collect();
+        let new = |at: u32| retained.iter().position(|retained| *retained == at).map(|at| at as u32);
         for node in &mut self.memory_only {
-            node.near = node.near.iter().filter_map(|at| new(*at)).collect();
+            node.local_domains = node.local_domains.iter().filter_map(|at| new(*at)).collect();
         }
         let domains: Vec<_> =
-            kept.iter().filter_map(|at| self.topology.numa.get(*at as usize).cloned()).collect();
+            retained.iter().filter_map(|at| self.topology.numa.get(*at as usize).cloned()).collect();
         for core in &mut self.topology.cores {
             core.numa = new(core.numa).unwrap_or(0);
         }
@@ -111,7 +111,7 @@ impl Found {
 
 /// A NUMA node without usable cores.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MemoryNode {
+pub struct MemoryOnlyNode {
     pub os_index: u32,
     /// The node's memory, in bytes.
     pub memory_bytes: u64,
@@ -119,7 +119,7 @@ pub struct MemoryNode {
     pub kind: Option<String>,
     /// Domains whose cores this node is local to, as ascending indices into [`Topology::numa`]; all of them
     /// if that is unknown.
-    pub near: Vec<u32>,
+    pub local_domains: Vec<u32>,
 }
 
 /// Finds the cores of the machine that `source` selects. On this machine: those that hwloc allows and that
@@ -128,16 +128,16 @@ pub struct MemoryNode {
 /// # Errors
 /// If hwloc or the kernel fails, the description is invalid, or no core is left. An invalid description never falls
 /// back to this machine.
-pub fn discover(source: &Source) -> Result<Found, TopologyError> {
+pub fn discover_topology(source: &TopologySource) -> Result<DiscoveredTopology, TopologyError> {
     source.check()?;
     let shape = hwloc::load(source.is_described())
-        .map_err(|error| if let TopologyError::Load = error { source.unread() } else { error })?;
+        .map_err(|error| if let TopologyError::Load = error { source.load_error() } else { error })?;
     source.check_loaded(shape.is_native)?;
-    let allowed = match source.is_here() {
-        true => Some(affinity(Pid::from_raw(0)).map_err(|errno| TopologyError::Affinity(errno.into()))?),
+    let allowed = match source.is_local_machine() {
+        true => Some(cpu_affinity(Pid::from_raw(0)).map_err(|errno| TopologyError::Affinity(errno.into()))?),
         false => None,
     };
-    let (cores, numa, memory_only) = reading::read(&shape, allowed.as_ref());
+    let (cores, numa, memory_only) = reading::convert_machine(&shape, allowed.as_ref());
     if cores.is_empty() {
         return Err(match (allowed, source.variable()) {
             (Some(allowed), _) => TopologyError::NoneAllowed(allowed),
@@ -147,6 +147,12 @@ pub fn discover(source: &Source) -> Result<Found, TopologyError> {
     let host = source.host(shape.host);
     let topology = Topology { host, cores, numa };
     let used = topology.cpus();
-    let left_out = shape.known.iter().filter(|cpu| !used.contains(*cpu)).collect();
-    Ok(Found { topology, described_by: source.variable(), cache: shape.cache, memory_only, left_out })
+    let unused_cpus = shape.all_cpus.iter().filter(|cpu| !used.contains(*cpu)).collect();
+    Ok(DiscoveredTopology {
+        topology,
+        described_by: source.variable(),
+        cache_level: shape.cache,
+        memory_only,
+        unused_cpus,
+    })
 }

@@ -11,15 +11,15 @@ use nix::unistd::{ForkResult, alarm, fork};
 use std::os::fd::AsRawFd;
 
 /// Time limit for hwloc to read a description, in seconds: the largest take a few.
-const SECONDS_MAX: u32 = 30;
+const LOAD_SECONDS_MAX: u32 = 30;
 
 /// Returns an error message if hwloc crashes or hangs on the description that the environment selects. Call it while
 /// there is only one thread.
-pub(super) fn fault() -> Option<&'static str> {
+pub(super) fn probe_description() -> Option<&'static str> {
     // SAFETY: the caller guarantees that there is only one thread, so no lock is held in the child.
     match unsafe { fork() } {
         Ok(ForkResult::Child) => {
-            hush();
+            silence_child();
             let _ = super::hwloc::load(true);
             // SAFETY: always safe; buffered output is left to the parent.
             unsafe { nix::libc::_exit(0) }
@@ -44,7 +44,7 @@ pub(super) fn fault() -> Option<&'static str> {
 }
 
 /// Prepares the child: no output, no core file, a time limit.
-fn hush() {
+fn silence_child() {
     if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
         for fd in [1, 2] {
             // SAFETY: only changes descriptors of a process that is about to end.
@@ -52,5 +52,5 @@ fn hush() {
         }
     }
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0); // Else there is a core file, no more.
-    alarm::set(SECONDS_MAX);
+    alarm::set(LOAD_SECONDS_MAX);
 }

@@ -1,22 +1,25 @@
 //! Converts hwloc's objects to dc's topology: cores with their hardware threads, NUMA domains, and
 //! memory-only nodes.
 
-use super::MemoryNode;
-use super::hwloc::{Node, Shape, Unit};
-use dc_model::{Core, CpuSet, NumaDomain};
+use super::MemoryOnlyNode;
+use super::hwloc::{HwlocMachine, HwlocNumaNode, HwlocThread};
+use dc_model::{CpuCore, CpuSet, NumaDomain};
 use std::collections::BTreeMap;
 
 /// Returns the allowed cores in logical order, their NUMA domains by OS index, and all other NUMA nodes.
-pub(super) fn read(shape: &Shape, allowed: Option<&CpuSet>) -> (Vec<Core>, Vec<NumaDomain>, Vec<MemoryNode>) {
-    let nodes: BTreeMap<u32, &Node> = shape.nodes.iter().map(|node| (node.os_index, node)).collect();
-    let mut homes: BTreeMap<&CpuSet, u32> = BTreeMap::new();
+pub(super) fn convert_machine(
+    shape: &HwlocMachine,
+    allowed: Option<&CpuSet>,
+) -> (Vec<CpuCore>, Vec<NumaDomain>, Vec<MemoryOnlyNode>) {
+    let nodes: BTreeMap<u32, &HwlocNumaNode> = shape.nodes.iter().map(|node| (node.os_index, node)).collect();
+    let mut best_nodes: BTreeMap<&CpuSet, u32> = BTreeMap::new();
     let mut caches = BTreeMap::new();
     let mut domains: BTreeMap<u32, u32> = BTreeMap::new();
-    let mut cores: Vec<Core> = Vec::new();
+    let mut cores: Vec<CpuCore> = Vec::new();
     let mut last = None;
     for unit in &shape.units {
         let package = unit.package.unwrap_or(0);
-        let node = *homes.entry(&unit.nodes).or_insert_with(|| home(&unit.nodes, &nodes));
+        let node = *best_nodes.entry(&unit.nodes).or_insert_with(|| best_numa_node(&unit.nodes, &nodes));
         // Without a shared cache, cores of the same package and domain are grouped, as they share the path to
         // memory.
         let cache = unit.cache.map_or((1, package, node), |cache| (0, cache, 0));
@@ -25,12 +28,12 @@ pub(super) fn read(shape: &Shape, allowed: Option<&CpuSet>) -> (Vec<Core>, Vec<N
         if allowed.is_some_and(|allowed| !allowed.contains(unit.os_index)) {
             continue;
         }
-        let key = key(unit);
+        let key = core_key(unit);
         match cores.last_mut().filter(|_| last == Some(key)) {
             Some(core) => core.cpus.insert(unit.os_index),
             None => {
                 let cpus = CpuSet::from_iter([unit.os_index]);
-                cores.push(Core { logical: key.1, cpus, l3, numa: node, package });
+                cores.push(CpuCore { logical: key.1, cpus, l3, numa: node, package });
                 domains.insert(node, 0);
             }
         }
@@ -52,15 +55,15 @@ pub(super) fn read(shape: &Shape, allowed: Option<&CpuSet>) -> (Vec<Core>, Vec<N
 
 /// Whether the unit's core is known, and the core's logical index. If it is unknown, each hardware thread
 /// counts as a core.
-fn key(unit: &Unit) -> (bool, u32) {
+fn core_key(unit: &HwlocThread) -> (bool, u32) {
     unit.core.map_or((false, unit.logical), |core| (true, core))
 }
 
 /// The NUMA node of cores with these local nodes. Preferred in this order: a node with CPUs, main memory, a
 /// node with memory, the node shared by the fewest CPUs, the lowest number. Cores without local memory
 /// (offline or hidden) get the best of all nodes.
-fn home(local: &CpuSet, nodes: &BTreeMap<u32, &Node>) -> u32 {
-    let rank = |node: &&&Node| {
+fn best_numa_node(local: &CpuSet, nodes: &BTreeMap<u32, &HwlocNumaNode>) -> u32 {
+    let rank = |node: &&&HwlocNumaNode| {
         (node.cpus.is_empty(), !is_main_memory(node), node.memory_bytes == 0, node.cpus.len(), node.os_index)
     };
     let best = local.iter().filter_map(|number| nodes.get(&number)).min_by_key(rank);
@@ -70,16 +73,21 @@ fn home(local: &CpuSet, nodes: &BTreeMap<u32, &Node>) -> u32 {
 }
 
 /// hwloc only labels other kinds: `HBM`, `MCDRAM`, `NVM`, `GPUMemory`, `CXL-DRAM` …
-fn is_main_memory(node: &Node) -> bool {
+fn is_main_memory(node: &HwlocNumaNode) -> bool {
     node.kind.as_deref().is_none_or(|kind| kind == "DRAM")
 }
 
-fn memory_node(node: &Node, cores: &[Core]) -> MemoryNode {
-    let is_near = |core: &&Core| node.cpus.is_empty() || core.cpus.intersects(&node.cpus);
-    let mut near: Vec<u32> = cores.iter().filter(is_near).map(|core| core.numa).collect();
-    near.sort_unstable();
-    near.dedup();
-    MemoryNode { os_index: node.os_index, memory_bytes: node.memory_bytes, kind: node.kind.clone(), near }
+fn memory_node(node: &HwlocNumaNode, cores: &[CpuCore]) -> MemoryOnlyNode {
+    let is_near = |core: &&CpuCore| node.cpus.is_empty() || core.cpus.intersects(&node.cpus);
+    let mut local_domains: Vec<u32> = cores.iter().filter(is_near).map(|core| core.numa).collect();
+    local_domains.sort_unstable();
+    local_domains.dedup();
+    MemoryOnlyNode {
+        os_index: node.os_index,
+        memory_bytes: node.memory_bytes,
+        kind: node.kind.clone(),
+        local_domains,
+    }
 }
 
 #[cfg(test)]

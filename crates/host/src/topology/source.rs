@@ -11,24 +11,25 @@ use std::io::Read;
 use std::path::PathBuf;
 
 /// Variables that describe a machine, in hwloc's order of precedence.
-const DESCRIBING: [&str; 4] = ["HWLOC_FSROOT", "HWLOC_CPUID_PATH", "HWLOC_SYNTHETIC", "HWLOC_XMLFILE"];
+const DESCRIPTION_VARIABLES: [&str; 4] =
+    ["HWLOC_FSROOT", "HWLOC_CPUID_PATH", "HWLOC_SYNTHETIC", "HWLOC_XMLFILE"];
 
 /// Size limit of a description; those of the largest machines have a few MiB.
 const XML_BYTES_MAX: u64 = 64 << 20;
 
 /// Which machine to read, and how the user chose it.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct TopologySource {
     /// The variable and its value; `None` for this machine.
     described: Option<(&'static str, OsString)>,
     /// The setting or option that the description comes from, if not the variable.
-    by: Option<&'static str>,
+    setting: Option<&'static str>,
     /// `HWLOC_THISSYSTEM`: whether the user declares the described machine to be this one.
     this_system: Option<bool>,
     /// Whether the user has chosen hwloc's components.
     has_components: bool,
     /// The error found by reading the description in a separate process.
-    fault: Option<&'static str>,
+    probe_error: Option<&'static str>,
 }
 
 /// Disables parts of hwloc that dc does not need: querying each CPU by CPUID, which /sys also reports, and
@@ -38,8 +39,8 @@ pub struct Source {
 ///
 /// Call it at the start of main, while there is one thread, and after the environment for ranks was saved.
 #[must_use]
-pub fn prepare_environment() -> Source {
-    let mut source = Source::of_environment();
+pub fn prepare_hwloc_environment() -> TopologySource {
+    let mut source = TopologySource::from_environment();
     let is_set = std::env::vars_os().any(|(name, _)| name.as_encoded_bytes().starts_with(b"HWLOC_"));
     // SAFETY: the caller guarantees that there is only one thread, so nothing else reads the environment
     // meanwhile.
@@ -56,7 +57,7 @@ pub fn prepare_environment() -> Source {
         }
     }
     if source.is_described() && source.check().is_ok() {
-        source.fault = super::probe::fault();
+        source.probe_error = super::probe::probe_description();
     }
     source
 }
@@ -66,50 +67,54 @@ pub fn prepare_environment() -> Source {
 ///
 /// Call it at the start of main, while there is one thread. Child processes inherit the variable.
 #[must_use]
-pub fn prepare_described(text: &str, by: &'static str) -> Source {
+pub fn prepare_synthetic_topology(text: &str, setting: &'static str) -> TopologySource {
     // SAFETY: the caller guarantees that there is only one thread, so nothing else reads the environment
     // meanwhile.
     unsafe {
-        for name in DESCRIBING {
+        for name in DESCRIPTION_VARIABLES {
             std::env::remove_var(name);
         }
         std::env::remove_var("HWLOC_THISSYSTEM");
         std::env::set_var("HWLOC_SYNTHETIC", text);
     }
-    Source { by: Some(by), ..prepare_environment() }
+    TopologySource { setting: Some(setting), ..prepare_hwloc_environment() }
 }
 
-impl Source {
+impl TopologySource {
     /// The machine selected by this process's environment.
     #[must_use]
-    pub fn of_environment() -> Self {
+    pub fn from_environment() -> Self {
         let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
-        let described = DESCRIBING.iter().find_map(|name| Some((*name, set(name)?)));
+        let described = DESCRIPTION_VARIABLES.iter().find_map(|name| Some((*name, set(name)?)));
         Self {
             // With the root directory `/` the files are those of this machine.
-            described: described
-                .filter(|(name, value)| (*name, value.as_encoded_bytes()) != (DESCRIBING[0], b"/")),
+            described: described.filter(|(name, value)| {
+                (*name, value.as_encoded_bytes()) != (DESCRIPTION_VARIABLES[0], b"/")
+            }),
             this_system: set("HWLOC_THISSYSTEM").map(|value| value != "0"),
             has_components: set("HWLOC_COMPONENTS").is_some(),
-            by: None,
-            fault: None,
+            setting: None,
+            probe_error: None,
         }
     }
 
     /// Whether the machine is the one on which this process runs.
     #[must_use]
-    pub fn is_here(&self) -> bool {
+    pub fn is_local_machine(&self) -> bool {
         self.this_system.unwrap_or(self.described.is_none())
     }
 
     /// Whether this is the local machine without any hwloc setting by the user.
-    pub(super) fn is_plain(&self) -> bool {
-        self.is_here() && self.described.is_none() && self.this_system.is_none() && !self.has_components
+    pub(super) fn is_default_local(&self) -> bool {
+        self.is_local_machine()
+            && self.described.is_none()
+            && self.this_system.is_none()
+            && !self.has_components
     }
 
     /// Returns an error unless the selected machine is the local one.
-    pub fn must_be_here(&self) -> Result<(), TopologyError> {
-        match self.is_here() {
+    pub fn require_local_machine(&self) -> Result<(), TopologyError> {
+        match self.is_local_machine() {
             true => Ok(()),
             false => Err(TopologyError::Elsewhere(self.variable().unwrap_or("HWLOC_THISSYSTEM=0"))),
         }
@@ -117,7 +122,7 @@ impl Source {
 
     /// The variable that describes the machine.
     pub(super) fn variable(&self) -> Option<&'static str> {
-        self.by.or(self.described.as_ref().map(|(name, _)| *name))
+        self.setting.or(self.described.as_ref().map(|(name, _)| *name))
     }
 
     pub(super) fn is_described(&self) -> bool {
@@ -125,12 +130,12 @@ impl Source {
     }
 
     /// The machine's host name. `described_name` is the name in the description, if any.
-    pub(super) fn host(&self, told: Option<String>) -> String {
+    pub(super) fn host(&self, described_name: Option<String>) -> String {
         match &self.described {
             None => {
                 nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
             }
-            Some(_) if told.is_some() => told.unwrap_or_default(),
+            Some(_) if described_name.is_some() => described_name.unwrap_or_default(),
             Some((name, value)) if *name != "HWLOC_SYNTHETIC" => {
                 let path = PathBuf::from(value);
                 path.file_stem().map_or_else(String::new, |stem| stem.to_string_lossy().into_owned())
@@ -142,21 +147,23 @@ impl Source {
     /// Checks the description before hwloc reads it: hwloc would block forever on a pipe, and ignores what it
     /// cannot read.
     pub(super) fn check(&self) -> Result<(), TopologyError> {
-        if let Some(why) = self.fault {
-            return Err(self.wrong(why));
+        if let Some(why) = self.probe_error {
+            return Err(self.description_error(why));
         }
         match &self.described {
             Some((variable @ "HWLOC_XMLFILE", value)) => {
                 let path = PathBuf::from(value);
                 let read = read_file(&path);
                 let text = read.map_err(|source| TopologyError::Read { variable, path, source })?;
-                match fault(&text) {
+                match find_xml_error(&text) {
                     None => Ok(()),
-                    Some(why) => Err(self.wrong(why)),
+                    Some(why) => Err(self.description_error(why)),
                 }
             }
-            Some(("HWLOC_SYNTHETIC", value)) if units_of(&value.to_string_lossy()) > u64::from(CPUS_MAX) => {
-                Err(self.wrong("more than 65536 CPUs"))
+            Some(("HWLOC_SYNTHETIC", value))
+                if synthetic_cpu_count(&value.to_string_lossy()) > u64::from(CPUS_MAX) =>
+            {
+                Err(self.description_error("more than 65536 CPUs"))
             }
             _ => Ok(()),
         }
@@ -164,17 +171,17 @@ impl Source {
 
     /// Checks after loading that hwloc used the description; `is_native`: hwloc has read this machine.
     pub(super) fn check_loaded(&self, is_native: bool) -> Result<(), TopologyError> {
-        if self.is_described() && is_native { Err(self.unread()) } else { Ok(()) }
+        if self.is_described() && is_native { Err(self.load_error()) } else { Ok(()) }
     }
 
     /// The error for a description, or this machine, that hwloc could not read.
-    pub(super) fn unread(&self) -> TopologyError {
+    pub(super) fn load_error(&self) -> TopologyError {
         let why = match self.variable() {
             None => return TopologyError::Load,
             Some(_) if self.has_components => {
                 "hwloc does not take it while HWLOC_COMPONENTS is set: unset that"
             }
-            Some(_) if self.by.is_some() => {
+            Some(_) if self.setting.is_some() => {
                 "hwloc cannot parse it; lstopo -i, with the text after `=`, says where it is wrong"
             }
             Some("HWLOC_SYNTHETIC") => {
@@ -186,13 +193,13 @@ impl Source {
             }
             Some(_) => "hwloc cannot read a machine from it; look at it with lstopo",
         };
-        self.wrong(why)
+        self.description_error(why)
     }
 
-    fn wrong(&self, why: &'static str) -> TopologyError {
+    fn description_error(&self, why: &'static str) -> TopologyError {
         let (variable, value) = match &self.described {
             Some((variable, value)) => {
-                (self.by.unwrap_or(variable), value.to_string_lossy().escape_debug().to_string())
+                (self.setting.unwrap_or(variable), value.to_string_lossy().escape_debug().to_string())
             }
             None => ("hwloc", String::new()),
         };
@@ -202,7 +209,7 @@ impl Source {
 
 /// Estimates the number of CPUs in a synthetic description as the product of the counts outside brackets.
 /// hwloc itself would take hours for millions of CPUs.
-fn units_of(line: &str) -> u64 {
+fn synthetic_cpu_count(line: &str) -> u64 {
     let mut depth = 0_u32;
     let mut outside = String::new();
     for c in line.chars() {
@@ -239,7 +246,7 @@ fn read_file(path: &PathBuf) -> std::io::Result<Vec<u8>> {
 }
 
 /// Finds obvious errors in a description.
-fn fault(text: &[u8]) -> Option<&'static str> {
+fn find_xml_error(text: &[u8]) -> Option<&'static str> {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text).trim_ascii();
     let opens = |name: &[u8]| text.windows(name.len()).take(4096).any(|part| part == name);
     if text.is_empty() {
@@ -259,25 +266,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_at_first_sight() {
-        assert_eq!(fault(b"<?xml version=\"1.0\"?>\n<topology version=\"2.0\">\n</topology>\n"), None);
-        assert_eq!(fault(b"\xef\xbb\xbf <root></root>"), None);
-        assert!(fault(b" \n").is_some_and(|why| why.contains("empty")));
-        assert!(fault(b"\x7fELF").is_some_and(|why| why.contains("not an hwloc XML file")));
-        assert!(fault(b"<html></html>").is_some_and(|why| why.contains("not an hwloc XML file")));
-        assert!(fault(b"<topology><object").is_some_and(|why| why.contains("cut off")));
+    fn obvious_xml_errors_are_detected() {
+        assert_eq!(
+            find_xml_error(b"<?xml version=\"1.0\"?>\n<topology version=\"2.0\">\n</topology>\n"),
+            None
+        );
+        assert_eq!(find_xml_error(b"\xef\xbb\xbf <root></root>"), None);
+        assert!(find_xml_error(b" \n").is_some_and(|why| why.contains("empty")));
+        assert!(find_xml_error(b"\x7fELF").is_some_and(|why| why.contains("not an hwloc XML file")));
+        assert!(find_xml_error(b"<html></html>").is_some_and(|why| why.contains("not an hwloc XML file")));
+        assert!(find_xml_error(b"<topology><object").is_some_and(|why| why.contains("cut off")));
     }
 
     #[test]
-    fn large_lines() {
-        assert_eq!(units_of("pack:2 numa:4 l3:2 core:4 pu:2"), 128);
-        assert_eq!(units_of("pack:2(indexes=1,0) [numa(memory=64GB)] 3 pu:2"), 12);
-        assert_eq!(units_of("pu:99999999999 pu:99999999999"), u64::MAX);
-        assert_eq!(units_of("no such thing"), 1);
+    fn synthetic_cpu_count_multiplies_levels() {
+        assert_eq!(synthetic_cpu_count("pack:2 numa:4 l3:2 core:4 pu:2"), 128);
+        assert_eq!(synthetic_cpu_count("pack:2(indexes=1,0) [numa(memory=64GB)] 3 pu:2"), 12);
+        assert_eq!(synthetic_cpu_count("pu:99999999999 pu:99999999999"), u64::MAX);
+        assert_eq!(synthetic_cpu_count("no such thing"), 1);
     }
 
     #[test]
-    fn what_is_not_a_file_is_not_waited_for() {
+    fn description_must_be_regular_file() {
         assert!(read_file(&"/dev/zero".into()).is_err());
         assert!(read_file(&"/nonexistent".into()).is_err());
         assert!(read_file(&"/dev".into()).is_err());

@@ -3,7 +3,7 @@
 use super::{NpyError, data_bytes};
 use crate::{Dtype, value};
 use dc_domain::npy as bytes;
-use dc_domain::npy::{DIMENSIONS_MAX, FIRST_BYTES, HeaderError, MAGIC};
+use dc_domain::npy::{DIMENSIONS_MAX, MAGIC_AND_VERSION_BYTES, NPY_MAGIC, NpyHeaderError};
 use std::fmt::Write as _;
 use std::io::Read;
 
@@ -12,7 +12,7 @@ pub const HEADER_ALIGN_BYTES: usize = 64;
 
 /// The array's type and shape.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct NpyArrayHeader {
     pub dtype: Dtype,
     /// Length of each axis, the slowest first.
     pub shape: Vec<u64>,
@@ -22,9 +22,9 @@ pub struct Header {
 ///
 /// # Errors
 /// [`HeaderError::Shape`] when the array's size overflows, or there are too many axes.
-pub fn encode(header: &Header) -> Result<Vec<u8>, NpyError> {
+pub fn encode(header: &NpyArrayHeader) -> Result<Vec<u8>, NpyError> {
     if header.shape.len() > DIMENSIONS_MAX || data_bytes(header.dtype, &header.shape).is_none() {
-        return Err(HeaderError::Shape.into());
+        return Err(NpyHeaderError::ShapeTooLarge.into());
     }
     let mut shape = String::new();
     for (i, n) in header.shape.iter().enumerate() {
@@ -37,12 +37,12 @@ pub fn encode(header: &Header) -> Result<Vec<u8>, NpyError> {
         "{{'descr': '{}', 'fortran_order': False, 'shape': ({shape}), }}",
         value::descr(header.dtype)
     );
-    const FRONT_BYTES: usize = MAGIC.len() + 2 + 2;
+    const FRONT_BYTES: usize = NPY_MAGIC.len() + 2 + 2;
     let total = (FRONT_BYTES + text.len() + 1).next_multiple_of(HEADER_ALIGN_BYTES);
-    let length = u16::try_from(total - FRONT_BYTES).map_err(|_| HeaderError::Shape)?;
+    let length = u16::try_from(total - FRONT_BYTES).map_err(|_| NpyHeaderError::ShapeTooLarge)?;
 
     let mut bytes = Vec::with_capacity(total);
-    bytes.extend_from_slice(MAGIC);
+    bytes.extend_from_slice(NPY_MAGIC);
     bytes.extend_from_slice(&[1, 0]);
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(text.as_bytes());
@@ -52,21 +52,21 @@ pub fn encode(header: &Header) -> Result<Vec<u8>, NpyError> {
 }
 
 /// Reads a header from the front of `input`, which is then at the array's data.
-pub fn try_decode(input: &mut impl Read) -> Result<Header, NpyError> {
-    let mut first = [0; FIRST_BYTES];
+pub fn try_decode(input: &mut impl Read) -> Result<NpyArrayHeader, NpyError> {
+    let mut first = [0; MAGIC_AND_VERSION_BYTES];
     read_exact(input, &mut first)?;
     let mut prefix = first.to_vec();
     prefix.resize(bytes::prefix_bytes(&first)?, 0);
-    read_exact(input, &mut prefix[FIRST_BYTES..])?;
+    read_exact(input, &mut prefix[MAGIC_AND_VERSION_BYTES..])?;
     let mut text = vec![0; bytes::dictionary_bytes(&prefix)?];
     read_exact(input, &mut text)?;
-    let header = bytes::Header::parse(&text)?;
+    let header = bytes::NpyHeader::parse(&text)?;
     if header.fortran_order {
         return Err(NpyError::FortranOrder);
     }
     let dtype = value::from_descr(&header.descr_text).ok_or(NpyError::Type(header.descr_text))?;
-    data_bytes(dtype, &header.shape).ok_or(HeaderError::Shape)?;
-    Ok(Header { dtype, shape: header.shape })
+    data_bytes(dtype, &header.shape).ok_or(NpyHeaderError::ShapeTooLarge)?;
+    Ok(NpyArrayHeader { dtype, shape: header.shape })
 }
 
 fn read_exact(input: &mut impl Read, bytes: &mut [u8]) -> Result<(), NpyError> {

@@ -1,8 +1,8 @@
 //! Reads an `.npy` grid row by row, so that a file of any size needs only the memory of one row.
 
-use super::{Header, NpyError, header};
+use super::{NpyArrayHeader, NpyError, header};
 use crate::{Dtype, value};
-use dc_domain::npy::HeaderError;
+use dc_domain::npy::NpyHeaderError;
 use std::io::{ErrorKind, Read};
 
 /// A grid being read, from its first row on.
@@ -21,9 +21,9 @@ impl<R: Read> NpyReader<R> {
     /// # Errors
     /// When the input is not an `.npy` file of two dimensions that dc reads.
     pub fn try_new(mut input: R) -> Result<Self, NpyError> {
-        let Header { dtype, shape } = header::try_decode(&mut input)?;
+        let NpyArrayHeader { dtype, shape } = header::try_decode(&mut input)?;
         let [ny, nx] = shape[..] else { return Err(NpyError::Dimensions(shape.len())) };
-        let nx = usize::try_from(nx).map_err(|_| HeaderError::Shape)?;
+        let nx = usize::try_from(nx).map_err(|_| NpyHeaderError::ShapeTooLarge)?;
         if nx == 0 || ny == 0 {
             return Err(NpyError::Empty);
         }

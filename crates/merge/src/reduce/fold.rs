@@ -1,23 +1,23 @@
 //! Combines elements one array after another: integers exactly, floats in double precision with the error of each
 //! addition kept (Neumaier's sum). NaN wins, as in numpy's sum, min and max.
 
-use super::Reduction;
-use crate::{Dtype, MergeError, Part, value};
+use super::ReductionOp;
+use crate::{Dtype, MergeError, MergePart, value};
 use std::io::Read;
 
 /// Bytes read at a time: a multiple of every type's size.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The running reduction of a block of elements.
-pub(super) struct Fold {
-    how: Reduction,
+pub(super) struct ElementReducer {
+    how: ReductionOp,
     dtype: Dtype,
-    all: All,
+    all: ReductionAccumulators,
     chunk: Vec<u8>,
     is_first: bool,
 }
 
-enum All {
+enum ReductionAccumulators {
     Integers(Vec<i128>),
     /// Each sum with its accumulated rounding error.
     Floats(Vec<(f64, f64)>),
@@ -33,44 +33,44 @@ macro_rules! values {
     };
 }
 
-impl Fold {
+impl ElementReducer {
     /// Creates accumulators for `count` elements of this type.
-    pub(super) fn new(how: Reduction, dtype: Dtype, count: usize) -> Self {
+    pub(super) fn new(how: ReductionOp, dtype: Dtype, count: usize) -> Self {
         let all = match dtype.is_float() {
-            true => All::Floats(vec![(0.0, 0.0); count]),
-            false => All::Integers(vec![0; count]),
+            true => ReductionAccumulators::Floats(vec![(0.0, 0.0); count]),
+            false => ReductionAccumulators::Integers(vec![0; count]),
         };
         Self { how, dtype, all, chunk: vec![0; CHUNK_BYTES], is_first: true }
     }
 
     /// Combines the elements of one more part, read from `input`.
-    pub(super) fn add(&mut self, part: &Part, input: &mut impl Read) -> Result<(), MergeError> {
+    pub(super) fn add(&mut self, part: &MergePart, input: &mut impl Read) -> Result<(), MergeError> {
         let Self { how, dtype, all, chunk, is_first } = self;
         let (how, is_first) = (*how, std::mem::take(is_first));
         let step = CHUNK_BYTES / dtype.bytes();
-        let mut read = |chunk: &mut [u8]| input.read_exact(chunk).map_err(|error| part.unusable(error));
+        let mut read = |chunk: &mut [u8]| input.read_exact(chunk).map_err(|error| part.read_error(error));
         match all {
-            All::Integers(all) => {
+            ReductionAccumulators::Integers(all) => {
                 for all in all.chunks_mut(step) {
                     let chunk = &mut chunk[..all.len() * dtype.bytes()];
                     read(chunk)?;
                     let mut all = all.iter_mut();
                     let each = |v: i128| {
                         if let Some(one) = all.next() {
-                            *one = if is_first { v } else { integer(how, *one, v) };
+                            *one = if is_first { v } else { combine_integers(how, *one, v) };
                         }
                     };
                     values!(dtype, chunk, i128, U1: u8, U2: u16, U4: u32, U8: u64, I1: i8, I2: i16, I4: i32, I8: i64; each);
                 }
             }
-            All::Floats(all) => {
+            ReductionAccumulators::Floats(all) => {
                 for all in all.chunks_mut(step) {
                     let chunk = &mut chunk[..all.len() * dtype.bytes()];
                     read(chunk)?;
                     let mut all = all.iter_mut();
                     let each = |v: f64| {
                         if let Some(one) = all.next() {
-                            *one = if is_first { (v, 0.0) } else { float(how, *one, v) };
+                            *one = if is_first { (v, 0.0) } else { combine_floats(how, *one, v) };
                         }
                     };
                     values!(dtype, chunk, f64, F4: f32, F8: f64; each);
@@ -88,7 +88,7 @@ impl Fold {
         begin: u64,
         mut take: impl FnMut(&[u8]) -> Result<(), MergeError>,
     ) -> Result<(), MergeError> {
-        let is_mean = self.how == Reduction::Mean;
+        let is_mean = self.how == ReductionOp::Mean;
         let mut out = self.chunk;
         out.clear();
         let mut put = |bytes: &[u8]| -> Result<(), MergeError> {
@@ -101,16 +101,17 @@ impl Fold {
             Ok(())
         };
         match self.all {
-            All::Integers(all) if is_mean => {
+            ReductionAccumulators::Integers(all) if is_mean => {
                 all.iter().try_for_each(|sum| put(&(*sum as f64 / parts as f64).to_le_bytes()))?;
             }
-            All::Integers(all) => {
+            ReductionAccumulators::Integers(all) => {
                 for (at, sum) in (begin..).zip(all) {
-                    let bytes = value::exact(dtype, sum).ok_or(MergeError::SumRange { at, sum, dtype })?;
+                    let bytes =
+                        value::encode_exact(dtype, sum).ok_or(MergeError::SumRange { at, sum, dtype })?;
                     put(&bytes[..dtype.bytes()])?;
                 }
             }
-            All::Floats(all) => {
+            ReductionAccumulators::Floats(all) => {
                 for (sum, lost) in all {
                     // An infinite sum has lost nothing that could be added. 0 is not added: it would turn -0 into 0.
                     let sum = if lost == 0.0 || !sum.is_finite() { sum } else { sum + lost };
@@ -128,25 +129,25 @@ impl Fold {
     }
 }
 
-fn integer(how: Reduction, one: i128, v: i128) -> i128 {
+fn combine_integers(how: ReductionOp, one: i128, v: i128) -> i128 {
     match how {
         // 2^24 integers of 64 bits fit.
-        Reduction::Sum | Reduction::Mean => one + v,
-        Reduction::Min => one.min(v),
-        Reduction::Max => one.max(v),
+        ReductionOp::Sum | ReductionOp::Mean => one + v,
+        ReductionOp::Min => one.min(v),
+        ReductionOp::Max => one.max(v),
     }
 }
 
-fn float(how: Reduction, (one, lost): (f64, f64), v: f64) -> (f64, f64) {
+fn combine_floats(how: ReductionOp, (one, lost): (f64, f64), v: f64) -> (f64, f64) {
     match how {
-        Reduction::Sum | Reduction::Mean => {
+        ReductionOp::Sum | ReductionOp::Mean => {
             let sum = one + v;
             let error = if one.abs() >= v.abs() { (one - sum) + v } else { (v - sum) + one };
             (sum, lost + error)
         }
         _ if one.is_nan() => (one, 0.0),
-        Reduction::Min if v < one || v.is_nan() => (v, 0.0),
-        Reduction::Max if v > one || v.is_nan() => (v, 0.0),
+        ReductionOp::Min if v < one || v.is_nan() => (v, 0.0),
+        ReductionOp::Max if v > one || v.is_nan() => (v, 0.0),
         _ => (one, 0.0),
     }
 }

@@ -1,7 +1,7 @@
 //! The cells of a table: the text of a result, the columns that it names, and the quoting of CSV.
 
-use crate::{Layout, MergeError, Part, value};
-use dc_spool::result::Reader;
+use crate::{Layout, MergeError, MergePart, value};
+use dc_spool::result::ResultReader;
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::io::Read;
@@ -9,39 +9,39 @@ use std::io::Read;
 /// The longest result that a table takes.
 pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
 /// The column of results that name none.
-const RESULT: &[u8] = b"result";
+const DEFAULT_COLUMN: &[u8] = b"result";
 
 /// Reads and verifies a result as text: opaque bytes are text without the blanks around it, typed values are
 /// numbers with a blank between.
-pub(super) fn text(part: &Part, reader: &Reader) -> Result<Vec<u8>, MergeError> {
-    let (head, bytes) = (reader.head(), reader.meta().len);
+pub(super) fn text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, MergeError> {
+    let (head, bytes) = (reader.format(), reader.meta().len);
     if bytes > TEXT_BYTES_MAX as u64 {
-        return Err(MergeError::LongText { subtask: part.shown(), bytes, max: TEXT_BYTES_MAX });
+        return Err(MergeError::LongText { subtask: part.label(), bytes, max: TEXT_BYTES_MAX });
     }
     let mut payload = Vec::with_capacity(bytes as usize);
-    reader.payload().read_to_end(&mut payload).map_err(|error| part.unusable(error))?;
+    reader.payload().read_to_end(&mut payload).map_err(|error| part.read_error(error))?;
     if head.layout != Layout::Bytes {
         let values = payload.chunks_exact(head.dtype.bytes()).map(|bytes| value::text(head.dtype, bytes));
         return Ok(values.collect::<Vec<_>>().join(" ").into_bytes());
     }
     if payload.contains(&0) {
-        return Err(MergeError::NoText { subtask: part.shown() });
+        return Err(MergeError::NoText { subtask: part.label() });
     }
     Ok(payload.trim_ascii().to_vec())
 }
 
 /// The columns that a result fills, with their values: one for each line if all lines are `name=value` with distinct
 /// names; otherwise one column with the whole text.
-pub(super) fn fields(text: &[u8]) -> Vec<(&[u8], &[u8])> {
+pub(super) fn result_fields(text: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut names = HashSet::new();
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
-    let named = lines.map(|line| named(line).filter(|(name, _)| names.insert(*name)));
+    let named = lines.map(|line| name_and_value(line).filter(|(name, _)| names.insert(*name)));
     let named = named.collect::<Option<Vec<_>>>().filter(|named| !named.is_empty());
-    named.unwrap_or_else(|| vec![(RESULT, text)])
+    named.unwrap_or_else(|| vec![(DEFAULT_COLUMN, text)])
 }
 
 /// Splits `name=value`. A name has letters, digits and `_.-`, and begins with a letter or `_`.
-fn named(line: &[u8]) -> Option<(&[u8], &[u8])> {
+fn name_and_value(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let (name, value) = line.split_at_checked(line.iter().position(|byte| *byte == b'=')?)?;
     let name = name.trim_ascii();
     let letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_' || !byte.is_ascii();
@@ -51,7 +51,7 @@ fn named(line: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Escapes a cell: text that a spreadsheet would run as a formula gets a leading apostrophe; numbers are unchanged.
-pub(super) fn inert(cell: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn escape_formula(cell: &[u8]) -> Cow<'_, [u8]> {
     // Fortran writes exponents with a D.
     let is_number = |word: &str| word.replace(['d', 'D'], "e").parse::<f64>().is_ok();
     let are_numbers =
@@ -63,7 +63,7 @@ pub(super) fn inert(cell: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Appends a row, with CSV's quotes where a cell needs them.
-pub(super) fn put<'a>(out: &mut Vec<u8>, separator: u8, cells: impl Iterator<Item = &'a [u8]>) {
+pub(super) fn append_csv_row<'a>(out: &mut Vec<u8>, separator: u8, cells: impl Iterator<Item = &'a [u8]>) {
     for (at, cell) in cells.enumerate() {
         if at > 0 {
             out.push(separator);

@@ -1,7 +1,7 @@
 //! Active alarms, as `dcctl alarms` lists them. Since version 6.
 
 use crate::layouts;
-use crate::wire::Wire;
+use crate::wire::WireFormat;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AlarmRow {
@@ -14,6 +14,6 @@ pub struct AlarmRow {
     pub is_reported: bool,
 }
 
-layouts! { Wire;
+layouts! { WireFormat;
     struct AlarmRow { condition, subject, since_ms, text, is_reported }
 }

@@ -2,13 +2,13 @@
 
 /// The outcome of a request to cancel a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Cancelled {
+pub enum CancelOutcome {
     Stopping,
     /// The job had already ended, with this status.
-    Ended(u8),
+    AlreadyEnded(u8),
     /// The job's state is not among the requested ones.
-    Passed,
-    NotYours,
+    Skipped,
+    NotOwner,
     /// No job has that number.
-    Unknown,
+    UnknownJob,
 }

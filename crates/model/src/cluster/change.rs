@@ -1,6 +1,6 @@
 //! Changes of a job that has not ended.
 
-use super::{Hold, PolicyChange, Ticket, Waits, Wants};
+use super::{Hold, PolicyChange, ResourceRequest, SchedulingInfo, Waits};
 use crate::job::Array;
 
 /// A partial update of a job; unset fields stay as they are.
@@ -17,7 +17,7 @@ pub struct Change {
     pub time_limit_ns: Option<u64>,
     pub name: Option<String>,
     /// A new queue or account. A client leaves a name empty to keep it; the journal has the complete value.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<SchedulingInfo>,
     pub priority: Option<u32>,
     /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
     pub task_time_s: Option<u32>,
@@ -29,23 +29,22 @@ pub struct Change {
 
 impl Change {
     /// Applies every change except the name, which is stored in the job record.
-    pub fn apply(&self, wants: &mut Wants) {
+    pub fn apply(&self, request: &mut ResourceRequest) {
         if let Some(ns) = self.time_limit_ns {
-            let limit = wants
-                .holds
-                .as_mut()
-                .map_or(&mut wants.time_limit_ns, |holds| &mut std::sync::Arc::make_mut(holds).time_limit_ns);
+            let limit = request.own_allocation.as_mut().map_or(&mut request.time_limit_ns, |holds| {
+                &mut std::sync::Arc::make_mut(holds).time_limit_ns
+            });
             *limit = Some(ns).filter(|ns| *ns > 0);
         }
         if let Some(ticket) = &self.ticket {
-            wants.ticket.clone_from(ticket);
+            request.scheduling.clone_from(ticket);
             if let Some(policy) = &self.policy {
-                wants.policy = policy.applied_to(wants.policy()).shared();
+                request.policy = policy.applied_to(request.policy()).into_shared();
             }
         }
-        wants.priority = self.priority.unwrap_or(wants.priority);
-        wants.task_time_s = self.task_time_s.or(wants.task_time_s);
-        let waits = &mut wants.waits;
+        request.priority = self.priority.unwrap_or(request.priority);
+        request.task_time_s = self.task_time_s.or(request.task_time_s);
+        let waits = &mut request.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);
         waits.begin_ns = self.begin_ns.map_or(waits.begin_ns, |ns| Some(ns).filter(|ns| *ns > 0));

@@ -4,24 +4,25 @@
 //! A subscriber keeps a replica of the job's durable state: [`ToClient::Records`] delivers the job's records in order,
 //! numbered within the job. After a lost connection the subscriber resumes after the last record it has (`after`).
 
-use super::books::{Entry, Query, Sum};
-use super::cron::{self, NextRun};
-use super::standing::{Inquiry, QueueRow, ShareRow};
+use super::books::{AccountingEntry, AccountingQuery, AccountingTotals};
+use super::cron::{self, NextCronRun};
+use super::standing::{QueueRow, SchedulerQuery, ShareRow};
 use super::{
-    Cancelled, Change, Enrol, JobRow, Kind, NodeRow, RankProgress, SUBMIT_BYTES_MAX, SubtaskRow, Wants,
+    CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
+    SUBMIT_BYTES_MAX, SubtaskRow,
 };
 use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
 
 /// The message kinds that a command may send.
-pub const FROM_CLIENT: &[Kind] = &[
+pub const FROM_CLIENT: &[MessageKindSpec] = &[
     (0x40, "submit", SUBMIT_BYTES_MAX + (512 << 10)),
     (0x41, "attach", 64),
     (0x42, "stop", 64),
     (0x43, "signal", 64),
     (0x44, "merged", 64),
-    (LIST_NODES, "list nodes", 16),
+    (LIST_NODES_KIND, "list nodes", 16),
     (0x46, "list jobs", 1 << 20),
     (0x47, "list subtasks", 64),
     (0x48, "drain", 5 << 20),
@@ -32,7 +33,7 @@ pub const FROM_CLIENT: &[Kind] = &[
     (0x4d, "forget", 5 << 20),
     (0x4e, "cancel", 8 << 20),
     (0x4f, "list held nodes", 16),
-    (ENROL, "enrol", 256),
+    (ENROL_KIND, "enrol", 256),
     (0x51, "change", 8 << 20),
     (0x55, "watch", 64),
     (0x56, "fail-over", 256),
@@ -46,15 +47,15 @@ pub const FROM_CLIENT: &[Kind] = &[
 ];
 
 /// The only kind that submit hosts and nodes may send too.
-pub const ENROL: u8 = 0x50;
+pub const ENROL_KIND: u8 = 0x50;
 /// The kind of [`FromClient::ListNodes`], which a submit host may send too.
-pub const LIST_NODES: u8 = 0x45;
+pub const LIST_NODES_KIND: u8 = 0x45;
 
 /// The first version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
-pub const ALLOCATIONS_SINCE: u16 = 5;
+pub const ALLOCATIONS_SINCE_VERSION: u16 = 5;
 
 /// The message kinds that dcsched may send to a command.
-pub const TO_CLIENT: &[Kind] = &[
+pub const TO_CLIENT: &[MessageKindSpec] = &[
     (0x60, "accepted", 64),
     (0x61, "refused", 8 << 10),
     (0x62, "records", 8 << 20),
@@ -83,21 +84,21 @@ pub const TO_CLIENT: &[Kind] = &[
 ];
 
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
-pub const WARNING: u64 = 0;
+pub const WARNING_REQUEST_ID: u64 = 0;
 
 /// The longest reason of a drain, in bytes.
-pub const REASON_BYTES_MAX: usize = 1000;
+pub const DRAIN_REASON_BYTES_MAX: usize = 1000;
 
 /// A job, by its number or its uuid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WhichJob {
+pub enum JobRef {
     Id(u64),
     Uuid(JobUuid),
 }
 
 /// A job's record, encoded: the spool's number for its kind, and its payload (docs/formats/spool-format.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RecordBytes {
+pub struct EncodedRecord {
     pub kind: u16,
     pub payload: Vec<u8>,
 }
@@ -110,14 +111,14 @@ pub enum FromClient {
         request: u64,
         /// 128 random bits, made once for this job.
         key: [u8; 16],
-        wants: Box<Wants>,
+        resource_request: Box<ResourceRequest>,
         /// The job record in spool's format; it contains the job's uuid.
         record: Vec<u8>,
     },
     /// Subscribes to a job's records, starting behind record `after`.
     Attach {
         request: u64,
-        job: WhichJob,
+        job: JobRef,
         /// The last record that the subscriber has; 0: none.
         after: u64,
     },
@@ -125,12 +126,12 @@ pub enum FromClient {
     /// command, and is never asked to merge. Since version 6.
     Watch {
         request: u64,
-        job: WhichJob,
+        job: JobRef,
         after: u64,
     },
     Stop {
         request: u64,
-        job: WhichJob,
+        job: JobRef,
         /// 1 time limit, 2 interrupted, 3 signal, 4 broken pipe, 5 error, 6 cancelled.
         reason: u8,
         /// The signal, where that is the reason.
@@ -166,7 +167,7 @@ pub enum FromClient {
     /// as if they had not been signalled.
     Signal {
         request: u64,
-        job: WhichJob,
+        job: JobRef,
         signal: u8,
         subtask: Option<SubtaskId>,
         /// Only to the ranks' first processes, not to their process groups.
@@ -195,14 +196,14 @@ pub enum FromClient {
     },
     /// Lists the nodes of an allocation, with the cores that it holds there. Since version
     /// [`ALLOCATIONS_SINCE_VERSION`].
-    ListHeld {
+    ListAllocationNodes {
         request: u64,
         allocation: u64,
     },
     /// Queries queues, jobs or the site. Since version [`ALLOCATIONS_SINCE_VERSION`].
-    Inquire {
+    Query {
         request: u64,
-        inquiry: Inquiry,
+        query: SchedulerQuery,
     },
     ListJobs {
         request: u64,
@@ -214,7 +215,7 @@ pub enum FromClient {
     /// Lists subtasks of a job, in the order of their numbers.
     ListSubtasks {
         request: u64,
-        job: WhichJob,
+        job: JobRef,
         from: u32,
         /// The most subtasks to list.
         count_max: u32,
@@ -227,7 +228,7 @@ pub enum FromClient {
         reason: String,
     },
     /// Removes nodes that are gone for good from the scheduler's records.
-    Forget {
+    ForgetNodes {
         request: u64,
         nodes: Vec<String>,
     },
@@ -243,31 +244,31 @@ pub enum FromClient {
     /// Lists or controls the fail-over members. Since version 6.
     Failover {
         request: u64,
-        order: super::members::Order,
+        order: super::members::FailoverRequest,
     },
     /// Queries the accounting database. Since version [`ALLOCATIONS_SINCE_VERSION`].
-    Books {
+    Accounting {
         request: u64,
-        query: Box<Query>,
+        query: Box<AccountingQuery>,
     },
     /// A request about cron tables. The reply is the table's previous text, or the next runs. Since version
     /// [`ALLOCATIONS_SINCE_VERSION`].
     Cron {
         request: u64,
-        ask: cron::Ask,
+        action: cron::CronRequest,
     },
     /// Flow control: the subscriber has processed records up to `seq`, so more may be sent.
-    Window {
+    AckRecords {
         job: JobUuid,
         seq: u64,
     },
     /// Start no subtask that is predicted to take longer than this.
-    Horizon {
+    TimeHorizon {
         job: JobUuid,
         left_ns: u64,
     },
     /// Record a user's key, so that nodes know it.
-    Enrol(Box<Enrol>),
+    Enrol(Box<EnrolRequest>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -290,7 +291,7 @@ pub enum ToClient {
     Attached {
         request: u64,
         id: u64,
-        wants: Box<Wants>,
+        resource_request: Box<ResourceRequest>,
         /// The job record; empty if the subscriber already has records.
         record: Vec<u8>,
         /// The last record included in `state`; if `state` is empty, the last one that the subscriber has.
@@ -303,7 +304,7 @@ pub enum ToClient {
         job: JobUuid,
         /// Sequence number of the first record within the job.
         first_seq: u64,
-        records: Vec<RecordBytes>,
+        records: Vec<EncodedRecord>,
         /// Records up to this number are on disk.
         durable_seq: u64,
     },
@@ -339,32 +340,32 @@ pub enum ToClient {
         /// The user that the scheduler takes the command to run as.
         uid: u32,
         /// Each job that was named, and its outcome.
-        jobs: Vec<(u64, Cancelled)>,
+        jobs: Vec<(u64, CancelOutcome)>,
     },
     /// One page of accounting entries; after a full page the command requests the next.
-    Entries { request: u64, entries: Vec<Entry> },
+    AccountingEntries { request: u64, entries: Vec<AccountingEntry> },
     /// One part of an accounting report; the last part is empty.
-    Sums { request: u64, sums: Vec<Sum> },
+    AccountingTotals { request: u64, sums: Vec<AccountingTotals> },
     /// One part of the list of next cron runs; the last part is empty.
-    NextRuns { request: u64, runs: Vec<NextRun> },
+    NextRuns { request: u64, runs: Vec<NextCronRun> },
     /// Reply to [`SchedulerQuery::QueueStatus`].
-    Standing { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
+    QueueStatus { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
     /// Reply to [`SchedulerQuery::Site`].
-    Site { request: u64, site: Box<super::Site> },
+    Site { request: u64, site: Box<super::SiteStatus> },
     /// Reply to [`SchedulerQuery::Alarms`].
     Alarms { request: u64, alarms: Vec<super::alarms::AlarmRow> },
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
-    Details { request: u64, jobs: Vec<super::detail::Detail>, next: u64 },
+    Details { request: u64, jobs: Vec<super::detail::JobDetail>, next: u64 },
     /// Reply to [`SchedulerQuery::ClusterInfo`].
-    Setup { request: u64, setup: super::detail::Setup },
+    ClusterInfo { request: u64, setup: super::detail::ClusterInfo },
     /// Reply to `FailoverRequest::List`.
-    Members { request: u64, members: Vec<super::members::Member> },
+    Members { request: u64, members: Vec<super::members::FailoverMemberRow> },
     /// Reply to [`SchedulerQuery::Cores`].
     Cores { request: u64, cores: super::cores::NodeCores },
     /// Progress of the ranks that have reported something new.
-    Progress { job: JobUuid, said: Vec<RankProgress> },
+    Progress { job: JobUuid, ranks: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.
     Text { request: u64, text: String },
     /// The key is recorded. Contains what the user's peers file needs.
@@ -382,7 +383,7 @@ impl FromClient {
     pub fn checked_body(&self) -> Result<Vec<u8>, DecodeError> {
         let (kind, body) = (self.kind(), self.body());
         if FROM_CLIENT.iter().any(|(of, _, bytes_max)| *of == kind && body.len() > *bytes_max) {
-            return Err(DecodeError::Impossible("length"));
+            return Err(DecodeError::Invalid("length"));
         }
         Self::decode(kind, &body)?;
         Ok(body)

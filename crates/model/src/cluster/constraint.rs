@@ -1,53 +1,53 @@
 //! `--constraint`: an expression over the features of nodes.
 
-use crate::codec::{DecodeError, Format, Text};
+use crate::codec::{BoundedText, ByteFormat, DecodeError};
 use crate::layout;
 use std::fmt;
 
 const TEXT_BYTES_MAX: usize = 1024;
 const FEATURE_BYTES_MAX: usize = 64;
-const DEPTH_MAX: usize = 8;
-const FORM: &str = "wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]";
+const NESTING_DEPTH_MAX: usize = 8;
+const CONSTRAINT_SYNTAX: &str = "wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]";
 
 /// A parsed `--constraint` expression. Every node meets the empty constraint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Constraint {
     text: String,
-    chain: Chain,
+    chain: ConstraintChain,
     /// The number of alternatives in brackets; 0 if there are no brackets.
     choices: usize,
 }
 
 /// Terms, each with the operator before it. As in Slurm they are combined from left to right.
-type Chain = Vec<(Operator, Term)>;
+type ConstraintChain = Vec<(ConstraintOperator, ConstraintTerm)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Operator {
+enum ConstraintOperator {
     And,
     Or,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Term {
+enum ConstraintTerm {
     Feature(String),
-    Parentheses(Chain),
+    Parentheses(ConstraintChain),
     /// All nodes of a job must meet the same one of these terms.
-    Brackets(Chain),
+    Brackets(ConstraintChain),
 }
 
-fn is_of_feature(c: char) -> bool {
+fn is_feature_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "_-.:=+".contains(c)
 }
 
 impl Constraint {
     /// The form of a feature's name, for messages.
-    pub const FEATURE_FORM: &str = "a feature: 1 to 64 letters, digits or characters of _-.:=+";
+    pub const FEATURE_SYNTAX: &str = "a feature: 1 to 64 letters, digits or characters of _-.:=+";
 
     pub const NONE: Self = Self { text: String::new(), chain: Vec::new(), choices: 0 };
 
     #[must_use]
-    pub fn is_feature(name: &str) -> bool {
-        (1..=FEATURE_BYTES_MAX).contains(&name.len()) && name.chars().all(is_of_feature)
+    pub fn is_valid_feature(name: &str) -> bool {
+        (1..=FEATURE_BYTES_MAX).contains(&name.len()) && name.chars().all(is_feature_char)
     }
 
     /// Parses a constraint. The error is a one-line message.
@@ -61,10 +61,10 @@ impl Constraint {
         if text.contains('*') {
             return Err("counts of nodes are not supported: leave out *COUNT, or name the nodes with -w");
         }
-        let mut parser = Parser { rest: text, choices: 0 };
-        let chain = parser.chain(0)?;
+        let mut parser = ConstraintParser { rest: text, choices: 0 };
+        let chain = parser.parse_chain(0)?;
         if !parser.rest.is_empty() {
-            return Err(FORM);
+            return Err(CONSTRAINT_SYNTAX);
         }
         Ok(Self { text: text.to_owned(), chain, choices: parser.choices })
     }
@@ -76,7 +76,7 @@ impl Constraint {
 
     /// The features that the constraint mentions.
     pub fn features(&self) -> impl Iterator<Item = &str> {
-        self.text.split(|c| !is_of_feature(c)).filter(|name| !name.is_empty())
+        self.text.split(|c| !is_feature_char(c)).filter(|name| !name.is_empty())
     }
 
     /// The number of alternatives, one of which all nodes of a job must share: the terms of `[a|b]`, else 1.
@@ -92,19 +92,19 @@ impl Constraint {
     }
 
     #[must_use]
-    pub fn is_met_somehow(&self, features: &[String]) -> bool {
+    pub fn is_met_by_any_choice(&self, features: &[String]) -> bool {
         (0..self.choices()).any(|choice| self.is_met(choice, features))
     }
 }
 
-fn is_met(chain: &[(Operator, Term)], choice: usize, features: &[String]) -> bool {
+fn is_met(chain: &[(ConstraintOperator, ConstraintTerm)], choice: usize, features: &[String]) -> bool {
     chain.iter().fold(true, |so_far, (operator, term)| match operator {
-        Operator::And => so_far && term.is_met(choice, features),
-        Operator::Or => so_far || term.is_met(choice, features),
+        ConstraintOperator::And => so_far && term.is_met(choice, features),
+        ConstraintOperator::Or => so_far || term.is_met(choice, features),
     })
 }
 
-impl Term {
+impl ConstraintTerm {
     fn is_met(&self, choice: usize, features: &[String]) -> bool {
         match self {
             Self::Feature(name) => features.contains(name),
@@ -114,53 +114,58 @@ impl Term {
     }
 }
 
-struct Parser<'a> {
+struct ConstraintParser<'a> {
     rest: &'a str,
     choices: usize,
 }
 
-impl Parser<'_> {
-    fn take(&mut self, any_of: &[char]) -> bool {
+impl ConstraintParser<'_> {
+    fn consume(&mut self, any_of: &[char]) -> bool {
         self.rest.strip_prefix(any_of).map(|rest| self.rest = rest).is_some()
     }
 
-    fn chain(&mut self, depth: usize) -> Result<Chain, &'static str> {
-        if depth > DEPTH_MAX {
+    fn parse_chain(&mut self, depth: usize) -> Result<ConstraintChain, &'static str> {
+        if depth > NESTING_DEPTH_MAX {
             return Err("parentheses are nested more than 8 deep");
         }
-        let mut chain = vec![(Operator::And, self.term(depth)?)];
+        let mut chain = vec![(ConstraintOperator::And, self.parse_term(depth)?)];
         loop {
-            let operator = if self.take(&['&', ',']) {
-                Operator::And
-            } else if self.take(&['|']) {
-                Operator::Or
+            let operator = if self.consume(&['&', ',']) {
+                ConstraintOperator::And
+            } else if self.consume(&['|']) {
+                ConstraintOperator::Or
             } else {
                 return Ok(chain);
             };
-            chain.push((operator, self.term(depth)?));
+            chain.push((operator, self.parse_term(depth)?));
         }
     }
 
-    fn term(&mut self, depth: usize) -> Result<Term, &'static str> {
-        if self.take(&['(']) {
-            let chain = self.chain(depth + 1)?;
-            return self.take(&[')']).then_some(Term::Parentheses(chain)).ok_or(FORM);
+    fn parse_term(&mut self, depth: usize) -> Result<ConstraintTerm, &'static str> {
+        if self.consume(&['(']) {
+            let chain = self.parse_chain(depth + 1)?;
+            return self
+                .consume(&[')'])
+                .then_some(ConstraintTerm::Parentheses(chain))
+                .ok_or(CONSTRAINT_SYNTAX);
         }
-        if self.take(&['[']) {
+        if self.consume(&['[']) {
             if depth > 0 || self.choices > 0 {
                 return Err("a constraint has one pair of brackets at most, outside all parentheses");
             }
-            let terms = self.chain(1)?;
-            if terms.iter().skip(1).any(|(operator, _)| *operator == Operator::And) {
+            let terms = self.parse_chain(1)?;
+            if terms.iter().skip(1).any(|(operator, _)| *operator == ConstraintOperator::And) {
                 return Err("terms in brackets are joined by |, as in [(a&b)|c]");
             }
             self.choices = terms.len();
-            return self.take(&[']']).then_some(Term::Brackets(terms)).ok_or(FORM);
+            return self.consume(&[']']).then_some(ConstraintTerm::Brackets(terms)).ok_or(CONSTRAINT_SYNTAX);
         }
         let (name, rest) =
-            self.rest.split_at(self.rest.find(|c| !is_of_feature(c)).unwrap_or(self.rest.len()));
+            self.rest.split_at(self.rest.find(|c| !is_feature_char(c)).unwrap_or(self.rest.len()));
         self.rest = rest;
-        Constraint::is_feature(name).then(|| Term::Feature(name.to_owned())).ok_or(FORM)
+        Constraint::is_valid_feature(name)
+            .then(|| ConstraintTerm::Feature(name.to_owned()))
+            .ok_or(CONSTRAINT_SYNTAX)
     }
 }
 
@@ -170,8 +175,8 @@ impl fmt::Display for Constraint {
     }
 }
 
-layout!([F: Format] F: Constraint, 4, |constraint, w| w.bytes(constraint.text.as_bytes()), |r| {
-    Constraint::parse(&Text::<TEXT_BYTES_MAX>::get(r)?).map_err(|_| DecodeError::Impossible("constraint"))
+layout!([F: ByteFormat] F: Constraint, 4, |constraint, w| w.bytes(constraint.text.as_bytes()), |r| {
+    Constraint::parse(&BoundedText::<TEXT_BYTES_MAX>::get(r)?).map_err(|_| DecodeError::Invalid("constraint"))
 });
 
 #[cfg(test)]
@@ -179,7 +184,7 @@ mod tests {
     use super::*;
 
     /// For each choice, which of three nodes meet it.
-    fn nodes(text: &str) -> Vec<String> {
+    fn matching_nodes(text: &str) -> Vec<String> {
         let constraint = Constraint::parse(text).unwrap();
         let all = [("1", ["a", "x"]), ("2", ["b", "x"]), ("3", ["b", "c"])];
         let meeting = |choice| {
@@ -206,12 +211,12 @@ mod tests {
             ("x&[a|b]", &["1", "2"]),
             ("[(b&c)|a]", &["3", "1"]),
         ] {
-            assert_eq!(nodes(text), wanted, "{text}");
+            assert_eq!(matching_nodes(text), wanted, "{text}");
         }
     }
 
     #[test]
-    fn other_forms_are_refused() {
+    fn malformed_constraints_are_rejected() {
         let deep = format!("{}a{}", "(".repeat(500), ")".repeat(500));
         let forms =
             ["a*2", "[a*1&b*1]", "[a&b]", "[a|b]&[c|d]", "([a|b])", "a&", "|a", "a b", "(a", "a)", "[]", "é"];

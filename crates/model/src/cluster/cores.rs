@@ -1,24 +1,24 @@
 //! The cores of a node, and the attempts that run there. Since version 6.
 
-use crate::wire::Wire;
+use crate::wire::WireFormat;
 use crate::{CpuSet, SubtaskId, Topology, layouts};
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeCores {
     /// `None` until the node registers.
     pub topology: Option<Topology>,
-    pub running: Vec<Occupant>,
+    pub running: Vec<CoreOccupant>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Occupant {
+pub struct CoreOccupant {
     pub job: u64,
     pub subtask: SubtaskId,
     /// The attempt's CPUs; empty if unbound.
     pub cpus: CpuSet,
 }
 
-layouts! { Wire;
+layouts! { WireFormat;
     struct NodeCores { topology, running }
-    struct Occupant { job, subtask, cpus }
+    struct CoreOccupant { job, subtask, cpus }
 }

@@ -1,18 +1,18 @@
 //! Recurring jobs: a user's table as dccron installs it, and the rows that list next runs.
 
-use super::Wants;
-use super::books::{Row, row};
+use super::ResourceRequest;
+use super::books::{AccountingRow, row};
 
 /// The longest text of a table, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
 /// The longest encoded table, in bytes: it is one record of the journal.
 pub const TABLE_BYTES_MAX: usize = 1000 << 10;
 /// The most entries of a table.
-pub const ENTRIES_MAX: usize = 100;
+pub const CRON_ENTRIES_MAX: usize = 100;
 
 /// The rule for a run that is due while the previous one has not ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Overlap {
+pub enum CronOverlap {
     #[default]
     Skip = 0,
     Queue = 1,
@@ -20,7 +20,7 @@ pub enum Overlap {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Entry {
+pub struct CronEntry {
     /// 1-based line of the entry in the table's text.
     pub line: u32,
     /// Five fields, or a word such as `@daily`.
@@ -29,25 +29,25 @@ pub struct Entry {
     pub zone: String,
     /// Identifies the entry across edits of the table.
     pub command: String,
-    pub overlap: Overlap,
+    pub overlap: CronOverlap,
     /// Whether runs that were missed during down time are made up for by one run.
     pub catches_up: bool,
-    pub wants: Wants,
+    pub resource_request: ResourceRequest,
     /// The job record of each run, except for its uuid.
     pub record: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Table {
+pub struct CronTable {
     /// The table as the user wrote it; empty if there is no table.
     pub text: String,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<CronEntry>,
 }
 
 /// A request about tables. Without a uid it means the sender's table.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Ask {
-    Install(Table),
+pub enum CronRequest {
+    Install(CronTable),
     Show {
         uid: Option<u32>,
     },
@@ -55,7 +55,7 @@ pub enum Ask {
         uid: Option<u32>,
     },
     /// The next runs of these users (empty: of all), soonest first.
-    Runs {
+    NextRuns {
         uids: Vec<u32>,
         count_max: u32,
     },
@@ -64,7 +64,7 @@ pub enum Ask {
 row! {
     /// An entry's next run. `next_s` is in seconds since 1970; it and `last_job` are 0 if there is none.
     /// `note` says why the last run was not submitted.
-    NextRun {
+    NextCronRun {
         numbers: uid, line, next_s, last_job;
         texts: name, schedule, zone, note;
     }

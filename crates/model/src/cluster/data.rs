@@ -7,30 +7,30 @@
 //! Kinds 0xa0–0xaf come from the connecting side, 0xb0–0xbf from the accepting node. No message contains a path: jobs,
 //! subtasks, attempts and steps are numbers, and broadcast files are identified by their hash.
 
-use super::Kind;
+use super::MessageKindSpec;
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
-pub const PIECE_BYTES_MAX: usize = 256 << 10;
+pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The most results in one request.
 pub const RESULTS_MAX: usize = 4096;
 /// The most checkpoints in one request or list.
 pub const COPIES_MAX: usize = 4096;
 /// Maximum number of nodes that a file is forwarded to.
-pub const BELOW_MAX: usize = 65_536;
+pub const FORWARD_NODES_MAX: usize = 65_536;
 /// The most frames of a backtrace, and the longest text of one, in bytes.
-pub const FRAMES_MAX: usize = 256;
-pub const FRAME_BYTES_MAX: usize = 500;
+pub const BACKTRACE_FRAMES_MAX: usize = 256;
+pub const BACKTRACE_FRAME_BYTES_MAX: usize = 500;
 /// The longest body of [`DataRequest::Run`], in bytes.
 pub const RUN_BYTES_MAX: usize = 128 << 10;
 
 /// Prefix of a node's notice that it makes no copies for a job.
-pub const NOT_COPIED: &str = "checkpoints and results are not copied to another node";
+pub const NO_REPLICATION_NOTICE: &str = "checkpoints and results are not copied to another node";
 
 /// The data message kinds that the connecting side may send.
-pub const FROM_DATA: &[Kind] = &[
+pub const FROM_DATA: &[MessageKindSpec] = &[
     (0xa0, "fetch results", 32 + RESULTS_MAX * 28),
     (0xa1, "put copy", 256),
-    (0xa2, "piece", PIECE_BYTES_MAX + 4),
+    (0xa2, "piece", CHUNK_BYTES_MAX + 4),
     (0xa3, "list copies", 64 + COPIES_MAX * 8),
     (0xa4, "get copy", 64),
     (0xa5, "push file", 8 << 20),
@@ -47,27 +47,27 @@ pub const FROM_DATA: &[Kind] = &[
 ];
 
 /// The data message kinds that the accepting node may send.
-pub const TO_DATA: &[Kind] = &[
-    (0xb0, "result", PIECE_BYTES_MAX + 64),
-    (0xb1, "piece", PIECE_BYTES_MAX + 4),
+pub const TO_DATA: &[MessageKindSpec] = &[
+    (0xb0, "result", CHUNK_BYTES_MAX + 64),
+    (0xb1, "piece", CHUNK_BYTES_MAX + 4),
     (0xb2, "no result", 8 << 10),
     (0xb3, "done", 0),
     (0xb4, "copies", 64 + COPIES_MAX * 16),
     (0xb5, "length", 16),
     (0xb6, "passed on", 8 << 20),
     (0xb7, "no", 8 << 10),
-    (0xb8, "backtrace", (FRAMES_MAX + 8) * (FRAME_BYTES_MAX + 4)),
-    (0xb9, "errors", PIECE_BYTES_MAX + 4),
+    (0xb8, "backtrace", (BACKTRACE_FRAMES_MAX + 8) * (BACKTRACE_FRAME_BYTES_MAX + 4)),
+    (0xb9, "errors", CHUNK_BYTES_MAX + 4),
     (0xba, "written", 64),
     (0xbb, "exited", 64),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct WantedResult {
+pub struct ResultRequest {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     /// Payload offset to start at, in bytes; the part before it was received on another connection.
-    pub at: u64,
+    pub offset: u64,
     /// The result's description from the journal.
     pub meta: ResultMeta,
 }
@@ -84,7 +84,7 @@ pub struct NodeAddress {
 
 /// The stack of one thread of a rank's process.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Backtrace {
+pub struct ThreadBacktrace {
     pub rank: Rank,
     pub subtask: SubtaskId,
     pub pid: u32,
@@ -99,13 +99,13 @@ pub struct Backtrace {
 
 /// Messages from the connecting side to a node's dcd.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FromData {
+pub enum DataRequest {
     /// Requests results, which are sent one after another and followed by [`DataReply::Done`]. More may be requested
     /// before that.
     FetchResults {
         job: JobUuid,
         /// At most [`RESULTS_MAX`].
-        wanted: Vec<WantedResult>,
+        results: Vec<ResultRequest>,
     },
     /// Asks the node to store a copy of a checkpoint. [`DataReply::Length`] says whether to send its chunks,
     /// [`DataReply::Done`] that it is on disk.
@@ -118,12 +118,12 @@ pub enum FromData {
         /// The sending node; if it is lost, the copy is forwarded. This field and the next two exist since version 7.
         from: String,
         /// The subtask's checkpoints to retain when newer ones arrive, at most two; empty: unchanged.
-        held: Vec<Restart>,
+        retained: Vec<Restart>,
         /// This is a copy of a copy: `retained` adds to the earlier list, which may be newer.
-        is_passed_on: bool,
+        is_forwarded: bool,
     },
     /// The next bytes of the announced data.
-    Piece(Vec<u8>),
+    Chunk(Vec<u8>),
     /// Asks for the newest checkpoints that the node has of each of these subtasks, from attempts before
     /// the given ones.
     ListCopies {
@@ -155,7 +155,7 @@ pub enum FromData {
         uid: u32,
     },
     /// Copies of this job's checkpoints and results are no longer needed.
-    Forget {
+    DropCopies {
         job: JobUuid,
     },
     /// To a starter: a file to place beside the job's kernel. The chunks follow; the reply is [`DataReply::Done`] once
@@ -209,7 +209,7 @@ pub enum FromData {
 
 /// Messages from a node's dcd to the connecting side.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ToData {
+pub enum DataReply {
     /// A result's header and first chunk; the remaining chunks follow.
     Result {
         /// Index in the request's list, from 0.
@@ -221,10 +221,10 @@ pub enum ToData {
         values_per_cell: u32,
         /// Length from the requested offset on, in bytes.
         bytes: u64,
-        piece: Vec<u8>,
+        chunk: Vec<u8>,
     },
     /// The next bytes of the announced data.
-    Piece(Vec<u8>),
+    Chunk(Vec<u8>),
     /// The node does not have this result.
     NoResult {
         index: u32,
@@ -238,15 +238,15 @@ pub enum ToData {
     /// here already, a requested one does not exist.
     Length(Option<u64>),
     /// The file has reached this node and all target nodes except those in `failed`.
-    PassedOn {
+    Forwarded {
         /// Names of the nodes that lack the file, each with the reason.
         failed: Vec<(String, String)>,
     },
     /// The request failed for this reason. The connection remains usable.
-    No(String),
-    Backtrace(Backtrace),
+    Refused(String),
+    Backtrace(ThreadBacktrace),
     /// A chunk of the command's standard error; its standard output comes as [`DataReply::Chunk`].
-    Errors(Vec<u8>),
+    Stderr(Vec<u8>),
     /// The last chunk of the command's input has been written.
     Written,
     /// The command's status, as a shell shows it.

@@ -1,58 +1,61 @@
 //! The data messages: each survives encoding and decoding, and has exactly these bytes.
 
 use super::data::*;
-use super::tests::check;
+use super::tests::assert_round_trips;
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 const JOB: JobUuid = JobUuid([7; 16]);
 const RESTART: Restart = Restart { attempt: Attempt(2), step: 9 };
 
-fn from_data() -> Vec<FromData> {
+fn sample_requests() -> Vec<DataRequest> {
     let (subtask, attempt) = (SubtaskId(1), Attempt(2));
     let meta = ResultMeta { len: 4, crc: 5 };
     let node = NodeAddress { name: "n1".into(), address: "n1:7".into(), fingerprint: "dc1:x".into() };
     vec![
-        FromData::FetchResults { job: JOB, wanted: vec![WantedResult { subtask, attempt, at: 3, meta }] },
-        FromData::PutCopy {
+        DataRequest::FetchResults {
+            job: JOB,
+            results: vec![ResultRequest { subtask, attempt, offset: 3, meta }],
+        },
+        DataRequest::PutCopy {
             job: JOB,
             subtask,
             restart: RESTART,
             bytes: 6,
             from: String::new(),
-            held: Vec::new(),
-            is_passed_on: false,
+            retained: Vec::new(),
+            is_forwarded: false,
         },
-        FromData::Piece(vec![1, 2]),
-        FromData::ListCopies { job: JOB, below: vec![(subtask, attempt)] },
-        FromData::GetCopy { job: JOB, subtask, restart: RESTART },
-        FromData::PushFile { hash: [8; 32], bytes: 9, uid: 10, below: vec![node] },
-        FromData::GetFile { hash: [8; 32], uid: 10 },
-        FromData::Forget { job: JOB },
-        FromData::PutFile { name: "mask.nc".into(), bytes: 9 },
-        FromData::WatchCopies { job: JOB },
+        DataRequest::Chunk(vec![1, 2]),
+        DataRequest::ListCopies { job: JOB, below: vec![(subtask, attempt)] },
+        DataRequest::GetCopy { job: JOB, subtask, restart: RESTART },
+        DataRequest::PushFile { hash: [8; 32], bytes: 9, uid: 10, below: vec![node] },
+        DataRequest::GetFile { hash: [8; 32], uid: 10 },
+        DataRequest::DropCopies { job: JOB },
+        DataRequest::PutFile { name: "mask.nc".into(), bytes: 9 },
+        DataRequest::WatchCopies { job: JOB },
     ]
 }
 
-fn to_data() -> Vec<ToData> {
+fn sample_replies() -> Vec<DataReply> {
     vec![
-        ToData::Result { index: 1, dtype: 2, layout: 3, values_per_cell: 4, bytes: 5, piece: vec![6] },
-        ToData::Piece(vec![1]),
-        ToData::NoResult { index: 1, why: "no".into() },
-        ToData::Done,
-        ToData::Copies(vec![(SubtaskId(1), RESTART)]),
-        ToData::Length(Some(3)),
-        ToData::PassedOn { failed: vec![("n2".into(), "away".into())] },
-        ToData::No("no".into()),
+        DataReply::Result { index: 1, dtype: 2, layout: 3, values_per_cell: 4, bytes: 5, chunk: vec![6] },
+        DataReply::Chunk(vec![1]),
+        DataReply::NoResult { index: 1, why: "no".into() },
+        DataReply::Done,
+        DataReply::Copies(vec![(SubtaskId(1), RESTART)]),
+        DataReply::Length(Some(3)),
+        DataReply::Forwarded { failed: vec![("n2".into(), "away".into())] },
+        DataReply::Refused("no".into()),
     ]
 }
 
-fn from_data_6() -> Vec<FromData> {
-    let run = FromData::Run { job: JOB, argv: vec![b"ps".to_vec()] };
-    let items = FromData::Items { job: JOB, is_framed: true, deaths_max: 3 };
-    vec![FromData::Stacks { job: JOB }, run, FromData::Signal(2), FromData::Written, items]
+fn sample_requests_v6() -> Vec<DataRequest> {
+    let run = DataRequest::Run { job: JOB, argv: vec![b"ps".to_vec()] };
+    let items = DataRequest::Items { job: JOB, is_framed: true, deaths_max: 3 };
+    vec![DataRequest::Stacks { job: JOB }, run, DataRequest::Signal(2), DataRequest::Written, items]
 }
 
-const PUT_RESULT: FromData = FromData::PutResult {
+const PUT_RESULT: DataRequest = DataRequest::PutResult {
     job: JOB,
     subtask: SubtaskId(1),
     attempt: Attempt(2),
@@ -61,8 +64,8 @@ const PUT_RESULT: FromData = FromData::PutResult {
     from: String::new(),
 };
 
-fn to_data_6() -> Vec<ToData> {
-    let backtrace = Backtrace {
+fn sample_replies_v6() -> Vec<DataReply> {
+    let backtrace = ThreadBacktrace {
         rank: Rank(1),
         subtask: SubtaskId(2),
         pid: 3,
@@ -71,35 +74,45 @@ fn to_data_6() -> Vec<ToData> {
         frames: vec!["f".into()],
         error: "e".into(),
     };
-    vec![ToData::Backtrace(backtrace), ToData::Errors(vec![1]), ToData::Written, ToData::Exited(3)]
+    vec![
+        DataReply::Backtrace(backtrace),
+        DataReply::Stderr(vec![1]),
+        DataReply::Written,
+        DataReply::Exited(3),
+    ]
 }
 
 #[test]
-fn every_message_of_data_is_what_it_was() {
-    check(
-        &[from_data(), from_data_6(), vec![PUT_RESULT]].concat(),
+fn data_messages_round_trip() {
+    assert_round_trips(
+        &[sample_requests(), sample_requests_v6(), vec![PUT_RESULT]].concat(),
         FROM_DATA,
         |m| (m.kind(), m.body()),
-        FromData::decode,
+        DataRequest::decode,
     );
-    check(&[to_data(), to_data_6()].concat(), TO_DATA, |m| (m.kind(), m.body()), ToData::decode);
+    assert_round_trips(
+        &[sample_replies(), sample_replies_v6()].concat(),
+        TO_DATA,
+        |m| (m.kind(), m.body()),
+        DataReply::decode,
+    );
 }
 
-fn hex((kind, body): (u8, Vec<u8>)) -> String {
+fn hex_line((kind, body): (u8, Vec<u8>)) -> String {
     let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{kind:02x} {digits}\n")
 }
 
 #[test]
-fn the_bytes_of_a_result_s_copy_are_these() {
+fn put_result_matches_golden_bytes() {
     let wanted = format!("af {}010000000200000001030000000400000000000000\n", "07".repeat(16));
-    assert_eq!(hex((PUT_RESULT.kind(), PUT_RESULT.body())), wanted);
+    assert_eq!(hex_line((PUT_RESULT.kind(), PUT_RESULT.body())), wanted);
 }
 
 #[test]
-fn the_bytes_of_visits_are_these() {
-    let mut text: String = from_data_6().iter().map(|m| hex((m.kind(), m.body()))).collect();
-    text.extend(to_data_6().iter().map(|m| hex((m.kind(), m.body()))));
+fn exec_session_messages_match_golden_bytes() {
+    let mut text: String = sample_requests_v6().iter().map(|m| hex_line((m.kind(), m.body()))).collect();
+    text.extend(sample_replies_v6().iter().map(|m| hex_line((m.kind(), m.body()))));
     let job = "07".repeat(16);
     let backtrace = "010000000200000003000000010000006b010100000001000000660100000065";
     let golden = format!(
@@ -109,25 +122,25 @@ fn the_bytes_of_visits_are_these() {
 }
 
 #[test]
-fn what_is_too_much_is_refused() {
-    let piece = FromData::Piece(vec![0; PIECE_BYTES_MAX + 1]).body();
-    assert!(FromData::decode(0xa2, &piece).is_err());
+fn oversized_or_unsafe_data_messages_are_rejected() {
+    let piece = DataRequest::Chunk(vec![0; CHUNK_BYTES_MAX + 1]).body();
+    assert!(DataRequest::decode(0xa2, &piece).is_err());
     let below = vec![(SubtaskId(1), Attempt(2)); COPIES_MAX + 1];
-    assert!(FromData::decode(0xa3, &FromData::ListCopies { job: JOB, below }.body()).is_err());
+    assert!(DataRequest::decode(0xa3, &DataRequest::ListCopies { job: JOB, below }.body()).is_err());
     for name in ["", "..", "a/b", ".tmp-1"] {
-        let body = FromData::PutFile { name: name.into(), bytes: 1 }.body();
-        assert!(FromData::decode(0xa8, &body).is_err(), "{name:?}");
+        let body = DataRequest::PutFile { name: name.into(), bytes: 1 }.body();
+        assert!(DataRequest::decode(0xa8, &body).is_err(), "{name:?}");
     }
     // A count larger than the input allocates nothing.
     let mut body = JOB.0.to_vec();
     body.extend(u32::MAX.to_le_bytes());
-    assert!(FromData::decode(0xa0, &body).is_err());
+    assert!(DataRequest::decode(0xa0, &body).is_err());
 }
 
 #[test]
-fn the_bytes_of_data_are_these() {
-    let mut text: String = from_data().iter().map(|m| hex((m.kind(), m.body()))).collect();
-    text.extend(to_data().iter().map(|m| hex((m.kind(), m.body()))));
+fn data_messages_match_golden_bytes() {
+    let mut text: String = sample_requests().iter().map(|m| hex_line((m.kind(), m.body()))).collect();
+    text.extend(sample_replies().iter().map(|m| hex_line((m.kind(), m.body()))));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cluster/data_golden.hex");
     if std::env::var_os("DC_REWRITE").is_some() {
         std::fs::write(path, &text).expect("the file can be written");

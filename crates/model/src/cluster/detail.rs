@@ -1,41 +1,41 @@
 //! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)). Since version 6.
 
-use super::Wants;
-use crate::codec::{CutText, Delimited, List};
+use super::ResourceRequest;
+use crate::codec::{BoundedList, LengthPrefixed, TruncatedText};
 use crate::job::Array;
 use crate::layouts;
-use crate::wire::Wire;
+use crate::wire::WireFormat;
 
 pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
 
 /// Selects jobs. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Selection {
+pub struct JobDetailFilter {
     /// Selects these jobs and, with `include_steps`, the jobs in their allocations.
     pub ids: Vec<u64>,
     pub uids: Vec<u32>,
     pub names: Vec<String>,
-    pub ended: bool,
+    pub include_ended: bool,
     /// Whether jobs in another job's allocation are included.
-    pub steps: bool,
+    pub include_steps: bool,
     /// Whether to fill [`JobDetail::files`], for which the scheduler decodes each job's record.
-    pub files: bool,
+    pub include_files: bool,
     /// The lowest job number.
-    pub from: u64,
+    pub first_id: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Detail {
+pub struct JobDetail {
     pub id: u64,
     pub uid: u32,
     pub name: String,
     /// The job's resource request, without inputs and state.
-    pub wants: Box<Wants>,
+    pub resource_request: Box<ResourceRequest>,
     pub is_array: bool,
     /// For an array, the maximum number of tasks at a time.
     pub ranks: u32,
     /// Counted resources of a script on each node, or of a rank.
-    pub resources: crate::Counts,
+    pub resources: crate::GresCounts,
     pub priority: u64,
     /// Dates are in ms since 1970; 0: none.
     pub submitted_ms: u64,
@@ -43,15 +43,15 @@ pub struct Detail {
     /// The time limit, for an array that of each task; 0: none.
     pub limit_ms: u64,
     /// Filled only for users who may attach to the job.
-    pub files: Option<Box<Files>>,
+    pub files: Option<Box<JobRecordDetail>>,
     /// One entry for a plain job. An array has one for each running task and one for all pending tasks; its ended tasks
     /// are in the accounting database.
-    pub runs: Vec<Run>,
+    pub runs: Vec<JobRunDetail>,
 }
 
 /// Details taken from the job record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Files {
+pub struct JobRecordDetail {
     pub program: String,
     pub cwd: String,
     /// The job's SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once the job has ended.
@@ -64,7 +64,7 @@ pub struct Files {
 
 /// The state of a job, or of tasks of an array.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Run {
+pub struct JobRunDetail {
     pub tasks: Option<Array>,
     /// As in [`super::JobRow`], or `suspended`.
     pub state: String,
@@ -83,10 +83,10 @@ pub struct Run {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Setup {
+pub struct ClusterInfo {
     pub name: String,
     /// How long an ended job is listed: Slurm's MinJobAge.
-    pub keep_ms: u64,
+    pub min_job_age_ms: u64,
     pub lease_ms: u64,
     pub jobs_max: u64,
     /// The most tasks of an array.
@@ -99,15 +99,15 @@ pub struct Setup {
     pub now_ms: u64,
 }
 
-type Cut = CutText<4096>;
+type DetailText = TruncatedText<4096>;
 
-layouts! { Wire;
-    struct Selection { ids, uids, names: List<Cut>, ended, steps, files, from }
-    struct Detail {
-        id, uid, name: Cut, wants: Delimited<Wire>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
+layouts! { WireFormat;
+    struct JobDetailFilter { ids, uids, names: BoundedList<DetailText>, include_ended, include_steps, include_files, first_id }
+    struct JobDetail {
+        id, uid, name: DetailText, resource_request: LengthPrefixed<WireFormat>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
         runs,
     }
-    struct Files { program: Cut, cwd: Cut, tasks, stdin: Cut, stdout: Cut, stderr: Cut }
-    struct Run { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
-    struct Setup { name, keep_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
+    struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
+    struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
+    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
 }

@@ -3,14 +3,14 @@
 
 /// A request from a command or a submit host to record a user's key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Enrol {
+pub struct EnrolRequest {
     pub request: u64,
     /// The user that a submit host enrols as a proxy; empty: the user at the other end of the socket.
     pub user: String,
     /// The cluster named in the user's peers file; zeros: the user has none yet.
-    pub knows: [u8; 16],
+    pub known_cluster: [u8; 16],
     /// The public key, Ed25519.
-    pub public: [u8; 32],
+    pub public_key: [u8; 32],
     /// A signature made with the secret key: proves that the key is this user's.
     pub signature: [u8; 64],
     /// If a node is the proxy: the job that the command runs in. The key is removed when the job ends.

@@ -7,7 +7,7 @@
 use std::fmt::Write;
 
 /// File name for a job's domain that came from a pipe. No user file has this name.
-pub const DOMAIN_NAME: &str = ".dc-domain";
+pub const PIPED_DOMAIN_FILE_NAME: &str = ".dc-domain";
 /// The most files of a job.
 pub const FILES_MAX: usize = 1024;
 
@@ -23,7 +23,7 @@ pub struct JobFile {
 }
 
 #[must_use]
-pub fn hex(hash: &[u8; 32]) -> String {
+pub fn hash_to_hex(hash: &[u8; 32]) -> String {
     hash.iter().fold(String::with_capacity(64), |mut text, byte| {
         // Writing to a String cannot fail.
         let _ = write!(text, "{byte:02x}");
@@ -31,7 +31,7 @@ pub fn hex(hash: &[u8; 32]) -> String {
     })
 }
 
-fn unhex(text: &str) -> Option<[u8; 32]> {
+fn hash_from_hex(text: &str) -> Option<[u8; 32]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
         b'a'..=b'f' => Some(byte - b'a' + 10),
@@ -50,7 +50,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 
 /// Whether a file may have this name: a single path component that is not a temporary name.
 #[must_use]
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_file_name(name: &str) -> bool {
     let is_dots = name == "." || name == "..";
     !name.is_empty()
         && name.len() <= 255
@@ -60,16 +60,16 @@ pub fn is_name(name: &str) -> bool {
 }
 
 #[must_use]
-pub fn write(files: &[JobFile]) -> String {
+pub fn format_file_list(files: &[JobFile]) -> String {
     let one = |file: &JobFile| {
-        format!("{}:{}:{}", hex(&file.hash), if file.is_kernel { 'k' } else { 'f' }, file.name)
+        format!("{}:{}:{}", hash_to_hex(&file.hash), if file.is_kernel { 'k' } else { 'f' }, file.name)
     };
     files.iter().map(one).collect::<Vec<_>>().join("/")
 }
 
 /// Parses a list; `None` if it is malformed.
 #[must_use]
-pub fn read(text: &str) -> Option<Vec<JobFile>> {
+pub fn parse_file_list(text: &str) -> Option<Vec<JobFile>> {
     let files: Vec<JobFile> = text
         .split('/')
         .map(|one| {
@@ -80,8 +80,8 @@ pub fn read(text: &str) -> Option<Vec<JobFile>> {
                 "f" => false,
                 _ => return None,
             };
-            is_name(name).then_some(())?;
-            Some(JobFile { hash: unhex(hash)?, is_kernel, name: name.to_owned() })
+            is_valid_file_name(name).then_some(())?;
+            Some(JobFile { hash: hash_from_hex(hash)?, is_kernel, name: name.to_owned() })
         })
         .take(FILES_MAX + 1)
         .collect::<Option<_>>()?;
@@ -93,10 +93,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn file_list_round_trips_and_rejects_malformed() {
         let file = |name: &str, is_kernel| JobFile { hash: [0xa7; 32], is_kernel, name: name.to_owned() };
         let files = vec![file("mask: v2.nc", false), file("k", true)];
-        assert_eq!(read(&write(&files)), Some(files));
+        assert_eq!(parse_file_list(&format_file_list(&files)), Some(files));
         let hash = "a7".repeat(32);
         for bad in [
             String::new(),
@@ -112,7 +112,7 @@ mod tests {
             format!("{hash}:f:a/"),
             vec![format!("{hash}:f:a"); FILES_MAX + 1].join("/"),
         ] {
-            assert_eq!(read(&bad), None, "{bad}");
+            assert_eq!(parse_file_list(&bad), None, "{bad}");
         }
     }
 }

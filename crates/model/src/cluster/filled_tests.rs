@@ -1,13 +1,13 @@
 //! Golden bytes of messages whose fields all differ, so that swapping two fields is detected.
 
-use super::books::{Entry, Row, Sum};
-use super::cron::{self, Ask, NextRun, Overlap};
+use super::books::{AccountingEntry, AccountingRow, AccountingTotals};
+use super::cron::{self, CronOverlap, CronRequest, NextCronRun};
 use super::*;
-use crate::wire::Enforced;
-use crate::{Counts, JobUuid};
+use crate::wire::EnforcedLimits;
+use crate::{GresCounts, JobUuid};
 
-fn ticket() -> Ticket {
-    Ticket {
+fn sample_scheduling_info() -> SchedulingInfo {
+    SchedulingInfo {
         queue: "night".into(),
         account: "sea".into(),
         submitted: 1,
@@ -21,70 +21,79 @@ fn ticket() -> Ticket {
     }
 }
 
-fn counts(text: &str) -> Counts {
-    Counts::parse(text).unwrap()
+fn counts(text: &str) -> GresCounts {
+    GresCounts::parse(text).unwrap()
 }
 
 /// Resource requests that each end with a different appended field.
-fn wants() -> Vec<Wants> {
-    let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
-    let holds = AllocationWants { nodes, cores: 2, resources: counts("gpu:a100:2"), time_limit_ns: None };
-    let none = Wants::default;
+fn sample_requests() -> Vec<ResourceRequest> {
+    let nodes = NodeRequest { nodes_min: 1, ..NodeRequest::default() };
+    let holds = AllocationRequest { nodes, cores: 2, resources: counts("gpu:a100:2"), time_limit_ns: None };
+    let none = ResourceRequest::default;
     vec![
-        Wants { keep: true, ..none() },
-        Wants { allocation: Some(1), ..none() },
-        Wants { state: vec![2], ..none() },
-        Wants { holds: Some(holds.into()), ..none() },
-        Wants { waits: Waits { awaits_resume: true, ..Waits::default() }, ..none() },
-        Wants { ticket: ticket(), ..none() },
-        Wants { no_requeue: true, ..none() },
-        Wants { priority: 3, task_time_s: Some(4), ..none() },
+        ResourceRequest { keep_dirs: true, ..none() },
+        ResourceRequest { allocation: Some(1), ..none() },
+        ResourceRequest { resume_state: vec![2], ..none() },
+        ResourceRequest { own_allocation: Some(holds.into()), ..none() },
+        ResourceRequest { waits: Waits { awaits_resume: true, ..Waits::default() }, ..none() },
+        ResourceRequest { scheduling: sample_scheduling_info(), ..none() },
+        ResourceRequest { no_requeue: true, ..none() },
+        ResourceRequest { priority: 3, task_time_s: Some(4), ..none() },
     ]
 }
 
-fn row<R: Row>() -> Vec<R> {
-    let mut row = R::default();
-    let (numbers, texts) = row.fields_mut();
-    numbers.into_iter().zip(1..).take(R::FIRST.0).for_each(|(field, number)| *field = number);
-    texts.into_iter().zip(&R::TEXTS[..R::FIRST.1]).for_each(|(field, name)| *field = (*name).to_owned());
-    vec![row]
+fn sample_row<R: AccountingRow>() -> Vec<R> {
+    let mut sample_row = R::default();
+    let (numbers, texts) = sample_row.fields_mut();
+    numbers.into_iter().zip(1..).take(R::ORIGINAL_FIELD_COUNTS.0).for_each(|(field, number)| *field = number);
+    texts
+        .into_iter()
+        .zip(&R::TEXT_FIELDS[..R::ORIGINAL_FIELD_COUNTS.1])
+        .for_each(|(field, name)| *field = (*name).to_owned());
+    vec![sample_row]
 }
 
-fn from_client() -> Vec<FromClient> {
-    let entry = |overlap| cron::Entry {
+fn sample_client_requests() -> Vec<FromClient> {
+    let entry = |overlap| cron::CronEntry {
         line: 1,
         schedule: "@daily".into(),
         zone: "UTC".into(),
         command: "c".into(),
         overlap,
         catches_up: true,
-        wants: Wants { detached: true, ..Wants::default() },
+        resource_request: ResourceRequest { detached: true, ..ResourceRequest::default() },
         record: vec![2],
     };
-    let table =
-        cron::Table { text: "t".into(), entries: [Overlap::Queue, Overlap::Replace].map(entry).into() };
+    let table = cron::CronTable {
+        text: "t".into(),
+        entries: [CronOverlap::Queue, CronOverlap::Replace].map(entry).into(),
+    };
     let asks = [
-        Ask::Install(table),
-        Ask::Show { uid: Some(2) },
-        Ask::Remove { uid: None },
-        Ask::Runs { uids: vec![2, 3], count_max: 4 },
+        CronRequest::Install(table),
+        CronRequest::Show { uid: Some(2) },
+        CronRequest::Remove { uid: None },
+        CronRequest::NextRuns { uids: vec![2, 3], count_max: 4 },
     ];
-    let trials = wants().into_iter().map(|wants| Inquiry::Trial { wants: Box::new(wants), record: vec![9] });
-    let inquiries = [Inquiry::Standing, Inquiry::Nodes(ticket()), Inquiry::Labels(vec![2])];
+    let trials = sample_requests()
+        .into_iter()
+        .map(|requests| SchedulerQuery::TestSubmit { resource_request: Box::new(requests), record: vec![9] });
+    let inquiries = [
+        SchedulerQuery::QueueStatus,
+        SchedulerQuery::Nodes(sample_scheduling_info()),
+        SchedulerQuery::Labels(vec![2]),
+    ];
     let after =
         [When::After, When::AfterAny, When::AfterNotOk, When::AfterCorr].map(|when| After::new(when, 2));
     let others = Some(Waits { after: after.into(), ..Waits::default() });
     let change =
         Box::new(Change { held: Some(Hold::ByUser), others, task_time_s: Some(3), ..Change::default() });
     let mut all = vec![FromClient::Change { request: 1, jobs: vec![2], change }];
-    all.extend(asks.map(|ask| FromClient::Cron { request: 1, ask }));
-    all.extend(
-        inquiries.into_iter().chain(trials).map(|inquiry| FromClient::Inquire { request: 1, inquiry }),
-    );
+    all.extend(asks.map(|action| FromClient::Cron { request: 1, action }));
+    all.extend(inquiries.into_iter().chain(trials).map(|query| FromClient::Query { request: 1, query }));
     all
 }
 
-fn to_client() -> Vec<ToClient> {
+fn sample_client_replies() -> Vec<ToClient> {
     let node = NodeRow {
         number: 1,
         name: "n1".into(),
@@ -101,7 +110,7 @@ fn to_client() -> Vec<ToClient> {
         silent_ms: 8,
         load_centi: 9,
         speed_permille: 10,
-        enforced: Some(Enforced { cores: true, memory: false, scripts: false }),
+        enforced: Some(EnforcedLimits { cores: true, memory: false, scripts: false }),
         resources: counts("gpu:2"),
         resources_used: counts("gpu:1"),
     };
@@ -125,30 +134,31 @@ fn to_client() -> Vec<ToClient> {
         total_ms: 5,
         budget: Some(6),
     };
-    let jobs = vec![(3, Cancelled::Passed), (4, Cancelled::NotYours), (5, Cancelled::Unknown)];
+    let jobs =
+        vec![(3, CancelOutcome::Skipped), (4, CancelOutcome::NotOwner), (5, CancelOutcome::UnknownJob)];
     vec![
         ToClient::Nodes { request: 1, nodes: [&[node][..], &states].concat() },
-        ToClient::Standing { request: 1, queues: vec![queue], shares: vec![share] },
-        ToClient::Entries { request: 1, entries: row::<Entry>() },
-        ToClient::Sums { request: 1, sums: row::<Sum>() },
-        ToClient::NextRuns { request: 1, runs: row::<NextRun>() },
+        ToClient::QueueStatus { request: 1, queues: vec![queue], shares: vec![share] },
+        ToClient::AccountingEntries { request: 1, entries: sample_row::<AccountingEntry>() },
+        ToClient::AccountingTotals { request: 1, sums: sample_row::<AccountingTotals>() },
+        ToClient::NextRuns { request: 1, runs: sample_row::<NextCronRun>() },
         ToClient::Cancelled { request: 1, uid: 2, jobs },
         ToClient::Merge { job: JobUuid(*b"0123456789abcdef") },
     ]
 }
 
 #[test]
-fn the_bytes_are_these() {
+fn filled_messages_match_golden_bytes() {
     let mut text = String::new();
     let mut line = |kind: u8, body: &[u8]| {
         let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
         text += &format!("{kind:02x} {digits}\n");
     };
-    for message in from_client() {
+    for message in sample_client_requests() {
         line(message.kind(), &message.body());
         assert_eq!(FromClient::decode(message.kind(), &message.body()), Ok(message));
     }
-    for message in to_client() {
+    for message in sample_client_replies() {
         line(message.kind(), &message.body());
         assert_eq!(ToClient::decode(message.kind(), &message.body()), Ok(message));
     }
@@ -156,14 +166,17 @@ fn the_bytes_are_these() {
 }
 
 #[test]
-fn added_columns_follow_the_bytes_that_an_older_command_reads() {
-    use crate::codec::Layout;
-    let first = vec![Entry { id: 1, ..Entry::default() }, Entry { id: 2, ..Entry::default() }];
+fn added_accounting_columns_follow_old_encoding() {
+    use crate::codec::ByteLayout;
+    let first = vec![
+        AccountingEntry { id: 1, ..AccountingEntry::default() },
+        AccountingEntry { id: 2, ..AccountingEntry::default() },
+    ];
     let mut entries = first.clone();
     (entries[1].preemptions, entries[1].comment) = (3, "c".into());
-    let stored = crate::stored::Stored::to_bytes(&entries);
-    assert_eq!(crate::stored::Stored::from_bytes(&stored), Ok(entries.clone()));
-    let [old, new] = [first, entries].map(|entries| ToClient::Entries { request: 1, entries });
+    let stored = crate::stored::StoredFormat::to_bytes(&entries);
+    assert_eq!(crate::stored::StoredFormat::from_bytes(&stored), Ok(entries.clone()));
+    let [old, new] = [first, entries].map(|entries| ToClient::AccountingEntries { request: 1, entries });
     assert!(new.body().starts_with(&old.body()));
     assert_eq!(ToClient::decode(new.kind(), &new.body()), Ok(new));
 }

@@ -36,34 +36,34 @@ mod ticket;
 mod waits;
 mod wants;
 
-pub use cancelled::Cancelled;
+pub use cancelled::CancelOutcome;
 pub use change::Change;
 pub use client::{FromClient, ToClient};
 pub use constraint::Constraint;
-pub use data::{FromData, ToData};
-pub use enrol::Enrol;
+pub use data::{DataReply, DataRequest};
+pub use enrol::EnrolRequest;
 pub use node::{FromNode, ToNode};
-pub(crate) use notes::{MailBits, Note};
-pub use notes::{MailOn, NOTE_BYTES_MAX, Notes, is_mail_address};
+pub use notes::{ANNOTATION_BYTES_MAX, JobAnnotations, MailEvents, is_mail_address};
+pub(crate) use notes::{AnnotationText, MailEventsLayout};
 pub use peer::{FromPeer, ToPeer};
-pub use policy::{Licenses, PolicyChange, PolicyTexts, PolicyWants};
-pub use position::Position;
+pub use policy::{Licenses, PolicyChange, PolicyOptionTexts, PolicyRequest};
+pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
-pub use record::{ClusterRecord, StopNote, corrected};
-pub use relay::{FromRelayed, ToRelayed};
+pub use record::{ClusterRecord, StopNote, correct_for_axis_gap};
+pub use relay::{RelayReply, RelayRequest};
 pub use rows::{JobRow, NodeRow, NodeState, SubtaskRow};
-pub use site::{LicenseRow, QosRow, ReservationRow, Site};
-pub use standing::{Consumed, Inquiry, QueueRow, ShareRow};
-pub use step::StepWants;
-pub(crate) use ticket::Label;
-pub use ticket::Ticket;
-pub use waits::{After, Hold, Waits, WaitsError, When};
-pub(crate) use waits::{Condition, WaitFlags};
-pub(crate) use wants::Holds;
-pub use wants::{AllocationWants, NodeWants, Wants};
+pub use site::{LicenseRow, QosRow, ReservationRow, SiteStatus};
+pub use standing::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
+pub use step::StepRequest;
+pub(crate) use ticket::LabelLayout;
+pub use ticket::SchedulingInfo;
+pub use waits::{After, DependencyParseError, Hold, Waits, When};
+pub(crate) use waits::{DependencyKindLayout, WaitFlagsLayout};
+pub(crate) use wants::OwnAllocationLayout;
+pub use wants::{AllocationRequest, NodeRequest, ResourceRequest};
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.
-pub type Kind = (u8, &'static str, usize);
+pub type MessageKindSpec = (u8, &'static str, usize);
 
 /// The longest submission that any scheduler takes, in bytes: a job record with its subtasks.
 pub const SUBMIT_BYTES_MAX: usize = 256 << 20;

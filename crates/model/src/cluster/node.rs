@@ -10,11 +10,11 @@
 //! they are acknowledged.
 
 use super::data::NodeAddress;
-use super::{Kind, Position, RankProgress};
+use super::{MessageKindSpec, RankProgress, SchedulerPosition};
 use crate::lease::LeaseTerms;
-use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId, Topology};
+use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId, Topology};
 
-pub const FROM_NODE: &[Kind] = &[
+pub const FROM_NODE: &[MessageKindSpec] = &[
     (0x10, "register", 4 << 20),
     (0x11, "running", 8 << 20),
     (0x12, "settled", 0),
@@ -27,7 +27,7 @@ pub const FROM_NODE: &[Kind] = &[
 ];
 
 /// The message kinds that dcsched may send to dcd.
-pub const TO_NODE: &[Kind] = &[
+pub const TO_NODE: &[MessageKindSpec] = &[
     (0x20, "welcome", 64),
     (0x21, "lease", 64),
     (0x22, "open", 15 << 20),
@@ -43,12 +43,12 @@ pub const TO_NODE: &[Kind] = &[
 
 /// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Incarnation {
-    pub boot: [u8; 16],
+pub struct NodeIncarnation {
+    pub boot_id: [u8; 16],
     /// Counts the starts of dcd with this state directory, from 1.
-    pub start: u64,
+    pub start_count: u64,
     /// Identifies the state directory: a random number, drawn when it was made.
-    pub home: [u8; 16],
+    pub state_dir_id: [u8; 16],
 }
 
 /// How all processes of a job can be killed.
@@ -65,7 +65,7 @@ pub enum KillMode {
 
 /// Resources that control groups can limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct LimitModes {
+pub struct CgroupLimitSupport {
     pub memory: bool,
     pub pids: bool,
     pub cpuset: bool,
@@ -74,10 +74,10 @@ pub struct LimitModes {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Register {
+pub struct NodeRegisterMessage {
     /// The node's name in the cluster.
     pub name: String,
-    pub incarnation: Incarnation,
+    pub incarnation: NodeIncarnation,
     /// Time since boot, in ns.
     pub up_ns: u64,
     /// The newest scheduler epoch this dcd has seen; it must not obey a scheduler with a lower one.
@@ -87,8 +87,8 @@ pub struct Register {
     /// Allowed cores, caches, NUMA domains with their memory, and the host's name.
     pub topology: Topology,
     /// All hardware threads and cores of the machine, allowed or not.
-    pub threads_all: u32,
-    pub cores_all: u32,
+    pub total_threads: u32,
+    pub total_cores: u32,
     pub packages: u32,
     /// The topology is not the machine's: bindings are recorded and not applied.
     pub synthetic: bool,
@@ -96,28 +96,28 @@ pub struct Register {
     pub speed_permille: u32,
     /// Memory that all ranks together may use, in bytes; 0: all memory of its domains.
     pub memory_max_bytes: u64,
-    pub devices: Vec<Device>,
+    pub devices: Vec<GresDevice>,
     pub kill: KillMode,
     /// The limits that the node enforces.
-    pub limits: LimitModes,
+    pub limits: CgroupLimitSupport,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
     pub version: String,
     /// Digest of the keys that the node last received ([`ToNode::Keys`]); zeros if none since dcd started.
-    pub keys: [u8; 32],
+    pub keys_digest: [u8; 32],
     /// The latest [`ToNode::Position`].
-    pub position: Option<Position>,
+    pub position: Option<SchedulerPosition>,
 }
 
 /// An attempt that a node reports at registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Held {
+pub struct HeldAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
     /// The attempt's CPUs; empty if unbound.
     pub cpus: CpuSet,
-    pub devices: Vec<Device>,
+    pub devices: Vec<GresDevice>,
     /// Whether the attempt has ended; its report follows.
     pub ended: bool,
     /// The checkpoint that the attempt resumed from, once it has started.
@@ -126,15 +126,15 @@ pub struct Held {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromNode {
-    Register(Box<Register>),
+    Register(Box<NodeRegisterMessage>),
     /// The attempts of a job's starter.
     Running {
         job: JobUuid,
         /// Identifies this starter among all that the job had on the node.
         starter: u64,
-        held: Vec<Held>,
+        attempts: Vec<HeldAttempt>,
     },
-    Settled,
+    InventoryComplete,
     Heartbeat {
         /// Sequence number of the heartbeat, from 1.
         number: u64,
@@ -173,19 +173,19 @@ pub enum FromNode {
         job: JobUuid,
         why: String,
         /// Whether the job's user is not allowed: other nodes will say the same.
-        of_user: bool,
+        is_user_refused: bool,
     },
     /// A prolog, epilog or health check has failed: the node is to be drained.
-    Unfit {
+    Unhealthy {
         reason: String,
     },
     /// Progress reported by ranks of a job, only for ranks with news: a hint, sent with heartbeats.
     Progress {
         job: JobUuid,
         /// At most [`PROGRESS_RANKS_MAX`].
-        said: Vec<RankProgress>,
+        ranks: Vec<RankProgress>,
         /// A rank polls whether a checkpoint is due, so it would save on request.
-        is_asking: bool,
+        polls_for_checkpoints: bool,
     },
 }
 
@@ -204,9 +204,9 @@ pub enum ToNode {
     /// Follows [`ToNode::Welcome`]. Since version 6.
     Terms(LeaseTerms),
     /// The journal position to store for the next [`NodeRegisterMessage`]. Since version 6.
-    Position(Position),
+    Position(SchedulerPosition),
     /// The job was preempted: its next launches need the checkpoints that other nodes have. Since version 6.
-    Fetch { job: JobUuid },
+    FetchCheckpoints { job: JobUuid },
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,
@@ -219,7 +219,7 @@ pub enum ToNode {
         hello: Vec<u8>,
     },
     /// Whole frames of [`crate::wire::ToStarter`], with their lengths.
-    Order { job: JobUuid, frames: Vec<u8> },
+    StarterFrames { job: JobUuid, frames: Vec<u8> },
     /// All reports of this starter up to this number are on disk.
     Acknowledge { job: JobUuid, starter: u64, seq: u64 },
     /// Nothing more will be launched on this node for this job: end its starter.
@@ -240,7 +240,7 @@ pub enum ToNode {
         /// Whether these are all keys; else they are added to those the node has.
         all: bool,
         /// Fingerprints that are no longer accepted.
-        gone: Vec<String>,
+        revoked: Vec<String>,
         /// Lines in the format of a peers file.
         lines: Vec<String>,
     },

@@ -1,30 +1,30 @@
 //! A job's annotations for people and other programs: labels and mail settings. None of them affects scheduling.
 
-use crate::codec::{DecodeError, Text};
+use crate::codec::{BoundedText, DecodeError};
 use crate::layout;
 
 /// The longest text of [`JobAnnotations`], in bytes.
-pub const NOTE_BYTES_MAX: usize = 4096;
+pub const ANNOTATION_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Notes {
+pub struct JobAnnotations {
     pub comment: String,
     pub wckey: String,
     /// The absolute path of the script at its submission; empty if it had no file.
     pub command: String,
     /// Comma-separated addresses; empty: the job's user.
     pub mail_user: String,
-    pub mail_on: MailOn,
+    pub mail_on: MailEvents,
 }
 
 /// The layout of a text of [`JobAnnotations`].
-pub(crate) type Note = Text<NOTE_BYTES_MAX>;
+pub(crate) type AnnotationText = BoundedText<ANNOTATION_BYTES_MAX>;
 
 /// A set of events that cause a mail (`--mail-type`).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct MailOn(u16);
+pub struct MailEvents(u16);
 
-impl MailOn {
+impl MailEvents {
     pub const NONE: Self = Self(0);
     pub const BEGIN: Self = Self(1);
     pub const END: Self = Self(2);
@@ -37,7 +37,7 @@ impl MailOn {
     /// Percentages of the time limit.
     pub const AT_PERCENT: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
 
-    const WORDS: [(&str, Self); 13] = [
+    const KEYWORDS: [(&str, Self); 13] = [
         ("NONE", Self::NONE),
         ("BEGIN", Self::BEGIN),
         ("END", Self::END),
@@ -59,7 +59,7 @@ impl MailOn {
     pub fn parse(text: &str) -> Option<Self> {
         let mut all = None;
         for given in text.split(',') {
-            match Self::WORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(given)) {
+            match Self::KEYWORDS.iter().find(|(word, _)| word.eq_ignore_ascii_case(given)) {
                 Some(("NONE", _)) => return Some(Self::NONE),
                 Some((_, on)) => *all.get_or_insert(0) |= on.0,
                 None => {}
@@ -69,21 +69,21 @@ impl MailOn {
     }
 
     #[must_use]
-    pub fn has(self, event: Self) -> bool {
+    pub fn contains(self, event: Self) -> bool {
         self.0 & event.0 != 0
     }
 }
 
-impl std::fmt::Display for MailOn {
+impl std::fmt::Display for MailEvents {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let words = Self::WORDS.iter().filter(|(_, on)| on.0.is_power_of_two() && self.has(*on));
+        let words = Self::KEYWORDS.iter().filter(|(_, on)| on.0.is_power_of_two() && self.contains(*on));
         f.write_str(&words.map(|(word, _)| *word).collect::<Vec<_>>().join(","))
     }
 }
 
-pub(crate) struct MailBits;
-layout!(MailBits: MailOn, 2, |on, w| w.u16(on.0), |r| {
-    Some(r.u16()?).filter(|bits| *bits < 1024).map(MailOn).ok_or(DecodeError::Unknown("event of a mail"))
+pub(crate) struct MailEventsLayout;
+layout!(MailEventsLayout: MailEvents, 2, |on, w| w.u16(on.0), |r| {
+    Some(r.u16()?).filter(|bits| *bits < 1024).map(MailEvents).ok_or(DecodeError::Unknown("event of a mail"))
 });
 
 /// Whether a mail command would treat `text` as an address rather than as an option, a file or a command.
@@ -98,31 +98,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_read_as_slurm_does() {
-        let read = |text: &str| MailOn::parse(text).map(|on| on.to_string());
+    fn mail_events_are_parsed_like_slurm() {
+        let read = |text: &str| MailEvents::parse(text).map(|on| on.to_string());
         assert_eq!(read("all").as_deref(), Some("BEGIN,END,FAIL,REQUEUE,INVALID_DEPEND"));
         assert_eq!(read("time_limit_80,abort,END").as_deref(), Some("END,TIME_LIMIT_80"));
         assert_eq!([read("END,NONE"), read("abort"), read("")], [Some(String::new()), None, None]);
     }
 
     #[test]
-    fn notes_are_stored_with_the_job() {
+    fn annotations_are_stored_with_the_job() {
         let [comment, wckey, command, mail_user] = ["c", "w", "/s", "m"].map(str::to_owned);
-        let notes = Notes {
+        let notes = JobAnnotations {
             comment,
             wckey,
             command,
             mail_user,
-            mail_on: MailOn::parse("TIME_LIMIT_90,END").unwrap(),
+            mail_on: MailEvents::parse("TIME_LIMIT_90,END").unwrap(),
         };
-        let wants = super::super::Wants { notes: Some(Box::new(notes)), ..Default::default() };
-        let bytes = wants.to_bytes();
+        let request =
+            super::super::ResourceRequest { annotations: Some(Box::new(notes)), ..Default::default() };
+        let bytes = request.to_bytes();
         assert!(bytes.ends_with(b"\x01\x01\0\0\0c\x01\0\0\0w\x02\0\0\0/s\x01\0\0\0m\x02\x02"));
-        assert_eq!(super::super::Wants::from_bytes(&bytes), Ok(wants));
+        assert_eq!(super::super::ResourceRequest::from_bytes(&bytes), Ok(request));
     }
 
     #[test]
-    fn an_address_is_no_option_file_or_command() {
+    fn mail_address_rejects_options_files_and_commands() {
         assert!(is_mail_address("ada") && is_mail_address("a.b+c@d-e.org"));
         for text in ["", "-Sexpandaddr", "|sh", "/etc/x", "a/b", "+folder", "a b", "a\nBcc: x", "$USER@x"] {
             assert!(!is_mail_address(text), "{text}");

@@ -9,34 +9,34 @@
 //! Kinds 0x80–0x8f come from the connecting side, 0x90–0x9f from the accepting node; the others up to 0xbf are for bulk
 //! data.
 
-use super::Kind;
-use crate::wire::{FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, Output, OutputAt, ToStarter};
+use super::MessageKindSpec;
+use crate::wire::{FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, OutputFrame, OutputPosition, ToStarter};
 use crate::{Attempt, JobUuid, Rank, SubtaskId};
 
 /// Upper bound of a starter frame's overhead beside its payload, in bytes.
-const FRAME_EXTRA_BYTES: usize = 64;
+const FRAME_OVERHEAD_BYTES: usize = 64;
 
 /// The most streams in one [`ToPeer::Fetched`].
-pub const FETCHED_MAX: usize = 4096;
+pub const FETCHED_STREAMS_MAX: usize = 4096;
 
 /// The stream message kinds that the connecting side may send.
-pub const FROM_PEER: &[Kind] = &[
+pub const FROM_PEER: &[MessageKindSpec] = &[
     (0x80, "attach", 64),
     (0x81, "taken", 64),
-    (0x82, "input", INPUT_BYTES_MAX as usize + FRAME_EXTRA_BYTES),
+    (0x82, "input", INPUT_BYTES_MAX as usize + FRAME_OVERHEAD_BYTES),
     (0x83, "job ended", 0),
     (0x8f, "alive", 0),
 ];
 
 /// The stream message kinds that the accepting node may send.
-pub const TO_PEER: &[Kind] = &[
+pub const TO_PEER: &[MessageKindSpec] = &[
     (0x90, "from", 64),
-    (0x91, "output", 2 * LINE_BYTES_MAX + FRAME_EXTRA_BYTES),
+    (0x91, "output", 2 * LINE_BYTES_MAX + FRAME_OVERHEAD_BYTES),
     (0x92, "want input", 64),
     (0x93, "nothing", 0),
     (0x94, "refused", 8 << 10),
     (0x95, "elsewhere", 0),
-    (0x96, "fetched", 64 + 16 * FETCHED_MAX),
+    (0x96, "fetched", 64 + 16 * FETCHED_STREAMS_MAX),
     (0x9f, "alive", 0),
 ];
 
@@ -48,18 +48,18 @@ pub enum FromPeer {
     Attach {
         job: JobUuid,
         /// The offset up to which the command has everything; `None`: it wants all output that is kept.
-        have: Option<OutputAt>,
+        received: Option<OutputPosition>,
     },
     /// Acknowledges all output up to an offset.
-    Taken {
+    AckOutput {
         /// The end of the last received frame.
-        at: OutputAt,
+        at: OutputPosition,
     },
     Input(Box<ToStarter>),
     /// The job has ended on all nodes: the node answers [`ToPeer::NoMoreOutput`] once it has no output left.
     JobEnded,
     /// Keepalive, for when nothing else was sent for a while.
-    Alive,
+    KeepAlive,
 }
 
 /// The last frame of one output stream of an attempt.
@@ -70,8 +70,8 @@ pub struct StreamEnd {
     pub rank: Rank,
 }
 
-impl From<&Output> for StreamEnd {
-    fn from(frame: &Output) -> Self {
+impl From<&OutputFrame> for StreamEnd {
+    fn from(frame: &OutputFrame) -> Self {
         Self { subtask: frame.subtask, attempt: frame.attempt, rank: frame.rank }
     }
 }
@@ -81,19 +81,19 @@ impl From<&Output> for StreamEnd {
 pub enum ToPeer {
     /// The starter and the offset at which the following frames begin: the first message, repeated for each
     /// new starter.
-    From(OutputAt),
+    OutputStart(OutputPosition),
     Output {
         end: u64,
-        frame: Output,
+        frame: OutputFrame,
     },
     /// A [`FromStarter::WantInput`]. It may be repeated.
     WantInput(FromStarter),
     /// The node has no output of this job and will get none: all of it was received, or is lost. Sent only
     /// after [`FromPeer::JobEnded`], because until then the job may still be opened there.
-    Nothing,
+    NoMoreOutput,
     /// Another command has attached to the job and receives its output. Output resumes here when the other command is
     /// gone.
-    Elsewhere,
+    Superseded,
     /// Streams that were fetched to their end over other connections; precedes [`ToPeer::NoMoreOutput`]. Since version
     /// 7.
     Fetched(Vec<StreamEnd>),
@@ -101,5 +101,5 @@ pub enum ToPeer {
     Refused {
         text: String,
     },
-    Alive,
+    KeepAlive,
 }

@@ -1,7 +1,7 @@
 //! A job's policy requests besides queue and account: constraint, QOS, reservation and licenses (dc-queues(7)).
 
-use super::{Constraint, Ticket};
-use crate::codec::{DecodeError, Format, Text};
+use super::{Constraint, SchedulingInfo};
+use crate::codec::{BoundedText, ByteFormat, DecodeError};
 use crate::layout;
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ pub(crate) const QUEUES_MAX: usize = 16;
 const LICENSES_MAX: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct PolicyWants {
+pub struct PolicyRequest {
     pub constraint: Constraint,
     /// Empty: [`PolicyRequest::DEFAULT_QOS`].
     pub qos: String,
@@ -29,7 +29,7 @@ pub struct PolicyWants {
 
 /// The policy options' values as the user typed them.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct PolicyTexts<'a> {
+pub struct PolicyOptionTexts<'a> {
     pub queue: Option<&'a str>,
     pub account: Option<&'a str>,
     pub constraint: Option<&'a str>,
@@ -54,11 +54,11 @@ pub struct PolicyChange {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Licenses(Vec<(String, u32)>);
 
-impl PolicyWants {
+impl PolicyRequest {
     pub const DEFAULT_QOS: &str = "normal";
 
     pub(super) fn none() -> &'static Self {
-        static NONE: PolicyWants = PolicyWants {
+        static NONE: PolicyRequest = PolicyRequest {
             constraint: Constraint::NONE,
             qos: String::new(),
             reservation: String::new(),
@@ -72,7 +72,7 @@ impl PolicyWants {
 
     /// Converts to the form stored in a job: `None` for the default, which most jobs have.
     #[must_use]
-    pub fn shared(self) -> Option<Arc<Self>> {
+    pub fn into_shared(self) -> Option<Arc<Self>> {
         (self != *Self::none()).then(|| Arc::new(self))
     }
 
@@ -88,45 +88,45 @@ impl PolicyWants {
     }
 }
 
-impl PolicyTexts<'_> {
+impl PolicyOptionTexts<'_> {
     /// Parses the options into a job's scheduling info and policy request. The error is a one-line message.
-    pub fn read(self) -> Result<(Ticket, Option<Arc<PolicyWants>>), String> {
+    pub fn parse(self) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), String> {
         let mut queues = Vec::new();
         for name in self.queue.iter().flat_map(|list| list.split(',')) {
-            let name = Ticket::named(Some(name), None)?.queue;
+            let name = SchedulingInfo::from_names(Some(name), None)?.queue;
             if queues.len() == QUEUES_MAX {
                 return Err(format!("-p: a job may name {QUEUES_MAX} queues at most"));
             }
             queues.extend((!queues.contains(&name)).then_some(name));
         }
-        let ticket = Ticket::named(queues.first().map(String::as_str), self.account)?;
+        let scheduling = SchedulingInfo::from_names(queues.first().map(String::as_str), self.account)?;
         let [constraint, qos, reservation, licenses] =
             [self.constraint, self.qos, self.reservation, self.licenses].map(Option::unwrap_or_default);
         let wrong =
             |option, given: &str, why| format!("{option} {:.80}: {why}", given.escape_debug().to_string());
-        let name = |option, given: &str| match super::ticket::is_label(given) {
+        let name = |option, given: &str| match super::ticket::is_valid_label(given) {
             true => Ok(given.to_owned()),
             false => Err(wrong(option, given, "wanted a name of 1 to 64 ASCII characters without spaces")),
         };
-        let policy = PolicyWants {
+        let policy = PolicyRequest {
             constraint: Constraint::parse(constraint)
                 .map_err(|why| wrong("--constraint", constraint, why))?,
             qos: name("--qos", qos)?,
             reservation: name("--reservation", reservation)?,
             licenses: Licenses::parse(licenses)
-                .ok_or_else(|| wrong("--licenses", licenses, Licenses::FORM))?,
+                .ok_or_else(|| wrong("--licenses", licenses, Licenses::LICENSES_SYNTAX))?,
             queues: if queues.len() > 1 { queues } else { Vec::new() },
-            ..PolicyWants::default()
+            ..PolicyRequest::default()
         };
-        Ok((ticket, policy.shared()))
+        Ok((scheduling, policy.into_shared()))
     }
 }
 
 impl PolicyChange {
     /// The change that replaces everything.
     #[must_use]
-    pub fn to(new: &PolicyWants) -> Self {
-        let PolicyWants { constraint, qos, reservation, licenses, queues, has_default_time, array_lanes } =
+    pub fn replacing_all(new: &PolicyRequest) -> Self {
+        let PolicyRequest { constraint, qos, reservation, licenses, queues, has_default_time, array_lanes } =
             new.clone();
         Self {
             constraint: Some(constraint),
@@ -140,9 +140,9 @@ impl PolicyChange {
     }
 
     #[must_use]
-    pub fn applied_to(&self, old: &PolicyWants) -> PolicyWants {
+    pub fn applied_to(&self, old: &PolicyRequest) -> PolicyRequest {
         let (new, old) = (self.clone(), old.clone());
-        PolicyWants {
+        PolicyRequest {
             constraint: new.constraint.unwrap_or(old.constraint),
             qos: new.qos.unwrap_or(old.qos),
             reservation: new.reservation.unwrap_or(old.reservation),
@@ -155,13 +155,13 @@ impl PolicyChange {
 }
 
 impl Licenses {
-    const FORM: &str = "wanted up to 16 of NAME[:COUNT] with commas between, each name once";
+    const LICENSES_SYNTAX: &str = "wanted up to 16 of NAME[:COUNT] with commas between, each name once";
 
     /// The form of a license's name, for messages.
-    pub const NAME_FORM: &str = "a name: 1 to 64 letters, digits or characters of _-.@";
+    pub const NAME_SYNTAX: &str = "a name: 1 to 64 letters, digits or characters of _-.@";
 
     #[must_use]
-    pub fn is_name(name: &str) -> bool {
+    pub fn is_valid_name(name: &str) -> bool {
         (1..=64).contains(&name.len())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@".contains(c))
     }
@@ -172,7 +172,10 @@ impl Licenses {
         let mut all = Self::default();
         for item in text.split(',').filter(|_| !text.is_empty()) {
             let (name, count) = item.split_once(':').unwrap_or((item, "1"));
-            if !Self::is_name(name) || all.0.iter().any(|it| it.0 == name) || all.0.len() == LICENSES_MAX {
+            if !Self::is_valid_name(name)
+                || all.0.iter().any(|it| it.0 == name)
+                || all.0.len() == LICENSES_MAX
+            {
                 return None;
             }
             all.0.push((name.to_owned(), count.parse().ok()?));
@@ -204,41 +207,45 @@ impl fmt::Display for Licenses {
     }
 }
 
-layout!([F: Format] F: Licenses, 4, |licenses, w| w.bytes(licenses.to_string().as_bytes()), |r| {
-    Licenses::parse(&Text::<2048>::get(r)?).ok_or(DecodeError::Impossible("list of licenses"))
+layout!([F: ByteFormat] F: Licenses, 4, |licenses, w| w.bytes(licenses.to_string().as_bytes()), |r| {
+    Licenses::parse(&BoundedText::<2048>::get(r)?).ok_or(DecodeError::Invalid("list of licenses"))
 });
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Wants;
+    use crate::cluster::ResourceRequest;
 
     #[test]
-    fn options_are_read_and_stored() {
-        let texts = PolicyTexts {
+    fn policy_options_are_parsed_and_stored() {
+        let texts = PolicyOptionTexts {
             queue: Some("b,a,b"),
             constraint: Some("x&[a|b]"),
             qos: Some("long"),
             reservation: Some("course"),
             licenses: Some("matlab:2,none:0,ansys@db"),
-            ..PolicyTexts::default()
+            ..PolicyOptionTexts::default()
         };
-        let (ticket, policy) = texts.read().unwrap();
-        let wants = Wants { ticket, policy, ..Wants::default() };
-        assert_eq!((&*wants.ticket.queue, wants.policy().queues.join(" ")), ("b", "b a".to_owned()));
-        assert_eq!(wants.policy().licenses.to_string(), "matlab:2,ansys@db");
-        assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));
-        let empty =
-            PolicyTexts { queue: Some("a"), constraint: Some(""), qos: Some(""), ..PolicyTexts::default() };
-        assert_eq!(empty.read().unwrap().1, None);
+        let (scheduling, policy) = texts.parse().unwrap();
+        let request = ResourceRequest { scheduling, policy, ..ResourceRequest::default() };
+        assert_eq!((&*request.scheduling.queue, request.policy().queues.join(" ")), ("b", "b a".to_owned()));
+        assert_eq!(request.policy().licenses.to_string(), "matlab:2,ansys@db");
+        assert_eq!(ResourceRequest::from_bytes(&request.to_bytes()), Ok(request));
+        let empty = PolicyOptionTexts {
+            queue: Some("a"),
+            constraint: Some(""),
+            qos: Some(""),
+            ..PolicyOptionTexts::default()
+        };
+        assert_eq!(empty.parse().unwrap().1, None);
     }
 
     #[test]
-    fn other_forms_are_refused() {
+    fn malformed_policy_options_are_rejected() {
         for licenses in ["a|b", "a*2", "a:2,a:2", "a:", "a:-1", "a:4294967296", ",", "a b"] {
-            let texts = PolicyTexts { licenses: Some(licenses), ..PolicyTexts::default() };
-            assert!(texts.read().unwrap_err().starts_with("--licenses "), "{licenses}");
+            let texts = PolicyOptionTexts { licenses: Some(licenses), ..PolicyOptionTexts::default() };
+            assert!(texts.parse().unwrap_err().starts_with("--licenses "), "{licenses}");
         }
-        assert!(PolicyTexts { queue: Some("a,"), ..PolicyTexts::default() }.read().is_err());
+        assert!(PolicyOptionTexts { queue: Some("a,"), ..PolicyOptionTexts::default() }.parse().is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! The journal position that a node has seen, used to detect a scheduler that runs on an older copy of its state.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Position {
+pub struct SchedulerPosition {
     /// Differs between clusters, and changes with each restore.
     pub history: u64,
     /// Start of this run of dcsched, on its time axis.
@@ -10,7 +10,7 @@ pub struct Position {
     pub record: u64,
 }
 
-impl Position {
+impl SchedulerPosition {
     /// Whether a scheduler whose run started at `start` lacks records up to this position.
     #[must_use]
     pub fn is_missing_from(self, start: Self) -> bool {

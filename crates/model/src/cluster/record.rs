@@ -2,8 +2,8 @@
 //! (docs/formats/journal-format.md); replaying them rebuilds allocations, jobs and nodes. Which cores a job has is
 //! not recorded: nodes report what they run.
 
-use super::{After, AllocationWants, Change, Wants};
-use crate::{Attempt, EndState, SubtaskId};
+use super::{After, AllocationRequest, Change, ResourceRequest};
+use crate::{Attempt, JobEndState, SubtaskId};
 use crate::{CpuSet, JobUuid, Record};
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub enum ClusterRecord {
         /// The client's idempotency key: the same key means the same job.
         key: [u8; 16],
         uid: u32,
-        wants: Box<Wants>,
+        resource_request: Box<ResourceRequest>,
         /// The job record in spool's format.
         record: Arc<[u8]>,
     },
@@ -38,7 +38,7 @@ pub enum ClusterRecord {
         /// A node's reason for the failure, for people; empty if the subtasks' outcomes explain it.
         reason: String,
         /// `None`: derived by [`JobEndState::from_exit_status`].
-        state: Option<EndState>,
+        state: Option<JobEndState>,
     },
     /// A job's ranks were paused for `ns`, up to `until` on the scheduler's axis. That time does not count.
     Paused { job: u64, until: u64, ns: u64 },
@@ -99,7 +99,7 @@ pub enum ClusterRecord {
         offset_ns: u64,
     },
     /// A user's usage in an account; it replaces the earlier value.
-    Charged { account: String, uid: u32, consumed: super::Consumed, gpu_ms: u64 },
+    Charged { account: String, uid: u32, consumed: super::AccountUsage, gpu_ms: u64 },
     /// A kernel ([`super::SchedulingInfo::kernel`]) took `ns` for this many cells per core.
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.
@@ -111,10 +111,10 @@ pub enum ClusterRecord {
         /// The client's idempotency key: the same key means the same allocation.
         key: [u8; 16],
         uid: u32,
-        wants: Arc<AllocationWants>,
+        resource_request: Arc<AllocationRequest>,
     },
     /// An allocation holds these CPUs of a node.
-    AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::Device> },
+    AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::GresDevice> },
     /// A script's allocation releases a failed node, and waits for another.
     AllocationDrops { allocation: u64, node: u32 },
     /// An allocation holds everything it requested: its time limit counts from here.
@@ -168,6 +168,6 @@ pub enum StopNote {
 
 /// Shifts a past time by the correction of a [`ClusterRecord::AxisGap`]. 0 means never and is unchanged.
 #[must_use]
-pub fn corrected(at: u64, until: u64, error_ns: i64) -> u64 {
+pub fn correct_for_axis_gap(at: u64, until: u64, error_ns: i64) -> u64 {
     if (1..until).contains(&at) { at.saturating_add_signed(error_ns).clamp(1, until) } else { at }
 }

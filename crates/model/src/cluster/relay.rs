@@ -4,7 +4,7 @@
 //!
 //! Kind 0xc0 comes from the connecting side, 0xd0 and 0xd1 from the relay.
 
-use super::Kind;
+use super::MessageKindSpec;
 
 /// The longest address, in bytes: a host's name (RFC 1035), and a port.
 pub const ADDRESS_BYTES_MAX: usize = 264;
@@ -13,13 +13,14 @@ pub const ADDRESS_BYTES_MAX: usize = 264;
 pub(super) const TEXT_BYTES_MAX: usize = 4096;
 
 /// The message kinds that the connecting side may send to a relay.
-pub const FROM_RELAYED: &[Kind] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
+pub const RELAY_REQUEST_KINDS: &[MessageKindSpec] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
 
-pub const TO_RELAYED: &[Kind] = &[(0xd0, "opened", 0), (0xd1, "refused", TEXT_BYTES_MAX + 4)];
+pub const RELAY_REPLY_KINDS: &[MessageKindSpec] =
+    &[(0xd0, "opened", 0), (0xd1, "refused", TEXT_BYTES_MAX + 4)];
 
 /// Messages from the connecting side to a relay.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FromRelayed {
+pub enum RelayRequest {
     /// Asks for a connection to a node: the first and only message. Nothing else is sent before the answer.
     Connect {
         /// The node's peer port, exactly as the scheduler spells it: the relay connects to no other address.
@@ -29,7 +30,7 @@ pub enum FromRelayed {
 
 /// Messages from a relay to the connecting side.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ToRelayed {
+pub enum RelayReply {
     /// Connected: what follows comes from the node.
     Opened,
     /// The relay did not connect, for the given reason. The connection ends.
@@ -41,23 +42,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_bytes() {
-        let connect = FromRelayed::Connect { address: "n1:72".to_owned() };
+    fn relay_messages_match_golden_bytes() {
+        let connect = RelayRequest::Connect { address: "n1:72".to_owned() };
         assert_eq!((connect.kind(), connect.body()), (0xc0, b"\x05\0\0\0n1:72".to_vec()));
-        assert_eq!((ToRelayed::Opened.kind(), ToRelayed::Opened.body()), (0xd0, Vec::new()));
-        let refused = ToRelayed::Refused { text: "no".to_owned() };
+        assert_eq!((RelayReply::Opened.kind(), RelayReply::Opened.body()), (0xd0, Vec::new()));
+        let refused = RelayReply::Refused { text: "no".to_owned() };
         assert_eq!((refused.kind(), refused.body()), (0xd1, b"\x02\0\0\0no".to_vec()));
-        assert_eq!(FromRelayed::decode(0xc0, &connect.body()), Ok(connect));
-        assert_eq!(ToRelayed::decode(0xd0, &[]), Ok(ToRelayed::Opened));
-        assert_eq!(ToRelayed::decode(0xd1, &refused.body()), Ok(refused));
+        assert_eq!(RelayRequest::decode(0xc0, &connect.body()), Ok(connect));
+        assert_eq!(RelayReply::decode(0xd0, &[]), Ok(RelayReply::Opened));
+        assert_eq!(RelayReply::decode(0xd1, &refused.body()), Ok(refused));
     }
 
     #[test]
-    fn nothing_else_is_one() {
-        let long = FromRelayed::Connect { address: "n".repeat(ADDRESS_BYTES_MAX + 1) };
+    fn malformed_relay_messages_are_rejected() {
+        let long = RelayRequest::Connect { address: "n".repeat(ADDRESS_BYTES_MAX + 1) };
         for body in [long.body(), b"\xff".to_vec()] {
-            assert!(FromRelayed::decode(0xc0, &body).is_err(), "{body:?}");
+            assert!(RelayRequest::decode(0xc0, &body).is_err(), "{body:?}");
         }
-        assert!(FromRelayed::decode(0xc1, &[]).is_err() && ToRelayed::decode(0xd2, &[]).is_err());
+        assert!(RelayRequest::decode(0xc1, &[]).is_err() && RelayReply::decode(0xd2, &[]).is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Rows of the lists shown to users: nodes, jobs, subtasks.
 
-use crate::wire::Enforced;
-use crate::{Attempt, Counts, JobUuid, Rank, SubtaskId};
+use crate::wire::EnforcedLimits;
+use crate::{Attempt, GresCounts, JobUuid, Rank, SubtaskId};
 
 /// The state of a node, as shown to users.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -30,12 +30,12 @@ impl NodeState {
 
     /// Whether the row stands for a node that a provider may supply: it has no number and no address.
     #[must_use]
-    pub fn is_future(self) -> bool {
+    pub fn is_placeholder(self) -> bool {
         matches!(self, Self::Requested | Self::OnDemand)
     }
 
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Up => "up",
             Self::Draining => "draining",
@@ -74,10 +74,10 @@ pub struct NodeRow {
     /// Measured speed, in thousandths of the mean.
     pub speed_permille: u32,
     /// The limits that the node enforces; `None` until it registers.
-    pub enforced: Option<Enforced>,
-    pub resources: Counts,
+    pub enforced: Option<EnforcedLimits>,
+    pub resources: GresCounts,
     /// Counted resources given to jobs.
-    pub resources_used: Counts,
+    pub resources_used: GresCounts,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -2,7 +2,7 @@
 
 /// Reply to [`super::SchedulerQuery::Site`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Site {
+pub struct SiteStatus {
     /// Nodes that have features, in the order of their names.
     pub features: Vec<(String, Vec<String>)>,
     pub qos: Vec<QosRow>,
@@ -49,7 +49,7 @@ pub struct ReservationRow {
     pub jobs: u64,
 }
 
-impl Site {
+impl SiteStatus {
     #[must_use]
     pub fn features_of(&self, node: &str) -> &[String] {
         let found = self.features.binary_search_by(|(name, _)| name.as_str().cmp(node));

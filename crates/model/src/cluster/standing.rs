@@ -1,28 +1,28 @@
 //! Queues and usage, as the scheduler stores and lists them.
 
-use super::{PolicyWants, Ticket, Wants};
+use super::{PolicyRequest, ResourceRequest, SchedulingInfo};
 
 /// A read-only query from a command to the scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Inquiry {
+pub enum SchedulerQuery {
     /// The cores of the node with this number, and what runs on them. Since version 6.
     Cores { node: u32 },
     /// All queues and shares.
-    Standing,
+    QueueStatus,
     /// One page of jobs in detail. Since version 6.
-    Details(super::detail::Selection),
+    Details(super::detail::JobDetailFilter),
     /// The site, as this user sees it. Since version 6.
-    Setup { uid: u32 },
+    ClusterInfo { uid: u32 },
     /// The nodes of the queue that a job with this scheduling info would get.
-    Nodes(Ticket),
+    Nodes(SchedulingInfo),
     /// Queue and account of at most [`SchedulerQuery::JOBS_MAX`] jobs.
     Labels(Vec<u64>),
     /// Slurm's variables of the user's running script. The answer is a text with a zero byte after each.
     Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
-    Trial { wants: Box<Wants>, record: Vec<u8> },
+    TestSubmit { resource_request: Box<ResourceRequest>, record: Vec<u8> },
     /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
-    NodesFor(Ticket, Box<PolicyWants>),
+    NodesFor(SchedulingInfo, Box<PolicyRequest>),
     /// Features, QOS, licenses and reservations. Since version 6.
     Site,
     /// The active alarms. Since version 6.
@@ -31,7 +31,7 @@ pub enum Inquiry {
 
 /// Core-milliseconds of a user in an account, up to a time on the scheduler's axis.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Consumed {
+pub struct AccountUsage {
     pub at: u64,
     /// Usage after half-life decay, with GPUs counted as cores.
     pub recent_ms: u64,
@@ -69,6 +69,6 @@ pub struct ShareRow {
     pub budget: Option<u64>,
 }
 
-impl Inquiry {
+impl SchedulerQuery {
     pub const JOBS_MAX: usize = 4096;
 }

@@ -1,26 +1,28 @@
 //! Every message survives encoding and decoding, every truncation is rejected, and the tables list every
 //! kind.
 
-use super::client::{FROM_CLIENT, RecordBytes, TO_CLIENT, WhichJob};
-use super::node::{FROM_NODE, Held, Incarnation, KillMode, LimitModes, Register, TO_NODE};
+use super::client::{EncodedRecord, FROM_CLIENT, JobRef, TO_CLIENT};
+use super::node::{
+    CgroupLimitSupport, FROM_NODE, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE,
+};
 use super::peer::{FROM_PEER, TO_PEER};
 use super::*;
-use crate::wire::{FromStarter, InputThen, Output, OutputAt, ToStarter};
+use crate::wire::{FromStarter, InputContinuation, OutputFrame, OutputPosition, ToStarter};
 use crate::{Attempt, CpuSet, JobUuid, Rank, Restart, SubtaskId, Topology};
 
 const JOB: JobUuid = JobUuid([7; 16]);
 
-fn wants() -> Box<Wants> {
-    Box::new(Wants {
+fn sample_request() -> Box<ResourceRequest> {
+    Box::new(ResourceRequest {
         no_requeue: false,
         no_kill: false,
         array_task: None,
         priority: 0,
         task_time_s: None,
         policy: None,
-        notes: None,
+        annotations: None,
         step: None,
-        nodes: NodeWants {
+        nodes: NodeRequest {
             nodes_min: 1,
             nodes_max: 4,
             ranks_per_node: 2,
@@ -30,13 +32,13 @@ fn wants() -> Box<Wants> {
         },
         time_limit_ns: Some(5),
         detached: true,
-        keep: true,
+        keep_dirs: true,
         inputs: vec![1, 2],
         allocation: Some(9),
-        ticket: Default::default(),
-        state: Vec::new(),
-        holds: Some(std::sync::Arc::new(AllocationWants {
-            nodes: NodeWants { nodes_min: 2, ..NodeWants::default() },
+        scheduling: Default::default(),
+        resume_state: Vec::new(),
+        own_allocation: Some(std::sync::Arc::new(AllocationRequest {
+            nodes: NodeRequest { nodes_min: 2, ..NodeRequest::default() },
             cores: 3,
             time_limit_ns: Some(6),
             resources: Default::default(),
@@ -52,33 +54,33 @@ fn wants() -> Box<Wants> {
     })
 }
 
-fn said() -> Vec<RankProgress> {
+fn sample_progress() -> Vec<RankProgress> {
     vec![RankProgress { subtask: SubtaskId(5), attempt: Attempt(2), cells: 1 << 33, checkpoints: 3 }]
 }
 
-fn from_node() -> Vec<FromNode> {
-    let register = Register {
+fn sample_from_node_messages() -> Vec<FromNode> {
+    let register = NodeRegisterMessage {
         position: None,
         name: "n1".into(),
-        incarnation: Incarnation { boot: [3; 16], start: 9, home: [5; 16] },
+        incarnation: NodeIncarnation { boot_id: [3; 16], start_count: 9, state_dir_id: [5; 16] },
         up_ns: 11,
         epoch_seen: 4,
         address: "n1:7070".into(),
         topology: Topology::uniform(4, 2, 2),
-        threads_all: 8,
-        cores_all: 4,
+        total_threads: 8,
+        total_cores: 4,
         packages: 1,
         synthetic: true,
         speed_permille: 900,
         memory_max_bytes: 1 << 30,
         kill: KillMode::Cgroup2,
-        limits: LimitModes { memory: true, pids: false, cpuset: true, scripts: false },
+        limits: CgroupLimitSupport { memory: true, pids: false, cpuset: true, scripts: false },
         load_centi: 12,
         version: "0.1.0".into(),
-        keys: [6; 32],
+        keys_digest: [6; 32],
         devices: Vec::new(),
     };
-    let held = Held {
+    let held = HeldAttempt {
         subtask: SubtaskId(5),
         attempt: Attempt(2),
         rank: Rank(1),
@@ -89,8 +91,12 @@ fn from_node() -> Vec<FromNode> {
     };
     vec![
         FromNode::Register(Box::new(register)),
-        FromNode::Running { job: JOB, starter: 3, held: vec![held.clone(), Held { from: None, ..held }] },
-        FromNode::Settled,
+        FromNode::Running {
+            job: JOB,
+            starter: 3,
+            attempts: vec![held.clone(), HeldAttempt { from: None, ..held }],
+        },
+        FromNode::InventoryComplete,
         FromNode::Heartbeat {
             number: 4,
             load_centi: 5,
@@ -103,33 +109,33 @@ fn from_node() -> Vec<FromNode> {
         },
         FromNode::Report { job: JOB, starter: 1, seq: 2, frame: vec![3] },
         FromNode::Closed { job: JOB, asked: true, is_unused: false },
-        FromNode::CannotOpen { job: JOB, why: "no".into(), of_user: true },
-        FromNode::Unfit { reason: "prolog".into() },
-        FromNode::Progress { job: JOB, said: said(), is_asking: false },
+        FromNode::CannotOpen { job: JOB, why: "no".into(), is_user_refused: true },
+        FromNode::Unhealthy { reason: "prolog".into() },
+        FromNode::Progress { job: JOB, ranks: sample_progress(), polls_for_checkpoints: false },
     ]
 }
 
-fn to_node() -> Vec<ToNode> {
+fn sample_to_node_messages() -> Vec<ToNode> {
     vec![
         ToNode::Welcome { epoch: 1, node: 2, lease_ms: 3, heartbeat_ms: 4 },
         ToNode::Lease { number: 5 },
         ToNode::Open { job: JOB, id: 6, uid: 7, record: vec![8], hello: vec![9, 10] },
-        ToNode::Order { job: JOB, frames: vec![1] },
+        ToNode::StarterFrames { job: JOB, frames: vec![1] },
         ToNode::Acknowledge { job: JOB, starter: 2, seq: 3 },
         ToNode::Close { job: JOB, remove: true },
         ToNode::Peers { nodes: vec![super::data::NodeAddress { name: "n1".into(), ..Default::default() }] },
-        ToNode::Keys { all: true, gone: vec!["dc:a".into()], lines: vec!["client ann dc:b".into()] },
+        ToNode::Keys { all: true, revoked: vec!["dc:a".into()], lines: vec!["client ann dc:b".into()] },
     ]
 }
 
-fn from_client() -> Vec<FromClient> {
+fn sample_from_client_messages() -> Vec<FromClient> {
     vec![
-        FromClient::Submit { request: 1, key: [2; 16], wants: wants(), record: vec![3] },
-        FromClient::Attach { request: 1, job: WhichJob::Id(2), after: 3 },
-        FromClient::Stop { request: 1, job: WhichJob::Uuid(JOB), reason: 3, signal: 15 },
+        FromClient::Submit { request: 1, key: [2; 16], resource_request: sample_request(), record: vec![3] },
+        FromClient::Attach { request: 1, job: JobRef::Id(2), after: 3 },
+        FromClient::Stop { request: 1, job: JobRef::Uuid(JOB), reason: 3, signal: 15 },
         FromClient::Signal {
             request: 1,
-            job: WhichJob::Id(2),
+            job: JobRef::Id(2),
             signal: 10,
             subtask: Some(SubtaskId(4)),
             leaders_only: true,
@@ -138,16 +144,16 @@ fn from_client() -> Vec<FromClient> {
         FromClient::Merged { job: JOB, status: 1 },
         FromClient::ListNodes { request: 1 },
         FromClient::CancelTasks { request: 1, job: 2, tasks: crate::job::Array::parse("3-9:2").unwrap() },
-        FromClient::Inquire { request: 1, inquiry: super::Inquiry::Nodes(Default::default()) },
-        FromClient::ListHeld { request: 1, allocation: 2 },
+        FromClient::Query { request: 1, query: super::SchedulerQuery::Nodes(Default::default()) },
+        FromClient::ListAllocationNodes { request: 1, allocation: 2 },
         FromClient::ListJobs { request: 1, ids: vec![2, 3], ended: true },
-        FromClient::ListSubtasks { request: 1, job: WhichJob::Id(2), from: 3, count_max: 4 },
+        FromClient::ListSubtasks { request: 1, job: JobRef::Id(2), from: 3, count_max: 4 },
         FromClient::Drain { request: 1, nodes: vec!["n1".into()], drain: true, reason: "disk".into() },
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
-        FromClient::Books {
+        FromClient::Accounting {
             request: 1,
-            query: Box::new(super::books::Query {
+            query: Box::new(super::books::AccountingQuery {
                 ids: vec![2],
                 uids: vec![3],
                 names: vec!["n".into()],
@@ -155,29 +161,29 @@ fn from_client() -> Vec<FromClient> {
                 queues: vec!["q".into()],
                 states: vec!["s".into()],
                 without_steps: true,
-                from: [4, 5, 7],
+                start_key: [4, 5, 7],
                 positions: vec![8],
                 until_ms: 6,
-                by: vec!["b".into()],
+                group_by: vec!["b".into()],
             }),
         },
         FromClient::Cron {
             request: 1,
-            ask: super::cron::Ask::Install(super::cron::Table {
+            action: super::cron::CronRequest::Install(super::cron::CronTable {
                 text: "t".into(),
                 entries: vec![Default::default()],
             }),
         },
-        FromClient::Window { job: JOB, seq: 2 },
-        FromClient::Horizon { job: JOB, left_ns: 5 },
+        FromClient::AckRecords { job: JOB, seq: 2 },
+        FromClient::TimeHorizon { job: JOB, left_ns: 5 },
         FromClient::ResultsLost { job: JOB, subtasks: vec![SubtaskId(3)] },
-        FromClient::Forget { request: 1, nodes: vec!["n1".into()] },
+        FromClient::ForgetNodes { request: 1, nodes: vec!["n1".into()] },
         FromClient::Cancel { request: 1, jobs: vec![2, 3], states: vec!["waiting".into()] },
-        FromClient::Enrol(Box::new(Enrol {
+        FromClient::Enrol(Box::new(EnrolRequest {
             request: 1,
             user: "ann".into(),
-            knows: [2; 16],
-            public: [3; 32],
+            known_cluster: [2; 16],
+            public_key: [3; 32],
             signature: [4; 64],
             job: None,
         })),
@@ -192,16 +198,16 @@ fn from_client() -> Vec<FromClient> {
                 requeue: true,
                 held: Some(Hold::No),
                 begin_ns: Some(3),
-                others: Some(wants().waits),
+                others: Some(sample_request().waits),
                 time_limit_ns: Some(4),
                 name: Some("n".into()),
-                ticket: super::Ticket::named(Some("q"), None).ok(),
+                ticket: super::SchedulingInfo::from_names(Some("q"), None).ok(),
             }),
         },
     ]
 }
 
-fn to_client() -> Vec<ToClient> {
+fn sample_to_client_messages() -> Vec<ToClient> {
     let node = NodeRow { number: 1, name: "n1".into(), state: NodeState::Suspect, ..NodeRow::default() };
     let job = JobRow {
         id: 1,
@@ -232,7 +238,7 @@ fn to_client() -> Vec<ToClient> {
         ran_ms: None,
         left_ms: Some(6),
     };
-    let record = RecordBytes { kind: 2, payload: vec![1, 2, 3] };
+    let record = EncodedRecord { kind: 2, payload: vec![1, 2, 3] };
     vec![
         ToClient::Accepted { request: 1, id: 2, uuid: JOB },
         ToClient::Refused { request: 1, status: 125, text: "no".into() },
@@ -243,57 +249,74 @@ fn to_client() -> Vec<ToClient> {
         ToClient::Nodes { request: 1, nodes: vec![node] },
         ToClient::Jobs { request: 1, jobs: vec![job], last: true },
         ToClient::Subtasks { request: 1, subtasks: vec![subtask], last: false },
-        ToClient::Standing { request: 1, queues: vec![Default::default()], shares: vec![Default::default()] },
+        ToClient::QueueStatus {
+            request: 1,
+            queues: vec![Default::default()],
+            shares: vec![Default::default()],
+        },
         ToClient::Labels { request: 1, jobs: vec![["night".into(), "sea".into()]] },
         ToClient::Text { request: 1, text: "yes".into() },
-        ToClient::Attached { request: 1, id: 2, wants: wants(), record: vec![3], seq: 4, state: vec![5] },
-        ToClient::Entries { request: 1, entries: vec![Default::default()] },
-        ToClient::Sums { request: 1, sums: vec![Default::default()] },
+        ToClient::Attached {
+            request: 1,
+            id: 2,
+            resource_request: sample_request(),
+            record: vec![3],
+            seq: 4,
+            state: vec![5],
+        },
+        ToClient::AccountingEntries { request: 1, entries: vec![Default::default()] },
+        ToClient::AccountingTotals { request: 1, sums: vec![Default::default()] },
         ToClient::NextRuns { request: 1, runs: vec![Default::default()] },
-        ToClient::Progress { job: JOB, said: said() },
+        ToClient::Progress { job: JOB, ranks: sample_progress() },
         ToClient::Cancelled {
             request: 1,
             uid: 4,
-            jobs: vec![(2, Cancelled::Stopping), (3, Cancelled::Ended(7))],
+            jobs: vec![(2, CancelOutcome::Stopping), (3, CancelOutcome::AlreadyEnded(7))],
         },
         ToClient::Enrolled { request: 1, cluster: [2; 16], scheduler: [3; 32] },
     ]
 }
 
-fn from_peer() -> Vec<FromPeer> {
+fn sample_from_peer_messages() -> Vec<FromPeer> {
     let input = ToStarter::Input {
         subtask: SubtaskId(1),
         attempt: Attempt(2),
         at: 3,
         bytes: vec![4, 5],
-        then: InputThen::End,
+        then: InputContinuation::End,
     };
     vec![
-        FromPeer::Attach { job: JOB, have: Some(OutputAt { starter_inc: 1, offset: 2 }) },
-        FromPeer::Taken { at: OutputAt { starter_inc: 1, offset: 2 } },
+        FromPeer::Attach { job: JOB, received: Some(OutputPosition { starter_incarnation: 1, offset: 2 }) },
+        FromPeer::AckOutput { at: OutputPosition { starter_incarnation: 1, offset: 2 } },
         FromPeer::Input(Box::new(input)),
         FromPeer::JobEnded,
-        FromPeer::Alive,
+        FromPeer::KeepAlive,
     ]
 }
 
-fn to_peer() -> Vec<ToPeer> {
+fn sample_to_peer_messages() -> Vec<ToPeer> {
     let (subtask, attempt) = (SubtaskId(1), Attempt(2));
-    let frame =
-        Output { subtask, attempt, rank: Rank(3), stderr: true, last: false, bytes: b"line\n".to_vec() };
+    let frame = OutputFrame {
+        subtask,
+        attempt,
+        rank: Rank(3),
+        is_stderr: true,
+        is_last: false,
+        bytes: b"line\n".to_vec(),
+    };
     vec![
-        ToPeer::From(OutputAt { starter_inc: 1, offset: 2 }),
+        ToPeer::OutputStart(OutputPosition { starter_incarnation: 1, offset: 2 }),
         ToPeer::Output { end: 4, frame },
         ToPeer::WantInput(FromStarter::WantInput { subtask, attempt, at: 5, room: 6 }),
-        ToPeer::Nothing,
+        ToPeer::NoMoreOutput,
         ToPeer::Refused { text: "no".into() },
-        ToPeer::Elsewhere,
-        ToPeer::Alive,
+        ToPeer::Superseded,
+        ToPeer::KeepAlive,
     ]
 }
 
 #[test]
-fn a_peer_sends_nothing_but_input_as_input() {
+fn peer_input_rejects_other_starter_frames() {
     let mut bytes = Vec::new();
     ToStarter::KillAll.encode(&mut bytes);
     assert!(FromPeer::decode(0x82, &bytes).is_err());
@@ -302,9 +325,9 @@ fn a_peer_sends_nothing_but_input_as_input() {
     assert!(ToPeer::decode(0x92, &bytes).is_err());
 }
 
-pub(super) fn check<M: PartialEq + std::fmt::Debug>(
+pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
     all: &[M],
-    table: &[Kind],
+    table: &[MessageKindSpec],
     parts: impl Fn(&M) -> (u8, Vec<u8>),
     decode: impl Fn(u8, &[u8]) -> Result<M, crate::codec::DecodeError>,
 ) {
@@ -328,35 +351,50 @@ pub(super) fn check<M: PartialEq + std::fmt::Debug>(
 }
 
 #[test]
-fn every_message_is_what_it_was() {
-    check(&from_node(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
+fn cluster_messages_round_trip() {
+    assert_round_trips(&sample_from_node_messages(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
     let added = vec![
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
-        ToNode::Fetch { job: JOB },
+        ToNode::FetchCheckpoints { job: JOB },
     ];
-    check(&[to_node(), added].concat(), TO_NODE, |m| (m.kind(), m.body()), ToNode::decode);
+    assert_round_trips(
+        &[sample_to_node_messages(), added].concat(),
+        TO_NODE,
+        |m| (m.kind(), m.body()),
+        ToNode::decode,
+    );
     let added = vec![
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
-        FromClient::Watch { request: 1, job: WhichJob::Id(2), after: 3 },
+        FromClient::Watch { request: 1, job: JobRef::Id(2), after: 3 },
         FromClient::InJob { job: 7, task: Some(3) },
     ];
-    let order = super::members::Order::HandOver { to: "b".into() };
+    let order = super::members::FailoverRequest::HandOver { to: "b".into() };
     let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();
-    check(&[from_client(), added].concat(), FROM_CLIENT, |m| (m.kind(), m.body()), FromClient::decode);
+    assert_round_trips(
+        &[sample_from_client_messages(), added].concat(),
+        FROM_CLIENT,
+        |m| (m.kind(), m.body()),
+        FromClient::decode,
+    );
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
         ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::Cores { request: 1, cores: Default::default() },
-        ToClient::Setup { request: 1, setup: Default::default() },
+        ToClient::ClusterInfo { request: 1, setup: Default::default() },
     ];
-    check(&[to_client(), added].concat(), TO_CLIENT, |m| (m.kind(), m.body()), ToClient::decode);
-    check(&from_peer(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
+    assert_round_trips(
+        &[sample_to_client_messages(), added].concat(),
+        TO_CLIENT,
+        |m| (m.kind(), m.body()),
+        ToClient::decode,
+    );
+    assert_round_trips(&sample_from_peer_messages(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
     let end = super::peer::StreamEnd { subtask: SubtaskId(1), attempt: Attempt(2), rank: Rank(3) };
-    check(
-        &[to_peer(), vec![ToPeer::Fetched(vec![end])]].concat(),
+    assert_round_trips(
+        &[sample_to_peer_messages(), vec![ToPeer::Fetched(vec![end])]].concat(),
         TO_PEER,
         |m| (m.kind(), m.body()),
         ToPeer::decode,
@@ -365,25 +403,26 @@ fn every_message_is_what_it_was() {
 
 /// The encoding of this version: a change here requires a new version.
 #[test]
-fn the_bytes_are_these() {
+fn cluster_messages_match_golden_bytes() {
     let hex = |kind: u8, body: Vec<u8>| {
         let digits: String = body.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{kind:02x} {digits}\n")
     };
     let mut text = "version 5\n".to_owned();
-    from_node().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    to_node().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    from_client().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    to_client().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    from_peer().iter().for_each(|m| text += &hex(m.kind(), m.body()));
-    to_peer().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_from_node_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_to_node_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_from_client_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_to_client_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_from_peer_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
+    sample_to_peer_messages().iter().for_each(|m| text += &hex(m.kind(), m.body()));
     assert_eq!(text, include_str!("golden.hex"), "released bytes never change");
 }
 
 #[test]
-fn the_additions_of_version_6_are_these() {
-    let terms = crate::lease::LeaseTerms { on_end: crate::lease::OnLeaseEnd::Pause, outage_max_ns: 7 };
-    let position = super::Position { history: 1, run: 2, record: 3 };
+fn version_6_additions_match_golden_bytes() {
+    let terms =
+        crate::lease::LeaseTerms { on_expiry: crate::lease::LeaseExpiryAction::Pause, outage_max_ns: 7 };
+    let position = super::SchedulerPosition { history: 1, run: 2, record: 3 };
     let numbers = [1u64, 2, 3].map(u64::to_le_bytes).concat();
     for (message, kind, body) in [
         (ToNode::Terms(terms), 0x28, &[1, 7, 0, 0, 0, 0, 0, 0, 0][..]),
@@ -394,9 +433,10 @@ fn the_additions_of_version_6_are_these() {
     }
     let refused = FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] };
     assert_eq!((refused.kind(), refused.body()), (0x5f, [&JOB.0[..], &[1, 0, 0, 0, 2, 0, 0, 0]].concat()));
-    let wants = Wants { no_requeue: true, priority: 2, task_time_s: Some(3), ..Wants::default() };
-    assert!(wants.to_bytes().ends_with(&[1, 2, 0, 0, 0, 1, 3, 0, 0, 0]));
-    assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+    let sample_request =
+        ResourceRequest { no_requeue: true, priority: 2, task_time_s: Some(3), ..ResourceRequest::default() };
+    assert!(sample_request.to_bytes().ends_with(&[1, 2, 0, 0, 0, 1, 3, 0, 0, 0]));
+    assert_eq!(ResourceRequest::from_bytes(&sample_request.to_bytes()), Ok(sample_request));
     let change = Box::new(super::Change { priority: Some(2), ..Default::default() });
     let message = FromClient::Change { request: 1, jobs: Vec::new(), change };
     assert!(message.body().ends_with(&[1, 2, 0, 0, 0, 0]));

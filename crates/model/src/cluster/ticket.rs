@@ -1,6 +1,6 @@
 //! The facts by which the scheduler orders a job among others, readable without decoding its job record.
 
-use crate::codec::{DecodeError, Text};
+use crate::codec::{BoundedText, DecodeError};
 use crate::layout;
 
 /// The longest name of a queue or an account, in bytes.
@@ -9,7 +9,7 @@ const LABEL_BYTES_MAX: usize = 64;
 /// A job's queue, account and size. A command sets `queue` and `account`, or leaves them empty for the user's defaults.
 /// The scheduler fills in these defaults and all other fields before it stores the job.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Ticket {
+pub struct SchedulingInfo {
     pub queue: String,
     pub account: String,
     /// The time of submission on the scheduler's axis, in ns.
@@ -29,11 +29,11 @@ pub struct Ticket {
     pub longest: u64,
 }
 
-impl Ticket {
+impl SchedulingInfo {
     /// Builds the info from the values of `-p` and `-A`. The error is a one-line message.
-    pub fn named(queue: Option<&str>, account: Option<&str>) -> Result<Self, String> {
+    pub fn from_names(queue: Option<&str>, account: Option<&str>) -> Result<Self, String> {
         let checked = |option: &str, given: Option<&str>| match given {
-            Some(name) if name.is_empty() || !is_label(name) => Err(format!(
+            Some(name) if name.is_empty() || !is_valid_label(name) => Err(format!(
                 "{option} {}: wanted a name of 1 to {LABEL_BYTES_MAX} ASCII characters without spaces",
                 name.escape_debug()
             )),
@@ -43,29 +43,32 @@ impl Ticket {
     }
 }
 
-pub(super) fn is_label(name: &str) -> bool {
+pub(super) fn is_valid_label(name: &str) -> bool {
     name.len() <= LABEL_BYTES_MAX && name.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 /// The layout of the name of a queue or an account.
-pub(crate) struct Label;
-layout!(Label: String, 4, |name, w| w.bytes(name.as_bytes()), |r| {
-    let name = Text::<LABEL_BYTES_MAX>::get(r)?;
-    if is_label(&name) { Ok(name) } else { Err(DecodeError::Impossible("name of a queue or account")) }
+pub(crate) struct LabelLayout;
+layout!(LabelLayout: String, 4, |name, w| w.bytes(name.as_bytes()), |r| {
+    let name = BoundedText::<LABEL_BYTES_MAX>::get(r)?;
+    if is_valid_label(&name) { Ok(name) } else { Err(DecodeError::Invalid("name of a queue or account")) }
 });
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::Wants;
+    use crate::cluster::ResourceRequest;
 
     #[test]
-    fn names_are_checked_and_stored() {
-        let ticket = Ticket { cells: 7, ..Ticket::named(Some("night"), Some("sea@cpu")).unwrap() };
-        let wants = Wants { ticket, ..Wants::default() };
-        assert_eq!(Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+    fn queue_and_account_names_are_checked_and_stored() {
+        let scheduling = SchedulingInfo {
+            cells: 7,
+            ..SchedulingInfo::from_names(Some("night"), Some("sea@cpu")).unwrap()
+        };
+        let request = ResourceRequest { scheduling, ..ResourceRequest::default() };
+        assert_eq!(ResourceRequest::from_bytes(&request.to_bytes()), Ok(request));
         for bad in ["", "a b", "a\u{1b}", &"x".repeat(65)] {
-            assert!(Ticket::named(None, Some(bad)).unwrap_err().starts_with("-A "));
+            assert!(SchedulingInfo::from_names(None, Some(bad)).unwrap_err().starts_with("-A "));
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::{layout, slurm};
 use std::fmt;
 
 /// Maximum number of dependencies of one job.
-pub(super) const AFTER_MAX: usize = 10_000;
+pub(super) const DEPENDENCIES_MAX: usize = 10_000;
 
 /// The kind of a dependency, named as in `--dependency`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ impl When {
     const ALL: [Self; 5] = [Self::After, Self::AfterAny, Self::AfterOk, Self::AfterNotOk, Self::AfterCorr];
 
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             Self::After => "after",
             Self::AfterAny => "afterany",
@@ -57,13 +57,13 @@ impl After {
 
     /// The other job as text: `12`, or `12_7` for a task.
     #[must_use]
-    pub fn other(&self) -> String {
+    pub fn target_label(&self) -> String {
         self.task.map_or(self.job.to_string(), |task| format!("{}_{task}", self.job))
     }
 
     /// Parses `12`, `12_7`, `12_[1-3]`, `12_*` or a task's own id, with an optional `+MINUTES`.
-    fn parse(when: When, text: &str) -> Result<Vec<Self>, WaitsError> {
-        let wrong = || WaitsError::Number(text.escape_debug().to_string());
+    fn parse(when: When, text: &str) -> Result<Vec<Self>, DependencyParseError> {
+        let wrong = || DependencyParseError::InvalidJobId(text.escape_debug().to_string());
         let (other, delay) = text.split_once('+').unwrap_or((text, "0"));
         let (job, tasks) = other.split_once('_').unwrap_or((other, "*"));
         let job = job.parse().map_err(|_| wrong())?;
@@ -71,10 +71,10 @@ impl After {
         let delay_min =
             delay.parse().map(|min| if when == When::After { min } else { 0 }).map_err(|_| wrong())?;
         let tasks = match tasks {
-            "*" => vec![slurm::job_and_task(job)],
+            "*" => vec![slurm::split_job_id(job)],
             tasks => {
                 let tasks = Array::parse(tasks).map_err(|_| wrong())?;
-                tasks.indices().take(AFTER_MAX + 1).map(|task| (job, Some(task))).collect()
+                tasks.indices().take(DEPENDENCIES_MAX + 1).map(|task| (job, Some(task))).collect()
             }
         };
         let of = |(job, task): (u64, Option<u32>)| {
@@ -87,14 +87,14 @@ impl After {
 
 impl fmt::Display for After {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.when.word(), self.other())?;
+        write!(f, "{}:{}", self.when.keyword(), self.target_label())?;
         if self.delay_min > 0 { write!(f, "+{}", self.delay_min) } else { Ok(()) }
     }
 }
 
 /// The layout of [`After`] without its job: the kind, whose high bit says that a task and a delay follow.
-pub(crate) struct Condition;
-layout!(Condition: (When, Option<u32>, u32), 1,
+pub(crate) struct DependencyKindLayout;
+layout!(DependencyKindLayout: (When, Option<u32>, u32), 1,
 |&(when, task, delay_min), w| {
     let has_more = task.is_some() || delay_min > 0;
     w.u8(when as u8 | u8::from(has_more) << 7);
@@ -145,24 +145,24 @@ pub struct Waits {
 
 /// Why a `--dependency` value is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum WaitsError {
+pub enum DependencyParseError {
     #[error(
         "wanted afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID or singleton, with commas between"
     )]
-    Form,
+    Syntax,
     #[error("{0} is not a job number")]
-    Number(String),
+    InvalidJobId(String),
     #[error("afterburstbuffer: dc has no burst buffers; use afterany")]
     BurstBuffer,
     #[error("aftercorr cannot be one of several alternatives (?)")]
-    Alternative,
-    #[error("a job waits for {AFTER_MAX} others at most")]
+    AftercorrAlternative,
+    #[error("a job waits for {DEPENDENCIES_MAX} others at most")]
     TooMany,
 }
 
 impl Waits {
     /// The bit that marks a begin time as a relative delay, independent of any host's wall clock. Since version 7.
-    pub const DELAY: u64 = 1 << 63;
+    pub const DELAY_FLAG: u64 = 1 << 63;
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -171,7 +171,7 @@ impl Waits {
 
     /// Parses `afterok:ID[:ID…]` and the other kinds, `singleton`, and a bare `ID` for `afterany:ID`. With commas
     /// between items all must be satisfied; any `?` instead makes one enough.
-    pub fn parse(text: &str) -> Result<Self, WaitsError> {
+    pub fn parse(text: &str) -> Result<Self, DependencyParseError> {
         let mut waits = Self { is_any: text.contains('?'), ..Self::default() };
         let mut is_in_brackets = false;
         let separates = |c| {
@@ -180,29 +180,32 @@ impl Waits {
         };
         for item in text.to_ascii_lowercase().split(separates) {
             let (word, jobs) = match item.split_once(':') {
-                Some(("afterburstbuffer", _)) => return Err(WaitsError::BurstBuffer),
+                Some(("afterburstbuffer", _)) => return Err(DependencyParseError::BurstBuffer),
                 Some(both) => both,
                 None if item == "singleton" => {
                     waits.is_singleton = true;
                     continue;
                 }
-                None if item.starts_with(|c: char| c.is_ascii_digit()) => (When::AfterAny.word(), item),
-                None => return Err(WaitsError::Form),
+                None if item.starts_with(|c: char| c.is_ascii_digit()) => (When::AfterAny.keyword(), item),
+                None => return Err(DependencyParseError::Syntax),
             };
-            let when = When::ALL.into_iter().find(|when| when.word() == word).ok_or(WaitsError::Form)?;
+            let when = When::ALL
+                .into_iter()
+                .find(|when| when.keyword() == word)
+                .ok_or(DependencyParseError::Syntax)?;
             for job in jobs.split(':') {
                 for after in After::parse(when, job)? {
                     if !waits.after.contains(&after) {
                         waits.after.push(after);
                     }
                 }
-                if waits.after.len() > AFTER_MAX {
-                    return Err(WaitsError::TooMany);
+                if waits.after.len() > DEPENDENCIES_MAX {
+                    return Err(DependencyParseError::TooMany);
                 }
             }
         }
         if waits.is_any && waits.after.iter().any(|after| after.when == When::AfterCorr) {
-            return Err(WaitsError::Alternative);
+            return Err(DependencyParseError::AftercorrAlternative);
         }
         Ok(waits)
     }
@@ -216,7 +219,7 @@ impl Waits {
     }
 
     /// Removes a satisfied dependency, or all of them if one is enough.
-    pub fn on_met(&mut self, after: &After) {
+    pub fn mark_satisfied(&mut self, after: &After) {
         self.after.retain(|other| other != after && !self.is_any);
         self.is_singleton &= !std::mem::take(&mut self.is_any);
     }
@@ -232,8 +235,8 @@ impl fmt::Display for Waits {
 }
 
 /// The layout of a byte of flags, followed by the begin time if there is one.
-pub(crate) struct WaitFlags;
-layout!(WaitFlags: (bool, bool, Hold, bool, bool, bool, Option<u64>), 1,
+pub(crate) struct WaitFlagsLayout;
+layout!(WaitFlagsLayout: (bool, bool, Hold, bool, bool, bool, Option<u64>), 1,
 |&(is_singleton, is_requeued, held, awaits_resume, is_any, stays, begin_ns), w| {
     let bits = u8::from(is_singleton) | u8::from(begin_ns.is_some()) << 1 | u8::from(is_requeued) << 2;
     w.u8(bits | (held as u8) << 3 | u8::from(is_any) << 5 | u8::from(stays) << 6 | u8::from(awaits_resume) << 7);
@@ -252,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dependencies_are_read_as_slurm_does_and_stored() {
+    fn dependencies_are_parsed_like_slurm_and_stored() {
         for (text, wanted) in [
             (
                 "afterok:7:8:7,after:9,singleton,afternotok:1",
@@ -267,13 +270,13 @@ mod tests {
         ] {
             let waits = Waits { stays: text.len() % 2 == 0, ..Waits::parse(text).unwrap() };
             assert_eq!(waits.to_string(), wanted);
-            let wants = super::super::Wants { waits, ..Default::default() };
-            assert_eq!(super::super::Wants::from_bytes(&wants.to_bytes()), Ok(wants));
+            let request = super::super::ResourceRequest { waits, ..Default::default() };
+            assert_eq!(super::super::ResourceRequest::from_bytes(&request.to_bytes()), Ok(request));
         }
     }
 
     #[test]
-    fn wrong_dependencies_are_refused() {
+    fn malformed_dependencies_are_rejected() {
         for (text, why) in [
             ("", "afterok:ID"),
             ("7:8", "afterok:ID"),
@@ -287,8 +290,8 @@ mod tests {
             ("afterburstbuffer:7", "no burst buffers"),
             ("aftercorr:7?8", "alternatives"),
         ] {
-            let said = Waits::parse(text).unwrap_err().to_string();
-            assert!(said.contains(why), "{text}: {said}");
+            let reported = Waits::parse(text).unwrap_err().to_string();
+            assert!(reported.contains(why), "{text}: {reported}");
         }
     }
 }

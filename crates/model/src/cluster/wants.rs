@@ -1,14 +1,14 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
-use super::{Notes, PolicyWants, Ticket, Waits};
-use crate::codec::Layout;
-use crate::{Counts, layout};
+use super::{JobAnnotations, PolicyRequest, SchedulingInfo, Waits};
+use crate::codec::ByteLayout;
+use crate::{GresCounts, layout};
 use std::marker::PhantomData;
 use std::sync::Arc;
 
 /// The number and names of the nodes that a job requests.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct NodeWants {
+pub struct NodeRequest {
     /// Minimum number of nodes (`-N min`), all at once; 0: the job takes nodes as they become free.
     pub nodes_min: u32,
     /// The largest number of nodes (`-N …-max`); 0: any.
@@ -24,27 +24,27 @@ pub struct NodeWants {
 
 /// A job's request to the scheduler, submitted together with the job record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Wants {
-    pub nodes: NodeWants,
+pub struct ResourceRequest {
+    pub nodes: NodeRequest,
     /// The job is stopped this long after its first launch, in ns.
     pub time_limit_ns: Option<u64>,
     /// Whether the job continues without an attached command (`--detach`).
     pub detached: bool,
     /// Whether nodes keep the job's directories after it ends (`--keep`).
-    pub keep: bool,
+    pub keep_dirs: bool,
     /// Encoded [`crate::job::RunInputs`], which have a version of their own.
     pub inputs: Vec<u8>,
     /// The allocation that the job's cores come from; `None`: the whole cluster.
     pub allocation: Option<u64>,
     /// The state that the job resumes from, as the core encodes it; empty for a new job.
-    pub state: Vec<u8>,
+    pub resume_state: Vec<u8>,
     /// An allocation that starts and ends with the job, and has its number. The job runs there but takes none of its
     /// cores: they are for the jobs that it submits.
-    pub holds: Option<Arc<AllocationWants>>,
+    pub own_allocation: Option<Arc<AllocationRequest>>,
     /// Dependencies, begin time and holds.
     pub waits: Waits,
     /// The job's queue, account and size.
-    pub ticket: Ticket,
+    pub scheduling: SchedulingInfo,
     /// A script that is lost with its node fails, instead of running again.
     pub no_requeue: bool,
     /// Priority added by an operator.
@@ -52,10 +52,10 @@ pub struct Wants {
     /// Replaces the job record's time limit for each task of an array; 0: none.
     pub task_time_s: Option<u32>,
     /// Read through [`ResourceRequest::policy`]. Since version 6.
-    pub policy: Option<Arc<PolicyWants>>,
-    pub notes: Option<Box<Notes>>,
+    pub policy: Option<Arc<PolicyRequest>>,
+    pub annotations: Option<Box<JobAnnotations>>,
     /// Set if the job is a step of the script in `allocation`.
-    pub step: Option<Arc<super::StepWants>>,
+    pub step: Option<Arc<super::StepRequest>>,
     /// `--no-kill`: a script continues when an srun step loses a node, and so do the step's other tasks. Since version
     /// 7.
     pub no_kill: bool,
@@ -66,22 +66,22 @@ pub struct Wants {
 
 /// The resources that an allocation requests.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct AllocationWants {
+pub struct AllocationRequest {
     /// How many nodes (`nodes_min`, at least 1), and which.
-    pub nodes: NodeWants,
+    pub nodes: NodeRequest,
     /// Cores on each node; 0: whole nodes.
     pub cores: u32,
     /// Counted resources on each node; whole nodes come with all of theirs.
-    pub resources: Counts,
+    pub resources: GresCounts,
     /// The allocation ends this long after it got its cores, in ns.
     pub time_limit_ns: Option<u64>,
 }
 
-impl Wants {
+impl ResourceRequest {
     /// The job's constraint, QOS, reservation, licenses and queues.
     #[must_use]
-    pub fn policy(&self) -> &PolicyWants {
-        self.policy.as_deref().unwrap_or(PolicyWants::none())
+    pub fn policy(&self) -> &PolicyRequest {
+        self.policy.as_deref().unwrap_or(PolicyRequest::none())
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.
@@ -91,7 +91,7 @@ impl Wants {
     }
 }
 
-impl NodeWants {
+impl NodeRequest {
     /// Whether `-w` and `-x` permit this node.
     #[must_use]
     pub fn allows(&self, node: &str) -> bool {
@@ -101,7 +101,7 @@ impl NodeWants {
 }
 
 /// The layout of [`ResourceRequest::own_allocation`] in the format `F`: an allocation of zero nodes encodes `None`.
-pub(crate) struct Holds<F>(PhantomData<F>);
-layout!([F: Layout<AllocationWants>] Holds<F>: Option<Arc<AllocationWants>>, F::BYTES_MIN,
-    |holds, w| F::put(holds.as_deref().unwrap_or(&AllocationWants::default()), w),
+pub(crate) struct OwnAllocationLayout<F>(PhantomData<F>);
+layout!([F: ByteLayout<AllocationRequest>] OwnAllocationLayout<F>: Option<Arc<AllocationRequest>>, F::BYTES_MIN,
+    |holds, w| F::put(holds.as_deref().unwrap_or(&AllocationRequest::default()), w),
     |r| Ok(Some(F::get(r)?).filter(|holds| holds.nodes.nodes_min > 0).map(Arc::new)));

@@ -52,7 +52,7 @@ macro_rules! layouts {
                 $crate::layout_fields!(@get r, $format; $($fields)*);
                 let value = $crate::layout_fields!(@all [$name] { $($fields)* });
                 $(if !$check(&value) {
-                    return Err($crate::codec::DecodeError::Impossible($what));
+                    return Err($crate::codec::DecodeError::Invalid($what));
                 })?
                 Ok(value)
             }
@@ -66,7 +66,7 @@ macro_rules! layouts {
         $($rest:tt)*
     ) => {
         #[allow(unused_parens, unused_variables)]
-        impl<$($generics)*> $crate::codec::Variants<$name> for $format {
+        impl<$($generics)*> $crate::codec::EnumLayout<$name> for $format {
             type Tag = $tag_type;
 
             fn tag(value: &$name) -> $tag_type {
@@ -103,14 +103,14 @@ macro_rules! layouts {
             const BYTES_MIN: usize = size_of::<$tag_type>();
 
             fn put(value: &$name, w: &mut $crate::codec::Writer) {
-                let tag = <Self as $crate::codec::Variants<$name>>::tag(value);
+                let tag = <Self as $crate::codec::EnumLayout<$name>>::tag(value);
                 <Self as $crate::codec::Layout<$tag_type>>::put(&tag, w);
-                <Self as $crate::codec::Variants<$name>>::put_fields(value, w);
+                <Self as $crate::codec::EnumLayout<$name>>::put_fields(value, w);
             }
 
             fn get(r: &mut $crate::codec::Reader<'_>) -> Result<$name, $crate::codec::DecodeError> {
                 let tag = <Self as $crate::codec::Layout<$tag_type>>::get(r)?;
-                <Self as $crate::codec::Variants<$name>>::get_fields(tag, r)
+                <Self as $crate::codec::EnumLayout<$name>>::get_fields(tag, r)
             }
         }
         $crate::layouts!([$($generics)*] $format; $($rest)*);

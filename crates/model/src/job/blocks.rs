@@ -1,13 +1,13 @@
 //! Hashes of a domain's blocks, stored so that a later run can detect which blocks were edited.
 
 use super::JobRecord;
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{ByteReader, ByteWriter, DecodeError};
 use crate::{GiveUp, Record};
 
-pub(super) const BLOCKS: u16 = 0x5f;
+pub(super) const BLOCKS_SECTION: u16 = 0x5f;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Blocks {
+pub struct DomainBlocks {
     /// Width and height, if the domain was cut into uniform tiles.
     pub tile: Option<(u32, u32)>,
     /// One for each subtask.
@@ -22,8 +22,8 @@ pub struct BlockVersion {
     pub since_seq: u64,
 }
 
-impl Blocks {
-    pub(super) fn encode(&self, w: &mut Writer) {
+impl DomainBlocks {
+    pub(super) fn encode(&self, w: &mut ByteWriter) {
         let (width, height) = self.tile.unwrap_or_default();
         w.u32(width);
         w.u32(height);
@@ -33,7 +33,7 @@ impl Blocks {
         }
     }
 
-    pub(super) fn decode(r: &mut Reader<'_>, subtasks: u32) -> Result<Self, DecodeError> {
+    pub(super) fn decode(r: &mut ByteReader<'_>, subtasks: u32) -> Result<Self, DecodeError> {
         let tile = Some((r.u32()?, r.u32()?)).filter(|tile| *tile != (0, 0));
         let versions = (0..subtasks).map(|_| Ok(BlockVersion { hash: r.u64()?, since_seq: r.u64()? }));
         Ok(Self { tile, versions: versions.collect::<Result<_, _>>()? })
@@ -43,7 +43,7 @@ impl Blocks {
 impl JobRecord {
     /// The journal as it applies to this record's version of the domain. Attempts on an earlier version of a
     /// block only use up their numbers, and the job's merges and ends before the last edit are left out.
-    pub fn current<'a>(&'a self, journal: &'a [(u64, Record)]) -> impl Iterator<Item = Record> + 'a {
+    pub fn current_journal<'a>(&'a self, journal: &'a [(u64, Record)]) -> impl Iterator<Item = Record> + 'a {
         let blocks = self.domain.as_ref().and_then(|domain| domain.blocks.as_ref());
         let versions = blocks.map_or(&[][..], |blocks| &blocks.versions);
         let edit_seq = versions.iter().map(|version| version.since_seq).max().unwrap_or(0);

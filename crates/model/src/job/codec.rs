@@ -1,17 +1,17 @@
 //! The payload of a job record: one section for each topic. The tags and layouts are the on-disk format.
 
 use super::NodeOptions;
-use super::binding::{self, BIND};
-use super::blocks::{BLOCKS, Blocks};
+use super::binding::{self, BIND_SECTION};
+use super::blocks::{BLOCKS_SECTION, DomainBlocks};
 use super::identity::{ContentHash, FileIdentity};
 use super::memory;
 use super::options::{FailurePolicy, JobOptions, MergeKind, MergeTarget};
 use super::record::{DomainIdentity, DomainKind, JobRecord};
 use super::section;
-use super::subtasks::Subtasks;
-use crate::codec::{Absent, DecodeError, Layout, Reader, ToEnd, Writer};
-use crate::stored::Stored;
-use crate::{Args, Binding, Block, JobUuid, Limits, Subtask, layout, layouts};
+use super::subtasks::JobSubtasks;
+use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, ItemsToEnd, NotEncoded};
+use crate::stored::StoredFormat;
+use crate::{CpuBindOption, GridBlock, JobUuid, ProcessLimits, Subtask, SubtaskArgs, layout, layouts};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -37,9 +37,9 @@ const OWN_SECTIONS: &[(u16, &str)] = &[
     (SUBTASKS, "subtasks"),
     (LIMITS, "limits"),
     (MEMORY, "memory"),
-    (BIND, "bind"),
+    (BIND_SECTION, "bind"),
     (DOMAIN_SELECTION, "domain-selection"),
-    (BLOCKS, "blocks"),
+    (BLOCKS_SECTION, "blocks"),
     (OUTPUTS, "outputs"),
     (PROGRAMS, "programs"),
     (PARAMETERS, "parameters"),
@@ -58,8 +58,8 @@ const LIMITS: u16 = 0x22;
 const MEMORY: u16 = 0x30;
 const DOMAIN_SELECTION: u16 = 0x58;
 const OUTPUTS: u16 = 0x60;
-const PROGRAMS: u16 = section::OPTIONAL | 1;
-const PARAMETERS: u16 = section::OPTIONAL | 2;
+const PROGRAMS: u16 = section::OPTIONAL_TAG_MIN | 1;
+const PARAMETERS: u16 = section::OPTIONAL_TAG_MIN | 2;
 
 /// Flags of a run of subtasks: which optional fields it has.
 const HAS_NAME: u8 = 1;
@@ -68,10 +68,10 @@ const HAS_ARGS: u8 = 4;
 
 /// How much of a job record's long lists is decoded. The rest is skipped, so that a million arguments allocate nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lists {
+pub enum RecordDecodeDepth {
     All,
     /// Cells, cores and memory of subtasks.
-    Needs,
+    Resources,
     Costs,
 }
 
@@ -79,73 +79,75 @@ impl JobRecord {
     /// Encodes the payload of the record's file after `head_bytes` of free space, so that a long payload need not be
     /// copied.
     #[must_use]
-    pub fn encode_behind(&self, head_bytes: usize) -> Vec<u8> {
-        encode_behind(self, head_bytes)
+    pub fn encode_with_headroom(&self, head_bytes: usize) -> Vec<u8> {
+        encode_with_headroom(self, head_bytes)
     }
 
     /// Reads the payload of a record's file.
     ///
     /// # Errors
     /// The payload is damaged, or has an unknown section.
-    pub fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<Self, DecodeError> {
+    pub fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Self, DecodeError> {
         decode(uuid, payload, lists)
     }
 
     /// Reads only the job's name from an encoded payload.
     #[must_use]
-    pub fn name_in(payload: &[u8]) -> Option<String> {
-        let mut r = Reader::new(payload);
+    pub fn peek_name(payload: &[u8]) -> Option<String> {
+        let mut r = ByteReader::new(payload);
         let is_name = r.u16().ok()? == NAME && r.u16().ok()? == 0;
-        text(r.bytes().ok().filter(|_| is_name)?, "name").ok()
+        decode_text(r.bytes().ok().filter(|_| is_name)?, "name").ok()
     }
 }
 
-layouts! { Stored;
+layouts! { StoredFormat;
     struct FileIdentity { path, len_bytes, hash }
-    struct DomainIdentity { file, nx, ny, kind, selection: Absent, blocks: Absent }
+    struct DomainIdentity { file, nx, ny, kind, selection: NotEncoded, blocks: NotEncoded }
     enum DomainKind: u8, "kind of domain" { 1 => Mask, 2 => Weights }
-    struct Block if is_proper else "block" { x0, y0, x1, y1 }
+    struct GridBlock if is_valid_block else "block" { x0, y0, x1, y1 }
 }
 
-layout!(Stored: ContentHash, 16,
+layout!(StoredFormat: ContentHash, 16,
     |hash, w| w.raw(&hash.0.to_be_bytes()), |r| Ok(ContentHash(u128::from_be_bytes(r.array()?))));
 
-fn is_proper(block: &Block) -> bool {
+fn is_valid_block(block: &GridBlock) -> bool {
     block.x0 <= block.x1 && block.y0 <= block.y1
 }
 
-fn encode_behind(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
-    let mut w = Writer { bytes: Vec::with_capacity(4096) };
+fn encode_with_headroom(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
+    let mut w = ByteWriter { bytes: Vec::with_capacity(4096) };
     w.bytes.resize(head_bytes, 0);
     SECTIONS.iter().for_each(|(tag, _)| put_section(job, *tag, &mut w));
     w.bytes
 }
 
 /// Writes the section of this tag, if the job needs it.
-fn put_section(job: &JobRecord, tag: u16, w: &mut Writer) {
+fn put_section(job: &JobRecord, tag: u16, w: &mut ByteWriter) {
     let JobRecord { options, subtasks, .. } = job;
-    let has_later = || options.merges.iter().any(|merge| !merge.kind.is_first());
-    let mut put = |body: &dyn Fn(&mut Writer)| section::put(w, tag, body);
+    let has_later = || options.merges.iter().any(|merge| !merge.kind.is_in_first_version());
+    let mut put = |body: &dyn Fn(&mut ByteWriter)| section::put(w, tag, body);
     match (tag, &job.domain, &job.limits) {
         (NAME, ..) => put(&|w| w.raw(job.name.as_bytes())),
-        (KERNEL, ..) => put(&|w| Stored::put(&job.kernel, w)),
+        (KERNEL, ..) => put(&|w| StoredFormat::put(&job.kernel, w)),
         (ARGV, ..) => put(&|w| put_list(w, &job.argv)),
         (CWD, ..) => put(&|w| w.raw(job.cwd.as_os_str().as_bytes())),
-        (ENV, ..) => put(&|w| put_list(w, &options.node.in_record(&job.env))),
+        (ENV, ..) => put(&|w| put_list(w, &options.node.env_for_record(&job.env))),
         (OPTIONS, ..) => put(&|w| put_options(w, options)),
         (MERGES, ..) => put(&|w| put_merges(w, if has_later() { &[] } else { &options.merges })),
         (OUTPUTS, ..) if has_later() => put(&|w| put_merges(w, &options.merges)),
-        (DOMAIN, Some(domain), _) => put(&|w| Stored::put(domain, w)),
+        (DOMAIN, Some(domain), _) => put(&|w| StoredFormat::put(domain, w)),
         (DOMAIN_SELECTION, Some(domain), _) if !domain.selection.is_empty() => {
             put(&|w| w.raw(domain.selection.as_bytes()));
         }
-        (BLOCKS, Some(DomainIdentity { blocks: Some(blocks), .. }), _) => put(&|w| blocks.encode(w)),
+        (BLOCKS_SECTION, Some(DomainIdentity { blocks: Some(blocks), .. }), _) => put(&|w| blocks.encode(w)),
         (SUBTASKS, ..) => put(&|w| put_subtasks(w, subtasks)),
-        (LIMITS, _, Some(limits)) => put(&|w| Stored::put(limits, w)),
+        (LIMITS, _, Some(limits)) => put(&|w| StoredFormat::put(limits, w)),
         (MEMORY, ..) if memory::is_needed(subtasks) => put(&|w| memory::put(w, subtasks)),
-        (PROGRAMS, ..) if !job.programs.is_empty() => put(&|w| ToEnd::<Stored>::put(&job.programs, w)),
+        (PROGRAMS, ..) if !job.programs.is_empty() => {
+            put(&|w| ItemsToEnd::<StoredFormat>::put(&job.programs, w))
+        }
         (PARAMETERS, ..) if !subtasks.parameters().is_empty() => put(&|w| put_list(w, subtasks.parameters())),
-        (BIND, ..) => binding::put(w, options),
+        (BIND_SECTION, ..) => binding::put_bind_section(w, options),
         _ => {
             options.put_section(tag, w);
             options.failure.put_section(tag, w);
@@ -154,7 +156,7 @@ fn put_section(job: &JobRecord, tag: u16, w: &mut Writer) {
 }
 
 #[derive(Default)]
-struct Parts {
+struct DecodedSections {
     name: Option<String>,
     kernel: Option<FileIdentity>,
     programs: Vec<FileIdentity>,
@@ -164,55 +166,55 @@ struct Parts {
     options: Option<JobOptions>,
     merges: Option<Vec<MergeTarget>>,
     domain: Option<DomainIdentity>,
-    subtasks: Option<Subtasks>,
-    limits: Option<Limits>,
+    subtasks: Option<JobSubtasks>,
+    limits: Option<ProcessLimits>,
     memory: Option<Vec<(u32, u64)>>,
     parameters: Vec<Vec<u8>>,
-    bind: Option<Binding>,
+    bind: Option<CpuBindOption>,
 }
 
-fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, DecodeError> {
-    let missing = DecodeError::Impossible("set of sections: one is missing");
-    let mut parts = Parts::default();
-    section::each(payload, |tag, r| {
+fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<JobRecord, DecodeError> {
+    let missing = DecodeError::Invalid("set of sections: one is missing");
+    let mut parts = DecodedSections::default();
+    section::for_each_section(payload, |tag, r| {
         match tag {
-            ARGV | ENV | LIMITS | BLOCKS if lists != Lists::All => drop(rest(r)?),
-            MEMORY if lists == Lists::Costs => drop(rest(r)?),
-            NAME => parts.name = Some(text(rest(r)?, "name")?),
-            KERNEL => parts.kernel = Some(Stored::get(r)?),
-            PROGRAMS if r.rest().is_empty() => return Err(DecodeError::Short),
-            PROGRAMS => parts.programs = ToEnd::<Stored>::get(r)?,
-            ARGV => parts.argv = Some(Stored::get(r)?),
-            CWD => parts.cwd = Some(OsStr::from_bytes(rest(r)?).into()),
-            ENV => parts.env = Some(Stored::get(r)?),
+            ARGV | ENV | LIMITS | BLOCKS_SECTION if lists != RecordDecodeDepth::All => drop(take_rest(r)?),
+            MEMORY if lists == RecordDecodeDepth::Costs => drop(take_rest(r)?),
+            NAME => parts.name = Some(decode_text(take_rest(r)?, "name")?),
+            KERNEL => parts.kernel = Some(StoredFormat::get(r)?),
+            PROGRAMS if r.rest().is_empty() => return Err(DecodeError::Truncated),
+            PROGRAMS => parts.programs = ItemsToEnd::<StoredFormat>::get(r)?,
+            ARGV => parts.argv = Some(StoredFormat::get(r)?),
+            CWD => parts.cwd = Some(OsStr::from_bytes(take_rest(r)?).into()),
+            ENV => parts.env = Some(StoredFormat::get(r)?),
             OPTIONS => parts.options = Some(get_options(r)?),
-            MERGES => parts.merges = Some(get_merges(r, MergeKind::is_first)?),
-            DOMAIN => parts.domain = Some(Stored::get(r)?),
+            MERGES => parts.merges = Some(get_merges(r, MergeKind::is_in_first_version)?),
+            DOMAIN => parts.domain = Some(StoredFormat::get(r)?),
             SUBTASKS => parts.subtasks = Some(get_subtasks(r, lists)?),
-            LIMITS => parts.limits = Some(Stored::get(r)?),
+            LIMITS => parts.limits = Some(StoredFormat::get(r)?),
             MEMORY => parts.memory = Some(memory::get(r)?),
             PARAMETERS => {
-                parts.parameters = Stored::get(r)?;
+                parts.parameters = StoredFormat::get(r)?;
                 if parts.parameters.is_empty() {
-                    return Err(DecodeError::Impossible("list of parameters"));
+                    return Err(DecodeError::Invalid("list of parameters"));
                 }
             }
-            BIND => parts.bind = Some(binding::get_bind(r)?),
+            BIND_SECTION => parts.bind = Some(binding::get_bind_section(r)?),
             DOMAIN_SELECTION => {
                 let domain =
-                    parts.domain.as_mut().ok_or(DecodeError::Impossible("selection without a domain"))?;
-                domain.selection = text(rest(r)?, "selection")?;
+                    parts.domain.as_mut().ok_or(DecodeError::Invalid("selection without a domain"))?;
+                domain.selection = decode_text(take_rest(r)?, "selection")?;
             }
-            BLOCKS => {
-                let domain =
-                    parts.domain.as_mut().ok_or(DecodeError::Impossible("blocks without a domain"))?;
-                domain.blocks = Some(Blocks::decode(r, parts.subtasks.as_ref().map_or(0, Subtasks::len))?);
+            BLOCKS_SECTION => {
+                let domain = parts.domain.as_mut().ok_or(DecodeError::Invalid("blocks without a domain"))?;
+                domain.blocks =
+                    Some(DomainBlocks::decode(r, parts.subtasks.as_ref().map_or(0, JobSubtasks::len))?);
             }
             OUTPUTS => {
                 let outputs = get_merges(r, |_| true)?;
                 let no_earlier = parts.merges.as_ref().is_some_and(Vec::is_empty);
-                if !no_earlier || outputs.iter().all(|merge| merge.kind.is_first()) {
-                    return Err(DecodeError::Impossible("list of merges"));
+                if !no_earlier || outputs.iter().all(|merge| merge.kind.is_in_first_version()) {
+                    return Err(DecodeError::Invalid("list of merges"));
                 }
                 parts.merges = Some(outputs);
             }
@@ -228,18 +230,18 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     if let Some(memory) = &parts.memory {
         subtasks = memory::apply(&subtasks, memory)?;
     }
-    binding::apply(&mut options, parts.bind)?;
+    binding::apply_bind_section(&mut options, parts.bind)?;
     if options.ranks_min.is_some_and(|min| min > options.ranks) {
-        return Err(DecodeError::Impossible("fewest ranks"));
+        return Err(DecodeError::Invalid("fewest ranks"));
     }
     if options.array.as_ref().is_some_and(|array| array.count() != subtasks.len()) {
-        return Err(DecodeError::Impossible("number of an array's tasks"));
+        return Err(DecodeError::Invalid("number of an array's tasks"));
     }
-    if lists != Lists::All {
+    if lists != RecordDecodeDepth::All {
         (parts.argv, parts.env) = (Some(Vec::new()), Some(Vec::new()));
     }
     let mut env = parts.env.ok_or(missing)?;
-    (options.merges, options.node) = (parts.merges.ok_or(missing)?, NodeOptions::take_from(&mut env));
+    (options.merges, options.node) = (parts.merges.ok_or(missing)?, NodeOptions::extract_from_env(&mut env));
     Ok(JobRecord {
         uuid,
         name: parts.name.ok_or(missing)?,
@@ -255,11 +257,11 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<JobRecord, Deco
     })
 }
 
-fn put_options(w: &mut Writer, options: &JobOptions) {
+fn put_options(w: &mut ByteWriter, options: &JobOptions) {
     w.u32(options.ranks);
     w.u32(options.cores);
     w.u32(options.failure.restarts);
-    w.u8(binding::word_of_options(options.bind.as_ref()));
+    w.u8(binding::bind_to_options_byte(options.bind.as_ref()));
     w.u8(u8::from(options.failure.keep_going));
     w.u8(u8::from(options.oversubscribe));
     w.u8(u8::from(options.label));
@@ -269,18 +271,18 @@ fn put_options(w: &mut Writer, options: &JobOptions) {
     w.u64(options.grace_ms);
 }
 
-fn get_options(r: &mut Reader<'_>) -> Result<JobOptions, DecodeError> {
+fn get_options(r: &mut ByteReader<'_>) -> Result<JobOptions, DecodeError> {
     let (ranks, cores, restarts) = (r.u32()?, r.u32()?, r.u32()?);
-    let bind = binding::bind_of_options(r.u8()?)?;
+    let bind = binding::bind_from_options_byte(r.u8()?)?;
     let (keep_going, oversubscribe) = (r.bool()?, r.bool()?);
     let (label, keep) = (r.bool()?, r.bool()?);
     let time_limit_ms = match (r.bool()?, r.u64()?) {
         (false, 0) => None,
         (true, ms) => Some(ms),
-        (false, _) => return Err(DecodeError::Impossible("time limit")),
+        (false, _) => return Err(DecodeError::Invalid("time limit")),
     };
     if ranks == 0 || cores == 0 {
-        return Err(DecodeError::Impossible("number of ranks or cores"));
+        return Err(DecodeError::Invalid("number of ranks or cores"));
     }
     Ok(JobOptions {
         ranks,
@@ -296,12 +298,12 @@ fn get_options(r: &mut Reader<'_>) -> Result<JobOptions, DecodeError> {
     })
 }
 
-fn put_merges(w: &mut Writer, merges: &[MergeTarget]) {
+fn put_merges(w: &mut ByteWriter, merges: &[MergeTarget]) {
     w.u32(merges.len() as u32);
     for merge in merges {
-        Stored::put(&merge.kind, w);
-        Stored::put(&merge.path, w);
-        Stored::put(&merge.fill, w);
+        StoredFormat::put(&merge.kind, w);
+        StoredFormat::put(&merge.path, w);
+        StoredFormat::put(&merge.fill, w);
         if merge.kind == MergeKind::GridNetCdf {
             w.bytes(merge.variable.as_deref().unwrap_or_default().as_bytes());
         }
@@ -309,17 +311,19 @@ fn put_merges(w: &mut Writer, merges: &[MergeTarget]) {
 }
 
 fn get_merges(
-    r: &mut Reader<'_>,
+    r: &mut ByteReader<'_>,
     may_be: impl Fn(MergeKind) -> bool,
 ) -> Result<Vec<MergeTarget>, DecodeError> {
     (0..r.count(6)?)
         .map(|_| {
-            let (kind, path, fill) = Stored::get(r)?;
+            let (kind, path, fill) = StoredFormat::get(r)?;
             if !may_be(kind) {
                 return Err(DecodeError::Unknown("kind of merge"));
             }
             let variable = match kind {
-                MergeKind::GridNetCdf => Some(text(r.bytes()?, "variable")?).filter(|name| !name.is_empty()),
+                MergeKind::GridNetCdf => {
+                    Some(decode_text(r.bytes()?, "variable")?).filter(|name| !name.is_empty())
+                }
                 _ => None,
             };
             Ok(MergeTarget { kind, path, fill, variable })
@@ -327,7 +331,7 @@ fn get_merges(
         .collect()
 }
 
-fn put_subtasks(w: &mut Writer, subtasks: &Subtasks) {
+fn put_subtasks(w: &mut ByteWriter, subtasks: &JobSubtasks) {
     w.u32(subtasks.len());
     w.u32(subtasks.runs().len() as u32);
     for run in subtasks.runs() {
@@ -343,7 +347,7 @@ fn put_subtasks(w: &mut Writer, subtasks: &Subtasks) {
             w.bytes(name.as_bytes());
         }
         if let Some(block) = block {
-            Stored::put(block, w);
+            StoredFormat::put(block, w);
         }
         if !args.is_empty() {
             w.u32(args.iter().count() as u32);
@@ -352,45 +356,45 @@ fn put_subtasks(w: &mut Writer, subtasks: &Subtasks) {
     }
 }
 
-fn get_subtasks(r: &mut Reader<'_>, lists: Lists) -> Result<Subtasks, DecodeError> {
+fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobSubtasks, DecodeError> {
     const RUN_BYTES_MIN: usize = 17;
     let total = r.u32()?;
-    let mut subtasks = Subtasks::new();
+    let mut subtasks = JobSubtasks::new();
     for _ in 0..r.count(RUN_BYTES_MIN)? {
         let (count, cells, cores, has) = (r.u32()?, r.u64()?, r.u32()?, r.u8()?);
         if count == 0 || cores == 0 || has & !(HAS_NAME | HAS_BLOCK | HAS_ARGS) != 0 {
-            return Err(DecodeError::Impossible("subtask"));
+            return Err(DecodeError::Invalid("subtask"));
         }
-        if lists != Lists::All {
-            pass_over(r, has)?;
-            if !subtasks.push(count, Subtask::plain(cells, cores)) {
-                return Err(DecodeError::Impossible("number of subtasks"));
+        if lists != RecordDecodeDepth::All {
+            skip_optional_fields(r, has)?;
+            if !subtasks.push(count, Subtask::unnamed(cells, cores)) {
+                return Err(DecodeError::Invalid("number of subtasks"));
             }
             continue;
         }
-        let name = if has & HAS_NAME != 0 { Some(text(r.bytes()?, "name")?.into()) } else { None };
-        let block = if has & HAS_BLOCK != 0 { Some(Stored::get(r)?) } else { None };
-        let args = if has & HAS_ARGS != 0 { get_args(r)? } else { Args::default() };
+        let name = if has & HAS_NAME != 0 { Some(decode_text(r.bytes()?, "name")?.into()) } else { None };
+        let block = if has & HAS_BLOCK != 0 { Some(StoredFormat::get(r)?) } else { None };
+        let args = if has & HAS_ARGS != 0 { get_args(r)? } else { SubtaskArgs::default() };
         if has & HAS_ARGS != 0 && args.is_empty() {
-            return Err(DecodeError::Impossible("list of arguments"));
+            return Err(DecodeError::Invalid("list of arguments"));
         }
         if !subtasks.push(count, Subtask { name, cells, cores, mem_bytes: 0, block, args }) {
-            return Err(DecodeError::Impossible("number of subtasks"));
+            return Err(DecodeError::Invalid("number of subtasks"));
         }
     }
     if subtasks.len() != total {
-        return Err(DecodeError::Impossible("number of subtasks"));
+        return Err(DecodeError::Invalid("number of subtasks"));
     }
     Ok(subtasks)
 }
 
 /// Skips a subtask's optional fields.
-fn pass_over(r: &mut Reader<'_>, has: u8) -> Result<(), DecodeError> {
+fn skip_optional_fields(r: &mut ByteReader<'_>, has: u8) -> Result<(), DecodeError> {
     if has & HAS_NAME != 0 {
         r.bytes()?;
     }
     if has & HAS_BLOCK != 0 {
-        let _: Block = Stored::get(r)?;
+        let _: GridBlock = StoredFormat::get(r)?;
     }
     if has & HAS_ARGS != 0 {
         for _ in 0..r.count(4)? {
@@ -400,19 +404,19 @@ fn pass_over(r: &mut Reader<'_>, has: u8) -> Result<(), DecodeError> {
     Ok(())
 }
 
-fn put_list(w: &mut Writer, list: &[impl AsRef<[u8]>]) {
+fn put_list(w: &mut ByteWriter, list: &[impl AsRef<[u8]>]) {
     w.u32(list.len() as u32);
     list.iter().for_each(|item| w.bytes(item.as_ref()));
 }
 
-fn get_args(r: &mut Reader<'_>) -> Result<Args, DecodeError> {
+fn get_args(r: &mut ByteReader<'_>) -> Result<SubtaskArgs, DecodeError> {
     (0..r.count(4)?).map(|_| r.bytes()).collect()
 }
 
-fn rest<'a>(r: &mut Reader<'a>) -> Result<&'a [u8], DecodeError> {
+fn take_rest<'a>(r: &mut ByteReader<'a>) -> Result<&'a [u8], DecodeError> {
     r.raw(r.rest().len())
 }
 
-fn text(bytes: &[u8], what: &'static str) -> Result<String, DecodeError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Impossible(what))
+fn decode_text(bytes: &[u8], what: &'static str) -> Result<String, DecodeError> {
+    String::from_utf8(bytes.to_vec()).map_err(|_| DecodeError::Invalid(what))
 }

@@ -29,7 +29,7 @@ pub struct FileIdentity {
 impl FileIdentity {
     /// Whether both files have the same content, regardless of their paths.
     #[must_use]
-    pub fn same_content(&self, other: &Self) -> bool {
+    pub fn has_same_content(&self, other: &Self) -> bool {
         self.len_bytes == other.len_bytes && self.hash == other.hash
     }
 }

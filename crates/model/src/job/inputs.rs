@@ -6,9 +6,9 @@
 //! notify (length u32, bytes); saved_permille u32. Version 2 ends after since_ns, and has grace_ms u64, unbuffered u8,
 //! label u8 and openmp u8 before stdin, which repeat the record.
 
-use super::Source;
-use crate::codec::{Absent, DecodeError, Format, Layout, Reader, Writer};
-use crate::stored::Stored;
+use super::StdinSource;
+use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, NotEncoded};
+use crate::stored::StoredFormat;
 use crate::{MpiFamily, layouts};
 
 const VERSION: u16 = 3;
@@ -17,7 +17,7 @@ const VERSION_2: u16 = 2;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RunInputs {
     /// Where the ranks' standard input comes from.
-    pub stdin: Source,
+    pub stdin: StdinSource,
     /// The user's name, if a file name pattern contains it ([`super::JobRecord::needs_user_name`]); else empty.
     pub user: Vec<u8>,
     /// The launcher of an MPI job's ranks.
@@ -27,9 +27,9 @@ pub struct RunInputs {
     pub since_ns: u64,
     /// The job's directory on a shared file system, where all nodes keep its checkpoints and results. Empty: each node
     /// has its own.
-    pub directory: Vec<u8>,
+    pub shared_directory: Vec<u8>,
     /// The shell command that the scheduler submits at the job's end; empty: none.
-    pub notify: Vec<u8>,
+    pub notify_command: Vec<u8>,
     /// Estimated core time that placement by cost saves, in thousandths of the job's.
     pub saved_permille: u32,
 }
@@ -46,40 +46,40 @@ pub struct GangLauncher {
     pub verbose: bool,
 }
 
-struct Version2;
+struct RunInputsV2Format;
 
-impl Format for Version2 {}
+impl ByteFormat for RunInputsV2Format {}
 
-layouts! { Stored;
-    struct RunInputs { stdin, user, launcher, since_ns, directory, notify, saved_permille }
-    enum Source: u8, "source" { 0 => Null, 1 => File(pattern), 2 => At { path, offset, only }, 3 => Relay { only } }
+layouts! { StoredFormat;
+    struct RunInputs { stdin, user, launcher, since_ns, shared_directory, notify_command, saved_permille }
+    enum StdinSource: u8, "source" { 0 => Null, 1 => File(pattern), 2 => FileAt { path, offset, only }, 3 => Relay { only } }
     struct GangLauncher { family, path, timeout_ms, verbose }
 }
 
-layouts! { Version2;
+layouts! { RunInputsV2Format;
     struct RunInputs {
-        stdin: Stored, user, launcher: Stored, since_ns, directory: Absent, notify: Absent, saved_permille: Absent,
+        stdin: StoredFormat, user, launcher: StoredFormat, since_ns, shared_directory: NotEncoded, notify_command: NotEncoded, saved_permille: NotEncoded,
     }
 }
 
 impl RunInputs {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         w.u16(VERSION);
-        Stored::put(self, &mut w);
+        StoredFormat::put(self, &mut w);
         w.bytes
     }
 
     /// # Errors
     /// When the bytes have an unknown version, or are malformed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(bytes);
+        let r = &mut ByteReader::new(bytes);
         match r.u16()? {
-            VERSION => Stored::from_bytes(r.rest()),
+            VERSION => StoredFormat::from_bytes(r.rest()),
             VERSION_2 => {
-                let _repeated: (u64, (bool, bool, bool)) = Version2::get(r)?;
-                Version2::from_bytes(r.rest())
+                let _repeated: (u64, (bool, bool, bool)) = RunInputsV2Format::get(r)?;
+                RunInputsV2Format::from_bytes(r.rest())
             }
             _ => Err(DecodeError::Unknown("version")),
         }
@@ -91,9 +91,9 @@ mod tests {
     use super::*;
     use crate::SubtaskId;
 
-    fn full() -> RunInputs {
+    fn sample_inputs() -> RunInputs {
         RunInputs {
-            stdin: Source::Relay { only: Some(SubtaskId(0)) },
+            stdin: StdinSource::Relay { only: Some(SubtaskId(0)) },
             user: b"me".to_vec(),
             launcher: Some(GangLauncher {
                 family: MpiFamily::OpenMpi,
@@ -102,14 +102,14 @@ mod tests {
                 verbose: true,
             }),
             since_ns: 9,
-            directory: b"/d".to_vec(),
-            notify: b"n".to_vec(),
+            shared_directory: b"/d".to_vec(),
+            notify_command: b"n".to_vec(),
             saved_permille: 7,
         }
     }
 
     #[test]
-    fn bytes_stay_as_they_are() {
+    fn run_inputs_match_golden_bytes() {
         let common = [
             3, 1, 0, 0, 0, 0, // stdin: relayed to subtask 0
             2, 0, 0, 0, b'm', b'e', // user
@@ -117,20 +117,25 @@ mod tests {
             9, 0, 0, 0, 0, 0, 0, 0, // since
         ];
         let golden = [&[3, 0][..], &common, &[2, 0, 0, 0, b'/', b'd', 1, 0, 0, 0, b'n', 7, 0, 0, 0]].concat();
-        assert_eq!(full().encode(), golden);
-        assert_eq!(RunInputs::decode(&golden), Ok(full()));
+        assert_eq!(sample_inputs().encode(), golden);
+        assert_eq!(RunInputs::decode(&golden), Ok(sample_inputs()));
         assert_eq!(RunInputs::decode(&RunInputs::default().encode()), Ok(RunInputs::default()));
         // As written by the first release: 30 s of grace, unbuffered, OpenMP.
         let released = [&[2, 0, 0x30, 0x75, 0, 0, 0, 0, 0, 0, 1, 0, 1][..], &common].concat();
         assert_eq!(
             RunInputs::decode(&released),
-            Ok(RunInputs { directory: Vec::new(), notify: Vec::new(), saved_permille: 0, ..full() })
+            Ok(RunInputs {
+                shared_directory: Vec::new(),
+                notify_command: Vec::new(),
+                saved_permille: 0,
+                ..sample_inputs()
+            })
         );
     }
 
     #[test]
-    fn torn_and_changed_bytes_are_refused_or_read_and_never_a_panic() {
-        let bytes = full().encode();
+    fn corrupt_run_inputs_never_panic() {
+        let bytes = sample_inputs().encode();
         for end in 0..bytes.len() {
             assert!(RunInputs::decode(&bytes[..end]).is_err(), "{end}");
         }
@@ -143,7 +148,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(RunInputs::decode(&[bytes, vec![0]].concat()), Err(DecodeError::Trailing));
+        assert_eq!(RunInputs::decode(&[bytes, vec![0]].concat()), Err(DecodeError::TrailingBytes));
         assert_eq!(RunInputs::decode(&[4, 0]), Err(DecodeError::Unknown("version")));
     }
 }

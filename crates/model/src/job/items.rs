@@ -1,11 +1,11 @@
 //! The options of a job whose subtasks are workers that answer items (dc-items(7)).
 
 use crate::layouts;
-use crate::stored::Stored;
+use crate::stored::StoredFormat;
 use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Items {
+pub struct ItemOptions {
     /// Absolute path of the items' file; `None`: dcrun's standard input.
     pub input: Option<PathBuf>,
     /// The absolute path of the file for the answers; `None`: dcrun's standard output.
@@ -18,6 +18,6 @@ pub struct Items {
     pub deaths_max: u32,
 }
 
-layouts! { Stored;
-    struct Items { input, output, is_framed, is_unordered, is_logged, deaths_max }
+layouts! { StoredFormat;
+    struct ItemOptions { input, output, is_framed, is_unordered, is_logged, deaths_max }
 }

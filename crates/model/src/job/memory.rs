@@ -1,17 +1,17 @@
 //! The memory requirements of subtasks: a section of its own, written only if a subtask has one.
 
-use super::subtasks::Subtasks;
+use super::subtasks::JobSubtasks;
 use crate::Subtask;
-use crate::codec::{DecodeError, Layout, Reader, Writer};
-use crate::stored::Stored;
+use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
+use crate::stored::StoredFormat;
 
 /// Whether the section is needed.
-pub(super) fn is_needed(subtasks: &Subtasks) -> bool {
+pub(super) fn is_needed(subtasks: &JobSubtasks) -> bool {
     subtasks.runs().iter().any(|run| run.subtask.mem_bytes > 0)
 }
 
 /// Writes the count of runs, then each run: the number of consecutive subtasks, and their memory in bytes.
-pub(super) fn put(w: &mut Writer, subtasks: &Subtasks) {
+pub(super) fn put(w: &mut ByteWriter, subtasks: &JobSubtasks) {
     let mut runs: Vec<(u32, u64)> = Vec::new();
     for run in subtasks.runs() {
         match runs.last_mut().filter(|(_, bytes)| *bytes == run.subtask.mem_bytes) {
@@ -19,19 +19,19 @@ pub(super) fn put(w: &mut Writer, subtasks: &Subtasks) {
             None => runs.push((run.count, run.subtask.mem_bytes)),
         }
     }
-    Stored::put(&runs, w);
+    StoredFormat::put(&runs, w);
 }
 
-pub(super) fn get(r: &mut Reader<'_>) -> Result<Vec<(u32, u64)>, DecodeError> {
-    let runs: Vec<(u32, u64)> = Stored::get(r)?;
-    let is_one_way = runs.windows(2).all(|pair| pair[0].1 != pair[1].1) && runs.iter().any(|run| run.1 > 0);
-    is_one_way.then_some(runs).ok_or(DecodeError::Impossible("memory of the subtasks"))
+pub(super) fn get(r: &mut ByteReader<'_>) -> Result<Vec<(u32, u64)>, DecodeError> {
+    let runs: Vec<(u32, u64)> = StoredFormat::get(r)?;
+    let is_canonical = runs.windows(2).all(|pair| pair[0].1 != pair[1].1) && runs.iter().any(|run| run.1 > 0);
+    is_canonical.then_some(runs).ok_or(DecodeError::Invalid("memory of the subtasks"))
 }
 
 /// Adds the memory to the subtasks. The runs must cover exactly these subtasks.
-pub(super) fn apply(subtasks: &Subtasks, memory: &[(u32, u64)]) -> Result<Subtasks, DecodeError> {
-    let wrong = DecodeError::Impossible("memory of the subtasks");
-    let mut with = Subtasks::new();
+pub(super) fn apply(subtasks: &JobSubtasks, memory: &[(u32, u64)]) -> Result<JobSubtasks, DecodeError> {
+    let wrong = DecodeError::Invalid("memory of the subtasks");
+    let mut with = JobSubtasks::new();
     let mut memory = memory.iter().copied();
     let mut left = (0, 0);
     for run in subtasks.runs() {
@@ -56,9 +56,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_must_be_those_of_the_subtasks() {
-        let subtasks = Subtasks::plain(5, 1, 1).unwrap();
-        let needs = |subtasks: Subtasks| subtasks.iter().map(|s| s.mem_bytes).collect::<Vec<_>>();
+    fn memory_runs_must_cover_exactly_the_subtasks() {
+        let subtasks = JobSubtasks::uniform(5, 1, 1).unwrap();
+        let needs = |subtasks: JobSubtasks| subtasks.iter().map(|s| s.mem_bytes).collect::<Vec<_>>();
         assert_eq!(needs(apply(&subtasks, &[(2, 7), (3, 0)]).unwrap()), [7, 7, 0, 0, 0]);
         for wrong in [&[(4, 7)][..], &[(6, 7)], &[(5, 7), (1, 7)], &[(0, 7), (5, 7)], &[(u32::MAX, 1)], &[]] {
             assert!(apply(&subtasks, wrong).is_err(), "{wrong:?}");

@@ -32,9 +32,9 @@ pub struct NodeOptions {
     pub broadcast: Vec<JobFile>,
     /// The number of the job that this one resumes.
     pub resumed_job: Option<u64>,
-    pub mpi: NodeMpi,
+    pub mpi: NodeMpiHint,
     /// `None`: output files are truncated once in the job's life.
-    pub open_mode: Option<OpenMode>,
+    pub open_mode: Option<OutputOpenMode>,
     /// Whether ranks get only the first hardware thread of each core.
     pub one_thread: bool,
     /// Whether the kernel is a worker for items: each rank is then a supervisor that starts it.
@@ -47,16 +47,16 @@ pub struct NodeOptions {
 
 /// How output files are opened (`--open-mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OpenMode {
+pub enum OutputOpenMode {
     /// Output files are never truncated.
     Append,
     /// A script's output files are truncated for each of its runs.
     Truncate,
 }
 
-impl OpenMode {
+impl OutputOpenMode {
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             Self::Append => "append",
             Self::Truncate => "truncate",
@@ -69,15 +69,15 @@ impl OpenMode {
         let text = text.to_ascii_lowercase();
         [Self::Append, Self::Truncate]
             .into_iter()
-            .find(|mode| !text.is_empty() && mode.word().starts_with(&text))
+            .find(|mode| !text.is_empty() && mode.keyword().starts_with(&text))
     }
 }
 
 /// What the nodes must know about a job's use of MPI.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum NodeMpi {
+pub enum NodeMpiHint {
     #[default]
-    Nothing,
+    Unspecified,
     /// Several ranks that are not a gang: the user is warned if they load an MPI library.
     Unexpected,
     /// An MPI job whose spawned processes may share cores.
@@ -90,13 +90,13 @@ pub enum NodeMpi {
     StepWithoutPmi,
 }
 
-impl NodeMpi {
+impl NodeMpiHint {
     #[must_use]
     pub fn is_step(self) -> bool {
         matches!(self, Self::Step | Self::StepWithoutPmi)
     }
 
-    const WORDS: [(Self, &str); 5] = [
+    const KEYWORDS: [(Self, &str); 5] = [
         (Self::Step, "step"),
         (Self::StepWithoutPmi, "step-without-pmi"),
         (Self::Unexpected, "unexpected"),
@@ -106,7 +106,7 @@ impl NodeMpi {
 }
 
 /// A list of `NAME=value`.
-type Entries<'a> = Vec<Cow<'a, [u8]>>;
+type EnvEntries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
     fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
@@ -126,10 +126,10 @@ impl NodeOptions {
             compat_env.then(|| format!("{COMPAT_ENV}1")),
             has_items.then(|| format!("{ITEMS}1")),
             mpi_time.then(|| format!("{MPI_TIME}1")),
-            (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::write(broadcast))),
+            (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::format_file_list(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
-            NodeMpi::WORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
-            open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.word())),
+            NodeMpiHint::KEYWORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
+            open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.keyword())),
             one_thread.then(|| format!("{ONE_THREAD}1")),
             protects_files.then(|| format!("{PROTECTS_FILES}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS}1")),
@@ -138,7 +138,7 @@ impl NodeOptions {
     }
 
     /// Removes the options' entries from a decoded environment. A malformed one sets nothing.
-    pub(crate) fn take_from(env: &mut Vec<Vec<u8>>) -> Self {
+    pub(crate) fn extract_from_env(env: &mut Vec<Vec<u8>>) -> Self {
         let mut options = Self::default();
         env.retain(|entry| {
             if !is_reserved(entry) {
@@ -151,12 +151,12 @@ impl NodeOptions {
             options.one_thread |= value(ONE_THREAD) == Some("1");
             options.protects_files |= value(PROTECTS_FILES) == Some("1");
             options.watches_launchers |= value(WATCHES_LAUNCHERS) == Some("1");
-            options.open_mode = options.open_mode.or_else(|| OpenMode::parse(value(OPEN_MODE)?));
+            options.open_mode = options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE)?));
             if options.broadcast.is_empty() {
-                options.broadcast = value(BROADCAST).and_then(files::read).unwrap_or_default();
+                options.broadcast = value(BROADCAST).and_then(files::parse_file_list).unwrap_or_default();
             }
             options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB)?.parse().ok());
-            if let Some((mpi, _)) = NodeMpi::WORDS.iter().find(|(_, word)| value(MPI) == Some(word)) {
+            if let Some((mpi, _)) = NodeMpiHint::KEYWORDS.iter().find(|(_, word)| value(MPI) == Some(word)) {
                 options.mpi = *mpi;
             }
             false
@@ -165,15 +165,19 @@ impl NodeOptions {
     }
 
     /// The environment as a job record stores it.
-    pub(super) fn in_record<'a>(&self, env: &'a [Vec<u8>]) -> Entries<'a> {
-        let mut entries = unreserved(env);
+    pub(super) fn env_for_record<'a>(&self, env: &'a [Vec<u8>]) -> EnvEntries<'a> {
+        let mut entries = without_reserved(env);
         entries.extend(self.entries());
         entries
     }
 
     /// The environment as a starter's first message carries it.
-    pub(crate) fn in_hello<'a>(&self, env: &'a [Vec<u8>], broadcast_dir: Option<&[u8]>) -> Entries<'a> {
-        let mut entries = unreserved(env);
+    pub(crate) fn env_for_hello<'a>(
+        &self,
+        env: &'a [Vec<u8>],
+        broadcast_dir: Option<&[u8]>,
+    ) -> EnvEntries<'a> {
+        let mut entries = without_reserved(env);
         entries.retain(|entry| !entry.starts_with(BROADCAST_DIR.as_bytes()));
         let at = entries.iter().rposition(|entry| entry.starts_with(JOB_NAME.as_bytes()));
         let at = at.unwrap_or(entries.len());
@@ -207,7 +211,7 @@ fn is_reserved(entry: &[u8]) -> bool {
         .any(|name| entry.starts_with(name.as_bytes()))
 }
 
-fn unreserved(env: &[Vec<u8>]) -> Entries<'_> {
+fn without_reserved(env: &[Vec<u8>]) -> EnvEntries<'_> {
     let mut entries = Vec::with_capacity(env.len());
     entries.extend(env.iter().filter(|entry| !is_reserved(entry)).map(|entry| Cow::from(&entry[..])));
     entries

@@ -6,10 +6,10 @@
 
 use super::section::options;
 use super::streams::StreamOptions;
-use super::{Array, Items, NodeOptions};
-use crate::codec::{DecodeError, Present};
-use crate::stored::Stored;
-use crate::{Bind, Counts, Distribution, MpiFamily, RestartOn, layout, layouts};
+use super::{Array, ItemOptions, NodeOptions};
+use crate::codec::{DecodeError, UnflaggedOption};
+use crate::stored::StoredFormat;
+use crate::{CpuBind, GresCounts, MpiFamily, RankDistribution, RestartCauseSet, layout, layouts};
 use std::path::PathBuf;
 
 options! {
@@ -18,26 +18,26 @@ options! {
     pub struct JobOptions {
         ranks: u32 = 1;
         /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
-        ranks_min: Option<u32> = None, section 0x78 "ranks-min" Present<Positive>;
+        ranks_min: Option<u32> = None, section 0x78 "ranks-min" UnflaggedOption<PositiveU32Layout>;
         /// Whether the job is a step of a script: a gang that runs once, and whose ranks may fail individually
         /// (`keep_going`).
-        is_step: bool = false, section 0x7c "step" Stored;
+        is_step: bool = false, section 0x7c "step" StoredFormat;
         /// The indices of the subtasks, if they are the tasks of an array.
-        array: Option<Array> = None, section 0x80 "array" Present<Stored>;
+        array: Option<Array> = None, section 0x80 "array" UnflaggedOption<StoredFormat>;
         /// Set if the subtasks are workers that answer items.
-        items: Option<Items> = None, section 0x90 "items" Present<Stored>;
+        items: Option<ItemOptions> = None, section 0x90 "items" UnflaggedOption<StoredFormat>;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
         /// Counted resources of each rank.
-        resources: Counts = Counts::NONE, section 0x34 "resources" Stored;
+        resources: GresCounts = GresCounts::NONE, section 0x34 "resources" StoredFormat;
         /// What ranks are bound to, if the user set it.
-        bind: Option<Bind> = None;
+        bind: Option<CpuBind> = None;
         /// Whether each rank's CPUs are printed at its launch.
         bind_verbose: bool = false;
         /// How ranks are spread over the NUMA domains.
-        distribution: Distribution = Distribution::Cost, section 0x32 "distribution" Stored;
+        distribution: RankDistribution = RankDistribution::Cost, section 0x32 "distribution" StoredFormat;
         /// Each subtask's predicted time in ns, from earlier runs, if it replaces cells for ordering and placement.
-        expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" Stored;
+        expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" StoredFormat;
         /// Whether ranks may share cores.
         oversubscribe: bool = false;
         /// Whether each line of output begins with its rank.
@@ -49,11 +49,11 @@ options! {
         /// Time between the signal and SIGKILL, in ms.
         grace_ms: u64 = 30_000;
         /// The MPI family that launches the ranks, if they are a gang.
-        mpi: Option<MpiFamily> = None, section 0x70 "mpi" Present<Stored>;
+        mpi: Option<MpiFamily> = None, section 0x70 "mpi" UnflaggedOption<StoredFormat>;
         /// Where results are merged; several targets are written in this order.
         merges: Vec<MergeTarget> = Vec::new();
         /// The sources and targets of the ranks' streams.
-        streams: StreamOptions = StreamOptions::default(), section 0x10 "streams" Stored;
+        streams: StreamOptions = StreamOptions::default(), section 0x10 "streams" StoredFormat;
         failure: FailurePolicy = FailurePolicy::default();
         node: NodeOptions = NodeOptions::default();
     }
@@ -66,70 +66,70 @@ options! {
         /// The most restarts of a subtask.
         restarts: u32 = 3;
         /// Which failures lead to a restart.
-        restart_on: RestartOn = RestartOn::default(), section 0x20 "restart-on" Stored;
+        restart_on: RestartCauseSet = RestartCauseSet::default(), section 0x20 "restart-on" StoredFormat;
         /// Whether the other subtasks continue after one has failed permanently.
         keep_going: bool = false;
         /// The signal that ranks get before the time limit.
-        warning: Option<Warning> = None, section 0x21 "warning" Present<Stored>;
+        warning: Option<TimeLimitWarning> = None, section 0x21 "warning" UnflaggedOption<StoredFormat>;
         /// The time limit of an attempt, in seconds.
-        subtask_time_s: Option<u32> = None, section 0x23 "subtask-time" Present<Positive>;
-        growth: Growth = Growth::default(), section 0x24 "growth" Stored;
+        subtask_time_s: Option<u32> = None, section 0x23 "subtask-time" UnflaggedOption<PositiveU32Layout>;
+        growth: RetryGrowth = RetryGrowth::default(), section 0x24 "growth" StoredFormat;
         /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
         /// not run again after an attempt that may have written files.
-        protects_files: bool = false, section 0x8020 "protects-files" Stored;
+        protects_files: bool = false, section 0x8020 "protects-files" StoredFormat;
         /// Whether `protects_files` also applies once a node has seen the kernel start an MPI launcher.
-        protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" Stored;
+        protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" StoredFormat;
     }
 }
 
-layouts! { Stored;
-    struct Growth if has_factors else "factor" { mem_permille, time_permille }
-    struct Warning if has_signal else "signal" { signal, leaders_only, before_ms }
-    enum Distribution: u8, "distribution" { 0 => Cost, 1 => Block, 2 => Cyclic }
+layouts! { StoredFormat;
+    struct RetryGrowth if has_valid_factors else "factor" { mem_permille, time_permille }
+    struct TimeLimitWarning if has_signal else "signal" { signal, leaders_only, before_ms }
+    enum RankDistribution: u8, "distribution" { 0 => Cost, 1 => Block, 2 => Cyclic }
     enum MergeKind: u8, "kind of merge" {
         1 => Concat, 2 => Grid, 3 => GridRaw, 4 => GridPgm, 5 => Exec, 6 => Table, 7 => Sum, 8 => Mean, 9 => Min,
         10 => Max, 11 => GridNetCdf, 12 => Reduce,
     }
 }
 
-layout!(Stored: RestartOn, 1,
+layout!(StoredFormat: RestartCauseSet, 1,
     |causes, w| w.u8(causes.bits()),
-    |r| RestartOn::from_bits(r.u8()?).ok_or(DecodeError::Unknown("cause of a restart")));
+    |r| RestartCauseSet::from_bits(r.u8()?).ok_or(DecodeError::Unknown("cause of a restart")));
 
-struct Positive;
-layout!(Positive: u32, 4,
+struct PositiveU32Layout;
+layout!(PositiveU32Layout: u32, 4,
     |number, w| w.u32(*number),
-    |r| Some(r.u32()?).filter(|number| *number > 0).ok_or(DecodeError::Impossible("value of an option")));
+    |r| Some(r.u32()?).filter(|number| *number > 0).ok_or(DecodeError::Invalid("value of an option")));
 
-fn has_factors(growth: &Growth) -> bool {
-    Growth::is_factor(growth.mem_permille) && Growth::is_factor(growth.time_permille)
+fn has_valid_factors(growth: &RetryGrowth) -> bool {
+    RetryGrowth::is_valid_factor(growth.mem_permille) && RetryGrowth::is_valid_factor(growth.time_permille)
 }
 
-fn has_signal(warning: &Warning) -> bool {
+fn has_signal(warning: &TimeLimitWarning) -> bool {
     warning.signal != 0
 }
 
 /// The factors, in thousandths, by which memory and time requests grow after an attempt ran out of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Growth {
+pub struct RetryGrowth {
     pub mem_permille: u32,
     pub time_permille: u32,
 }
 
-impl Growth {
+impl RetryGrowth {
     /// Whether a factor is 1, or large enough to reach a node's memory in a few attempts.
     #[must_use]
-    pub fn is_factor(permille: u32) -> bool {
+    pub fn is_valid_factor(permille: u32) -> bool {
         matches!(permille, 1000 | 1100..=100_000)
     }
 
     #[must_use]
-    pub fn of_memory(self) -> bool {
+    pub fn grows_memory(self) -> bool {
         self.mem_permille > 1000
     }
 }
 
-impl Default for Growth {
+impl Default for RetryGrowth {
     fn default() -> Self {
         Self { mem_permille: 1000, time_permille: 1500 }
     }
@@ -137,7 +137,7 @@ impl Default for Growth {
 
 /// A signal before the time limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Warning {
+pub struct TimeLimitWarning {
     pub signal: u8,
     /// Only to the ranks' first processes, not to their process groups.
     pub leaders_only: bool,
@@ -217,7 +217,7 @@ impl MergeKind {
     }
 
     /// Whether this kind existed in the first version of the job record.
-    pub(super) fn is_first(self) -> bool {
+    pub(super) fn is_in_first_version(self) -> bool {
         matches!(self, Self::Concat | Self::Grid)
     }
 }

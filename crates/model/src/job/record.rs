@@ -1,8 +1,8 @@
 //! The description of a job: its kernel, environment, domain and subtasks.
 
 use super::identity::FileIdentity;
-use super::{JobOptions, Subtasks};
-use crate::{JobUuid, Limits, SubtaskId, args};
+use super::{JobOptions, JobSubtasks};
+use crate::{JobUuid, ProcessLimits, SubtaskId, args};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -25,11 +25,11 @@ pub struct JobRecord {
     /// The environment all ranks share, `NAME=value` each.
     pub env: Vec<Vec<u8>>,
     /// The limits and the umask that ranks start with; `None` in old records, which lack them.
-    pub limits: Option<Limits>,
+    pub limits: Option<ProcessLimits>,
     pub options: JobOptions,
     /// The domain that the subtasks were cut from.
     pub domain: Option<DomainIdentity>,
-    pub subtasks: Subtasks,
+    pub subtasks: JobSubtasks,
 }
 
 impl JobRecord {
@@ -41,7 +41,7 @@ impl JobRecord {
 
     /// The number of subtasks that run the kernel and are cut from the domain. They precede those of other programs.
     #[must_use]
-    pub fn of_first_program(&self) -> usize {
+    pub fn first_program_subtask_count(&self) -> usize {
         self.subtasks.iter().take_while(|subtask| args::program(subtask.args.iter()).0 == 0).count()
     }
 
@@ -65,7 +65,7 @@ pub struct DomainIdentity {
     /// empty if the file contains nothing else.
     pub selection: String,
     /// Present in jobs that can follow an edit of the domain.
-    pub blocks: Option<super::Blocks>,
+    pub blocks: Option<super::DomainBlocks>,
 }
 
 impl DomainIdentity {

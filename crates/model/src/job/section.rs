@@ -1,12 +1,12 @@
 //! The sections of a job record's payload: tag, length, bytes. A reader skips unknown sections whose tag has
 //! the highest bit set, and rejects any other unknown section.
 
-use crate::codec::{DecodeError, Reader, Writer};
+use crate::codec::{ByteReader, ByteWriter, DecodeError};
 
 /// Readers may skip unknown tags from this number on.
-pub(super) const OPTIONAL: u16 = 0x8000;
+pub(super) const OPTIONAL_TAG_MIN: u16 = 0x8000;
 
-pub(super) fn put(w: &mut Writer, tag: u16, body: impl FnOnce(&mut Writer)) {
+pub(super) fn put(w: &mut ByteWriter, tag: u16, body: impl FnOnce(&mut ByteWriter)) {
     w.u16(tag);
     w.u16(0);
     let at = w.bytes.len();
@@ -22,23 +22,23 @@ pub(super) fn put(w: &mut Writer, tag: u16, body: impl FnOnce(&mut Writer)) {
 
 /// Passes each section to `take`. Tags must be in rising order; an unknown tag is an error, unless it is
 /// optional.
-pub(super) fn each<'a>(
+pub(super) fn for_each_section<'a>(
     payload: &'a [u8],
-    mut take: impl FnMut(u16, &mut Reader<'a>) -> Result<bool, DecodeError>,
+    mut take: impl FnMut(u16, &mut ByteReader<'a>) -> Result<bool, DecodeError>,
 ) -> Result<(), DecodeError> {
-    let mut r = Reader::new(payload);
+    let mut r = ByteReader::new(payload);
     let mut last = 0;
     while !r.rest().is_empty() {
         let tag = r.u16()?;
         if r.u16()? != 0 || tag <= last {
-            return Err(DecodeError::Impossible("section"));
+            return Err(DecodeError::Invalid("section"));
         }
         last = tag;
-        let mut body = Reader::new(r.bytes()?);
+        let mut body = ByteReader::new(r.bytes()?);
         let known = take(tag, &mut body)?;
         if known {
-            body.end()?;
-        } else if tag < OPTIONAL {
+            body.expect_end()?;
+        } else if tag < OPTIONAL_TAG_MIN {
             return Err(DecodeError::Unknown("section"));
         }
     }
@@ -66,7 +66,7 @@ macro_rules! options {
             pub(super) const SECTIONS: &[(u16, &str)] = &[$($(($tag, $word),)?)+];
 
             /// Writes the section of this tag, if it is one of these options' and is needed.
-            pub(super) fn put_section(&self, tag: u16, w: &mut $crate::codec::Writer) {
+            pub(super) fn put_section(&self, tag: u16, w: &mut $crate::codec::ByteWriter) {
                 match tag {
                     $($($tag if !self.$field.eq(&$default) => $crate::job::section::put(w, tag, |w| {
                         <$layout as $crate::codec::Layout<$type>>::put(&self.$field, w);
@@ -79,7 +79,7 @@ macro_rules! options {
             pub(super) fn get_section(
                 &mut self,
                 tag: u16,
-                r: &mut $crate::codec::Reader<'_>,
+                r: &mut $crate::codec::ByteReader<'_>,
             ) -> Result<bool, $crate::codec::DecodeError> {
                 let is_default = match tag {
                     $($($tag => {
@@ -88,7 +88,7 @@ macro_rules! options {
                     })?)+
                     _ => return Ok(false),
                 };
-                if is_default { Err($crate::codec::DecodeError::Impossible("section")) } else { Ok(true) }
+                if is_default { Err($crate::codec::DecodeError::Invalid("section")) } else { Ok(true) }
             }
         }
     };

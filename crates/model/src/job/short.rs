@@ -1,6 +1,6 @@
 //! Abridged job records without long lists: for ended jobs in a scheduler, and for nodes.
 
-use super::{DomainIdentity, JobOptions, JobRecord, NodeOptions, Subtasks};
+use super::{DomainIdentity, JobOptions, JobRecord, JobSubtasks, NodeOptions};
 use crate::Subtask;
 
 impl JobRecord {
@@ -8,16 +8,19 @@ impl JobRecord {
     /// the subtasks' costs and the names of their parameters.
     #[must_use]
     pub fn without_lists(&self) -> Self {
-        let subtasks = self.subtasks.iter().map(|subtask| Subtask::plain(subtask.cells, subtask.cores));
+        let subtasks = self.subtasks.iter().map(|subtask| Subtask::unnamed(subtask.cells, subtask.cores));
         // The number of subtasks is unchanged, so it is within the limit.
-        let subtasks = Subtasks::from_list(subtasks).unwrap_or_default();
-        Self { subtasks: subtasks.with_parameters(self.subtasks.parameters().to_vec()), ..self.of_node() }
+        let subtasks = JobSubtasks::from_list(subtasks).unwrap_or_default();
+        Self {
+            subtasks: subtasks.with_parameters(self.subtasks.parameters().to_vec()),
+            ..self.abridged_for_node()
+        }
     }
 
     /// The record that a node keeps on disk, which only identifies the job. Ranks get their orders with each
     /// launch.
     #[must_use]
-    pub fn of_node(&self) -> Self {
+    pub fn abridged_for_node(&self) -> Self {
         Self {
             uuid: self.uuid,
             name: self.name.clone(),
@@ -33,13 +36,13 @@ impl JobRecord {
             },
             limits: None,
             domain: self.domain.clone().map(|domain| DomainIdentity { blocks: None, ..domain }),
-            subtasks: Subtasks::plain(self.subtasks.len(), 1, 1).unwrap_or_default(),
+            subtasks: JobSubtasks::uniform(self.subtasks.len(), 1, 1).unwrap_or_default(),
         }
     }
 
     /// Whether the record is abridged, so that the job cannot be run from it.
     #[must_use]
-    pub fn is_short(&self) -> bool {
+    pub fn is_abridged(&self) -> bool {
         self.argv.is_empty()
     }
 }

@@ -3,14 +3,14 @@
 use crate::SubtaskId;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Source {
+pub enum StdinSource {
     /// Empty input.
     #[default]
     Null,
     /// The file named by this pattern, opened for each attempt.
     File(Vec<u8>),
     /// This file from an offset on, opened for each attempt.
-    At {
+    FileAt {
         /// The file, absolute.
         path: Vec<u8>,
         /// The offset to start reading at, in bytes.
@@ -25,20 +25,20 @@ pub enum Source {
     },
 }
 
-impl Source {
+impl StdinSource {
     /// Whether this subtask has any input.
     #[must_use]
-    pub fn is_for(&self, subtask: SubtaskId) -> bool {
+    pub fn has_input_for(&self, subtask: SubtaskId) -> bool {
         match self {
             Self::Null => false,
             Self::File(_) => true,
-            Self::At { only, .. } | Self::Relay { only } => only.is_none_or(|only| only == subtask),
+            Self::FileAt { only, .. } | Self::Relay { only } => only.is_none_or(|only| only == subtask),
         }
     }
 
     /// Whether dcrun sends this subtask's input.
     #[must_use]
-    pub fn relays(&self, subtask: SubtaskId) -> bool {
+    pub fn is_relayed_to(&self, subtask: SubtaskId) -> bool {
         matches!(self, Self::Relay { only } if only.is_none_or(|only| only == subtask))
     }
 }

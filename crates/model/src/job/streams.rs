@@ -1,8 +1,8 @@
 //! The requested sources and targets of a job's streams: a section of the job record, written only if
 //! something was requested.
 
-use crate::codec::Variants;
-use crate::stored::Stored;
+use crate::codec::EnumLayout;
+use crate::stored::StoredFormat;
 use crate::{layout, layouts};
 use std::path::PathBuf;
 
@@ -10,12 +10,12 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StreamOptions {
     /// Target of standard output; `None`: dcrun's own.
-    pub stdout: Option<OutputTo>,
+    pub stdout: Option<OutputTarget>,
     /// Target of standard error; `None`: dcrun's own.
-    pub stderr: Option<OutputTo>,
-    pub stdin: InputFrom,
+    pub stderr: Option<OutputTarget>,
+    pub stdin: StdinOption,
     /// The kind of dcrun's own standard input when the job started.
-    pub found: Found,
+    pub original_stdin: OriginalStdin,
     /// Whether output is passed on as it is read, not line by line.
     pub unbuffered: bool,
     /// Whether standard output becomes the result.
@@ -24,7 +24,7 @@ pub struct StreamOptions {
 
 /// The target of an output stream, other than dcrun's own.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OutputTo {
+pub enum OutputTarget {
     Nowhere,
     /// The file named by this pattern.
     File(Vec<u8>),
@@ -32,7 +32,7 @@ pub enum OutputTo {
 
 /// The source of standard input.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum InputFrom {
+pub enum StdinOption {
     #[default]
     Default,
     /// Empty input.
@@ -47,7 +47,7 @@ pub enum InputFrom {
 
 /// The kind of dcrun's own standard input when the job started, if ranks read it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Found {
+pub enum OriginalStdin {
     #[default]
     Nothing,
     /// A pipe, or another source that can be read only once.
@@ -59,21 +59,21 @@ pub enum Found {
     },
 }
 
-layouts! { Stored;
-    struct StreamOptions { stdout: Target, stderr: Target, stdin, found, unbuffered, result_stdout }
-    enum OutputTo: u8, "output" { 1 => Nowhere, 2 => File(pattern) }
-    enum InputFrom: u8, "input" { 0 => Default, 1 => Nowhere, 2 => Own(subtask), 3 => OwnForAll, 4 => File(pattern) }
-    enum Found: u8, "kind of input" { 0 => Nothing, 1 => Stream, 2 => File { path, offset } }
+layouts! { StoredFormat;
+    struct StreamOptions { stdout: OptionalOutputLayout, stderr: OptionalOutputLayout, stdin, original_stdin, unbuffered, result_stdout }
+    enum OutputTarget: u8, "output" { 1 => Nowhere, 2 => File(pattern) }
+    enum StdinOption: u8, "input" { 0 => Default, 1 => Nowhere, 2 => Own(subtask), 3 => OwnForAll, 4 => File(pattern) }
+    enum OriginalStdin: u8, "kind of input" { 0 => Nothing, 1 => Stream, 2 => File { path, offset } }
 }
 
 /// Layout of an optional output target: the tag 0 encodes `None`.
-struct Target;
-layout!(Target: Option<OutputTo>, 1,
+struct OptionalOutputLayout;
+layout!(OptionalOutputLayout: Option<OutputTarget>, 1,
 |to, w| match to {
     None => w.u8(0),
-    Some(to) => Stored::put(to, w),
+    Some(to) => StoredFormat::put(to, w),
 },
 |r| match r.u8()? {
     0 => Ok(None),
-    tag => Stored::get_fields(tag, r).map(Some),
+    tag => StoredFormat::get_fields(tag, r).map(Some),
 });

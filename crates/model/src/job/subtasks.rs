@@ -8,8 +8,8 @@ pub const SUBTASKS_MAX: u32 = 1 << 24;
 
 /// The subtasks of a job, by id.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Subtasks {
-    runs: Vec<Run>,
+pub struct JobSubtasks {
+    runs: Vec<EqualSubtaskRun>,
     len: u32,
     /// The names of the subtasks' parameters; each subtask has the values among its arguments, in this order.
     parameters: Vec<Vec<u8>>,
@@ -17,13 +17,13 @@ pub struct Subtasks {
 
 /// A run of consecutive equal subtasks.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Run {
+pub(super) struct EqualSubtaskRun {
     pub first: u32,
     pub count: u32,
     pub subtask: Subtask,
 }
 
-impl Subtasks {
+impl JobSubtasks {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -31,9 +31,9 @@ impl Subtasks {
 
     /// `count` subtasks of equal cost, without names or blocks.
     #[must_use]
-    pub fn plain(count: u32, cells: u64, cores: u32) -> Option<Self> {
+    pub fn uniform(count: u32, cells: u64, cores: u32) -> Option<Self> {
         let mut subtasks = Self::new();
-        subtasks.push(count, Subtask::plain(cells, cores)).then_some(subtasks)
+        subtasks.push(count, Subtask::unnamed(cells, cores)).then_some(subtasks)
     }
 
     /// Appends `count` equal subtasks; `false`, and nothing appended, if there would be more than
@@ -44,7 +44,7 @@ impl Subtasks {
         match self.runs.last_mut().filter(|run| run.subtask == subtask) {
             _ if count == 0 => {}
             Some(run) => run.count += count,
-            None => self.runs.push(Run { first: self.len, count, subtask }),
+            None => self.runs.push(EqualSubtaskRun { first: self.len, count, subtask }),
         }
         self.len = len;
         true
@@ -101,7 +101,7 @@ impl Subtasks {
         self.runs.iter().flat_map(|run| std::iter::repeat_n(&run.subtask, run.count as usize))
     }
 
-    pub(super) fn runs(&self) -> &[Run] {
+    pub(super) fn runs(&self) -> &[EqualSubtaskRun] {
         &self.runs
     }
 }
@@ -111,10 +111,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_ones_are_kept_once_and_found_by_id() {
-        let (a, b) = (Subtask::plain(5, 1), Subtask::plain(6, 1));
+    fn equal_subtasks_are_stored_once_and_found_by_id() {
+        let (a, b) = (Subtask::unnamed(5, 1), Subtask::unnamed(6, 1));
         let list = [&a, &a, &b, &a].map(Clone::clone);
-        let subtasks = Subtasks::from_list(list.clone()).unwrap();
+        let subtasks = JobSubtasks::from_list(list.clone()).unwrap();
         assert_eq!(subtasks.runs().len(), 3);
         assert_eq!(subtasks.iter().cloned().collect::<Vec<_>>(), list);
         for (id, subtask) in (0..).zip(&list) {
@@ -122,8 +122,8 @@ mod tests {
         }
         assert_eq!(subtasks.get(SubtaskId(4)), None);
         assert_eq!(subtasks.get(SubtaskId(u32::MAX)), None);
-        assert_eq!(Subtasks::new().get(SubtaskId(0)), None);
-        assert!(Subtasks::plain(SUBTASKS_MAX, 1, 1).is_some_and(|mut s| !s.push(1, a)));
-        assert_eq!(Subtasks::plain(SUBTASKS_MAX + 1, 1, 1), None);
+        assert_eq!(JobSubtasks::new().get(SubtaskId(0)), None);
+        assert!(JobSubtasks::uniform(SUBTASKS_MAX, 1, 1).is_some_and(|mut s| !s.push(1, a)));
+        assert_eq!(JobSubtasks::uniform(SUBTASKS_MAX + 1, 1, 1), None);
     }
 }

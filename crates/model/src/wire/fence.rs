@@ -5,7 +5,7 @@ use crate::Attempt;
 
 /// Identifies a fence: an exchange between the nodes of a gang.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct FenceId {
+pub struct MpiFenceId {
     /// The gang's attempt.
     pub attempt: Attempt,
     /// Identifies the ranks that wait. Exchanges of different groups are independent.
@@ -16,30 +16,30 @@ pub struct FenceId {
 
 /// One node's contribution to a fence, or the reply: all contributions, or a chunk of them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Fence {
-    pub id: FenceId,
+pub struct MpiFence {
+    pub id: MpiFenceId,
     /// How many nodes take part.
     pub nodes: u32,
     pub bytes: Vec<u8>,
     /// In a contribution: the reply may come in chunks. A dcd or starter of version 5 does not set or forward this
     /// flag.
-    pub takes_pieces: bool,
+    pub accepts_chunks: bool,
     /// In a chunk: how many bytes of the reply precede it, and how many follow.
-    pub before: u32,
-    pub after: u32,
+    pub bytes_before: u32,
+    pub bytes_after: u32,
 }
 
-impl Fence {
-    pub const ALL: u64 = 0;
+impl MpiFence {
+    pub const ALL_RANKS_GROUP: u64 = 0;
     /// The most bytes of one node, which must fit into a report.
-    pub const PART_BYTES_MAX: usize = 7 << 20;
+    pub const NODE_BYTES_MAX: usize = 7 << 20;
     /// The most bytes of all nodes together.
     pub const BYTES_MAX: usize = 32 << 20;
     /// Limit for all nodes together if a node accepts no chunks: the reply must fit into one message.
-    pub const WHOLE_BYTES_MAX: usize = 14 << 20;
+    pub const UNCHUNKED_BYTES_MAX: usize = 14 << 20;
 
     #[must_use]
-    pub fn whole(id: FenceId, nodes: u32, bytes: Vec<u8>) -> Self {
-        Self { id, nodes, bytes, takes_pieces: false, before: 0, after: 0 }
+    pub fn unchunked(id: MpiFenceId, nodes: u32, bytes: Vec<u8>) -> Self {
+        Self { id, nodes, bytes, accepts_chunks: false, bytes_before: 0, bytes_after: 0 }
     }
 }

@@ -1,6 +1,6 @@
 //! Framing: splits a byte stream into messages.
 
-use crate::codec::{DecodeError, Writer};
+use crate::codec::{ByteWriter, DecodeError};
 
 /// The longest frame accepted, in bytes: room for the largest argument list and environment that Linux takes.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
@@ -32,7 +32,7 @@ impl FrameBuffer {
         let Some((head, body)) = rest.split_at_checked(4) else { return Ok(None) };
         let len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         if len == 0 || len > FRAME_BYTES_MAX {
-            return Err(DecodeError::Impossible("frame length"));
+            return Err(DecodeError::Invalid("frame length"));
         }
         if body.len() < len {
             return Ok(None);
@@ -53,9 +53,9 @@ impl FrameBuffer {
 ///
 /// # Panics
 /// When the body is above [`FRAME_BYTES_MAX`]; callers check what comes from users first.
-pub fn frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Writer)) {
+pub fn write_frame(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut ByteWriter)) {
     let start = out.len();
-    let mut w = Writer { bytes: std::mem::take(out) };
+    let mut w = ByteWriter { bytes: std::mem::take(out) };
     w.u32(0);
     w.u8(kind);
     body(&mut w);

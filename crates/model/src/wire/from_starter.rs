@@ -1,17 +1,17 @@
 //! Messages from a starter.
 
-use super::{Fence, OutputAt, StarterState, Wire, frame};
-use crate::codec::{DecodeError, Layout, Reader, Variants, Writer};
+use super::{MpiFence, OutputPosition, StarterState, WireFormat, write_frame};
+use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Usage {
+pub struct AttemptUsage {
     pub cpu_us: u64,
     /// The largest resident memory of one of these processes.
     pub peak_bytes: u64,
     /// For an attempt that did not succeed: its run time up to its newest checkpoint.
-    pub kept_ns: u64,
+    pub checkpointed_ns: u64,
     /// The time since the attempt's end, in a report that is repeated.
     pub age_ns: u64,
     /// Time spent paused, which the run time excludes.
@@ -42,19 +42,19 @@ pub enum FileFootprint {
 impl FileFootprint {
     /// The footprint of an attempt that has opened its progress slot.
     #[must_use]
-    pub fn of_slot(checkpoints: u32) -> Self {
+    pub fn from_progress_slot(checkpoints: u32) -> Self {
         if checkpoints > 0 { Self::Checkpointed } else { Self::UsesDc }
     }
 }
 
-impl Usage {
+impl AttemptUsage {
     /// Encodes the usage, which must come last in a message.
-    pub fn encode(self, w: &mut Writer) {
-        Wire::put(&self, w);
+    pub fn encode(self, w: &mut ByteWriter) {
+        WireFormat::put(&self, w);
     }
 
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Wire::get(r)
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        WireFormat::get(r)
     }
 }
 
@@ -78,7 +78,7 @@ pub enum FromStarter {
         attempt: Attempt,
         /// The process has not ended but waits in `dc_next`, keeping its slot and cores. It expects a next attempt, or
         /// [`super::ToStarter::Dismiss`]. If a daemon drops this flag, a timer dismisses the process.
-        stays: bool,
+        is_persistent: bool,
     },
     /// The attempt ended, and its process group is dead. If it could not be launched, no `Started` came
     /// before.
@@ -97,11 +97,11 @@ pub enum FromStarter {
         /// The result that the attempt committed, if any.
         result: Option<ResultMeta>,
         /// Whether the kernel's OOM killer struck on this node meanwhile, perhaps at this attempt.
-        memory_short: bool,
-        usage: Usage,
+        oom_seen: bool,
+        usage: AttemptUsage,
     },
     /// The rank's CPUs differ from those it was given.
-    Rebound {
+    BindingChanged {
         subtask: SubtaskId,
         rank: Rank,
         wanted: CpuSet,
@@ -118,9 +118,9 @@ pub enum FromStarter {
         room: u32,
     },
     /// The ranks of a gang on this node wait for those on other nodes.
-    Fence(Fence),
+    Fence(MpiFence),
     /// The starter's processes are all in this control group, which is to be removed after the starter's end.
-    Grouped {
+    CgroupCreated {
         dir: Vec<u8>,
     },
     /// One line for the user, such as a skipped checkpoint or a policy that could not be set.
@@ -149,7 +149,7 @@ pub enum FromStarter {
     },
     /// From a serving starter: the first message on an output connection, with the offset at which the frames
     /// begin.
-    OutputFrom(OutputAt),
+    OutputFrom(OutputPosition),
     /// The last message on a connection, with the reason why it is closed.
     Refused {
         text: String,
@@ -159,7 +159,7 @@ pub enum FromStarter {
 impl FromStarter {
     /// Returns the report with `ns` added to its age.
     #[must_use]
-    pub fn aged(mut self, ns: u64) -> Self {
+    pub fn with_added_age(mut self, ns: u64) -> Self {
         if let Self::Ended { usage, .. } = &mut self {
             usage.age_ns = usage.age_ns.saturating_add(ns);
         }
@@ -168,7 +168,7 @@ impl FromStarter {
 
     /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
+        write_frame(out, WireFormat::tag(self), |w| WireFormat::put_fields(self, w));
     }
 
     /// Reads one frame.
@@ -176,6 +176,6 @@ impl FromStarter {
     /// # Errors
     /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        Wire::get_fields(kind, &mut Reader::new(body))
+        WireFormat::get_fields(kind, &mut ByteReader::new(body))
     }
 }

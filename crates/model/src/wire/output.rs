@@ -1,7 +1,7 @@
 //! Output of ranks, sent as frames on a connection of its own.
 
-use super::{Wire, frame};
-use crate::codec::{DecodeError, Layout, Reader};
+use super::{WireFormat, write_frame};
+use crate::codec::{ByteLayout, ByteReader, DecodeError};
 use crate::{Attempt, Rank, SubtaskId};
 
 /// The longest piece of output in one frame, in bytes; longer lines are split.
@@ -9,29 +9,29 @@ pub const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// A chunk of a rank's output: whole lines, except where [`OutputFrame::is_last`] is set or a line is too long.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Output {
+pub struct OutputFrame {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    pub stderr: bool,
+    pub is_stderr: bool,
     /// Whether this is the stream's last chunk.
-    pub last: bool,
+    pub is_last: bool,
     /// At most [`LINE_BYTES_MAX`] bytes.
     pub bytes: Vec<u8>,
 }
 
-impl Output {
+impl OutputFrame {
     /// The message kind of an output frame.
     pub const KIND: u8 = 129;
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        frame(out, Self::KIND, |w| Wire::put(self, w));
+        write_frame(out, Self::KIND, |w| WireFormat::put(self, w));
     }
 
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
         if kind != Self::KIND {
             return Err(DecodeError::Unknown("message"));
         }
-        Wire::get(&mut Reader::new(body))
+        WireFormat::get(&mut ByteReader::new(body))
     }
 }

@@ -3,7 +3,7 @@
 /// The job and node that a starter serves. A starter on a single machine has none: there the job is known by its UUID
 /// alone, and the host is its only node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct StarterPlacement {
     /// The job's number in the cluster.
     pub job: u64,
     /// The node's name in the cluster.

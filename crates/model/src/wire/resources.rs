@@ -1,21 +1,21 @@
 //! The resources of a rank besides its CPUs, and the limits that its host enforces.
 
-use crate::{CpuSet, Device};
+use crate::{CpuSet, GresDevice};
 
 /// The resources of one launch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Resources {
+pub struct LaunchResources {
     /// The CPUs that a rank without a binding may use; empty: all.
-    pub within: CpuSet,
+    pub allowed_cpus: CpuSet,
     /// Requested memory; 0 if none was requested.
     pub mem_bytes: u64,
-    pub time_s: Option<u32>,
-    pub devices: Vec<Device>,
+    pub time_limit_s: Option<u32>,
+    pub devices: Vec<GresDevice>,
 }
 
 /// The resource limits enforced through control groups.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Enforced {
+pub struct EnforcedLimits {
     pub cores: bool,
     /// The `--mem` of every job.
     pub memory: bool,
@@ -24,21 +24,21 @@ pub struct Enforced {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Gpu {
+pub struct HostGpu {
     /// The GPU's id in the variable that selects GPUs: a UUID, else a number.
     pub id: String,
     /// Major and minor number of the GPU's device file.
-    pub file: Option<(u32, u32)>,
+    pub device_number: Option<(u32, u32)>,
 }
 
 /// Properties of a starter's host, as detected by dcd or dcrun.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Host {
-    pub enforced: Enforced,
+pub struct StarterHost {
+    pub enforced: EnforcedLimits,
     /// For a step of a script, the memory of all its ranks on this host together; 0: no limit.
     pub step_bytes: u64,
     /// Indexed by [`GresDevice::index`].
-    pub gpus: Vec<Gpu>,
+    pub gpus: Vec<HostGpu>,
     pub are_gpus_amd: bool,
     /// Whether a rank that was given no GPU sees none.
     pub hides_gpus: bool,
@@ -48,11 +48,11 @@ pub struct Host {
     pub linger_ms: u64,
 }
 
-impl Enforced {
+impl EnforcedLimits {
     pub const ALL: Self = Self { cores: true, memory: true, scripts: true };
     pub const BATCH: Self = Self { memory: false, ..Self::ALL };
     /// The values of the setting.
-    pub const WORDS: [(&str, Self); 5] = [
+    pub const KEYWORDS: [(&str, Self); 5] = [
         ("all", Self::ALL),
         ("batch", Self::BATCH),
         ("cores", Self { scripts: false, ..Self::BATCH }),
@@ -61,8 +61,8 @@ impl Enforced {
     ];
 
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         // The one combination without a setting: "batch" on a host that cannot enforce cores.
-        Self::WORDS.iter().find(|(_, it)| *it == self).map_or("batch-memory", |(word, _)| word)
+        Self::KEYWORDS.iter().find(|(_, it)| *it == self).map_or("batch-memory", |(word, _)| word)
     }
 }

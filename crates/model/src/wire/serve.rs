@@ -1,18 +1,18 @@
 //! The messages of a serving starter beside launches: what a connection is for, the starter's state, which of
 //! its reports are acknowledged, and until when its ranks may run.
 
-use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId};
+use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId};
 
 /// The purpose of a connection to a serving starter, sent as its first message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Opening {
+pub enum StarterConnectionKind {
     /// Commands and reports. Replaces the previous control connection.
     Control,
     /// Output frames. Replaces the previous output connection.
     Output {
         /// The offset up to which the reader has everything. `None`, or an offset of another starter: it gets
         /// all output that is kept.
-        have: Option<OutputAt>,
+        received: Option<OutputPosition>,
     },
     /// Files of the job's directory, for a dcd that runs as another user than the job. After this message
     /// both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There may be
@@ -20,13 +20,13 @@ pub enum Opening {
     Data,
     /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command. Since
     /// version 6.
-    Visit,
+    ExecSession,
 }
 
 /// A position in a starter's output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OutputAt {
-    pub starter_inc: u64,
+pub struct OutputPosition {
+    pub starter_incarnation: u64,
     /// Byte offset in this starter's output stream.
     pub offset: u64,
 }
@@ -34,7 +34,7 @@ pub struct OutputAt {
 /// The phase of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum KnownPhase {
+pub enum StarterAttemptPhase {
     /// The attempt has not reached exec.
     Waiting = 0,
     /// The attempt's exec has succeeded.
@@ -45,14 +45,14 @@ pub enum KnownPhase {
 
 /// An attempt that runs, or whose end is not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Known {
+pub struct StarterAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
     /// The CPUs that the attempt is bound to; empty if unbound.
     pub cpus: CpuSet,
-    pub devices: Vec<Device>,
-    pub phase: KnownPhase,
+    pub devices: Vec<GresDevice>,
+    pub phase: StarterAttemptPhase,
     /// The checkpoint that the attempt was asked to resume from.
     pub from: Option<Restart>,
 }
@@ -62,14 +62,14 @@ pub struct Known {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StarterState {
     /// Identifies the starter: a random number, drawn at its start.
-    pub starter_inc: u64,
+    pub starter_incarnation: u64,
     pub pid: u32,
     /// The job, once the starter knows it.
     pub job: Option<JobUuid>,
     /// Whether the lease has expired and everything was killed. After a new lease the starter accepts launches again.
-    pub lease_over: bool,
+    pub is_lease_expired: bool,
     /// Running attempts, and ended ones whose reports are not acknowledged, sorted by subtask.
-    pub attempts: Vec<Known>,
+    pub attempts: Vec<StarterAttempt>,
     /// Reports up to this number are acknowledged.
     pub acked_seq: u64,
     /// Sequence number of the starter's next new report.

@@ -1,10 +1,10 @@
 //! The sources and targets of the ranks' standard streams, as sent to the starter.
 
-use crate::job::Source;
+use crate::job::StdinSource;
 
 /// The target of an output stream of the ranks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Sink {
+pub enum OutputSink {
     /// To dcrun, which displays it.
     #[default]
     Dcrun,
@@ -18,19 +18,19 @@ pub enum Sink {
 /// The three standard streams, and their options.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StreamPlan {
-    pub stdout: Sink,
+    pub stdout: OutputSink,
     /// Standard error. If it names the same file as standard output, both share one open file.
-    pub stderr: Sink,
-    pub stdin: Source,
+    pub stderr: OutputSink,
+    pub stdin: StdinSource,
     /// Whether output is passed on as it is read, not line by line.
     pub unbuffered: bool,
     /// Whether lines in files begin with their rank.
     pub label: bool,
     /// Whether rank i runs subtask i and nothing else.
-    pub lanes_are_subtasks: bool,
+    pub ranks_are_subtasks: bool,
     /// Whether no output file was opened before: this is the job's first starter in its first run, or in a
     /// cluster the first on this node.
-    pub fresh: bool,
+    pub is_first_open: bool,
     /// In a cluster: output files that several nodes may write and that were last written before this time
     /// are an earlier job's. In ns since 1970, by the clock of the file system.
     pub since_ns: u64,
@@ -43,7 +43,7 @@ pub struct StreamPlan {
 /// Whether more input follows a chunk of standard input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum InputThen {
+pub enum InputContinuation {
     /// More input follows on request.
     More = 0,
     End = 1,

@@ -1,14 +1,17 @@
 //! Messages to a starter: the job, launches, stops.
 
-use super::{Fence, FenceId, Host, InputThen, Opening, Place, Resources, StreamPlan, Wire, frame};
-use crate::codec::{DecodeError, Reader, Variants};
+use super::{
+    InputContinuation, LaunchResources, MpiFence, MpiFenceId, StarterConnectionKind, StarterHost,
+    StarterPlacement, StreamPlan, WireFormat, write_frame,
+};
+use crate::codec::{ByteReader, DecodeError, EnumLayout};
 use crate::job::NodeOptions;
 use crate::lease::LeaseTerms;
-use crate::{Attempt, Block, CpuSet, JobUuid, Limits, MpiFamily, Rank, Restart, SubtaskId};
+use crate::{Attempt, CpuSet, GridBlock, JobUuid, MpiFamily, ProcessLimits, Rank, Restart, SubtaskId};
 
 /// The job's description, sent once.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Hello {
+pub struct StarterHello {
     pub job: JobUuid,
     /// The job's spool directory, absolute.
     pub spool: Vec<u8>,
@@ -28,22 +31,22 @@ pub struct Hello {
     /// Time between the signal and SIGKILL, in ms.
     pub grace_ms: u64,
     /// How OMP_NUM_THREADS, OMP_PLACES and OMP_PROC_BIND are set to match the CPUs.
-    pub openmp: OpenMp,
+    pub openmp: OpenMpSetup,
     /// Where the ranks' streams go and come from.
     pub streams: StreamPlan,
     /// The limits and the umask that ranks start with; `None`: the starter's own.
-    pub limits: Option<Limits>,
+    pub limits: Option<ProcessLimits>,
     /// The starter's placement in a cluster; `None` on a single machine.
-    pub place: Option<Place>,
-    pub host: Host,
+    pub placement: Option<StarterPlacement>,
+    pub host: StarterHost,
 }
 
 /// How a rank's OpenMP runtime is configured for its CPUs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum OpenMp {
+pub enum OpenMpSetup {
     /// Sets nothing: the user's own settings apply.
-    Untold = 0,
+    Unchanged = 0,
     /// One OpenMP place for each of the rank's cores (or hardware threads).
     Places = 1,
     /// A single place with all the rank's CPUs, because other ranks share them: with separate places every runtime
@@ -53,7 +56,7 @@ pub enum OpenMp {
 
 /// One attempt to be launched.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Launch {
+pub struct AttemptLaunch {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
@@ -63,20 +66,20 @@ pub struct Launch {
     pub cores: u32,
     /// The OS's NUMA node to prefer memory from.
     pub numa: Option<u32>,
-    pub resources: Resources,
+    pub resources: LaunchResources,
     pub cells: u64,
-    pub block: Option<Block>,
+    pub block: Option<GridBlock>,
     /// Arguments after the kernel's own.
     pub args: Vec<Vec<u8>>,
     /// Resume only from checkpoints older than this one (two restarts from it failed).
-    pub before: Option<Restart>,
+    pub resume_before: Option<Restart>,
     /// Wait for this attempt to end, then take over its slot and cores; an unknown attempt counts as ended.
-    pub after: Option<(SubtaskId, Attempt)>,
+    pub predecessor: Option<(SubtaskId, Attempt)>,
 }
 
 /// A gang to be launched: all of its ranks, or none.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Gang {
+pub struct GangLaunch {
     pub family: MpiFamily,
     /// The launcher's file, absolute. Without a launcher: the libpmix of the ranks' MPI, or empty.
     pub launcher: Vec<u8>,
@@ -85,16 +88,16 @@ pub struct Gang {
     /// Whether the launcher's own messages are always passed on.
     pub verbose: bool,
     /// The subtasks of each rank on this node, by rank; all have the same attempt and the same `resume_before`.
-    pub ranks: Vec<Vec<Launch>>,
+    pub ranks: Vec<Vec<AttemptLaunch>>,
     /// The node of each rank of the gang, as an index into its nodes.
     pub nodes: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToStarter {
-    Hello(Box<Hello>),
-    Launch(Box<Launch>),
-    Gang(Box<Gang>),
+    Hello(Box<StarterHello>),
+    Launch(Box<AttemptLaunch>),
+    Gang(Box<GangLaunch>),
     /// Sends this signal (and SIGCONT) to one attempt's process group, and SIGKILL after the grace period.
     Stop {
         subtask: SubtaskId,
@@ -115,7 +118,7 @@ pub enum ToStarter {
         at: u64,
         /// At most [`INPUT_BYTES_MAX`] bytes.
         bytes: Vec<u8>,
-        then: InputThen,
+        then: InputContinuation,
     },
     /// Updates the list of the job's nodes: `names` replace all from index `first` on. Later launches use the
     /// new list.
@@ -139,17 +142,17 @@ pub enum ToStarter {
     },
     /// Every node of a gang has sent its [`crate::wire::MpiFence`] of this number. Carries all contributions, or their
     /// next chunk.
-    Fenced(Fence),
+    FenceComplete(MpiFence),
     /// Another node waits in this fence: the starter sends its contribution again, if it has one.
-    FenceWanted(FenceId),
+    FenceWanted(MpiFenceId),
     /// The contributions to this fence exceed [`MpiFence::BYTES_MAX`].
-    FenceTooLarge(FenceId),
+    FenceTooLarge(MpiFenceId),
     KillAll,
     /// Nothing more will be launched: the starter ends once all attempts have ended and all output is sent
     /// (and, if it serves, acknowledged).
     Bye,
     /// To a serving starter: the first message on a connection.
-    Open(Opening),
+    Open(StarterConnectionKind),
     /// Reports up to this number are acknowledged and need not be kept.
     Ack {
         seq: u64,
@@ -167,11 +170,11 @@ pub enum ToStarter {
     },
     /// Kill everything and exit at once; unacknowledged reports and output are lost.
     Close,
-    Terms(LeaseTerms),
+    LeaseTerms(LeaseTerms),
     /// The scheduler has killed the attempts that it abandoned: the others may resume after a lapsed lease.
     Resume,
     /// A line for an attempt's standard error. It precedes the launch, unless the attempt is a script's.
-    Remark {
+    StderrNotice {
         subtask: SubtaskId,
         attempt: Attempt,
         text: String,
@@ -191,13 +194,13 @@ pub enum ToStarter {
 impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
-    pub fn is_known_to(&self, version: u16) -> bool {
+    pub fn is_supported_by(&self, version: u16) -> bool {
         version >= crate::VERSION_6
             || !matches!(
                 self,
-                Self::Terms(_)
+                Self::LeaseTerms(_)
                     | Self::Resume
-                    | Self::Remark { .. }
+                    | Self::StderrNotice { .. }
                     | Self::Save { .. }
                     | Self::TimeLimit { .. }
             )
@@ -205,7 +208,7 @@ impl ToStarter {
 
     /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
+        write_frame(out, WireFormat::tag(self), |w| WireFormat::put_fields(self, w));
     }
 
     /// Reads one frame.
@@ -213,6 +216,6 @@ impl ToStarter {
     /// # Errors
     /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
-        Wire::get_fields(kind, &mut Reader::new(body))
+        WireFormat::get_fields(kind, &mut ByteReader::new(body))
     }
 }

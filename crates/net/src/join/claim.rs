@@ -2,23 +2,23 @@
 //! identifies the user to the scheduler. The caller must verify the user; this module verifies that the key
 //! is the user's own.
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::KeyFingerprint;
 use crate::instant::UnixSeconds;
-use crate::keys::{KeyPair, spki, verifies};
-use crate::names::{NAME_BYTES_MAX, Name, Role};
-use crate::peers::{Peer, Peers, PeersError, PeersFile};
+use crate::keys::{KeyPair, is_valid_signature, spki};
+use crate::names::{NAME_BYTES_MAX, PeerName, PeerRole};
+use crate::peers::{PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
 use thiserror::Error;
 
-const OF_JOB: &str = "_job.";
-const SIGNED_HEAD: &[u8] = b"dc enrol 1\0";
+const JOB_KEY_PREFIX: &str = "_job.";
+const SIGNATURE_CONTEXT: &[u8] = b"dc enrol 1\0";
 
 /// The most client keys that enrolment records for one user: one for each home directory.
-pub const KEYS_OF_USER_MAX: usize = 16;
+pub const KEYS_PER_USER_MAX: usize = 16;
 
 /// A public key, with its owner's proof that it belongs to a certain user. Without the proof, a user could enrol
 /// someone else's key and receive the jobs that are submitted with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct KeyOwnershipClaim {
     pub public: [u8; 32],
     /// The signature over the user's name.
     pub signature: [u8; 64],
@@ -26,62 +26,62 @@ pub struct Claim {
 
 /// Why a key is not recorded.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum ClaimError {
+pub enum KeyClaimError {
     /// The signature was not made with this key, or is for another user.
     #[error("cannot verify that the key belongs to user {0}")]
-    NotProved(Name),
+    BadSignature(PeerName),
     /// The key was recorded once, and has been removed or has expired.
     #[error(
         "the key {0} was removed from this cluster, or has expired: for a new one, remove this user's key file and peers file \
          ([client] in dc.toml(5))"
     )]
-    Removed(Fingerprint),
+    Removed(KeyFingerprint),
     #[error(
-        "user {0} has {KEYS_OF_USER_MAX} keys in this cluster already: an administrator can remove old ones (dcsched untrust)"
+        "user {0} has {KEYS_PER_USER_MAX} keys in this cluster already: an administrator can remove old ones (dcsched untrust)"
     )]
-    TooMany(Name),
+    TooMany(PeerName),
     /// The peers file cannot be read or changed, or lists the key for another owner.
     #[error(transparent)]
-    Peers(#[from] PeersError),
+    Peers(#[from] PeersFileError),
 }
 
-impl Claim {
+impl KeyOwnershipClaim {
     /// Signs a claim with the user's key.
     #[must_use]
-    pub fn sign(key: &KeyPair, user: &Name) -> Self {
-        Self { public: key.public(), signature: key.sign(&signed(user)) }
+    pub fn sign(key: &KeyPair, user: &PeerName) -> Self {
+        Self { public: key.public(), signature: key.sign(&signed_message(user)) }
     }
 
-    fn proved(&self, user: &Name) -> Result<Fingerprint, ClaimError> {
-        if !verifies(&self.public, &signed(user), &self.signature) {
-            return Err(ClaimError::NotProved(user.clone()));
+    fn verify(&self, user: &PeerName) -> Result<KeyFingerprint, KeyClaimError> {
+        if !is_valid_signature(&self.public, &signed_message(user), &self.signature) {
+            return Err(KeyClaimError::BadSignature(user.clone()));
         }
-        Ok(Fingerprint::of_spki(&spki(&self.public)))
+        Ok(KeyFingerprint::from_spki(&spki(&self.public)))
     }
 
     /// Records the key for the commands of a job on a node, replacing an earlier one. Returns whether the file was
     /// changed. The caller removes the key when the job has ended: see [`TrustedPeer::job`].
     pub fn record_for_job(
         &self,
-        user: &Name,
+        user: &PeerName,
         job: u64,
         node: u32,
         file: &mut PeersFile,
-    ) -> Result<bool, ClaimError> {
-        let fingerprint = self.proved(user)?;
-        let name =
-            Name::parse(&format!("{OF_JOB}{job}.{node}")).map_err(|_| ClaimError::NotProved(user.clone()))?;
-        file.maybe_reload()?;
+    ) -> Result<bool, KeyClaimError> {
+        let fingerprint = self.verify(user)?;
+        let name = PeerName::parse(&format!("{JOB_KEY_PREFIX}{job}.{node}"))
+            .map_err(|_| KeyClaimError::BadSignature(user.clone()))?;
+        file.reload_if_changed()?;
         let peers = file.peers();
         if peers.get(fingerprint).is_some_and(|peer| peer.job() == Some(job)) {
             return Ok(false);
         }
-        if let Some(earlier) = peers.named(Role::Client, &name) {
+        if let Some(earlier) = peers.find_by_name(PeerRole::Client, &name) {
             file.try_remove(earlier.fingerprint)?;
         }
-        file.try_add(Peer {
+        file.try_add(TrustedPeer {
             fingerprint,
-            role: Role::Client,
+            role: PeerRole::Client,
             name,
             not_after: None,
             owner: Some(user.clone()),
@@ -94,58 +94,65 @@ impl Claim {
     /// means that it was removed.
     pub fn record(
         &self,
-        user: &Name,
-        knows: bool,
+        user: &PeerName,
+        knows_cluster: bool,
         file: &mut PeersFile,
-        today: UnixSeconds,
-    ) -> Result<bool, ClaimError> {
-        let fingerprint = self.proved(user)?;
+        wall_time: UnixSeconds,
+    ) -> Result<bool, KeyClaimError> {
+        let fingerprint = self.verify(user)?;
         // Another process may have changed the file.
-        file.maybe_reload()?;
+        file.reload_if_changed()?;
         let peers = file.peers();
         match peers.get(fingerprint) {
-            Some(peer) if peer.not_after.is_some_and(|end| today >= end) => {
-                return Err(ClaimError::Removed(fingerprint));
+            Some(peer) if peer.not_after.is_some_and(|end| wall_time >= end) => {
+                return Err(KeyClaimError::Removed(fingerprint));
             }
-            Some(peer) if peer.role == Role::Client && peer.owner.as_ref().is_none_or(|of| of == user) => {
+            Some(peer)
+                if peer.role == PeerRole::Client && peer.owner.as_ref().is_none_or(|of| of == user) =>
+            {
                 return Ok(false);
             }
-            None if knows => return Err(ClaimError::Removed(fingerprint)),
+            None if knows_cluster => return Err(KeyClaimError::Removed(fingerprint)),
             // A key of another owner is reported by `try_add`.
             _ => {}
         }
-        let name = free_name(&peers, user).ok_or_else(|| ClaimError::TooMany(user.clone()))?;
+        let name = free_name(&peers, user).ok_or_else(|| KeyClaimError::TooMany(user.clone()))?;
         let owner = Some(user.clone());
-        file.try_add(Peer { fingerprint, role: Role::Client, name, not_after: None, owner })?;
+        file.try_add(TrustedPeer { fingerprint, role: PeerRole::Client, name, not_after: None, owner })?;
         Ok(true)
     }
 }
 
-impl Peer {
+impl TrustedPeer {
     /// The job that this key was recorded for.
     #[must_use]
     pub fn job(&self) -> Option<u64> {
-        let rest = self.name.as_str().strip_prefix(OF_JOB).filter(|_| self.role == Role::Client)?;
+        let rest =
+            self.name.as_str().strip_prefix(JOB_KEY_PREFIX).filter(|_| self.role == PeerRole::Client)?;
         rest.split_once('.')?.0.parse().ok()
     }
 }
 
 /// The first free name of `USER`, `USER-2` …; `None` if the user has too many keys.
-fn free_name(peers: &Peers, user: &Name) -> Option<Name> {
+fn free_name(peers: &TrustedPeers, user: &PeerName) -> Option<PeerName> {
     let of_user = peers
         .iter()
-        .filter(|peer| peer.role == Role::Client && peer.owner.as_ref() == Some(user) && peer.job().is_none())
+        .filter(|peer| {
+            peer.role == PeerRole::Client && peer.owner.as_ref() == Some(user) && peer.job().is_none()
+        })
         .count();
-    if of_user >= KEYS_OF_USER_MAX {
+    if of_user >= KEYS_PER_USER_MAX {
         return None;
     }
     let begin = &user.as_str()[..user.as_str().len().min(NAME_BYTES_MAX - 4)];
-    let numbered = (2..=2 * KEYS_OF_USER_MAX).filter_map(|n| Name::parse(&format!("{begin}-{n}")).ok());
-    std::iter::once(user.clone()).chain(numbered).find(|name| peers.named(Role::Client, name).is_none())
+    let numbered = (2..=2 * KEYS_PER_USER_MAX).filter_map(|n| PeerName::parse(&format!("{begin}-{n}")).ok());
+    std::iter::once(user.clone())
+        .chain(numbered)
+        .find(|name| peers.find_by_name(PeerRole::Client, name).is_none())
 }
 
-fn signed(user: &Name) -> Vec<u8> {
-    [SIGNED_HEAD, user.as_str().as_bytes()].concat()
+fn signed_message(user: &PeerName) -> Vec<u8> {
+    [SIGNATURE_CONTEXT, user.as_str().as_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -155,8 +162,8 @@ mod tests {
 
     const TODAY: UnixSeconds = UnixSeconds(1_800_000_000);
 
-    fn name(text: &str) -> Name {
-        Name::parse(text).unwrap()
+    fn name(text: &str) -> PeerName {
+        PeerName::parse(text).unwrap()
     }
 
     fn file() -> (tempfile::TempDir, PeersFile) {
@@ -166,13 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_recorded_once_for_its_user_alone() {
+    fn key_is_enrolled_once_and_only_for_its_owner() {
         let (_tmp, mut file) = file();
         let (key, ann, bob) = (KeyPair::generate().unwrap(), name("ann"), name("bob"));
-        let claim = Claim::sign(&key, &ann);
+        let claim = KeyOwnershipClaim::sign(&key, &ann);
         // Another user copied the claim from the network or the peers file.
         let refused = claim.record(&bob, false, &mut file, TODAY).unwrap_err();
-        assert_eq!(refused, ClaimError::NotProved(bob.clone()));
+        assert_eq!(refused, KeyClaimError::BadSignature(bob.clone()));
         assert_eq!(file.peers().iter().count(), 0);
         for is_new in [true, false] {
             assert_eq!(claim.record(&ann, false, &mut file, TODAY), Ok(is_new));
@@ -182,41 +189,52 @@ mod tests {
             assert_eq!(peers.iter().count(), 1);
         }
         // Even with a valid signature the key stays ann's.
-        let refused = Claim::sign(&key, &bob).record(&bob, false, &mut file, TODAY).unwrap_err();
-        assert!(matches!(refused, ClaimError::Peers(PeersError::KeyTaken { .. })), "{refused}");
+        let refused = KeyOwnershipClaim::sign(&key, &bob).record(&bob, false, &mut file, TODAY).unwrap_err();
+        assert!(matches!(refused, KeyClaimError::Peers(PeersFileError::KeyTaken { .. })), "{refused}");
     }
 
     #[test]
-    fn a_key_that_was_removed_does_not_come_back_by_itself() {
+    fn removed_key_cannot_enrol_again() {
         let (_tmp, mut file) = file();
         let (key, ann) = (KeyPair::generate().unwrap(), name("ann"));
-        let claim = Claim::sign(&key, &ann);
+        let claim = KeyOwnershipClaim::sign(&key, &ann);
         claim.record(&ann, false, &mut file, TODAY).unwrap();
         claim.record(&ann, true, &mut file, TODAY).unwrap();
         file.try_remove(key.fingerprint()).unwrap();
-        let removed = Err(ClaimError::Removed(key.fingerprint()));
+        let removed = Err(KeyClaimError::Removed(key.fingerprint()));
         assert_eq!(claim.record(&ann, true, &mut file, TODAY), removed);
         let (fingerprint, owner) = (key.fingerprint(), Some(ann.clone()));
-        let line = Peer { fingerprint, role: Role::Client, name: ann.clone(), not_after: Some(TODAY), owner };
+        let line = TrustedPeer {
+            fingerprint,
+            role: PeerRole::Client,
+            name: ann.clone(),
+            not_after: Some(TODAY),
+            owner,
+        };
         file.try_add(line).unwrap();
         assert_eq!(claim.record(&ann, false, &mut file, TODAY), removed);
     }
 
     #[test]
-    fn a_user_has_so_many_keys_and_no_more() {
+    fn keys_per_user_are_limited() {
         let (_tmp, mut file) = file();
         let (ann, bob) = (name("ann"), name("bob"));
         // The name is taken by another user's key.
         let key = KeyPair::generate().unwrap().fingerprint();
-        let other =
-            Peer { fingerprint: key, role: Role::Client, name: name("ann-2"), not_after: None, owner: None };
-        file.try_add(other).unwrap();
-        let add = |user: &Name, file: &mut PeersFile| {
-            Claim::sign(&KeyPair::generate().unwrap(), user).record(user, false, file, TODAY)
+        let other = TrustedPeer {
+            fingerprint: key,
+            role: PeerRole::Client,
+            name: name("ann-2"),
+            not_after: None,
+            owner: None,
         };
-        assert!((0..KEYS_OF_USER_MAX).all(|_| add(&ann, &mut file).unwrap()));
-        assert_eq!(add(&ann, &mut file), Err(ClaimError::TooMany(ann)));
+        file.try_add(other).unwrap();
+        let add = |user: &PeerName, file: &mut PeersFile| {
+            KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), user).record(user, false, file, TODAY)
+        };
+        assert!((0..KEYS_PER_USER_MAX).all(|_| add(&ann, &mut file).unwrap()));
+        assert_eq!(add(&ann, &mut file), Err(KeyClaimError::TooMany(ann)));
         add(&bob, &mut file).unwrap();
-        assert_eq!(file.peers().iter().count(), KEYS_OF_USER_MAX + 2);
+        assert_eq!(file.peers().iter().count(), KEYS_PER_USER_MAX + 2);
     }
 }

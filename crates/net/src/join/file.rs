@@ -5,14 +5,14 @@
 //! ID ROLE OWNER EXPIRES [not-after=TIME] [taken=FINGERPRINT] [joined=FINGERPRINT]
 //! ```
 
-use super::{JoinRefused, JoinRequest, Joined, Token, TokenId};
+use super::{JoinGrant, JoinRefusal, JoinRequest, JoinToken, JoinTokenId};
 use crate::base32;
-use crate::fingerprint::Fingerprint;
-use crate::guarded::{GuardError, Guarded, Secrecy};
+use crate::fingerprint::KeyFingerprint;
+use crate::guarded::{FileSecrecy, GuardedFile, UntrustedFileError};
 use crate::instant::UnixSeconds;
-use crate::names::{ClusterId, Name, NoRandom, Role};
-use crate::peers::{Peer, PeersError, PeersFile};
-use crate::text::{TextError, Word, Wrong, each_line, options, quoted};
+use crate::names::{ClusterId, PeerName, PeerRole, RandomSourceError};
+use crate::peers::{PeersFile, PeersFileError, TrustedPeer};
+use crate::text::{ColumnError, ParsedWord, TextParseError, for_each_line, parse_options, quoted};
 use std::fmt::{self, Write as _};
 use std::path::Path;
 use thiserror::Error;
@@ -20,59 +20,59 @@ use thiserror::Error;
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Time for which expired tokens are remembered, in seconds.
-const REMEMBERED_S: u64 = 24 * 3600;
+const EXPIRED_RETENTION_S: u64 = 24 * 3600;
 
 /// The most tokens that are kept.
 pub const TOKENS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TokenState {
+pub enum JoinTokenState {
     Fresh,
     /// This key has used the token, but its line in the peers file may still be missing: this key may ask
     /// again.
-    Taken(Fingerprint),
+    Taken(KeyFingerprint),
     /// This key has used the token, and its line was written.
-    Joined(Fingerprint),
+    Joined(KeyFingerprint),
 }
 
 /// The scheduler's record of a token.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TokenRecord {
-    pub id: TokenId,
-    pub role: Role,
+pub struct JoinTokenRecord {
+    pub id: JoinTokenId,
+    pub role: PeerRole,
     /// The user whose jobs alone the joiner may run; `None`: all users.
-    pub owner: Option<Name>,
+    pub owner: Option<PeerName>,
     pub expires: UnixSeconds,
     /// When the joiner's key will expire.
     pub not_after: Option<UnixSeconds>,
-    pub state: TokenState,
+    pub state: JoinTokenState,
 }
 
-impl fmt::Display for TokenRecord {
+impl fmt::Display for JoinTokenRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut id = String::new();
-        base32::put(&self.id.0, &mut id);
-        let owner = self.owner.as_ref().map_or("-", Name::as_str);
+        base32::encode_into(&self.id.0, &mut id);
+        let owner = self.owner.as_ref().map_or("-", PeerName::as_str);
         write!(f, "{id} {} {owner} {}", self.role, self.expires)?;
         if let Some(at) = self.not_after {
             write!(f, " not-after={at}")?;
         }
         match self.state {
-            TokenState::Fresh => Ok(()),
-            TokenState::Taken(key) => write!(f, " taken={key}"),
-            TokenState::Joined(key) => write!(f, " joined={key}"),
+            JoinTokenState::Fresh => Ok(()),
+            JoinTokenState::Taken(key) => write!(f, " taken={key}"),
+            JoinTokenState::Joined(key) => write!(f, " joined={key}"),
         }
     }
 }
 
 /// Why the file of tokens cannot be used or changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum TokensError {
+pub enum TokensFileError {
     /// The file is not trustworthy, or cannot be read or written.
     #[error(transparent)]
-    Guard(#[from] GuardError),
+    Guard(#[from] UntrustedFileError),
     #[error(transparent)]
-    Text(#[from] TextError),
+    Text(#[from] TextParseError),
     /// The file belongs to another cluster than the peers file.
     #[error("the join tokens are of cluster {found}, and the peers file is of {expected}")]
     Cluster { found: ClusterId, expected: ClusterId },
@@ -80,9 +80,9 @@ pub enum TokensError {
     TooMany,
     /// Tokens cannot give this role.
     #[error("no token is made for the role {0}: trust its key by hand")]
-    Role(Role),
+    Role(PeerRole),
     #[error(transparent)]
-    Random(#[from] NoRandom),
+    Random(#[from] RandomSourceError),
 }
 
 /// Why a joiner was refused, for the scheduler's log.
@@ -90,22 +90,22 @@ pub enum TokensError {
 pub enum JoinError {
     /// The reason that is sent to the joiner.
     #[error("a join was refused: {0}")]
-    Refused(JoinRefused),
+    Refused(JoinRefusal),
     #[error(transparent)]
-    Tokens(#[from] TokensError),
+    Tokens(#[from] TokensFileError),
     #[error(transparent)]
-    Peers(#[from] PeersError),
+    Peers(#[from] PeersFileError),
 }
 
 impl JoinError {
     /// Returns the reason to send to the joiner.
     #[must_use]
-    pub fn to_tell(&self) -> JoinRefused {
+    pub fn to_refusal(&self) -> JoinRefusal {
         match self {
             Self::Refused(code) => *code,
-            Self::Peers(PeersError::NameTaken { .. }) => JoinRefused::NameTaken,
-            Self::Peers(PeersError::KeyTaken { .. }) => JoinRefused::KeyTaken,
-            Self::Tokens(_) | Self::Peers(_) => JoinRefused::NotRecorded,
+            Self::Peers(PeersFileError::NameTaken { .. }) => JoinRefusal::NameTaken,
+            Self::Peers(PeersFileError::KeyTaken { .. }) => JoinRefusal::KeyTaken,
+            Self::Tokens(_) | Self::Peers(_) => JoinRefusal::NotRecorded,
         }
     }
 }
@@ -113,7 +113,7 @@ impl JoinError {
 /// The file of tokens. Every change is on disk before it is reported.
 #[derive(Debug)]
 pub struct TokensFile {
-    file: Guarded,
+    file: GuardedFile,
     cluster: ClusterId,
 }
 
@@ -123,16 +123,16 @@ impl TokensFile {
     ///
     /// # Errors
     /// Fails if the file is not trustworthy, has a malformed line, or belongs to another cluster.
-    pub fn open(path: &Path, peers: &PeersFile) -> Result<Self, TokensError> {
-        let this = Self { file: Guarded::at(path)?, cluster: peers.peers().cluster() };
+    pub fn open(path: &Path, peers: &PeersFile) -> Result<Self, TokensFileError> {
+        let this = Self { file: GuardedFile::open_parent(path)?, cluster: peers.peers().cluster() };
         let lock = this.file.lock()?;
         let mut tokens = this.load()?;
         let mut changed = false;
         for token in &mut tokens {
-            if let TokenState::Taken(key) = token.state
+            if let JoinTokenState::Taken(key) = token.state
                 && peers.peers().get(key).is_some()
             {
-                token.state = TokenState::Joined(key);
+                token.state = JoinTokenState::Joined(key);
                 changed = true;
             }
         }
@@ -144,7 +144,7 @@ impl TokensFile {
     }
 
     /// All tokens that are remembered.
-    pub fn list(&self) -> Result<Vec<TokenRecord>, TokensError> {
+    pub fn list(&self) -> Result<Vec<JoinTokenRecord>, TokensFileError> {
         self.load()
     }
 
@@ -154,32 +154,32 @@ impl TokensFile {
     ///
     /// # Errors
     /// Fails for other roles, if there are too many tokens, or if the token cannot be recorded.
-    pub fn try_make(
+    pub fn issue_token(
         &self,
-        scheduler: Fingerprint,
-        role: Role,
-        owner: Option<Name>,
+        scheduler: KeyFingerprint,
+        role: PeerRole,
+        owner: Option<PeerName>,
         expires: UnixSeconds,
         not_after: Option<UnixSeconds>,
         now: UnixSeconds,
-    ) -> Result<Token, TokensError> {
-        if !matches!(role, Role::Node | Role::Client) {
-            return Err(TokensError::Role(role));
+    ) -> Result<JoinToken, TokensFileError> {
+        if !matches!(role, PeerRole::Node | PeerRole::Client) {
+            return Err(TokensFileError::Role(role));
         }
         let _lock = self.file.lock()?;
         let mut tokens = self.load()?;
-        tokens.retain(|token| token.expires.plus_s(REMEMBERED_S) > now);
+        tokens.retain(|token| token.expires.plus_s(EXPIRED_RETENTION_S) > now);
         if tokens.len() >= TOKENS_MAX {
-            return Err(TokensError::TooMany);
+            return Err(TokensFileError::TooMany);
         }
-        let token = Token::generate(self.cluster, scheduler)?;
-        tokens.push(TokenRecord {
+        let token = JoinToken::generate(self.cluster, scheduler)?;
+        tokens.push(JoinTokenRecord {
             id: token.id(),
             role,
             owner,
             expires,
             not_after,
-            state: TokenState::Fresh,
+            state: JoinTokenState::Fresh,
         });
         self.store(&tokens)?;
         Ok(token)
@@ -194,39 +194,39 @@ impl TokensFile {
         request: &JoinRequest,
         peers: &mut PeersFile,
         now: UnixSeconds,
-    ) -> Result<Joined, JoinError> {
+    ) -> Result<JoinGrant, JoinError> {
         let refuse = |code| Err(JoinError::Refused(code));
         if request.cluster != self.cluster {
-            return refuse(JoinRefused::WrongCluster);
+            return refuse(JoinRefusal::WrongCluster);
         }
-        let _lock = self.file.lock().map_err(TokensError::from)?;
+        let _lock = self.file.lock().map_err(TokensFileError::from)?;
         let mut tokens = self.load()?;
         let id = request.token_id();
         // All tokens are compared, so that the time does not reveal which one matches.
         let mut at = None;
         for (i, token) in tokens.iter().enumerate() {
-            if token.id.is(&id) {
+            if token.id.eq_constant_time(&id) {
                 at = Some(i);
             }
         }
-        let is_proved = request.is_proved();
+        let has_valid_signature = request.has_valid_signature();
         let key = request.fingerprint();
         // Another process may have changed the peers file.
-        peers.maybe_reload()?;
-        let Some(token) = at.filter(|_| is_proved).and_then(|at| tokens.get_mut(at)) else {
+        peers.reload_if_changed()?;
+        let Some(token) = at.filter(|_| has_valid_signature).and_then(|at| tokens.get_mut(at)) else {
             // The key may have been trusted by hand a moment ago.
             let is_peer = peers.peers().get(key).is_some();
-            return refuse(if is_peer { JoinRefused::KeyTaken } else { JoinRefused::NotAccepted });
+            return refuse(if is_peer { JoinRefusal::KeyTaken } else { JoinRefusal::NotAccepted });
         };
         match token.state {
-            TokenState::Fresh => {}
-            TokenState::Taken(by) if by == key => {}
-            TokenState::Taken(_) | TokenState::Joined(_) => return refuse(JoinRefused::Used),
+            JoinTokenState::Fresh => {}
+            JoinTokenState::Taken(by) if by == key => {}
+            JoinTokenState::Taken(_) | JoinTokenState::Joined(_) => return refuse(JoinRefusal::Used),
         }
         if now >= token.expires {
-            return refuse(JoinRefused::Expired);
+            return refuse(JoinRefusal::Expired);
         }
-        let peer = Peer {
+        let peer = TrustedPeer {
             fingerprint: key,
             role: token.role,
             name: request.name.clone(),
@@ -235,27 +235,27 @@ impl TokensFile {
         };
         (*peers.peers()).clone().add(peer.clone())?;
 
-        let joined = Joined { role: peer.role, name: peer.name.clone() };
-        token.state = TokenState::Taken(key);
+        let joined = JoinGrant { role: peer.role, name: peer.name.clone() };
+        token.state = JoinTokenState::Taken(key);
         self.store(&tokens)?;
         peers.try_add(peer)?;
         if let Some(token) = at.and_then(|at| tokens.get_mut(at)) {
-            token.state = TokenState::Joined(key);
+            token.state = JoinTokenState::Joined(key);
         }
         self.store(&tokens)?;
         Ok(joined)
     }
 
-    fn load(&self) -> Result<Vec<TokenRecord>, TokensError> {
-        let Some(bytes) = self.file.read(Secrecy::Secret, FILE_BYTES_MAX)? else { return Ok(Vec::new()) };
+    fn load(&self) -> Result<Vec<JoinTokenRecord>, TokensFileError> {
+        let Some(bytes) = self.file.read(FileSecrecy::Secret, FILE_BYTES_MAX)? else { return Ok(Vec::new()) };
         let (cluster, tokens) = parse(&self.file.path(), &bytes)?;
         if cluster != self.cluster {
-            return Err(TokensError::Cluster { found: cluster, expected: self.cluster });
+            return Err(TokensFileError::Cluster { found: cluster, expected: self.cluster });
         }
         Ok(tokens)
     }
 
-    fn store(&self, tokens: &[TokenRecord]) -> Result<(), TokensError> {
+    fn store(&self, tokens: &[JoinTokenRecord]) -> Result<(), TokensFileError> {
         let mut text = format!("cluster {}\n", self.cluster);
         for token in tokens {
             let _ = writeln!(text, "{token}");
@@ -264,9 +264,9 @@ impl TokensFile {
     }
 }
 
-pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<(ClusterId, Vec<TokenRecord>), TextError> {
-    let (mut cluster, mut tokens) = (None, Vec::<TokenRecord>::new());
-    each_line(path, bytes, |_, words| {
+pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<(ClusterId, Vec<JoinTokenRecord>), TextParseError> {
+    let (mut cluster, mut tokens) = (None, Vec::<JoinTokenRecord>::new());
+    for_each_line(path, bytes, |_, words| {
         match words {
             [] => {}
             [head, id] if cluster.is_none() && head.text == "cluster" => {
@@ -280,7 +280,7 @@ pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<(ClusterId, Vec<TokenRe
                 ));
             }
             words => {
-                let token = token_line(words)?;
+                let token = parse_token_line(words)?;
                 if tokens.iter().any(|other| other.id == token.id) {
                     return Err((words[0].column, "this token has a line already".to_owned()));
                 }
@@ -292,7 +292,7 @@ pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<(ClusterId, Vec<TokenRe
         }
         Ok(())
     })?;
-    let missing = || TextError {
+    let missing = || TextParseError {
         path: path.to_owned(),
         line: 1,
         column: 1,
@@ -301,24 +301,24 @@ pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<(ClusterId, Vec<TokenRe
     Ok((cluster.ok_or_else(missing)?, tokens))
 }
 
-fn token_line(words: &[Word<'_>]) -> Result<TokenRecord, Wrong> {
+fn parse_token_line(words: &[ParsedWord<'_>]) -> Result<JoinTokenRecord, ColumnError> {
     let [id, role, owner, expires, rest @ ..] = words else {
         let column = words.last().map_or(1, |word| word.column + word.text.len());
         return Err((column, "a line is a token's hash, a role, an owner and a time".to_owned()));
     };
-    let [not_after, taken, joined] = options(rest, ["not-after", "taken", "joined"])?;
-    let at = |word: Word<'_>| {
+    let [not_after, taken, joined] = parse_options(rest, ["not-after", "taken", "joined"])?;
+    let at = |word: ParsedWord<'_>| {
         let wrong = || format!("{} is not a time such as 2027-01-31T12:00:00Z", quoted(word.text));
         UnixSeconds::parse(word.text).ok_or_else(|| (word.column, wrong()))
     };
-    let key = |word: Word<'_>| {
-        Fingerprint::parse(word.text)
+    let key = |word: ParsedWord<'_>| {
+        KeyFingerprint::parse(word.text)
             .map_err(|error| (word.column, format!("{} is {error}", quoted(word.text))))
     };
     let state = match (taken, joined) {
-        (None, None) => TokenState::Fresh,
-        (Some(taken), None) => TokenState::Taken(key(taken)?),
-        (None, Some(joined)) => TokenState::Joined(key(joined)?),
+        (None, None) => JoinTokenState::Fresh,
+        (Some(taken), None) => JoinTokenState::Taken(key(taken)?),
+        (None, Some(joined)) => JoinTokenState::Joined(key(joined)?),
         (Some(_), Some(joined)) => {
             return Err((joined.column, "a token is taken or joined, not both".to_owned()));
         }
@@ -326,12 +326,12 @@ fn token_line(words: &[Word<'_>]) -> Result<TokenRecord, Wrong> {
     let bad_id = || (id.column, format!("{} is not a token's hash", quoted(id.text)));
     let bad_role = || (role.column, format!("{} is not a role that joins by a token", quoted(role.text)));
     let bad_owner = |error| (owner.column, format!("{} is {error}", quoted(owner.text)));
-    Ok(TokenRecord {
-        id: base32::get(id.text.as_bytes()).map(TokenId).ok_or_else(bad_id)?,
-        role: Role::parse(role.text)
-            .filter(|role| matches!(role, Role::Node | Role::Client))
+    Ok(JoinTokenRecord {
+        id: base32::decode(id.text.as_bytes()).map(JoinTokenId).ok_or_else(bad_id)?,
+        role: PeerRole::parse(role.text)
+            .filter(|role| matches!(role, PeerRole::Node | PeerRole::Client))
             .ok_or_else(bad_role)?,
-        owner: if owner.text == "-" { None } else { Some(Name::parse(owner.text).map_err(bad_owner)?) },
+        owner: if owner.text == "-" { None } else { Some(PeerName::parse(owner.text).map_err(bad_owner)?) },
         expires: at(*expires)?,
         not_after: not_after.map(at).transpose()?,
         state,

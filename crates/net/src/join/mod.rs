@@ -8,18 +8,18 @@ mod claim;
 mod file;
 mod token;
 
-pub use claim::{Claim, ClaimError};
-pub use file::{JoinError, TokenRecord, TokenState, TokensError, TokensFile};
-pub use token::{BadToken, ClusterWord, Token};
+pub use claim::{KeyClaimError, KeyOwnershipClaim};
+pub use file::{JoinError, JoinTokenRecord, JoinTokenState, TokensFile, TokensFileError};
+pub use token::{ClusterLocator, InvalidJoinToken, JoinToken};
 
-use crate::fingerprint::{Fingerprint, sha256};
-use crate::keys::{KeyPair, verifies};
-use crate::names::{ClusterId, NAME_BYTES_MAX, Name, Role};
+use crate::fingerprint::{KeyFingerprint, sha256};
+use crate::keys::{KeyPair, is_valid_signature};
+use crate::names::{ClusterId, NAME_BYTES_MAX, PeerName, PeerRole};
 use subtle::ConstantTimeEq as _;
 
 /// The label of the channel's value in TLS's exporter interface (RFC 8446).
 pub(crate) const EXPORTER_LABEL: &[u8] = b"EXPORTER-dc-join-1";
-const SIGNED_HEAD: &[u8] = b"dc join 1\0";
+const SIGNATURE_CONTEXT: &[u8] = b"dc join 1\0";
 const FIXED_BYTES: usize = 16 + 32 + 64 + 1;
 /// The longest body of the request, in bytes.
 pub(crate) const REQUEST_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
@@ -28,10 +28,10 @@ pub(crate) const ANSWER_BYTES_MAX: usize = 2 + NAME_BYTES_MAX;
 
 /// Binds a request to one connection: both keys, and a value that TLS derives from the handshake's secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Channel {
+pub(crate) struct JoinChannelBinding {
     pub(crate) exporter: [u8; 32],
-    pub(crate) joiner: Fingerprint,
-    pub(crate) server: Fingerprint,
+    pub(crate) joiner: KeyFingerprint,
+    pub(crate) server: KeyFingerprint,
 }
 
 /// A request to join, received over a session whose handshake has proved the joiner's key. It can be created
@@ -39,38 +39,38 @@ pub(crate) struct Channel {
 /// that.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoinRequest {
-    channel: Channel,
+    channel: JoinChannelBinding,
     cluster: ClusterId,
     public: [u8; 32],
     signature: [u8; 64],
-    name: Name,
+    name: PeerName,
 }
 
 impl JoinRequest {
     #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub fn fingerprint(&self) -> KeyFingerprint {
         self.channel.joiner
     }
 
     /// The name that the joiner requests.
     #[must_use]
-    pub fn name(&self) -> &Name {
+    pub fn name(&self) -> &PeerName {
         &self.name
     }
 
     /// Encodes a joiner's request.
-    pub(crate) fn body(token: &Token, name: &Name, channel: &Channel) -> Vec<u8> {
+    pub(crate) fn encode(token: &JoinToken, name: &PeerName, channel: &JoinChannelBinding) -> Vec<u8> {
         let key = token.key();
         let mut out = Vec::with_capacity(REQUEST_BYTES_MAX);
         out.extend_from_slice(&token.cluster().0);
         out.extend_from_slice(&key.public());
-        out.extend_from_slice(&key.sign(&signed(token.cluster(), channel, name)));
+        out.extend_from_slice(&key.sign(&signed_message(token.cluster(), channel, name)));
         put_name(name, &mut out);
         out
     }
 
     /// Decodes a request; `None` if it is malformed.
-    pub(crate) fn decode(body: &[u8], channel: Channel) -> Option<Self> {
+    pub(crate) fn decode(body: &[u8], channel: JoinChannelBinding) -> Option<Self> {
         let (cluster, rest) = body.split_first_chunk::<16>()?;
         let (public, rest) = rest.split_first_chunk::<32>()?;
         let (signature, rest) = rest.split_first_chunk::<64>()?;
@@ -79,17 +79,21 @@ impl JoinRequest {
     }
 
     /// Whether the token's owner signed this request for this connection.
-    fn is_proved(&self) -> bool {
-        verifies(&self.public, &signed(self.cluster, &self.channel, &self.name), &self.signature)
+    fn has_valid_signature(&self) -> bool {
+        is_valid_signature(
+            &self.public,
+            &signed_message(self.cluster, &self.channel, &self.name),
+            &self.signature,
+        )
     }
 
-    fn token_id(&self) -> TokenId {
-        TokenId::of(&self.public)
+    fn token_id(&self) -> JoinTokenId {
+        JoinTokenId::from_public_key(&self.public)
     }
 }
 
-fn signed(cluster: ClusterId, channel: &Channel, name: &Name) -> Vec<u8> {
-    let mut out = SIGNED_HEAD.to_vec();
+fn signed_message(cluster: ClusterId, channel: &JoinChannelBinding, name: &PeerName) -> Vec<u8> {
+    let mut out = SIGNATURE_CONTEXT.to_vec();
     for part in [&cluster.0[..], &channel.exporter, &channel.joiner.0, &channel.server.0] {
         out.extend_from_slice(part);
     }
@@ -97,43 +101,43 @@ fn signed(cluster: ClusterId, channel: &Channel, name: &Name) -> Vec<u8> {
     out
 }
 
-fn put_name(name: &Name, out: &mut Vec<u8>) {
+fn put_name(name: &PeerName, out: &mut Vec<u8>) {
     // At most 64 bytes.
     out.push(name.as_str().len() as u8);
     out.extend_from_slice(name.as_str().as_bytes());
 }
 
-fn get_name(bytes: &[u8]) -> Option<Name> {
+fn get_name(bytes: &[u8]) -> Option<PeerName> {
     let (len, text) = bytes.split_first()?;
     if text.len() != usize::from(*len) {
         return None;
     }
-    Name::parse(std::str::from_utf8(text).ok()?).ok()
+    PeerName::parse(std::str::from_utf8(text).ok()?).ok()
 }
 
 /// SHA-256 of a token's public key: the scheduler's only record of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct TokenId(pub [u8; 32]);
+pub struct JoinTokenId(pub [u8; 32]);
 
-impl TokenId {
-    fn of(public: &[u8; 32]) -> Self {
+impl JoinTokenId {
+    fn from_public_key(public: &[u8; 32]) -> Self {
         Self(sha256(&[public]))
     }
 
     /// Compares in constant time, so that the time does not reveal where the two differ.
-    fn is(&self, other: &Self) -> bool {
+    fn eq_constant_time(&self, other: &Self) -> bool {
         self.0.ct_eq(&other.0).into()
     }
 }
 
 /// The role and name that the scheduler gave to a joiner.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Joined {
-    pub role: Role,
-    pub name: Name,
+pub struct JoinGrant {
+    pub role: PeerRole,
+    pub name: PeerName,
 }
 
-impl Joined {
+impl JoinGrant {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.role as u8];
         put_name(&self.name, &mut out);
@@ -142,7 +146,7 @@ impl Joined {
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let (role, name) = body.split_first()?;
-        Some(Self { role: Role::from_number(*role)?, name: get_name(name)? })
+        Some(Self { role: PeerRole::from_number(*role)?, name: get_name(name)? })
     }
 }
 
@@ -150,7 +154,7 @@ impl Joined {
 /// token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[repr(u8)]
-pub enum JoinRefused {
+pub enum JoinRefusal {
     /// The token is unknown, or the signature is not valid for this connection.
     #[error(
         "the scheduler does not know this join token: it was not issued there, or expired over a day ago; \
@@ -184,9 +188,9 @@ pub enum JoinRefused {
     NotRecorded = 7,
 }
 
-impl JoinRefused {
+impl JoinRefusal {
     pub(crate) fn from_number(number: u8) -> Option<Self> {
-        use JoinRefused::{Expired, KeyTaken, NameTaken, NotAccepted, NotRecorded, Used, WrongCluster};
+        use JoinRefusal::{Expired, KeyTaken, NameTaken, NotAccepted, NotRecorded, Used, WrongCluster};
         let all = [NotAccepted, Expired, Used, WrongCluster, NameTaken, KeyTaken, NotRecorded];
         all.into_iter().find(|code| *code as u8 == number)
     }

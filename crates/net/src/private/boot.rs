@@ -1,7 +1,7 @@
 //! The messages with which a private cluster's nodes start. Each is one line of text, because it passes through srun,
 //! ssh or a batch script.
 
-use dc_model::codec::{Format, Layout};
+use dc_model::codec::{ByteFormat, ByteLayout};
 use std::ffi::OsStr;
 use std::fmt::{self, Write};
 use std::io::{BufRead, Read};
@@ -13,25 +13,25 @@ const HEAD: &str = "dc-boot 1 ";
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// The reason with which a node has itself drained after SIGTERM.
-pub const ENDING: &str = "it has received SIGTERM";
+pub const SIGTERM_DRAIN_REASON: &str = "it has received SIGTERM";
 
 /// Everything that a node needs to join its scheduler, including secret keys.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Boot {
+pub struct NodeBootMessage {
     /// Names and addresses of the scheduler's host, to be tried in this order.
     pub hosts: Vec<String>,
     pub port: u16,
     /// The content of the node's peers file.
     pub peers: String,
     /// One for each node that gets this message.
-    pub seats: Vec<Seat>,
+    pub identities: Vec<NodeBootIdentity>,
     /// Lines of dc.toml about checkpoints.
     pub toml: String,
-    pub origin: Origin,
+    pub origin: NodeLaunchOrigin,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-pub struct Seat {
+pub struct NodeBootIdentity {
     /// The host, as its agent names it.
     pub host: String,
     /// The node's name in the cluster.
@@ -41,7 +41,7 @@ pub struct Seat {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Origin {
+pub enum NodeLaunchOrigin {
     /// A task of srun.
     Slurm {
         /// The job's memory in MiB, for a node or else for a CPU; 0: not given.
@@ -52,7 +52,7 @@ pub enum Origin {
         /// Whether the node is lent to a permanent scheduler, as a node on demand.
         is_lent: bool,
         /// [`digest_of_variable`] of the environment that srun was given.
-        given: Vec<u64>,
+        variable_digests: Vec<u64>,
     },
     /// A command of ssh or PBS.
     Host {
@@ -61,27 +61,27 @@ pub enum Origin {
         /// Number and name of the user on the scheduler's host.
         user: (u32, String),
         /// Directories and programs that the job needs.
-        needs: Vec<PathBuf>,
+        required_paths: Vec<PathBuf>,
     },
 }
 
-struct Bytes;
-impl Format for Bytes {}
+struct BootMessageFormat;
+impl ByteFormat for BootMessageFormat {}
 
-dc_model::layouts! { Bytes;
-    struct Seat { host, name, key }
-    enum Origin: u8, "origin" {
-        1 => Slurm { node_mib, cpu_mib, batch_host, is_lent, given },
-        2 => Host { cores, user, needs },
+dc_model::layouts! { BootMessageFormat;
+    struct NodeBootIdentity { host, name, key }
+    enum NodeLaunchOrigin: u8, "origin" {
+        1 => Slurm { node_mib, cpu_mib, batch_host, is_lent, variable_digests },
+        2 => Host { cores, user, required_paths },
     }
-    struct Boot { hosts, port, peers, seats, toml, origin }
+    struct NodeBootMessage { hosts, port, peers, identities, toml, origin }
 }
 
-impl Boot {
+impl NodeBootMessage {
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn to_line(&self) -> String {
         let mut line = HEAD.to_owned();
-        for byte in <Bytes as Layout<Self>>::to_bytes(self) {
+        for byte in <BootMessageFormat as ByteLayout<Self>>::to_bytes(self) {
             let _ = write!(line, "{byte:02x}");
         }
         line + "\n"
@@ -102,9 +102,12 @@ impl Boot {
         let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
         let digits = line.strip_prefix(HEAD.as_bytes()).map(<[u8]>::trim_ascii_end);
         let bytes: Option<Vec<u8>> = digits.and_then(|digits| digits.chunks(2).map(byte).collect());
-        bytes.and_then(|bytes| <Bytes as Layout<Self>>::from_bytes(&bytes).ok()).ok_or_else(|| {
-            "the scheduler's message cannot be read: install the same version of dc on all hosts".to_owned()
-        })
+        bytes.and_then(|bytes| <BootMessageFormat as ByteLayout<Self>>::from_bytes(&bytes).ok()).ok_or_else(
+            || {
+                "the scheduler's message cannot be read: install the same version of dc on all hosts"
+                    .to_owned()
+            },
+        )
     }
 }
 
@@ -117,7 +120,7 @@ pub fn digest_of_variable(name: &OsStr, value: &OsStr) -> u64 {
 
 /// A line on a node's standard error, among those of shells and agents.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Report {
+pub struct NodeBootReport {
     /// Whether the node does not run; else this is a warning.
     pub is_fatal: bool,
     /// Slurm's name of the node; empty elsewhere.
@@ -125,7 +128,7 @@ pub struct Report {
     pub text: String,
 }
 
-impl Report {
+impl NodeBootReport {
     const HEAD: &str = "dc-node ";
 
     #[must_use]
@@ -137,7 +140,7 @@ impl Report {
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for NodeBootReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_fatal { "fails" } else { "warns" };
         write!(f, "{}{kind} host={}: {}", Self::HEAD, self.host, self.text.replace('\n', "; "))
@@ -149,25 +152,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_is_read_whole_or_refused() {
-        let seat = Seat { host: "ada@n1".into(), name: "n1".into(), key: "k\n".into() };
-        let origin = Origin::Host { cores: 4, user: (7, "ada".into()), needs: vec!["/a b\n".into()] };
+    fn boot_message_round_trips_and_truncation_is_rejected() {
+        let identity = NodeBootIdentity { host: "ada@n1".into(), name: "n1".into(), key: "k\n".into() };
+        let origin = NodeLaunchOrigin::Host {
+            cores: 4,
+            user: (7, "ada".into()),
+            required_paths: vec!["/a b\n".into()],
+        };
         let (peers, toml) = ("p\n".into(), String::new());
-        let boot = Boot { hosts: vec!["h".into()], port: 9, peers, seats: vec![seat], toml, origin };
-        let line = boot.line();
+        let boot = NodeBootMessage {
+            hosts: vec!["h".into()],
+            port: 9,
+            peers,
+            identities: vec![identity],
+            toml,
+            origin,
+        };
+        let line = boot.to_line();
         let text = format!("{line}rest");
         let mut input = text.as_bytes();
-        assert!(Boot::read(&mut input) == Ok(boot) && input == b"rest");
+        assert!(NodeBootMessage::read(&mut input) == Ok(boot) && input == b"rest");
         for end in 0..line.len() - 2 {
-            assert!(Boot::read(&mut &line.as_bytes()[..end]).is_err(), "{end}");
+            assert!(NodeBootMessage::read(&mut &line.as_bytes()[..end]).is_err(), "{end}");
         }
-        assert!(Boot::read(&mut line.replace("boot 1", "boot 2").as_bytes()).is_err());
+        assert!(NodeBootMessage::read(&mut line.replace("boot 1", "boot 2").as_bytes()).is_err());
     }
 
     #[test]
-    fn a_report_is_found_behind_a_prompt() {
-        let report = Report { is_fatal: true, host: String::new(), text: "a: b".into() };
-        assert_eq!(Report::parse(&format!("Welcome{report}\r")), Some(report));
-        assert_eq!(Report::parse("srun: error: dc-node x host=a: b"), None);
+    fn boot_report_is_found_after_shell_prompt() {
+        let report = NodeBootReport { is_fatal: true, host: String::new(), text: "a: b".into() };
+        assert_eq!(NodeBootReport::parse(&format!("Welcome{report}\r")), Some(report));
+        assert_eq!(NodeBootReport::parse("srun: error: dc-node x host=a: b"), None);
     }
 }

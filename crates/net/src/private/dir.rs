@@ -1,6 +1,6 @@
 //! The directory of a private scheduler or node: on this host, locked while its process lives, removed after it.
 
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
@@ -10,12 +10,12 @@ const PREFIX: &str = "dc-";
 
 /// A private daemon's locked temporary directory. Removed when it is dropped.
 #[derive(Debug)]
-pub struct OwnDir {
+pub struct PrivateDaemonDir {
     path: PathBuf,
     _lock: File,
 }
 
-impl OwnDir {
+impl PrivateDaemonDir {
     /// Creates a scheduler's directory, in which a socket can be made. TMPDIR is tried last: it is often long, or on a
     /// network.
     ///
@@ -23,9 +23,9 @@ impl OwnDir {
     /// One line, with the reason for each place.
     pub fn for_socket(tag: &str) -> Result<Self, String> {
         let mut places = places();
-        places.sort_by_key(|place| !PLACES.iter().any(|fixed| place == Path::new(fixed)));
+        places.sort_by_key(|place| !FIXED_TMP_DIRS.iter().any(|fixed| place == Path::new(fixed)));
         Self::make(tag, &places, |dir| {
-            crate::LocalListener::bind(&dir.join("socket"), crate::LocalPolicy::Own)
+            crate::LocalListener::bind(&dir.join("socket"), crate::LocalSocketPolicy::Own)
                 .map(drop)
                 .map_err(io::Error::other)
         })
@@ -44,7 +44,7 @@ impl OwnDir {
         for place in places {
             match Self::make_in(place, tag).and_then(|dir| check(&dir.path).map(|()| dir)) {
                 Ok(dir) => return Ok(dir),
-                Err(error) => reasons.push(format!("{}: {error}", shown(place))),
+                Err(error) => reasons.push(format!("{}: {error}", escaped(place))),
             }
         }
         Err(format!("cannot make a directory ({}); set TMPDIR to a local one", reasons.join("; ")))
@@ -58,7 +58,7 @@ impl OwnDir {
         let dir = Self { path, _lock: lock };
         dir._lock.lock()?;
         // Written under the lock, so that `remove_stale` leaves a new directory alone.
-        write_secret(&dir.path.join(mark()), "\n")?;
+        write_secret(&dir.path.join(marker_name()), "\n")?;
         Ok(dir)
     }
 
@@ -68,8 +68,8 @@ impl OwnDir {
     }
 
     /// Lists the directories of this user's daemons on this host whose tag starts with `tag`, including killed ones.
-    pub fn all(tag: &str) -> impl Iterator<Item = PathBuf> {
-        let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), mark(), format!("{PREFIX}{tag}"));
+    pub fn list(tag: &str) -> impl Iterator<Item = PathBuf> {
+        let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), marker_name(), format!("{PREFIX}{tag}"));
         let is_own = move |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(&prefix)
                 && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid)
@@ -85,29 +85,30 @@ impl OwnDir {
     }
 
     /// Removes the directories of this user's daemons that were killed on this host.
-    pub fn sweep() {
-        for path in Self::all("").filter(|path| File::open(path).is_ok_and(|dir| dir.try_lock().is_ok())) {
+    pub fn remove_stale() {
+        for path in Self::list("").filter(|path| File::open(path).is_ok_and(|dir| dir.try_lock().is_ok())) {
             let _ = fs::remove_dir_all(&path);
         }
     }
 }
 
-impl Drop for OwnDir {
+impl Drop for PrivateDaemonDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-const PLACES: [&str; 2] = ["/tmp", "/dev/shm"];
+const FIXED_TMP_DIRS: [&str; 2] = ["/tmp", "/dev/shm"];
 
 fn places() -> Vec<PathBuf> {
     let named = std::env::var_os("TMPDIR").map(PathBuf::from);
-    let named = named.filter(|dir| dir.is_absolute() && PLACES.iter().all(|fixed| dir != Path::new(fixed)));
-    named.into_iter().chain(PLACES.map(PathBuf::from)).collect()
+    let named =
+        named.filter(|dir| dir.is_absolute() && FIXED_TMP_DIRS.iter().all(|fixed| dir != Path::new(fixed)));
+    named.into_iter().chain(FIXED_TMP_DIRS.map(PathBuf::from)).collect()
 }
 
 /// The marker file names the host, since on a shared file system the locks of other hosts may be invisible.
-fn mark() -> String {
+fn marker_name() -> String {
     format!("private-on-{}", super::host_name().replace('/', "_"))
 }
 

@@ -2,7 +2,7 @@
 //! job. The name needs no file system, has one owner at a time, and is free when that ends. A command holds its
 //! connection for as long as it needs the scheduler.
 
-use dc_model::codec::{Format, Layout};
+use dc_model::codec::{ByteFormat, ByteLayout};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::geteuid;
 use std::io::{self, ErrorKind, Read, Write};
@@ -13,38 +13,38 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// A scheduler that is ending closes the connection, and the next try starts a new one.
-const TRIES: usize = 5;
+const CONNECT_ATTEMPTS: usize = 5;
 
 /// A command's request, which is one byte.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Request {
+pub enum DiscoveryRequest {
     Use = 1,
     End = 2,
 }
 
 /// A scheduler whose nodes have registered or failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Ready {
+pub struct AllocationReady {
     pub socket: PathBuf,
     /// Lines for the user about the parts of the allocation that cannot be used.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
     /// Cores of all nodes, and their hardware threads.
     pub cores: u32,
     pub threads: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
-    Ready(Ready),
+pub enum DiscoveryReply {
+    AllocationReady(AllocationReady),
     Failed(String),
 }
 
-struct Bytes;
-impl Format for Bytes {}
+struct DiscoveryFormat;
+impl ByteFormat for DiscoveryFormat {}
 
-dc_model::layouts! { Bytes;
-    struct Ready { socket, notes, cores, threads }
-    enum Answer: u8, "answer" { 1 => Ready(ready), 2 => Failed(why) }
+dc_model::layouts! { DiscoveryFormat;
+    struct AllocationReady { socket, warnings, cores, threads }
+    enum DiscoveryReply: u8, "answer" { 1 => AllocationReady(ready), 2 => Failed(why) }
 }
 
 fn address() -> io::Result<SocketAddr> {
@@ -55,7 +55,7 @@ fn address() -> io::Result<SocketAddr> {
 }
 
 /// Every user can take an abstract name or connect to it, so both sides check.
-fn of_this_user(stream: UnixStream) -> io::Result<UnixStream> {
+fn require_same_user(stream: UnixStream) -> io::Result<UnixStream> {
     match getsockopt(&stream, PeerCredentials)?.uid() {
         uid if uid == geteuid().as_raw() => Ok(stream),
         uid => Err(io::Error::other(format!("a process of user {uid} has the name of its socket"))),
@@ -63,7 +63,7 @@ fn of_this_user(stream: UnixStream) -> io::Result<UnixStream> {
 }
 
 /// Binds the allocation's abstract socket. Returns `None` if a scheduler already has it.
-pub fn open() -> io::Result<Option<UnixListener>> {
+pub fn bind_discovery_socket() -> io::Result<Option<UnixListener>> {
     match UnixListener::bind_addr(&address()?) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
         other => other.map(Some),
@@ -71,21 +71,24 @@ pub fn open() -> io::Result<Option<UnixListener>> {
 }
 
 /// Reads the request of a new connection.
-pub fn request(stream: UnixStream) -> io::Result<(UnixStream, Request)> {
-    let (mut stream, mut byte) = (of_this_user(stream)?, [0]);
+pub fn request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)> {
+    let (mut stream, mut byte) = (require_same_user(stream)?, [0]);
     stream.read_exact(&mut byte)?;
-    Ok((stream, if byte[0] == Request::End as u8 { Request::End } else { Request::Use }))
+    Ok((
+        stream,
+        if byte[0] == DiscoveryRequest::End as u8 { DiscoveryRequest::End } else { DiscoveryRequest::Use },
+    ))
 }
 
 /// Sends the reply. Errors are ignored: a command that has gone needs none.
-pub fn answer(mut stream: &UnixStream, answer: &Answer) {
-    let _ = stream.write_all(&<Bytes as Layout<Answer>>::to_bytes(answer));
+pub fn answer(mut stream: &UnixStream, answer: &DiscoveryReply) {
+    let _ = stream.write_all(&<DiscoveryFormat as ByteLayout<DiscoveryReply>>::to_bytes(answer));
     let _ = stream.shutdown(Shutdown::Write);
 }
 
 /// Sends a request, and reads until the scheduler has answered or ended.
-fn ask(request: Request) -> io::Result<(UnixStream, Vec<u8>)> {
-    let (mut stream, mut bytes) = (of_this_user(UnixStream::connect_addr(&address()?)?)?, Vec::new());
+fn send_request(request: DiscoveryRequest) -> io::Result<(UnixStream, Vec<u8>)> {
+    let (mut stream, mut bytes) = (require_same_user(UnixStream::connect_addr(&address()?)?)?, Vec::new());
     let _ = stream.write_all(&[request as u8]).and_then(|()| stream.read_to_end(&mut bytes));
     Ok((stream, bytes))
 }
@@ -94,15 +97,17 @@ fn ask(request: Request) -> io::Result<(UnixStream, Vec<u8>)> {
 ///
 /// # Errors
 /// One line that says why the daemons do not start.
-pub fn enter() -> Result<(UnixStream, Ready), String> {
-    for _ in 0..TRIES {
-        match ask(Request::Use) {
-            Ok((stream, bytes)) => match <Bytes as Layout<Answer>>::from_bytes(&bytes) {
-                Ok(Answer::Ready(ready)) => return Ok((stream, ready)),
-                Ok(Answer::Failed(why)) => return Err(why),
-                Err(_) => {}
-            },
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => start()?,
+pub fn connect_or_start_scheduler() -> Result<(UnixStream, AllocationReady), String> {
+    for _ in 0..CONNECT_ATTEMPTS {
+        match send_request(DiscoveryRequest::Use) {
+            Ok((stream, bytes)) => {
+                match <DiscoveryFormat as ByteLayout<DiscoveryReply>>::from_bytes(&bytes) {
+                    Ok(DiscoveryReply::AllocationReady(ready)) => return Ok((stream, ready)),
+                    Ok(DiscoveryReply::Failed(why)) => return Err(why),
+                    Err(_) => {}
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => start_scheduler()?,
             Err(error) => return Err(format!("cannot connect to the scheduler: {error}")),
         }
     }
@@ -110,19 +115,19 @@ pub fn enter() -> Result<(UnixStream, Ready), String> {
 }
 
 /// Starts dcsched. Returns once it has bound the socket and left this process's tree.
-fn start() -> Result<(), String> {
-    let program = super::program("dcsched");
+fn start_scheduler() -> Result<(), String> {
+    let program = super::find_dc_program("dcsched");
     let ended = Command::new(&program).args(["private", "keep"]).stdin(Stdio::null()).output();
     let ended = ended.map_err(|error| format!("cannot run {}: {error}", program.display()))?;
-    let said = String::from_utf8_lossy(&ended.stderr);
+    let stderr_text = String::from_utf8_lossy(&ended.stderr);
     if ended.status.success() {
         Ok(())
     } else {
-        Err(said.lines().next().unwrap_or("dcsched has failed").to_owned())
+        Err(stderr_text.lines().next().unwrap_or("dcsched has failed").to_owned())
     }
 }
 
 /// Ends the scheduler, if there is one, and returns when its files are removed.
-pub fn end() {
-    let _ = ask(Request::End);
+pub fn stop_scheduler() {
+    let _ = send_request(DiscoveryRequest::End);
 }

@@ -10,21 +10,24 @@ pub mod door;
 mod reach;
 mod tunnel;
 
-pub use boot::{Boot, ENDING, Origin, Report, Seat, digest_of_variable};
-pub use dir::{OwnDir, write_secret};
-pub use reach::{host_name, own_hosts, reach};
-pub use tunnel::{Ports, Side, Tunnel};
+pub use boot::{
+    NodeBootIdentity, NodeBootMessage, NodeBootReport, NodeLaunchOrigin, SIGTERM_DRAIN_REASON,
+    digest_of_variable,
+};
+pub use dir::{PrivateDaemonDir, write_secret};
+pub use reach::{connect_to_any, host_name, local_host_addresses};
+pub use tunnel::{AllowedTunnelPorts, StdioTunnel, TunnelSide};
 
 use std::path::PathBuf;
 
 /// A command of dc: the one beside this program, else its name, to be found on PATH.
 #[must_use]
-pub fn program(name: &str) -> PathBuf {
-    let beside = std::env::current_exe().map(|own| own.with_file_name(name));
-    beside.ok().filter(|path| path.is_file()).unwrap_or_else(|| name.into())
+pub fn find_dc_program(name: &str) -> PathBuf {
+    let spawn_detached = std::env::current_exe().map(|own| own.with_file_name(name));
+    spawn_detached.ok().filter(|path| path.is_file()).unwrap_or_else(|| name.into())
 }
 
 /// Runs `work` in a thread that is never joined.
-pub fn beside(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+pub fn spawn_detached(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
 }

@@ -14,7 +14,7 @@ pub fn host_name() -> String {
 
 /// This host's name, and the addresses of its interfaces.
 #[must_use]
-pub fn own_hosts() -> Vec<String> {
+pub fn local_host_addresses() -> Vec<String> {
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|it| it.address);
     let addresses = interfaces.filter_map(|address| {
         let v6 = address.as_sockaddr_in6().map(|it| it.ip()).filter(|ip| !ip.is_unicast_link_local());
@@ -30,21 +30,21 @@ pub fn own_hosts() -> Vec<String> {
 
 /// A connection to the first of these hosts that accepts one at the port within the time.
 #[must_use]
-pub fn reach(hosts: &[String], port: u16, patience: Duration) -> Option<TcpStream> {
-    let (tell, told) = channel();
+pub fn connect_to_any(hosts: &[String], port: u16, timeout: Duration) -> Option<TcpStream> {
+    let (sender, receiver) = channel();
     for host in hosts {
-        let (host, tell) = (host.clone(), tell.clone());
-        let _ = super::beside("reach", move || {
+        let (host, sender) = (host.clone(), sender.clone());
+        let _ = super::spawn_detached("reach", move || {
             let mut addresses = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
-            let _ = tell.send(addresses.find_map(|to| TcpStream::connect_timeout(&to, patience).ok()));
+            let _ = sender.send(addresses.find_map(|to| TcpStream::connect_timeout(&to, timeout).ok()));
         });
-        if let Ok(Some(stream)) = told.recv_timeout(HEAD_START) {
+        if let Ok(Some(stream)) = receiver.recv_timeout(HEAD_START) {
             return Some(stream);
         }
     }
-    drop(tell);
-    let end = Instant::now() + patience;
-    std::iter::from_fn(|| told.recv_timeout(end.saturating_duration_since(Instant::now())).ok())
+    drop(sender);
+    let end = Instant::now() + timeout;
+    std::iter::from_fn(|| receiver.recv_timeout(end.saturating_duration_since(Instant::now())).ok())
         .flatten()
         .next()
 }

@@ -4,7 +4,7 @@
 //! a kind, the number of a connection, a length, and that many bytes. Each connection has a window of its own,
 //! so that output that is read slowly delays no heartbeat. The bytes are TLS from end to end.
 
-use super::{beside, reach};
+use super::{reach, spawn_detached};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -17,62 +17,62 @@ const FRAME_BYTES_MAX: usize = 64 << 10;
 /// The most bytes of a connection that the other side has not delivered yet.
 const WINDOW_BYTES: usize = 2 << 20;
 /// The delay after a failed accept, as when descriptors have run out.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The scheduler has read the greeting.
-const HELLO: u8 = 1;
+const HELLO_FRAME: u8 = 1;
 /// Connect to this port of the loopback address.
-const OPEN: u8 = 2;
-const DATA: u8 = 3;
+const OPEN_FRAME: u8 = 2;
+const DATA_FRAME: u8 = 3;
 /// Acknowledges this many delivered bytes.
-const DELIVERED: u8 = 4;
+const DELIVERED_FRAME: u8 = 4;
 /// No more data follows in this direction.
-const CLOSE: u8 = 5;
+const CLOSE_FRAME: u8 = 5;
 /// Try to connect to a port of these hosts.
-const PROBE: u8 = 6;
-const PROBED: u8 = 7;
+const PROBE_FRAME: u8 = 6;
+const PROBE_RESULT_FRAME: u8 = 7;
 
 /// An end of the tunnel. The value is the first number of that side's connections, which rise by two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Side {
+pub enum TunnelSide {
     Scheduler = 0,
     Node = 1,
 }
 
 /// The ports of this host to which the other side may connect.
 #[derive(Clone, Default, Debug)]
-pub struct Ports(Arc<Mutex<BTreeSet<u16>>>);
+pub struct AllowedTunnelPorts(Arc<Mutex<BTreeSet<u16>>>);
 
-impl Ports {
+impl AllowedTunnelPorts {
     pub fn allow(&self, port: u16) {
         locked(&self.0).insert(port);
     }
 }
 
 #[derive(Default)]
-struct State {
+struct TunnelState {
     is_up: bool,
     is_over: bool,
     next: u32,
     /// Received data, on its way to each connection's socket.
     inboxes: BTreeMap<u32, Sender<Vec<u8>>>,
     /// Bytes that each connection has sent, and that are not delivered.
-    sent: BTreeMap<u32, usize>,
-    probed: BTreeMap<u32, bool>,
+    in_flight_bytes: BTreeMap<u32, usize>,
+    probe_results: BTreeMap<u32, bool>,
 }
 
-struct Shared {
-    side: Side,
-    ports: Ports,
+struct TunnelShared {
+    side: TunnelSide,
+    ports: AllowedTunnelPorts,
     out: Mutex<Option<Box<dyn Write + Send>>>,
-    state: Mutex<State>,
+    state: Mutex<TunnelState>,
     changed: Condvar,
 }
 
 #[derive(Clone)]
-pub struct Tunnel(Arc<Shared>);
+pub struct StdioTunnel(Arc<TunnelShared>);
 
-impl std::fmt::Debug for Tunnel {
+impl std::fmt::Debug for StdioTunnel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Tunnel")
     }
@@ -83,13 +83,13 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Tunnel {
+impl StdioTunnel {
     /// How long a probe waits: a lost first packet is repeated after a second.
-    pub const PROBE_TIME: Duration = Duration::from_millis(1500);
+    pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-    pub fn new(side: Side, out: impl Write + Send + 'static, ports: Ports) -> Self {
-        let state = Mutex::new(State { next: side as u32, ..State::default() });
-        Self(Arc::new(Shared {
+    pub fn new(side: TunnelSide, out: impl Write + Send + 'static, ports: AllowedTunnelPorts) -> Self {
+        let state = Mutex::new(TunnelState { next: side as u32, ..TunnelState::default() });
+        Self(Arc::new(TunnelShared {
             side,
             ports,
             out: Mutex::new(Some(Box::new(out))),
@@ -108,27 +108,27 @@ impl Tunnel {
     /// Closes the output, which ends the other side. Never blocks.
     pub fn close(&self) {
         let this = self.clone();
-        let _ = beside("tunnel", move || drop(locked(&this.0.out).take()));
+        let _ = spawn_detached("tunnel", move || drop(locked(&this.0.out).take()));
     }
 
     fn send(&self, kind: u8, number: u32, body: &[u8]) {
         self.write(&[&[kind][..], &number.to_le_bytes(), &(body.len() as u32).to_le_bytes(), body].concat());
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn update_state<T>(&self, change: impl FnOnce(&mut TunnelState) -> T) -> T {
         let changed = change(&mut locked(&self.0.state));
         self.0.changed.notify_all();
         changed
     }
 
-    fn wait(&self, patience: Duration, is_met: impl Fn(&State) -> bool) -> MutexGuard<'_, State> {
-        let goes_on = |state: &mut State| !state.is_over && !is_met(state);
-        let waited = self.0.changed.wait_timeout_while(locked(&self.0.state), patience, goes_on);
+    fn wait(&self, timeout: Duration, is_met: impl Fn(&TunnelState) -> bool) -> MutexGuard<'_, TunnelState> {
+        let keeps_waiting = |state: &mut TunnelState| !state.is_over && !is_met(state);
+        let waited = self.0.changed.wait_timeout_while(locked(&self.0.state), timeout, keeps_waiting);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    fn number(&self) -> u32 {
-        self.change(|state| {
+    fn next_connection_number(&self) -> u32 {
+        self.update_state(|state| {
             state.next = state.next.wrapping_add(2);
             state.next
         })
@@ -136,19 +136,19 @@ impl Tunnel {
 
     /// Whether the agent carries bytes both ways; waits that long for the other side.
     #[must_use]
-    pub fn is_up(&self, patience: Duration) -> bool {
-        let state = self.wait(patience, |state| state.is_up);
+    pub fn is_up(&self, timeout: Duration) -> bool {
+        let state = self.wait(timeout, |state| state.is_up);
         state.is_up && !state.is_over
     }
 
     /// Serves the other side until the input ends, and then ends all connections.
     pub fn serve(&self, mut input: impl BufRead) {
         let _ = self.greet(&mut input).and_then(|()| self.read_frames(&mut input));
-        self.change(|state| (state.is_over, state.inboxes) = (true, BTreeMap::new()));
+        self.update_state(|state| (state.is_over, state.inboxes) = (true, BTreeMap::new()));
     }
 
     fn greet(&self, input: &mut impl BufRead) -> io::Result<()> {
-        if self.0.side == Side::Node {
+        if self.0.side == TunnelSide::Node {
             self.write(GREETING);
             return Ok(());
         }
@@ -159,8 +159,8 @@ impl Tunnel {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        self.send(HELLO, 0, &[]);
-        self.change(|state| state.is_up = true);
+        self.send(HELLO_FRAME, 0, &[]);
+        self.update_state(|state| state.is_up = true);
         Ok(())
     }
 
@@ -183,55 +183,57 @@ impl Tunnel {
     fn on_frame(&self, kind: u8, number: u32, body: Vec<u8>) -> io::Result<()> {
         let this = self.clone();
         match (kind, &body[..]) {
-            (HELLO, _) => self.change(|state| state.is_up = true),
-            (OPEN, &[low, high]) => {
-                let (port, inbox) = (u16::from_le_bytes([low, high]), self.inbox(number));
+            (HELLO_FRAME, _) => self.update_state(|state| state.is_up = true),
+            (OPEN_FRAME, &[low, high]) => {
+                let (port, inbox) = (u16::from_le_bytes([low, high]), self.open_inbox(number));
                 let is_allowed = locked(&self.0.ports.0).contains(&port);
-                beside("tunnel", move || {
+                spawn_detached("tunnel", move || {
                     match is_allowed.then(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))) {
-                        Some(Ok(socket)) => this.carry(number, socket, inbox),
-                        _ => this.send(CLOSE, number, &[]),
+                        Some(Ok(socket)) => this.copy_both_ways(number, socket, inbox),
+                        _ => this.send(CLOSE_FRAME, number, &[]),
                     }
                 })?;
             }
-            (DATA, _) => drop(locked(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
-            (DELIVERED, &[a, b, c, d]) => self.change(|state| {
-                if let Some(sent) = state.sent.get_mut(&number) {
+            (DATA_FRAME, _) => drop(locked(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
+            (DELIVERED_FRAME, &[a, b, c, d]) => self.update_state(|state| {
+                if let Some(sent) = state.in_flight_bytes.get_mut(&number) {
                     *sent = sent.saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize);
                 }
             }),
-            (CLOSE, _) => drop(locked(&self.0.state).inboxes.remove(&number)),
-            (PROBE, [low, high, hosts @ ..]) if self.0.side == Side::Node => {
+            (CLOSE_FRAME, _) => drop(locked(&self.0.state).inboxes.remove(&number)),
+            (PROBE_FRAME, [low, high, hosts @ ..]) if self.0.side == TunnelSide::Node => {
                 let port = u16::from_le_bytes([*low, *high]);
                 let hosts: Vec<String> = String::from_utf8_lossy(hosts).lines().map(str::to_owned).collect();
-                let is_reached = move || reach(&hosts, port, Self::PROBE_TIME).is_some();
-                beside("tunnel", move || this.send(PROBED, number, &[u8::from(is_reached())]))?;
+                let is_reached = move || connect_to_any(&hosts, port, Self::PROBE_TIMEOUT).is_some();
+                spawn_detached("tunnel", move || {
+                    this.send(PROBE_RESULT_FRAME, number, &[u8::from(is_reached())])
+                })?;
             }
-            (PROBED, &[is_reached]) => {
-                self.change(|state| state.probed.insert(number, is_reached != 0));
+            (PROBE_RESULT_FRAME, &[is_reached]) => {
+                self.update_state(|state| state.probe_results.insert(number, is_reached != 0));
             }
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
         Ok(())
     }
 
-    fn inbox(&self, number: u32) -> Receiver<Vec<u8>> {
+    fn open_inbox(&self, number: u32) -> Receiver<Vec<u8>> {
         let (sender, inbox) = channel();
-        self.change(|state| (!state.is_over).then(|| state.inboxes.insert(number, sender)));
+        self.update_state(|state| (!state.is_over).then(|| state.inboxes.insert(number, sender)));
         inbox
     }
 
     /// Copies between a socket and the other side until the socket's input ends.
-    fn carry(&self, number: u32, socket: TcpStream, inbox: Receiver<Vec<u8>>) {
+    fn copy_both_ways(&self, number: u32, socket: TcpStream, inbox: Receiver<Vec<u8>>) {
         let _ = socket.set_nodelay(true);
         let socket = Arc::new(socket);
         let (this, to) = (self.clone(), Arc::clone(&socket));
-        let delivers = beside("tunnel", move || {
+        let delivers = spawn_detached("tunnel", move || {
             for bytes in inbox {
                 if (&*to).write_all(&bytes).is_err() {
                     let _ = to.shutdown(Shutdown::Both);
                 }
-                this.send(DELIVERED, number, &(bytes.len() as u32).to_le_bytes());
+                this.send(DELIVERED_FRAME, number, &(bytes.len() as u32).to_le_bytes());
             }
             let _ = to.shutdown(Shutdown::Write);
         });
@@ -239,29 +241,33 @@ impl Tunnel {
         while delivers.is_ok()
             && let Ok(count @ 1..) = (&*socket).read(&mut bytes)
         {
-            let has_room = |state: &State| state.sent.get(&number).is_none_or(|sent| *sent < WINDOW_BYTES);
+            let has_room = |state: &TunnelState| {
+                state.in_flight_bytes.get(&number).is_none_or(|sent| *sent < WINDOW_BYTES)
+            };
             if self.wait(Duration::MAX, has_room).is_over {
                 break;
             }
-            self.change(|state| *state.sent.entry(number).or_default() += count);
-            self.send(DATA, number, &bytes[..count]);
+            self.update_state(|state| *state.in_flight_bytes.entry(number).or_default() += count);
+            self.send(DATA_FRAME, number, &bytes[..count]);
         }
-        self.change(|state| state.sent.remove(&number));
-        self.send(CLOSE, number, &[]);
+        self.update_state(|state| state.in_flight_bytes.remove(&number));
+        self.send(CLOSE_FRAME, number, &[]);
     }
 
     /// Carries each connection to this listener to a port of the other side. Returns the listener's port.
     pub fn forward(&self, listener: TcpListener, port: u16) -> io::Result<u16> {
         let (this, own) = (self.clone(), listener.local_addr()?.port());
-        beside("tunnel", move || {
+        spawn_detached("tunnel", move || {
             for socket in listener.incoming() {
-                let Ok(socket) = socket.inspect_err(|_| std::thread::sleep(PAUSE)) else { continue };
+                let Ok(socket) = socket.inspect_err(|_| std::thread::sleep(ACCEPT_RETRY_DELAY)) else {
+                    continue;
+                };
                 let this = this.clone();
-                let _ = beside("tunnel", move || {
-                    let number = this.number();
-                    let inbox = this.inbox(number);
-                    this.send(OPEN, number, &port.to_le_bytes());
-                    this.carry(number, socket, inbox);
+                let _ = spawn_detached("tunnel", move || {
+                    let number = this.next_connection_number();
+                    let inbox = this.open_inbox(number);
+                    this.send(OPEN_FRAME, number, &port.to_le_bytes());
+                    this.copy_both_ways(number, socket, inbox);
                 });
             }
         })?;
@@ -271,9 +277,11 @@ impl Tunnel {
     /// Whether the node can connect to this port of one of these hosts; `None` without an answer.
     #[must_use]
     pub fn probe(&self, hosts: &[String], port: u16) -> Option<bool> {
-        let number = self.number();
-        self.send(PROBE, number, &[&port.to_le_bytes()[..], hosts.join("\n").as_bytes()].concat());
-        self.wait(4 * Self::PROBE_TIME, |state| state.probed.contains_key(&number)).probed.remove(&number)
+        let number = self.next_connection_number();
+        self.send(PROBE_FRAME, number, &[&port.to_le_bytes()[..], hosts.join("\n").as_bytes()].concat());
+        self.wait(4 * Self::PROBE_TIMEOUT, |state| state.probe_results.contains_key(&number))
+            .probe_results
+            .remove(&number)
     }
 }
 
@@ -291,14 +299,15 @@ mod tests {
 
     #[test]
     fn an_unread_connection_delays_no_other_and_loses_nothing() {
-        let ((near, mut far), ports) = (UnixStream::pair().unwrap(), Ports::default());
+        let ((near, mut far), ports) = (UnixStream::pair().unwrap(), AllowedTunnelPorts::default());
         far.write_all(b"Welcome!\nno end of line: ").unwrap();
-        let [scheduler, _node] = [(Side::Scheduler, near), (Side::Node, far)].map(|(side, stream)| {
-            let tunnel = Tunnel::new(side, stream.try_clone().unwrap(), ports.clone());
-            let served = tunnel.clone();
-            std::thread::spawn(move || served.serve(BufReader::new(stream)));
-            tunnel
-        });
+        let [scheduler, _node] =
+            [(TunnelSide::Scheduler, near), (TunnelSide::Node, far)].map(|(side, stream)| {
+                let tunnel = StdioTunnel::new(side, stream.try_clone().unwrap(), ports.clone());
+                let served = tunnel.clone();
+                std::thread::spawn(move || served.serve(BufReader::new(stream)));
+                tunnel
+            });
         assert!(scheduler.is_up(Duration::from_secs(60)));
         let (server, port) = listener();
         let entry = scheduler.forward(listener().0, port).unwrap();
@@ -310,7 +319,7 @@ mod tests {
         let (mut flood, sent) = (dial(), bytes.clone());
         let mut unread = server.accept().unwrap().0;
         std::thread::spawn(move || flood.write_all(&sent).unwrap());
-        let is_full = |state: &State| state.sent.values().any(|sent| *sent >= WINDOW_BYTES);
+        let is_full = |state: &TunnelState| state.in_flight_bytes.values().any(|sent| *sent >= WINDOW_BYTES);
         assert!(is_full(&scheduler.wait(Duration::from_secs(60), is_full)));
         dial().write_all(b"beat").unwrap();
         assert_eq!(io::read_to_string(server.accept().unwrap().0).unwrap(), "beat");

@@ -1,10 +1,10 @@
 //! Errors that end a session, and errors that keep a frame from being sent.
 
-use crate::fingerprint::Fingerprint;
+use crate::fingerprint::KeyFingerprint;
 use crate::frames::FrameError;
-use crate::join::JoinRefused;
-use crate::peers::Refused;
-use dc_sys::files::shown;
+use crate::join::JoinRefusal;
+use crate::peers::KeyRejection;
+use dc_sys::files::escaped;
 use std::io;
 use thiserror::Error;
 
@@ -13,13 +13,13 @@ use thiserror::Error;
 pub enum LinkError {
     /// The other side's key is not accepted.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] KeyRejection),
     /// The other side showed no key.
     #[error("the other side showed no key")]
     NoKey,
     /// The other side says that it does not accept this side, or what this side sent.
-    #[error("the other side ended the connection ({alert}){}", hint(.alert, *.own))]
-    Alert { alert: String, own: Fingerprint },
+    #[error("the other side ended the connection ({alert}){}", alert_hint(.alert, *.own))]
+    Alert { alert: String, own: KeyFingerprint },
     /// Not TLS 1.3 with this crate's options, or bytes that were altered in transit.
     #[error("the other side does not speak dc's protocol (TLS 1.3 with raw keys): {0}")]
     Tls(String),
@@ -37,7 +37,7 @@ pub enum LinkError {
     NoJoin,
     /// The scheduler refused to let this side join.
     #[error(transparent)]
-    JoinRefused(#[from] JoinRefused),
+    JoinRefused(#[from] JoinRefusal),
     #[error("the connection was lost{}", if *.partial { " in the middle of a message" } else { "" })]
     Lost {
         /// Whether the connection was lost within a frame.
@@ -56,7 +56,7 @@ pub enum LinkError {
     Stalled(u64),
     /// The other side is a scheduler that does not lead; its text is already escaped.
     #[error("{text}")]
-    NotLeader { why: Away, text: String },
+    NotLeader { why: NotLeaderReason, text: String },
     /// This side ended the session on purpose.
     #[error("this side ended the connection")]
     Closed,
@@ -64,7 +64,7 @@ pub enum LinkError {
 
 /// Why a scheduler turns connections away; the number is that in its greeting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Away {
+pub enum NotLeaderReason {
     Standby = 1,
     NoQuorum = 2,
 }
@@ -86,13 +86,13 @@ impl LinkError {
 
     /// The other side does not accept this side's key. It says so by this frame after the handshake, and by a
     /// TLS alert before.
-    pub(super) fn not_accepted(own: Option<Fingerprint>) -> Self {
+    pub(super) fn not_accepted(own: Option<KeyFingerprint>) -> Self {
         let alert = "CertificateUnknown".to_owned();
         own.map_or(Self::Closed, |own| Self::Alert { alert, own })
     }
 }
 
-fn hint(alert: &str, own: Fingerprint) -> String {
+fn alert_hint(alert: &str, own: KeyFingerprint) -> String {
     match alert {
         "CertificateUnknown" | "AccessDenied" | "BadCertificate" | "CertificateExpired" => {
             format!(
@@ -105,7 +105,7 @@ fn hint(alert: &str, own: Fingerprint) -> String {
 
 /// Why a frame was rejected. No part of it is sent.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum SendError {
+pub enum FrameSendError {
     /// The queue is full: wait until the session is no longer congested.
     #[error("the other side is slow: {queued_bytes} bytes wait for it already")]
     Full { queued_bytes: usize },
@@ -121,6 +121,6 @@ pub enum SendError {
 }
 
 /// Text from the other side, made safe for one line on a terminal.
-pub(crate) fn plain(bytes: &[u8]) -> String {
-    shown(&String::from_utf8_lossy(bytes).into_owned()).to_string()
+pub(crate) fn escape_peer_text(bytes: &[u8]) -> String {
+    escaped(&String::from_utf8_lossy(bytes).into_owned()).to_string()
 }

@@ -1,19 +1,19 @@
 //! Changes of the accepted keys during a session.
 
-use super::{Identity, LinkError, Session, Stage, own};
+use super::{LinkError, LinkSession, PeerIdentity, SessionStage, own};
 use crate::instant::UnixSeconds;
-use crate::names::Role;
-use crate::peers::{Peers, Refused};
+use crate::names::PeerRole;
+use crate::peers::{KeyRejection, TrustedPeers};
 
-impl Session {
+impl LinkSession {
     /// Checks whether the peer is still accepted: for use after a change of the peers file, and when a key
     /// has expired. On an error the session has failed, and its last message tells the other side.
-    pub fn recheck(&mut self, peers: &Peers, today: UnixSeconds) -> Result<(), LinkError> {
-        let Some(Identity::Peer(peer)) = &self.identity else { return Ok(()) };
-        let refused = match peers.check(peer.fingerprint, &[peer.role], today) {
+    pub fn recheck(&mut self, peers: &TrustedPeers, wall_time: UnixSeconds) -> Result<(), LinkError> {
+        let Some(PeerIdentity::Peer(peer)) = &self.identity else { return Ok(()) };
+        let refused = match peers.check(peer.fingerprint, &[peer.role], wall_time) {
             Ok(found) if found == peer => return Ok(()),
             // The peer's name, owner or expiry has changed: it must reconnect to be treated accordingly.
-            Ok(_) => Refused::Unknown(peer.fingerprint),
+            Ok(_) => KeyRejection::Unknown(peer.fingerprint),
             Err(refused) => refused,
         };
         self.fail(refused.into())
@@ -23,20 +23,20 @@ impl Session {
     /// first event is taken.
     pub fn admit_joiner(
         &mut self,
-        peers: &Peers,
-        roles: &[Role],
-        today: UnixSeconds,
+        peers: &TrustedPeers,
+        roles: &[PeerRole],
+        wall_time: UnixSeconds,
     ) -> Result<(), LinkError> {
-        let Some(Identity::Joiner(key)) = self.identity else { return Ok(()) };
-        match peers.check(key, roles, today) {
+        let Some(PeerIdentity::Joiner(key)) = self.identity else { return Ok(()) };
+        match peers.check(key, roles, wall_time) {
             Ok(peer) => {
-                self.identity = Some(Identity::Peer(peer.clone()));
+                self.identity = Some(PeerIdentity::Peer(peer.clone()));
                 Ok(())
             }
             Err(refused) => {
                 // A joiner's queue has at most the greeting, which the notice must follow.
-                self.says_refused = self.outbox.put(own::REFUSED, |_| {}).is_ok();
-                self.stage = Stage::Failed(refused.into());
+                self.must_send_refusal = self.outbox.push_frame(own::REFUSED_FRAME, |_| {}).is_ok();
+                self.stage = SessionStage::Failed(refused.into());
                 self.check_failed()
             }
         }

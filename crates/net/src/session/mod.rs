@@ -12,50 +12,50 @@ mod settings;
 mod timeouts;
 mod wire;
 
-pub(crate) use error::plain;
-pub use error::{Away, LinkError, SendError};
-pub use settings::Settings;
+pub(crate) use error::escape_peer_text;
+pub use error::{FrameSendError, LinkError, NotLeaderReason};
+pub use settings::LinkSettings;
 
-use crate::fingerprint::Fingerprint;
-use crate::frames::{FrameReader, Party};
+use crate::fingerprint::KeyFingerprint;
+use crate::frames::{FrameReader, FrameSender};
 use crate::instant::UnixSeconds;
-use crate::join::{JoinRequest, Joined, Token};
-use crate::local::Credentials;
-use crate::names::{Name, Role};
-use crate::peers::Peer;
-use crate::tls::{Admission, Endpoint};
-use dc_model::Versions;
-use outbox::Outbox;
-use own::Hello;
+use crate::join::{JoinGrant, JoinRequest, JoinToken};
+use crate::local::UnixPeerCredentials;
+use crate::names::{PeerName, PeerRole};
+use crate::peers::TrustedPeer;
+use crate::tls::{KeyAdmission, TlsEndpoint};
+use dc_model::ProtocolVersions;
+use outbox::SessionSendQueue;
+use own::SessionGreeting;
 use rustls::Connection;
 use std::io;
-use wire::Wire;
+use wire::SessionTransport;
 
 /// The authenticated identity of the other side.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Identity {
+pub enum PeerIdentity {
     /// A member of the cluster, by its key.
-    Peer(Peer),
+    Peer(TrustedPeer),
     /// A process of this host, as identified by the kernel.
-    Local(Credentials),
+    Local(UnixPeerCredentials),
     /// The holder of this unknown key, who may have a join token.
-    Joiner(Fingerprint),
+    Joiner(KeyFingerprint),
 }
 
-impl Identity {
+impl PeerIdentity {
     /// The sender class under which the frame rules treat this identity.
     #[must_use]
-    pub fn party(&self) -> Party {
+    pub fn party(&self) -> FrameSender {
         match self {
             Self::Peer(peer) => peer.role.into(),
-            Self::Local(_) => Party::Local,
-            Self::Joiner(_) => Party::Joiner,
+            Self::Local(_) => FrameSender::Local,
+            Self::Joiner(_) => FrameSender::Joiner,
         }
     }
 
     /// The role, if it is a member of the cluster.
     #[must_use]
-    pub fn role(&self) -> Option<Role> {
+    pub fn role(&self) -> Option<PeerRole> {
         match self {
             Self::Peer(peer) => Some(peer.role),
             _ => None,
@@ -64,206 +64,218 @@ impl Identity {
 }
 
 #[derive(PartialEq, Eq, Debug)]
-pub enum Event<'a> {
+pub enum LinkEvent<'a> {
     /// The other side is authenticated and speaks a common version. The first event, sent once.
-    Up(&'a Identity),
+    Up(&'a PeerIdentity),
     /// A frame that the rules allow. Its body is unchecked: the decoder must reject trailing bytes.
     Frame { kind: u8, body: &'a [u8] },
     /// The other side asks to join; answer with [`LinkSession::answer_join`].
     Join(JoinRequest),
     /// This side has joined: connect again, as a peer.
-    Joined(Joined),
+    Joined(JoinGrant),
     /// The other side has ended the session on purpose; its text is already escaped. No event follows.
     Ended { text: String },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Stage {
+enum SessionStage {
     /// The other side is not authenticated yet.
-    Proving,
+    Authenticating,
     /// The other side is authenticated; its greeting is awaited.
-    Greeting,
+    AwaitingGreeting,
     /// The session is up, but the caller has not taken that event yet.
     Greeted,
     Up,
     /// A joiner has sent its request and waits for the answer.
-    Asked,
+    JoinRequested,
     /// The other side has said goodbye, or the joiner has its answer.
-    Over,
+    Ended,
     Failed(LinkError),
 }
 
 /// The joiner's side of a join.
-struct Joining {
-    token: Token,
-    name: Name,
+struct PendingJoin {
+    token: JoinToken,
+    name: PeerName,
 }
 
-pub struct Session {
-    wire: Wire,
-    settings: Settings,
-    stage: Stage,
-    identity: Option<Identity>,
-    joining: Option<Joining>,
-    own: Option<Fingerprint>,
-    theirs: Option<Hello>,
+pub struct LinkSession {
+    wire: SessionTransport,
+    settings: LinkSettings,
+    stage: SessionStage,
+    identity: Option<PeerIdentity>,
+    joining: Option<PendingJoin>,
+    own_fingerprint: Option<KeyFingerprint>,
+    peer_versions: Option<SessionGreeting>,
     inbox: FrameReader,
-    outbox: Outbox,
-    closing: Closing,
-    began_ns: u64,
-    heard_ns: u64,
-    unheard_bytes: usize,
+    outbox: SessionSendQueue,
+    closing: SessionCloseState,
+    started_ns: u64,
+    last_received_ns: u64,
+    bytes_since_activity: usize,
     /// Since when the socket has accepted none of the queued bytes.
     stalled_ns: Option<u64>,
     /// The other side has closed the connection: nothing can be sent, but its last messages may still be
     /// read.
-    is_closed_there: bool,
+    is_closed_by_peer: bool,
     /// The other side's socket has reached its end.
     has_ended: bool,
     /// The notice that the other side's key is not accepted is still to be sent.
-    says_refused: bool,
+    must_send_refusal: bool,
     now_ns: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Closing {
+enum SessionCloseState {
     No,
     /// The last frame is in the queue.
     Queued,
     /// TLS has sent its closing message too.
-    Said,
+    Sent,
 }
 
-impl Session {
+impl LinkSession {
     /// The side that accepted the connection. `now_ns` is on any axis that does not jump; `today` is for the
     /// expiry of keys.
     pub fn accept(
-        endpoint: &Endpoint,
-        admission: Admission,
-        settings: Settings,
+        endpoint: &TlsEndpoint,
+        admission: KeyAdmission,
+        settings: LinkSettings,
         now_ns: u64,
-        today: UnixSeconds,
+        wall_time: UnixSeconds,
     ) -> Result<Self, LinkError> {
-        let (connection, verdict) = endpoint.accept(admission, today).map_err(setup)?;
+        let (connection, verdict) = endpoint.accept(admission, wall_time).map_err(tls_setup_error)?;
         let own = endpoint.fingerprint();
-        let wire = Wire::Tls { connection: Box::new(Connection::Server(connection)), verdict, own };
-        Ok(Self::begin(wire, settings, Some(own), None, now_ns))
+        let wire =
+            SessionTransport::Tls { connection: Box::new(Connection::Server(connection)), verdict, own };
+        Ok(Self::with_transport(wire, settings, Some(own), None, now_ns))
     }
 
     pub fn dial(
-        endpoint: &Endpoint,
-        admission: Admission,
-        settings: Settings,
+        endpoint: &TlsEndpoint,
+        admission: KeyAdmission,
+        settings: LinkSettings,
         now_ns: u64,
-        today: UnixSeconds,
+        wall_time: UnixSeconds,
     ) -> Result<Self, LinkError> {
-        let (connection, verdict) = endpoint.dial(admission, today).map_err(setup)?;
+        let (connection, verdict) = endpoint.dial(admission, wall_time).map_err(tls_setup_error)?;
         let own = endpoint.fingerprint();
-        let wire = Wire::Tls { connection: Box::new(Connection::Client(connection)), verdict, own };
-        Ok(Self::begin(wire, settings, Some(own), None, now_ns))
+        let wire =
+            SessionTransport::Tls { connection: Box::new(Connection::Client(connection)), verdict, own };
+        Ok(Self::with_transport(wire, settings, Some(own), None, now_ns))
     }
 
     /// The connecting side of a join: the scheduler must have the key that the token names. Ends in
     /// [`LinkEvent::Joined`]. If the connection is lost before the answer, ask again: [`JoinRefusal::KeyTaken`] means
     /// that the request was granted.
     pub fn join(
-        endpoint: &Endpoint,
-        token: Token,
-        name: Name,
-        settings: Settings,
+        endpoint: &TlsEndpoint,
+        token: JoinToken,
+        name: PeerName,
+        settings: LinkSettings,
         now_ns: u64,
-        today: UnixSeconds,
+        wall_time: UnixSeconds,
     ) -> Result<Self, LinkError> {
-        let admission = Admission::only(Role::Scheduler, token.scheduler());
-        let mut session = Self::dial(endpoint, admission, settings, now_ns, today)?;
-        session.joining = Some(Joining { token, name });
+        let admission = KeyAdmission::only(PeerRole::Scheduler, token.scheduler());
+        let mut session = Self::dial(endpoint, admission, settings, now_ns, wall_time)?;
+        session.joining = Some(PendingJoin { token, name });
         Ok(session)
     }
 
     /// A session over a host's own socket, with credentials that come from the kernel and were accepted by a
     /// policy.
     #[must_use]
-    pub fn local(credentials: Credentials, settings: Settings, now_ns: u64) -> Self {
-        Self::begin(Wire::Plain, settings, None, Some(Identity::Local(credentials)), now_ns)
+    pub fn local(credentials: UnixPeerCredentials, settings: LinkSettings, now_ns: u64) -> Self {
+        Self::with_transport(
+            SessionTransport::Plain,
+            settings,
+            None,
+            Some(PeerIdentity::Local(credentials)),
+            now_ns,
+        )
     }
 
-    fn begin(
-        wire: Wire,
-        settings: Settings,
-        own: Option<Fingerprint>,
-        identity: Option<Identity>,
+    fn with_transport(
+        wire: SessionTransport,
+        settings: LinkSettings,
+        own_fingerprint: Option<KeyFingerprint>,
+        identity: Option<PeerIdentity>,
         now_ns: u64,
     ) -> Self {
-        let mut outbox = Outbox::new(settings.outbox_bytes_max.max(1 << 10));
+        let mut outbox = SessionSendQueue::new(settings.outbox_bytes_max.max(1 << 10));
         // The queue is empty, so it has room.
-        let hello = Hello { versions: settings.versions, epoch: settings.epoch, away: None };
-        let _ = outbox.put(own::HELLO, |out| hello.write(out));
+        let hello = SessionGreeting { versions: settings.versions, epoch: settings.epoch, not_leader: None };
+        let _ = outbox.push_frame(own::HELLO_FRAME, |out| hello.write(out));
         Self {
-            stage: if identity.is_some() { Stage::Greeting } else { Stage::Proving },
+            stage: if identity.is_some() {
+                SessionStage::AwaitingGreeting
+            } else {
+                SessionStage::Authenticating
+            },
             wire,
             settings,
             identity,
             joining: None,
-            own,
-            theirs: None,
+            own_fingerprint,
+            peer_versions: None,
             inbox: FrameReader::default(),
             outbox,
-            closing: Closing::No,
-            began_ns: now_ns,
-            heard_ns: now_ns,
-            unheard_bytes: 0,
+            closing: SessionCloseState::No,
+            started_ns: now_ns,
+            last_received_ns: now_ns,
+            bytes_since_activity: 0,
             stalled_ns: None,
-            is_closed_there: false,
+            is_closed_by_peer: false,
             has_ended: false,
-            says_refused: false,
+            must_send_refusal: false,
             now_ns,
         }
     }
 
     /// The other side's identity; `None` before it is authenticated.
     #[must_use]
-    pub fn identity(&self) -> Option<&Identity> {
+    pub fn identity(&self) -> Option<&PeerIdentity> {
         self.identity.as_ref()
     }
 
     /// The versions of the other side's messages; `None` before it has greeted.
     #[must_use]
-    pub fn theirs(&self) -> Option<Versions> {
-        self.theirs.map(|hello| hello.versions)
+    pub fn peer_versions(&self) -> Option<ProtocolVersions> {
+        self.peer_versions.map(|hello| hello.versions)
     }
 
     /// The epoch in a scheduler's greeting; 0 if it sent none.
     #[must_use]
-    pub fn their_epoch(&self) -> u32 {
-        self.theirs.map_or(0, |hello| hello.epoch)
+    pub fn peer_epoch(&self) -> u32 {
+        self.peer_versions.map_or(0, |hello| hello.epoch)
     }
 
     /// Makes a new session send only that this scheduler does not lead, with this text.
-    pub fn turn_away(&mut self, why: Away, text: &str) {
-        self.outbox = Outbox::new(1 << 10);
-        let hello = Hello { versions: self.settings.versions, epoch: 0, away: Some(why) };
+    pub fn refuse_as_standby(&mut self, why: NotLeaderReason, text: &str) {
+        self.outbox = SessionSendQueue::new(1 << 10);
+        let hello = SessionGreeting { versions: self.settings.versions, epoch: 0, not_leader: Some(why) };
         // The queue is empty, so it has room.
-        let _ = self.outbox.put(own::HELLO, |out| hello.write(out));
-        self.say_goodbye(text);
+        let _ = self.outbox.push_frame(own::HELLO_FRAME, |out| hello.write(out));
+        self.queue_goodbye(text);
     }
 
     /// Whether the other side is authenticated and has greeted, and the session has not ended.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        matches!(self.stage, Stage::Greeted | Stage::Up)
+        matches!(self.stage, SessionStage::Greeted | SessionStage::Up)
     }
 
     /// Whether the other side has still to prove that it belongs to the cluster or the host, and so counts as
     /// a handshake. This stays true for a joiner.
     #[must_use]
-    pub fn is_unproved(&self) -> bool {
-        matches!(self.stage, Stage::Proving | Stage::Greeting)
-            || matches!(self.identity, Some(Identity::Joiner(_)))
+    pub fn is_unauthenticated(&self) -> bool {
+        matches!(self.stage, SessionStage::Authenticating | SessionStage::AwaitingGreeting)
+            || matches!(self.identity, Some(PeerIdentity::Joiner(_)))
     }
 
     fn check_failed(&self) -> Result<(), LinkError> {
         match &self.stage {
-            Stage::Failed(error) => Err(error.clone()),
+            SessionStage::Failed(error) => Err(error.clone()),
             _ => Ok(()),
         }
     }
@@ -272,14 +284,15 @@ impl Session {
         // During the handshake TLS tells the other side. Queued frames must not reach a refused key, and one
         // may be partly sent already: then the connection is closed without a notice.
         if matches!(error, LinkError::Refused(_)) && self.identity.is_some() {
-            self.says_refused = self.outbox.is_empty() && self.outbox.put(own::REFUSED, |_| {}).is_ok();
+            self.must_send_refusal =
+                self.outbox.is_empty() && self.outbox.push_frame(own::REFUSED_FRAME, |_| {}).is_ok();
         }
-        self.stage = Stage::Failed(error.clone());
+        self.stage = SessionStage::Failed(error.clone());
         Err(error)
     }
 }
 
-fn setup(error: rustls::Error) -> LinkError {
+fn tls_setup_error(error: rustls::Error) -> LinkError {
     LinkError::Tls(error.to_string())
 }
 

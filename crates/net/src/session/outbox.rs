@@ -1,17 +1,17 @@
 //! The send queue: bounded, with a congestion signal before it is full.
 
-use super::SendError;
-use crate::frames::{FRAME_BYTES_MAX, HEAD_BYTES};
+use super::FrameSendError;
+use crate::frames::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct SessionSendQueue {
     bytes: Vec<u8>,
     start: usize,
     bytes_max: usize,
     is_congested: bool,
 }
 
-impl Outbox {
+impl SessionSendQueue {
     pub(super) fn new(bytes_max: usize) -> Self {
         Self { bytes: Vec::new(), start: 0, bytes_max, is_congested: false }
     }
@@ -33,7 +33,7 @@ impl Outbox {
         &self.bytes[self.start..]
     }
 
-    pub(super) fn sent(&mut self, bytes: usize) {
+    pub(super) fn consume(&mut self, bytes: usize) {
         self.start = (self.start + bytes).min(self.bytes.len());
         if self.is_empty() {
             self.bytes.clear();
@@ -49,7 +49,11 @@ impl Outbox {
     }
 
     /// Appends a frame whose body `write` appends; on an error, nothing.
-    pub(super) fn put(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
+    pub(super) fn push_frame(
+        &mut self,
+        kind: u8,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), FrameSendError> {
         if self.start > 0 && self.start >= self.len() {
             self.bytes.drain(..self.start);
             self.start = 0;
@@ -59,13 +63,13 @@ impl Outbox {
         write(&mut self.bytes);
         let bytes = self.bytes.len().saturating_sub(at);
         let bytes_max = self.bytes_max.min(FRAME_BYTES_MAX + 4);
-        if bytes > bytes_max || bytes < HEAD_BYTES {
+        if bytes > bytes_max || bytes < FRAME_HEADER_BYTES {
             self.bytes.truncate(at);
-            return Err(SendError::TooLong { bytes, bytes_max });
+            return Err(FrameSendError::TooLong { bytes, bytes_max });
         }
         if queued_bytes + bytes > self.bytes_max {
             self.bytes.truncate(at);
-            return Err(SendError::Full { queued_bytes });
+            return Err(FrameSendError::Full { queued_bytes });
         }
         // At most FRAME_BYTES_MAX.
         let len = (bytes - 4) as u32;

@@ -1,12 +1,15 @@
 //! The receiving half of a session: the handshake, the greeting, and frames as events.
 
-use super::own::{self, Hello};
+use super::own::{self, SessionGreeting};
 use super::wire::{self, READ_BYTES};
-use super::{Closing, Event, Identity, LinkError, Session, Stage, from_io, plain};
-use crate::frames::{Head, OWN_KINDS_FROM};
-use crate::join::{Channel, JoinRefused, JoinRequest, Joined};
-use crate::peers::Refused;
-use crate::tls::Proved;
+use super::{
+    LinkError, LinkEvent, LinkSession, PeerIdentity, SessionCloseState, SessionStage, escape_peer_text,
+    from_io,
+};
+use crate::frames::{FIRST_RESERVED_KIND, FrameHeader};
+use crate::join::{JoinChannelBinding, JoinGrant, JoinRefusal, JoinRequest};
+use crate::peers::KeyRejection;
+use crate::tls::AuthenticatedKey;
 use std::io::Read;
 
 /// The most bytes read in one call, so that one connection does not starve the others of an event loop.
@@ -14,17 +17,17 @@ const READ_BUDGET_BYTES: usize = 256 << 10;
 /// Reading pauses once this many bytes of whole frames wait for the caller.
 const INBOX_BYTES: usize = 256 << 10;
 /// This many bytes of an unfinished frame count as a sign of life.
-const ALIVE_BYTES: usize = 64 << 10;
+const ACTIVITY_BYTES: usize = 64 << 10;
 
-impl Session {
+impl LinkSession {
     /// Whether to read from the socket: not while enough frames wait for the caller, and not after the end.
     #[must_use]
     pub fn want_read(&self) -> bool {
         match self.stage {
-            Stage::Failed(_) | Stage::Over => false,
+            SessionStage::Failed(_) | SessionStage::Ended => false,
             _ => {
                 let full = self.inbox.len() >= INBOX_BYTES
-                    && !matches!(self.inbox.head(), Ok(Some(head)) if !head.is_whole);
+                    && !matches!(self.inbox.peek_header(), Ok(Some(head)) if !head.is_complete);
                 !full && !self.has_ended
             }
         }
@@ -39,9 +42,9 @@ impl Session {
         let mut piece = [0; READ_BYTES];
         let mut read_bytes = 0;
         while self.want_read() && read_bytes < READ_BUDGET_BYTES {
-            match wire::retry(|| io.read(&mut piece)) {
+            match wire::retry_on_interrupt(|| io.read(&mut piece)) {
                 Ok(None) => return Ok(()),
-                Ok(Some(0)) => return self.on_end(now_ns),
+                Ok(Some(0)) => return self.on_eof(now_ns),
                 Ok(Some(n)) => {
                     read_bytes += n;
                     self.on_bytes(piece.get(..n).unwrap_or_default(), now_ns)?;
@@ -59,34 +62,34 @@ impl Session {
     pub fn on_bytes(&mut self, bytes: &[u8], now_ns: u64) -> Result<(), LinkError> {
         self.check_failed()?;
         self.now_ns = now_ns;
-        self.unheard_bytes += bytes.len();
-        if self.unheard_bytes >= ALIVE_BYTES && !self.is_unproved() {
-            self.heard();
+        self.bytes_since_activity += bytes.len();
+        if self.bytes_since_activity >= ACTIVITY_BYTES && !self.is_unauthenticated() {
+            self.record_activity();
         }
         if let Err(error) = self.wire.feed(bytes, &mut self.inbox) {
             return self.fail(error);
         }
-        if self.stage == Stage::Proving {
-            match self.wire.proved() {
+        if self.stage == SessionStage::Authenticating {
+            match self.wire.authenticated_key() {
                 Err(error) => return self.fail(error),
                 Ok(None) => {}
                 Ok(Some(proved)) => {
                     self.identity = Some(match proved {
-                        Proved::Peer(peer) => Identity::Peer(peer),
-                        Proved::Joiner(key) => Identity::Joiner(key),
+                        AuthenticatedKey::Peer(peer) => PeerIdentity::Peer(peer),
+                        AuthenticatedKey::Joiner(key) => PeerIdentity::Joiner(key),
                     });
-                    self.stage = Stage::Greeting;
+                    self.stage = SessionStage::AwaitingGreeting;
                 }
             }
         }
         // The greeting is processed here, so that the session comes up even if the caller asks for no events.
-        if self.stage == Stage::Greeting
+        if self.stage == SessionStage::AwaitingGreeting
             && let Err(error) = self.on_greeting()
         {
             return self.fail(error);
         }
         // A forbidden frame ends the session before more of it is read.
-        if let Err(error) = self.checked_head() {
+        if let Err(error) = self.checked_header() {
             return self.fail(error);
         }
         Ok(())
@@ -94,12 +97,12 @@ impl Session {
 
     /// The other side's socket has reached its end. Frames received before can still be taken; after them
     /// comes [`LinkError::Lost`], unless the other side had said goodbye.
-    pub fn on_end(&mut self, now_ns: u64) -> Result<(), LinkError> {
+    pub fn on_eof(&mut self, now_ns: u64) -> Result<(), LinkError> {
         self.check_failed()?;
         self.now_ns = now_ns;
         self.has_ended = true;
         match self.stage {
-            Stage::Proving | Stage::Greeting => {
+            SessionStage::Authenticating | SessionStage::AwaitingGreeting => {
                 self.fail(LinkError::Lost { partial: !self.inbox.is_empty() })
             }
             _ => Ok(()),
@@ -107,15 +110,15 @@ impl Session {
     }
 
     /// The head of the next frame, if that frame is allowed.
-    fn checked_head(&self) -> Result<Option<Head>, LinkError> {
+    fn checked_header(&self) -> Result<Option<FrameHeader>, LinkError> {
         let Some(identity) = &self.identity else { return Ok(None) };
-        let Some(head) = self.inbox.head()? else { return Ok(None) };
+        let Some(head) = self.inbox.peek_header()? else { return Ok(None) };
         let party = identity.party();
-        if head.kind >= OWN_KINDS_FROM {
+        if head.kind >= FIRST_RESERVED_KIND {
             own::check(head, party, self.joining.is_some())?;
-        } else if let Identity::Joiner(key) = identity {
+        } else if let PeerIdentity::Joiner(key) = identity {
             // The joiner sent something other than a join request, so it considers itself a member of the cluster.
-            return Err(Refused::Unknown(*key).into());
+            return Err(KeyRejection::Unknown(*key).into());
         } else {
             self.settings.rules.check(party, head.kind, head.body_bytes)?;
         }
@@ -123,108 +126,114 @@ impl Session {
     }
 
     fn on_greeting(&mut self) -> Result<(), LinkError> {
-        let Some(head) = self.checked_head()? else { return Ok(()) };
-        if let Some(why) = self.theirs.and_then(|hello| hello.away) {
+        let Some(head) = self.checked_header()? else { return Ok(()) };
+        if let Some(why) = self.peer_versions.and_then(|hello| hello.not_leader) {
             return match head.kind {
-                own::BYE if !head.is_whole => Ok(()),
-                own::BYE => Err(LinkError::NotLeader { why, text: plain(self.inbox.take(head)) }),
+                own::BYE_FRAME if !head.is_complete => Ok(()),
+                own::BYE_FRAME => {
+                    Err(LinkError::NotLeader { why, text: escape_peer_text(self.inbox.take(head)) })
+                }
                 _ => Err(LinkError::Hello),
             };
         }
-        if head.kind != own::HELLO {
+        if head.kind != own::HELLO_FRAME {
             return Err(LinkError::Hello);
         }
-        if !head.is_whole {
+        if !head.is_complete {
             return Ok(());
         }
-        let hello = Hello::read(self.inbox.take(head), self.settings.versions)?;
-        self.theirs = Some(hello);
-        if hello.away.is_some() {
+        let hello = SessionGreeting::read(self.inbox.take(head), self.settings.versions)?;
+        self.peer_versions = Some(hello);
+        if hello.not_leader.is_some() {
             // The standby's text follows.
             return self.on_greeting();
         }
-        self.heard();
-        self.stage = Stage::Greeted;
+        self.record_activity();
+        self.stage = SessionStage::Greeted;
         if let Some(joining) = &self.joining {
-            let channel = self.channel().ok_or(LinkError::Closed)?;
-            let body = JoinRequest::body(&joining.token, &joining.name, &channel);
-            let _ = self.outbox.put(own::JOIN, |out| out.extend_from_slice(&body));
+            let channel = self.channel_binding().ok_or(LinkError::Closed)?;
+            let body = JoinRequest::encode(&joining.token, &joining.name, &channel);
+            let _ = self.outbox.push_frame(own::JOIN_FRAME, |out| out.extend_from_slice(&body));
         }
         Ok(())
     }
 
     /// Binds a join request to this connection; the same value on both ends.
-    pub(crate) fn channel(&self) -> Option<Channel> {
-        let (exporter, own) = (self.wire.exporter()?, self.own?);
+    pub(crate) fn channel_binding(&self) -> Option<JoinChannelBinding> {
+        let (exporter, own) = (self.wire.exporter()?, self.own_fingerprint?);
         Some(match &self.identity {
-            Some(Identity::Joiner(key)) => Channel { exporter, joiner: *key, server: own },
-            Some(Identity::Peer(peer)) => Channel { exporter, joiner: own, server: peer.fingerprint },
+            Some(PeerIdentity::Joiner(key)) => JoinChannelBinding { exporter, joiner: *key, server: own },
+            Some(PeerIdentity::Peer(peer)) => {
+                JoinChannelBinding { exporter, joiner: own, server: peer.fingerprint }
+            }
             _ => return None,
         })
     }
 
     /// The next event; `None` if there is none yet.
-    pub fn next_event(&mut self) -> Result<Option<Event<'_>>, LinkError> {
+    pub fn next_event(&mut self) -> Result<Option<LinkEvent<'_>>, LinkError> {
         self.check_failed()?;
         match self.stage {
-            Stage::Greeted => {
-                self.stage = Stage::Up;
-                return Ok(self.identity.as_ref().map(Event::Up));
+            SessionStage::Greeted => {
+                self.stage = SessionStage::Up;
+                return Ok(self.identity.as_ref().map(LinkEvent::Up));
             }
-            Stage::Up | Stage::Asked => {}
+            SessionStage::Up | SessionStage::JoinRequested => {}
             _ => return Ok(None),
         }
-        let head = match self.checked_head() {
-            Ok(Some(head)) if head.is_whole => head,
+        let head = match self.checked_header() {
+            Ok(Some(head)) if head.is_complete => head,
             // The end is no error while closing: an answered joiner sends nothing more.
-            Ok(_) if self.has_ended && self.closing == Closing::No => {
+            Ok(_) if self.has_ended && self.closing == SessionCloseState::No => {
                 let partial = !self.inbox.is_empty();
                 return self.fail(LinkError::Lost { partial }).map(|()| None);
             }
             Ok(_) => return Ok(None),
             Err(error) => return self.fail(error).map(|()| None),
         };
-        self.heard();
-        if head.kind < OWN_KINDS_FROM {
-            return Ok(Some(Event::Frame { kind: head.kind, body: self.inbox.take(head) }));
+        self.record_activity();
+        if head.kind < FIRST_RESERVED_KIND {
+            return Ok(Some(LinkEvent::Frame { kind: head.kind, body: self.inbox.take(head) }));
         }
-        match self.on_own(head) {
+        match self.on_control_frame(head) {
             Ok(event) => Ok(event),
             Err(error) => self.fail(error).map(|()| None),
         }
     }
 
-    fn on_own(&mut self, head: Head) -> Result<Option<Event<'static>>, LinkError> {
-        let channel = if head.kind == own::JOIN { self.channel() } else { None };
+    fn on_control_frame(&mut self, head: FrameHeader) -> Result<Option<LinkEvent<'static>>, LinkError> {
+        let channel = if head.kind == own::JOIN_FRAME { self.channel_binding() } else { None };
         let body = self.inbox.take(head);
         match head.kind {
-            own::BYE => {
-                let text = plain(body);
-                self.stage = Stage::Over;
-                Ok(Some(Event::Ended { text }))
+            own::BYE_FRAME => {
+                let text = escape_peer_text(body);
+                self.stage = SessionStage::Ended;
+                Ok(Some(LinkEvent::Ended { text }))
             }
-            own::JOIN if self.stage == Stage::Up && matches!(self.identity, Some(Identity::Peer(_))) => {
-                self.stage = Stage::Asked;
-                self.answer_join(Err(JoinRefused::KeyTaken));
+            own::JOIN_FRAME
+                if self.stage == SessionStage::Up && matches!(self.identity, Some(PeerIdentity::Peer(_))) =>
+            {
+                self.stage = SessionStage::JoinRequested;
+                self.answer_join(Err(JoinRefusal::KeyTaken));
                 Ok(None)
             }
-            own::JOIN if self.stage == Stage::Up => {
+            own::JOIN_FRAME if self.stage == SessionStage::Up => {
                 let request = channel.and_then(|channel| JoinRequest::decode(body, channel));
                 let request = request.ok_or(LinkError::NoJoin)?;
-                self.stage = Stage::Asked;
-                Ok(Some(Event::Join(request)))
+                self.stage = SessionStage::JoinRequested;
+                Ok(Some(LinkEvent::Join(request)))
             }
-            own::JOIN => Err(LinkError::NoJoin),
-            own::JOINED => {
-                let joined = Joined::decode(body).ok_or(LinkError::Hello)?;
-                self.stage = Stage::Over;
-                Ok(Some(Event::Joined(joined)))
+            own::JOIN_FRAME => Err(LinkError::NoJoin),
+            own::JOINED_FRAME => {
+                let joined = JoinGrant::decode(body).ok_or(LinkError::Hello)?;
+                self.stage = SessionStage::Ended;
+                Ok(Some(LinkEvent::Joined(joined)))
             }
-            own::JOIN_REFUSED => {
-                let code = body.first().and_then(|code| JoinRefused::from_number(*code));
-                Err(code.unwrap_or(JoinRefused::NotAccepted).into())
+            own::JOIN_REFUSED_FRAME => {
+                let code = body.first().and_then(|code| JoinRefusal::from_number(*code));
+                Err(code.unwrap_or(JoinRefusal::NotAccepted).into())
             }
-            own::REFUSED => Err(LinkError::not_accepted(self.own)),
+            own::REFUSED_FRAME => Err(LinkError::not_accepted(self.own_fingerprint)),
             // A repeated greeting.
             _ => Err(LinkError::Hello),
         }

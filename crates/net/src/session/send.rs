@@ -1,41 +1,43 @@
 //! The sending half of a session: the queue of frames, and the orderly end.
 
-use super::{Closing, LinkError, SendError, Session, Stage, from_io, own};
-use crate::frames::{FRAME_BYTES_MAX, HEAD_BYTES, OWN_KINDS_FROM};
-use crate::join::{JoinRefused, Joined};
+use super::{FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, from_io, own};
+use crate::frames::{FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
+use crate::join::{JoinGrant, JoinRefusal};
 use std::io::{self, Write};
 
-impl Session {
+impl LinkSession {
     /// Answers a join; the session ends with it.
-    pub fn answer_join(&mut self, answer: Result<&Joined, JoinRefused>) {
-        if self.stage != Stage::Asked {
+    pub fn answer_join(&mut self, answer: Result<&JoinGrant, JoinRefusal>) {
+        if self.stage != SessionStage::JoinRequested {
             return;
         }
         // A joiner's queue has nothing else in it, so it has room.
         let _ = match answer {
-            Ok(joined) => self.outbox.put(own::JOINED, |out| out.extend_from_slice(&joined.encode())),
-            Err(code) => self.outbox.put(own::JOIN_REFUSED, |out| out.push(code as u8)),
+            Ok(joined) => {
+                self.outbox.push_frame(own::JOINED_FRAME, |out| out.extend_from_slice(&joined.encode()))
+            }
+            Err(code) => self.outbox.push_frame(own::JOIN_REFUSED_FRAME, |out| out.push(code as u8)),
         };
         self.close("");
     }
 
-    pub fn send(&mut self, kind: u8, body: &[u8]) -> Result<(), SendError> {
+    pub fn send(&mut self, kind: u8, body: &[u8]) -> Result<(), FrameSendError> {
         // Checked before anything is copied.
-        let bytes = body.len().saturating_add(HEAD_BYTES);
+        let bytes = body.len().saturating_add(FRAME_HEADER_BYTES);
         let bytes_max = self.settings.outbox_bytes_max.min(FRAME_BYTES_MAX + 4);
         if bytes > bytes_max {
-            return Err(SendError::TooLong { bytes, bytes_max });
+            return Err(FrameSendError::TooLong { bytes, bytes_max });
         }
         self.send_with(kind, |out| out.extend_from_slice(body))
     }
 
     /// Queues a frame whose body `write` appends.
-    pub fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
-        if kind >= OWN_KINDS_FROM {
-            return Err(SendError::BadFrame("its number is taken by the link"));
+    pub fn send_with(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), FrameSendError> {
+        if kind >= FIRST_RESERVED_KIND {
+            return Err(FrameSendError::BadFrame("its number is taken by the link"));
         }
-        if !self.is_up() || self.closing != Closing::No {
-            return Err(SendError::NotUp);
+        if !self.is_up() || self.closing != SessionCloseState::No {
+            return Err(FrameSendError::NotUp);
         }
         self.queue(kind, write)
     }
@@ -44,8 +46,8 @@ impl Session {
     ///
     /// # Errors
     /// Like [`LinkSession::send`]; [`FrameSendError::BadFrame`] if the bytes are not exactly one frame.
-    pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), SendError> {
-        let wrong = SendError::BadFrame("its length field is wrong");
+    pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), FrameSendError> {
+        let wrong = FrameSendError::BadFrame("its length field is wrong");
         let Some((len, rest)) = frame.split_first_chunk::<4>() else { return Err(wrong) };
         if u32::from_le_bytes(*len) as usize != rest.len() {
             return Err(wrong);
@@ -54,11 +56,11 @@ impl Session {
         self.send(*kind, body)
     }
 
-    pub(crate) fn queue(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
+    pub(crate) fn queue(&mut self, kind: u8, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), FrameSendError> {
         if self.outbox.is_empty() && !self.wire.want_write() {
             self.stalled_ns = None;
         }
-        self.outbox.put(kind, write)
+        self.outbox.push_frame(kind, write)
     }
 
     /// Bytes in the send queue.
@@ -75,9 +77,9 @@ impl Session {
     }
 
     /// Whether the session is up and no bytes are buffered in either direction.
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.stage == Stage::Up
-            && self.closing == Closing::No
+    pub(crate) fn is_idle(&self) -> bool {
+        self.stage == SessionStage::Up
+            && self.closing == SessionCloseState::No
             && !self.has_ended
             && self.inbox.is_empty()
             && self.outbox.is_empty()
@@ -86,24 +88,24 @@ impl Session {
 
     /// Ends the session after sending the queue and then this text (cut to 256 bytes).
     pub fn close(&mut self, text: &str) {
-        if self.closing != Closing::No || matches!(self.stage, Stage::Failed(_)) {
+        if self.closing != SessionCloseState::No || matches!(self.stage, SessionStage::Failed(_)) {
             return;
         }
-        if self.stage == Stage::Proving {
-            self.stage = Stage::Failed(LinkError::Closed);
+        if self.stage == SessionStage::Authenticating {
+            self.stage = SessionStage::Failed(LinkError::Closed);
             return;
         }
-        self.say_goodbye(text);
+        self.queue_goodbye(text);
     }
 
-    pub(super) fn say_goodbye(&mut self, text: &str) {
-        self.closing = Closing::Queued;
+    pub(super) fn queue_goodbye(&mut self, text: &str) {
+        self.closing = SessionCloseState::Queued;
         let mut end = text.len().min(own::BYE_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;
         }
         // If the queue is full, it is sent without the text.
-        let _ = self.queue(own::BYE, |out| out.extend_from_slice(&text.as_bytes()[..end]));
+        let _ = self.queue(own::BYE_FRAME, |out| out.extend_from_slice(&text.as_bytes()[..end]));
     }
 
     /// Whether the session can be dropped: it was closed and everything is sent, or it has failed and its
@@ -111,44 +113,45 @@ impl Session {
     #[must_use]
     pub fn is_finished(&self) -> bool {
         match self.stage {
-            Stage::Failed(_) => !self.want_write(),
-            _ => self.closing == Closing::Said && !self.want_write(),
+            SessionStage::Failed(_) => !self.want_write(),
+            _ => self.closing == SessionCloseState::Sent && !self.want_write(),
         }
     }
 
     #[must_use]
     pub fn want_write(&self) -> bool {
-        if self.is_closed_there {
+        if self.is_closed_by_peer {
             return false;
         }
         let frames = self.may_send_frames() && !self.wire.is_handshaking();
-        self.wire.want_write() || (frames && (!self.outbox.is_empty() || self.closing == Closing::Queued))
+        self.wire.want_write()
+            || (frames && (!self.outbox.is_empty() || self.closing == SessionCloseState::Queued))
     }
 
     /// After a failure only two frames may still be sent: the greeting to a side of another version, which
     /// needs to learn this one's, and the notice that a key is not accepted.
     fn may_send_frames(&self) -> bool {
         match &self.stage {
-            Stage::Failed(LinkError::Version { .. }) => true,
-            Stage::Failed(_) => self.says_refused,
+            SessionStage::Failed(LinkError::Version { .. }) => true,
+            SessionStage::Failed(_) => self.must_send_refusal,
             _ => true,
         }
     }
 
     /// Writes queued bytes, as many as the socket accepts.
     pub fn on_writable(&mut self, io: &mut dyn Write, now_ns: u64) -> Result<(), LinkError> {
-        if self.is_closed_there {
+        if self.is_closed_by_peer {
             return Ok(());
         }
-        let failed = matches!(self.stage, Stage::Failed(_));
+        let failed = matches!(self.stage, SessionStage::Failed(_));
         let frames = self.may_send_frames();
         let mut flushed = self.wire.flush(io, &mut self.outbox, frames);
         if flushed.is_ok()
-            && self.closing == Closing::Queued
+            && self.closing == SessionCloseState::Queued
             && self.outbox.is_empty()
             && !self.wire.want_write()
         {
-            self.closing = Closing::Said;
+            self.closing = SessionCloseState::Sent;
             self.wire.close();
             flushed = self.wire.flush(io, &mut self.outbox, frames);
         }
@@ -167,7 +170,7 @@ impl Session {
                 if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
             {
                 // The other side may have sent the reason before it closed: reading finds that, and the end.
-                (self.is_closed_there, self.stalled_ns) = (true, None);
+                (self.is_closed_by_peer, self.stalled_ns) = (true, None);
                 Ok(())
             }
             Err(error) => self.fail(from_io(&error)),

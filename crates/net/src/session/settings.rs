@@ -1,34 +1,34 @@
 //! The caller's settings for a session.
 
-use crate::frames::Rules;
-use dc_model::Versions;
+use crate::frames::FrameRules;
+use dc_model::ProtocolVersions;
 use std::sync::Arc;
 
 /// Limits and timeouts of a session.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct LinkSettings {
     /// Versions of the caller's messages.
-    pub versions: Versions,
+    pub versions: ProtocolVersions,
     /// Time from the start until both sides are authenticated and have greeted, in ns.
-    pub handshake_ns: u64,
+    pub handshake_timeout_ns: u64,
     /// The longest silence, and the longest time in which nothing can be sent, in ns.
-    pub idle_ns: u64,
+    pub idle_timeout_ns: u64,
     /// Capacity of the send queue, in bytes; no frame may be longer.
     pub outbox_bytes_max: usize,
     /// Which frames are accepted.
-    pub rules: Arc<Rules>,
+    pub rules: Arc<FrameRules>,
     /// A leading scheduler's epoch, for its greeting; else 0.
     pub epoch: u32,
 }
 
-impl Settings {
+impl LinkSettings {
     /// Creates the defaults: 5 s for the handshake, 60 s of silence, and a 4 MiB send queue.
     #[must_use]
-    pub fn new(versions: Versions, rules: Arc<Rules>) -> Self {
+    pub fn new(versions: ProtocolVersions, rules: Arc<FrameRules>) -> Self {
         Self {
             versions,
-            handshake_ns: 5_000_000_000,
-            idle_ns: 60_000_000_000,
+            handshake_timeout_ns: 5_000_000_000,
+            idle_timeout_ns: 60_000_000_000,
             outbox_bytes_max: 4 << 20,
             rules,
             epoch: 0,

@@ -1,24 +1,24 @@
 //! The layer below the frames: TLS, or nothing on a host's own socket. The caller owns the sockets.
 
 use super::LinkError;
-use super::outbox::Outbox;
-use crate::fingerprint::Fingerprint;
+use super::outbox::SessionSendQueue;
+use crate::fingerprint::KeyFingerprint;
 use crate::frames::FrameReader;
-use crate::tls::{ALPN, Proved, Verdict};
+use crate::tls::{ALPN, AuthenticatedKey, SharedKeyVerdict};
 use rustls::{Connection, Error, ProtocolVersion};
 use std::io::{self, Read, Write};
 
 /// The most bytes read from a socket at once.
 pub(super) const READ_BYTES: usize = 32 << 10;
 /// The most bytes given to TLS at once; it buffers at most twice this.
-const SEAL_BYTES: usize = 64 << 10;
+const ENCRYPT_CHUNK_BYTES: usize = 64 << 10;
 
-pub(super) enum Wire {
+pub(super) enum SessionTransport {
     Plain,
-    Tls { connection: Box<Connection>, verdict: Verdict, own: Fingerprint },
+    Tls { connection: Box<Connection>, verdict: SharedKeyVerdict, own: KeyFingerprint },
 }
 
-impl Wire {
+impl SessionTransport {
     /// Whether the TLS handshake is still running.
     pub(super) fn is_handshaking(&self) -> bool {
         matches!(self, Self::Tls { connection, .. } if connection.is_handshaking())
@@ -41,9 +41,9 @@ impl Wire {
             let state = connection.process_new_packets().map_err(|error| from_tls(error, verdict, *own))?;
             let mut left = state.plaintext_bytes_to_read();
             while left > 0 {
-                let room = inbox.spare(left);
+                let room = inbox.spare_capacity(left);
                 let n = connection.reader().read(room).unwrap_or(0);
-                inbox.filled(left, n);
+                inbox.commit_read(left, n);
                 left = if n == 0 { 0 } else { left - n };
             }
             if taken == 0 {
@@ -56,7 +56,7 @@ impl Wire {
 
     /// The other side's identity, once the handshake has ended. All conditions are checked again here, in
     /// this one place.
-    pub(super) fn proved(&self) -> Result<Option<Proved>, LinkError> {
+    pub(super) fn authenticated_key(&self) -> Result<Option<AuthenticatedKey>, LinkError> {
         let Self::Tls { connection, verdict, .. } = self else { return Ok(None) };
         if connection.is_handshaking() {
             return Ok(None);
@@ -71,10 +71,10 @@ impl Wire {
         let key = connection.peer_certificates().and_then(<[_]>::first).ok_or(LinkError::NoKey)?;
         let proved = verdict.get().ok_or(LinkError::NoKey)?.clone()?;
         let checked = match &proved {
-            Proved::Peer(peer) => peer.fingerprint,
-            Proved::Joiner(key) => *key,
+            AuthenticatedKey::Peer(peer) => peer.fingerprint,
+            AuthenticatedKey::Joiner(key) => *key,
         };
-        if Fingerprint::of_spki(key) != checked {
+        if KeyFingerprint::from_spki(key) != checked {
             return Err(wrong("its key changed"));
         }
         Ok(Some(proved))
@@ -91,28 +91,30 @@ impl Wire {
     pub(super) fn flush(
         &mut self,
         io: &mut dyn Write,
-        outbox: &mut Outbox,
+        outbox: &mut SessionSendQueue,
         frames: bool,
     ) -> Result<usize, io::Error> {
         let mut sent = 0;
         loop {
             let n = match self {
                 Self::Plain if !frames || outbox.is_empty() => return Ok(sent),
-                Self::Plain => retry(|| io.write(outbox.front()))?.inspect(|n| outbox.sent(*n)),
+                Self::Plain => {
+                    retry_on_interrupt(|| io.write(outbox.front()))?.inspect(|n| outbox.consume(*n))
+                }
                 Self::Tls { connection, .. } => {
                     if !connection.wants_write() {
                         if !frames || outbox.is_empty() || connection.is_handshaking() {
                             return Ok(sent);
                         }
                         let front = outbox.front();
-                        let piece = &front[..front.len().min(SEAL_BYTES)];
+                        let piece = &front[..front.len().min(ENCRYPT_CHUNK_BYTES)];
                         let sealed = connection.writer().write(piece)?;
-                        outbox.sent(sealed);
+                        outbox.consume(sealed);
                         if sealed == 0 {
                             return Ok(sent);
                         }
                     }
-                    retry(|| connection.write_tls(io))?
+                    retry_on_interrupt(|| connection.write_tls(io))?
                 }
             };
             match n {
@@ -132,7 +134,7 @@ impl Wire {
 }
 
 /// Retries a call when interrupted; `None` when the socket is not ready.
-pub(super) fn retry(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<Option<usize>> {
+pub(super) fn retry_on_interrupt(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<Option<usize>> {
     loop {
         match call() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -142,7 +144,7 @@ pub(super) fn retry(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<O
     }
 }
 
-fn from_tls(error: Error, verdict: &Verdict, own: Fingerprint) -> LinkError {
+fn from_tls(error: Error, verdict: &SharedKeyVerdict, own: KeyFingerprint) -> LinkError {
     if let (Error::InvalidCertificate(_), Some(Err(refused))) = (&error, verdict.get()) {
         return refused.clone().into();
     }

@@ -12,12 +12,15 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 /// Runs two sessions against each other; returns each side's error, if any.
-fn meet(mut a: Session, mut b: Session) -> (Option<LinkError>, Option<LinkError>, Session) {
+fn run_handshake(
+    mut a: LinkSession,
+    mut b: LinkSession,
+) -> (Option<LinkError>, Option<LinkError>, LinkSession) {
     for _ in 0..20 {
-        let _ = b.on_bytes(&written(&mut a, 0), 0);
-        let _ = a.on_bytes(&written(&mut b, 0), 0);
+        let _ = b.on_bytes(&take_output(&mut a, 0), 0);
+        let _ = a.on_bytes(&take_output(&mut b, 0), 0);
     }
-    let error = |session: &mut Session| loop {
+    let error = |session: &mut LinkSession| loop {
         match session.next_event() {
             Ok(Some(_)) => {}
             Ok(None) => break None,
@@ -28,59 +31,65 @@ fn meet(mut a: Session, mut b: Session) -> (Option<LinkError>, Option<LinkError>
 }
 
 #[test]
-fn who_is_not_trusted_is_told_so_and_nothing_of_it_is_decoded() {
-    let cluster = Cluster::new();
+fn untrusted_key_gets_alert_and_nothing_is_decoded() {
+    let cluster = TestKeyCluster::new();
     for endpoint in [&cluster.stranger, &cluster.expired] {
-        let (theirs, ours, server) = meet(cluster.dialled_by(endpoint), cluster.server());
+        let (theirs, ours, server) = run_handshake(cluster.dialled_by(endpoint), cluster.server());
         match ours.unwrap() {
-            LinkError::Refused(Refused::Unknown(key)) => assert_eq!(key, cluster.stranger.fingerprint()),
-            LinkError::Refused(Refused::Expired { name, .. }) => assert_eq!(name.as_str(), "old"),
+            LinkError::Refused(KeyRejection::Unknown(key)) => assert_eq!(key, cluster.stranger.fingerprint()),
+            LinkError::Refused(KeyRejection::Expired { name, .. }) => assert_eq!(name.as_str(), "old"),
             other => panic!("{other}"),
         }
-        let told = theirs.unwrap().to_string();
+        let error_seen = theirs.unwrap().to_string();
         let key = endpoint.fingerprint();
-        assert!(told.contains(&format!("does not accept this side's key {key}")), "{told}");
+        assert!(error_seen.contains(&format!("does not accept this side's key {key}")), "{error_seen}");
         assert!(server.identity().is_none() && !server.is_up());
     }
     // The scheduler's own key, as if its messages were reflected.
-    let (theirs, _, server) = meet(cluster.dialled_by(&cluster.scheduler), cluster.server());
-    assert_eq!(theirs, Some(Refused::Own(cluster.scheduler.fingerprint()).into()));
+    let (theirs, _, server) = run_handshake(cluster.dialled_by(&cluster.scheduler), cluster.server());
+    assert_eq!(theirs, Some(KeyRejection::OwnKey(cluster.scheduler.fingerprint()).into()));
     assert!(server.identity().is_none());
-    let (theirs, ours, server) = meet(cluster.dialled_by(&cluster.node), cluster.server());
+    let (theirs, ours, server) = run_handshake(cluster.dialled_by(&cluster.node), cluster.server());
     assert_eq!((theirs, ours), (None, None));
     assert!(server.is_up());
 }
 
 #[test]
 fn a_known_key_in_another_role_is_refused_both_ways() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestKeyCluster::new();
     let submit = endpoint();
-    cluster.peers.try_add(peer(Role::Submit, "login", &submit)).unwrap();
+    cluster.peers.try_add(peer(PeerRole::Submit, "login", &submit)).unwrap();
     // The scheduler's port accepts only nodes and clients.
-    let (_, ours, server) = meet(cluster.dialled_by(&submit), cluster.server());
-    assert!(matches!(ours, Some(LinkError::Refused(Refused::Role { role: Role::Submit, .. }))), "{ours:?}");
+    let (_, ours, server) = run_handshake(cluster.dialled_by(&submit), cluster.server());
+    assert!(
+        matches!(ours, Some(LinkError::Refused(KeyRejection::Role { role: PeerRole::Submit, .. }))),
+        "{ours:?}"
+    );
     assert!(server.identity().is_none());
     // A known key is not accepted as a joiner either, nor is an expired one.
     for (endpoint, joiners) in [(&submit, true), (&cluster.expired, true)] {
-        let admission = cluster.admits().or_joiners(joiners);
-        let server = Session::accept(&cluster.scheduler, admission, settings(), 0, TODAY).unwrap();
-        let (_, ours, _) = meet(cluster.dialled_by(endpoint), server);
+        let admission = cluster.scheduler_admission().or_joiners(joiners);
+        let server = LinkSession::accept(&cluster.scheduler, admission, settings(), 0, TODAY).unwrap();
+        let (_, ours, _) = run_handshake(cluster.dialled_by(endpoint), server);
         assert!(matches!(ours, Some(LinkError::Refused(_))), "{ours:?}");
     }
     // A node that poses as the scheduler: its key is known, but has another role.
-    let admission = Admission::of(cluster.peers.peers(), &Role::ALL);
-    let false_scheduler = Session::accept(&cluster.node, admission, settings(), 0, TODAY).unwrap();
-    let (theirs, ..) = meet(cluster.dialled_by(&cluster.client), false_scheduler);
-    assert!(matches!(theirs, Some(LinkError::Refused(Refused::Role { role: Role::Node, .. }))), "{theirs:?}");
+    let admission = KeyAdmission::from_peers(cluster.peers.peers(), &PeerRole::ALL);
+    let false_scheduler = LinkSession::accept(&cluster.node, admission, settings(), 0, TODAY).unwrap();
+    let (theirs, ..) = run_handshake(cluster.dialled_by(&cluster.client), false_scheduler);
+    assert!(
+        matches!(theirs, Some(LinkError::Refused(KeyRejection::Role { role: PeerRole::Node, .. }))),
+        "{theirs:?}"
+    );
     // The right role, but not the key that was dialled.
-    let admission = Admission::only(Role::Scheduler, cluster.node.fingerprint());
-    let dialler = Session::dial(&cluster.client, admission, settings(), 0, TODAY).unwrap();
-    let (theirs, ..) = meet(dialler, cluster.server());
-    assert!(matches!(theirs, Some(LinkError::Refused(Refused::Pinned { .. }))), "{theirs:?}");
+    let admission = KeyAdmission::only(PeerRole::Scheduler, cluster.node.fingerprint());
+    let dialler = LinkSession::dial(&cluster.client, admission, settings(), 0, TODAY).unwrap();
+    let (theirs, ..) = run_handshake(dialler, cluster.server());
+    assert!(matches!(theirs, Some(LinkError::Refused(KeyRejection::Pinned { .. }))), "{theirs:?}");
 }
 
 /// A TLS client built with the library, with options that dc never uses.
-fn odd_client(versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[u8]) -> Vec<u8> {
+fn foreign_client_hello(versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[u8]) -> Vec<u8> {
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
@@ -96,12 +105,12 @@ fn odd_client(versions: &[&'static rustls::SupportedProtocolVersion], alpn: &[u8
 }
 
 #[test]
-fn other_protocols_end_before_anything_is_known() {
-    let cluster = Cluster::new();
-    let tls13 = odd_client(&[&rustls::version::TLS13], b"dc-link/1");
+fn foreign_protocols_fail_without_leaking_server_key() {
+    let cluster = TestKeyCluster::new();
+    let tls13 = foreign_client_hello(&[&rustls::version::TLS13], b"dc-link/1");
     let cases: [(&str, Vec<u8>); 7] = [
         ("TLS 1.3 without raw keys", tls13.clone()),
-        ("TLS 1.3 for something else", odd_client(&[&rustls::version::TLS13], b"h2")),
+        ("TLS 1.3 for something else", foreign_client_hello(&[&rustls::version::TLS13], b"h2")),
         ("HTTP", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("SSH", b"SSH-2.0-OpenSSH_9.2\r\n".to_vec()),
         ("a frame of ours in the clear", [&10_u32.to_le_bytes()[..], b"\xf0dc\0\x01\x07\0"].concat()),
@@ -115,7 +124,7 @@ fn other_protocols_end_before_anything_is_known() {
         assert!(server.identity().is_none());
         // An alert, after at most the server's random numbers. The server's key is never sent, because it
         // goes only to clients that it can authenticate.
-        let answer = written(&mut server, 0);
+        let answer = take_output(&mut server, 0);
         assert!(answer.len() < 200, "{what}: {} bytes", answer.len());
         assert!(answer.first().is_none_or(|record| (20..24).contains(record)), "{what}");
         assert!(server.is_finished());
@@ -124,9 +133,9 @@ fn other_protocols_end_before_anything_is_known() {
 
 /// Accepts every server, and has no key of its own.
 #[derive(Debug)]
-struct Keyless(rustls::crypto::WebPkiSupportedAlgorithms);
+struct AcceptAnyServerVerifier(rustls::crypto::WebPkiSupportedAlgorithms);
 
-impl rustls::client::danger::ServerCertVerifier for Keyless {
+impl rustls::client::danger::ServerCertVerifier for AcceptAnyServerVerifier {
     fn verify_server_cert(
         &self,
         _: &rustls::pki_types::CertificateDer<'_>,
@@ -167,9 +176,9 @@ impl rustls::client::danger::ServerCertVerifier for Keyless {
 
 /// Offers raw public keys, but then sends none.
 #[derive(Debug)]
-struct Empty;
+struct NoKeyResolver;
 
-impl rustls::client::ResolvesClientCert for Empty {
+impl rustls::client::ResolvesClientCert for NoKeyResolver {
     fn resolve(
         &self,
         _: &[&[u8]],
@@ -188,23 +197,23 @@ impl rustls::client::ResolvesClientCert for Empty {
 }
 
 #[test]
-fn who_shows_no_key_is_refused() {
-    let cluster = Cluster::new();
+fn client_without_key_is_refused() {
+    let cluster = TestKeyCluster::new();
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
-    let keyless = Keyless(provider.signature_verification_algorithms);
+    let keyless = AcceptAnyServerVerifier(provider.signature_verification_algorithms);
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(std::sync::Arc::new(keyless))
-        .with_client_cert_resolver(std::sync::Arc::new(Empty));
+        .with_client_cert_resolver(std::sync::Arc::new(NoKeyResolver));
     config.alpn_protocols = vec![b"dc-link/1".to_vec()];
     let name = rustls::pki_types::ServerName::try_from("x.invalid").unwrap();
     for joiners in [false, true] {
         let mut client =
             rustls::ClientConnection::new(std::sync::Arc::new(config.clone()), name.clone()).unwrap();
-        let admission = cluster.admits().or_joiners(joiners);
-        let mut server = Session::accept(&cluster.scheduler, admission, settings(), 0, TODAY).unwrap();
+        let admission = cluster.scheduler_admission().or_joiners(joiners);
+        let mut server = LinkSession::accept(&cluster.scheduler, admission, settings(), 0, TODAY).unwrap();
         let mut result = Ok(());
         for _ in 0..4 {
             let mut bytes = Vec::new();
@@ -212,7 +221,7 @@ fn who_shows_no_key_is_refused() {
                 client.write_tls(&mut bytes).unwrap();
             }
             result = result.and(server.on_bytes(&bytes, 0));
-            client.read_tls(&mut &written(&mut server, 0)[..]).unwrap();
+            client.read_tls(&mut &take_output(&mut server, 0)[..]).unwrap();
             let _ = client.process_new_packets();
         }
         assert_eq!(result, Err(LinkError::NoKey));
@@ -223,7 +232,7 @@ fn who_shows_no_key_is_refused() {
 /// The library is built without TLS 1.2, so its first message is written by hand, without supported_versions.
 #[test]
 fn tls_12_is_refused() {
-    let cluster = Cluster::new();
+    let cluster = TestKeyCluster::new();
     let mut hello = vec![3, 3];
     hello.extend_from_slice(&[7; 32]);
     hello.extend_from_slice(&[0, 0, 4, 0xc0, 0x2f, 0xc0, 0x2b, 1, 0]);
@@ -245,22 +254,22 @@ fn tls_12_is_refused() {
         "{error}"
     );
     // The alert protocol_version, fatal.
-    assert_eq!(written(&mut server, 0), [21, 3, 3, 0, 2, 2, 70]);
+    assert_eq!(take_output(&mut server, 0), [21, 3, 3, 0, 2, 2, 70]);
 }
 
 #[test]
-fn what_was_recorded_is_worth_nothing_on_another_connection() {
-    let cluster = Cluster::new();
+fn replayed_bytes_are_rejected() {
+    let cluster = TestKeyCluster::new();
     let (mut node, mut scheduler) = (cluster.dialled_by(&cluster.node), cluster.server());
     let mut flights = Vec::new();
     for round in 0..4_u8 {
         if node.is_up() {
             node.send(PING, &[round]).unwrap();
         }
-        let bytes = written(&mut node, 0);
+        let bytes = take_output(&mut node, 0);
         scheduler.on_bytes(&bytes, 0).unwrap();
         flights.push(bytes);
-        node.on_bytes(&written(&mut scheduler, 0), 0).unwrap();
+        node.on_bytes(&take_output(&mut scheduler, 0), 0).unwrap();
     }
     assert!(scheduler.is_up());
     // Replays everything; the first flight, then the rest after the new server's answer; only the rest.
@@ -270,56 +279,61 @@ fn what_was_recorded_is_worth_nothing_on_another_connection() {
         let mut other = cluster.server();
         for piece in pieces {
             let _ = other.on_bytes(piece, 0);
-            let _ = written(&mut other, 0);
+            let _ = take_output(&mut other, 0);
         }
         assert!(!other.is_up() && other.identity().is_none());
     }
     // On the same connection: a repeated record, and a record from the opposite direction.
     for (echo, late) in [(false, flights[3].clone()), (true, Vec::new())] {
-        let (mut node, mut scheduler) = cluster.pair();
+        let (mut node, mut scheduler) = cluster.connected_pair();
         node.send(PING, b"once").unwrap();
-        let bytes = if late.is_empty() { written(&mut node, 0) } else { late };
+        let bytes = if late.is_empty() { take_output(&mut node, 0) } else { late };
         if echo {
             assert!(node.on_bytes(&bytes, 0).is_err(), "reflected");
         } else {
             assert!(scheduler.on_bytes(&bytes, 0).is_err(), "of another connection");
         }
-        let (mut node, mut scheduler) = cluster.pair();
+        let (mut node, mut scheduler) = cluster.connected_pair();
         node.send(PING, b"once").unwrap();
-        let bytes = written(&mut node, 0);
+        let bytes = take_output(&mut node, 0);
         scheduler.on_bytes(&bytes, 0).unwrap();
         assert!(scheduler.on_bytes(&bytes, 0).is_err(), "twice");
     }
 }
 
 /// A scheduler's event loop on real sockets, like a daemon's; ends when `until` says so.
-struct Daemon {
-    acceptor: Acceptor,
-    gate: Gate,
-    conns: Vec<Conn>,
+struct TestAcceptLoop {
+    acceptor: TlsAcceptor,
+    limiter: ConnectionLimiter,
+    conns: Vec<LinkConn>,
     errors: Vec<String>,
     frames: usize,
-    began: Instant,
+    started: Instant,
     most: usize,
 }
 
-impl Daemon {
-    fn new(caps: Caps) -> Self {
-        let gate = Gate::new(caps);
-        let acceptor = Acceptor::new(TcpListener::bind("127.0.0.1:0").unwrap(), gate.clone()).unwrap();
-        let began = Instant::now();
-        Self { acceptor, gate, conns: Vec::new(), errors: Vec::new(), frames: 0, began, most: 0 }
+impl TestAcceptLoop {
+    fn new(caps: ConnectionLimits) -> Self {
+        let limiter = ConnectionLimiter::new(caps);
+        let acceptor = TlsAcceptor::new(TcpListener::bind("127.0.0.1:0").unwrap(), limiter.clone()).unwrap();
+        let started = Instant::now();
+        Self { acceptor, limiter, conns: Vec::new(), errors: Vec::new(), frames: 0, started, most: 0 }
     }
 
     /// Polls until `done` is true; the settings are short enough for a test.
-    fn run(&mut self, cluster: &Cluster, settings: &Settings, mut done: impl FnMut(&mut Self) -> bool) {
+    fn run(
+        &mut self,
+        cluster: &TestKeyCluster,
+        settings: &LinkSettings,
+        mut done: impl FnMut(&mut Self) -> bool,
+    ) {
         while !done(self) {
-            assert!(self.began.elapsed() < DEADLINE, "{:?}", self.errors);
-            let now_ns = self.began.elapsed().as_nanos() as u64;
+            assert!(self.started.elapsed() < DEADLINE, "{:?}", self.errors);
+            let now_ns = self.started.elapsed().as_nanos() as u64;
             let wait = self
                 .conns
                 .iter()
-                .filter_map(Conn::deadline_ns)
+                .filter_map(LinkConn::deadline_ns)
                 .min()
                 .map_or(20, |at| (at.saturating_sub(now_ns) / 1_000_000).min(20));
             let mut fds: Vec<PollFd<'_>> = self
@@ -338,16 +352,16 @@ impl Daemon {
             poll(&mut fds, PollTimeout::from(wait as u8)).unwrap();
             let ready: Vec<PollFlags> = fds.iter().map(|fd| fd.revents().unwrap()).collect();
             drop(fds);
-            let now_ns = self.began.elapsed().as_nanos() as u64;
+            let now_ns = self.started.elapsed().as_nanos() as u64;
             for i in (0..self.conns.len()).rev() {
                 let (conn, ready) = (&mut self.conns[i], ready[i]);
                 let mut result = Ok(());
                 if ready.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
                     result = conn.on_readable(now_ns);
                 }
-                let mut events = |conn: &mut Conn| -> Result<(), LinkError> {
+                let mut events = |conn: &mut LinkConn| -> Result<(), LinkError> {
                     while let Some(event) = conn.next_event()? {
-                        self.frames += usize::from(matches!(event, Event::Frame { .. }));
+                        self.frames += usize::from(matches!(event, LinkEvent::Frame { .. }));
                     }
                     Ok(())
                 };
@@ -361,7 +375,13 @@ impl Daemon {
                 }
             }
             loop {
-                match self.acceptor.accept(&cluster.scheduler, &cluster.admits(), settings, now_ns, TODAY) {
+                match self.acceptor.accept(
+                    &cluster.scheduler,
+                    &cluster.scheduler_admission(),
+                    settings,
+                    now_ns,
+                    TODAY,
+                ) {
                     Ok(Some((conn, _))) => self.conns.push(conn),
                     Ok(None) => break,
                     Err(error) => self.errors.push(error.to_string()),
@@ -377,12 +397,12 @@ impl Daemon {
 }
 
 /// A node with a blocking loop of its own: connects, greets, sends a ping.
-fn node_conn(cluster: &Cluster, to: std::net::SocketAddr) -> Conn {
-    let session = Session::dial(&cluster.node, cluster.wants_scheduler(), settings(), 0, TODAY).unwrap();
-    Conn::new(Socket::Tcp(connect_tcp(to).unwrap()), session)
+fn node_conn(cluster: &TestKeyCluster, to: std::net::SocketAddr) -> LinkConn {
+    let session = LinkSession::dial(&cluster.node, cluster.client_admission(), settings(), 0, TODAY).unwrap();
+    LinkConn::new(StreamSocket::Tcp(connect_tcp(to).unwrap()), session)
 }
 
-fn step(conn: &mut Conn) -> Result<(), LinkError> {
+fn step(conn: &mut LinkConn) -> Result<(), LinkError> {
     conn.on_readable(0)?;
     if conn.want_write() {
         conn.on_writable(0)?;
@@ -391,21 +411,25 @@ fn step(conn: &mut Conn) -> Result<(), LinkError> {
 }
 
 #[test]
-fn a_thousand_half_open_connections_take_bounded_descriptors_and_a_node_still_works() {
-    let cluster = Cluster::new();
-    let caps =
-        Caps { connections_max: 100, unproved_max: 40, per_user_max: 60, unproved_per_address_max: 30 };
-    let mut daemon = Daemon::new(caps);
+fn half_open_flood_is_bounded_and_node_still_works() {
+    let cluster = TestKeyCluster::new();
+    let caps = ConnectionLimits {
+        connections_max: 100,
+        unauthenticated_max: 40,
+        per_user_max: 60,
+        unauthenticated_per_address_max: 30,
+    };
+    let mut daemon = TestAcceptLoop::new(caps);
     let to = daemon.address();
     let mut short = settings();
-    short.handshake_ns = 2 * S;
+    short.handshake_timeout_ns = 2 * SECOND_NS;
     // A node that connected before the attack.
     let mut node = node_conn(&cluster, to);
     daemon.run(&cluster, &short, |_| {
         step(&mut node).unwrap();
         node.session().is_up()
     });
-    assert_eq!(daemon.gate.counted(), (1, 0), "no longer counted among those to be proved");
+    assert_eq!(daemon.limiter.connection_counts(), (1, 0), "no longer counted among those to be proved");
     node.next_event().unwrap();
 
     let mut open: Vec<TcpStream> = Vec::new();
@@ -429,23 +453,23 @@ fn a_thousand_half_open_connections_take_bounded_descriptors_and_a_node_still_wo
     assert!(daemon.most <= 31);
     assert!(daemon.errors.iter().any(|error| error.contains("are not authenticated yet")));
     // The deadline closes all remaining ones, and then a new node is accepted.
-    daemon.run(&cluster, &short, |daemon| daemon.gate.counted() == (1, 0));
+    daemon.run(&cluster, &short, |daemon| daemon.limiter.connection_counts() == (1, 0));
     assert!(daemon.errors.iter().any(|error| error.contains("did not authenticate in time")));
     let mut second = node_conn(&cluster, to);
     daemon.run(&cluster, &short, |_| {
         step(&mut second).unwrap();
         second.session().is_up()
     });
-    assert_eq!(daemon.gate.counted().0, 2);
+    assert_eq!(daemon.limiter.connection_counts().0, 2);
 }
 
 #[test]
-fn one_byte_at_a_time_is_over_at_the_deadline() {
-    let cluster = Cluster::new();
-    let mut daemon = Daemon::new(Caps::default());
+fn slow_handshake_times_out() {
+    let cluster = TestKeyCluster::new();
+    let mut daemon = TestAcceptLoop::new(ConnectionLimits::default());
     let mut short = settings();
-    short.handshake_ns = S;
-    let hello = written(&mut cluster.dialled_by(&cluster.node), 0);
+    short.handshake_timeout_ns = SECOND_NS;
+    let hello = take_output(&mut cluster.dialled_by(&cluster.node), 0);
     let mut slow = TcpStream::connect(daemon.address()).unwrap();
     slow.set_nonblocking(true).unwrap();
     let mut at = 0;
@@ -458,8 +482,8 @@ fn one_byte_at_a_time_is_over_at_the_deadline() {
     });
     assert!(at > 1);
     assert_eq!(daemon.errors, ["the other side did not authenticate in time"]);
-    assert!(daemon.began.elapsed() >= Duration::from_secs(1));
-    assert!(daemon.conns.is_empty() && daemon.gate.counted() == (0, 0));
+    assert!(daemon.started.elapsed() >= Duration::from_secs(1));
+    assert!(daemon.conns.is_empty() && daemon.limiter.connection_counts() == (0, 0));
     slow.set_nonblocking(false).unwrap();
     slow.set_read_timeout(Some(DEADLINE)).unwrap();
     let mut rest = Vec::new();
@@ -467,39 +491,40 @@ fn one_byte_at_a_time_is_over_at_the_deadline() {
 }
 
 #[test]
-fn a_stranger_is_told_over_a_real_socket() {
-    let cluster = Cluster::new();
-    let mut daemon = Daemon::new(Caps::default());
-    let session = Session::dial(&cluster.stranger, cluster.wants_scheduler(), settings(), 0, TODAY).unwrap();
-    let mut stranger = Conn::new(Socket::Tcp(connect_tcp(daemon.address()).unwrap()), session);
-    let mut told = None;
+fn unknown_key_gets_alert_over_real_socket() {
+    let cluster = TestKeyCluster::new();
+    let mut daemon = TestAcceptLoop::new(ConnectionLimits::default());
+    let session =
+        LinkSession::dial(&cluster.stranger, cluster.client_admission(), settings(), 0, TODAY).unwrap();
+    let mut stranger = LinkConn::new(StreamSocket::Tcp(connect_tcp(daemon.address()).unwrap()), session);
+    let mut error_seen = None;
     daemon.run(&cluster, &settings(), |_| {
-        told = step(&mut stranger).and_then(|()| stranger.next_event().map(|_| ())).err();
-        told.is_some()
+        error_seen = step(&mut stranger).and_then(|()| stranger.next_event().map(|_| ())).err();
+        error_seen.is_some()
     });
-    assert!(matches!(told, Some(LinkError::Alert { .. })), "{told:?}");
+    assert!(matches!(error_seen, Some(LinkError::Alert { .. })), "{error_seen:?}");
     assert!(daemon.errors[0].contains("is not trusted here"), "{:?}", daemon.errors);
     assert!(daemon.conns.is_empty());
 }
 
 #[test]
-fn nobody_at_the_port_is_an_error_and_not_a_wait() {
-    let cluster = Cluster::new();
+fn closed_port_fails_without_waiting() {
+    let cluster = TestKeyCluster::new();
     let to = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut conn = match connect_tcp(to) {
         Ok(stream) => {
             let session =
-                Session::dial(&cluster.node, cluster.wants_scheduler(), settings(), 0, TODAY).unwrap();
-            Conn::new(Socket::Tcp(stream), session)
+                LinkSession::dial(&cluster.node, cluster.client_admission(), settings(), 0, TODAY).unwrap();
+            LinkConn::new(StreamSocket::Tcp(stream), session)
         }
         Err(error) => {
             assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
             return;
         }
     };
-    let began = Instant::now();
+    let started = Instant::now();
     let error = loop {
-        assert!(began.elapsed() < DEADLINE);
+        assert!(started.elapsed() < DEADLINE);
         let mut fds = [PollFd::new(conn.as_fd(), PollFlags::POLLIN | PollFlags::POLLOUT)];
         poll(&mut fds, PollTimeout::from(100_u8)).unwrap();
         if let Err(error) = step(&mut conn) {

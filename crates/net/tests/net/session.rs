@@ -4,36 +4,36 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
-use dc_model::Versions;
+use dc_model::ProtocolVersions;
 use dc_net::*;
 use proptest::prelude::*;
 use std::os::unix::net::UnixStream;
 
-fn frame_of(session: &mut Session) -> Option<(u8, Vec<u8>)> {
+fn next_frame(session: &mut LinkSession) -> Option<(u8, Vec<u8>)> {
     match session.next_event().unwrap()? {
-        Event::Frame { kind, body } => Some((kind, body.to_vec())),
+        LinkEvent::Frame { kind, body } => Some((kind, body.to_vec())),
         other => panic!("{other:?}"),
     }
 }
 
-fn local_pair() -> (Session, Session) {
-    let me = Credentials { uid: 1, gid: 1, pid: 1 };
-    (Session::local(me, settings(), 0), Session::local(me, settings(), 0))
+fn local_pair() -> (LinkSession, LinkSession) {
+    let me = UnixPeerCredentials { uid: 1, gid: 1, pid: 1 };
+    (LinkSession::local(me, settings(), 0), LinkSession::local(me, settings(), 0))
 }
 
 #[test]
-fn both_sides_know_who_the_other_is_and_frames_arrive_in_order() {
-    let cluster = Cluster::new();
+fn both_sides_authenticate_and_frames_arrive_in_order() {
+    let cluster = TestKeyCluster::new();
     let (mut node, mut scheduler) = (cluster.dialled_by(&cluster.node), cluster.server());
-    assert_eq!(node.send(PING, b"early"), Err(SendError::NotUp));
-    assert!(node.next_event().unwrap().is_none() && node.identity().is_none() && node.is_unproved());
-    pump(&mut node, &mut scheduler, 0).unwrap();
+    assert_eq!(node.send(PING, b"early"), Err(FrameSendError::NotUp));
+    assert!(node.next_event().unwrap().is_none() && node.identity().is_none() && node.is_unauthenticated());
+    exchange_bytes(&mut node, &mut scheduler, 0).unwrap();
     let found = cluster.peers.peers();
-    let expected = Identity::Peer(found.get(cluster.scheduler.fingerprint()).unwrap().clone());
-    assert_eq!(node.next_event(), Ok(Some(Event::Up(&expected))));
-    let expected = Identity::Peer(found.get(cluster.node.fingerprint()).unwrap().clone());
-    assert_eq!(scheduler.next_event(), Ok(Some(Event::Up(&expected))));
-    assert!(node.is_up() && scheduler.is_up() && !node.is_unproved());
+    let expected = PeerIdentity::Peer(found.get(cluster.scheduler.fingerprint()).unwrap().clone());
+    assert_eq!(node.next_event(), Ok(Some(LinkEvent::Up(&expected))));
+    let expected = PeerIdentity::Peer(found.get(cluster.node.fingerprint()).unwrap().clone());
+    assert_eq!(scheduler.next_event(), Ok(Some(LinkEvent::Up(&expected))));
+    assert!(node.is_up() && scheduler.is_up() && !node.is_unauthenticated());
 
     for i in 0..100_u32 {
         node.send(PING, &i.to_le_bytes()).unwrap();
@@ -44,26 +44,26 @@ fn both_sides_know_who_the_other_is_and_frames_arrive_in_order() {
     assert!(put_frame(&mut encoded, PING, b"encoded"));
     node.send_encoded(&encoded).unwrap();
     encoded.push(0);
-    assert!(matches!(node.send_encoded(&encoded), Err(SendError::BadFrame(_))));
-    assert!(matches!(node.send(0xf0, b""), Err(SendError::BadFrame(_))));
-    pump(&mut node, &mut scheduler, 0).unwrap();
+    assert!(matches!(node.send_encoded(&encoded), Err(FrameSendError::BadFrame(_))));
+    assert!(matches!(node.send(0xf0, b""), Err(FrameSendError::BadFrame(_))));
+    exchange_bytes(&mut node, &mut scheduler, 0).unwrap();
     for i in 0..100_u32 {
-        assert_eq!(frame_of(&mut scheduler), Some((PING, i.to_le_bytes().to_vec())));
-        assert_eq!(frame_of(&mut scheduler), Some((DATA, vec![i as u8; 10_000])));
-        assert_eq!(frame_of(&mut node), Some((LAUNCH, vec![i as u8; 1024])));
+        assert_eq!(next_frame(&mut scheduler), Some((PING, i.to_le_bytes().to_vec())));
+        assert_eq!(next_frame(&mut scheduler), Some((DATA, vec![i as u8; 10_000])));
+        assert_eq!(next_frame(&mut node), Some((LAUNCH, vec![i as u8; 1024])));
     }
-    assert_eq!(frame_of(&mut scheduler), Some((PING, b"encoded".to_vec())));
-    assert_eq!((frame_of(&mut scheduler), frame_of(&mut node)), (None, None));
+    assert_eq!(next_frame(&mut scheduler), Some((PING, b"encoded".to_vec())));
+    assert_eq!((next_frame(&mut scheduler), next_frame(&mut node)), (None, None));
 }
 
 #[test]
-fn another_version_names_both() {
-    let cluster = Cluster::new();
+fn version_mismatch_error_names_both_versions() {
+    let cluster = TestKeyCluster::new();
     let mut newer = settings();
-    newer.versions = Versions { newest: 9, oldest: 8 };
-    let mut node = Session::dial(&cluster.node, cluster.wants_scheduler(), newer, 0, TODAY).unwrap();
+    newer.versions = ProtocolVersions { newest: 9, oldest: 8 };
+    let mut node = LinkSession::dial(&cluster.node, cluster.client_admission(), newer, 0, TODAY).unwrap();
     let mut scheduler = cluster.server();
-    let _ = pump(&mut node, &mut scheduler, 0);
+    let _ = exchange_bytes(&mut node, &mut scheduler, 0);
     let error = scheduler.next_event().unwrap_err();
     assert_eq!(error, LinkError::Version { ours: 7, theirs: 9 });
     assert!(error.to_string().contains("version 7 of dc's protocol, and the other side version 9"));
@@ -71,7 +71,7 @@ fn another_version_names_both() {
 }
 
 #[test]
-fn a_greeting_is_exactly_one() {
+fn session_requires_exactly_one_valid_greeting() {
     let hello = |body: &[u8]| {
         let mut out = Vec::new();
         assert!(put_frame(&mut out, 0xf0, body));
@@ -87,7 +87,7 @@ fn a_greeting_is_exactly_one() {
     assert!(a.is_up());
     // A repeated greeting.
     a.on_bytes(&good, 0).unwrap();
-    assert!(matches!(a.next_event(), Ok(Some(Event::Up(_)))));
+    assert!(matches!(a.next_event(), Ok(Some(LinkEvent::Up(_)))));
     assert_eq!(a.next_event(), Err(LinkError::Hello));
     for (bytes, expected) in [
         (hello(b"dc\0\x01\x07"), LinkError::Hello),
@@ -113,10 +113,10 @@ fn a_greeting_is_exactly_one() {
 }
 
 #[test]
-fn a_frame_that_may_not_come_ends_the_session_before_its_body() {
-    let cluster = Cluster::new();
+fn forbidden_frame_ends_session_before_its_body() {
+    let cluster = TestKeyCluster::new();
     let cases: [(u8, usize, FrameError); 5] = [
-        (LAUNCH, 1, FrameError::Party { kind: LAUNCH, party: Party::Node }),
+        (LAUNCH, 1, FrameError::FrameSender { kind: LAUNCH, party: FrameSender::Node }),
         (PING, 65, FrameError::TooLong { kind: PING, bytes: 65, bytes_max: 64 }),
         (
             DATA,
@@ -127,32 +127,32 @@ fn a_frame_that_may_not_come_ends_the_session_before_its_body() {
         (0, 10, FrameError::Kind(0)),
     ];
     for (kind, bytes, expected) in cases {
-        let (mut node, mut scheduler) = cluster.pair();
+        let (mut node, mut scheduler) = cluster.connected_pair();
         // No byte of the body is needed to refuse the frame.
         node.send(kind, &vec![0; bytes]).unwrap();
-        let mut wire = Trickle::new(Vec::new(), 60_000);
+        let mut wire = ThrottledSocket::new(Vec::new(), 60_000);
         node.on_writable(&mut wire, 0).unwrap();
         let result = scheduler.on_bytes(&wire.output, 0);
         assert_eq!(result, Err(expected.into()));
         assert!(!scheduler.want_read() && scheduler.identity().is_some());
-        assert_eq!(scheduler.send(PING, b""), Err(SendError::NotUp));
+        assert_eq!(scheduler.send(PING, b""), Err(FrameSendError::NotUp));
     }
     // A client may not send what a node may.
     let (mut client, mut scheduler) = (cluster.dialled_by(&cluster.client), cluster.server());
-    pump(&mut client, &mut scheduler, 0).unwrap();
+    exchange_bytes(&mut client, &mut scheduler, 0).unwrap();
     client.send(DATA, b"x").unwrap();
-    let error = pump(&mut client, &mut scheduler, 0)
+    let error = exchange_bytes(&mut client, &mut scheduler, 0)
         .and(scheduler.next_event().map(|_| ()))
         .and(scheduler.next_event().map(|_| ()));
-    assert_eq!(error, Err(FrameError::Party { kind: DATA, party: Party::Client }.into()));
+    assert_eq!(error, Err(FrameError::FrameSender { kind: DATA, party: FrameSender::Client }.into()));
 }
 
 #[test]
-fn the_links_own_kinds_cannot_be_sent_by_a_peer_out_of_turn() {
+fn unexpected_control_frames_are_rejected() {
     for kind in 0xf0..=0xff_u8 {
         let (mut a, mut b) = local_pair();
-        pump(&mut a, &mut b, 0).unwrap();
-        assert!(matches!(a.next_event(), Ok(Some(Event::Up(_)))));
+        exchange_bytes(&mut a, &mut b, 0).unwrap();
+        assert!(matches!(a.next_event(), Ok(Some(LinkEvent::Up(_)))));
         let mut bytes = Vec::new();
         assert!(put_frame(&mut bytes, kind, b"x"));
         let result = a
@@ -163,11 +163,11 @@ fn the_links_own_kinds_cannot_be_sent_by_a_peer_out_of_turn() {
 }
 
 #[test]
-fn the_queue_is_bounded_and_says_so_before_it_is_full() {
+fn send_queue_is_bounded_and_signals_congestion() {
     let (mut a, mut b) = local_pair();
-    pump(&mut a, &mut b, 0).unwrap();
+    exchange_bytes(&mut a, &mut b, 0).unwrap();
     let max = settings().outbox_bytes_max;
-    assert!(matches!(a.send(DATA, &vec![0; max]), Err(SendError::TooLong { .. })));
+    assert!(matches!(a.send(DATA, &vec![0; max]), Err(FrameSendError::TooLong { .. })));
     let body = vec![1; 100_000];
     let mut sent = 0;
     let error = loop {
@@ -178,11 +178,11 @@ fn the_queue_is_bounded_and_says_so_before_it_is_full() {
         assert_eq!(a.is_congested(), a.queued_bytes() > max / 2);
     };
     assert!(
-        matches!(error, SendError::Full { queued_bytes } if queued_bytes <= max && queued_bytes + 100_005 > max)
+        matches!(error, FrameSendError::Full { queued_bytes } if queued_bytes <= max && queued_bytes + 100_005 > max)
     );
     assert_eq!(sent, max / 100_005);
     // The queue stays congested until a quarter is left.
-    let mut wire = Trickle::new(Vec::new(), 0);
+    let mut wire = ThrottledSocket::new(Vec::new(), 0);
     while a.is_congested() {
         assert!(a.queued_bytes() > max / 4);
         wire.room += 10_000;
@@ -192,7 +192,7 @@ fn the_queue_is_bounded_and_says_so_before_it_is_full() {
     a.on_writable(&mut wire, 0).unwrap();
     assert!(!a.want_write());
     // The other side reads only as much as its limit allows.
-    let mut from = Trickle::new(wire.output, 0);
+    let mut from = ThrottledSocket::new(wire.output, 0);
     let (mut got, mut rounds) = (0, 0);
     while got < sent {
         rounds += 1;
@@ -202,7 +202,7 @@ fn the_queue_is_bounded_and_says_so_before_it_is_full() {
         b.on_readable(&mut from, 0).unwrap();
         assert!(from.input.position() - before < 700_000, "bounded reading while nobody takes");
         while let Some(event) = b.next_event().unwrap() {
-            if let Event::Frame { kind, body: found } = event {
+            if let LinkEvent::Frame { kind, body: found } = event {
                 assert!(kind == DATA && found == body);
                 got += 1;
             }
@@ -211,111 +211,114 @@ fn the_queue_is_bounded_and_says_so_before_it_is_full() {
 }
 
 #[test]
-fn a_farewell_is_an_end_and_anything_else_is_a_loss() {
-    let cluster = Cluster::new();
-    let (mut node, mut scheduler) = cluster.pair();
+fn eof_without_goodbye_is_a_lost_connection() {
+    let cluster = TestKeyCluster::new();
+    let (mut node, mut scheduler) = cluster.connected_pair();
     scheduler.send(PING, b"last").unwrap();
     scheduler.close("going down \x1b[31m");
-    assert_eq!(scheduler.send(PING, b"later"), Err(SendError::NotUp));
-    let bytes = written(&mut scheduler, 0);
+    assert_eq!(scheduler.send(PING, b"later"), Err(FrameSendError::NotUp));
+    let bytes = take_output(&mut scheduler, 0);
     assert!(scheduler.is_finished());
     node.on_bytes(&bytes, 0).unwrap();
-    node.on_end(0).unwrap();
-    assert_eq!(frame_of(&mut node), Some((PING, b"last".to_vec())), "what came before can be taken");
-    assert_eq!(node.next_event(), Ok(Some(Event::Ended { text: "going down \\u{1b}[31m".to_owned() })));
+    node.on_eof(0).unwrap();
+    assert_eq!(next_frame(&mut node), Some((PING, b"last".to_vec())), "what came before can be taken");
+    assert_eq!(node.next_event(), Ok(Some(LinkEvent::Ended { text: "going down \\u{1b}[31m".to_owned() })));
     assert_eq!(node.next_event(), Ok(None));
 
     // A TLS close alone is not enough: anyone who can cut the connection could cause a truncation.
     for (cut, partial) in [(0, false), (30, true)] {
-        let (mut node, mut scheduler) = cluster.pair();
+        let (mut node, mut scheduler) = cluster.connected_pair();
         scheduler.send(PING, b"whole").unwrap();
-        let mut bytes = written(&mut scheduler, 0);
+        let mut bytes = take_output(&mut scheduler, 0);
         scheduler.send(PING, &[0; 64]).unwrap();
-        bytes.extend_from_slice(&written(&mut scheduler, 0)[..cut]);
+        bytes.extend_from_slice(&take_output(&mut scheduler, 0)[..cut]);
         node.on_bytes(&bytes, 0).unwrap();
-        node.on_end(0).unwrap();
-        assert_eq!(frame_of(&mut node), Some((PING, b"whole".to_vec())));
+        node.on_eof(0).unwrap();
+        assert_eq!(next_frame(&mut node), Some((PING, b"whole".to_vec())));
         // A truncated TLS record reveals nothing of its frame.
         assert_eq!(node.next_event(), Err(LinkError::Lost { partial: false }), "{partial}");
     }
     let (mut a, mut b) = local_pair();
-    pump(&mut a, &mut b, 0).unwrap();
+    exchange_bytes(&mut a, &mut b, 0).unwrap();
     a.send(PING, b"12345").unwrap();
-    let bytes = written(&mut a, 0);
+    let bytes = take_output(&mut a, 0);
     b.on_bytes(&bytes[..7], 0).unwrap();
-    b.on_end(0).unwrap();
-    assert!(matches!(b.next_event(), Ok(Some(Event::Up(_)))));
+    b.on_eof(0).unwrap();
+    assert!(matches!(b.next_event(), Ok(Some(LinkEvent::Up(_)))));
     assert_eq!(b.next_event(), Err(LinkError::Lost { partial: true }));
     // Before the session is up.
     let mut early = cluster.server();
-    assert_eq!(early.on_end(0), Err(LinkError::Lost { partial: false }));
+    assert_eq!(early.on_eof(0), Err(LinkError::Lost { partial: false }));
 }
 
 #[test]
-fn deadlines_go_by_the_callers_clock() {
-    let cluster = Cluster::new();
+fn session_deadlines_use_callers_clock() {
+    let cluster = TestKeyCluster::new();
     let mut scheduler = cluster.server();
-    assert_eq!(scheduler.deadline_ns(), Some(5 * S));
-    scheduler.on_tick(5 * S - 1).unwrap();
-    assert_eq!(scheduler.on_tick(5 * S), Err(LinkError::HandshakeTimeout));
+    assert_eq!(scheduler.deadline_ns(), Some(5 * SECOND_NS));
+    scheduler.on_tick(5 * SECOND_NS - 1).unwrap();
+    assert_eq!(scheduler.on_tick(5 * SECOND_NS), Err(LinkError::HandshakeTimeout));
     assert_eq!(scheduler.deadline_ns(), None);
 
-    let (mut node, mut scheduler) = cluster.pair();
-    assert_eq!(scheduler.deadline_ns(), Some(60 * S));
+    let (mut node, mut scheduler) = cluster.connected_pair();
+    assert_eq!(scheduler.deadline_ns(), Some(60 * SECOND_NS));
     node.send(PING, b"").unwrap();
-    pump(&mut node, &mut scheduler, 50 * S).unwrap();
+    exchange_bytes(&mut node, &mut scheduler, 50 * SECOND_NS).unwrap();
     // A frame that waits for this side does not count as silence of the other.
-    scheduler.on_tick(100 * S).unwrap();
-    assert!(frame_of(&mut scheduler).is_some());
-    scheduler.on_tick(159 * S).unwrap();
-    assert_eq!(scheduler.on_tick(160 * S), Err(LinkError::Idle(60 * S)));
+    scheduler.on_tick(100 * SECOND_NS).unwrap();
+    assert!(next_frame(&mut scheduler).is_some());
+    scheduler.on_tick(159 * SECOND_NS).unwrap();
+    assert_eq!(scheduler.on_tick(160 * SECOND_NS), Err(LinkError::Idle(60 * SECOND_NS)));
 
     // Bytes that do not complete a frame do not count as a sign of life, unless there are many.
-    let (mut node, mut scheduler) = cluster.pair();
+    let (mut node, mut scheduler) = cluster.connected_pair();
     node.send(DATA, &vec![0; 300_000]).unwrap();
-    let bytes = written(&mut node, 0);
-    scheduler.on_bytes(&bytes[..20_000], 59 * S).unwrap();
-    assert_eq!(scheduler.deadline_ns(), Some(60 * S));
-    scheduler.on_bytes(&bytes[20_000..120_000], 59 * S).unwrap();
-    assert_eq!(scheduler.deadline_ns(), Some(119 * S));
+    let bytes = take_output(&mut node, 0);
+    scheduler.on_bytes(&bytes[..20_000], 59 * SECOND_NS).unwrap();
+    assert_eq!(scheduler.deadline_ns(), Some(60 * SECOND_NS));
+    scheduler.on_bytes(&bytes[20_000..120_000], 59 * SECOND_NS).unwrap();
+    assert_eq!(scheduler.deadline_ns(), Some(119 * SECOND_NS));
 
     // A peer that accepts no bytes times out, counted from when there was something to send.
     let (mut a, mut b) = local_pair();
-    pump(&mut a, &mut b, 0).unwrap();
-    let mut full = Trickle::new(Vec::new(), 0);
+    exchange_bytes(&mut a, &mut b, 0).unwrap();
+    let mut full = ThrottledSocket::new(Vec::new(), 0);
     b.send(PING, b"").unwrap();
-    let bytes = written(&mut b, 0);
-    a.on_bytes(&bytes, 50 * S).unwrap();
+    let bytes = take_output(&mut b, 0);
+    a.on_bytes(&bytes, 50 * SECOND_NS).unwrap();
     a.send(PING, b"").unwrap();
-    a.on_writable(&mut full, 55 * S).unwrap();
-    a.on_tick(114 * S).unwrap();
-    assert_eq!(a.on_tick(115 * S), Err(LinkError::Stalled(60 * S)));
+    a.on_writable(&mut full, 55 * SECOND_NS).unwrap();
+    a.on_tick(114 * SECOND_NS).unwrap();
+    assert_eq!(a.on_tick(115 * SECOND_NS), Err(LinkError::Stalled(60 * SECOND_NS)));
 }
 
 #[test]
 fn a_peer_that_is_no_longer_trusted_is_dropped() {
-    let mut cluster = Cluster::new();
-    let (mut node, mut scheduler) = cluster.pair();
-    let (_node, mut other) = cluster.pair();
+    let mut cluster = TestKeyCluster::new();
+    let (mut node, mut scheduler) = cluster.connected_pair();
+    let (_node, mut other) = cluster.connected_pair();
     scheduler.recheck(&cluster.peers.peers(), TODAY).unwrap();
     let peer = cluster.peers.try_remove(cluster.node.fingerprint()).unwrap();
     let error = scheduler.recheck(&cluster.peers.peers(), TODAY).unwrap_err();
-    assert_eq!(error, Refused::Unknown(cluster.node.fingerprint()).into());
+    assert_eq!(error, KeyRejection::Unknown(cluster.node.fingerprint()).into());
     assert_eq!(scheduler.next_event(), Err(error));
     // The session's last message notifies the other side, and queued frames are no longer sent.
-    node.on_bytes(&written(&mut scheduler, 0), 0).unwrap();
-    let told = node.next_event().unwrap_err();
-    assert!(matches!(&told, LinkError::Alert { own, .. } if *own == cluster.node.fingerprint()), "{told}");
+    node.on_bytes(&take_output(&mut scheduler, 0), 0).unwrap();
+    let peer_error = node.next_event().unwrap_err();
+    assert!(
+        matches!(&peer_error, LinkError::Alert { own, .. } if *own == cluster.node.fingerprint()),
+        "{peer_error}"
+    );
     other.send(PING, b"for a trusted key").unwrap();
     other.recheck(&cluster.peers.peers(), TODAY).unwrap_err();
-    assert!(written(&mut other, 0).is_empty());
+    assert!(take_output(&mut other, 0).is_empty());
     let end = UnixSeconds(TODAY.0 + 10);
-    cluster.peers.try_add(Peer { not_after: Some(end), ..peer }).unwrap();
-    let (_node, mut scheduler) = cluster.pair();
+    cluster.peers.try_add(TrustedPeer { not_after: Some(end), ..peer }).unwrap();
+    let (_node, mut scheduler) = cluster.connected_pair();
     scheduler.recheck(&cluster.peers.peers(), TODAY).unwrap();
     assert!(matches!(
         scheduler.recheck(&cluster.peers.peers(), end),
-        Err(LinkError::Refused(Refused::Expired { .. }))
+        Err(LinkError::Refused(KeyRejection::Expired { .. }))
     ));
 }
 
@@ -323,23 +326,23 @@ fn a_peer_that_is_no_longer_trusted_is_dropped() {
 #[test]
 fn a_local_session_over_its_socket() {
     let tmp = tempfile::tempdir().unwrap();
-    let listener = LocalListener::bind(&tmp.path().join("s"), LocalPolicy::Own).unwrap();
-    let (stream, found): (UnixStream, _) = dial_local(listener.path(), &LocalPolicy::Own).unwrap();
-    let mut a = Conn::new(Socket::Unix(stream), Session::local(found, settings(), 0));
+    let listener = LocalListener::bind(&tmp.path().join("s"), LocalSocketPolicy::Own).unwrap();
+    let (stream, found): (UnixStream, _) = dial_local(listener.path(), &LocalSocketPolicy::Own).unwrap();
+    let mut a = LinkConn::new(StreamSocket::Unix(stream), LinkSession::local(found, settings(), 0));
     let (stream, found) = listener.accept().unwrap().unwrap();
-    let mut b = Conn::new(Socket::Unix(stream), Session::local(found, settings(), 0));
+    let mut b = LinkConn::new(StreamSocket::Unix(stream), LinkSession::local(found, settings(), 0));
     a.on_writable(0).unwrap();
     b.on_readable(0).unwrap();
-    assert_eq!(b.next_event(), Ok(Some(Event::Up(&Identity::Local(found)))));
+    assert_eq!(b.next_event(), Ok(Some(LinkEvent::Up(&PeerIdentity::Local(found)))));
     b.send(PING, b"hello").unwrap();
     b.session().close("bye");
     b.on_writable(0).unwrap();
     assert!(b.is_finished());
     drop(b);
     a.on_readable(0).unwrap();
-    assert!(matches!(a.next_event(), Ok(Some(Event::Up(_)))));
-    assert_eq!(frame_of(a.session()), Some((PING, b"hello".to_vec())));
-    assert_eq!(a.next_event(), Ok(Some(Event::Ended { text: "bye".to_owned() })));
+    assert!(matches!(a.next_event(), Ok(Some(LinkEvent::Up(_)))));
+    assert_eq!(next_frame(a.session()), Some((PING, b"hello".to_vec())));
+    assert_eq!(a.next_event(), Ok(Some(LinkEvent::Ended { text: "bye".to_owned() })));
 }
 
 proptest! {
@@ -348,29 +351,29 @@ proptest! {
     /// A flipped bit anywhere in a node's bytes, in the handshake or after it, never results in another
     /// frame.
     #[test]
-    fn nothing_changed_on_the_way_is_accepted(at in any::<prop::sample::Index>(), bit in 0..8_u8, late in any::<bool>()) {
-        thread_local!(static CLUSTER: Cluster = Cluster::new());
+    fn flipped_bit_never_yields_another_frame(at in any::<prop::sample::Index>(), bit in 0..8_u8, late in any::<bool>()) {
+        thread_local!(static CLUSTER: TestKeyCluster = TestKeyCluster::new());
         CLUSTER.with(|cluster| {
             let (mut node, mut scheduler) = (cluster.dialled_by(&cluster.node), cluster.server());
             if late {
-                pump(&mut node, &mut scheduler, 0).unwrap();
+                exchange_bytes(&mut node, &mut scheduler, 0).unwrap();
                 node.send(PING, b"the only frame").unwrap();
             }
             let mut broken = None;
             for _ in 0..4 {
-                let mut bytes = written(&mut node, 0);
+                let mut bytes = take_output(&mut node, 0);
                 if broken.is_none() && !bytes.is_empty() {
                     let at = at.index(bytes.len());
                     bytes[at] ^= 1 << bit;
                     broken = Some(at);
                 }
                 let _ = scheduler.on_bytes(&bytes, 0);
-                let _ = node.on_bytes(&written(&mut scheduler, 0), 0);
+                let _ = node.on_bytes(&take_output(&mut scheduler, 0), 0);
             }
             while let Ok(Some(event)) = scheduler.next_event() {
                 // The outer version of a TLS record is meaningless and ignored.
-                let same = Event::Frame { kind: PING, body: b"the only frame" };
-                assert!(matches!(event, Event::Up(_)) || event == same, "{event:?}");
+                let same = LinkEvent::Frame { kind: PING, body: b"the only frame" };
+                assert!(matches!(event, LinkEvent::Up(_)) || event == same, "{event:?}");
             }
             let outer_version = matches!(broken, Some(1 | 2));
             assert!(late || outer_version || !scheduler.is_up(), "a changed handshake is none");
@@ -379,11 +382,11 @@ proptest! {
 
     /// Feeds arbitrary bytes to both kinds of session.
     #[test]
-    fn garbage_is_an_error_or_nothing(bytes in prop::collection::vec(any::<u8>(), 0..3000), cut in 1..500_usize) {
-        thread_local!(static CLUSTER: Cluster = Cluster::new());
+    fn arbitrary_bytes_never_panic_a_session(bytes in prop::collection::vec(any::<u8>(), 0..3000), cut in 1..500_usize) {
+        thread_local!(static CLUSTER: TestKeyCluster = TestKeyCluster::new());
         CLUSTER.with(|cluster| {
             let (mut local, mut greeted) = local_pair();
-            let hello = written(&mut local, 0);
+            let hello = take_output(&mut local, 0);
             greeted.on_bytes(&hello, 0).unwrap();
             for mut session in [cluster.server(), cluster.dialled_by(&cluster.node), local, greeted] {
                 for piece in bytes.chunks(cut) {

@@ -3,5 +3,5 @@
 mod failing_disk;
 mod power_cut;
 
-pub use failing_disk::{Call, FailingDisk, Fault, FullDisk};
-pub use power_cut::PowerCut;
+pub use failing_disk::{DiskCall, DiskFault, FailingDisk, FullDisk};
+pub use power_cut::PowerCutDisk;

@@ -5,7 +5,7 @@
 //! there or not, independently of all others, and so may every change of a directory since its last sync.
 //! Only a rename is atomic, and a directory's sync does not cover its files' content.
 
-use crate::files::{Disk, Linux};
+use crate::files::{DiskIo, RealDisk};
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -16,40 +16,47 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The disk's atomic unit of writing.
 const BLOCK_BYTES: usize = 512;
 
-type Id = usize;
+type PowerCutInodeId = usize;
 
 #[derive(Clone, Debug)]
-enum Node {
-    File { durable: Vec<u8>, writes: Vec<(u64, Vec<u8>)> },
-    Dir { durable: BTreeMap<OsString, Id>, changes: Vec<Change>, now: BTreeMap<OsString, Id> },
+enum PowerCutInode {
+    File {
+        durable: Vec<u8>,
+        writes: Vec<(u64, Vec<u8>)>,
+    },
+    Dir {
+        durable: BTreeMap<OsString, PowerCutInodeId>,
+        changes: Vec<DirEntryChange>,
+        now: BTreeMap<OsString, PowerCutInodeId>,
+    },
 }
 
 #[derive(Clone, Debug)]
-enum Change {
-    Set(OsString, Id),
+enum DirEntryChange {
+    Set(OsString, PowerCutInodeId),
     Unset(OsString),
-    Rename(OsString, OsString, Id),
+    Rename(OsString, OsString, PowerCutInodeId),
 }
 
 #[derive(Debug, Default)]
-struct State {
-    nodes: Vec<Node>,
+struct PowerCutState {
+    nodes: Vec<PowerCutInode>,
     /// By inode of the real file; a reused inode maps to its newest file.
-    ids: BTreeMap<u64, Id>,
+    ids: BTreeMap<u64, PowerCutInodeId>,
     calls: usize,
 }
 
 /// A disk whose power fails before its `last`-th change: from then on every change fails.
 #[derive(Debug)]
-pub struct PowerCut {
+pub struct PowerCutDisk {
     last: usize,
-    state: Mutex<State>,
+    state: Mutex<PowerCutState>,
 }
 
-impl PowerCut {
+impl PowerCutDisk {
     /// Works on the empty directory `root`, which counts as durable.
-    pub fn before(last: usize, root: &Path) -> nix::Result<Self> {
-        let mut state = State::default();
+    pub fn cut_before(last: usize, root: &Path) -> nix::Result<Self> {
+        let mut state = PowerCutState::default();
         let stat = nix::sys::stat::stat(root)?;
         state.add(stat.st_ino, empty_dir());
         Ok(Self { last, state: Mutex::new(state) })
@@ -63,45 +70,50 @@ impl PowerCut {
 
     /// How many changes may or may not be durable: unsynced blocks and unsynced changes of directories.
     #[must_use]
-    pub fn in_doubt(&self) -> usize {
-        let of = |node: &Node| match node {
-            Node::File { writes, .. } => {
+    pub fn unsynced_changes(&self) -> usize {
+        let of = |node: &PowerCutInode| match node {
+            PowerCutInode::File { writes, .. } => {
                 writes.iter().map(|(_, bytes)| bytes.len().div_ceil(BLOCK_BYTES)).sum()
             }
-            Node::Dir { changes, .. } => changes.len(),
+            PowerCutInode::Dir { changes, .. } => changes.len(),
         };
         self.state().nodes.iter().map(of).sum()
     }
 
     /// Writes one possible post-cut state into the empty directory `image`. `has_happened` decides for each change that
     /// is not known to be durable, always in the same order.
-    pub fn lay_out(&self, image: &Path, mut has_happened: impl FnMut() -> bool) -> std::io::Result<()> {
+    pub fn write_image(&self, image: &Path, mut has_happened: impl FnMut() -> bool) -> std::io::Result<()> {
         let state = self.state();
-        lay_out(&state.nodes, 0, image, &mut has_happened)
+        write_image(&state.nodes, 0, image, &mut has_happened)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PowerCutState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a change; an error once the power has failed.
-    fn change(&self) -> nix::Result<MutexGuard<'_, State>> {
+    fn count_change(&self) -> nix::Result<MutexGuard<'_, PowerCutState>> {
         let mut state = self.state();
         state.calls += 1;
         if state.calls > self.last { Err(Errno::EIO) } else { Ok(state) }
     }
 }
 
-fn empty_dir() -> Node {
-    Node::Dir { durable: BTreeMap::new(), changes: Vec::new(), now: BTreeMap::new() }
+fn empty_dir() -> PowerCutInode {
+    PowerCutInode::Dir { durable: BTreeMap::new(), changes: Vec::new(), now: BTreeMap::new() }
 }
 
-fn lay_out(nodes: &[Node], id: Id, at: &Path, has_happened: &mut dyn FnMut() -> bool) -> std::io::Result<()> {
+fn write_image(
+    nodes: &[PowerCutInode],
+    id: PowerCutInodeId,
+    at: &Path,
+    has_happened: &mut dyn FnMut() -> bool,
+) -> std::io::Result<()> {
     match &nodes[id] {
-        Node::File { durable, writes } => {
+        PowerCutInode::File { durable, writes } => {
             let mut bytes = durable.clone();
-            for (offset, piece) in writes {
-                for (index, block) in piece.chunks(BLOCK_BYTES).enumerate() {
+            for (offset, chunk) in writes {
+                for (index, block) in chunk.chunks(BLOCK_BYTES).enumerate() {
                     if has_happened() {
                         let from = *offset as usize + index * BLOCK_BYTES;
                         bytes.resize(bytes.len().max(from + block.len()), 0);
@@ -111,13 +123,13 @@ fn lay_out(nodes: &[Node], id: Id, at: &Path, has_happened: &mut dyn FnMut() -> 
             }
             std::fs::write(at, bytes)
         }
-        Node::Dir { durable, changes, .. } => {
+        PowerCutInode::Dir { durable, changes, .. } => {
             let mut names = durable.clone();
             for change in changes.iter().filter(|_| has_happened()) {
                 match change {
-                    Change::Set(name, id) => drop(names.insert(name.clone(), *id)),
-                    Change::Unset(name) => drop(names.remove(name)),
-                    Change::Rename(from, to, id) => {
+                    DirEntryChange::Set(name, id) => drop(names.insert(name.clone(), *id)),
+                    DirEntryChange::Unset(name) => drop(names.remove(name)),
+                    DirEntryChange::Rename(from, to, id) => {
                         names.remove(from);
                         names.insert(to.clone(), *id);
                     }
@@ -126,31 +138,31 @@ fn lay_out(nodes: &[Node], id: Id, at: &Path, has_happened: &mut dyn FnMut() -> 
             if !at.exists() {
                 std::fs::create_dir(at)?;
             }
-            names.iter().try_for_each(|(name, id)| lay_out(nodes, *id, &at.join(name), has_happened))
+            names.iter().try_for_each(|(name, id)| write_image(nodes, *id, &at.join(name), has_happened))
         }
     }
 }
 
-impl State {
-    fn add(&mut self, inode: u64, node: Node) -> Id {
+impl PowerCutState {
+    fn add(&mut self, inode: u64, node: PowerCutInode) -> PowerCutInodeId {
         self.nodes.push(node);
         let id = self.nodes.len() - 1;
         self.ids.insert(inode, id);
         id
     }
 
-    fn of(&mut self, fd: BorrowedFd<'_>) -> nix::Result<&mut Node> {
+    fn inode_mut(&mut self, fd: BorrowedFd<'_>) -> nix::Result<&mut PowerCutInode> {
         let inode = nix::sys::stat::fstat(fd)?.st_ino;
         let id = self.ids.get(&inode).copied().ok_or(Errno::ENOENT)?;
         Ok(&mut self.nodes[id])
     }
 
-    fn entry(&mut self, dir: BorrowedFd<'_>, change: Change) -> nix::Result<()> {
-        if let Node::Dir { changes, now, .. } = self.of(dir)? {
+    fn record_dir_change(&mut self, dir: BorrowedFd<'_>, change: DirEntryChange) -> nix::Result<()> {
+        if let PowerCutInode::Dir { changes, now, .. } = self.inode_mut(dir)? {
             match &change {
-                Change::Set(name, id) => drop(now.insert(name.clone(), *id)),
-                Change::Unset(name) => drop(now.remove(name)),
-                Change::Rename(from, to, id) => {
+                DirEntryChange::Set(name, id) => drop(now.insert(name.clone(), *id)),
+                DirEntryChange::Unset(name) => drop(now.remove(name)),
+                DirEntryChange::Rename(from, to, id) => {
                     now.remove(from);
                     now.insert(to.clone(), *id);
                 }
@@ -160,17 +172,17 @@ impl State {
         Ok(())
     }
 
-    fn renamed(&mut self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        let id = match self.of(dir)? {
-            Node::Dir { now, .. } => now.get(from).copied(),
-            Node::File { .. } => None,
+    fn record_rename(&mut self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
+        let id = match self.inode_mut(dir)? {
+            PowerCutInode::Dir { now, .. } => now.get(from).copied(),
+            PowerCutInode::File { .. } => None,
         };
         let id = id.ok_or(Errno::ENOENT)?;
-        self.entry(dir, Change::Rename(from.to_owned(), to.to_owned(), id))
+        self.record_dir_change(dir, DirEntryChange::Rename(from.to_owned(), to.to_owned(), id))
     }
 
-    fn wrote(&mut self, file: BorrowedFd<'_>, offset: u64, bytes: Vec<u8>) -> nix::Result<()> {
-        if let Node::File { writes, .. } = self.of(file)? {
+    fn record_write(&mut self, file: BorrowedFd<'_>, offset: u64, bytes: Vec<u8>) -> nix::Result<()> {
+        if let PowerCutInode::File { writes, .. } = self.inode_mut(file)? {
             // Split at the disk's block boundaries, so that each block is written whole or not at all.
             let first = (BLOCK_BYTES - offset as usize % BLOCK_BYTES).min(bytes.len());
             let (head, rest) = bytes.split_at(first);
@@ -183,43 +195,43 @@ impl State {
     }
 }
 
-impl Disk for PowerCut {
+impl DiskIo for PowerCutDisk {
     fn create(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
-        let mut state = self.change()?;
-        let fd = Linux.create(dir, name, mode)?;
+        let mut state = self.count_change()?;
+        let fd = RealDisk.create(dir, name, mode)?;
         let inode = nix::sys::stat::fstat(&fd)?.st_ino;
-        let id = state.add(inode, Node::File { durable: Vec::new(), writes: Vec::new() });
-        state.entry(dir, Change::Set(name.to_owned(), id))?;
+        let id = state.add(inode, PowerCutInode::File { durable: Vec::new(), writes: Vec::new() });
+        state.record_dir_change(dir, DirEntryChange::Set(name.to_owned(), id))?;
         Ok(fd)
     }
     fn open_lock(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
-        if Linux.stat_at(dir, name).is_ok() {
-            return Linux.open_lock(dir, name, mode);
+        if RealDisk.stat_at(dir, name).is_ok() {
+            return RealDisk.open_lock(dir, name, mode);
         }
         self.create(dir, name, mode)
     }
     fn make_dir(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.make_dir(dir, name, mode)?;
-        let inode = Linux.stat_at(dir, name)?.st_ino;
+        let mut state = self.count_change()?;
+        RealDisk.make_dir(dir, name, mode)?;
+        let inode = RealDisk.stat_at(dir, name)?.st_ino;
         let id = state.add(inode, empty_dir());
-        state.entry(dir, Change::Set(name.to_owned(), id))
+        state.record_dir_change(dir, DirEntryChange::Set(name.to_owned(), id))
     }
     fn allocate(&self, file: BorrowedFd<'_>, offset: u64, len: u64) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.allocate(file, offset, len)?;
+        let mut state = self.count_change()?;
+        RealDisk.allocate(file, offset, len)?;
         // Only the length is in doubt: one byte at the end is enough to represent it.
-        state.wrote(file, offset + len - 1, vec![0])
+        state.record_write(file, offset + len - 1, vec![0])
     }
     fn write(&self, file: BorrowedFd<'_>, bytes: &[u8], offset: u64) -> nix::Result<usize> {
-        let mut state = self.change()?;
-        let written = Linux.write(file, bytes, offset)?;
-        state.wrote(file, offset, bytes[..written].to_vec())?;
+        let mut state = self.count_change()?;
+        let written = RealDisk.write(file, bytes, offset)?;
+        state.record_write(file, offset, bytes[..written].to_vec())?;
         Ok(written)
     }
     fn sync_data(&self, file: BorrowedFd<'_>) -> nix::Result<()> {
-        let mut state = self.change()?;
-        if let Node::File { durable, writes } = state.of(file)? {
+        let mut state = self.count_change()?;
+        if let PowerCutInode::File { durable, writes } = state.inode_mut(file)? {
             for (offset, bytes) in writes.drain(..) {
                 let end = offset as usize + bytes.len();
                 durable.resize(durable.len().max(end), 0);
@@ -229,31 +241,31 @@ impl Disk for PowerCut {
         Ok(())
     }
     fn sync_dir(&self, dir: BorrowedFd<'_>) -> nix::Result<()> {
-        let mut state = self.change()?;
-        if let Node::Dir { durable, changes, now } = state.of(dir)? {
+        let mut state = self.count_change()?;
+        if let PowerCutInode::Dir { durable, changes, now } = state.inode_mut(dir)? {
             durable.clone_from(now);
             changes.clear();
         }
         Ok(())
     }
     fn rename(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.rename(dir, from, to)?;
-        state.renamed(dir, from, to)
+        let mut state = self.count_change()?;
+        RealDisk.rename(dir, from, to)?;
+        state.record_rename(dir, from, to)
     }
     fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.rename_new(dir, from, to)?;
-        state.renamed(dir, from, to)
+        let mut state = self.count_change()?;
+        RealDisk.rename_new(dir, from, to)?;
+        state.record_rename(dir, from, to)
     }
     fn remove(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.remove(dir, name)?;
-        state.entry(dir, Change::Unset(name.to_owned()))
+        let mut state = self.count_change()?;
+        RealDisk.remove(dir, name)?;
+        state.record_dir_change(dir, DirEntryChange::Unset(name.to_owned()))
     }
     fn remove_dir(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
-        let mut state = self.change()?;
-        Linux.remove_dir(dir, name)?;
-        state.entry(dir, Change::Unset(name.to_owned()))
+        let mut state = self.count_change()?;
+        RealDisk.remove_dir(dir, name)?;
+        state.record_dir_change(dir, DirEntryChange::Unset(name.to_owned()))
     }
 }

@@ -1,7 +1,7 @@
 //! An opened directory. Operations are relative to its descriptor, so that moving or replacing its path
 //! meanwhile cannot redirect them.
 
-use super::{Disk, FileError, Linux, NewFile, Op, ReadFile, Reason, TMP_PREFIX};
+use super::{AtomicFile, DiskIo, FileError, FileErrorCause, FileOp, ReadOnlyFile, RealDisk, TMP_PREFIX};
 use nix::errno::Errno;
 use nix::sys::stat::{FileStat, SFlag};
 use std::ffi::{OsStr, OsString};
@@ -14,44 +14,44 @@ use std::sync::Arc;
 
 /// The type of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum DirEntryKind {
     File,
-    Dir,
+    OpenDir,
     /// Anything else; a symbolic link too.
     Other,
 }
 
 /// A directory entry.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Entry {
+pub struct OpenDirEntry {
     /// The name, never `.` or `..`.
     pub name: OsString,
 }
 
 #[derive(Debug)]
-struct Inner {
+struct OpenDirInner {
     fd: OwnedFd,
     path: PathBuf,
-    disk: Arc<dyn Disk>,
+    disk: Arc<dyn DiskIo>,
 }
 
 /// An open directory. Clones share the descriptor.
 #[derive(Clone, Debug)]
-pub struct Dir(Arc<Inner>);
+pub struct OpenDir(Arc<OpenDirInner>);
 
-impl Dir {
+impl OpenDir {
     /// Opens a directory by path, following symbolic links.
     ///
     /// # Errors
     /// When the path is missing, not a directory, or unreadable.
     pub fn open(path: &Path) -> Result<Self, FileError> {
-        Self::open_on(Arc::new(Linux), path)
+        Self::open_on(Arc::new(RealDisk), path)
     }
 
     /// Like [`OpenDir::open`], on `disk`, which is also used for everything opened through this directory.
-    pub fn open_on(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, FileError> {
-        let fd = disk.open_dir(path).map_err(|errno| FileError::os(Op::Open, path, errno))?;
-        Ok(Self(Arc::new(Inner { fd, path: path.to_owned(), disk })))
+    pub fn open_on(disk: Arc<dyn DiskIo>, path: &Path) -> Result<Self, FileError> {
+        let fd = disk.open_dir(path).map_err(|errno| FileError::os(FileOp::Open, path, errno))?;
+        Ok(Self(Arc::new(OpenDirInner { fd, path: path.to_owned(), disk })))
     }
 
     /// Creates a new directory, and syncs its parent to make the entry durable.
@@ -59,13 +59,13 @@ impl Dir {
     /// # Errors
     /// When the name is taken, the parent is missing, or any step fails.
     pub fn create_new(path: &Path, mode: u32) -> Result<Self, FileError> {
-        Self::create_new_on(Arc::new(Linux), path, mode)
+        Self::create_new_on(Arc::new(RealDisk), path, mode)
     }
 
     /// Like [`OpenDir::create_new`], on the given disk.
-    pub fn create_new_on(disk: Arc<dyn Disk>, path: &Path, mode: u32) -> Result<Self, FileError> {
-        let (parent, name) = Self::parent_on(disk, path)?;
-        let dir = parent.make_subdir(&name, mode)?;
+    pub fn create_new_on(disk: Arc<dyn DiskIo>, path: &Path, mode: u32) -> Result<Self, FileError> {
+        let (parent, name) = Self::open_parent_on(disk, path)?;
+        let dir = parent.create_subdir(&name, mode)?;
         parent.sync()?;
         Ok(dir)
     }
@@ -74,9 +74,13 @@ impl Dir {
     ///
     /// # Errors
     /// When `path` has no last name (`/`, `..`), or the directory cannot be opened.
-    pub fn parent_on(disk: Arc<dyn Disk>, path: &Path) -> Result<(Self, OsString), FileError> {
+    pub fn open_parent_on(disk: Arc<dyn DiskIo>, path: &Path) -> Result<(Self, OsString), FileError> {
         let Some(name) = path.file_name() else {
-            return Err(FileError { op: Op::Open, path: path.to_owned(), reason: Reason::BadName });
+            return Err(FileError {
+                op: FileOp::Open,
+                path: path.to_owned(),
+                reason: FileErrorCause::BadName,
+            });
         };
         let parent = match path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -92,13 +96,13 @@ impl Dir {
     }
 
     #[must_use]
-    pub fn disk(&self) -> &dyn Disk {
+    pub fn disk(&self) -> &dyn DiskIo {
         &*self.0.disk
     }
 
     /// A shared handle to the disk, for opening another directory.
     #[must_use]
-    pub fn shared_disk(&self) -> Arc<dyn Disk> {
+    pub fn shared_disk(&self) -> Arc<dyn DiskIo> {
         Arc::clone(&self.0.disk)
     }
 
@@ -113,11 +117,11 @@ impl Dir {
     /// # Errors
     /// When the entry is missing or not a directory.
     pub fn subdir(&self, name: impl AsRef<OsStr>) -> Result<Self, FileError> {
-        let name = self.component(Op::Open, name.as_ref())?;
+        let name = self.check_component(FileOp::Open, name.as_ref())?;
         let path = self.path_of(name);
         let opened = self.disk().open_subdir(self.as_fd(), name);
-        let fd = opened.map_err(|errno| FileError::os(Op::Open, &path, errno))?;
-        Ok(Self(Arc::new(Inner { fd, path, disk: Arc::clone(&self.0.disk) })))
+        let fd = opened.map_err(|errno| FileError::os(FileOp::Open, &path, errno))?;
+        Ok(Self(Arc::new(OpenDirInner { fd, path, disk: Arc::clone(&self.0.disk) })))
     }
 
     /// Creates and opens a subdirectory. The caller makes the entry durable with [`OpenDir::sync`] on this directory:
@@ -125,11 +129,11 @@ impl Dir {
     ///
     /// # Errors
     /// When the name is taken, or the directory cannot be created.
-    pub fn make_subdir(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<Self, FileError> {
-        let name = self.component(Op::MakeDir, name.as_ref())?;
+    pub fn create_subdir(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<Self, FileError> {
+        let name = self.check_component(FileOp::MakeDir, name.as_ref())?;
         self.disk()
             .make_dir(self.as_fd(), name, mode)
-            .map_err(|errno| FileError::os(Op::MakeDir, &self.path_of(name), errno))?;
+            .map_err(|errno| FileError::os(FileOp::MakeDir, &self.path_of(name), errno))?;
         self.subdir(name)
     }
 
@@ -137,15 +141,15 @@ impl Dir {
     ///
     /// # Errors
     /// When the subdirectory is missing and cannot be created.
-    pub fn subdir_or_make(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<Self, FileError> {
+    pub fn open_or_create_subdir(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<Self, FileError> {
         let name = name.as_ref();
         match self.subdir(name) {
             Err(error) if error.is_not_found() => {}
             other => return other,
         }
-        match self.make_subdir(name, mode) {
+        match self.create_subdir(name, mode) {
             // The process that created it may not have synced the entry yet, so it is synced here too.
-            Err(error) if error.is_exists() => {}
+            Err(error) if error.is_already_exists() => {}
             other => {
                 let dir = other?;
                 self.sync()?;
@@ -158,20 +162,20 @@ impl Dir {
 
     /// Makes the directory's entries durable.
     pub fn sync(&self) -> Result<(), FileError> {
-        self.disk().sync_dir(self.as_fd()).map_err(|errno| FileError::os(Op::SyncDir, self.path(), errno))
+        self.disk().sync_dir(self.as_fd()).map_err(|errno| FileError::os(FileOp::SyncDir, self.path(), errno))
     }
 
     /// The directory's entries, sorted bytewise by name.
-    pub fn list(&self) -> Result<Vec<Entry>, FileError> {
+    pub fn list(&self) -> Result<Vec<OpenDirEntry>, FileError> {
         let names = self.disk().list(self.as_fd());
-        let names = names.map_err(|errno| FileError::os(Op::List, self.path(), errno))?;
-        let mut entries: Vec<_> = names.into_iter().map(|name| Entry { name }).collect();
+        let names = names.map_err(|errno| FileError::os(FileOp::List, self.path(), errno))?;
+        let mut entries: Vec<_> = names.into_iter().map(|name| OpenDirEntry { name }).collect();
         entries.sort();
         Ok(entries)
     }
 
     /// The type of an entry; `None` when there is none. Symbolic links are not followed.
-    pub fn kind(&self, name: impl AsRef<OsStr>) -> Result<Option<Kind>, FileError> {
+    pub fn kind(&self, name: impl AsRef<OsStr>) -> Result<Option<DirEntryKind>, FileError> {
         Ok(self.stat(name.as_ref())?.map(|stat| kind_of(&stat)))
     }
 
@@ -182,11 +186,11 @@ impl Dir {
 
     /// The stat(2) data of an entry; `None` when there is none. Symbolic links are not followed.
     pub fn stat(&self, name: &OsStr) -> Result<Option<FileStat>, FileError> {
-        let name = self.component(Op::Open, name)?;
+        let name = self.check_component(FileOp::Open, name)?;
         match self.disk().stat_at(self.as_fd(), name) {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::ENOENT) => Ok(None),
-            Err(errno) => Err(FileError::os(Op::Stat, &self.path_of(name), errno)),
+            Err(errno) => Err(FileError::os(FileOp::Stat, &self.path_of(name), errno)),
         }
     }
 
@@ -194,9 +198,9 @@ impl Dir {
     ///
     /// # Errors
     /// When the file is missing, not a regular file, or unreadable.
-    pub fn open_file(&self, name: impl AsRef<OsStr>) -> Result<ReadFile, FileError> {
-        let name = self.component(Op::Open, name.as_ref())?;
-        ReadFile::open(self, name)
+    pub fn open_file(&self, name: impl AsRef<OsStr>) -> Result<ReadOnlyFile, FileError> {
+        let name = self.check_component(FileOp::Open, name.as_ref())?;
+        ReadOnlyFile::open(self, name)
     }
 
     /// Truncates an existing regular file, or extends it with zeros; a symbolic link is not followed. The
@@ -205,12 +209,12 @@ impl Dir {
     /// # Errors
     /// When the file is missing, not a regular file, or not writable.
     pub fn set_len(&self, name: impl AsRef<OsStr>, len_bytes: u64) -> Result<(), FileError> {
-        let name = self.component(Op::SetLen, name.as_ref())?;
+        let name = self.check_component(FileOp::SetLen, name.as_ref())?;
         let path = self.path_of(name);
-        let failed = |errno| FileError::os(Op::SetLen, &path, errno);
+        let failed = |errno| FileError::os(FileOp::SetLen, &path, errno);
         let fd = self.disk().open_to_write(self.as_fd(), name).map_err(failed)?;
-        if kind_of(&self.disk().stat(fd.as_fd()).map_err(failed)?) != Kind::File {
-            return Err(FileError { op: Op::SetLen, path, reason: Reason::NotRegular });
+        if kind_of(&self.disk().stat(fd.as_fd()).map_err(failed)?) != DirEntryKind::File {
+            return Err(FileError { op: FileOp::SetLen, path, reason: FileErrorCause::NotRegular });
         }
         self.disk().set_len(fd.as_fd(), len_bytes).map_err(failed)
     }
@@ -224,15 +228,15 @@ impl Dir {
         let file = self.open_file(name)?;
         let bytes = file.len_bytes();
         if bytes > bytes_max {
-            let reason = Reason::TooLarge { bytes, bytes_max };
-            return Err(FileError { op: Op::Read, path: file.path().to_owned(), reason });
+            let reason = FileErrorCause::TooLarge { bytes, bytes_max };
+            return Err(FileError { op: FileOp::Read, path: file.path().to_owned(), reason });
         }
-        file.read_front(bytes)
+        file.read_prefix(bytes)
     }
 
     /// Starts a new file under a temporary name; see [`AtomicFile`].
-    pub fn new_file(&self, mode: u32) -> Result<NewFile, FileError> {
-        NewFile::begin(self.clone(), mode)
+    pub fn new_file(&self, mode: u32) -> Result<AtomicFile, FileError> {
+        AtomicFile::create_in(self.clone(), mode)
     }
 
     /// Writes a new file of mode 0600 and durably replaces `name` with it; on failure the old file stays.
@@ -248,7 +252,7 @@ impl Dir {
         let mut buffered = std::io::BufWriter::with_capacity(1 << 16, &mut file);
         write(&mut buffered)
             .and_then(|()| buffered.flush())
-            .map_err(|error| FileError::io(Op::Write, &self.path_of(name.as_ref()), error))?;
+            .map_err(|error| FileError::io(FileOp::Write, &self.path_of(name.as_ref()), error))?;
         drop(buffered);
         file.commit(name)
     }
@@ -259,20 +263,20 @@ impl Dir {
     /// # Errors
     /// When the name is taken, or the file cannot be created.
     pub fn create_file(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<File, FileError> {
-        let name = self.component(Op::Create, name.as_ref())?;
+        let name = self.check_component(FileOp::Create, name.as_ref())?;
         self.disk()
             .create(self.as_fd(), name, mode)
             .map(File::from)
-            .map_err(|errno| FileError::os(Op::Create, &self.path_of(name), errno))
+            .map_err(|errno| FileError::os(FileOp::Create, &self.path_of(name), errno))
     }
 
     /// Removes a file; `false` when there is none. Not durable before [`OpenDir::sync`].
     pub fn remove(&self, name: impl AsRef<OsStr>) -> Result<bool, FileError> {
-        let name = self.component(Op::Remove, name.as_ref())?;
+        let name = self.check_component(FileOp::Remove, name.as_ref())?;
         match self.disk().remove(self.as_fd(), name) {
             Ok(()) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
-            Err(errno) => Err(FileError::os(Op::Remove, &self.path_of(name), errno)),
+            Err(errno) => Err(FileError::os(FileOp::Remove, &self.path_of(name), errno)),
         }
     }
 
@@ -281,11 +285,11 @@ impl Dir {
     /// # Errors
     /// When the directory is not empty, or cannot be removed.
     pub fn remove_subdir(&self, name: impl AsRef<OsStr>) -> Result<bool, FileError> {
-        let name = self.component(Op::RemoveDir, name.as_ref())?;
+        let name = self.check_component(FileOp::RemoveDir, name.as_ref())?;
         match self.disk().remove_dir(self.as_fd(), name) {
             Ok(()) => Ok(true),
             Err(Errno::ENOENT) => Ok(false),
-            Err(errno) => Err(FileError::os(Op::RemoveDir, &self.path_of(name), errno)),
+            Err(errno) => Err(FileError::os(FileOp::RemoveDir, &self.path_of(name), errno)),
         }
     }
 
@@ -294,11 +298,11 @@ impl Dir {
     ///
     /// # Errors
     /// When the directory cannot be listed, or a name cannot be removed.
-    pub fn sweep_tmp(&self) -> Result<usize, FileError> {
+    pub fn remove_temp_files(&self) -> Result<usize, FileError> {
         let mut swept = 0;
         for entry in self.list()? {
-            let ours = entry.name.as_bytes().starts_with(TMP_PREFIX.as_bytes());
-            if ours && self.kind(&entry.name)? == Some(Kind::File) && self.remove(&entry.name)? {
+            let is_temp = entry.name.as_bytes().starts_with(TMP_PREFIX.as_bytes());
+            if is_temp && self.kind(&entry.name)? == Some(DirEntryKind::File) && self.remove(&entry.name)? {
                 swept += 1;
             }
         }
@@ -306,24 +310,24 @@ impl Dir {
     }
 
     /// Returns `name` if it is a single path component.
-    pub(crate) fn component<'a>(&self, op: Op, name: &'a OsStr) -> Result<&'a OsStr, FileError> {
+    pub(crate) fn check_component<'a>(&self, op: FileOp, name: &'a OsStr) -> Result<&'a OsStr, FileError> {
         let bytes = name.as_bytes();
         if bytes.is_empty() || bytes.contains(&b'/') || bytes == b"." || bytes == b".." {
-            return Err(FileError { op, path: self.path_of(name), reason: Reason::BadName });
+            return Err(FileError { op, path: self.path_of(name), reason: FileErrorCause::BadName });
         }
         Ok(name)
     }
 }
 
-pub(super) fn kind_of(stat: &FileStat) -> Kind {
+pub(super) fn kind_of(stat: &FileStat) -> DirEntryKind {
     match SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT {
-        SFlag::S_IFREG => Kind::File,
-        SFlag::S_IFDIR => Kind::Dir,
-        _ => Kind::Other,
+        SFlag::S_IFREG => DirEntryKind::File,
+        SFlag::S_IFDIR => DirEntryKind::OpenDir,
+        _ => DirEntryKind::Other,
     }
 }
 
-impl AsFd for Dir {
+impl AsFd for OpenDir {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.fd.as_fd()
     }

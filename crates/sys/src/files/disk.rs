@@ -1,7 +1,7 @@
 //! The interface between dc and the disk: every system call that reads or changes a file system. [`RealDisk`] makes the
 //! calls; the fakes for tests wrap it and inject failures.
 
-use super::Locked;
+use super::LockedFile;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags};
 use nix::sys::stat::{FileStat, Mode};
@@ -22,7 +22,7 @@ const OPEN_DIR: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O
 /// # Errors
 /// Every method returns the call's errno. Only the caller retries, after `EINTR`, where that is safe.
 #[allow(clippy::missing_errors_doc)] // Said once, above.
-pub trait Disk: Send + Sync + fmt::Debug {
+pub trait DiskIo: Send + Sync + fmt::Debug {
     /// Makes a new file, for reading and writing; never opens one that exists.
     fn create(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
         let flags = OFlag::O_RDWR | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -40,18 +40,18 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Reserves blocks for `len` bytes from `offset` on, so that writing them cannot fail for want of space.
     fn allocate(&self, file: BorrowedFd<'_>, offset: u64, len: u64) -> nix::Result<()> {
-        let (offset, len) = (to_off(offset)?, to_off(len)?);
+        let (offset, len) = (to_off_t(offset)?, to_off_t(len)?);
         nix::fcntl::posix_fallocate(file, offset, len)
     }
 
     /// Truncates a file to `len` bytes, or extends it with zeros.
     fn set_len(&self, file: BorrowedFd<'_>, len: u64) -> nix::Result<()> {
-        nix::unistd::ftruncate(file, to_off(len)?)
+        nix::unistd::ftruncate(file, to_off_t(len)?)
     }
 
     /// Writes some of `bytes` at `offset`; returns how many.
     fn write(&self, file: BorrowedFd<'_>, bytes: &[u8], offset: u64) -> nix::Result<usize> {
-        nix::sys::uio::pwrite(file, bytes, to_off(offset)?)
+        nix::sys::uio::pwrite(file, bytes, to_off_t(offset)?)
     }
 
     /// Makes a file's data, and what is needed to read them, durable.
@@ -123,8 +123,8 @@ pub trait Disk: Send + Sync + fmt::Debug {
     }
 
     /// Takes an exclusive lock on a file; never waits. On failure returns the file with the errno.
-    fn lock(&self, file: OwnedFd) -> Result<Locked, (File, Errno)> {
-        Locked::alone(file.into())
+    fn lock(&self, file: OwnedFd) -> Result<LockedFile, (File, Errno)> {
+        LockedFile::try_exclusive(file.into())
     }
 
     /// The stat(2) data of an open file.
@@ -139,7 +139,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
     /// Reads some bytes at `offset`; returns how many, 0 at the end of the file.
     fn read(&self, file: BorrowedFd<'_>, out: &mut [u8], offset: u64) -> nix::Result<usize> {
-        nix::sys::uio::pread(file, out, to_off(offset)?)
+        nix::sys::uio::pread(file, out, to_off_t(offset)?)
     }
 
     /// The names in a directory, in no order, without `.` and `..`.
@@ -159,10 +159,10 @@ pub trait Disk: Send + Sync + fmt::Debug {
 }
 
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Linux;
+pub struct RealDisk;
 
-impl Disk for Linux {}
+impl DiskIo for RealDisk {}
 
-fn to_off(value: u64) -> nix::Result<nix::libc::off_t> {
+fn to_off_t(value: u64) -> nix::Result<nix::libc::off_t> {
     value.try_into().map_err(|_| Errno::EFBIG)
 }

@@ -1,6 +1,6 @@
 //! Errors of file operations, each in one line: the operation, the path, the reason, and a remedy.
 
-use super::shown;
+use super::escaped;
 use nix::errno::Errno;
 use std::fmt;
 use std::io;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// An operation on a file or directory; each is one system call of a [`super::DiskIo`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Op {
+pub enum FileOp {
     Open,
     Read,
     /// stat(2) of a name or an open file.
@@ -34,9 +34,9 @@ pub enum Op {
     Lock,
 }
 
-impl Op {
+impl FileOp {
     /// The verb for "cannot …" messages.
-    fn text(self) -> &'static str {
+    fn verb(self) -> &'static str {
         match self {
             Self::Open => "open",
             Self::Read => "read",
@@ -59,7 +59,7 @@ impl Op {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum FileErrorCause {
     Os(Errno),
     /// The entry is a directory, device, pipe or symbolic link, but a regular file is required.
     NotRegular,
@@ -70,7 +70,7 @@ pub enum Reason {
         bytes_max: u64,
     },
     /// The file shrank after it was opened.
-    Shorter,
+    Truncated,
     /// A name with a slash, an empty one, `.` or `..`, where one component is meant.
     BadName,
     /// The code that produced the content failed for a reason of its own.
@@ -81,27 +81,29 @@ pub enum Reason {
 /// a failure, and is not tried again.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileError {
-    pub op: Op,
+    pub op: FileOp,
     /// The affected path, as the user would write it.
     pub path: PathBuf,
-    pub reason: Reason,
+    pub reason: FileErrorCause,
 }
 
 impl FileError {
     #[must_use]
-    pub fn os(op: Op, path: &Path, errno: Errno) -> Self {
-        Self { op, path: path.to_owned(), reason: Reason::Os(errno) }
+    pub fn os(op: FileOp, path: &Path, errno: Errno) -> Self {
+        Self { op, path: path.to_owned(), reason: FileErrorCause::Os(errno) }
     }
 
     /// Converts an error of the standard library; a [`FileError`] wrapped in it is returned as it was.
     #[must_use]
-    pub fn io(op: Op, path: &Path, error: io::Error) -> Self {
+    pub fn io(op: FileOp, path: &Path, error: io::Error) -> Self {
         if let Some(errno) = error.raw_os_error() {
             return Self::os(op, path, Errno::from_raw(errno));
         }
         match error.downcast::<Self>() {
             Ok(inner) => inner,
-            Err(error) => Self { op, path: path.to_owned(), reason: Reason::Source(error.to_string()) },
+            Err(error) => {
+                Self { op, path: path.to_owned(), reason: FileErrorCause::Source(error.to_string()) }
+            }
         }
     }
 
@@ -109,7 +111,7 @@ impl FileError {
     #[must_use]
     pub fn errno(&self) -> Option<Errno> {
         match self.reason {
-            Reason::Os(errno) => Some(errno),
+            FileErrorCause::Os(errno) => Some(errno),
             _ => None,
         }
     }
@@ -122,13 +124,13 @@ impl FileError {
 
     /// Whether the cause is that the name already exists.
     #[must_use]
-    pub fn is_exists(&self) -> bool {
+    pub fn is_already_exists(&self) -> bool {
         self.errno() == Some(Errno::EEXIST)
     }
 
     /// Whether the cause is a full disk or an exhausted quota.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub fn is_disk_full(&self) -> bool {
         matches!(self.errno(), Some(Errno::ENOSPC | Errno::EDQUOT))
     }
 
@@ -143,7 +145,7 @@ impl FileError {
             Errno::EFBIG => "it would grow beyond the largest file allowed there (see ulimit -f)",
             Errno::EMFILE => "raise the limit on open files (ulimit -n)",
             Errno::ELOOP => "symbolic links are not followed here",
-            Errno::ENOSYS | Errno::EOPNOTSUPP | Errno::ENOLCK if self.op == Op::Lock => {
+            Errno::ENOSYS | Errno::EOPNOTSUPP | Errno::ENOLCK if self.op == FileOp::Lock => {
                 "that file system has no locks: mount it with -o flock if it is Lustre, or choose a directory on another"
             }
             _ => return None,
@@ -153,16 +155,16 @@ impl FileError {
 
 impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot {} {}: ", self.op.text(), shown(&self.path))?;
+        write!(f, "cannot {} {}: ", self.op.verb(), escaped(&self.path))?;
         match &self.reason {
-            Reason::Os(errno) => f.write_str(errno.desc())?,
-            Reason::NotRegular => f.write_str("it is not a regular file")?,
-            Reason::TooLarge { bytes, bytes_max } => {
+            FileErrorCause::Os(errno) => f.write_str(errno.desc())?,
+            FileErrorCause::NotRegular => f.write_str("it is not a regular file")?,
+            FileErrorCause::TooLarge { bytes, bytes_max } => {
                 write!(f, "it has {bytes} bytes; the limit is {bytes_max}")?;
             }
-            Reason::Shorter => f.write_str("it was truncated while it was read")?,
-            Reason::BadName => f.write_str("that is not the name of a file in a directory")?,
-            Reason::Source(text) => write!(f, "{}", shown(text))?,
+            FileErrorCause::Truncated => f.write_str("it was truncated while it was read")?,
+            FileErrorCause::BadName => f.write_str("that is not the name of a file in a directory")?,
+            FileErrorCause::Source(text) => write!(f, "{}", escaped(text))?,
         }
         self.remedy().map_or(Ok(()), |remedy| write!(f, " ({remedy})"))
     }
@@ -181,17 +183,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_says_what_where_why_and_what_helps() {
-        let full = FileError::os(Op::Write, Path::new("/s\n/x"), Errno::ENOSPC);
+    fn message_has_operation_path_cause_and_remedy() {
+        let full = FileError::os(FileOp::Write, Path::new("/s\n/x"), Errno::ENOSPC);
         assert_eq!(
             full.to_string(),
             "cannot write /s\\n/x: No space left on device \
              (free some space on that file system, or choose a directory on another)"
         );
-        let lustre = FileError::os(Op::Lock, Path::new("/lustre/job/lock"), Errno::ENOSYS);
+        let lustre = FileError::os(FileOp::Lock, Path::new("/lustre/job/lock"), Errno::ENOSYS);
         assert!(lustre.to_string().contains("mount it with -o flock"), "{lustre}");
-        assert!(full.is_full());
-        let back = FileError::io(Op::Rename, Path::new("y"), io::Error::from(full.clone()));
+        assert!(full.is_disk_full());
+        let back = FileError::io(FileOp::Rename, Path::new("y"), io::Error::from(full.clone()));
         assert_eq!(back, full, "wrapped for the standard library and back");
     }
 }

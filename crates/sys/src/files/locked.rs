@@ -7,25 +7,25 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// A file that stays locked until dropped.
 #[derive(Debug)]
-pub struct Locked(File);
+pub struct LockedFile(File);
 
-impl Locked {
+impl LockedFile {
     /// Takes an exclusive lock; never waits.
     ///
     /// # Errors
     /// Returns the file with the errno: `EWOULDBLOCK` if another process holds a lock.
-    pub fn alone(file: File) -> Result<Self, (File, Errno)> {
+    pub fn try_exclusive(file: File) -> Result<Self, (File, Errno)> {
         let taken = file.try_lock();
-        Self::of(file, taken)
+        Self::from_lock_result(file, taken)
     }
 
     /// Takes a shared lock; never waits.
-    pub fn shared(file: File) -> Result<Self, (File, Errno)> {
+    pub fn try_shared(file: File) -> Result<Self, (File, Errno)> {
         let taken = file.try_lock_shared();
-        Self::of(file, taken)
+        Self::from_lock_result(file, taken)
     }
 
-    fn of(file: File, taken: Result<(), TryLockError>) -> Result<Self, (File, Errno)> {
+    fn from_lock_result(file: File, taken: Result<(), TryLockError>) -> Result<Self, (File, Errno)> {
         match taken {
             Ok(()) => Ok(Self(file)),
             Err(TryLockError::WouldBlock) => Err((file, Errno::EWOULDBLOCK)),
@@ -36,14 +36,14 @@ impl Locked {
     }
 }
 
-impl Drop for Locked {
+impl Drop for LockedFile {
     fn drop(&mut self) {
         // Closing alone is not enough: a process that is being started may keep the file open until its exec.
         let _ = self.0.unlock();
     }
 }
 
-impl AsFd for Locked {
+impl AsFd for LockedFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

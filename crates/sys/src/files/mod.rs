@@ -19,15 +19,15 @@ mod read_file;
 mod space;
 mod unfinished;
 
-pub use appended::Appended;
-pub use dc_model::shown::{Shown, shown};
-pub use dir::{Dir, Entry, Kind};
-pub use disk::{Disk, Linux};
-pub use error::{FileError, Op, Reason};
-pub use locked::Locked;
-pub use new_file::NewFile;
-pub use read_file::ReadFile;
-pub use space::{Sampler, used_percent};
+pub use appended::AppendOnlyFile;
+pub use dc_model::shown::{EscapedText, escaped};
+pub use dir::{DirEntryKind, OpenDir, OpenDirEntry};
+pub use disk::{DiskIo, RealDisk};
+pub use error::{FileError, FileErrorCause, FileOp};
+pub use locked::LockedFile;
+pub use new_file::AtomicFile;
+pub use read_file::ReadOnlyFile;
+pub use space::{BackgroundSampler, used_percent};
 
 /// Prefix of the names of unfinished files. They are never read; a crash may leave some.
 pub const TMP_PREFIX: &str = ".tmp-";

@@ -2,7 +2,7 @@
 //! and an earlier end is an error, never a shorter file.
 
 use super::dir::kind_of;
-use super::{Dir, FileError, Kind, Op, Reason};
+use super::{DirEntryKind, FileError, FileErrorCause, FileOp, OpenDir};
 use nix::errno::Errno;
 use nix::sys::stat::FileStat;
 use std::ffi::OsStr;
@@ -10,32 +10,32 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 #[derive(Debug)]
-pub struct ReadFile {
-    dir: Dir,
+pub struct ReadOnlyFile {
+    dir: OpenDir,
     fd: OwnedFd,
     path: PathBuf,
     stat: FileStat,
 }
 
-impl ReadFile {
+impl ReadOnlyFile {
     /// Wraps a file opened elsewhere, such as by another process; `named` is its path for messages.
-    pub fn of(dir: &Dir, file: std::fs::File, named: &Path) -> Result<Self, FileError> {
+    pub fn from_file(dir: &OpenDir, file: std::fs::File, named: &Path) -> Result<Self, FileError> {
         let (fd, path) = (OwnedFd::from(file), named.to_owned());
-        let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| FileError::os(Op::Open, &path, errno))?;
-        if kind_of(&stat) != Kind::File {
-            return Err(FileError { op: Op::Open, path, reason: Reason::NotRegular });
+        let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| FileError::os(FileOp::Open, &path, errno))?;
+        if kind_of(&stat) != DirEntryKind::File {
+            return Err(FileError { op: FileOp::Open, path, reason: FileErrorCause::NotRegular });
         }
         Ok(Self { dir: dir.clone(), fd, path, stat })
     }
 
     /// Opens a name in `dir`, one component.
-    pub(super) fn open(dir: &Dir, name: &OsStr) -> Result<Self, FileError> {
+    pub(super) fn open(dir: &OpenDir, name: &OsStr) -> Result<Self, FileError> {
         let path = dir.path_of(name);
         let failed = |op, errno| FileError::os(op, &path, errno);
-        let fd = dir.disk().open(dir.as_fd(), name).map_err(|errno| failed(Op::Open, errno))?;
-        let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| failed(Op::Stat, errno))?;
-        if kind_of(&stat) != Kind::File {
-            return Err(FileError { op: Op::Open, path, reason: Reason::NotRegular });
+        let fd = dir.disk().open(dir.as_fd(), name).map_err(|errno| failed(FileOp::Open, errno))?;
+        let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| failed(FileOp::Stat, errno))?;
+        if kind_of(&stat) != DirEntryKind::File {
+            return Err(FileError { op: FileOp::Open, path, reason: FileErrorCause::NotRegular });
         }
         Ok(Self { dir: dir.clone(), fd, path, stat })
     }
@@ -67,24 +67,24 @@ impl ReadFile {
     /// # Errors
     /// When the file cannot be read; [`FileErrorCause::Truncated`] when it ends too early.
     pub fn read_exact_at(&self, out: &mut [u8], at: u64) -> Result<(), FileError> {
-        let failed = |reason| FileError { op: Op::Read, path: self.path.clone(), reason };
+        let failed = |reason| FileError { op: FileOp::Read, path: self.path.clone(), reason };
         let mut filled = 0;
         while let Some(rest) = out.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match self.dir.disk().read(self.fd.as_fd(), rest, at + filled as u64) {
-                Ok(0) => return Err(failed(Reason::Shorter)),
+                Ok(0) => return Err(failed(FileErrorCause::Truncated)),
                 Ok(n) => filled += n,
                 Err(Errno::EINTR) => {}
-                Err(errno) => return Err(failed(Reason::Os(errno))),
+                Err(errno) => return Err(failed(FileErrorCause::Os(errno))),
             }
         }
         Ok(())
     }
 
     /// Reads the first `bytes` bytes, or the whole file if it is shorter.
-    pub fn read_front(&self, bytes: u64) -> Result<Vec<u8>, FileError> {
+    pub fn read_prefix(&self, bytes: u64) -> Result<Vec<u8>, FileError> {
         let mut out = Vec::new();
         let bytes = usize::try_from(bytes.min(self.len_bytes())).unwrap_or(usize::MAX);
-        let no_memory = |_| FileError::os(Op::Read, &self.path, Errno::ENOMEM);
+        let no_memory = |_| FileError::os(FileOp::Read, &self.path, Errno::ENOMEM);
         out.try_reserve_exact(bytes).map_err(no_memory)?;
         // Without optimisation `resize` fills byte by byte, which takes 0.1 s for a journal's segment.
         static ZEROS: [u8; 4096] = [0; 4096];
@@ -96,7 +96,7 @@ impl ReadFile {
     }
 }
 
-impl AsFd for ReadFile {
+impl AsFd for ReadOnlyFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }

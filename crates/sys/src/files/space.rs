@@ -22,9 +22,9 @@ fn percent(used: u64, available: u64) -> u8 {
 
 /// The newest result of a measurement that a thread repeats, so that a hanging file system stops no loop.
 #[derive(Clone, Debug)]
-pub struct Sampler<T>(Arc<Mutex<Option<T>>>);
+pub struct BackgroundSampler<T>(Arc<Mutex<Option<T>>>);
 
-impl<T: Copy + Send + 'static> Sampler<T> {
+impl<T: Copy + Send + 'static> BackgroundSampler<T> {
     /// The thread ends after the last clone is dropped.
     pub fn start(interval: Duration, measure: impl Fn() -> T + Send + 'static) -> Self {
         let newest = Arc::new(Mutex::new(None));
@@ -41,7 +41,7 @@ impl<T: Copy + Send + 'static> Sampler<T> {
 
     /// `None` until the first result.
     #[must_use]
-    pub fn get(&self) -> Option<T> {
+    pub fn latest(&self) -> Option<T> {
         *self.0.lock().ok()?
     }
 }
@@ -49,7 +49,7 @@ impl<T: Copy + Send + 'static> Sampler<T> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn shares_are_rounded_up() {
+    fn used_percent_is_rounded_up() {
         let cases = [(0, 0), (0, 9), (891, 109), (9, 0), (u64::MAX, u64::MAX)];
         assert_eq!(cases.map(|(used, available)| super::percent(used, available)), [0, 1, 90, 100, 50]);
     }

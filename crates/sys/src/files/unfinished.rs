@@ -1,7 +1,7 @@
 //! The temporary file beside a target outside any spool, such as a merged file. Its name is derived from the target's, and
 //! it is locked while it is written. So the next writer of the target recognises what a killed process left, and removes it.
 
-use super::{Dir, Locked, TMP_PREFIX};
+use super::{LockedFile, OpenDir, TMP_PREFIX};
 use nix::errno::Errno;
 use std::ffi::{OsStr, OsString};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,30 +13,38 @@ const TRIES_MAX: u32 = 16;
 
 /// A temporary file beside its target, open for writing.
 #[derive(Debug)]
-pub(super) struct Begun {
+pub(super) struct TargetTempFile {
     pub tmp: OsString,
     pub fd: OwnedFd,
     /// None where the file system has no locks; there a killed writer's file is never removed.
-    pub lock: Option<Locked>,
+    pub lock: Option<LockedFile>,
 }
 
 /// Creates the temporary file for a target in `dir`. None: another process is writing the same target, or has left a file
 /// that cannot be removed; the caller then takes a random name.
-pub(super) fn begin(dir: &Dir, target: &OsStr, mode: u32) -> nix::Result<Option<Begun>> {
+pub(super) fn create_for_target(
+    dir: &OpenDir,
+    target: &OsStr,
+    mode: u32,
+) -> nix::Result<Option<TargetTempFile>> {
     let tmp = OsString::from(format!("{TMP_PREFIX}{:016x}", xxh3_64(target.as_bytes())));
     for _ in 0..TRIES_MAX {
         match dir.disk().create(dir.as_fd(), &tmp, mode) {
             Ok(fd) => match try_claim(dir, &tmp, &fd) {
-                Ok(Claim::Locked(lock)) => return Ok(Some(Begun { tmp, fd, lock: Some(lock) })),
-                Ok(Claim::Lockless) => return Ok(Some(Begun { tmp, fd, lock: None })),
-                Ok(Claim::Gone) => {}
+                Ok(TempFileClaim::Locked(lock)) => {
+                    return Ok(Some(TargetTempFile { tmp, fd, lock: Some(lock) }));
+                }
+                Ok(TempFileClaim::LocksUnsupported) => {
+                    return Ok(Some(TargetTempFile { tmp, fd, lock: None }));
+                }
+                Ok(TempFileClaim::Gone) => {}
                 Err(errno) => {
                     // The first error is the one to report.
                     let _ = dir.disk().remove(dir.as_fd(), &tmp);
                     return Err(errno);
                 }
             },
-            Err(Errno::EEXIST) if !try_remove_left(dir, &tmp) => return Ok(None),
+            Err(Errno::EEXIST) if !try_remove_leftover(dir, &tmp) => return Ok(None),
             Err(Errno::EEXIST) => {}
             Err(errno) => return Err(errno),
         }
@@ -46,24 +54,25 @@ pub(super) fn begin(dir: &Dir, target: &OsStr, mode: u32) -> nix::Result<Option<
 
 /// The outcome of locking a file that was just created.
 #[derive(Debug)]
-enum Claim {
-    Locked(Locked),
-    Lockless,
+enum TempFileClaim {
+    Locked(LockedFile),
+    LocksUnsupported,
     /// Another writer mistook the file for a leftover before it was locked, and removed it.
     Gone,
 }
 
-fn try_claim(dir: &Dir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<Claim> {
-    let twin = fd.try_clone().map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
-    match dir.disk().lock(twin) {
-        Ok(lock) if is_named(dir, tmp, fd.as_fd())? => Ok(Claim::Locked(lock)),
-        Ok(_) | Err((_, Errno::EWOULDBLOCK)) => Ok(Claim::Gone),
-        Err(_) => Ok(Claim::Lockless),
+fn try_claim(dir: &OpenDir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<TempFileClaim> {
+    let duplicate =
+        fd.try_clone().map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
+    match dir.disk().lock(duplicate) {
+        Ok(lock) if still_has_name(dir, tmp, fd.as_fd())? => Ok(TempFileClaim::Locked(lock)),
+        Ok(_) | Err((_, Errno::EWOULDBLOCK)) => Ok(TempFileClaim::Gone),
+        Err(_) => Ok(TempFileClaim::LocksUnsupported),
     }
 }
 
 /// Removes a killed writer's file. Returns `false` if it is still being written, or cannot be removed.
-fn try_remove_left(dir: &Dir, tmp: &OsStr) -> bool {
+fn try_remove_leftover(dir: &OpenDir, tmp: &OsStr) -> bool {
     let disk = dir.disk();
     let old = match disk.open_to_write(dir.as_fd(), tmp) {
         Ok(old) => old,
@@ -71,7 +80,7 @@ fn try_remove_left(dir: &Dir, tmp: &OsStr) -> bool {
     };
     // Other writers remove or rename the file only while they hold this lock.
     let Ok(lock) = disk.lock(old) else { return false };
-    match is_named(dir, tmp, lock.as_fd()) {
+    match still_has_name(dir, tmp, lock.as_fd()) {
         Ok(true) => disk.remove(dir.as_fd(), tmp).is_ok(),
         Ok(false) => true,
         Err(_) => false,
@@ -79,7 +88,7 @@ fn try_remove_left(dir: &Dir, tmp: &OsStr) -> bool {
 }
 
 /// Whether an open file still has that name.
-fn is_named(dir: &Dir, name: &OsStr, file: BorrowedFd<'_>) -> nix::Result<bool> {
+fn still_has_name(dir: &OpenDir, name: &OsStr, file: BorrowedFd<'_>) -> nix::Result<bool> {
     let open = dir.disk().stat(file)?;
     match dir.disk().stat_at(dir.as_fd(), name) {
         Ok(named) => Ok((open.st_dev, open.st_ino) == (named.st_dev, named.st_ino)),
@@ -91,7 +100,7 @@ fn is_named(dir: &Dir, name: &OsStr, file: BorrowedFd<'_>) -> nix::Result<bool> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::NewFile;
+    use crate::files::AtomicFile;
     use std::path::Path;
 
     fn names(dir: &Path) -> Vec<OsString> {
@@ -104,7 +113,7 @@ mod tests {
     fn the_next_writer_removes_a_killed_writers_file() {
         let tmp = tempfile::tempdir().unwrap();
         let target = tmp.path().join("sst.npy");
-        let mut killed = NewFile::at_target(&target).unwrap();
+        let mut killed = AtomicFile::for_target(&target).unwrap();
         killed.append(b"half").unwrap();
         // As after a kill: the name stays, the lock does not.
         let left = names(tmp.path());
@@ -113,7 +122,7 @@ mod tests {
         std::fs::rename(tmp.path().join("copy"), tmp.path().join(&left[0])).unwrap();
         assert_eq!(names(tmp.path()), left);
 
-        let mut next = NewFile::at_target(&target).unwrap();
+        let mut next = AtomicFile::for_target(&target).unwrap();
         next.append(b"whole").unwrap();
         next.commit_target().unwrap();
         assert_eq!(names(tmp.path()), ["sst.npy"]);
@@ -121,10 +130,11 @@ mod tests {
     }
 
     #[test]
-    fn two_writers_at_once_have_files_of_their_own() {
+    fn concurrent_writers_use_separate_temp_files() {
         let tmp = tempfile::tempdir().unwrap();
         let target = tmp.path().join("all");
-        let (mut one, mut two) = (NewFile::at_target(&target).unwrap(), NewFile::at_target(&target).unwrap());
+        let (mut one, mut two) =
+            (AtomicFile::for_target(&target).unwrap(), AtomicFile::for_target(&target).unwrap());
         one.append(b"one").unwrap();
         two.append(b"two").unwrap();
         assert_eq!(names(tmp.path()).len(), 2);
@@ -135,14 +145,14 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_leave_one_whole_file() {
+    fn many_concurrent_writers_leave_one_complete_file() {
         let tmp = tempfile::tempdir().unwrap();
         let target = &tmp.path().join("all");
         std::thread::scope(|scope| {
             for writer in 0..4u8 {
                 scope.spawn(move || {
                     for _ in 0..200 {
-                        let mut file = NewFile::at_target(target).unwrap();
+                        let mut file = AtomicFile::for_target(target).unwrap();
                         file.append(&[writer; 100]).unwrap();
                         file.commit_target().unwrap();
                     }

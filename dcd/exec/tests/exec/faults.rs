@@ -2,18 +2,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{ANN, Came, DC, Host, host, start};
-use dc_exec::{Request, Stage, Told};
+use crate::harness::{ANN, DC, DcExecResponse, DcExecTestHost, host, start};
+use dc_exec::{DcExecOutcome, DcExecRequest, Stage};
 use std::fs;
 
 /// Runs strace as root, so that a setuid program started by the user gets its rights.
-fn strace(host: &Host, words: &[&str], request: &Request) -> Came {
+fn strace(host: &DcExecTestHost, args: &[&str], request: &DcExecRequest) -> DcExecResponse {
     let fixed = ["/usr/bin/strace", "-qq", "-u", "dc", "-f"];
-    let through: Vec<String> = fixed.iter().chain(words).map(|word| (*word).to_owned()).collect();
-    host.ask_by(&through, request, &[], None)
+    let through: Vec<String> = fixed.iter().chain(args).map(|word| (*word).to_owned()).collect();
+    host.send_through(&through, request, &[], None)
 }
 
-fn is_there() -> bool {
+fn has_strace() -> bool {
     let there = fs::exists("/usr/bin/strace").unwrap();
     if !there {
         dc_test_support::skip!("strace(1) is not there");
@@ -32,8 +32,8 @@ const FAULTS: &[(&str, &str, Stage)] = &[
     ("fchmod", "error=EPERM:when=1", Stage::Directory),
     ("fchown", "error=EPERM:when=1", Stage::Directory),
     ("fsync", "error=EIO:when=1", Stage::Directory),
-    ("setsid", "error=EPERM:when=1", Stage::Surroundings),
-    ("keyctl", "error=EDQUOT:when=1", Stage::Surroundings),
+    ("setsid", "error=EPERM:when=1", Stage::ProcessSetup),
+    ("keyctl", "error=EDQUOT:when=1", Stage::ProcessSetup),
     ("prlimit64", "error=EPERM:when=1+", Stage::Limits),
     ("setgroups", "error=EPERM:when=1", Stage::Groups),
     ("setresgid", "error=EPERM:when=2", Stage::Gid),
@@ -63,8 +63,8 @@ const FAULTS: &[(&str, &str, Stage)] = &[
 ];
 
 #[test]
-fn each_step_that_fails_is_told_and_nothing_starts() {
-    if !is_there() {
+fn failed_step_is_reported_and_nothing_starts() {
+    if !has_strace() {
         return;
     }
     let mut seen = Vec::new();
@@ -72,9 +72,11 @@ fn each_step_that_fails_is_told_and_nothing_starts() {
         let Some(host) = host() else { return };
         host.configure("limit.core = 0\n");
         let inject = format!("inject={calls}:{fault}");
-        let came = strace(&host, &["-o", "/dev/null", "-e", &inject], &start(ANN));
-        let Told::Refused { stage: told, .. } = &came.told else { panic!("{inject}: {came:?}") };
-        assert_eq!(told, stage, "{inject}: {came:?}");
+        let response = strace(&host, &["-o", "/dev/null", "-e", &inject], &start(ANN));
+        let DcExecOutcome::Refused { stage: outcome, .. } = &response.outcome else {
+            panic!("{inject}: {response:?}")
+        };
+        assert_eq!(outcome, stage, "{inject}: {response:?}");
         host.assert_nothing_started(&start(ANN));
         seen.push(*stage);
     }
@@ -89,39 +91,39 @@ fn each_step_that_fails_is_told_and_nothing_starts() {
 }
 
 #[test]
-fn on_linux_4_18_a_job_is_started_signalled_and_killed() {
-    use dc_exec::Verb;
+fn job_lifecycle_works_with_linux_4_18_syscalls() {
+    use dc_exec::DcExecVerb;
     use nix::libc::{SIGKILL, SIGSTOP};
     use std::os::fd::AsFd;
-    let (true, Some(host), Some(top)) = (is_there(), host(), crate::harness::cgroup2()) else { return };
+    let (true, Some(host), Some(top)) = (has_strace(), host(), crate::harness::cgroup2()) else { return };
     let parent = format!("{top}/dc-exec-old-{}", std::process::id());
     fs::create_dir(&parent).unwrap();
     host.configure(&format!("cgroup = {parent}\n"));
-    let (came, _) = host.start(&start(ANN));
-    let state = || fs::read_to_string(format!("/proc/{}/stat", came.pid)).unwrap();
-    let kill = |uid, signal| Request { signal, ..crate::harness::request(Verb::Kill, uid, 1) };
+    let (response, _) = host.start(&start(ANN));
+    let state = || fs::read_to_string(format!("/proc/{}/stat", response.pid)).unwrap();
+    let kill = |uid, signal| DcExecRequest { signal, ..crate::harness::request(DcExecVerb::Kill, uid, 1) };
 
     let old =
         "/usr/bin/strace -qq -u dc -o /dev/null -e inject=openat2,close_range,pidfd_send_signal:error=ENOSYS";
     let old: Vec<String> = old.split(' ').map(str::to_owned).collect();
-    let process = fs::File::open(format!("/proc/{}", came.pid)).unwrap();
-    let stop = |uid| host.ask_by(&old, &kill(uid, SIGSTOP), &[], Some(process.as_fd()));
+    let process = fs::File::open(format!("/proc/{}", response.pid)).unwrap();
+    let stop = |uid| host.send_through(&old, &kill(uid, SIGSTOP), &[], Some(process.as_fd()));
     assert!(stop(crate::harness::BOB).text().contains("not permitted"));
-    assert!(matches!(stop(ANN).told, Told::Done(None)));
-    crate::harness::until("the stop", || state().contains(") T").then_some(()));
+    assert!(matches!(stop(ANN).outcome, DcExecOutcome::Done(None)));
+    crate::harness::wait_until("the stop", || state().contains(") T").then_some(()));
 
     // The first openat2 opens the job's group, the second cgroup.kill.
     let without = ["-o", "/dev/null", "-e", "inject=openat2:error=ENOENT:when=2"];
     let killed = strace(&host, &without, &kill(ANN, SIGKILL));
-    assert!(matches!(killed.told, Told::Done(None)) && state().contains(") Z"), "{killed:?}");
-    let removed = host.ask_by(&old, &crate::harness::request(Verb::Remove, ANN, 1), &[], None);
-    assert!(matches!(removed.told, Told::Done(None)), "{removed:?}");
+    assert!(matches!(killed.outcome, DcExecOutcome::Done(None)) && state().contains(") Z"), "{killed:?}");
+    let removed = host.send_through(&old, &crate::harness::request(DcExecVerb::Remove, ANN, 1), &[], None);
+    assert!(matches!(removed.outcome, DcExecOutcome::Done(None)), "{removed:?}");
     fs::remove_dir(&parent).unwrap();
 }
 
 #[test]
-fn killed_at_any_call_it_leaves_nothing_that_hinders_the_next_start() {
-    if !is_there() {
+fn start_succeeds_after_kill_at_any_syscall() {
+    if !has_strace() {
         return;
     }
     let Some(host) = host() else { return };
@@ -131,17 +133,17 @@ fn killed_at_any_call_it_leaves_nothing_that_hinders_the_next_start() {
     for call in calls.split(' ').filter(|call| !call.is_empty()) {
         for at in 1.. {
             job += 1;
-            let request = Request { job: [job; 16], first_lease_ms: 1, ..start(ANN) };
+            let request = DcExecRequest { job: [job; 16], first_lease_ms: 1, ..start(ANN) };
             let inject = format!("inject={call}:signal=KILL:when={at}");
-            let came = strace(&host, &["-o", "/dev/null", "-e", &inject], &request);
-            if matches!(came.told, Told::Started) {
+            let response = strace(&host, &["-o", "/dev/null", "-e", &inject], &request);
+            if matches!(response.outcome, DcExecOutcome::Started) {
                 // The call was not made this often; or it was the exec, which the signal follows.
                 break;
             }
-            assert!(matches!(came.told, Told::Nothing), "{inject}: {came:?}");
+            assert!(matches!(response.outcome, DcExecOutcome::NoReply), "{inject}: {response:?}");
             host.assert_nothing_started(&request);
-            let again = host.ask(&request);
-            assert!(matches!(again.told, Told::Started), "{inject}, then {again:?}");
+            let again = host.send(&request);
+            assert!(matches!(again.outcome, DcExecOutcome::Started), "{inject}, then {again:?}");
         }
     }
     println!("trust: dc-exec, killed at a call of a start: {job} times");
@@ -149,25 +151,25 @@ fn killed_at_any_call_it_leaves_nothing_that_hinders_the_next_start() {
 }
 
 #[test]
-fn the_steps_come_in_their_order() {
-    if !is_there() {
+fn privileges_are_dropped_in_fixed_order() {
+    if !has_strace() {
         return;
     }
     let Some(host) = host() else { return };
     host.configure("limit.core = 0\n");
     let calls = "trace=setsid,prlimit64,setgroups,setresgid,setresuid,getresuid,getresgid,getgroups,setuid,capset,prctl,\
          close_range,execveat";
-    let request = Request { first_lease_ms: 1, ..start(ANN) };
-    let came = strace(&host, &["-o", "/opt/trace", "-e", calls], &request);
-    assert!(matches!(came.told, Told::Started), "{came:?}");
-    host.seen(&request);
-    let text = crate::harness::until("the trace", || {
+    let request = DcExecRequest { first_lease_ms: 1, ..start(ANN) };
+    let response = strace(&host, &["-o", "/opt/trace", "-e", calls], &request);
+    assert!(matches!(response.outcome, DcExecOutcome::Started), "{response:?}");
+    host.probe_report(&request);
+    let text = crate::harness::wait_until("the trace", || {
         fs::read_to_string(host.path("/opt/trace")).ok().filter(|text| text.contains("execveat("))
     });
     let lines: Vec<_> =
         text.lines().filter_map(|line| line.split_once(' ')).map(|(_, call)| call.trim()).collect();
     let user = format!("{ANN}, {ANN}, {ANN}");
-    let wanted = [
+    let expected = [
         "setresuid(0, 0, 0)",
         "setresgid(0, 0, 0)",
         "setsid()",
@@ -188,7 +190,7 @@ fn the_steps_come_in_their_order() {
         "execveat(",
     ];
     let mut rest = &lines[..];
-    for call in wanted {
+    for call in expected {
         let at = rest.iter().position(|line| line.starts_with(call));
         let at = at.unwrap_or_else(|| panic!("no {call} after what comes before it:\n{text}"));
         rest = &rest[at + 1..];

@@ -2,39 +2,39 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{ANN, BOB, DC, Host, ZED, as_user, host, request, start};
-use dc_exec::{Request, Stage, Told, Verb};
+use crate::harness::{ANN, BOB, DC, DcExecTestHost, ZED, as_user, host, request, start};
+use dc_exec::{DcExecOutcome, DcExecRequest, DcExecVerb, Stage};
 use std::fs;
 use std::io::{Read, Seek, Write};
 use std::process::{Command, Stdio};
 
-fn refused(host: &Host, uid: u32) -> (Stage, String) {
-    let came = host.ask(&start(uid));
-    assert!(!host.job_dir(&start(uid)).exists(), "{came:?}");
-    (came.stage(), came.text().to_owned())
+fn refusal_for_user(host: &DcExecTestHost, uid: u32) -> (Stage, String) {
+    let response = host.send(&start(uid));
+    assert!(!host.job_dir(&start(uid)).exists(), "{response:?}");
+    (response.stage(), response.text().to_owned())
 }
 
 #[test]
-fn other_callers() {
+fn unconfigured_callers_are_refused() {
     let Some(host) = host() else { return };
     for caller in [ANN, BOB, 0, 65534] {
-        for verb in Verb::ALL {
+        for verb in DcExecVerb::ALL {
             // The request does not matter: dc-exec does not read it.
-            let came = host.ask_as(&request(verb, ANN, 1), caller);
-            assert_eq!(came.stage(), Stage::Caller, "{caller}: {came:?}");
+            let response = host.send_as(&request(verb, ANN, 1), caller);
+            assert_eq!(response.stage(), Stage::Caller, "{caller}: {response:?}");
         }
     }
     // Users outside dcd's group cannot even execute it.
     // setpriv(1) itself executes with capabilities that a shell behind it has not.
-    let mut words = as_user(ANN, ANN);
-    words.extend(["/bin/sh", "-c", "exec \"$@\" 2>/dev/null", "sh"].map(str::to_owned));
-    let came = host.ask_by(&words, &start(ANN), &[], None);
-    assert!(matches!(came.told, Told::Nothing), "{came:?}");
+    let mut args = as_user(ANN, ANN);
+    args.extend(["/bin/sh", "-c", "exec \"$@\" 2>/dev/null", "sh"].map(str::to_owned));
+    let response = host.send_through(&args, &start(ANN), &[], None);
+    assert!(matches!(response.outcome, DcExecOutcome::NoReply), "{response:?}");
     assert!(!host.job_dir(&start(ANN)).exists());
 }
 
 #[test]
-fn other_users() {
+fn system_and_unknown_users_are_refused() {
     let Some(host) = host() else { return };
     let cases = [
         (0, "uid_min"),
@@ -49,31 +49,31 @@ fn other_users() {
         (ZED, "root's group"),
     ];
     for (uid, why) in cases {
-        let (stage, text) = refused(&host, uid);
+        let (stage, text) = refusal_for_user(&host, uid);
         assert_eq!(stage, Stage::Account, "{uid}: {text}");
         assert!(text.contains(why), "{uid}: {text}");
     }
     host.configure("uid_min = 4202\n");
-    assert_eq!(refused(&host, ANN).0, Stage::Account);
-    assert!(matches!(host.ask(&start(BOB)).told, Told::Started));
+    assert_eq!(refusal_for_user(&host, ANN).0, Stage::Account);
+    assert!(matches!(host.send(&start(BOB)).outcome, DcExecOutcome::Started));
 }
 
 #[test]
-fn users_whom_the_configuration_denies() {
+fn allow_and_deny_lists_are_enforced() {
     let Some(host) = host() else { return };
     let least = fs::read_to_string(host.path("/etc/dc/exec.conf")).unwrap();
     let with = |lines: &str, uid: u32| {
         fs::write(host.path("/etc/dc/exec.conf"), format!("{least}{lines}\n")).unwrap();
-        host.ask(&Request { first_lease_ms: 1, ..start(uid) }).told
+        host.send(&DcExecRequest { first_lease_ms: 1, ..start(uid) }).outcome
     };
-    let is = |told: &Told, wanted: Stage| matches!(told, Told::Refused { stage, .. } if *stage == wanted);
+    let is = |outcome: &DcExecOutcome, expected: Stage| matches!(outcome, DcExecOutcome::Refused { stage, .. } if *stage == expected);
     for line in ["deny_users = bob", "deny_users = 4202 low", "deny_groups = guests", "deny_groups = 4301"] {
         assert!(is(&with(line, BOB), Stage::Account), "{line}");
-        assert!(matches!(with(line, ANN), Told::Started), "{line}");
+        assert!(matches!(with(line, ANN), DcExecOutcome::Started), "{line}");
     }
     for line in ["allow_users = ann", "allow_groups = extra", "allow_users = low\nallow_groups = 4302"] {
         assert!(is(&with(line, BOB), Stage::Account), "{line}");
-        assert!(matches!(with(line, ANN), Told::Started), "{line}");
+        assert!(matches!(with(line, ANN), DcExecOutcome::Started), "{line}");
     }
     assert!(is(&with("allow_groups = hpc\ndeny_users = bob", BOB), Stage::Account));
     // An unknown name would deny nobody: it refuses everybody.
@@ -85,7 +85,7 @@ fn users_whom_the_configuration_denies() {
 }
 
 #[test]
-fn configurations_that_others_could_have_written() {
+fn untrusted_or_invalid_config_is_refused() {
     let cases = [
         "chmod 664 /etc/dc/exec.conf",
         "chmod 646 /etc/dc/exec.conf",
@@ -104,11 +104,11 @@ fn configurations_that_others_could_have_written() {
         ": >/etc/dc/exec.conf",
         "head -c 70000 /dev/zero >/etc/dc/exec.conf",
     ];
-    each(&cases, Stage::Config);
+    assert_start_refused_after_each(&cases, Stage::Config);
 }
 
 #[test]
-fn starters_that_others_could_have_written() {
+fn untrusted_starter_binary_is_refused() {
     let cases = [
         "chmod 775 /opt/bin/dc-starter",
         "chmod 757 /opt/bin/dc-starter",
@@ -123,12 +123,12 @@ fn starters_that_others_could_have_written() {
         "rm /opt/bin/dc-starter",
         "rm /opt/bin/dc-starter; mkdir /opt/bin/dc-starter",
     ];
-    each(&cases, Stage::Starter);
+    assert_start_refused_after_each(&cases, Stage::Starter);
 }
 
 #[test]
-fn directories_that_are_not_as_they_must_be() {
-    let job = start(ANN).job_text();
+fn unsafe_job_directories_are_refused() {
+    let job = start(ANN).job_uuid_text();
     let job = format!("/opt/node/jobs/{job}");
     let made = [
         "chown dc /opt/node/jobs".to_owned(),
@@ -146,18 +146,18 @@ fn directories_that_are_not_as_they_must_be() {
         format!("mkdir -m 707 {job}; chown ann {job}"),
         format!("mkdir {job}; mount -t tmpfs -o uid=4201,mode=700 none {job}"),
     ];
-    each(&made.each_ref().map(String::as_str), Stage::Directory);
+    assert_start_refused_after_each(&made.each_ref().map(String::as_str), Stage::Directory);
 }
 
 /// Runs each script on its own host; a start must then fail at `stage` and change nothing.
-fn each(scripts: &[&str], stage: Stage) {
+fn assert_start_refused_after_each(scripts: &[&str], stage: Stage) {
     for script in scripts {
         let Some(host) = host() else { return };
         let before = host.job_dir(&start(ANN)).exists();
         host.sh(script);
         let there = host.job_dir(&start(ANN)).exists();
-        let came = host.ask(&start(ANN));
-        assert_eq!(came.stage(), stage, "{script}: {came:?}");
+        let response = host.send(&start(ANN));
+        assert_eq!(response.stage(), stage, "{script}: {response:?}");
         host.assert_nothing_started(&start(ANN));
         assert_eq!((before, host.job_dir(&start(ANN)).exists()), (false, there), "{script}");
         assert_eq!(fs::read_to_string(host.path("/opt/victim/file")).unwrap(), "precious\n");
@@ -165,12 +165,12 @@ fn each(scripts: &[&str], stage: Stage) {
 }
 
 /// Runs dc-exec as dcd's user with `bytes` as input; returns exit code, output and error output.
-fn raw(host: &Host, words: &[&str], bytes: &[u8]) -> (Option<i32>, Vec<u8>, String) {
-    let all = [&host.inside()[..], &as_user(DC, DC), &["/opt/bin/dc-exec".to_owned()]].concat();
-    let mut told = tempfile::tempfile().unwrap();
+fn run_with_raw_input(host: &DcExecTestHost, args: &[&str], bytes: &[u8]) -> (Option<i32>, Vec<u8>, String) {
+    let all = [&host.enter_prefix()[..], &as_user(DC, DC), &["/opt/bin/dc-exec".to_owned()]].concat();
+    let mut outcome = tempfile::tempfile().unwrap();
     let mut command = Command::new(&all[0]);
-    command.args(&all[1..]).args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.stderr(told.try_clone().unwrap()).spawn().unwrap();
+    command.args(&all[1..]).args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.stderr(outcome.try_clone().unwrap()).spawn().unwrap();
     let _ = child.stdin.take().unwrap().write_all(bytes);
     let mut out = Vec::new();
     child.stdout.take().unwrap().read_to_end(&mut out).unwrap();
@@ -179,14 +179,14 @@ fn raw(host: &Host, words: &[&str], bytes: &[u8]) -> (Option<i32>, Vec<u8>, Stri
         child.kill().unwrap();
     }
     let code = child.wait().unwrap().code();
-    let mut said = String::new();
-    told.rewind().unwrap();
-    told.read_to_string(&mut said).unwrap();
-    (code, out, said)
+    let mut stderr = String::new();
+    outcome.rewind().unwrap();
+    outcome.read_to_string(&mut stderr).unwrap();
+    (code, out, stderr)
 }
 
 #[test]
-fn requests_that_are_none() {
+fn malformed_requests_are_refused() {
     let Some(host) = host() else { return };
     let good = start(ANN).encode();
     let mut bad: Vec<Vec<u8>> =
@@ -197,18 +197,18 @@ fn requests_that_are_none() {
         bad.push(other);
     }
     // Requests of the other verbs, while the command line says start.
-    bad.extend(Verb::ALL[2..].iter().map(|verb| request(*verb, ANN, 1).encode()));
+    bad.extend(DcExecVerb::ALL[2..].iter().map(|verb| request(*verb, ANN, 1).encode()));
     for bytes in bad {
-        let (code, out, said) = raw(&host, &["start"], &bytes);
-        assert_eq!((code, out.len(), out[7]), (Some(125), 256, Stage::Request as u8), "{said}");
-        assert!(said.starts_with("dc-exec: request: ") && said.lines().count() == 1, "{said}");
+        let (code, out, stderr) = run_with_raw_input(&host, &["start"], &bytes);
+        assert_eq!((code, out.len(), out[7]), (Some(125), 256, Stage::Request as u8), "{stderr}");
+        assert!(stderr.starts_with("dc-exec: request: ") && stderr.lines().count() == 1, "{stderr}");
     }
     assert!(!host.job_dir(&start(ANN)).exists());
 }
 
 /// Seeded random mutations of a start request: whatever is accepted starts a job of an ordinary user, never of root.
 #[test]
-fn requests_with_random_changes() {
+fn mutated_requests_never_start_root_job() {
     let Some(host) = host() else { return };
     let seed = std::env::var("DC_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1u64);
     println!("seed {seed}");
@@ -220,7 +220,7 @@ fn requests_with_random_changes() {
         (state % below as u64) as usize
     };
     for _ in 0..300 {
-        let mut bytes = Request { first_lease_ms: 1, ..start(BOB) }.encode();
+        let mut bytes = DcExecRequest { first_lease_ms: 1, ..start(BOB) }.encode();
         for _ in 0..=random(3) {
             let at = random(bytes.len());
             bytes[at] = random(256) as u8;
@@ -228,9 +228,9 @@ fn requests_with_random_changes() {
         if random(4) == 0 {
             bytes.truncate(random(bytes.len()));
         }
-        let (code, out, said) = raw(&host, &["start"], &bytes);
-        let read = Request::decode(&bytes).ok().filter(|read| [ANN, BOB].contains(&read.uid));
-        assert_eq!(read.is_some(), out.get(6) == Some(&2), "{bytes:?}: {code:?} {said}");
+        let (code, out, stderr) = run_with_raw_input(&host, &["start"], &bytes);
+        let read = DcExecRequest::decode(&bytes).ok().filter(|read| [ANN, BOB].contains(&read.uid));
+        assert_eq!(read.is_some(), out.get(6) == Some(&2), "{bytes:?}: {code:?} {stderr}");
     }
     for entry in fs::read_dir(host.path("/opt/node/jobs")).unwrap() {
         use std::os::unix::fs::MetadataExt;
@@ -239,32 +239,32 @@ fn requests_with_random_changes() {
 }
 
 #[test]
-fn it_needs_its_rights_and_says_so() {
+fn missing_setuid_bit_is_reported() {
     let Some(host) = host() else { return };
     host.sh("chmod 750 /opt/bin/dc-exec");
-    assert_eq!(host.ask(&start(ANN)).stage(), Stage::Root);
+    assert_eq!(host.send(&start(ANN)).stage(), Stage::Root);
 }
 
 #[test]
-fn a_check_tells_what_is_wrong() {
+fn check_command_reports_installation_errors() {
     let Some(host) = host() else { return };
-    let (code, out, said) = raw(&host, &["check"], b"");
-    assert_eq!((code, &said[..]), (Some(0), ""));
+    let (code, out, stderr) = run_with_raw_input(&host, &["check"], b"");
+    assert_eq!((code, &stderr[..]), (Some(0), ""));
     let text = String::from_utf8(out).unwrap();
     assert_eq!(text, "dc-exec: well: for user 4100, no control groups, no_new_privs set\n");
     host.sh("/opt/bin/dc-exec check");
     // A limit higher than the kernel allows anybody.
     host.configure("limit.nofile = unlimited\n");
-    let (code, _, said) = raw(&host, &["check"], b"");
+    let (code, _, stderr) = run_with_raw_input(&host, &["check"], b"");
     assert_eq!(code, Some(125));
-    assert_eq!(said, "dc-exec: resource limits: RLIMIT_NOFILE: Operation not permitted\n");
+    assert_eq!(stderr, "dc-exec: resource limits: RLIMIT_NOFILE: Operation not permitted\n");
     host.configure("cgroup = /opt\n");
-    let (code, _, said) = raw(&host, &["check"], b"");
+    let (code, _, stderr) = run_with_raw_input(&host, &["check"], b"");
     assert_eq!(code, Some(125));
-    assert_eq!(said, "dc-exec: control group: /opt is not a control group of version 2\n");
-    for words in [&[][..], &["start", "check"], &["serve"], &["-x"]] {
-        let (code, _, said) = raw(&host, words, b"");
-        assert!(code == Some(125) && said.starts_with("usage: "), "{words:?}");
+    assert_eq!(stderr, "dc-exec: control group: /opt is not a control group of version 2\n");
+    for args in [&[][..], &["start", "check"], &["serve"], &["-x"]] {
+        let (code, _, stderr) = run_with_raw_input(&host, args, b"");
+        assert!(code == Some(125) && stderr.starts_with("usage: "), "{args:?}");
     }
-    assert_eq!(raw(&host, &["--version"], b"").0, Some(0));
+    assert_eq!(run_with_raw_input(&host, &["--version"], b"").0, Some(0));
 }

@@ -2,54 +2,54 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{ANN, DC, Host, as_user, host, start};
-use dc_exec::{Request, Told};
+use crate::harness::{ANN, DC, DcExecTestHost, as_user, host, start};
+use dc_exec::{DcExecOutcome, DcExecRequest};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-fn words(text: &str) -> Vec<&str> {
+fn split_words(text: &str) -> Vec<&str> {
     text.split_whitespace().collect()
 }
 
 #[test]
-fn it_is_the_user_and_nothing_more() {
+fn starter_runs_as_user_without_privileges() {
     let Some(host) = host() else { return };
     let (_, seen) = host.start(&start(ANN));
-    assert_eq!(words(seen.one("status Uid:")), ["4201"; 4]);
-    assert_eq!(words(seen.one("status Gid:")), ["4201"; 4]);
-    let groups: BTreeSet<_> = words(seen.one("status Groups:")).into_iter().collect();
+    assert_eq!(split_words(seen.single_value("status Uid:")), ["4201"; 4]);
+    assert_eq!(split_words(seen.single_value("status Gid:")), ["4201"; 4]);
+    let groups: BTreeSet<_> = split_words(seen.single_value("status Groups:")).into_iter().collect();
     assert_eq!(groups, BTreeSet::from(["4201", "4300", "4302"]));
     for set in ["CapInh", "CapPrm", "CapEff", "CapAmb"] {
-        assert_eq!(seen.one(&format!("status {set}:")), "0000000000000000");
+        assert_eq!(seen.single_value(&format!("status {set}:")), "0000000000000000");
     }
-    assert_eq!(seen.one("status NoNewPrivs:"), "1");
-    assert_eq!(seen.one("status Umask:"), "0077");
-    assert_eq!(seen.one("cwd"), "/");
-    let job = start(ANN).job_text();
+    assert_eq!(seen.single_value("status NoNewPrivs:"), "1");
+    assert_eq!(seen.single_value("status Umask:"), "0077");
+    assert_eq!(seen.single_value("cwd"), "/");
+    let job = start(ANN).job_uuid_text();
     let directory = format!("/opt/node/jobs/{job}");
-    assert_eq!(seen.all("arg "), ["dc-starter", "serve", &directory, "--first-lease-ms", "20000"]);
+    assert_eq!(seen.values("arg "), ["dc-starter", "serve", &directory, "--first-lease-ms", "20000"]);
     let dir = fs::metadata(host.job_dir(&start(ANN))).unwrap();
     assert_eq!((dir.uid(), dir.gid(), dir.mode() & 0o7777), (ANN, ANN, 0o700));
-    let stat = seen.one("stat ");
-    let after = words(stat.rsplit_once(')').unwrap().1);
+    let stat = seen.single_value("stat ");
+    let after = split_words(stat.rsplit_once(')').unwrap().1);
     let pid = stat.split(' ').next().unwrap();
     assert_eq!(after[3], pid, "it leads a session of its own: {stat}");
 }
 
 #[test]
-fn setuid_programs_work_in_jobs_where_the_site_wants_it() {
+fn no_new_privs_and_limits_follow_config() {
     let Some(host) = host() else { return };
     host.configure("no_new_privs = no\nlimit.nofile = 777\nlimit.core = 0\n");
     let (_, seen) = host.start(&start(ANN));
-    assert_eq!(seen.one("status NoNewPrivs:"), "0");
-    assert_eq!(seen.one("status CapEff:"), "0000000000000000");
-    assert_eq!(words(seen.one("limits Max open files"))[..2], ["777", "777"]);
-    assert_eq!(words(seen.one("limits Max core file size"))[..2], ["0", "0"]);
+    assert_eq!(seen.single_value("status NoNewPrivs:"), "0");
+    assert_eq!(seen.single_value("status CapEff:"), "0000000000000000");
+    assert_eq!(split_words(seen.single_value("limits Max open files"))[..2], ["777", "777"]);
+    assert_eq!(split_words(seen.single_value("limits Max core file size"))[..2], ["0", "0"]);
 }
 
 /// Variables that can subvert programs: of the loader, of C, of shells, interpreters, tools, and dc's own.
-const DANGEROUS: &[&str] = &[
+const DANGEROUS_VARIABLES: &[&str] = &[
     "LD_PRELOAD",
     "LD_LIBRARY_PATH",
     "LD_AUDIT",
@@ -139,19 +139,19 @@ const DANGEROUS: &[&str] = &[
 ];
 
 #[test]
-fn nothing_of_the_callers_environment_arrives() {
+fn caller_environment_is_not_inherited() {
     let Some(host) = host() else { return };
-    assert!(DANGEROUS.len() >= 60);
+    assert!(DANGEROUS_VARIABLES.len() >= 60);
     // env(1) sets them last, so that they do not affect the programs before dc-exec.
     let mut through = as_user(DC, DC);
     through.push("/usr/bin/env".into());
-    through.extend(DANGEROUS.iter().map(|name| format!("{name}=/evil")));
+    through.extend(DANGEROUS_VARIABLES.iter().map(|name| format!("{name}=/evil")));
     let request = start(ANN);
-    let came = host.ask_by(&through, &request, &[], None);
-    assert!(matches!(came.told, Told::Started), "{came:?}");
-    let seen = host.seen(&request);
-    let job = format!("DC_JOB_UUID={}", request.job_text());
-    let spool = format!("DC_SPOOL=/opt/node/jobs/{}", request.job_text());
+    let response = host.send_through(&through, &request, &[], None);
+    assert!(matches!(response.outcome, DcExecOutcome::Started), "{response:?}");
+    let seen = host.probe_report(&request);
+    let job = format!("DC_JOB_UUID={}", request.job_uuid_text());
+    let spool = format!("DC_SPOOL=/opt/node/jobs/{}", request.job_uuid_text());
     let built = [
         "PATH=/usr/local/bin:/usr/bin:/bin",
         "HOME=/home/ann",
@@ -161,22 +161,22 @@ fn nothing_of_the_callers_environment_arrives() {
         &job,
         &spool,
     ];
-    assert_eq!(seen.all("env "), built);
+    assert_eq!(seen.values("env "), built);
 }
 
 /// The loader itself ends a setuid program that is asked to list its libraries.
 #[test]
-fn a_start_that_the_loader_refuses_starts_nothing() {
+fn start_refused_by_loader_starts_nothing() {
     let Some(host) = host() else { return };
     let mut through = as_user(DC, DC);
     through.extend(["/usr/bin/env", "LD_TRACE_LOADED_OBJECTS=1"].map(str::to_owned));
-    let came = host.ask_by(&through, &start(ANN), &[], None);
-    assert!(matches!(came.told, Told::Nothing), "{came:?}");
+    let response = host.send_through(&through, &start(ANN), &[], None);
+    assert!(matches!(response.outcome, DcExecOutcome::NoReply), "{response:?}");
     assert!(!host.job_dir(&start(ANN)).exists());
 }
 
 #[test]
-fn nothing_else_of_the_callers_arrives() {
+fn caller_signals_fds_and_umask_are_not_inherited() {
     let Some(host) = host() else { return };
     // Ignored and blocked signals, descriptors, a directory, a umask, protection from the OOM killer.
     let script = "import os,signal,sys\n\
@@ -190,44 +190,45 @@ fn nothing_else_of_the_callers_arrives() {
     let mut through: Vec<String> = ["/usr/bin/python3", "-c", script].map(str::to_owned).into();
     through.extend(as_user(DC, DC));
     let request = start(ANN);
-    let came = host.ask_by(&through, &request, &[], None);
-    assert!(matches!(came.told, Told::Started), "{came:?}");
-    let seen = host.seen(&request);
+    let response = host.send_through(&through, &request, &[], None);
+    assert!(matches!(response.outcome, DcExecOutcome::Started), "{response:?}");
+    let seen = host.probe_report(&request);
     let ours = |line: &&str| !line.contains("/proc/") && !line.contains("/fd");
-    let fds: Vec<_> = seen.all("fd ").into_iter().filter(ours).collect();
+    let fds: Vec<_> = seen.values("fd ").into_iter().filter(ours).collect();
     assert_eq!(fds, ["0 /dev/null", "1 /dev/null", "2 /dev/null"]);
-    assert_eq!(seen.one("status SigBlk:"), "0000000000000000");
+    assert_eq!(seen.single_value("status SigBlk:"), "0000000000000000");
     // The stand-in ignores SIGPIPE by itself, as Rust's programs do.
-    assert_eq!(seen.one("status SigIgn:"), "0000000000001000");
-    assert_eq!(seen.one("oom_score_adj"), "0");
-    assert_eq!((seen.one("status Umask:"), seen.one("cwd")), ("0077", "/"));
+    assert_eq!(seen.single_value("status SigIgn:"), "0000000000001000");
+    assert_eq!(seen.single_value("oom_score_adj"), "0");
+    assert_eq!((seen.single_value("status Umask:"), seen.single_value("cwd")), ("0077", "/"));
 }
 
 #[test]
-fn a_second_start_and_what_a_crash_left_are_no_obstacles() {
+fn start_succeeds_twice_and_after_crash() {
     let Some(host) = host() else { return };
     let request = start(ANN);
-    let name = request.job_text();
+    let name = request.job_uuid_text();
     host.sh(&format!("mkdir -m 700 /opt/node/jobs/{name}"));
     host.start(&request);
     host.sh(&format!("rm /opt/node/jobs/{name}/seen"));
     host.start(&request);
-    let other = Request { job: [2; 16], ..start(crate::harness::BOB) };
+    let other = DcExecRequest { job: [2; 16], ..start(crate::harness::BOB) };
     let (_, seen) = host.start(&other);
-    assert_eq!(words(seen.one("status Uid:")), ["4202"; 4]);
+    assert_eq!(split_words(seen.single_value("status Uid:")), ["4202"; 4]);
 }
 
 #[test]
-fn it_lives_in_a_delegated_group_that_kills_all_and_is_removed() {
+fn job_cgroup_is_delegated_killed_and_removed() {
     let (Some(host), Some(top)) = (host(), crate::harness::cgroup2()) else { return };
     let parent = format!("{top}/dc-exec-test-{}", std::process::id());
     fs::create_dir(&parent).unwrap();
-    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| in_group(&host, &parent)));
+    let result =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check_delegated_cgroup(&host, &parent)));
     for kill in fs::read_dir(&parent).unwrap().flatten().map(|entry| entry.path().join("cgroup.kill")) {
         let _ = fs::write(kill, "1");
     }
     drop(host);
-    crate::harness::until("the groups to be empty", || {
+    crate::harness::wait_until("the groups to be empty", || {
         for entry in fs::read_dir(&parent).unwrap().flatten().filter(|entry| entry.path().is_dir()) {
             let _ = fs::remove_dir(entry.path().join("inner"));
             let _ = fs::remove_dir(entry.path());
@@ -237,14 +238,14 @@ fn it_lives_in_a_delegated_group_that_kills_all_and_is_removed() {
     result.unwrap();
 }
 
-fn in_group(host: &Host, parent: &str) {
+fn check_delegated_cgroup(host: &DcExecTestHost, parent: &str) {
     use crate::harness::request;
-    use dc_exec::{Stage, Verb};
+    use dc_exec::{DcExecVerb, Stage};
     use nix::libc::{SIGKILL, SIGTERM};
     host.configure(&format!("cgroup = {parent}\n"));
-    let (came, seen) = host.start(&start(ANN));
-    let group = format!("{parent}/dc-{}", start(ANN).job_text());
-    let inside = seen.one("cgroup 0::");
+    let (response, seen) = host.start(&start(ANN));
+    let group = format!("{parent}/dc-{}", start(ANN).job_uuid_text());
+    let inside = seen.single_value("cgroup 0::");
     assert!(group.ends_with(inside), "{inside} is not {group}");
     let owner = |file: &str| fs::metadata(format!("{group}/{file}")).unwrap().uid();
     assert_eq!([owner(""), owner("cgroup.procs"), owner("cgroup.subtree_control")], [ANN; 3]);
@@ -252,21 +253,22 @@ fn in_group(host: &Host, parent: &str) {
     fs::create_dir(format!("{group}/inner")).unwrap();
     std::os::unix::fs::chown(format!("{group}/inner"), Some(ANN), Some(ANN)).unwrap();
 
-    let busy = host.ask(&request(Verb::Remove, ANN, 1));
+    let busy = host.send(&request(DcExecVerb::Remove, ANN, 1));
     assert_eq!(busy.stage(), Stage::Cgroup, "{busy:?}");
     assert!(host.job_dir(&start(ANN)).exists());
     // For another user nothing is found, and nothing is done.
-    let kill = |uid, signal| host.ask(&dc_exec::Request { signal, ..request(Verb::Kill, uid, 1) });
+    let kill =
+        |uid, signal| host.send(&dc_exec::DcExecRequest { signal, ..request(DcExecVerb::Kill, uid, 1) });
     assert_eq!(kill(crate::harness::BOB, SIGKILL).stage(), Stage::Kill);
     assert_eq!(kill(ANN, SIGTERM).stage(), Stage::Kill);
-    assert!(fs::read_to_string(format!("{group}/cgroup.procs")).unwrap().contains(&came.pid.to_string()));
+    assert!(fs::read_to_string(format!("{group}/cgroup.procs")).unwrap().contains(&response.pid.to_string()));
     let killed = kill(ANN, SIGKILL);
-    assert!(matches!(killed.told, Told::Done(None)), "{killed:?}");
-    crate::harness::until("the group to be empty", || {
-        nix::sys::wait::waitpid(came.pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG)).ok();
+    assert!(matches!(killed.outcome, DcExecOutcome::Done(None)), "{killed:?}");
+    crate::harness::wait_until("the group to be empty", || {
+        nix::sys::wait::waitpid(response.pid, Some(nix::sys::wait::WaitPidFlag::WNOHANG)).ok();
         fs::read_to_string(format!("{group}/cgroup.procs")).unwrap().is_empty().then_some(())
     });
-    let removed = host.ask(&request(Verb::Remove, ANN, 1));
-    assert!(matches!(removed.told, Told::Done(None)), "{removed:?}");
+    let removed = host.send(&request(DcExecVerb::Remove, ANN, 1));
+    assert!(matches!(removed.outcome, DcExecOutcome::Done(None)), "{removed:?}");
     assert!(!fs::exists(&group).unwrap() && !host.job_dir(&start(ANN)).exists());
 }

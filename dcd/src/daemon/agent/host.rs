@@ -2,34 +2,34 @@
 
 use dc_model::JobUuid;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{Fence, FromStarter, Hello, ToStarter};
-use dc_starter::client::{ConnectError, Event, JobDir, Lost};
+use dc_model::wire::{FromStarter, MpiFence, StarterHello, ToStarter};
+use dc_starter::client::{NodeJobDir, StarterConnectError, StarterControlEvent, StarterDisconnect};
 use std::fmt::Debug;
 
 /// The control connection to a starter. Dropping it closes it.
-pub trait Channel: Debug {
+pub trait StarterChannel: Debug {
     fn send(&mut self, message: &ToStarter);
     /// Bytes that the starter has not read yet.
     fn waiting_bytes(&self) -> usize;
     /// The next received message; an error once all are returned and the connection has ended.
-    fn next_event(&mut self) -> Result<Option<Event>, Lost>;
+    fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect>;
 }
 
 /// The agent's interface to the node. No method blocks for long: slow work reports back through a call of the agent.
 /// The defaults suit a node without hooks, peers and attached commands.
-pub trait Host {
-    type Channel: Channel;
+pub trait AgentHost {
+    type StarterChannel: StarterChannel;
     /// The data that [`AgentHost::open`] needs about a job.
     type Opening: Debug;
 
     /// Sends to dcsched. An error says why the connection is lost.
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String>;
     /// Closes the connection to dcsched, and dials again later. `sends_reason`: dcsched is sent the reason.
-    fn hang_up(&mut self, why: &str, tells_why: bool, now: u64);
+    fn disconnect(&mut self, why: &str, sends_reason: bool, now: u64);
     /// The newest epoch of the scheduler that this node has obeyed.
     fn epoch_seen(&self) -> u32;
     /// Accepts a scheduler, and stores its epoch durably.
-    fn obey(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String>;
+    fn accept_scheduler(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String>;
 
     /// Checks an order to open a job, and adds this node's facts to `hello`.
     fn prepare(
@@ -37,18 +37,21 @@ pub trait Host {
         id: u64,
         uid: u32,
         record: Vec<u8>,
-        hello: &mut Hello,
-    ) -> Result<Self::Opening, Refusal>;
+        hello: &mut StarterHello,
+    ) -> Result<Self::Opening, JobOpenRefusal>;
     /// Starts creating the job's directory and a starter with this number; `NodeAgent::on_opened` follows.
-    fn open(&mut self, job: JobUuid, opening: Self::Opening, number: u64) -> JobDir;
+    fn open(&mut self, job: JobUuid, opening: Self::Opening, number: u64) -> NodeJobDir;
     /// The job's directory, if it exists.
-    fn job_dir(&self, job: JobUuid) -> Option<JobDir>;
+    fn job_dir(&self, job: JobUuid) -> Option<NodeJobDir>;
     /// Connects to a starter. If this returns `None`, `NodeAgent::on_starter_connected` follows.
-    fn reach(&mut self, job_dir: JobDir) -> Option<Result<Self::Channel, ConnectError>>;
+    fn connect_starter(
+        &mut self,
+        job_dir: NodeJobDir,
+    ) -> Option<Result<Self::StarterChannel, StarterConnectError>>;
     /// Whether a starter of dcd's own user holds its lock.
-    fn is_alive(&self, job_dir: &JobDir) -> bool;
+    fn is_alive(&self, job_dir: &NodeJobDir) -> bool;
     /// Starts cleaning up after a starter; `NodeAgent::on_cleaned_up` follows.
-    fn clean_up(&mut self, cleanup: Cleanup);
+    fn clean_up(&mut self, cleanup: StarterCleanup);
 
     /// Whether dcsched accepts no more data at the moment.
     fn is_congested(&mut self) -> bool {
@@ -79,7 +82,7 @@ pub trait Host {
     /// An attempt has ended with a result, or has failed.
     fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
     /// Copies the checkpoints offered in a part of a gang's exchange; `NodeAgent::report` then forwards the part.
-    fn await_copies(&mut self, _job: JobUuid, _part: Fence) {}
+    fn await_copies(&mut self, _job: JobUuid, _part: MpiFence) {}
     /// Called when dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// Called when no process of the job is left.
@@ -96,28 +99,28 @@ pub trait Host {
         false
     }
     /// Forwards a rank's request for input to the attached command.
-    fn want_input(&mut self, _job: JobUuid, _want: FromStarter) {}
+    fn request_input(&mut self, _job: JobUuid, _request: FromStarter) {}
 }
 
 /// Why a job cannot be opened on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refusal {
+pub struct JobOpenRefusal {
     pub why: String,
     /// True if the job's user may not run jobs on nodes such as this one.
-    pub of_user: bool,
+    pub is_user_denied: bool,
 }
 
-impl From<String> for Refusal {
+impl From<String> for JobOpenRefusal {
     fn from(why: String) -> Self {
-        Self { why, of_user: false }
+        Self { why, is_user_denied: false }
     }
 }
 
 /// A request to clean up after a job's starter.
 #[derive(Clone, Debug)]
-pub struct Cleanup {
+pub struct StarterCleanup {
     /// The job's directory on this node.
-    pub job_dir: JobDir,
+    pub job_dir: NodeJobDir,
     /// Kill the starter if it is alive.
     pub by_force: bool,
     pub remove: bool,

@@ -1,31 +1,35 @@
 //! The jobs of this node: opening them, forwarding orders, closing them, and carrying out their [`NodeJobAction`]s.
 
-use super::job::{Job, Want};
-use super::{Agent, Host, Open, Refusal, Talk};
+use super::job::{NodeJob, NodeJobAction};
+use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
-use dc_model::shown::plain;
-use dc_model::wire::{FromStarter, Hello, ToStarter};
-use dc_starter::client::ConnectError;
+use dc_model::shown::escape_controls;
+use dc_model::wire::{FromStarter, StarterHello, ToStarter};
+use dc_starter::client::StarterConnectError;
 use std::path::PathBuf;
 use tracing::{debug, info, warn};
 
-impl<H: Host> Agent<H> {
+impl<H: AgentHost> NodeAgent<H> {
     pub(super) fn on_open(
         &mut self,
         host: &mut H,
         id: u64,
         uid: u32,
         record: Vec<u8>,
-        mut hello: Box<Hello>,
+        mut hello: Box<StarterHello>,
         now: u64,
     ) {
         let uuid = hello.job;
         let open = match host.prepare(id, uid, record, &mut hello) {
-            Ok(opening) => Open { opening, hello, orders: Vec::new() },
-            Err(Refusal { why, of_user }) => {
+            Ok(opening) => PendingJobOpen { opening, hello, orders: Vec::new() },
+            Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
                 warn!(job = %uuid, "cannot set up the job: {why}");
-                return self.send(host, &FromNode::CannotOpen { job: uuid, why, of_user }, now);
+                return self.send(
+                    host,
+                    &FromNode::CannotOpen { job: uuid, why, is_user_refused: of_user },
+                    now,
+                );
             }
         };
         match self.jobs.get(&uuid) {
@@ -38,15 +42,15 @@ impl<H: Host> Agent<H> {
         }
     }
 
-    fn open(&mut self, host: &mut H, uuid: JobUuid, open: Open<H::Opening>, now: u64) {
+    fn open(&mut self, host: &mut H, uuid: JobUuid, open: PendingJobOpen<H::Opening>, now: u64) {
         if host.is_in_epilog(uuid) {
             return drop(self.reopen.insert(uuid, open));
         }
-        self.left.remove(&uuid);
-        let number = self.next_number();
+        self.leftovers.remove(&uuid);
+        let number = self.next_starter_number();
         let job_dir = host.open(uuid, open.opening, number);
-        self.jobs.insert(uuid, Job::opening(job_dir, number, open.hello, self.terms));
-        self.on_ordered(host, uuid, open.orders, now);
+        self.jobs.insert(uuid, NodeJob::opening(job_dir, number, open.hello, self.terms));
+        self.on_orders(host, uuid, open.orders, now);
     }
 
     /// Opens a job that has waited for the end of its previous starter or epilog.
@@ -59,28 +63,28 @@ impl<H: Host> Agent<H> {
     }
 
     /// Handles the end of [`AgentHost::open`], with the number of the job's starter.
-    pub fn on_opened(&mut self, host: &mut H, uuid: JobUuid, opened: Result<u64, Refusal>, now: u64) {
-        self.with_job(host, uuid, now, |job, wants| job.on_opened(opened, now, wants));
+    pub fn on_opened(&mut self, host: &mut H, uuid: JobUuid, opened: Result<u64, JobOpenRefusal>, now: u64) {
+        self.with_job(host, uuid, now, |job, actions| job.on_opened(opened, now, actions));
     }
 
     /// Handles the end of [`AgentHost::connect_starter`].
-    pub fn on_reached(
+    pub fn on_starter_connected(
         &mut self,
         host: &mut H,
         uuid: JobUuid,
-        reached: Result<H::Channel, ConnectError>,
+        reached: Result<H::StarterChannel, StarterConnectError>,
         now: u64,
     ) {
         let until = self.lease.until_ns(now);
-        self.with_job(host, uuid, now, |job, wants| job.on_reached(reached, now, until, wants));
+        self.with_job(host, uuid, now, |job, actions| job.on_starter_connected(reached, now, until, actions));
     }
 
     /// Handles messages from a starter, or the end of its connection.
     pub fn on_received(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
         let Some(job) = self.jobs.get_mut(&uuid) else { return };
-        let mut wants = Vec::new();
-        job.on_received(|job_dir| host.is_alive(job_dir), now, &mut wants);
-        self.perform(host, uuid, &mut wants, now);
+        let mut actions = Vec::new();
+        job.on_received(|job_dir| host.is_alive(job_dir), now, &mut actions);
+        self.perform_actions(host, uuid, &mut actions, now);
     }
 
     /// Handles the end of [`AgentHost::clean_up`], with the files that are not dc's and the attempt-end reports that
@@ -94,7 +98,9 @@ impl<H: Host> Agent<H> {
         ends: Vec<FromStarter>,
         now: u64,
     ) {
-        self.with_job(host, uuid, now, |job, wants| job.on_cleaned_up(cleaned, did_remove, ends, now, wants));
+        self.with_job(host, uuid, now, |job, actions| {
+            job.on_cleaned_up(cleaned, did_remove, ends, now, actions)
+        });
     }
 
     /// Sends a message to the job's user.
@@ -104,42 +110,42 @@ impl<H: Host> Agent<H> {
 
     /// Sends dcsched a report that may be lost.
     pub fn report(&mut self, host: &mut H, uuid: JobUuid, report: &FromStarter, now: u64) {
-        self.with_job(host, uuid, now, |job, wants| job.tell(0, report, wants));
+        self.with_job(host, uuid, now, |job, actions| job.send_report(0, report, actions));
     }
 
     /// Handles orders from dcsched, which the host may delay.
-    pub fn on_ordered(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
+    pub fn on_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(orders) = host.admit(uuid, orders) {
-            self.pass_on(host, uuid, orders, now);
+            self.forward_orders(host, uuid, orders, now);
         }
     }
 
     /// Passes admitted orders to the job.
-    pub fn pass_on(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
+    pub fn forward_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(open) = self.reopen.get_mut(&uuid) {
             return open.orders.extend(orders);
         }
-        let allowed = self.allowed.clone();
-        if !self.with_job(host, uuid, now, |job, wants| job.on_orders(orders, &allowed, wants)) {
+        let allowed = self.allowed_cpus.clone();
+        if !self.with_job(host, uuid, now, |job, actions| job.on_orders(orders, &allowed, actions)) {
             debug!(job = %uuid, "an order for a job that is not open here");
         }
     }
 
     pub(super) fn on_close(&mut self, host: &mut H, uuid: JobUuid, remove: bool, now: u64) {
         self.reopen.remove(&uuid);
-        self.left.remove(&uuid);
+        self.leftovers.remove(&uuid);
         host.on_close(uuid, remove);
         if self.with_job(host, uuid, now, |job, _| job.on_close(remove, now)) {
             return;
         }
-        let mut wants = Vec::new();
+        let mut actions = Vec::new();
         let Some(job_dir) = host.job_dir(uuid) else {
             // The job has no directory here, or only an empty one that a crash left.
             return self.send(host, &FromNode::Closed { job: uuid, asked: true, is_unused: false }, now);
         };
-        let dead = Job::dead(job_dir, Some(remove), &mut wants);
+        let dead = NodeJob::without_starter(job_dir, Some(remove), &mut actions);
         self.jobs.insert(uuid, dead);
-        self.perform(host, uuid, &mut wants, now);
+        self.perform_actions(host, uuid, &mut actions, now);
     }
 
     /// Applies `act` to a job and carries out the resulting actions. Returns whether the job exists.
@@ -148,47 +154,53 @@ impl<H: Host> Agent<H> {
         host: &mut H,
         uuid: JobUuid,
         now: u64,
-        act: impl FnOnce(&mut Job<H::Channel>, &mut Vec<Want>),
+        act: impl FnOnce(&mut NodeJob<H::StarterChannel>, &mut Vec<NodeJobAction>),
     ) -> bool {
         let Some(job) = self.jobs.get_mut(&uuid) else { return false };
-        let mut wants = Vec::new();
-        act(job, &mut wants);
-        self.perform(host, uuid, &mut wants, now);
+        let mut actions = Vec::new();
+        act(job, &mut actions);
+        self.perform_actions(host, uuid, &mut actions, now);
         true
     }
 
-    pub(super) fn perform(&mut self, host: &mut H, uuid: JobUuid, wants: &mut Vec<Want>, now: u64) {
-        for want in wants.drain(..) {
-            match want {
-                Want::Tell(message) => {
-                    if matches!(self.talk, Talk::Welcome { .. }) {
+    pub(super) fn perform_actions(
+        &mut self,
+        host: &mut H,
+        uuid: JobUuid,
+        actions: &mut Vec<NodeJobAction>,
+        now: u64,
+    ) {
+        for action in actions.drain(..) {
+            match action {
+                NodeJobAction::SendToScheduler(message) => {
+                    if matches!(self.link_state, SchedulerLinkState::Accepted { .. }) {
                         self.send(host, &message, now);
                     }
                 }
-                Want::Leftovers(ends) => {
-                    let left = super::leftovers::Leftovers { ends, since_ns: now, is_unused: false };
-                    if matches!(self.talk, Talk::Welcome { is_settled: true, .. }) {
+                NodeJobAction::Leftovers(ends) => {
+                    let left = super::leftovers::LeftoverJob { ends, since_ns: now, is_unused: false };
+                    if matches!(self.link_state, SchedulerLinkState::Accepted { is_settled: true, .. }) {
                         left.messages(uuid, now).iter().for_each(|message| self.send(host, message, now));
                     }
-                    self.left.insert(uuid, left);
+                    self.leftovers.insert(uuid, left);
                 }
-                Want::CleanUp(cleanup) => host.clean_up(cleanup),
-                Want::Nodes(job_dir) => {
-                    if let Some(reached) = host.reach(job_dir) {
-                        self.on_reached(host, uuid, reached, now);
+                NodeJobAction::CleanUp(cleanup) => host.clean_up(cleanup),
+                NodeJobAction::ConnectStarter(job_dir) => {
+                    if let Some(reached) = host.connect_starter(job_dir) {
+                        self.on_starter_connected(host, uuid, reached, now);
                     }
                 }
-                Want::Log(line) => warn!(job = %uuid, "{}", plain(&line)),
-                Want::Done => self.done += 1,
-                Want::Ended(report) => host.on_ended(uuid, &report),
-                Want::SetPart(part) => host.await_copies(uuid, part),
-                Want::Input(want) => host.want_input(uuid, want),
-                Want::Renew => {
-                    self.lose(host, "reconnecting: a connection to a starter was lost".to_owned(), now)
+                NodeJobAction::Log(line) => warn!(job = %uuid, "{}", escape_controls(&line)),
+                NodeJobAction::CountSuccess => self.subtasks_done += 1,
+                NodeJobAction::AttemptEnded(report) => host.on_ended(uuid, &report),
+                NodeJobAction::SetPart(part) => host.await_copies(uuid, part),
+                NodeJobAction::RequestInput(action) => host.request_input(uuid, action),
+                NodeJobAction::ReconnectScheduler => {
+                    self.disconnect(host, "reconnecting: a connection to a starter was lost".to_owned(), now)
                 }
             }
         }
-        if self.jobs.get(&uuid).is_some_and(Job::is_gone) {
+        if self.jobs.get(&uuid).is_some_and(NodeJob::is_gone) {
             self.jobs.remove(&uuid);
             debug!(job = %uuid, "the job was removed from this node");
             host.on_gone(uuid);

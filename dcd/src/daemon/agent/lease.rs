@@ -4,22 +4,22 @@
 use std::collections::VecDeque;
 
 /// Limit of unanswered heartbeats that are remembered.
-const SENT_MAX: usize = 64;
+const UNANSWERED_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Lease {
-    number: u64,
+pub struct NodeLease {
+    last_heartbeat: u64,
     /// Unanswered heartbeats of this connection: number and send time, in ns of CLOCK_BOOTTIME.
-    sent: VecDeque<(u64, u64)>,
+    unanswered: VecDeque<(u64, u64)>,
     lease_ns: u64,
     until_ns: Option<u64>,
     /// When this node registered on this connection, in ns: the first lease counts from here.
     registered_ns: u64,
     /// Latest time at which the scheduler is known to have received from this node, in ns.
-    heard_ns: u64,
+    last_confirmed_ns: u64,
 }
 
-impl Lease {
+impl NodeLease {
     pub fn on_register(&mut self, now_ns: u64) {
         self.registered_ns = now_ns;
     }
@@ -27,9 +27,9 @@ impl Lease {
     /// A scheduler has accepted this node: answers to earlier heartbeats no longer count. Returns the new end
     /// of the lease if it is later than the previous one.
     pub fn on_welcome(&mut self, lease_ms: u64, now_ns: u64) -> Option<u64> {
-        self.sent.clear();
+        self.unanswered.clear();
         self.lease_ns = lease_ms.saturating_mul(1_000_000);
-        self.heard_ns = now_ns;
+        self.last_confirmed_ns = now_ns;
         self.extend(self.registered_ns.saturating_add(self.lease_ns))
     }
 
@@ -43,21 +43,21 @@ impl Lease {
 
     /// Records a heartbeat that is being sent, and returns its number.
     pub fn on_heartbeat(&mut self, now_ns: u64) -> u64 {
-        self.number += 1;
-        if self.sent.len() == SENT_MAX {
-            self.sent.pop_front();
+        self.last_heartbeat += 1;
+        if self.unanswered.len() == UNANSWERED_MAX {
+            self.unanswered.pop_front();
         }
-        self.sent.push_back((self.number, now_ns));
-        self.number
+        self.unanswered.push_back((self.last_heartbeat, now_ns));
+        self.last_heartbeat
     }
 
     /// A heartbeat was answered. Returns the new end of the lease if it is later than the previous one.
     pub fn on_granted(&mut self, number: u64) -> Option<u64> {
-        let at = self.sent.iter().position(|(sent, _)| *sent == number)?;
-        let (_, sent_ns) = self.sent.get(at).copied()?;
+        let at = self.unanswered.iter().position(|(sent, _)| *sent == number)?;
+        let (_, sent_ns) = self.unanswered.get(at).copied()?;
         // This also answers all earlier heartbeats.
-        self.sent.drain(..=at);
-        self.heard_ns = self.heard_ns.max(sent_ns);
+        self.unanswered.drain(..=at);
+        self.last_confirmed_ns = self.last_confirmed_ns.max(sent_ns);
         self.extend(sent_ns.saturating_add(self.lease_ns))
     }
 
@@ -69,8 +69,8 @@ impl Lease {
 
     /// The time at which to drop the connection: after a whole lease without an answer.
     #[must_use]
-    pub fn silent_ns(&self) -> u64 {
-        self.heard_ns.saturating_add(self.lease_ns.max(1_000_000_000))
+    pub fn silence_deadline_ns(&self) -> u64 {
+        self.last_confirmed_ns.saturating_add(self.lease_ns.max(1_000_000_000))
     }
 }
 
@@ -79,8 +79,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_the_sending() {
-        let mut lease = Lease::default();
+    fn lease_counts_from_when_the_heartbeat_was_sent() {
+        let mut lease = NodeLease::default();
         lease.on_register(3);
         assert_eq!(lease.on_welcome(1000, 4), Some(1_000_000_003), "the first from the registration");
         let first = lease.on_heartbeat(5);
@@ -94,8 +94,8 @@ mod tests {
     }
 
     #[test]
-    fn what_another_scheduler_was_sent_is_not_answered_by_this_one() {
-        let mut lease = Lease::default();
+    fn heartbeats_of_an_earlier_connection_grant_no_lease() {
+        let mut lease = NodeLease::default();
         lease.on_welcome(1000, 0);
         let number = lease.on_heartbeat(5);
         lease.on_welcome(1000, 10);
@@ -104,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn a_shorter_lease_never_takes_back_what_was_granted() {
-        let mut lease = Lease::default();
+    fn shorter_lease_never_shortens_a_granted_one() {
+        let mut lease = NodeLease::default();
         lease.on_welcome(1000, 0);
         let number = lease.on_heartbeat(0);
         assert_eq!(lease.on_granted(number), None);

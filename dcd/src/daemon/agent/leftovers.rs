@@ -2,12 +2,12 @@
 //! closes or opens them: their attempts have died, except those with a saved end report.
 
 use dc_model::cluster::FromNode;
-use dc_model::cluster::node::Held;
+use dc_model::cluster::node::HeldAttempt;
 use dc_model::wire::FromStarter;
 use dc_model::{CpuSet, JobUuid, Rank};
 
 #[derive(Debug)]
-pub struct Leftovers {
+pub struct LeftoverJob {
     pub ends: Vec<FromStarter>,
     /// When the end reports were read.
     pub since_ns: u64,
@@ -15,18 +15,18 @@ pub struct Leftovers {
     pub is_unused: bool,
 }
 
-impl Leftovers {
+impl LeftoverJob {
     pub fn messages(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
-        let (mut held, mut reports) = (Vec::new(), Vec::new());
+        let (mut attempts, mut reports) = (Vec::new(), Vec::new());
         for end in &self.ends {
             let FromStarter::Ended { subtask, attempt, .. } = *end else { continue };
             let (rank, cpus, devices) = (Rank(0), CpuSet::new(), Vec::new());
-            held.push(Held { subtask, attempt, rank, cpus, devices, ended: true, from: None });
+            attempts.push(HeldAttempt { subtask, attempt, rank, cpus, devices, ended: true, from: None });
             let mut frame = Vec::new();
-            end.clone().aged(now_ns.saturating_sub(self.since_ns)).encode(&mut frame);
+            end.clone().with_added_age(now_ns.saturating_sub(self.since_ns)).encode(&mut frame);
             reports.push(FromNode::Report { job, starter: 0, seq: 0, frame });
         }
-        let list = (!held.is_empty()).then_some(FromNode::Running { job, starter: 0, held });
+        let list = (!attempts.is_empty()).then_some(FromNode::Running { job, starter: 0, attempts });
         list.into_iter()
             .chain(reports)
             .chain([FromNode::Closed { job, asked: false, is_unused: self.is_unused }])

@@ -9,32 +9,32 @@ mod leftovers;
 mod orders;
 mod protocol;
 
-pub use host::{Channel, Cleanup, Host, Refusal};
+pub use host::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
 
 use dc_model::lease::LeaseTerms;
-use dc_model::wire::{FromStarter, Hello, ToStarter};
+use dc_model::wire::{FromStarter, StarterHello, ToStarter};
 use dc_model::{CpuSet, JobUuid};
-use dc_starter::client::JobDir;
-use job::Job;
-use lease::Lease;
-use leftovers::Leftovers;
+use dc_starter::client::NodeJobDir;
+use job::NodeJob;
+use lease::NodeLease;
+use leftovers::LeftoverJob;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 
 /// An order to open a job, and the orders that have followed it.
 #[derive(Debug)]
-struct Open<O> {
+struct PendingJobOpen<O> {
     opening: O,
-    hello: Box<Hello>,
+    hello: Box<StarterHello>,
     orders: Vec<ToStarter>,
 }
 
 /// State of the connection to a scheduler.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Talk {
+enum SchedulerLinkState {
     Down,
     Registered,
-    Welcome {
+    Accepted {
         heartbeat_ns: u64,
         next_heartbeat_ns: u64,
         /// All jobs on this node were reported.
@@ -46,7 +46,7 @@ enum Talk {
 
 /// The state of a job's starter as found when dcd starts.
 #[derive(Debug)]
-pub enum Inherited {
+pub enum InheritedStarter {
     /// No starter is running; an earlier one saved these attempt-end reports.
     Absent(Vec<FromStarter>),
     /// The earlier dcd died between making the directory and starting the starter.
@@ -60,99 +60,101 @@ pub enum Inherited {
 }
 
 #[derive(Debug)]
-pub struct Agent<H: Host> {
+pub struct NodeAgent<H: AgentHost> {
     /// The CPUs that ranks may use.
-    allowed: CpuSet,
+    allowed_cpus: CpuSet,
     /// How long a closed job's output waits for a command.
     close_wait_ns: u64,
-    talk: Talk,
-    lease: Lease,
+    link_state: SchedulerLinkState,
+    lease: NodeLease,
     terms: LeaseTerms,
-    pub(super) jobs: BTreeMap<JobUuid, Job<H::Channel>>,
+    pub(super) jobs: BTreeMap<JobUuid, NodeJob<H::StarterChannel>>,
     /// Jobs to open again once their previous starter here is cleaned up.
-    reopen: BTreeMap<JobUuid, Open<H::Opening>>,
-    left: BTreeMap<JobUuid, Leftovers>,
+    reopen: BTreeMap<JobUuid, PendingJobOpen<H::Opening>>,
+    leftovers: BTreeMap<JobUuid, LeftoverJob>,
     /// The last starter's number, which increases across all starts of dcd with one state directory.
-    number: u64,
+    last_starter_number: u64,
     /// Number of subtasks that have succeeded since dcd started.
-    done: u64,
+    subtasks_done: u64,
     /// A hook failure that dcsched may not have received, and the number of the heartbeat last sent after it.
-    unfit: Option<(String, Option<u64>)>,
+    unacked_hook_failure: Option<(String, Option<u64>)>,
     /// The last reason for a lost connection to dcsched, so that it is logged once.
-    last_lost: Option<String>,
+    last_disconnect_reason: Option<String>,
 }
 
-impl<H: Host> Agent<H> {
+impl<H: AgentHost> NodeAgent<H> {
     /// `start` counts the starts of dcd with its state directory.
     #[must_use]
-    pub fn new(start: u64, allowed: CpuSet, close_wait_ns: u64) -> Self {
+    pub fn new(start: u64, allowed_cpus: CpuSet, close_wait_ns: u64) -> Self {
         Self {
-            allowed,
+            allowed_cpus,
             close_wait_ns,
-            talk: Talk::Down,
-            lease: Lease::default(),
+            link_state: SchedulerLinkState::Down,
+            lease: NodeLease::default(),
             terms: LeaseTerms::default(),
             jobs: BTreeMap::new(),
             reopen: BTreeMap::new(),
-            left: BTreeMap::new(),
-            number: start << 20,
-            done: 0,
-            unfit: None,
-            last_lost: None,
+            leftovers: BTreeMap::new(),
+            last_starter_number: start << 20,
+            subtasks_done: 0,
+            unacked_hook_failure: None,
+            last_disconnect_reason: None,
         }
     }
 
     /// Takes over a job's directory from an earlier dcd.
-    pub fn inherit(&mut self, host: &mut H, job_dir: JobDir, starter: Inherited, now: u64) {
+    pub fn recover_job(&mut self, host: &mut H, job_dir: NodeJobDir, starter: InheritedStarter, now: u64) {
         let job = job_dir.job();
         match starter {
-            Inherited::Absent(ends) => {
-                drop(self.left.insert(job, Leftovers { ends, since_ns: now, is_unused: false }))
+            InheritedStarter::Absent(ends) => {
+                drop(self.leftovers.insert(job, LeftoverJob { ends, since_ns: now, is_unused: false }))
             }
-            Inherited::NeverStarted => {
-                self.left.insert(job, Leftovers { ends: Vec::new(), since_ns: now, is_unused: true });
+            InheritedStarter::NeverStarted => {
+                self.leftovers.insert(job, LeftoverJob { ends: Vec::new(), since_ns: now, is_unused: true });
             }
-            Inherited::Alive { number, had_reader } => {
+            InheritedStarter::Alive { number, had_reader } => {
                 info!(%job, "found its starter");
-                let number = number.unwrap_or_else(|| self.next_number());
-                self.jobs.insert(job, Job::found(job_dir, number, had_reader, now));
+                let number = number.unwrap_or_else(|| self.next_starter_number());
+                self.jobs.insert(job, NodeJob::with_running_starter(job_dir, number, had_reader, now));
             }
-            Inherited::Dead => {
+            InheritedStarter::Dead => {
                 warn!(%job, "its starter is dead: killing the remaining processes");
-                let mut wants = Vec::new();
-                self.jobs.insert(job, Job::dead(job_dir, None, &mut wants));
-                self.perform(host, job, &mut wants, now);
+                let mut actions = Vec::new();
+                self.jobs.insert(job, NodeJob::without_starter(job_dir, None, &mut actions));
+                self.perform_actions(host, job, &mut actions, now);
             }
         }
     }
 
-    fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
+    fn next_starter_number(&mut self) -> u64 {
+        self.last_starter_number += 1;
+        self.last_starter_number
     }
 
     /// The open connections to starters.
-    pub fn channels(&self) -> impl Iterator<Item = (JobUuid, &H::Channel)> {
+    pub fn channels(&self) -> impl Iterator<Item = (JobUuid, &H::StarterChannel)> {
         self.jobs.iter().filter_map(|(uuid, job)| Some((*uuid, job.control()?)))
     }
 
     /// Latest time to call [`NodeAgent::on_time`].
     pub fn deadline_ns(&self, host: &H) -> Option<u64> {
         let jobs = self.jobs.values().filter_map(|job| job.deadline_ns(self.close_wait_ns));
-        let Talk::Welcome { next_heartbeat_ns, is_settled, settle_by_ns, .. } = self.talk else {
+        let SchedulerLinkState::Accepted { next_heartbeat_ns, is_settled, settle_by_ns, .. } =
+            self.link_state
+        else {
             return jobs.min();
         };
         let settle = (!is_settled && !host.awaits_health_check()).then_some(settle_by_ns);
-        jobs.chain([next_heartbeat_ns, self.lease.silent_ns()]).chain(settle).min()
+        jobs.chain([next_heartbeat_ns, self.lease.silence_deadline_ns()]).chain(settle).min()
     }
 
     /// Handles expired timers. Must be called before each wait for events.
     pub fn on_time(&mut self, host: &mut H, now: u64) {
-        if let Talk::Welcome { next_heartbeat_ns, .. } = self.talk {
-            if self.lease.silent_ns() <= now {
-                self.lose(host, "no message from dcsched for a whole lease".to_owned(), now);
+        if let SchedulerLinkState::Accepted { next_heartbeat_ns, .. } = self.link_state {
+            if self.lease.silence_deadline_ns() <= now {
+                self.disconnect(host, "no message from dcsched for a whole lease".to_owned(), now);
             } else if next_heartbeat_ns <= now {
-                self.beat(host, now);
+                self.send_heartbeat(host, now);
             }
         }
         let close_wait_ns = self.close_wait_ns;
@@ -160,7 +162,9 @@ impl<H: Host> Agent<H> {
             self.jobs.iter().filter(|(_, job)| job.deadline_ns(close_wait_ns).is_some_and(|at| at <= now));
         for uuid in due.map(|(uuid, _)| *uuid).collect::<Vec<_>>() {
             let is_attached = host.is_attached(uuid);
-            self.with_job(host, uuid, now, |job, wants| job.on_time(now, close_wait_ns, is_attached, wants));
+            self.with_job(host, uuid, now, |job, actions| {
+                job.on_time(now, close_wait_ns, is_attached, actions)
+            });
         }
         self.maybe_settle(host, now);
     }

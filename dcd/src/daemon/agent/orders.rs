@@ -3,24 +3,24 @@
 
 use dc_model::codec::DecodeError;
 use dc_model::wire::FromStarter;
-use dc_model::wire::{FrameBuffer, Hello, Launch, ToStarter};
+use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterHello, ToStarter};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use thiserror::Error;
 
 /// Why an order is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum BadOrder {
+pub enum StarterOrderError {
     #[error("an order for a starter that {0}")]
     Unreadable(#[from] DecodeError),
     /// Incomplete frame at the end.
     #[error("an order for a starter that is truncated")]
     Partial,
     #[error("an order for a starter that only its own node may give")]
-    NotYours,
+    NotAllowed,
 }
 
 /// Reads all frames of an order.
-pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
+pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError> {
     let mut buffer = FrameBuffer::default();
     buffer.push(frames);
     let mut orders = Vec::new();
@@ -31,23 +31,23 @@ pub fn read(frames: &[u8]) -> Result<Vec<ToStarter>, BadOrder> {
             | ToStarter::Stop { .. }
             | ToStarter::Dismiss { .. }
             | ToStarter::Nodes { .. }
-            | ToStarter::Fenced(_)
+            | ToStarter::FenceComplete(_)
             | ToStarter::FenceWanted(_)
             | ToStarter::FenceTooLarge(_)
             | ToStarter::Signal { .. }
-            | ToStarter::Remark { .. }
+            | ToStarter::StderrNotice { .. }
             | ToStarter::Save { .. }
             | ToStarter::TimeLimit { .. }
             | ToStarter::KillAll) => orders.push(order),
-            _ => return Err(BadOrder::NotYours),
+            _ => return Err(StarterOrderError::NotAllowed),
         }
     }
-    if buffer.is_partial() { Err(BadOrder::Partial) } else { Ok(orders) }
+    if buffer.is_partial() { Err(StarterOrderError::Partial) } else { Ok(orders) }
 }
 
 /// The first launch in an order that names CPUs which ranks may not use on this node.
-pub fn outside<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Option<&'a Launch> {
-    let is_outside = |launch: &&Launch| launch.cpus.iter().any(|cpu| !allowed.contains(cpu));
+pub fn launch_outside_cpus<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Option<&'a AttemptLaunch> {
+    let is_outside = |launch: &&AttemptLaunch| launch.cpus.iter().any(|cpu| !allowed.contains(cpu));
     match order {
         ToStarter::Launch(launch) => Some(&**launch).filter(is_outside),
         ToStarter::Gang(gang) => gang.ranks.iter().flatten().find(is_outside),
@@ -56,8 +56,8 @@ pub fn outside<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Option<&'a Laun
 }
 
 /// Reports for launches that are refused: as if the system had refused to bind them.
-pub fn refusals(order: &ToStarter) -> Vec<FromStarter> {
-    let refusal = |launch: &Launch| FromStarter::Ended {
+pub fn refusal_reports(order: &ToStarter) -> Vec<FromStarter> {
+    let refusal = |launch: &AttemptLaunch| FromStarter::Ended {
         subtask: launch.subtask,
         attempt: launch.attempt,
         outcome: Outcome::NotLaunched { stage: LaunchStage::Affinity, errno: nix::libc::EINVAL },
@@ -66,7 +66,7 @@ pub fn refusals(order: &ToStarter) -> Vec<FromStarter> {
         checkpoint: None,
         progress_cells: 0,
         result: None,
-        memory_short: false,
+        oom_seen: false,
         usage: Default::default(),
     };
     match order {
@@ -77,12 +77,12 @@ pub fn refusals(order: &ToStarter) -> Vec<FromStarter> {
 }
 
 /// Reads a starter's first message, which must fill the frame.
-pub fn read_hello(frame: &[u8]) -> Result<Box<Hello>, DecodeError> {
+pub fn decode_hello(frame: &[u8]) -> Result<Box<StarterHello>, DecodeError> {
     let mut buffer = FrameBuffer::default();
     buffer.push(frame);
     let hello = match buffer.next_frame()? {
         Some((kind, body)) => ToStarter::decode(kind, body)?,
-        None => return Err(DecodeError::Short),
+        None => return Err(DecodeError::Truncated),
     };
     match hello {
         ToStarter::Hello(hello) if !buffer.is_partial() => Ok(hello),

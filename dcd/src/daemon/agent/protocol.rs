@@ -1,18 +1,18 @@
 //! The protocol with dcsched: registration, heartbeats, and the handling of its messages.
 
-use super::job::Job;
-use super::{Agent, Host, Talk, orders};
+use super::job::NodeJob;
+use super::{AgentHost, NodeAgent, SchedulerLinkState, orders};
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::shown::plain;
+use dc_model::shown::escape_controls;
 use tracing::{info, warn};
 
 /// After this time the node reports itself settled even if a starter has not answered, in ns.
-const SETTLE_NS: u64 = 30_000_000_000;
+const SETTLE_TIMEOUT_NS: u64 = 30_000_000_000;
 
-impl<H: Host> Agent<H> {
+impl<H: AgentHost> NodeAgent<H> {
     /// Closes the connection to dcsched.
-    pub fn lose(&mut self, host: &mut H, why: String, now: u64) {
-        host.hang_up(&why, false, now);
+    pub fn disconnect(&mut self, host: &mut H, why: String, now: u64) {
+        host.disconnect(&why, false, now);
         self.on_link_lost(host, &why);
     }
 
@@ -22,10 +22,13 @@ impl<H: Host> Agent<H> {
         }
     }
 
-    pub(super) fn beat(&mut self, host: &mut H, now: u64) {
-        let Talk::Welcome { heartbeat_ns, next_heartbeat_ns, .. } = &mut self.talk else { return };
+    pub(super) fn send_heartbeat(&mut self, host: &mut H, now: u64) {
+        let SchedulerLinkState::Accepted { heartbeat_ns, next_heartbeat_ns, .. } = &mut self.link_state
+        else {
+            return;
+        };
         *next_heartbeat_ns = now.saturating_add(*heartbeat_ns);
-        let ranks: usize = self.jobs.values().map(Job::running).sum();
+        let ranks: usize = self.jobs.values().map(NodeJob::running).sum();
         let number = self.lease.on_heartbeat(now);
         self.jobs.values_mut().for_each(|job| job.on_heartbeat(number));
         let (load_centi, memory_free_bytes) = host.load();
@@ -33,25 +36,25 @@ impl<H: Host> Agent<H> {
             number,
             load_centi,
             ranks: u32::try_from(ranks).unwrap_or(u32::MAX),
-            done: self.done,
+            done: self.subtasks_done,
             memory_free_bytes,
             spool_percent: host.spool_percent(),
             up_ns: now,
             unix_ms: host.unix_ms(),
         };
-        if let Some((reason, behind)) = &mut self.unfit {
-            *behind = Some(number);
-            let message = FromNode::Unfit { reason: reason.clone() };
+        if let Some((reason, heartbeat_after)) = &mut self.unacked_hook_failure {
+            *heartbeat_after = Some(number);
+            let message = FromNode::Unhealthy { reason: reason.clone() };
             self.send(host, &message, now);
         }
         self.send(host, &heartbeat, now);
-        self.tell_progress(host, now);
+        self.send_progress(host, now);
     }
 
     /// Sends progress to dcsched. Only done with heartbeats, as progress is a hint.
-    fn tell_progress(&mut self, host: &mut H, now: u64) {
-        let news: Vec<_> = self.jobs.values_mut().filter_map(Job::progress).collect();
-        for message in news {
+    fn send_progress(&mut self, host: &mut H, now: u64) {
+        let updates: Vec<_> = self.jobs.values_mut().filter_map(NodeJob::take_progress).collect();
+        for message in updates {
             if host.is_congested() {
                 return;
             }
@@ -61,81 +64,89 @@ impl<H: Host> Agent<H> {
 
     /// Reports to dcsched, once per connection, that every job on this node has been reported.
     pub(super) fn maybe_settle(&mut self, host: &mut H, now: u64) {
-        let Talk::Welcome { is_settled, settle_by_ns, .. } = &mut self.talk else { return };
+        let SchedulerLinkState::Accepted { is_settled, settle_by_ns, .. } = &mut self.link_state else {
+            return;
+        };
         if *is_settled
             || host.awaits_health_check()
-            || *settle_by_ns > now && self.jobs.values().any(Job::is_untold)
+            || *settle_by_ns > now && self.jobs.values().any(NodeJob::is_unreported)
         {
             return;
         }
         *is_settled = true;
-        let left: Vec<_> = self.left.iter().flat_map(|(job, left)| left.messages(*job, now)).collect();
+        let left: Vec<_> = self.leftovers.iter().flat_map(|(job, left)| left.messages(*job, now)).collect();
         left.iter().for_each(|message| self.send(host, message, now));
         if !self.jobs.is_empty() {
             // The answer to this heartbeat resumes paused starters before the first launch reaches them.
-            self.beat(host, now);
+            self.send_heartbeat(host, now);
         }
         info!(jobs = self.jobs.len(), "reported this node's jobs to dcsched");
-        self.send(host, &FromNode::Settled, now);
+        self.send(host, &FromNode::InventoryComplete, now);
     }
 
     /// Handles a new connection to dcsched. The caller sends `Register` next.
     pub fn on_link_up(&mut self, now: u64) {
-        self.talk = Talk::Registered;
+        self.link_state = SchedulerLinkState::Registered;
         self.lease.on_register(now);
     }
 
     /// Handles a failed hook: asks dcsched to drain the node.
     pub fn on_unfit(&mut self, host: &mut H, reason: String, now: u64) {
-        self.unfit.get_or_insert((reason, None));
-        self.beat(host, now);
+        self.unacked_hook_failure.get_or_insert((reason, None));
+        self.send_heartbeat(host, now);
     }
 
     pub fn on_link_lost(&mut self, host: &mut H, why: &str) {
-        let why = plain(why);
+        let why = escape_controls(why);
         // Log one line while the reason stays the same, not one for each attempt.
-        if matches!(self.talk, Talk::Welcome { .. }) || self.last_lost.as_ref() != Some(&why) {
+        if matches!(self.link_state, SchedulerLinkState::Accepted { .. })
+            || self.last_disconnect_reason.as_ref() != Some(&why)
+        {
             warn!("no connection to dcsched: {why}; trying again");
         }
-        self.last_lost = Some(why);
-        self.talk = Talk::Down;
+        self.last_disconnect_reason = Some(why);
+        self.link_state = SchedulerLinkState::Down;
         self.reopen.clear();
         host.drop_orders();
-        self.jobs.values_mut().for_each(Job::on_link_lost);
+        self.jobs.values_mut().for_each(NodeJob::on_link_lost);
     }
 
     pub fn on_message(&mut self, host: &mut H, message: ToNode, now: u64) {
         if let ToNode::Welcome { epoch, node, lease_ms, heartbeat_ms } = message {
             return self.on_welcome(host, epoch, node, lease_ms, heartbeat_ms, now);
         }
-        if !matches!(self.talk, Talk::Welcome { .. }) {
-            return self.lose(host, "it sent an order before accepting this node".to_owned(), now);
+        if !matches!(self.link_state, SchedulerLinkState::Accepted { .. }) {
+            return self.disconnect(host, "it sent an order before accepting this node".to_owned(), now);
         }
         if self.lease.until_ns(now).is_none() {
             // Earlier orders are void: what they would start may run elsewhere by now.
-            return self.lose(host, "this node's lease has ended".to_owned(), now);
+            return self.disconnect(host, "this node's lease has ended".to_owned(), now);
         }
         match message {
             ToNode::Welcome { .. } => {}
             ToNode::Lease { number } => {
-                self.unfit.take_if(|(_, behind)| *behind == Some(number));
+                self.unacked_hook_failure.take_if(|(_, heartbeat_after)| *heartbeat_after == Some(number));
                 if let Some(until) = self.lease.on_granted(number) {
                     self.jobs.values_mut().for_each(|job| job.on_lease(until));
                 }
-                self.jobs.values_mut().for_each(|job| job.on_answered(number));
+                self.jobs.values_mut().for_each(|job| job.on_heartbeat_answered(number));
             }
             ToNode::Terms(terms) => {
                 self.terms = terms;
                 self.jobs.values_mut().for_each(|job| job.on_terms(terms));
             }
-            ToNode::Open { job, uid, record, hello, id } => match orders::read_hello(&hello) {
+            ToNode::Open { job, uid, record, hello, id } => match orders::decode_hello(&hello) {
                 Ok(hello) if hello.job == job => self.on_open(host, id, uid, record, hello, now),
-                Ok(_) => self.lose(host, "it sent a starter's first message of another job".to_owned(), now),
-                Err(error) => self.lose(host, format!("it sent a starter's first message that {error}"), now),
+                Ok(_) => {
+                    self.disconnect(host, "it sent a starter's first message of another job".to_owned(), now)
+                }
+                Err(error) => {
+                    self.disconnect(host, format!("it sent a starter's first message that {error}"), now)
+                }
             },
-            ToNode::Order { job, frames } => match orders::read(&frames) {
-                Ok(orders) => self.on_ordered(host, job, orders, now),
-                Err(error) => self.lose(host, format!("it sent {error}"), now),
+            ToNode::StarterFrames { job, frames } => match orders::decode_orders(&frames) {
+                Ok(orders) => self.on_orders(host, job, orders, now),
+                Err(error) => self.disconnect(host, format!("it sent {error}"), now),
             },
             ToNode::Acknowledge { job, starter, seq } => {
                 if let Some(job) = self.jobs.get_mut(&job) {
@@ -143,9 +154,12 @@ impl<H: Host> Agent<H> {
                 }
             }
             ToNode::Close { job, remove } => self.on_close(host, job, remove, now),
-            ToNode::Position(_) | ToNode::Fetch { .. } | ToNode::Peers { .. } | ToNode::Keys { .. } => {
+            ToNode::Position(_)
+            | ToNode::FetchCheckpoints { .. }
+            | ToNode::Peers { .. }
+            | ToNode::Keys { .. } => {
                 if let Err(why) = host.store(message) {
-                    self.lose(host, why, now);
+                    self.disconnect(host, why, now);
                 }
             }
         }
@@ -160,8 +174,8 @@ impl<H: Host> Agent<H> {
         heartbeat_ms: u64,
         now: u64,
     ) {
-        if self.talk != Talk::Registered {
-            return self.lose(host, "it accepted this node twice".to_owned(), now);
+        if self.link_state != SchedulerLinkState::Registered {
+            return self.disconnect(host, "it accepted this node twice".to_owned(), now);
         }
         if epoch < host.epoch_seen() {
             let why = format!(
@@ -169,13 +183,13 @@ impl<H: Host> Agent<H> {
                  of its state; stop it",
                 host.epoch_seen()
             );
-            host.hang_up(&why, true, now);
+            host.disconnect(&why, true, now);
             return self.on_link_lost(host, &why);
         }
-        if let Err(error) = host.obey(epoch, lease_ms.saturating_mul(1_000_000)) {
-            return self.lose(host, format!("cannot save the scheduler's epoch: {error}"), now);
+        if let Err(error) = host.accept_scheduler(epoch, lease_ms.saturating_mul(1_000_000)) {
+            return self.disconnect(host, format!("cannot save the scheduler's epoch: {error}"), now);
         }
-        self.last_lost = None;
+        self.last_disconnect_reason = None;
         let until = self.lease.on_welcome(lease_ms, now);
         if let Some(until) = until {
             self.jobs.values_mut().for_each(|job| job.on_lease(until));
@@ -183,15 +197,15 @@ impl<H: Host> Agent<H> {
         // A third of a lease leaves time for two more heartbeats.
         let heartbeat_ms = heartbeat_ms.min(lease_ms / 3).max(10);
         let heartbeat_ns = heartbeat_ms.saturating_mul(1_000_000);
-        self.talk = Talk::Welcome {
+        self.link_state = SchedulerLinkState::Accepted {
             heartbeat_ns,
             next_heartbeat_ns: now,
             is_settled: false,
-            settle_by_ns: now.saturating_add(SETTLE_NS),
+            settle_by_ns: now.saturating_add(SETTLE_TIMEOUT_NS),
         };
         info!(epoch, node, lease_ms, heartbeat_ms, "registered");
         host.drop_orders();
         self.jobs.values_mut().for_each(|job| job.on_link_up(now));
-        self.beat(host, now);
+        self.send_heartbeat(host, now);
     }
 }

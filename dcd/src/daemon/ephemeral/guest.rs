@@ -1,7 +1,7 @@
 //! The adjustments for a host that dc uses only temporarily: the user, some variables, and the route to other nodes.
 
 use dc_model::cluster::data::NodeAddress;
-use dc_net::private::{Origin, Tunnel, digest_of_variable};
+use dc_net::private::{NodeLaunchOrigin, StdioTunnel, digest_of_variable};
 use nix::unistd::{User, geteuid};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -9,52 +9,55 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
 
 /// Prefixes of the variables that describe dcd's own task, and not the node.
-const OF_TASK: [&str; 9] = ["SLURM", "SRUN_", "PMI", "OMPI_", "DC_", "PWD=", "OLDPWD=", "SHLVL=", "_="];
+const TASK_VARIABLE_PREFIXES: [&str; 9] =
+    ["SLURM", "SRUN_", "PMI", "OMPI_", "DC_", "PWD=", "OLDPWD=", "SHLVL=", "_="];
 /// Variables that depend on the user account.
-const OF_ACCOUNT: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME_DIR"];
+const ACCOUNT_VARIABLES: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME_DIR"];
 
 /// How this node reaches the scheduler's host.
 #[derive(Debug)]
-pub enum Route {
+pub enum SchedulerRoute {
     /// The cluster is permanent, and its addresses are valid on all hosts.
-    AsTold,
+    AsAdvertised,
     Direct(IpAddr),
-    Carried(Tunnel),
+    Tunnelled(StdioTunnel),
 }
 
 #[derive(Debug)]
-pub struct Guest {
+pub struct EphemeralHost {
     /// Whether jobs run as this process's user, whatever their own uid is.
     pub runs_any_user: bool,
     /// Variables that ranks get from this host: `NAME=`, and the value unless it is unset.
     variables: Vec<(Vec<u8>, Option<OsString>)>,
-    route: Route,
+    route: SchedulerRoute,
     /// The local port that leads to each port of the scheduler's host.
     forwarded: BTreeMap<u16, u16>,
 }
 
-impl Guest {
+impl EphemeralHost {
     /// `own` is the environment with which this process was started.
-    pub fn new(origin: &Origin, route: Route, own: Vec<(OsString, OsString)>) -> Self {
+    pub fn new(origin: &NodeLaunchOrigin, route: SchedulerRoute, own: Vec<(OsString, OsString)>) -> Self {
         let prefix = |name: &[u8]| [name, b"="].concat();
         let variables = match origin {
             // The variables that Slurm's plugins and the task prolog have set for this node, such as Slingshot's
             // services.
-            Origin::Slurm { given, .. } => own
+            NodeLaunchOrigin::Slurm { variable_digests, .. } => own
                 .into_iter()
-                .filter(|(name, value)| !given.contains(&digest_of_variable(name, value)))
+                .filter(|(name, value)| !variable_digests.contains(&digest_of_variable(name, value)))
                 .map(|(name, value)| (prefix(name.as_bytes()), Some(value)))
-                .filter(|(name, _)| !OF_TASK.iter().any(|begin| name.starts_with(begin.as_bytes())))
+                .filter(|(name, _)| {
+                    !TASK_VARIABLE_PREFIXES.iter().any(|start| name.starts_with(start.as_bytes()))
+                })
                 .collect(),
-            Origin::Host { user: (uid, name), .. } => {
+            NodeLaunchOrigin::Host { user: (uid, name), .. } => {
                 let here = User::from_uid(geteuid()).ok().flatten();
                 let is_same = geteuid().as_raw() == *uid && here.is_none_or(|user| user.name == *name);
-                let names = OF_ACCOUNT.iter().filter(|_| !is_same);
+                let names = ACCOUNT_VARIABLES.iter().filter(|_| !is_same);
                 names.map(|name| (prefix(name.as_bytes()), std::env::var_os(name))).collect()
             }
         };
         Self {
-            runs_any_user: matches!(origin, Origin::Host { .. }),
+            runs_any_user: matches!(origin, NodeLaunchOrigin::Host { .. }),
             variables,
             route,
             forwarded: BTreeMap::new(),
@@ -62,7 +65,7 @@ impl Guest {
     }
 
     /// Replaces variables in a job's environment with this host's values.
-    pub fn localise(&self, env: &mut Vec<Vec<u8>>) {
+    pub fn localize_env(&self, env: &mut Vec<Vec<u8>>) {
         for (prefix, value) in &self.variables {
             env.retain(|var| !var.starts_with(prefix));
             env.extend(value.iter().map(|value| [prefix, value.as_bytes()].concat()));
@@ -72,18 +75,20 @@ impl Guest {
     /// Rewrites a node's loopback address, which stands for the scheduler's host: a node runs there, or its tunnel ends
     /// there.
     pub fn route(&mut self, node: &mut NodeAddress) {
-        let Some(told) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback()) else {
+        let Some(advertised) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback())
+        else {
             return;
         };
         let to = match &self.route {
-            Route::AsTold => told,
-            Route::Direct(ip) => SocketAddr::new(*ip, told.port()),
-            Route::Carried(tunnel) => {
-                let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, told.port());
-                let Some(port) = self.forwarded.get(&told.port()).copied().or_else(|| open().ok()) else {
+            SchedulerRoute::AsAdvertised => advertised,
+            SchedulerRoute::Direct(ip) => SocketAddr::new(*ip, advertised.port()),
+            SchedulerRoute::Tunnelled(tunnel) => {
+                let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, advertised.port());
+                let Some(port) = self.forwarded.get(&advertised.port()).copied().or_else(|| open().ok())
+                else {
                     return;
                 };
-                self.forwarded.insert(told.port(), port);
+                self.forwarded.insert(advertised.port(), port);
                 (Ipv4Addr::LOCALHOST, port).into()
             }
         };

@@ -1,11 +1,11 @@
 //! The loop of an ephemeral node: what signals mean to it, and when it ends.
 
 use super::slurm;
-use crate::daemon::turn::Ending;
-use crate::daemon::workers::ResultSender;
-use crate::daemon::{Answer, Daemon, clock};
+use crate::daemon::turn::NodeDaemonExit;
+use crate::daemon::workers::PoolResultSender;
+use crate::daemon::{NodeDaemon, WorkerMessage, clock};
 use dc_model::wire::ToStarter;
-use dc_net::private::{ENDING, Origin, Tunnel, beside};
+use dc_net::private::{NodeLaunchOrigin, SIGTERM_DRAIN_REASON, StdioTunnel, spawn_detached};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -17,70 +17,70 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Seconds without a scheduler after which a node exits: a broken connection may never report its end.
-const STAYS_S: u32 = 300;
+const DISCONNECT_TIMEOUT_S: u32 = 300;
 /// The longer timeout of a node that may have to requeue the job: Slurm takes minutes to notice a lost host.
-const WATCHER_STAYS_S: u32 = 1200;
-const ASK_SLURM_S: u32 = 20;
+const WATCHER_DISCONNECT_TIMEOUT_S: u32 = 1200;
+const SLURM_QUERY_INTERVAL_S: u32 = 20;
 /// Delay before a signal is forwarded. Where Slurm signals all processes of the step, starters have received it by
 /// then, and do not repeat it.
-const PASS_AFTER: Duration = Duration::from_millis(100);
+const FORWARD_DELAY: Duration = Duration::from_millis(100);
 /// Signals that are about this process, or that Slurm sends around a suspension.
-const NOT_PASSED: [Signal; 6] =
+const NOT_FORWARDED: [Signal; 6] =
     [Signal::SIGCONT, Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU, Signal::SIGPIPE, Signal::SIGXFSZ];
 
 #[derive(Clone, Copy, Debug)]
-enum Wake {
+enum EphemeralEvent {
     InputEnded,
     /// A second without a signal has passed.
     Tick,
     ChildEnded,
     Terminated,
     /// Forward this signal to the ranks.
-    Pass(u8),
+    ForwardSignal(u8),
 }
 
 /// Events from other threads, which may come before the loop exists.
 #[derive(Clone, Default)]
-pub struct Wakes(Arc<Mutex<Queue>>);
+pub struct EphemeralEventSender(Arc<Mutex<EphemeralEventQueue>>);
 
 #[derive(Default)]
-struct Queue {
-    wakes: Vec<Wake>,
-    bell: Option<ResultSender<Answer>>,
+struct EphemeralEventQueue {
+    events: Vec<EphemeralEvent>,
+    waker: Option<PoolResultSender<WorkerMessage>>,
 }
 
-impl Wakes {
-    fn queue(&self) -> MutexGuard<'_, Queue> {
+impl EphemeralEventSender {
+    fn queue(&self) -> MutexGuard<'_, EphemeralEventQueue> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn send(&self, wake: Wake) {
+    fn send(&self, event: EphemeralEvent) {
         let mut queue = self.queue();
-        queue.wakes.push(wake);
-        queue.bell.iter().for_each(|bell| bell.send(Answer::Woken));
+        queue.events.push(event);
+        queue.waker.iter().for_each(|waker| waker.send(WorkerMessage::EphemeralEvent));
     }
 
     /// Reads standard input to its end, for the tunnel if there is one.
-    pub fn at_end_of_input(&self, tunnel: Option<Tunnel>) -> io::Result<()> {
+    pub fn watch_stdin(&self, tunnel: Option<StdioTunnel>) -> io::Result<()> {
         let this = self.clone();
-        beside("input", move || {
+        spawn_detached("input", move || {
             match tunnel {
                 Some(tunnel) => tunnel.serve(io::stdin().lock()),
                 None => drop(io::copy(&mut io::stdin(), &mut io::sink())),
             }
-            this.send(Wake::InputEnded);
+            this.send(EphemeralEvent::InputEnded);
         })
     }
 
     fn watch_signals(&self) -> io::Result<()> {
         let signals = SignalFd::with_flags(&SigSet::all(), SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
         let this = self.clone();
-        beside("signals", move || {
+        spawn_detached("signals", move || {
             loop {
                 let _ = poll(&mut [PollFd::new(signals.as_fd(), PollFlags::POLLIN)], 1000u16);
                 match signals.read_signal() {
                     Ok(Some(info)) => this.on_signal(info.ssi_signo as u8),
-                    _ => this.send(Wake::Tick),
+                    _ => this.send(EphemeralEvent::Tick),
                 }
             }
         })
@@ -88,95 +88,109 @@ impl Wakes {
 
     fn on_signal(&self, number: u8) {
         match Signal::try_from(i32::from(number)) {
-            Ok(Signal::SIGCHLD) => return self.send(Wake::ChildEnded),
-            Ok(Signal::SIGTERM) => self.send(Wake::Terminated),
-            Ok(signal) if NOT_PASSED.contains(&signal) => return,
+            Ok(Signal::SIGCHLD) => return self.send(EphemeralEvent::ChildEnded),
+            Ok(Signal::SIGTERM) => self.send(EphemeralEvent::Terminated),
+            Ok(signal) if NOT_FORWARDED.contains(&signal) => return,
             _ => {}
         }
         let this = self.clone();
-        let _ = beside("signal", move || {
-            std::thread::sleep(PASS_AFTER);
-            this.send(Wake::Pass(number));
+        let _ = spawn_detached("signal", move || {
+            std::thread::sleep(FORWARD_DELAY);
+            this.send(EphemeralEvent::ForwardSignal(number));
         });
     }
 }
 
 /// The state that decides when an ephemeral node exits.
-pub struct Life {
+pub struct EphemeralLifetime {
     /// The file that stands for standard input.
     file: Option<PathBuf>,
     is_in_step: bool,
     /// Whether the scheduler ends this node after SIGTERM, which may only be a warning.
-    is_kept: bool,
+    is_stopped_by_scheduler: bool,
     /// The host of the batch script, if this node watches for its loss.
-    watched: Option<String>,
+    watched_batch_host: Option<String>,
     /// Seconds without a scheduler, counted in ticks so that a suspension is excluded.
-    cut_off_s: u32,
+    disconnected_s: u32,
     is_terminated: bool,
 }
 
-impl Life {
-    pub fn new(origin: &Origin, file: Option<&Path>) -> Self {
-        let (is_in_step, watched) = match origin {
-            Origin::Slurm { batch_host, .. } => {
-                (true, batch_host.clone().filter(|_| slurm::is_among_first()))
+impl EphemeralLifetime {
+    pub fn new(origin: &NodeLaunchOrigin, file: Option<&Path>) -> Self {
+        let (is_in_step, watched_batch_host) = match origin {
+            NodeLaunchOrigin::Slurm { batch_host, .. } => {
+                (true, batch_host.clone().filter(|_| slurm::is_watcher_node()))
             }
-            Origin::Host { .. } => (false, None),
+            NodeLaunchOrigin::Host { .. } => (false, None),
         };
-        let is_kept = matches!(origin, Origin::Slurm { is_lent: false, .. });
+        let is_stopped_by_scheduler = matches!(origin, NodeLaunchOrigin::Slurm { is_lent: false, .. });
         Self {
             file: file.map(Path::to_owned),
             is_in_step,
-            is_kept,
-            watched,
-            cut_off_s: 0,
+            is_stopped_by_scheduler,
+            watched_batch_host,
+            disconnected_s: 0,
             is_terminated: false,
         }
     }
 
     fn on_tick(&mut self, is_connected: bool) {
-        self.cut_off_s = if is_connected { 0 } else { self.cut_off_s + 1 };
-        if let Some(host) = self.watched.clone().filter(|_| self.cut_off_s % ASK_SLURM_S == ASK_SLURM_S - 1) {
-            let _ = beside("squeue", move || slurm::requeue_if_lost(&host));
+        self.disconnected_s = if is_connected { 0 } else { self.disconnected_s + 1 };
+        if let Some(host) = self
+            .watched_batch_host
+            .clone()
+            .filter(|_| self.disconnected_s % SLURM_QUERY_INTERVAL_S == SLURM_QUERY_INTERVAL_S - 1)
+        {
+            let _ = spawn_detached("squeue", move || slurm::requeue_if_lost(&host));
         }
     }
 
-    fn is_over(&self, is_connected: bool, has_jobs: bool) -> bool {
-        let stays_s = if self.watched.is_some() { WATCHER_STAYS_S } else { STAYS_S };
+    fn should_exit(&self, is_connected: bool, has_jobs: bool) -> bool {
+        let timeout_s = if self.watched_batch_host.is_some() {
+            WATCHER_DISCONNECT_TIMEOUT_S
+        } else {
+            DISCONNECT_TIMEOUT_S
+        };
         // After SIGTERM standard input may stay open. Ranks have time to save.
-        self.is_terminated && !(is_connected && (has_jobs || self.is_kept))
+        self.is_terminated && !(is_connected && (has_jobs || self.is_stopped_by_scheduler))
             || !is_connected && self.file.as_ref().is_some_and(|file| !file.exists())
-            || self.cut_off_s > stays_s
+            || self.disconnected_s > timeout_s
     }
 }
 
-impl Daemon {
+impl NodeDaemon {
     /// Runs the loop of an ephemeral node. Must run in the main thread, which inherits orphans.
-    pub(super) fn serve_ephemeral(&mut self, wakes: &Wakes, mut life: Life) -> io::Result<()> {
+    pub(super) fn serve_ephemeral(
+        &mut self,
+        events: &EphemeralEventSender,
+        mut lifetime: EphemeralLifetime,
+    ) -> io::Result<()> {
         self.signals.set_mask(&SigSet::empty())?;
-        wakes.queue().bell = Some(self.system.workers.sender());
-        wakes.watch_signals()?;
+        events.queue().waker = Some(self.system.workers.sender());
+        events.watch_signals()?;
         loop {
-            let (all, now) = (std::mem::take(&mut wakes.queue().wakes), clock::boottime_ns());
-            for wake in all {
-                match wake {
-                    Wake::InputEnded => return Ok(()),
-                    Wake::Tick => life.on_tick(self.system.uplink.is_up()),
-                    Wake::ChildEnded => reap_orphans(),
-                    Wake::Terminated => {
-                        life.is_terminated = true;
-                        self.agent.on_unfit(&mut self.system, ENDING.to_owned(), now);
+            let (all, now) = (std::mem::take(&mut events.queue().events), clock::boottime_ns());
+            for event in all {
+                match event {
+                    EphemeralEvent::InputEnded => return Ok(()),
+                    EphemeralEvent::Tick => lifetime.on_tick(self.system.uplink.is_up()),
+                    EphemeralEvent::ChildEnded => reap_orphans(),
+                    EphemeralEvent::Terminated => {
+                        lifetime.is_terminated = true;
+                        self.agent.on_unfit(&mut self.system, SIGTERM_DRAIN_REASON.to_owned(), now);
                     }
-                    Wake::Pass(signal) if life.is_in_step || signal == Signal::SIGTERM as u8 => {
+                    EphemeralEvent::ForwardSignal(signal)
+                        if lifetime.is_in_step || signal == Signal::SIGTERM as u8 =>
+                    {
                         self.signal_ranks(signal, now);
                     }
-                    Wake::Pass(_) => {}
+                    EphemeralEvent::ForwardSignal(_) => {}
                 }
             }
-            if life.is_over(self.system.uplink.is_up(), !self.agent.jobs.is_empty()) {
+            if lifetime.should_exit(self.system.uplink.is_up(), !self.agent.jobs.is_empty()) {
                 return Ok(());
             }
-            if let Some(Ending::Broken(errno)) = self.turn() {
+            if let Some(NodeDaemonExit::PollFailed(errno)) = self.run_once() {
                 return Err(errno.into());
             }
         }
@@ -200,7 +214,7 @@ impl Daemon {
                     wants_checkpoint: false,
                 }],
             };
-            self.agent.pass_on(&mut self.system, uuid, orders, now);
+            self.agent.forward_orders(&mut self.system, uuid, orders, now);
         }
     }
 }

@@ -6,24 +6,24 @@ use std::process::Stdio;
 const WATCHERS: u64 = 4;
 const NODES_MAX: usize = 1 << 16;
 
-fn text(name: &str) -> String {
+fn env_text(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
 }
 
-fn number(name: &str) -> Option<u64> {
-    text(name).parse().ok()
+fn env_number(name: &str) -> Option<u64> {
+    env_text(name).parse().ok()
 }
 
 pub fn node() -> String {
-    text("SLURMD_NODENAME")
+    env_text("SLURMD_NODENAME")
 }
 
 pub fn job() -> String {
-    number("SLURM_JOB_ID").unwrap_or(0).to_string()
+    env_number("SLURM_JOB_ID").unwrap_or(0).to_string()
 }
 
 pub fn cpus() -> u32 {
-    text("SLURM_CPUS_ON_NODE").parse().unwrap_or(u32::MAX)
+    env_text("SLURM_CPUS_ON_NODE").parse().unwrap_or(u32::MAX)
 }
 
 /// The job's memory on this node; 0: all.
@@ -32,15 +32,15 @@ pub fn memory_bytes(node_mib: u64, cpu_mib: u64) -> u64 {
     mib.saturating_mul(1 << 20)
 }
 
-pub fn is_among_first() -> bool {
-    number("SLURM_NODEID").is_some_and(|index| index < WATCHERS)
+pub fn is_watcher_node() -> bool {
+    env_number("SLURM_NODEID").is_some_and(|index| index < WATCHERS)
 }
 
 /// With --no-kill Slurm lets a job run on whose script is lost with its host. The first remaining node requeues it,
 /// once Slurm has noticed the loss.
 pub fn requeue_if_lost(batch_host: &str) {
     let run = |program: &str, args: &[&str]| {
-        dc_cli::slurm::command(program).args(args).stdin(Stdio::null()).output()
+        dc_cli::slurm::real_command(program).args(args).stdin(Stdio::null()).output()
     };
     let job = job();
     let Ok(listed) = run("squeue", &["-h", "-t", "R", "-j", &job, "-o", "%A %N"]) else { return };
@@ -49,7 +49,7 @@ pub fn requeue_if_lost(batch_host: &str) {
     let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{job} ")));
     let left = list.and_then(|list| dc_model::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
     if left.first() == Some(&node()) && left.iter().all(|name| name != batch_host) {
-        let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
+        let member = env_number("SLURM_ARRAY_JOB_ID").zip(env_number("SLURM_ARRAY_TASK_ID"));
         let _ =
             run("scontrol", &["requeue", &member.map_or(job, |(array, index)| format!("{array}_{index}"))]);
     }

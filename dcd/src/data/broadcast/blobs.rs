@@ -2,32 +2,32 @@
 //! to several users. Files are verified on arrival; the least recently used are evicted when space runs out.
 //! Jobs get hard links or copies, so eviction does not affect them.
 
-use dc_model::cluster::files::hex;
+use dc_model::cluster::files::hash_to_hex;
 use dc_spool::Spool;
 use dc_starter::transfer::job_files::JOB_FILE_MODE;
-use dc_sys::files::{Dir, FileError, NewFile, ReadFile};
+use dc_sys::files::{AtomicFile, FileError, OpenDir, ReadOnlyFile};
 use nix::unistd::geteuid;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Blobs {
+pub(crate) struct BlobStore {
     root: PathBuf,
     bytes_max: u64,
     /// The user whose files these are; `None` if files are not separated by user.
     user: Option<u32>,
 }
 
-impl Blobs {
+impl BlobStore {
     /// The store in a state directory; creates nothing. `is_multi_user`: jobs belong to several users.
-    pub fn new(state: &Path, bytes_max: u64, is_by_user: bool) -> Self {
-        Self { root: state.join("blobs"), bytes_max, user: is_by_user.then_some(0) }
+    pub fn new(state: &Path, bytes_max: u64, is_multi_user: bool) -> Self {
+        Self { root: state.join("blobs"), bytes_max, user: is_multi_user.then_some(0) }
     }
 
     /// The files of one user, if they are separated by user: knowing a file's hash is not enough to get
     /// another user's file.
-    pub fn of(&self, uid: u32) -> Self {
+    pub fn for_user(&self, uid: u32) -> Self {
         Self { user: self.user.map(|_| uid), ..self.clone() }
     }
 
@@ -37,7 +37,7 @@ impl Blobs {
     }
 
     fn name(&self, hash: &[u8; 32]) -> String {
-        self.user.map_or_else(|| hex(hash), |uid| format!("{uid}-{}", hex(hash)))
+        self.user.map_or_else(|| hash_to_hex(hash), |uid| format!("{uid}-{}", hash_to_hex(hash)))
     }
 
     /// Size limit of the store, in bytes.
@@ -46,8 +46,8 @@ impl Blobs {
     }
 
     /// Opens the file with this hash.
-    pub fn open(&self, hash: &[u8; 32]) -> Option<ReadFile> {
-        let file = Dir::open(&self.root).ok()?.open_file(self.name(hash)).ok()?;
+    pub fn open(&self, hash: &[u8; 32]) -> Option<ReadOnlyFile> {
+        let file = OpenDir::open(&self.root).ok()?.open_file(self.name(hash)).ok()?;
         self.touch(hash);
         Some(file)
     }
@@ -60,23 +60,23 @@ impl Blobs {
     }
 
     /// Starts a new file of this size, after making room for it.
-    pub fn begin(&self, bytes: u64) -> Result<NewFile, FileError> {
+    pub fn create_file(&self, bytes: u64) -> Result<AtomicFile, FileError> {
         Spool::make_parents(&self.root.join("x"))?;
-        self.make_room(bytes);
-        let mut file = Dir::open(&self.root)?.new_file(JOB_FILE_MODE)?;
+        self.evict_to_fit(bytes);
+        let mut file = OpenDir::open(&self.root)?.new_file(JOB_FILE_MODE)?;
         file.allocate(bytes)?;
         Ok(file)
     }
 
     /// Moves a verified file to its place. A crash may truncate or damage it; readers detect that by its
     /// length or content.
-    pub fn finish(&self, file: NewFile, hash: &[u8; 32]) -> Result<(), FileError> {
+    pub fn commit_file(&self, file: AtomicFile, hash: &[u8; 32]) -> Result<(), FileError> {
         file.commit(self.name(hash))
     }
 
     /// Evicts the least recently used files until `bytes` more fit. Also removes files left by killed
     /// writers.
-    fn make_room(&self, bytes: u64) {
+    fn evict_to_fit(&self, bytes: u64) {
         let mut all: Vec<(SystemTime, u64, PathBuf)> = Vec::new();
         for entry in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             let Ok(stat) = entry.metadata() else { continue };
@@ -96,24 +96,24 @@ impl Blobs {
     }
 
     /// Links the file with this hash into a job's directory, under `name`.
-    pub fn link(&self, hash: &[u8; 32], dir: &Dir, name: &str) -> Result<(), FileError> {
+    pub fn link(&self, hash: &[u8; 32], dir: &OpenDir, name: &str) -> Result<(), FileError> {
         let from = self.root.join(self.name(hash));
         dir.remove(name)?;
         if std::fs::hard_link(&from, dir.path_of(name)).is_ok() {
             return Ok(());
         }
         // The job is on another file system: copy.
-        let file = Dir::open(&self.root)?.open_file(self.name(hash))?;
+        let file = OpenDir::open(&self.root)?.open_file(self.name(hash))?;
         let mut copy = dir.new_file(JOB_FILE_MODE)?;
         let mut at = 0;
         while at < file.len_bytes() {
             let left = usize::try_from(file.len_bytes() - at).unwrap_or(usize::MAX);
-            let mut piece = vec![0; left.min(1 << 18)];
-            file.read_exact_at(&mut piece, at)?;
-            copy.append(&piece)?;
-            at += piece.len() as u64;
+            let mut chunk = vec![0; left.min(1 << 18)];
+            file.read_exact_at(&mut chunk, at)?;
+            copy.append(&chunk)?;
+            at += chunk.len() as u64;
         }
-        copy.commit_hint(name)
+        copy.commit_unsynced(name)
     }
 }
 
@@ -122,17 +122,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_has_anothers_by_its_name() {
+    fn hash_does_not_open_another_users_blob() {
         let tmp = tempfile::tempdir().unwrap();
         let hash = [7; 32];
-        for (is_by_user, others) in [(true, false), (false, true)] {
-            let blobs = Blobs::new(&tmp.path().join(is_by_user.to_string()), 1 << 20, is_by_user);
-            let ann = blobs.of(4201);
-            let mut file = ann.begin(3).unwrap();
+        for (is_multi_user, others) in [(true, false), (false, true)] {
+            let blobs = BlobStore::new(&tmp.path().join(is_multi_user.to_string()), 1 << 20, is_multi_user);
+            let ann = blobs.for_user(4201);
+            let mut file = ann.create_file(3).unwrap();
             file.append(b"abc").unwrap();
-            ann.finish(file, &hash).unwrap();
+            ann.commit_file(file, &hash).unwrap();
             assert!(ann.open(&hash).is_some());
-            assert_eq!(blobs.of(4202).open(&hash).is_some(), others);
+            assert_eq!(blobs.for_user(4202).open(&hash).is_some(), others);
         }
     }
 }

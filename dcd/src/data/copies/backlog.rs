@@ -1,13 +1,13 @@
 //! Tracks what is still to be copied of one job, and where its copies are. No I/O.
 
-use super::held::HeldSets;
+use super::held::HeldCheckpointSets;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A result that took less to compute is cheap: a copy of each would slow the job down.
-const CHEAP_NS: u64 = 200_000_000;
+const CHEAP_RESULT_NS: u64 = 200_000_000;
 /// How many cheap results of a job are copied in one round; the others wait.
-const CHEAP_A_ROUND: usize = 5;
+const CHEAP_RESULTS_PER_ROUND: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FinishedResult {
@@ -32,13 +32,13 @@ pub(super) enum CopyItem {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct JobBacklog {
+pub(super) struct JobCopyBacklog {
     /// The subtasks of the job's gang on this node.
     pub gang: Vec<SubtaskId>,
     /// Subtasks that may have a new checkpoint.
     pub changed: BTreeSet<SubtaskId>,
     pub needs_probe: bool,
-    pub held: HeldSets,
+    pub held: HeldCheckpointSets,
     results: BTreeSet<FinishedResult>,
     /// The last checkpoint of each subtask that was copied, and the node that has it.
     copied_checkpoints: BTreeMap<SubtaskId, (Restart, String)>,
@@ -51,7 +51,7 @@ pub(super) struct JobBacklog {
     holders: BTreeMap<String, Vec<FinishedResult>>,
 }
 
-impl JobBacklog {
+impl JobCopyBacklog {
     pub fn add_result(&mut self, result: FinishedResult) {
         self.results.insert(result);
     }
@@ -88,21 +88,21 @@ impl JobBacklog {
 
     /// The sort key of checkpoints in a round. Where copying is slow, the last ones are pruned before their turn, so
     /// the subtask that has waited longest comes first.
-    pub fn turn_of(&self, item: CopyItem) -> Option<u64> {
+    pub fn copy_order_key(&self, item: CopyItem) -> Option<u64> {
         let CopyItem::Checkpoint(subtask, _) = item else { return None };
         self.copied_at_ns.get(&subtask).copied()
     }
 
     /// The results of one round, those that took longest first.
     pub fn take_results(&mut self) -> Vec<CopyItem> {
-        let costly = self.results.iter().rev().take_while(|result| result.ran_ns >= CHEAP_NS).count();
-        let results = std::iter::from_fn(|| self.results.pop_last()).take(costly + CHEAP_A_ROUND);
+        let costly = self.results.iter().rev().take_while(|result| result.ran_ns >= CHEAP_RESULT_NS).count();
+        let results = std::iter::from_fn(|| self.results.pop_last()).take(costly + CHEAP_RESULTS_PER_ROUND);
         let probe = std::mem::take(&mut self.needs_probe).then_some(CopyItem::Probe);
         results.map(CopyItem::Result).chain(probe).collect()
     }
 
     /// Requeues an item after no partner has answered.
-    pub fn put_back(&mut self, item: CopyItem) {
+    pub fn requeue(&mut self, item: CopyItem) {
         match item {
             CopyItem::Checkpoint(subtask, restart) if self.is_closed => {
                 self.lost_copies.insert(subtask, restart);
@@ -135,13 +135,13 @@ impl JobBacklog {
     }
 
     /// Handles a change of the cluster's nodes: copies on a node that has left are due again.
-    pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
+    pub fn on_nodes_changed(&mut self, is_present: impl Fn(&str) -> bool) {
         let gone = self.holders.iter_mut().filter(|(node, _)| !is_present(node));
         self.results.extend(gone.flat_map(|(_, results)| std::mem::take(results)));
         let lost = self.copied_checkpoints.iter().filter(|(_, (_, node))| !is_present(node));
         self.lost_copies.extend(lost.map(|(subtask, (restart, _))| (*subtask, *restart)));
         self.copied_checkpoints.retain(|_, (_, node)| is_present(node));
-        self.held.on_nodes(is_present);
+        self.held.on_nodes_changed(is_present);
     }
 
     /// A job that is closed here may be resumed later: copies that are lost meanwhile are made again.
@@ -167,7 +167,7 @@ mod tests {
     fn a_gang_is_copied_by_sets_and_other_subtasks_singly() {
         let (first, second) = (SubtaskId(0), SubtaskId(1));
         let newest = |subtask| Some(at(if subtask == first { 20 } else { 10 }));
-        let mut backlog = JobBacklog { changed: [first].into(), ..JobBacklog::default() };
+        let mut backlog = JobCopyBacklog { changed: [first].into(), ..JobCopyBacklog::default() };
         assert_eq!(backlog.take_checkpoints("b", newest), [CopyItem::Checkpoint(first, at(20))]);
         (backlog.gang, backlog.changed) = (vec![first, second], [first].into());
         let set = backlog.take_checkpoints("b", newest);
@@ -182,25 +182,25 @@ mod tests {
     #[test]
     fn the_subtask_that_has_waited_longest_is_copied_first() {
         let mut items = [0, 1, 2].map(|subtask| CopyItem::Checkpoint(SubtaskId(subtask), at(1)));
-        let (mut backlog, [recent, old, never]) = (JobBacklog::default(), items);
+        let (mut backlog, [recent, old, never]) = (JobCopyBacklog::default(), items);
         backlog.on_copied(old, "b", 1);
         backlog.on_copied(recent, "b", 2);
-        items.sort_by_key(|item| backlog.turn_of(*item));
+        items.sort_by_key(|item| backlog.copy_order_key(*item));
         assert_eq!(items, [never, old, recent]);
     }
 
     #[test]
-    fn cheap_results_wait_and_those_of_a_lost_partner_are_copied_again() {
-        let mut backlog = JobBacklog::default();
-        for (index, ran_ns) in (0..).zip([[1; 100], [CHEAP_NS; 100]].concat()) {
+    fn cheap_results_are_throttled_and_lost_copies_repeated() {
+        let mut backlog = JobCopyBacklog::default();
+        for (index, ran_ns) in (0..).zip([[1; 100], [CHEAP_RESULT_NS; 100]].concat()) {
             backlog.add_result(FinishedResult { ran_ns, subtask: SubtaskId(index), attempt: Attempt(1) });
         }
         let round = backlog.take_results();
-        assert_eq!(round.len(), 100 + CHEAP_A_ROUND);
+        assert_eq!(round.len(), 100 + CHEAP_RESULTS_PER_ROUND);
         round.iter().for_each(|item| backlog.on_copied(*item, "b", 1));
-        backlog.on_nodes(|_| true);
-        assert_eq!(backlog.take_results().len(), CHEAP_A_ROUND);
-        backlog.on_nodes(|node| node != "b");
+        backlog.on_nodes_changed(|_| true);
+        assert_eq!(backlog.take_results().len(), CHEAP_RESULTS_PER_ROUND);
+        backlog.on_nodes_changed(|node| node != "b");
         assert_eq!(backlog.take_results(), round);
     }
 }

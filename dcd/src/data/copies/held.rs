@@ -2,24 +2,24 @@
 //! The offer reaches the gang's other nodes only when all its files are copied. No I/O.
 
 use super::backlog::CopyItem;
-use dc_model::wire::Fence;
+use dc_model::wire::MpiFence;
 use dc_model::{Restart, SubtaskId};
-use dc_starter::safe_sets::SetPart;
+use dc_starter::safe_sets::SafeSetContribution;
 use std::collections::BTreeMap;
 
 #[derive(Default, Debug)]
-pub(super) struct HeldSets {
-    offer: Option<SetPart>,
+pub(super) struct HeldCheckpointSets {
+    offer: Option<SafeSetContribution>,
     /// The offer for the other nodes, while it waits.
-    waiting: Option<Fence>,
+    waiting: Option<MpiFence>,
     /// The node that holds each file.
     holders: BTreeMap<(SubtaskId, Restart), String>,
     /// Whether files without a holder are to be sent.
     pub is_due: bool,
 }
 
-impl HeldSets {
-    pub fn on_offer(&mut self, offer: SetPart, fence: Fence) {
+impl HeldCheckpointSets {
+    pub fn on_offer(&mut self, offer: SafeSetContribution, fence: MpiFence) {
         self.holders.retain(|(_, set), _| *set == offer.set || Some(*set) == offer.safe);
         (self.offer, self.waiting, self.is_due) = (Some(offer), Some(fence), true);
     }
@@ -43,13 +43,13 @@ impl HeldSets {
     }
 
     /// Handles a change of the cluster's nodes: copies on a node that has left are due again.
-    pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
+    pub fn on_nodes_changed(&mut self, is_present: impl Fn(&str) -> bool) {
         self.holders.retain(|_, node| is_present(node));
         self.is_due = true;
     }
 
     /// The offer for the other nodes, once its set is copied.
-    pub fn take_copied(&mut self) -> Option<Fence> {
+    pub fn take_copied(&mut self) -> Option<MpiFence> {
         let offer = self.offer.as_ref()?;
         let is_held = |subtask: &SubtaskId| self.holders.contains_key(&(*subtask, offer.set));
         self.waiting.take_if(|_| offer.subtasks.iter().all(is_held))
@@ -60,20 +60,21 @@ impl HeldSets {
 mod tests {
     use super::*;
     use dc_model::Attempt;
-    use dc_model::wire::FenceId;
+    use dc_model::wire::MpiFenceId;
 
     #[test]
     fn an_offer_waits_for_all_its_copies_and_a_lost_holder_is_replaced() {
         let (set, subtasks) = (Restart { attempt: Attempt(1), step: 5 }, [SubtaskId(0), SubtaskId(1)]);
-        let fence = Fence::whole(FenceId { attempt: Attempt(1), group: 1, number: 1 }, 2, Vec::new());
-        let mut held = HeldSets::default();
-        held.on_offer(SetPart { set, safe: None, subtasks: subtasks.to_vec() }, fence.clone());
+        let fence =
+            MpiFence::unchunked(MpiFenceId { attempt: Attempt(1), group: 1, number: 1 }, 2, Vec::new());
+        let mut held = HeldCheckpointSets::default();
+        held.on_offer(SafeSetContribution { set, safe: None, subtasks: subtasks.to_vec() }, fence.clone());
         assert_eq!(held.take_due().len(), 2);
         held.on_copied(subtasks[0], set, "b");
         assert_eq!(held.take_copied(), None);
         held.on_copied(subtasks[1], set, "c");
         assert_eq!(held.take_copied(), Some(fence));
-        held.on_nodes(|node| node == "b");
+        held.on_nodes_changed(|node| node == "b");
         assert_eq!(held.take_due(), [CopyItem::Held { subtask: subtasks[1], restart: set, other: None }]);
     }
 }

@@ -3,17 +3,17 @@
 //! A job's user can change its files at any time, so nothing here waits for the user's processes, and the announced
 //! length of a file is always sent.
 
-use super::super::nodes::Nodes;
+use super::super::nodes::KnownNodes;
 use super::backlog::CopyItem;
-use super::store::{ResultOwner, Store};
-use dc_model::cluster::data::{FromData, NodeAddress, PIECE_BYTES_MAX, ToData};
+use super::store::{CopyStore, ResultOwner};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, NodeAddress};
 use dc_model::{JobUuid, VERSION_7};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
-use dc_node_client::line::{Line, LineError};
+use dc_node_client::line::{BlockingConn, BlockingConnError};
 use dc_spool::layout;
-use dc_starter::client::JobDirs;
-use dc_starter::transfer::location::{UP_NS, upload};
+use dc_starter::client::NodeJobDirs;
+use dc_starter::transfer::location::{CONNECT_TIMEOUT_NS, upload};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -47,13 +47,13 @@ pub(super) enum CopyOutcome {
 
 #[derive(Debug)]
 pub(super) struct PartnerNodes {
-    known_nodes: Nodes,
-    job_dirs: JobDirs,
+    known_nodes: KnownNodes,
+    job_dirs: NodeJobDirs,
     target: CopyTarget,
 }
 
 impl PartnerNodes {
-    pub fn new(known_nodes: Nodes, job_dirs: JobDirs, target: CopyTarget) -> Self {
+    pub fn new(known_nodes: KnownNodes, job_dirs: NodeJobDirs, target: CopyTarget) -> Self {
         Self { known_nodes, job_dirs, target }
     }
 
@@ -77,7 +77,7 @@ impl PartnerNodes {
         &self,
         ring: &[NodeAddress],
         items: Vec<(JobUuid, CopyItem)>,
-        store: Option<&Store>,
+        store: Option<&CopyStore>,
     ) -> Vec<(JobUuid, CopyItem, CopyOutcome)> {
         let (tried, untried) = match self.target {
             CopyTarget::Nowhere(why) => (0, CopyOutcome::Refused(why.to_owned())),
@@ -91,17 +91,19 @@ impl PartnerNodes {
             if open.is_empty() {
                 break;
             }
-            let sent = self.with_line(node, |line| {
+            let sent = self.with_connection(node, |channel| {
                 while let Some((job, item, outcome)) = open.front_mut() {
-                    *outcome = match self.send_item(line, *job, *item, store) {
+                    *outcome = match self.send_item(channel, *job, *item, store) {
                         Ok(true) => CopyOutcome::Copied(node.name.clone()),
                         Ok(false) => CopyOutcome::Missing,
-                        Err(LineError::Refused(why)) => CopyOutcome::Refused(format!("{}: {why}", node.name)),
+                        Err(BlockingConnError::Refused(why)) => {
+                            CopyOutcome::Refused(format!("{}: {why}", node.name))
+                        }
                         Err(error) => return Err(error),
                     };
                     debug!(%job, ?item, ?outcome, "a copy was offered");
                     open.pop_front();
-                    line.maybe_say_alive(clock::boottime_ns())?;
+                    channel.send_keep_alive_if_due(clock::boottime_ns())?;
                 }
                 Ok(())
             });
@@ -118,28 +120,36 @@ impl PartnerNodes {
     /// Sends one item; returns `false` if its file does not exist.
     fn send_item(
         &self,
-        line: &mut Line<'_>,
+        channel: &mut BlockingConn<'_>,
         job: JobUuid,
         item: CopyItem,
-        store: Option<&Store>,
-    ) -> Result<bool, LineError> {
+        store: Option<&CopyStore>,
+    ) -> Result<bool, BlockingConnError> {
         let name = match item {
             CopyItem::Checkpoint(subtask, restart) | CopyItem::Held { subtask, restart, .. } => {
-                format!("{}/{}/{}", layout::CKPT, layout::subtask_dir(subtask), layout::checkpoint(restart))
+                format!(
+                    "{}/{}/{}",
+                    layout::CHECKPOINT_DIR,
+                    layout::subtask_dir(subtask),
+                    layout::checkpoint(restart)
+                )
             }
-            CopyItem::Result(it) => format!("{}/{}", layout::RESULT, layout::result(it.subtask, it.attempt)),
+            CopyItem::Result(it) => {
+                format!("{}/{}", layout::RESULT_DIR, layout::result(it.subtask, it.attempt))
+            }
             CopyItem::Probe => return Ok(true),
         };
         let Ok((uid, bytes, file)) = self.open(job, &name, store) else { return Ok(false) };
-        let (is_current, from) = (line.their_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
-        let put = |subtask, restart, from, held, is_passed_on| FromData::PutCopy {
+        let (is_current, from) =
+            (channel.their_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
+        let put = |subtask, restart, from, retained, is_forwarded| DataRequest::PutCopy {
             job,
             subtask,
             restart,
             bytes,
             from,
-            held,
-            is_passed_on,
+            retained,
+            is_forwarded,
         };
         let request = match item {
             CopyItem::Checkpoint(subtask, restart) | CopyItem::Held { subtask, restart, .. }
@@ -154,17 +164,17 @@ impl PartnerNodes {
                 put(subtask, restart, from, other.into_iter().chain([restart]).collect(), store.is_some())
             }
             CopyItem::Result(it) if is_current => {
-                FromData::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes, from }
+                DataRequest::PutResult { job, subtask: it.subtask, attempt: it.attempt, uid, bytes, from }
             }
             _ => {
-                return Err(LineError::Refused(
+                return Err(BlockingConnError::Refused(
                     "its dcd is of an older release, and takes no results".to_owned(),
                 ));
             }
         };
-        upload(line, &request, &mut |take| {
-            let piece = |at| read_or_zeroes(&file, at, (bytes - at).min(PIECE_BYTES_MAX as u64) as usize);
-            (0..bytes).step_by(PIECE_BYTES_MAX).map(piece).try_for_each(take)
+        upload(channel, &request, &mut |take| {
+            let chunk = |at| read_or_zeroes(&file, at, (bytes - at).min(CHUNK_BYTES_MAX as u64) as usize);
+            (0..bytes).step_by(CHUNK_BYTES_MAX).map(chunk).try_for_each(take)
         })?;
         Ok(true)
     }
@@ -174,17 +184,18 @@ impl PartnerNodes {
         &self,
         job: JobUuid,
         name: &str,
-        store: Option<&Store>,
+        store: Option<&CopyStore>,
     ) -> std::io::Result<(Option<u32>, u64, File)> {
         let (job_dir, uid) = match store.map(|store| store.files_of(job)) {
             Some((job_dir, Some(ResultOwner::User(uid)))) => (job_dir, Some(uid)),
-            Some((_, None)) if name.starts_with(layout::RESULT) => {
+            Some((_, None)) if name.starts_with(layout::RESULT_DIR) => {
                 return Err(std::io::ErrorKind::NotFound.into());
             }
             Some((job_dir, _)) => (job_dir, None),
             None => {
-                let job_dir = self.job_dirs.of(job)?;
-                let stat = job_dir.is_other_users().then(|| job_dir.dir().symlink_metadata()).transpose()?;
+                let job_dir = self.job_dirs.open(job)?;
+                let stat =
+                    job_dir.belongs_to_other_user().then(|| job_dir.dir().symlink_metadata()).transpose()?;
                 (job_dir, stat.map(|stat| stat.uid()))
             }
         };
@@ -193,28 +204,29 @@ impl PartnerNodes {
     }
 
     /// Sends a message to these nodes, ignoring errors: copies that are not removed this way expire.
-    pub fn say_to<'a>(&self, names: impl Iterator<Item = &'a str>, message: &FromData) {
+    pub fn send_to_nodes<'a>(&self, names: impl Iterator<Item = &'a str>, message: &DataRequest) {
         for name in names {
             let Some(node) = self.known_nodes.ring().into_iter().find(|node| node.name == name) else {
                 continue;
             };
-            let _ = self.with_line(&node, |line| {
-                line.say(message)?;
-                line.hear::<ToData>(UP_NS).map(drop)
+            let _ = self.with_connection(&node, |channel| {
+                channel.send(message)?;
+                channel.receive::<DataReply>(CONNECT_TIMEOUT_NS).map(drop)
             });
         }
     }
 
-    fn with_line(
+    fn with_connection(
         &self,
         node: &NodeAddress,
-        talk: impl FnOnce(&mut Line<'_>) -> Result<(), LineError>,
+        exchange: impl FnOnce(&mut BlockingConn<'_>) -> Result<(), BlockingConnError>,
     ) -> Result<(), String> {
-        let at = self.known_nodes.at(node).ok_or("its address or key is not known")?;
+        let at = self.known_nodes.dial_target(node).ok_or("its address or key is not known")?;
         let mut conn = dial(&at).map_err(|error| error.to_string())?;
-        let mut line = Line::dialled(&mut conn, UP_NS).map_err(|error| error.to_string())?;
-        talk(&mut line).map_err(|error| error.to_string())?;
-        line.close();
+        let mut channel =
+            BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS).map_err(|error| error.to_string())?;
+        exchange(&mut channel).map_err(|error| error.to_string())?;
+        channel.close();
         Ok(())
     }
 }
@@ -222,16 +234,16 @@ impl PartnerNodes {
 /// Reads a chunk and pads it with zeros, so that the connection stays usable for other jobs. The checksum reveals the
 /// damage.
 fn read_or_zeroes(file: &File, at: u64, bytes: usize) -> Vec<u8> {
-    let mut piece = vec![0; bytes];
+    let mut chunk = vec![0; bytes];
     let mut filled = 0;
-    while let Some(rest) = piece.get_mut(filled..).filter(|rest| !rest.is_empty()) {
+    while let Some(rest) = chunk.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         match file.read_at(rest, at + filled as u64) {
             Ok(count) if count > 0 => filled += count,
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
             _ => break,
         }
     }
-    piece
+    chunk
 }
 
 #[cfg(test)]

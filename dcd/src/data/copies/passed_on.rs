@@ -3,31 +3,40 @@
 
 use super::backlog::{CopyItem, FinishedResult};
 use super::partners::{CopyOutcome, PartnerNodes};
-use super::store::{Store, StoredCopy};
+use super::store::{CopyStore, StoredCopy};
 use dc_model::JobUuid;
-use dc_model::cluster::data::{FromData, NodeAddress};
+use dc_model::cluster::data::{DataRequest, NodeAddress};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Time from a change of the nodes to the search for such copies, in ns: a daemon that restarts is back by then.
-const ABSENT_NS: u64 = 5_000_000_000;
+const ABSENCE_GRACE_NS: u64 = 5_000_000_000;
 
 #[derive(Default, Debug)]
-pub(super) struct PassedOnCopies {
+pub(super) struct OrphanedCopies {
     pub due_at_ns: Option<u64>,
     /// The nodes that have received a job's copies from here.
     holders: BTreeMap<JobUuid, BTreeSet<String>>,
 }
 
-impl PassedOnCopies {
-    pub fn look_later(&mut self, now_ns: u64) {
-        self.due_at_ns.get_or_insert(now_ns.saturating_add(ABSENT_NS));
+impl OrphanedCopies {
+    pub fn schedule_scan(&mut self, now_ns: u64) {
+        self.due_at_ns.get_or_insert(now_ns.saturating_add(ABSENCE_GRACE_NS));
     }
 
-    pub fn serve(&mut self, store: &Store, partners: &PartnerNodes, ring: &[NodeAddress], now_ns: u64) {
+    pub fn replicate_if_due(
+        &mut self,
+        store: &CopyStore,
+        partners: &PartnerNodes,
+        ring: &[NodeAddress],
+        now_ns: u64,
+    ) {
         self.holders.retain(|job, holders| {
             let is_needed = store.has_job(*job);
             if !is_needed {
-                partners.say_to(holders.iter().map(String::as_str), &FromData::Forget { job: *job });
+                partners.send_to_nodes(
+                    holders.iter().map(String::as_str),
+                    &DataRequest::DropCopies { job: *job },
+                );
             }
             is_needed
         });
@@ -47,12 +56,12 @@ impl PassedOnCopies {
                 };
                 match outcome {
                     CopyOutcome::Copied(node) => {
-                        store.pair(job, copy, &node);
+                        store.record_other_holder(job, copy, &node);
                         self.holders.entry(job).or_default().insert(node);
                     }
                     CopyOutcome::Unanswered(_) => {
-                        store.pair(job, copy, &lost);
-                        self.look_later(dc_node_client::clock::boottime_ns());
+                        store.record_other_holder(job, copy, &lost);
+                        self.schedule_scan(dc_node_client::clock::boottime_ns());
                     }
                     CopyOutcome::Missing | CopyOutcome::Refused(_) => {}
                 }
@@ -61,8 +70,8 @@ impl PassedOnCopies {
     }
 }
 
-fn items_of(store: &Store, job: JobUuid, copy: StoredCopy) -> Vec<CopyItem> {
-    match (copy, store.of(job)) {
+fn items_of(store: &CopyStore, job: JobUuid, copy: StoredCopy) -> Vec<CopyItem> {
+    match (copy, store.checkpoints_of(job)) {
         (StoredCopy::Result(subtask, attempt), _) => {
             vec![CopyItem::Result(FinishedResult { ran_ns: 0, subtask, attempt })]
         }

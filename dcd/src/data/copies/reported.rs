@@ -3,24 +3,24 @@
 //! the partner verifies what it receives.
 
 use dc_model::{JobUuid, Restart};
-use dc_starter::transfer::changes::Key;
+use dc_starter::transfer::changes::WatchedSubtask;
 use std::collections::BTreeMap;
 
 /// Limit of subtasks whose checkpoints are tracked: more than a node runs.
-pub(super) const KNOWN_MAX: usize = 1 << 18;
+pub(super) const TRACKED_SUBTASKS_MAX: usize = 1 << 18;
 
 /// The newest reported checkpoint of each subtask.
 #[derive(Debug, Default)]
-pub(super) struct Reported(BTreeMap<Key, Restart>);
+pub(super) struct ReportedCheckpoints(BTreeMap<WatchedSubtask, Restart>);
 
-impl Reported {
+impl ReportedCheckpoints {
     /// Records a reported checkpoint; returns whether it is newer.
-    pub fn on_told(&mut self, key: Key, restart: Restart) -> bool {
-        let is_news = self.0.get(&key).map_or(self.0.len() < KNOWN_MAX, |known| *known < restart);
-        if is_news {
+    pub fn record(&mut self, key: WatchedSubtask, restart: Restart) -> bool {
+        let is_newer = self.0.get(&key).map_or(self.0.len() < TRACKED_SUBTASKS_MAX, |known| *known < restart);
+        if is_newer {
             self.0.insert(key, restart);
         }
-        is_news
+        is_newer
     }
 
     /// Forgets a closed job.
@@ -28,11 +28,11 @@ impl Reported {
         self.0.retain(|(of, _), _| *of != job);
     }
 
-    pub fn newest(&self, key: Key) -> Option<Restart> {
+    pub fn newest(&self, key: WatchedSubtask) -> Option<Restart> {
         self.0.get(&key).copied()
     }
 
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+    pub fn keys(&self) -> impl Iterator<Item = &WatchedSubtask> {
         self.0.keys()
     }
 }
@@ -43,14 +43,15 @@ mod tests {
     use dc_model::{Attempt, SubtaskId};
 
     #[test]
-    fn only_news_count_and_not_without_end() {
+    fn only_newer_checkpoints_are_recorded_up_to_a_limit() {
         let (one, two) = (Restart { attempt: Attempt(1), step: 1 }, Restart { attempt: Attempt(1), step: 2 });
         let (ann, bob) = (JobUuid([1; 16]), JobUuid([2; 16]));
-        let mut others = Reported::default();
-        let told = [two, one, two].map(|restart| others.on_told((ann, SubtaskId(7)), restart));
-        assert_eq!((told, others.newest((ann, SubtaskId(7)))), ([true, false, false], Some(two)));
-        let taken = (0..=KNOWN_MAX as u32).filter(|i| others.on_told((bob, SubtaskId(*i)), one)).count();
-        assert_eq!(taken, KNOWN_MAX - 1);
+        let mut others = ReportedCheckpoints::default();
+        let accepted = [two, one, two].map(|restart| others.record((ann, SubtaskId(7)), restart));
+        assert_eq!((accepted, others.newest((ann, SubtaskId(7)))), ([true, false, false], Some(two)));
+        let taken =
+            (0..=TRACKED_SUBTASKS_MAX as u32).filter(|i| others.record((bob, SubtaskId(*i)), one)).count();
+        assert_eq!(taken, TRACKED_SUBTASKS_MAX - 1);
         others.close(bob);
         assert_eq!(others.keys().count(), 1);
     }

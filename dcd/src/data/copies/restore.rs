@@ -2,16 +2,16 @@
 //! stores them in the job's directory, where the starter finds them. Nodes that do not answer within seconds
 //! are skipped: resuming from an older checkpoint, or from none, is also correct.
 
-use super::super::nodes::Nodes;
-use super::store::Store;
+use super::super::nodes::KnownNodes;
+use super::store::CopyStore;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_net::Conn;
+use dc_net::LinkConn;
 use dc_node_client::clock;
-use dc_node_client::line::LineError;
+use dc_node_client::line::BlockingConnError;
 use dc_spool::layout;
-use dc_starter::client::{JobDir, JobDirs};
-use dc_starter::transfer::location::{Location, copy};
+use dc_starter::client::{NodeJobDir, NodeJobDirs};
+use dc_starter::transfer::location::{CheckpointLocation, copy_checkpoint};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,38 +19,41 @@ use std::time::Duration;
 use tracing::{debug, info};
 
 /// Number of nodes asked at the same time.
-const ASKED_AT_ONCE: usize = 16;
+const PARALLEL_QUERIES: usize = 16;
 /// Timeout for the job's directory or starter to appear, in ns; another thread creates it.
-const DIR_NS: u64 = 10_000_000_000;
+const JOB_DIR_TIMEOUT_NS: u64 = 10_000_000_000;
 
 #[derive(Debug)]
-pub(crate) struct Restore {
-    pub known_nodes: Nodes,
+pub(crate) struct CheckpointFetcher {
+    pub known_nodes: KnownNodes,
     pub nodes: Vec<NodeAddress>,
-    pub store: Store,
-    pub job_dirs: JobDirs,
+    pub store: CopyStore,
+    pub job_dirs: NodeJobDirs,
 }
 
-type Where = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
+type CheckpointHolders = BTreeMap<SubtaskId, BTreeMap<Restart, Vec<usize>>>;
 
-impl Restore {
+impl CheckpointFetcher {
     /// Fetches checkpoints newer than the local ones, from attempts before those in `launches`. `all`:
     /// fetches every set that all these subtasks have, as all ranks of a gang need the same step. Ends early when
     /// `stop` is set.
-    pub fn bring(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
-        let mut found = self.ask(job, launches);
-        let kept = self.store.of(job).and_then(|kept| Location::Local(kept).newest(launches, || Ok(())).ok());
-        for (subtask, restart) in kept.unwrap_or_default() {
+    pub fn fetch(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)], all: bool, stop: &AtomicBool) {
+        let mut found = self.query_nodes(job, launches);
+        let local_copies = self.store.checkpoints_of(job).and_then(|local_copies| {
+            CheckpointLocation::Local(local_copies).list_newest(launches, || Ok(())).ok()
+        });
+        for (subtask, restart) in local_copies.unwrap_or_default() {
             found.entry(subtask).or_default().entry(restart).or_default();
         }
         if found.is_empty() {
             return;
         }
         let mut conn = None;
-        let Some(mut own) = self.own(job, &mut conn, stop) else { return };
+        let Some(mut own) = self.open_own_checkpoints(job, &mut conn, stop) else { return };
         let mut here: BTreeMap<SubtaskId, BTreeSet<Restart>> = BTreeMap::new();
-        for (subtask, restart) in own.newest(launches, || Ok(())).unwrap_or_default() {
-            if !matches!(&own, Location::Local(own) if own.open_verified(subtask, restart).is_err()) {
+        for (subtask, restart) in own.list_newest(launches, || Ok(())).unwrap_or_default() {
+            if !matches!(&own, CheckpointLocation::Local(own) if own.open_verified(subtask, restart).is_err())
+            {
                 here.entry(subtask).or_default().insert(restart);
             }
         }
@@ -75,7 +78,10 @@ impl Restore {
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }
-                if restart.attempt < *below && self.get(&mut own, job, *subtask, *restart, nodes) && !all {
+                if restart.attempt < *below
+                    && self.fetch_one(&mut own, job, *subtask, *restart, nodes)
+                    && !all
+                {
                     break;
                 }
             }
@@ -84,15 +90,20 @@ impl Restore {
     }
 
     /// Opens the job's own checkpoints, waiting for its directory or starter to appear.
-    fn own<'a>(&self, job: JobUuid, conn: &'a mut Option<Conn>, stop: &AtomicBool) -> Option<Location<'a>> {
-        let is_there = |job_dir: &JobDir| match job_dir.is_other_users() {
+    fn open_own_checkpoints<'a>(
+        &self,
+        job: JobUuid,
+        conn: &'a mut Option<LinkConn>,
+        stop: &AtomicBool,
+    ) -> Option<CheckpointLocation<'a>> {
+        let exists = |job_dir: &NodeJobDir| match job_dir.belongs_to_other_user() {
             true => job_dir.connect().is_ok(),
-            false => job_dir.dir().join(layout::JOB).exists(),
+            false => job_dir.dir().join(layout::JOB_FILE).exists(),
         };
-        let end = clock::boottime_ns().saturating_add(DIR_NS);
+        let end = clock::boottime_ns().saturating_add(JOB_DIR_TIMEOUT_NS);
         loop {
-            if let Some(job_dir) = self.job_dirs.of(job).ok().filter(is_there) {
-                return Location::of(&job_dir, conn).ok();
+            if let Some(job_dir) = self.job_dirs.open(job).ok().filter(exists) {
+                return CheckpointLocation::from_job_dir(&job_dir, conn).ok();
             }
             if clock::boottime_ns() >= end || stop.load(Ordering::Relaxed) {
                 return None;
@@ -101,9 +112,9 @@ impl Restore {
         }
     }
 
-    fn ask(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)]) -> Where {
+    fn query_nodes(&self, job: JobUuid, launches: &[(SubtaskId, Attempt)]) -> CheckpointHolders {
         let queue: Mutex<VecDeque<usize>> = Mutex::new((0..self.nodes.len()).collect());
-        let found: Mutex<Where> = Mutex::default();
+        let found: Mutex<CheckpointHolders> = Mutex::default();
         let work = || {
             while let Some(index) = {
                 let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
@@ -112,8 +123,9 @@ impl Restore {
                 let Some(node) = self.nodes.get(index) else { continue };
                 // A busy node may have the only copy: it is asked twice, unless it has left meanwhile.
                 let is_present = || self.known_nodes.ring().iter().any(|it| it.name == node.name);
-                let again = |error| if is_present() { self.list(node, job, launches) } else { Err(error) };
-                match self.list(node, job, launches).or_else(again) {
+                let again =
+                    |error| if is_present() { self.list_on_node(node, job, launches) } else { Err(error) };
+                match self.list_on_node(node, job, launches).or_else(again) {
                     Ok(list) => {
                         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                         for (subtask, restart) in list {
@@ -125,7 +137,7 @@ impl Restore {
             }
         };
         std::thread::scope(|scope| {
-            for _ in 0..self.nodes.len().min(ASKED_AT_ONCE) {
+            for _ in 0..self.nodes.len().min(PARALLEL_QUERIES) {
                 // With fewer threads fewer nodes are asked at once; with none, no node is asked.
                 let _ = std::thread::Builder::new().name("copies".to_owned()).spawn_scoped(scope, work);
             }
@@ -133,46 +145,48 @@ impl Restore {
         found.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn list(
+    fn list_on_node(
         &self,
         node: &NodeAddress,
         job: JobUuid,
         launches: &[(SubtaskId, Attempt)],
-    ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
+    ) -> Result<Vec<(SubtaskId, Restart)>, BlockingConnError> {
         let mut conn = None;
-        let mut there = Location::of_node(self.known_nodes.at(node), job, &mut conn)?;
-        let all = there.newest(launches, || Ok(()))?;
+        let mut there =
+            CheckpointLocation::from_remote_node(self.known_nodes.dial_target(node), job, &mut conn)?;
+        let all = there.list_newest(launches, || Ok(()))?;
         there.close();
         Ok(all)
     }
 
     /// Fetches one checkpoint, from the copies on this node or from a node that has it.
-    fn get(
+    fn fetch_one(
         &self,
-        own: &mut Location<'_>,
+        own: &mut CheckpointLocation<'_>,
         job: JobUuid,
         subtask: SubtaskId,
         restart: Restart,
         nodes: &[usize],
     ) -> bool {
-        if let Some(kept) = self.store.of(job)
-            && copy(&mut Location::Local(kept), own, subtask, restart).is_ok_and(|is_copied| is_copied)
+        if let Some(local_copies) = self.store.checkpoints_of(job)
+            && copy_checkpoint(&mut CheckpointLocation::Local(local_copies), own, subtask, restart)
+                .is_ok_and(|is_copied| is_copied)
         {
             info!(%job, %subtask, %restart, "resuming from a checkpoint copy on this node");
             return true;
         }
         nodes.iter().filter_map(|index| self.nodes.get(*index)).any(|node| {
             let mut conn = None;
-            let came = Location::of_node(self.known_nodes.at(node), job, &mut conn)
-                .and_then(|mut there| copy(&mut there, own, subtask, restart));
-            match &came {
+            let fetched = CheckpointLocation::from_remote_node(self.known_nodes.dial_target(node), job, &mut conn)
+                .and_then(|mut there| copy_checkpoint(&mut there, own, subtask, restart));
+            match &fetched {
                 Ok(true) => info!(%job, %subtask, %restart, node = %node.name, "resuming from a checkpoint copy"),
                 Ok(false) => debug!(%job, %subtask, %restart, node = %node.name, "the node no longer has the copy"),
                 Err(error) => {
                     debug!(%job, %subtask, %restart, node = %node.name, "cannot fetch a checkpoint copy: {error}");
                 }
             }
-            matches!(came, Ok(true))
+            matches!(fetched, Ok(true))
         })
     }
 }

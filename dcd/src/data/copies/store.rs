@@ -3,10 +3,10 @@
 //! after a day without a request.
 
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Incoming};
+use dc_spool::checkpoint::{CheckpointStore, IncomingCheckpoint};
 use dc_spool::{Spool, layout};
-use dc_starter::client::JobDir;
-use dc_sys::files::{Dir, FileError, NewFile};
+use dc_starter::client::NodeJobDir;
+use dc_sys::files::{AtomicFile, FileError, OpenDir};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The file that names who may fetch the results: a user id, or nothing where all jobs belong to one user.
-const OWNER: &str = "owner";
+const OWNER_FILE: &str = "owner";
 const OWNER_BYTES_MAX: u64 = 16;
 
 /// The user whose job has made a result.
@@ -39,13 +39,13 @@ pub(crate) enum StoredCopy {
 pub(super) type PairedCopies = BTreeMap<(JobUuid, String), BTreeSet<StoredCopy>>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Store {
+pub(crate) struct CopyStore {
     root: PathBuf,
     /// The copies received since dcd was started.
     paired: Arc<Mutex<PairedCopies>>,
 }
 
-impl Store {
+impl CopyStore {
     /// The store in a state directory; creates nothing.
     pub fn new(state: &Path) -> Self {
         Self { root: state.join("copies"), paired: Arc::default() }
@@ -56,7 +56,7 @@ impl Store {
     }
 
     /// Records that `node` has the same files. A node of an older release does not send its name.
-    pub fn pair(&self, job: JobUuid, copy: StoredCopy, node: &str) {
+    pub fn record_other_holder(&self, job: JobUuid, copy: StoredCopy, node: &str) {
         if !node.is_empty() {
             self.paired().entry((job, node.to_owned())).or_default().insert(copy);
         }
@@ -65,9 +65,9 @@ impl Store {
     /// Removes and returns the copies whose other node has left.
     pub(super) fn take_unpaired(&self, is_present: impl Fn(&str) -> bool) -> PairedCopies {
         let mut paired = self.paired();
-        let (kept, unpaired) =
+        let (still_paired, unpaired) =
             std::mem::take(&mut *paired).into_iter().partition(|((_, node), _)| is_present(node));
-        *paired = kept;
+        *paired = still_paired;
         unpaired
     }
 
@@ -76,8 +76,8 @@ impl Store {
     }
 
     /// A job's copies as a job's directory, and their user.
-    pub(super) fn files_of(&self, job: JobUuid) -> (JobDir, Option<ResultOwner>) {
-        (JobDir::new(job, self.dir(job), None), self.owner(job))
+    pub(super) fn files_of(&self, job: JobUuid) -> (NodeJobDir, Option<ResultOwner>) {
+        (NodeJobDir::new(job, self.dir(job), None), self.owner(job))
     }
 
     fn dir(&self, job: JobUuid) -> PathBuf {
@@ -85,24 +85,24 @@ impl Store {
     }
 
     /// A job's copies; `None` if there are none.
-    pub fn of(&self, job: JobUuid) -> Option<Checkpoints> {
-        Checkpoints::open(&Dir::open(&self.dir(job)).ok()?, job).ok()
+    pub fn checkpoints_of(&self, job: JobUuid) -> Option<CheckpointStore> {
+        CheckpointStore::open(&OpenDir::open(&self.dir(job)).ok()?, job).ok()
     }
 
     /// Whether this checkpoint is stored and valid.
-    pub fn has(&self, job: JobUuid, subtask: SubtaskId, restart: Restart) -> bool {
-        self.of(job).is_some_and(|copies| copies.open_verified(subtask, restart).is_ok())
+    pub fn has_checkpoint(&self, job: JobUuid, subtask: SubtaskId, restart: Restart) -> bool {
+        self.checkpoints_of(job).is_some_and(|copies| copies.open_verified(subtask, restart).is_ok())
     }
 
-    pub fn take(
+    pub fn receive_checkpoint(
         &self,
         job: JobUuid,
         subtask: SubtaskId,
         restart: Restart,
         bytes: u64,
-    ) -> Result<(Checkpoints, Incoming), FileError> {
-        let copies = self.make_checkpoints(job)?;
-        let incoming = copies.take(subtask, restart, bytes)?;
+    ) -> Result<(CheckpointStore, IncomingCheckpoint), FileError> {
+        let copies = self.create_checkpoint_store(job)?;
+        let incoming = copies.receive(subtask, restart, bytes)?;
         self.touch(job);
         Ok((copies, incoming))
     }
@@ -115,7 +115,7 @@ impl Store {
         mut held: Vec<Restart>,
         adds: bool,
     ) -> Result<(), FileError> {
-        let copies = self.make_checkpoints(job)?;
+        let copies = self.create_checkpoint_store(job)?;
         if adds {
             held.extend(copies.held(subtask)?);
             held.sort_unstable();
@@ -124,27 +124,33 @@ impl Store {
         copies.hold(subtask, &held)
     }
 
-    fn make_checkpoints(&self, job: JobUuid) -> Result<Checkpoints, FileError> {
-        let dir = self.make(job)?;
-        dir.subdir_or_make(layout::CKPT, layout::DIR_MODE)?;
-        Checkpoints::open(&dir, job)
+    fn create_checkpoint_store(&self, job: JobUuid) -> Result<CheckpointStore, FileError> {
+        let dir = self.create_job_dir(job)?;
+        dir.open_or_create_subdir(layout::CHECKPOINT_DIR, layout::DIR_MODE)?;
+        CheckpointStore::open(&dir, job)
     }
 
-    fn make(&self, job: JobUuid) -> Result<Dir, FileError> {
+    fn create_job_dir(&self, job: JobUuid) -> Result<OpenDir, FileError> {
         Spool::make_parents(&self.root.join("x"))?;
-        Dir::open(&self.root)?.subdir_or_make(job.to_string(), layout::DIR_MODE)
+        OpenDir::open(&self.root)?.open_or_create_subdir(job.to_string(), layout::DIR_MODE)
     }
 
     /// Creates the file for a result's copy.
-    pub fn take_result(&self, job: JobUuid, owner: ResultOwner, bytes: u64) -> Result<NewFile, FileError> {
-        let dir = self.make(job)?;
+    pub fn receive_result(
+        &self,
+        job: JobUuid,
+        owner: ResultOwner,
+        bytes: u64,
+    ) -> Result<AtomicFile, FileError> {
+        let dir = self.create_job_dir(job)?;
         if self.owner(job).is_none() {
             let mut file = dir.new_file(layout::FILE_MODE)?;
             let uid = if let ResultOwner::User(uid) = owner { uid.to_string() } else { String::new() };
             file.append(format!("{uid}\n").as_bytes())?;
-            file.commit_hint(OWNER)?;
+            file.commit_unsynced(OWNER_FILE)?;
         }
-        let mut file = dir.subdir_or_make(layout::RESULT, layout::DIR_MODE)?.new_file(layout::FILE_MODE)?;
+        let mut file =
+            dir.open_or_create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?.new_file(layout::FILE_MODE)?;
         file.allocate(bytes)?;
         self.touch(job);
         Ok(file)
@@ -152,7 +158,7 @@ impl Store {
 
     /// Reads the results' owner. `None` also if a crash has torn the file: then nobody gets the copies.
     fn owner(&self, job: JobUuid) -> Option<ResultOwner> {
-        let bytes = Dir::open(&self.dir(job)).ok()?.read(OWNER, OWNER_BYTES_MAX).ok()?;
+        let bytes = OpenDir::open(&self.dir(job)).ok()?.read(OWNER_FILE, OWNER_BYTES_MAX).ok()?;
         match std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')? {
             "" => Some(ResultOwner::OnlyUser),
             uid => uid.parse().ok().map(ResultOwner::User),
@@ -160,7 +166,7 @@ impl Store {
     }
 
     /// The directory with the copies of a job's results; `None` if there are none.
-    pub fn results_of(&self, job: JobUuid) -> Option<(JobDir, ResultOwner)> {
+    pub fn results_of(&self, job: JobUuid) -> Option<(NodeJobDir, ResultOwner)> {
         let (dir, owner) = self.files_of(job);
         Some((dir, owner?))
     }
@@ -174,22 +180,22 @@ impl Store {
     }
 
     /// Removes all copies of a job.
-    pub fn forget(&self, job: JobUuid) {
+    pub fn remove_job(&self, job: JobUuid) {
         let dir = self.dir(job);
         if dir.is_dir() {
             self.paired().retain(|(of, _), _| *of != job);
             // What is left is removed when it is old enough.
-            let _ = Spool::remove_at(&dir, &[OWNER]);
+            let _ = Spool::remove_at(&dir, &[OWNER_FILE]);
         }
     }
 
-    pub fn sweep(&self) {
+    pub fn remove_expired(&self) {
         let now = SystemTime::now();
         for entry in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             let age = entry.metadata().and_then(|stat| stat.modified()).map(|at| now.duration_since(at));
             let is_job = entry.file_name().to_str().is_some_and(|name| JobUuid::parse(name).is_some());
             if is_job && matches!(age, Ok(Ok(age)) if age > AGE_MAX) {
-                let _ = Spool::remove_at(&entry.path(), &[OWNER]);
+                let _ = Spool::remove_at(&entry.path(), &[OWNER_FILE]);
             }
         }
         self.paired().retain(|(job, _), _| self.has_job(*job));

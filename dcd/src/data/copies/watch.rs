@@ -1,21 +1,21 @@
 //! The thread that copies this node's checkpoints and results. No rank and no other thread waits for it. Checkpoints
 //! go at once; results go in rounds, so that many share one connection. docs/design/node-states.md has the rules.
 
-use super::backlog::{CopyItem, JobBacklog};
-use super::held::HeldSets;
+use super::backlog::{CopyItem, JobCopyBacklog};
+use super::held::HeldCheckpointSets;
 use super::partners::{CopyOutcome, PartnerNodes};
-use super::passed_on::PassedOnCopies;
-use super::reported::Reported;
-use super::{CopyEvent, EventSender, Store, ToWatch};
-use crate::data::mailbox::Mailbox;
+use super::passed_on::OrphanedCopies;
+use super::reported::ReportedCheckpoints;
+use super::{CopyEvent, CopyEventSender, CopyStore, ReplicatorMessage};
+use crate::data::mailbox::ThreadMailbox;
 use dc_model::JobUuid;
-use dc_model::cluster::data::{FromData, NOT_COPIED, NodeAddress};
-use dc_model::shown::plain;
+use dc_model::cluster::data::{DataRequest, NO_REPLICATION_NOTICE, NodeAddress};
+use dc_model::shown::escape_controls;
 use dc_node_client::clock;
-use dc_spool::checkpoint::Checkpoints;
-use dc_starter::client::JobDirs;
-use dc_starter::transfer::changes::{Changes, Key};
-use dc_sys::files::Dir;
+use dc_spool::checkpoint::CheckpointStore;
+use dc_starter::client::NodeJobDirs;
+use dc_starter::transfer::changes::{CheckpointWatcher, WatchedSubtask};
+use dc_sys::files::OpenDir;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,15 +24,15 @@ use tracing::warn;
 /// Time from a result to the round that copies it, in ns.
 const ROUND_NS: u64 = 200_000_000;
 /// First and longest delay after no partner has answered, in ns.
-const AGAIN_NS: [u64; 2] = [200_000_000, 10_000_000_000];
+const RETRY_DELAY_NS: [u64; 2] = [200_000_000, 10_000_000_000];
 /// Consecutive unanswered rounds after which users are warned.
 const UNANSWERED_MAX: u32 = 3;
 /// Interval for reminding partners that a job is still needed, and for removing old copies, in ns.
 const REFRESH_NS: u64 = 3_600_000_000_000;
 
 #[derive(Default, Debug)]
-struct WatchedJob {
-    backlog: JobBacklog,
+struct ReplicatedJob {
+    backlog: JobCopyBacklog,
     /// The job's directory, if dcd may read it.
     dir: Option<PathBuf>,
     is_open: bool,
@@ -40,20 +40,20 @@ struct WatchedJob {
     is_user_warned: bool,
 }
 
-pub(super) struct Watch {
+pub(super) struct CopyReplicator {
     partners: PartnerNodes,
     /// The other nodes, as [`PartnerNodes::ring`] orders them.
     ring: Vec<NodeAddress>,
-    store: Store,
-    job_dirs: JobDirs,
-    mailbox: Mailbox<ToWatch>,
-    notify: EventSender,
-    passed_on: PassedOnCopies,
+    store: CopyStore,
+    job_dirs: NodeJobDirs,
+    mailbox: ThreadMailbox<ReplicatorMessage>,
+    notify: CopyEventSender,
+    orphaned: OrphanedCopies,
     /// New checkpoints of this user's jobs.
-    changes: Changes,
+    changes: CheckpointWatcher,
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
-    others: Reported,
-    jobs: BTreeMap<JobUuid, WatchedJob>,
+    reported: ReportedCheckpoints,
+    jobs: BTreeMap<JobUuid, ReplicatedJob>,
     /// Inherited jobs that were removed. Their copies are presumably with the partner, which may not be known yet.
     to_forget: Vec<JobUuid>,
     /// When the next round of results is due.
@@ -63,13 +63,13 @@ pub(super) struct Watch {
     refresh_at_ns: u64,
 }
 
-impl Watch {
+impl CopyReplicator {
     pub fn new(
         partners: PartnerNodes,
-        store: Store,
-        job_dirs: JobDirs,
-        mailbox: Mailbox<ToWatch>,
-        notify: EventSender,
+        store: CopyStore,
+        job_dirs: NodeJobDirs,
+        mailbox: ThreadMailbox<ReplicatorMessage>,
+        notify: CopyEventSender,
     ) -> Self {
         Self {
             partners,
@@ -78,9 +78,9 @@ impl Watch {
             job_dirs,
             mailbox,
             notify,
-            passed_on: PassedOnCopies::default(),
-            changes: Changes::default(),
-            others: Reported::default(),
+            orphaned: OrphanedCopies::default(),
+            changes: CheckpointWatcher::default(),
+            reported: ReportedCheckpoints::default(),
             jobs: BTreeMap::new(),
             to_forget: Vec::new(),
             round_at_ns: None,
@@ -91,21 +91,21 @@ impl Watch {
 
     pub fn serve(mut self) {
         loop {
-            for told in self.mailbox.take() {
-                self.on_told(told);
+            for message in self.mailbox.take() {
+                self.on_message(message);
             }
             self.forget_inherited();
-            self.look_at_changes();
+            self.poll_checkpoint_changes();
             let now = clock::boottime_ns();
             if self.unanswered.is_none_or(|(_, again_at_ns)| now >= again_at_ns) {
                 let with_results = self.round_at_ns.take_if(|at| now >= *at).is_some();
-                self.push(with_results || self.unanswered.is_some());
+                self.send_due_copies(with_results || self.unanswered.is_some());
             }
-            self.pass_on_offers();
-            self.passed_on.serve(&self.store, &self.partners, &self.ring, now);
+            self.forward_copied_offers();
+            self.orphaned.replicate_if_due(&self.store, &self.partners, &self.ring, now);
             if now >= self.refresh_at_ns {
                 self.refresh_at_ns = now.saturating_add(REFRESH_NS);
-                self.store.sweep();
+                self.store.remove_expired();
                 self.refresh();
             }
             self.wait();
@@ -117,20 +117,20 @@ impl Watch {
         let has_results = self.jobs.values().any(|job| job.backlog.has_results());
         self.round_at_ns = has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(ROUND_NS)));
         let push_at_ns = self.unanswered.map(|(_, again_at_ns)| again_at_ns).or(self.round_at_ns);
-        let look_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.look_again_ns()));
+        let poll_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.next_scan_ns()));
         // Short subtasks must not wake this thread one by one: before a round their results stay in the mailbox.
         let mail_at_ns = has_results.then(|| now.saturating_add(ROUND_NS));
-        let at = [push_at_ns, mail_at_ns, self.passed_on.due_at_ns]
+        let at = [push_at_ns, mail_at_ns, self.orphaned.due_at_ns]
             .into_iter()
             .flatten()
-            .fold(look_at_ns, u64::min);
+            .fold(poll_at_ns, u64::min);
         let ms = at.saturating_sub(now).div_ceil(1_000_000).min(60_000);
         let fds = (!has_results).then(|| self.mailbox.as_fd()).into_iter().chain(self.changes.as_fd());
         let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
         let _ = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX));
     }
 
-    fn pass_on_offers(&mut self) {
+    fn forward_copied_offers(&mut self) {
         for (uuid, job) in &mut self.jobs {
             if let Some(part) = job.backlog.held.take_copied() {
                 (self.notify)(*uuid, CopyEvent::SetCopied(part));
@@ -138,55 +138,55 @@ impl Watch {
         }
     }
 
-    fn look_at_changes(&mut self) {
-        self.changes.take().into_iter().for_each(|key| self.on_changed(key));
+    fn poll_checkpoint_changes(&mut self) {
+        self.changes.take_changed().into_iter().for_each(|key| self.on_changed(key));
     }
 
-    fn on_changed(&mut self, (job, subtask): Key) {
-        self.with_open(job, |job| _ = job.backlog.changed.insert(subtask));
+    fn on_changed(&mut self, (job, subtask): WatchedSubtask) {
+        self.with_open_job(job, |job| _ = job.backlog.changed.insert(subtask));
     }
 
-    fn with_open(&mut self, job: JobUuid, change: impl FnOnce(&mut WatchedJob)) {
+    fn with_open_job(&mut self, job: JobUuid, change: impl FnOnce(&mut ReplicatedJob)) {
         if let Some(job) = self.jobs.get_mut(&job).filter(|job| job.is_open) {
             change(job);
         }
     }
 
-    fn on_told(&mut self, told: ToWatch) {
-        match told {
-            ToWatch::Peers => {
+    fn on_message(&mut self, message: ReplicatorMessage) {
+        match message {
+            ReplicatorMessage::Peers => {
                 // The partner may have changed: it gets the newest checkpoints of all subtasks.
                 (self.ring, self.unanswered) = (self.partners.ring(), None);
                 let is_present = |name: &str| self.ring.iter().any(|node| node.name == name);
-                self.jobs.values_mut().for_each(|job| job.backlog.on_nodes(is_present));
-                self.passed_on.look_later(clock::boottime_ns());
-                self.changes.look_at_all();
-                self.others
+                self.jobs.values_mut().for_each(|job| job.backlog.on_nodes_changed(is_present));
+                self.orphaned.schedule_scan(clock::boottime_ns());
+                self.changes.rescan_all();
+                self.reported
                     .keys()
                     .copied()
                     .collect::<Vec<_>>()
                     .into_iter()
                     .for_each(|key| self.on_changed(key));
             }
-            ToWatch::Job(job, dir) => {
+            ReplicatorMessage::Job(job, dir) => {
                 dir.iter().for_each(|dir| self.changes.open(job, dir.clone()));
                 let watched = self.jobs.entry(job).or_default();
                 (watched.dir, watched.is_open) = (dir, true);
                 watched.backlog.set_closed(false);
             }
-            ToWatch::Inherited(job) => self.jobs.entry(job).or_default().is_inherited = true,
-            ToWatch::Expected(job) => {
-                self.with_open(job, |job| job.backlog.needs_probe = true);
+            ReplicatorMessage::Inherited(job) => self.jobs.entry(job).or_default().is_inherited = true,
+            ReplicatorMessage::Expected(job) => {
+                self.with_open_job(job, |job| job.backlog.needs_probe = true);
                 if self.partners.are_disabled() {
                     self.round_at_ns = Some(0);
                 }
             }
-            ToWatch::Gang(job, subtasks) => {
-                self.with_open(job, |job| {
-                    (job.backlog.gang, job.backlog.held) = (subtasks, HeldSets::default())
+            ReplicatorMessage::Gang(job, subtasks) => {
+                self.with_open_job(job, |job| {
+                    (job.backlog.gang, job.backlog.held) = (subtasks, HeldCheckpointSets::default())
                 });
             }
-            ToWatch::Offer(uuid, offer, part) => {
+            ReplicatorMessage::Offer(uuid, offer, part) => {
                 // An empty ring is trusted only on a gang's only node: the list of nodes may be incomplete.
                 let has_partner = !self.ring.is_empty() || part.nodes > 1;
                 match self.jobs.get_mut(&uuid).filter(|job| job.is_open && has_partner) {
@@ -197,40 +197,42 @@ impl Watch {
                     None => (self.notify)(uuid, CopyEvent::SetCopied(part)),
                 }
             }
-            ToWatch::New(job, subtask, restart) => {
+            ReplicatorMessage::NewCheckpoint(job, subtask, restart) => {
                 let is_open = self.jobs.get(&job).is_some_and(|job| job.is_open);
-                if is_open && self.others.on_told((job, subtask), restart) {
+                if is_open && self.reported.record((job, subtask), restart) {
                     self.on_changed((job, subtask));
                 }
             }
-            ToWatch::Result(job, result) => self.with_open(job, |job| job.backlog.add_result(result)),
-            ToWatch::Gone(job, remove) => self.on_closed(job, remove),
+            ReplicatorMessage::Result(job, result) => {
+                self.with_open_job(job, |job| job.backlog.add_result(result))
+            }
+            ReplicatorMessage::JobClosed(job, remove) => self.on_closed(job, remove),
         }
     }
 
     fn on_closed(&mut self, job: JobUuid, remove: bool) {
         if !remove && self.unanswered.is_none() {
             // The job may be resumed from what its ranks have saved last.
-            self.look_at_changes();
-            self.push(true);
+            self.poll_checkpoint_changes();
+            self.send_due_copies(true);
         }
         self.changes.close(job);
-        self.others.close(job);
-        let WatchedJob { mut backlog, is_inherited, .. } = self.jobs.remove(&job).unwrap_or_default();
+        self.reported.close(job);
+        let ReplicatedJob { mut backlog, is_inherited, .. } = self.jobs.remove(&job).unwrap_or_default();
         if remove {
-            self.store.forget(job);
-            self.partners.say_to(backlog.holders(), &FromData::Forget { job });
+            self.store.remove_job(job);
+            self.partners.send_to_nodes(backlog.holders(), &DataRequest::DropCopies { job });
             self.to_forget.extend((is_inherited && !self.partners.are_disabled()).then_some(job));
         } else if is_inherited || backlog.holders().next().is_some() {
             backlog.set_closed(true);
-            self.jobs.insert(job, WatchedJob { backlog, is_inherited, ..WatchedJob::default() });
+            self.jobs.insert(job, ReplicatedJob { backlog, is_inherited, ..ReplicatedJob::default() });
         }
     }
 
     fn forget_inherited(&mut self) {
         let Some(partner) = self.ring.first() else { return };
         for job in self.to_forget.drain(..) {
-            self.partners.say_to([&*partner.name].into_iter(), &FromData::Forget { job });
+            self.partners.send_to_nodes([&*partner.name].into_iter(), &DataRequest::DropCopies { job });
         }
     }
 
@@ -240,10 +242,10 @@ impl Watch {
         let (mut checkpoints, mut results) = (Vec::new(), Vec::new());
         for (uuid, job) in &mut self.jobs {
             let dir = job.dir.as_ref().filter(|_| !job.backlog.changed.is_empty());
-            let own = dir.and_then(|dir| Checkpoints::open(&Dir::open(dir).ok()?, *uuid).ok());
+            let own = dir.and_then(|dir| CheckpointStore::open(&OpenDir::open(dir).ok()?, *uuid).ok());
             let newest = |subtask| match &own {
                 Some(own) => own.list(subtask).ok()?.pop(),
-                None => self.others.newest((*uuid, subtask)),
+                None => self.reported.newest((*uuid, subtask)),
             };
             let of_job = |item| (*uuid, item);
             checkpoints.extend(job.backlog.held.take_due().into_iter().map(of_job));
@@ -252,13 +254,14 @@ impl Watch {
                 results.extend(job.backlog.take_results().into_iter().map(of_job));
             }
         }
-        checkpoints
-            .sort_by_key(|(uuid, item)| self.jobs.get(uuid).and_then(|job| job.backlog.turn_of(*item)));
+        checkpoints.sort_by_key(|(uuid, item)| {
+            self.jobs.get(uuid).and_then(|job| job.backlog.copy_order_key(*item))
+        });
         checkpoints.append(&mut results);
         checkpoints
     }
 
-    fn push(&mut self, with_results: bool) {
+    fn send_due_copies(&mut self, with_results: bool) {
         let due = self.take_due(with_results);
         let rounds = self.unanswered.take().map_or(1, |(rounds, _)| rounds.saturating_add(1));
         for (uuid, item, outcome) in self.partners.send(&self.ring, due, None) {
@@ -271,14 +274,17 @@ impl Watch {
                 CopyOutcome::Missing => None,
                 CopyOutcome::Refused(why) => Some(why),
                 CopyOutcome::Unanswered(why) => {
-                    job.backlog.put_back(item);
-                    let delay_ns = AGAIN_NS[1].min(AGAIN_NS[0] << (rounds - 1).min(16));
+                    job.backlog.requeue(item);
+                    let delay_ns = RETRY_DELAY_NS[1].min(RETRY_DELAY_NS[0] << (rounds - 1).min(16));
                     self.unanswered = Some((rounds, clock::boottime_ns().saturating_add(delay_ns)));
                     (rounds >= UNANSWERED_MAX).then_some(why)
                 }
             };
             if let Some(why) = failure.filter(|_| !std::mem::replace(&mut job.is_user_warned, true)) {
-                let text = format!("{NOT_COPIED}, and would be lost with this one: {}", plain(&why));
+                let text = format!(
+                    "{NO_REPLICATION_NOTICE}, and would be lost with this one: {}",
+                    escape_controls(&why)
+                );
                 if !self.partners.are_disabled() {
                     warn!(job = %uuid, "{text}");
                 }
@@ -289,10 +295,12 @@ impl Watch {
 
     /// Reminds the nodes with copies which jobs are still needed, and forgets closed jobs whose files are gone.
     fn refresh(&mut self) {
-        self.jobs.retain(|uuid, job| job.is_open || self.job_dirs.of(*uuid).is_ok());
+        self.jobs.retain(|uuid, job| job.is_open || self.job_dirs.open(*uuid).is_ok());
         for (uuid, job) in self.jobs.iter().filter(|(_, job)| job.is_open) {
-            self.partners
-                .say_to(job.backlog.holders(), &FromData::ListCopies { job: *uuid, below: Vec::new() });
+            self.partners.send_to_nodes(
+                job.backlog.holders(),
+                &DataRequest::ListCopies { job: *uuid, below: Vec::new() },
+            );
         }
     }
 }

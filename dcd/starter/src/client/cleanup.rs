@@ -2,10 +2,10 @@
 //! its directory. A starter that exits normally kills everything it ever started, so that nothing is looked
 //! for.
 
-use super::lock::{Lock, noted, open_dir};
-use super::{LOCK, Life, SOCKET, life};
-use dc_host::cgroup::group::Group;
-use dc_host::sweep::sweep_job_in;
+use super::lock::{StarterLock, open_dir, read_note};
+use super::{LOCK_FILE, SOCKET_FILE, StarterLiveness, liveness};
+use dc_host::cgroup::group::JobCgroup;
+use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, unlinkat};
@@ -21,23 +21,23 @@ use std::path::{Path, PathBuf};
 /// # Errors
 /// When processes cannot be listed, or some are stuck in the kernel (ETIMEDOUT).
 pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
-    if life(dir)? == Life::Absent {
+    if liveness(dir)? == StarterLiveness::Absent {
         return Ok(0);
     }
     let fd = open_dir(dir)?;
-    let group = noted(&fd)?;
+    let group = read_note(&fd)?;
     // The lock is held until cleanup is done, so that no other starter starts meanwhile.
-    let Ok(_lock) = Lock::take(&fd)? else { return Ok(0) };
+    let Ok(_lock) = StarterLock::try_acquire(&fd)? else { return Ok(0) };
     let group = PathBuf::from(OsString::from_vec(group));
     // The user may have written anything into the lock file: only a cgroup named after the job is accepted. The cgroup
     // was recorded when all processes were in it; without one, all processes of this host are checked.
-    let killed = match Group::is_of(&group, job) {
-        true => Group::at(group).kill()?,
-        false => sweep_job_in(job, dir)?,
+    let killed = match JobCgroup::belongs_to_job(&group, job) {
+        true => JobCgroup::from_dir(group).kill()?,
+        false => kill_job_processes_in(job, dir)?,
     };
-    let killed = killed + dc_host::cgroup::ranks::kill_left(job, Some(dir))?;
+    let killed = killed + dc_host::cgroup::ranks::kill_leftover_groups(job, Some(dir))?;
     crate::tmpdir::remove_all(dir);
-    for name in [SOCKET, LOCK] {
+    for name in [SOCKET_FILE, LOCK_FILE] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}
             Err(errno) => return Err(errno.into()),

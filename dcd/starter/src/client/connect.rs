@@ -1,7 +1,7 @@
 //! A connection to a starter's socket, and the frames on it. Connects through the directory's descriptor, so
 //! that the length of the path does not matter.
 
-use super::SOCKET;
+use super::SOCKET_FILE;
 use super::lock::{is_held, open_dir};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, ToStarter};
@@ -21,7 +21,7 @@ const READ_BYTES: usize = 64 << 10;
 
 /// Why connecting to a starter failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum ConnectError {
+pub enum StarterConnectError {
     /// No starter lives there: it was killed, has ended, or was never started. Trying again does not help.
     #[error("no starter serves {dir}")]
     Dead {
@@ -30,13 +30,13 @@ pub enum ConnectError {
     },
     /// The starter lives, but does not accept connections at this moment: try again soon.
     #[error("the starter of {dir} does not answer yet")]
-    NotYet {
+    NotReady {
         /// The directory, escaped.
         dir: String,
     },
     /// The socket's listener is not the directory's owner.
     #[error("user {uid} listens in {dir} and is not its owner: check the directory's owner and mode")]
-    Stranger {
+    WrongOwner {
         /// The directory, escaped.
         dir: String,
         uid: u32,
@@ -57,7 +57,7 @@ pub enum ConnectError {
 
 /// Why a connection to a starter has ended. The starter itself may still be alive.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum Lost {
+pub enum StarterDisconnect {
     /// The starter closed the connection, or exited.
     #[error("the starter has closed the connection")]
     Ended,
@@ -72,41 +72,41 @@ pub enum Lost {
 }
 
 #[derive(Debug)]
-pub(super) struct Wire {
+pub(super) struct StarterConnection {
     socket: OwnedFd,
     pub(super) frames: FrameBuffer,
-    waiting: Vec<u8>,
+    send_buffer: Vec<u8>,
     sent: usize,
     /// Why the connection has ended, if it has.
-    over: Option<Lost>,
+    over: Option<StarterDisconnect>,
     /// A descriptor received with the messages.
-    pub(super) came: Option<OwnedFd>,
+    pub(super) received_fd: Option<OwnedFd>,
     scratch: Box<[u8]>,
 }
 
 /// Connects to the starter of a directory that belongs to this user.
-pub(super) fn socket_of(dir: &Path) -> Result<OwnedFd, ConnectError> {
+pub(super) fn connect_socket(dir: &Path) -> Result<OwnedFd, StarterConnectError> {
     let name = || dir.to_string_lossy().escape_debug().to_string();
-    let os = |errno| ConnectError::Os { dir: name(), errno };
+    let os = |errno| StarterConnectError::Os { dir: name(), errno };
     let fd = match open_dir(dir) {
         Ok(fd) => fd,
-        Err(Errno::ENOENT) => return Err(ConnectError::Dead { dir: name() }),
+        Err(Errno::ENOENT) => return Err(StarterConnectError::Dead { dir: name() }),
         Err(errno) => return Err(os(errno)),
     };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket(AddressFamily::Unix, SockType::Stream, flags, None).map_err(os)?;
-    let path = format!("/proc/self/fd/{}/{SOCKET}", fd.as_raw_fd());
+    let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", fd.as_raw_fd());
     let address = UnixAddr::new(path.as_str()).map_err(os)?;
     match connect(socket.as_raw_fd(), &address) {
         Ok(()) => {}
-        Err(Errno::EAGAIN) => return Err(ConnectError::NotYet { dir: name() }),
+        Err(Errno::EAGAIN) => return Err(StarterConnectError::NotReady { dir: name() }),
         Err(Errno::ENOENT | Errno::ECONNREFUSED) => {
             // A starter takes its lock first: if it is held, the starter will listen in a moment.
             let held = is_held(&fd).map_err(|e| os(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
             let dir = name();
             return Err(match held {
-                Some(true) => ConnectError::NotYet { dir },
-                _ => ConnectError::Dead { dir },
+                Some(true) => StarterConnectError::NotReady { dir },
+                _ => StarterConnectError::Dead { dir },
             });
         }
         Err(errno) => return Err(os(errno)),
@@ -114,15 +114,15 @@ pub(super) fn socket_of(dir: &Path) -> Result<OwnedFd, ConnectError> {
     let owner = fstat(&fd).map_err(os)?.st_uid;
     let uid = getsockopt(&socket, PeerCredentials).map_err(os)?.uid();
     if uid != owner && uid != 0 {
-        return Err(ConnectError::Stranger { dir: name(), uid });
+        return Err(StarterConnectError::WrongOwner { dir: name(), uid });
     }
     Ok(socket)
 }
 
-impl Wire {
+impl StarterConnection {
     /// Connects, and sends the first message.
-    pub(super) fn connect(dir: &Path, first: &ToStarter) -> Result<Self, ConnectError> {
-        socket_of(dir).map(|socket| Self::over(socket, first))
+    pub(super) fn connect(dir: &Path, first: &ToStarter) -> Result<Self, StarterConnectError> {
+        connect_socket(dir).map(|socket| Self::over(socket, first))
     }
 
     /// Wraps a connected socket, and sends the first message. The socket may be blocking: each call passes
@@ -131,10 +131,10 @@ impl Wire {
         let mut wire = Self {
             socket,
             frames: FrameBuffer::default(),
-            waiting: Vec::new(),
+            send_buffer: Vec::new(),
             sent: 0,
             over: None,
-            came: None,
+            received_fd: None,
             scratch: vec![0; READ_BYTES].into_boxed_slice(),
         };
         wire.send(first);
@@ -147,41 +147,41 @@ impl Wire {
     }
 
     /// Why the connection has ended, once all received messages are handled.
-    pub(super) fn lost(&self) -> Option<Lost> {
+    pub(super) fn disconnect_reason(&self) -> Option<StarterDisconnect> {
         self.over.clone()
     }
 
-    pub(super) fn end(&mut self, why: Lost) -> Lost {
+    pub(super) fn mark_disconnected(&mut self, why: StarterDisconnect) -> StarterDisconnect {
         self.over = Some(why.clone());
         why
     }
 
     pub(super) fn send(&mut self, message: &ToStarter) {
         if self.over.is_none() {
-            message.encode(&mut self.waiting);
+            message.encode(&mut self.send_buffer);
         }
     }
 
-    pub(super) fn waiting_bytes(&self) -> usize {
-        self.waiting.len() - self.sent
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.send_buffer.len() - self.sent
     }
 
     /// Sends as much as the socket accepts.
     pub(super) fn on_writable(&mut self) {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
-        while self.sent < self.waiting.len() {
-            match send(self.socket.as_raw_fd(), &self.waiting[self.sent..], flags) {
+        while self.sent < self.send_buffer.len() {
+            match send(self.socket.as_raw_fd(), &self.send_buffer[self.sent..], flags) {
                 Ok(bytes) => self.sent += bytes,
                 Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN | Errno::ENOBUFS) => break,
                 // What was received before the end is still read; reading then reports why it ended.
                 Err(_) => {
-                    self.sent = self.waiting.len();
+                    self.sent = self.send_buffer.len();
                 }
             }
         }
-        if self.sent * 2 >= self.waiting.len() {
-            self.waiting.drain(..self.sent);
+        if self.sent * 2 >= self.send_buffer.len() {
+            self.send_buffer.drain(..self.sent);
             self.sent = 0;
         }
     }
@@ -209,15 +209,15 @@ impl Wire {
             Err(Errno::EAGAIN | Errno::EINTR) => return,
             Err(Errno::ECONNRESET) => (0, Vec::new()),
             Err(errno) => {
-                self.over.get_or_insert(Lost::Os(errno));
+                self.over.get_or_insert(StarterDisconnect::Os(errno));
                 return;
             }
         };
         for fd in fds {
-            self.came = Some(dc_host::process::calls::own(fd));
+            self.received_fd = Some(dc_host::process::calls::take_ownership(fd));
         }
         match bytes {
-            0 => drop(self.over.get_or_insert(Lost::Ended)),
+            0 => drop(self.over.get_or_insert(StarterDisconnect::Ended)),
             bytes => self.frames.push(&self.scratch[..bytes]),
         }
     }

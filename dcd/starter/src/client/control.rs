@@ -1,15 +1,15 @@
 //! The control connection: commands to a starter, and its reports.
 
-use super::connect::{ConnectError, Lost, Wire};
-use super::gpus::GpuGate;
-use dc_model::wire::{FromStarter, Opening, StarterState, ToStarter};
+use super::connect::{StarterConnectError, StarterConnection, StarterDisconnect};
+use super::gpus::GpuAccessController;
+use dc_model::wire::{FromStarter, StarterConnectionKind, StarterState, ToStarter};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
 /// How far the owner has handled a starter's reports. Carried from one connection to the next; owners that store the
 /// reports also store this, for use after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Told {
+pub struct ReportCursor {
     /// The starter's random number. Another starter's reports are numbered from 1 again.
     pub starter_inc: u64,
     /// All reports up to this number were handled.
@@ -18,7 +18,7 @@ pub struct Told {
 
 /// A message from a starter.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum StarterControlEvent {
     /// The starter's state: the first message of each connection.
     State(Box<StarterState>),
     /// A report. Each is returned once, even across connections, as long as the [`ReportCursor`] is kept. The starter
@@ -29,84 +29,84 @@ pub enum Event {
         report: FromStarter,
     },
     /// A report that was returned before, repeated because a launch of its attempt was repeated.
-    Again { seq: u64, report: FromStarter },
+    RepeatedReport { seq: u64, report: FromStarter },
     /// An unnumbered message for this connection only: `Ready`, or `WantInput`, which is repeated on the next
     /// connection.
-    Said(FromStarter),
+    Transient(FromStarter),
 }
 
 /// The control connection. A starter has only one: a second one replaces the first.
 #[derive(Debug)]
-pub struct Control {
-    wire: Wire,
-    told: Option<Told>,
+pub struct StarterControlClient {
+    connection: StarterConnection,
+    cursor: Option<ReportCursor>,
     /// The highest report number on this connection; `None` before the state.
     seen_seq: Option<u64>,
     /// The newest protocol version that the starter knows; 0 before the state is received.
     version: u16,
-    gpus: Option<GpuGate>,
+    gpus: Option<GpuAccessController>,
 }
 
-impl Control {
+impl StarterControlClient {
     /// Connects to the starter of this directory. `cursor` says which of its reports were handled before.
-    pub fn connect(dir: &Path, told: Option<Told>) -> Result<Self, ConnectError> {
-        let wire = Wire::connect(dir, &ToStarter::Open(Opening::Control))?;
-        Ok(Self { wire, told, seen_seq: None, version: 0, gpus: None })
+    pub fn connect(dir: &Path, cursor: Option<ReportCursor>) -> Result<Self, StarterConnectError> {
+        let connection = StarterConnection::connect(dir, &ToStarter::Open(StarterConnectionKind::Control))?;
+        Ok(Self { connection, cursor, seen_seq: None, version: 0, gpus: None })
     }
 
     /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
-    pub fn over(socket: OwnedFd, told: Option<Told>) -> Self {
-        let wire = Wire::over(socket, &ToStarter::Open(Opening::Control));
-        Self { wire, told, seen_seq: None, version: 0, gpus: None }
+    pub fn from_socket(socket: OwnedFd, cursor: Option<ReportCursor>) -> Self {
+        let connection = StarterConnection::over(socket, &ToStarter::Open(StarterConnectionKind::Control));
+        Self { connection, cursor, seen_seq: None, version: 0, gpus: None }
     }
 
     /// Lets a GPU access controller track the launches and ends on this connection.
     #[must_use]
-    pub fn with_gate(self, gpus: Option<GpuGate>) -> Self {
+    pub fn with_gpu_access(self, gpus: Option<GpuAccessController>) -> Self {
         Self { gpus, ..self }
     }
 
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
-        self.wire.as_fd()
+        self.connection.as_fd()
     }
 
     /// Whether the socket should be polled for reading.
     #[must_use]
     pub fn want_read(&self) -> bool {
-        self.wire.lost().is_none()
+        self.connection.disconnect_reason().is_none()
     }
 
     /// Whether the socket should be polled for writing.
     #[must_use]
     pub fn want_write(&self) -> bool {
-        self.wire.waiting_bytes() > 0
+        self.connection.unsent_bytes() > 0
     }
 
     /// Bytes that the starter has not read yet: check this before sending more input.
     #[must_use]
-    pub fn waiting_bytes(&self) -> usize {
-        self.wire.waiting_bytes()
+    pub fn unsent_bytes(&self) -> usize {
+        self.connection.unsent_bytes()
     }
 
     /// To be called when the socket is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
-        self.wire.on_readable();
+        self.connection.on_readable();
     }
 
     pub fn on_writable(&mut self) {
-        self.wire.on_writable();
+        self.connection.on_writable();
     }
 
     /// Queues a message, and sends as much as the socket accepts. Messages that an older starter does not know are not
     /// sent.
     pub fn send(&mut self, message: &ToStarter) {
-        self.gpus.iter_mut().for_each(|gpus| gpus.on_order(message));
-        if message.is_known_to(self.version) {
-            self.wire.send(message);
+        self.gpus.iter_mut().for_each(|gpus| gpus.on_command(message));
+        if message.is_supported_by(self.version) {
+            self.connection.send(message);
         }
-        self.wire.on_writable();
+        self.connection.on_writable();
     }
 
     /// Acknowledges that reports up to `seq` are stored safely, so that the starter may forget them.
@@ -118,59 +118,62 @@ impl Control {
     ///
     /// # Errors
     /// [`StarterDisconnect`], once all received messages are returned: drop this connection; another one may be made.
-    pub fn next_event(&mut self) -> Result<Option<Event>, Lost> {
+    pub fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect> {
         loop {
-            let message = match self.wire.frames.next_frame() {
+            let message = match self.connection.frames.next_frame() {
                 Ok(Some((kind, body))) => {
                     if kind == StarterState::KIND {
                         self.version = body.first_chunk().map_or(0, |newest| u16::from_le_bytes(*newest));
                     }
                     FromStarter::decode(kind, body)
                 }
-                Ok(None) => return self.wire.lost().map_or(Ok(None), Err),
+                Ok(None) => return self.connection.disconnect_reason().map_or(Ok(None), Err),
                 Err(e) => Err(e),
             };
-            let message = message.map_err(|e| self.wire.end(Lost::Unreadable(e)))?;
+            let message =
+                message.map_err(|e| self.connection.mark_disconnected(StarterDisconnect::Unreadable(e)))?;
             match message {
                 FromStarter::State(state) => {
-                    let same = self.told.filter(|told| told.starter_inc == state.starter_inc);
-                    let seq = same.map_or(state.acked_seq, |told| told.seq.max(state.acked_seq));
-                    self.told = Some(Told { starter_inc: state.starter_inc, seq });
+                    let same = self.cursor.filter(|cursor| cursor.starter_inc == state.starter_incarnation);
+                    let seq = same.map_or(state.acked_seq, |cursor| cursor.seq.max(state.acked_seq));
+                    self.cursor = Some(ReportCursor { starter_inc: state.starter_incarnation, seq });
                     self.seen_seq = Some(0);
                     self.gpus.iter_mut().for_each(|gpus| gpus.on_state(&state));
-                    return Ok(Some(Event::State(state)));
+                    return Ok(Some(StarterControlEvent::State(state)));
                 }
-                FromStarter::Refused { text } => return Err(self.wire.end(Lost::Refused(text))),
+                FromStarter::Refused { text } => {
+                    return Err(self.connection.mark_disconnected(StarterDisconnect::Refused(text)));
+                }
                 FromStarter::Numbered { seq, report } => {
-                    let (Some(told), Some(seen_seq)) = (&mut self.told, &mut self.seen_seq) else {
-                        let why = dc_model::codec::DecodeError::Impossible("report before its state");
-                        return Err(self.wire.end(Lost::Unreadable(why)));
+                    let (Some(cursor), Some(seen_seq)) = (&mut self.cursor, &mut self.seen_seq) else {
+                        let why = dc_model::codec::DecodeError::Invalid("report before its state");
+                        return Err(self.connection.mark_disconnected(StarterDisconnect::Unreadable(why)));
                     };
                     self.gpus.iter_mut().for_each(|gpus| gpus.on_report(&report));
                     if seq <= *seen_seq {
-                        return Ok(Some(Event::Again { seq, report: *report }));
+                        return Ok(Some(StarterControlEvent::RepeatedReport { seq, report: *report }));
                     }
                     *seen_seq = seq;
                     // Older reports were already returned on another connection.
-                    if seq > told.seq {
-                        told.seq = seq;
-                        return Ok(Some(Event::Report { seq, report: *report }));
+                    if seq > cursor.seq {
+                        cursor.seq = seq;
+                        return Ok(Some(StarterControlEvent::Report { seq, report: *report }));
                     }
                 }
-                other => return Ok(Some(Event::Said(other))),
+                other => return Ok(Some(StarterControlEvent::Transient(other))),
             }
         }
     }
 
     /// How far reports were handled, for the next connection.
     #[must_use]
-    pub fn told(&self) -> Option<Told> {
-        self.told
+    pub fn cursor(&self) -> Option<ReportCursor> {
+        self.cursor
     }
 
     /// Takes the memfd in which ranks report their progress (`dc_spool::progress`). The descriptor arrives with the
     /// state, and the file is sized once the starter knows the job.
     pub fn take_progress(&mut self) -> Option<OwnedFd> {
-        self.wire.came.take()
+        self.connection.received_fd.take()
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the starters of this node: every job's directory is checked once, when dcd starts.
 
 use super::lock::{is_held, open_dir};
-use super::privileged::Privileged;
-use super::{JobDir, LOCK, SOCKET};
+use super::privileged::DcExecClient;
+use super::{LOCK_FILE, NodeJobDir, SOCKET_FILE};
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::fcntl::AtFlags;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// Whether a directory has a starter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Life {
+pub enum StarterLiveness {
     /// A starter lives. If it has only just been started its socket may not exist yet.
     Alive,
     /// A starter ended without cleaning up: it was killed, or the host was restarted.
@@ -23,24 +23,24 @@ pub enum Life {
 
 /// A job's directory on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct DiscoveredJobDir {
     pub job: JobUuid,
-    pub job_dir: JobDir,
+    pub job_dir: NodeJobDir,
     /// Whether the directory has a live starter.
-    pub life: Life,
+    pub liveness: StarterLiveness,
 }
 
 /// Checks all directories in `jobs` that are named after a job, in the order of their names. If `jobs` does
 /// not exist, there are none.
-pub fn find(jobs: &Path) -> io::Result<Vec<Found>> {
-    find_with(jobs, None)
+pub fn find_starters(jobs: &Path) -> io::Result<Vec<DiscoveredJobDir>> {
+    find_starters_with(jobs, None)
 }
 
 /// Like [`find_starters`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
 ///
 /// # Errors
 /// When a directory of this user cannot be checked.
-pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found>> {
+pub fn find_starters_with(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec<DiscoveredJobDir>> {
     let entries = match std::fs::read_dir(jobs) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -52,9 +52,10 @@ pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found
         if !entry.file_type()?.is_dir() {
             continue;
         }
-        let looked = JobDir::of(job, entry.path(), exec).and_then(|job_dir| Ok((job_dir.life()?, job_dir)));
+        let looked = NodeJobDir::from_existing(job, entry.path(), exec)
+            .and_then(|job_dir| Ok((job_dir.liveness()?, job_dir)));
         match looked {
-            Ok((life, job_dir)) => found.push(Found { job, job_dir, life }),
+            Ok((liveness, job_dir)) => found.push(DiscoveredJobDir { job, job_dir, liveness }),
             // Removed since it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) if exec.is_some() => {
@@ -67,10 +68,10 @@ pub fn find_with(jobs: &Path, exec: Option<&Privileged>) -> io::Result<Vec<Found
     Ok(found)
 }
 
-pub fn life(dir: &Path) -> io::Result<Life> {
+pub fn liveness(dir: &Path) -> io::Result<StarterLiveness> {
     let dir = open_dir(dir)?;
     if is_held(&dir)? == Some(true) {
-        return Ok(Life::Alive);
+        return Ok(StarterLiveness::Alive);
     }
     // A starter that exits normally removes both files.
     let is_there = |name: &str| match fstatat(&dir, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
@@ -78,5 +79,9 @@ pub fn life(dir: &Path) -> io::Result<Life> {
         Err(Errno::ENOENT) => Ok(false),
         Err(errno) => Err(io::Error::from(errno)),
     };
-    Ok(if is_there(SOCKET)? || is_there(LOCK)? { Life::Dead } else { Life::Absent })
+    Ok(if is_there(SOCKET_FILE)? || is_there(LOCK_FILE)? {
+        StarterLiveness::Dead
+    } else {
+        StarterLiveness::Absent
+    })
 }

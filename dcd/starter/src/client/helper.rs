@@ -2,8 +2,8 @@
 //! alive, or kills what a dead one left, and reports by its exit status. For a job of its own user dcd does this work
 //! itself.
 
-use super::{Life, clean_up, life};
-use dc_host::sweep::sweep_job_in;
+use super::{StarterLiveness, clean_up, liveness};
+use dc_host::sweep::kill_job_processes_in;
 use dc_model::{JobUuid, exit};
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -11,30 +11,32 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The argument after the directory and the job: kill everything.
-const KILL_WORD: &str = "kill";
+const KILL_ARG: &str = "kill";
 
 /// The exit status for each result; dc's own errors have another.
-const STATUS: [(u8, Life); 3] = [(0, Life::Absent), (3, Life::Alive), (4, Life::Dead)];
+const LIVENESS_BY_EXIT_STATUS: [(u8, StarterLiveness); 3] =
+    [(0, StarterLiveness::Absent), (3, StarterLiveness::Alive), (4, StarterLiveness::Dead)];
 
 /// The result that a helper's exit status stands for; `None`: the helper failed.
 #[must_use]
-pub(crate) fn found(status: u8) -> Option<Life> {
-    STATUS.iter().find(|row| row.0 == status).map(|row| row.1)
+pub(crate) fn liveness_from_status(status: u8) -> Option<StarterLiveness> {
+    LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.0 == status).map(|row| row.1)
 }
 
 /// The program, with the arguments after `sweep`: DIRECTORY JOB [kill].
 #[must_use]
-pub fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-    let dir = words.next().map(PathBuf::from);
-    let job = words.next().and_then(|job| JobUuid::parse(job.to_str()?));
-    let does_kill = words.next().is_some_and(|word| word == KILL_WORD);
+pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let dir = args.next().map(PathBuf::from);
+    let job = args.next().and_then(|job| JobUuid::parse(job.to_str()?));
+    let does_kill = args.next().is_some_and(|word| word == KILL_ARG);
     let (Some(dir), Some(job)) = (dir, job) else {
         let _ = writeln!(io::stderr(), "usage: dc-starter sweep DIRECTORY JOB [kill]");
         return ExitCode::from(exit::DC_ERROR);
     };
-    match look(&dir, job, does_kill) {
+    match check_or_kill(&dir, job, does_kill) {
         Ok(life) => {
-            let status = STATUS.iter().find(|row| row.1 == life).map_or(exit::DC_ERROR, |row| row.0);
+            let status =
+                LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.1 == life).map_or(exit::DC_ERROR, |row| row.0);
             ExitCode::from(status)
         }
         Err(error) => {
@@ -44,12 +46,12 @@ pub fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn look(dir: &Path, job: JobUuid, does_kill: bool) -> io::Result<Life> {
+fn check_or_kill(dir: &Path, job: JobUuid, does_kill: bool) -> io::Result<StarterLiveness> {
     if does_kill {
-        if life(dir)? == Life::Alive {
-            sweep_job_in(job, dir)?;
+        if liveness(dir)? == StarterLiveness::Alive {
+            kill_job_processes_in(job, dir)?;
         }
         clean_up(job, dir)?;
     }
-    life(dir)
+    liveness(dir)
 }

@@ -2,15 +2,15 @@
 //! own user, or by `dc-exec` if dcd runs as a user of its own. Both ways behave the same. Everything except
 //! [`JobDir::new`] may block.
 
-use super::connect::{ConnectError, socket_of};
-use super::gpus::GpuGate;
-use super::privileged::{Owned, Privileged, PrivilegedError};
-use super::start::{StartError, Starting};
-use super::{Life, clean_up, helper, life};
+use super::connect::{StarterConnectError, connect_socket};
+use super::gpus::GpuAccessController;
+use super::privileged::{DcExecClient, DcExecClientError, UserJob};
+use super::start::{PendingStarter, StarterStartError};
+use super::{StarterLiveness, clean_up, helper, liveness};
 use dc_exec::Stage;
-use dc_host::sweep::sweep_job_in;
+use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
-use dc_model::wire::Host;
+use dc_model::wire::StarterHost;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::fs::File;
@@ -21,41 +21,41 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout for a helper process. Starting or checking takes milliseconds; killing all of a job takes seconds.
-const HELPER_MS_MAX: u16 = 30_000;
+const HELPER_TIMEOUT_MS: u16 = 30_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JobDir {
+pub struct NodeJobDir {
     job: JobUuid,
     dir: PathBuf,
-    by: Option<(Privileged, Owned)>,
+    privileged: Option<(DcExecClient, UserJob)>,
 }
 
 /// The jobs' directories of this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct JobDirs {
+pub struct NodeJobDirs {
     jobs: PathBuf,
-    exec: Option<Privileged>,
+    exec: Option<DcExecClient>,
 }
 
-impl JobDirs {
+impl NodeJobDirs {
     /// `jobs` is the parent of all job directories; `exec` is set if dc-exec is needed.
     #[must_use]
-    pub fn new(jobs: &Path, exec: Option<&Privileged>) -> Self {
+    pub fn new(jobs: &Path, exec: Option<&DcExecClient>) -> Self {
         Self { jobs: jobs.to_owned(), exec: exec.cloned() }
     }
 
     /// The existing directory of a job.
-    pub fn of(&self, job: JobUuid) -> io::Result<JobDir> {
-        JobDir::of(job, self.jobs.join(job.to_string()), self.exec.as_ref())
+    pub fn open(&self, job: JobUuid) -> io::Result<NodeJobDir> {
+        NodeJobDir::from_existing(job, self.jobs.join(job.to_string()), self.exec.as_ref())
     }
 }
 
-impl JobDir {
+impl NodeJobDir {
     /// The directory of a job; `exec`, with the job's user, is set if dc-exec is needed.
     #[must_use]
-    pub fn new(job: JobUuid, dir: PathBuf, exec: Option<(&Privileged, u32)>) -> Self {
-        let by = exec.map(|(exec, uid)| (exec.clone(), Owned { job, uid }));
-        Self { job, dir, by }
+    pub fn new(job: JobUuid, dir: PathBuf, exec: Option<(&DcExecClient, u32)>) -> Self {
+        let privileged = exec.map(|(exec, uid)| (exec.clone(), UserJob { job, uid }));
+        Self { job, dir, privileged }
     }
 
     /// Opens an existing directory, whose owner is the job's user. A directory that still belongs to root is an empty
@@ -63,7 +63,7 @@ impl JobDir {
     ///
     /// # Errors
     /// When the directory does not exist; also ENOENT if dc-exec creates the directories and it still belongs to root.
-    pub fn of(job: JobUuid, dir: PathBuf, exec: Option<&Privileged>) -> io::Result<Self> {
+    pub fn from_existing(job: JobUuid, dir: PathBuf, exec: Option<&DcExecClient>) -> io::Result<Self> {
         let stat = std::fs::symlink_metadata(&dir)?;
         if exec.is_some() && stat.uid() == 0 {
             return Err(Errno::ENOENT.into());
@@ -83,68 +83,68 @@ impl JobDir {
 
     /// Whether dc-exec is needed, so that each operation takes some milliseconds.
     #[must_use]
-    pub fn is_other_users(&self) -> bool {
-        self.by.is_some()
+    pub fn belongs_to_other_user(&self) -> bool {
+        self.privileged.is_some()
     }
 
     /// Creates the controller that restricts another user's job to its GPUs on this host.
     #[must_use]
-    pub fn gpu_gate(&self, host: &Host) -> Option<GpuGate> {
-        self.by.as_ref().and_then(|(exec, of)| GpuGate::new(exec, *of, host))
+    pub fn gpu_access_controller(&self, host: &StarterHost) -> Option<GpuAccessController> {
+        self.privileged.as_ref().and_then(|(exec, of)| GpuAccessController::new(exec, *of, host))
     }
 
     /// Creates another user's directory and starts the starter in it. `None` if the job is this user's own.
-    pub fn start_as_user(&self, first_lease: Duration) -> Option<Result<(), StartError>> {
-        let (exec, of) = self.by.as_ref()?;
-        let begun = Starting::through(|said| {
+    pub fn start_as_user(&self, first_lease: Duration) -> Option<Result<(), StarterStartError>> {
+        let (exec, of) = self.privileged.as_ref()?;
+        let started = PendingStarter::spawn_with(|output| {
             // The starter has no proof of identity yet, so that there is no digest to compare.
-            exec.start(*of, [0; 32], first_lease, said).map_err(StartError::from)
+            exec.start(*of, [0; 32], first_lease, output).map_err(StarterStartError::from)
         });
-        Some(begun.and_then(|starting| self.in_time(exec, *of, starting).wait()))
+        Some(started.and_then(|starting| self.with_timeout(exec, *of, starting).wait()))
     }
 
-    pub fn connect(&self) -> Result<OwnedFd, ConnectError> {
-        let Some((exec, of)) = &self.by else { return socket_of(&self.dir) };
+    pub fn connect(&self) -> Result<OwnedFd, StarterConnectError> {
+        let Some((exec, of)) = &self.privileged else { return connect_socket(&self.dir) };
         let dir = || self.dir.to_string_lossy().escape_debug().to_string();
         match exec.connect(*of) {
             Ok(stream) => Ok(stream.into()),
-            Err(PrivilegedError::Stranger { found, .. }) => {
-                Err(ConnectError::Stranger { dir: dir(), uid: found })
+            Err(DcExecClientError::WrongOwner { found, .. }) => {
+                Err(StarterConnectError::WrongOwner { dir: dir(), uid: found })
             }
-            Err(PrivilegedError::Refused { stage: Stage::Connect | Stage::Directory, errno, .. })
+            Err(DcExecClientError::Refused { stage: Stage::Connect | Stage::Directory, errno, .. })
                 if [Errno::ENOENT, Errno::ECONNREFUSED, Errno::EAGAIN, Errno::UnknownErrno]
                     .contains(&Errno::from_raw(errno)) =>
             {
                 // A starter takes its lock before it listens.
-                match self.life() {
-                    Ok(Life::Alive) => Err(ConnectError::NotYet { dir: dir() }),
-                    Ok(_) => Err(ConnectError::Dead { dir: dir() }),
-                    Err(error) => Err(ConnectError::Exec { dir: dir(), why: error.to_string() }),
+                match self.liveness() {
+                    Ok(StarterLiveness::Alive) => Err(StarterConnectError::NotReady { dir: dir() }),
+                    Ok(_) => Err(StarterConnectError::Dead { dir: dir() }),
+                    Err(error) => Err(StarterConnectError::Exec { dir: dir(), why: error.to_string() }),
                 }
             }
-            Err(error) => Err(ConnectError::Exec { dir: dir(), why: error.to_string() }),
+            Err(error) => Err(StarterConnectError::Exec { dir: dir(), why: error.to_string() }),
         }
     }
 
     /// Whether the directory has a starter.
-    pub fn life(&self) -> io::Result<Life> {
-        match &self.by {
-            None => life(&self.dir),
+    pub fn liveness(&self) -> io::Result<StarterLiveness> {
+        match &self.privileged {
+            None => liveness(&self.dir),
             Some((exec, of)) => self.run_helper(exec, *of, false),
         }
     }
 
     /// Kills what a dead starter left; with `by_force` also a live starter. Returns the liveness afterwards.
-    pub fn clean_up(&self, by_force: bool) -> io::Result<Life> {
-        let Some((exec, of)) = &self.by else {
-            if by_force && life(&self.dir)? == Life::Alive {
-                sweep_job_in(self.job, &self.dir)?;
+    pub fn clean_up(&self, by_force: bool) -> io::Result<StarterLiveness> {
+        let Some((exec, of)) = &self.privileged else {
+            if by_force && liveness(&self.dir)? == StarterLiveness::Alive {
+                kill_job_processes_in(self.job, &self.dir)?;
             }
             clean_up(self.job, &self.dir)?;
-            return life(&self.dir);
+            return liveness(&self.dir);
         };
         let found = self.run_helper(exec, *of, false)?;
-        if found == Life::Absent || found == Life::Alive && !by_force {
+        if found == StarterLiveness::Absent || found == StarterLiveness::Alive && !by_force {
             return Ok(found);
         }
         // Processes that have cleared their environment are found by the control group, if there is one;
@@ -153,27 +153,30 @@ impl JobDir {
         self.run_helper(exec, *of, true)
     }
 
-    fn run_helper(&self, exec: &Privileged, of: Owned, does_kill: bool) -> io::Result<Life> {
-        let other = |error: StartError| io::Error::other(error.to_string());
+    fn run_helper(&self, exec: &DcExecClient, of: UserJob, does_kill: bool) -> io::Result<StarterLiveness> {
+        let other = |error: StarterStartError| io::Error::other(error.to_string());
         let mut is_there = true;
-        let begun = Starting::through(|said| match exec.sweep(of, does_kill, said)? {
+        let started = PendingStarter::spawn_with(|output| match exec.sweep(of, does_kill, output)? {
             Some(pid) => Ok(pid),
             None => {
                 is_there = false;
-                Err(StartError::Ended { how: "no directory".to_owned(), said: String::new() })
+                Err(StarterStartError::Ended { how: "no directory".to_owned(), stderr: String::new() })
             }
         });
-        match begun {
-            Err(_) if !is_there => Ok(Life::Absent),
+        match started {
+            Err(_) if !is_there => Ok(StarterLiveness::Absent),
             Err(error) => Err(other(error)),
-            Ok(starting) => self.in_time(exec, of, starting).wait_for(helper::found).map_err(other),
+            Ok(starting) => self
+                .with_timeout(exec, of, starting)
+                .wait_and_map_status(helper::liveness_from_status)
+                .map_err(other),
         }
     }
 
     /// Terminates a helper that times out: it runs as the user, who may have stopped it. SIGKILL is avoided, because it
     /// would also hit the job's cgroup.
-    fn in_time(&self, exec: &Privileged, of: Owned, starting: Starting) -> Starting {
-        starting.or_ended_by(HELPER_MS_MAX, |process| {
+    fn with_timeout(&self, exec: &DcExecClient, of: UserJob, starting: PendingStarter) -> PendingStarter {
+        starting.terminate_after(HELPER_TIMEOUT_MS, |process| {
             tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
             for signal in [nix::libc::SIGTERM, nix::libc::SIGCONT] {
                 let _ = exec.kill(of, signal, Some(process));
@@ -185,8 +188,8 @@ impl JobDir {
     ///
     /// # Errors
     /// While a process of the job runs, or when something cannot be removed.
-    pub fn remove_as_user(&self) -> Option<Result<(), PrivilegedError>> {
-        self.by.as_ref().map(|(exec, of)| exec.remove(*of))
+    pub fn remove_as_user(&self) -> Option<Result<(), DcExecClientError>> {
+        self.privileged.as_ref().map(|(exec, of)| exec.remove(*of))
     }
 
     /// Opens a file of the job for reading: `name` is relative to its directory; symbolic links are refused.
@@ -194,16 +197,16 @@ impl JobDir {
     /// # Errors
     /// When the file does not exist (ENOENT), or is not a regular file.
     pub fn open_in_job(&self, name: &str) -> io::Result<File> {
-        if let Some((exec, of)) = &self.by {
+        if let Some((exec, of)) = &self.privileged {
             return exec.open(*of, name).map_err(|error| match error {
-                PrivilegedError::Refused { errno, .. } if errno == Errno::ENOENT as i32 => {
+                DcExecClientError::Refused { errno, .. } if errno == Errno::ENOENT as i32 => {
                     Errno::ENOENT.into()
                 }
                 error => io::Error::other(error.to_string()),
             });
         }
         let dir = super::lock::open_dir(&self.dir)?;
-        let file = File::from(dc_exec::beneath(dir.as_fd(), name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?);
+        let file = File::from(dc_exec::open_beneath(dir.as_fd(), name, OFlag::O_RDONLY | OFlag::O_NONBLOCK)?);
         if file.metadata()?.is_file() { Ok(file) } else { Err(Errno::EINVAL.into()) }
     }
 }

@@ -2,7 +2,7 @@
 //! lock when the last descriptor is closed, however the process ends. The file's content names the starter's
 //! control group.
 
-use super::LOCK;
+use super::LOCK_FILE;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FcntlArg, OFlag, fcntl, openat};
 use nix::libc;
@@ -14,16 +14,16 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// More than the file ever contains.
-const BYTES_MAX: u64 = 64 << 10;
+const LOCK_NOTE_BYTES_MAX: u64 = 64 << 10;
 
 /// The held lock on a starter's directory.
 #[derive(Debug)]
-pub struct Lock {
+pub struct StarterLock {
     file: File,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HeldElsewhere;
+pub struct StarterLockBusy;
 
 /// Opens the directory itself, without following a symbolic link.
 pub(super) fn open_dir(dir: &Path) -> nix::Result<OwnedFd> {
@@ -32,28 +32,28 @@ pub(super) fn open_dir(dir: &Path) -> nix::Result<OwnedFd> {
 }
 
 /// An fcntl lock on a whole file.
-pub(crate) fn whole_file(kind: libc::c_int) -> libc::flock {
+pub(crate) fn whole_file_lock(kind: libc::c_int) -> libc::flock {
     libc::flock { l_type: kind as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 }
 }
 
-impl Lock {
+impl StarterLock {
     /// Takes the lock in this directory, without waiting.
     ///
     /// # Errors
     /// When the file cannot be created; `Ok(Err(HeldElsewhere))` when another process holds the lock.
-    pub fn take(dir: impl AsFd) -> io::Result<Result<Self, HeldElsewhere>> {
+    pub fn try_acquire(dir: impl AsFd) -> io::Result<Result<Self, StarterLockBusy>> {
         let flags = OFlag::O_CREAT | OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         loop {
-            let file = File::from(openat(&dir, LOCK, flags, Mode::from_bits_truncate(0o600))?);
-            match fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file(libc::F_WRLCK))) {
+            let file = File::from(openat(&dir, LOCK_FILE, flags, Mode::from_bits_truncate(0o600))?);
+            match fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK))) {
                 Ok(_) => {}
-                Err(Errno::EAGAIN | Errno::EACCES) => return Ok(Err(HeldElsewhere)),
+                Err(Errno::EAGAIN | Errno::EACCES) => return Ok(Err(StarterLockBusy)),
                 Err(errno) => return Err(errno.into()),
             }
             // The previous holder may have removed the file since it was opened here: then the name belongs
             // to another file.
             let inode = fstat(&file)?.st_ino;
-            match fstatat(&dir, LOCK, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            match fstatat(&dir, LOCK_FILE, AtFlags::AT_SYMLINK_NOFOLLOW) {
                 Ok(named) if named.st_ino == inode => return Ok(Ok(Self { file })),
                 Ok(_) | Err(Errno::ENOENT) => {}
                 Err(errno) => return Err(errno.into()),
@@ -62,7 +62,7 @@ impl Lock {
     }
 
     /// Replaces the lock file's content with a note for whoever finds the lock released.
-    pub fn note(&self, text: &[u8]) -> io::Result<()> {
+    pub fn write_note(&self, text: &[u8]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.write_all_at(text, 0)?;
         (&self.file).flush()
@@ -72,24 +72,24 @@ impl Lock {
 /// Whether the lock in this directory is held; `None` when there is no such file. Does not take the lock, so
 /// that a starter that starts at this moment is not turned away.
 pub(super) fn is_held(dir: impl AsFd) -> io::Result<Option<bool>> {
-    let Some(file) = open(dir)? else { return Ok(None) };
-    let mut lock = whole_file(libc::F_WRLCK);
+    let Some(file) = open_lock_file(dir)? else { return Ok(None) };
+    let mut lock = whole_file_lock(libc::F_WRLCK);
     fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock))?;
     Ok(Some(i32::from(lock.l_type) != libc::F_UNLCK))
 }
 
 /// The note that the last holder has written into the file.
-pub(super) fn noted(dir: impl AsFd) -> io::Result<Vec<u8>> {
+pub(super) fn read_note(dir: impl AsFd) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
-    if let Some(file) = open(dir)? {
-        file.take(BYTES_MAX).read_to_end(&mut text)?;
+    if let Some(file) = open_lock_file(dir)? {
+        file.take(LOCK_NOTE_BYTES_MAX).read_to_end(&mut text)?;
     }
     Ok(text)
 }
 
-fn open(dir: impl AsFd) -> io::Result<Option<File>> {
+fn open_lock_file(dir: impl AsFd) -> io::Result<Option<File>> {
     let flags = OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-    match openat(dir, LOCK, flags, Mode::empty()) {
+    match openat(dir, LOCK_FILE, flags, Mode::empty()) {
         Ok(file) => Ok(Some(File::from(file))),
         Err(Errno::ENOENT) => Ok(None),
         Err(errno) => Err(errno.into()),

@@ -29,25 +29,25 @@ pub mod privileged;
 mod start;
 
 pub use cleanup::clean_up;
-pub use connect::{ConnectError, Lost};
-pub use control::{Control, Event, Told};
-pub use find::{Found, Life, find, find_with, life};
-pub use gpus::GpuGate;
-pub use job_dir::{JobDir, JobDirs};
-pub use lock::{HeldElsewhere, Lock};
-pub use output::{OutputEvent, OutputReader};
-pub use start::{StartError, Starting, start, start_with};
+pub use connect::{StarterConnectError, StarterDisconnect};
+pub use control::{ReportCursor, StarterControlClient, StarterControlEvent};
+pub use find::{DiscoveredJobDir, StarterLiveness, find_starters, find_starters_with, liveness};
+pub use gpus::GpuAccessController;
+pub use job_dir::{NodeJobDir, NodeJobDirs};
+pub use lock::{StarterLock, StarterLockBusy};
+pub use output::{StarterOutputEvent, StarterOutputReader};
+pub use start::{PendingStarter, StarterStartError, start, start_with};
 
 /// The name of a starter's socket in its job's directory.
-pub const SOCKET: &str = "starter.sock";
+pub const SOCKET_FILE: &str = "starter.sock";
 /// The name of the file that a starter keeps locked.
-pub const LOCK: &str = "starter.lock";
+pub const LOCK_FILE: &str = "starter.lock";
 /// The argument that makes the starter's program act as the [`helper`].
-pub const SWEEP_WORD: &str = "sweep";
+pub const SWEEP_ROLE_ARG: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
-pub const SERVE_WORD: &str = "serve";
+pub const SERVE_ROLE_ARG: &str = "serve";
 /// The option for how long a starter lives without a lease, in ms.
-pub const FIRST_LEASE_WORD: &str = "--first-lease-ms";
+pub const FIRST_LEASE_OPTION: &str = "--first-lease-ms";
 /// The option for CPUs that are not this machine's: they appear in the ranks' environment, but ranks are not bound to
 /// them.
-pub const RECORD_BINDINGS_WORD: &str = "--record-bindings";
+pub const RECORD_BINDINGS_OPTION: &str = "--record-bindings";

@@ -1,22 +1,22 @@
 //! The output frames of a starter's ranks, with their offsets: nothing is lost or duplicated when a reader is
 //! replaced, as long as the next one knows up to which offset everything was handled.
 
-use super::connect::{ConnectError, Lost, Wire};
+use super::connect::{StarterConnectError, StarterConnection, StarterDisconnect};
 use dc_model::codec::DecodeError;
-use dc_model::wire::{FromStarter, Opening, Output, OutputAt, ToStarter};
+use dc_model::wire::{FromStarter, OutputFrame, OutputPosition, StarterConnectionKind, ToStarter};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
 /// A frame's length and kind, in bytes.
-const HEAD_BYTES: u64 = 5;
+const FRAME_HEADER_BYTES: u64 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum OutputEvent {
+pub enum StarterOutputEvent {
     /// The offset of the following frames: the first event of each connection. Equals the reader's own offset, unless
     /// the reader passed none, or one of another starter.
-    From(OutputAt),
+    StartOffset(OutputPosition),
     Frame {
-        frame: Output,
+        frame: OutputFrame,
         /// The offset after the frame: to be acknowledged when the frame is stored safely.
         end: u64,
     },
@@ -24,83 +24,94 @@ pub enum OutputEvent {
 
 /// The output connection. A starter has only one: a second one replaces the first.
 #[derive(Debug)]
-pub struct OutputReader {
-    wire: Wire,
-    at: Option<u64>,
+pub struct StarterOutputReader {
+    connection: StarterConnection,
+    next_offset: Option<u64>,
 }
 
-impl OutputReader {
+impl StarterOutputReader {
     /// Connects to the starter of this directory. `have` is the offset up to which output was handled; with `None` the
     /// starter sends everything that is unacknowledged.
-    pub fn connect(dir: &Path, have: Option<OutputAt>) -> Result<Self, ConnectError> {
-        let wire = Wire::connect(dir, &ToStarter::Open(Opening::Output { have }))?;
-        Ok(Self { wire, at: None })
+    pub fn connect(dir: &Path, received: Option<OutputPosition>) -> Result<Self, StarterConnectError> {
+        let connection =
+            StarterConnection::connect(dir, &ToStarter::Open(StarterConnectionKind::Output { received }))?;
+        Ok(Self { connection, next_offset: None })
     }
 
     /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
-    pub fn over(socket: OwnedFd, have: Option<OutputAt>) -> Self {
-        Self { wire: Wire::over(socket, &ToStarter::Open(Opening::Output { have })), at: None }
+    pub fn from_socket(socket: OwnedFd, received: Option<OutputPosition>) -> Self {
+        Self {
+            connection: StarterConnection::over(
+                socket,
+                &ToStarter::Open(StarterConnectionKind::Output { received }),
+            ),
+            next_offset: None,
+        }
     }
 
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
-        self.wire.as_fd()
+        self.connection.as_fd()
     }
 
     /// Whether to poll for reading. Without reading, ranks block once their pipes and 256 KiB are full.
     #[must_use]
     pub fn want_read(&self) -> bool {
-        self.wire.lost().is_none()
+        self.connection.disconnect_reason().is_none()
     }
 
     /// Whether the socket should be polled for writing.
     #[must_use]
     pub fn want_write(&self) -> bool {
-        self.wire.waiting_bytes() > 0
+        self.connection.unsent_bytes() > 0
     }
 
     /// To be called when the socket is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
-        self.wire.on_readable();
+        self.connection.on_readable();
     }
 
     pub fn on_writable(&mut self) {
-        self.wire.on_writable();
+        self.connection.on_writable();
     }
 
     /// Acknowledges all frames up to this offset, so that the starter can drop them.
     pub fn ack(&mut self, offset: u64) {
-        self.wire.send(&ToStarter::AckOutput { offset });
-        self.wire.on_writable();
+        self.connection.send(&ToStarter::AckOutput { offset });
+        self.connection.on_writable();
     }
 
     /// The next event.
     ///
     /// # Errors
     /// [`StarterDisconnect`], once all received frames are returned: drop this connection; another one may be made.
-    pub fn next_event(&mut self) -> Result<Option<OutputEvent>, Lost> {
-        let next = match self.wire.frames.next_frame() {
-            Ok(Some((kind, body))) => read(&mut self.at, kind, body),
-            Ok(None) => return self.wire.lost().map_or(Ok(None), Err),
-            Err(e) => Err(Lost::Unreadable(e)),
+    pub fn next_event(&mut self) -> Result<Option<StarterOutputEvent>, StarterDisconnect> {
+        let next = match self.connection.frames.next_frame() {
+            Ok(Some((kind, body))) => decode_event(&mut self.next_offset, kind, body),
+            Ok(None) => return self.connection.disconnect_reason().map_or(Ok(None), Err),
+            Err(e) => Err(StarterDisconnect::Unreadable(e)),
         };
-        next.map(Some).map_err(|why| self.wire.end(why))
+        next.map(Some).map_err(|why| self.connection.mark_disconnected(why))
     }
 }
 
-fn read(at: &mut Option<u64>, kind: u8, body: &[u8]) -> Result<OutputEvent, Lost> {
-    if let (Output::KIND, Some(offset)) = (kind, at.as_mut()) {
-        let frame = Output::decode(kind, body).map_err(Lost::Unreadable)?;
-        *offset = offset.saturating_add(HEAD_BYTES + body.len() as u64);
-        return Ok(OutputEvent::Frame { frame, end: *offset });
+fn decode_event(
+    at: &mut Option<u64>,
+    kind: u8,
+    body: &[u8],
+) -> Result<StarterOutputEvent, StarterDisconnect> {
+    if let (OutputFrame::KIND, Some(offset)) = (kind, at.as_mut()) {
+        let frame = OutputFrame::decode(kind, body).map_err(StarterDisconnect::Unreadable)?;
+        *offset = offset.saturating_add(FRAME_HEADER_BYTES + body.len() as u64);
+        return Ok(StarterOutputEvent::Frame { frame, end: *offset });
     }
-    match FromStarter::decode(kind, body).map_err(Lost::Unreadable)? {
+    match FromStarter::decode(kind, body).map_err(StarterDisconnect::Unreadable)? {
         FromStarter::OutputFrom(from) if at.is_none() => {
             *at = Some(from.offset);
-            Ok(OutputEvent::From(from))
+            Ok(StarterOutputEvent::StartOffset(from))
         }
-        FromStarter::Refused { text } => Err(Lost::Refused(text)),
-        _ => Err(Lost::Unreadable(DecodeError::Unknown("message"))),
+        FromStarter::Refused { text } => Err(StarterDisconnect::Refused(text)),
+        _ => Err(StarterDisconnect::Unreadable(DecodeError::Unknown("message"))),
     }
 }

@@ -2,8 +2,8 @@
 //! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; only that for
 //! GPUs is on the launch path.
 
-use dc_exec::{Access, Asked, Request, Stage, Told, Verb};
-use dc_host::process::calls::{Whose, reap_blocking};
+use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, DeviceAccess, Stage};
+use dc_host::process::calls::{WaitTarget, reap_blocking};
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -19,7 +19,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 #[derive(Debug, Error)]
-pub enum PrivilegedError {
+pub enum DcExecClientError {
     /// dc-exec refused the request, or a system call failed.
     #[error("dc-exec refuses: {text}")]
     Refused {
@@ -33,7 +33,7 @@ pub enum PrivilegedError {
     #[error(
         "{path} ended without an answer: is it of this version? `{path} check` says what is wrong with it"
     )]
-    Silent {
+    NoReply {
         /// Path of dc-exec, escaped.
         path: String,
     },
@@ -45,22 +45,22 @@ pub enum PrivilegedError {
         errno: Errno,
     },
     /// The process at the starter's socket does not belong to the job's user.
-    #[error("the starter's socket belongs to user {found}, not to user {wanted}")]
-    Stranger { found: u32, wanted: u32 },
+    #[error("the starter's socket belongs to user {found}, not to user {requested}")]
+    WrongOwner { found: u32, requested: u32 },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Owned {
+pub struct UserJob {
     pub job: JobUuid,
     pub uid: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Privileged {
+pub struct DcExecClient {
     exe: PathBuf,
 }
 
-impl Privileged {
+impl DcExecClient {
     /// Uses the dc-exec at this path.
     #[must_use]
     pub fn new(exe: &Path) -> Self {
@@ -72,19 +72,19 @@ impl Privileged {
     /// connections.
     pub fn start(
         &self,
-        of: Owned,
+        user_job: UserJob,
         digest: [u8; 32],
         first_lease: Duration,
         stderr: BorrowedFd<'_>,
-    ) -> Result<Pid, PrivilegedError> {
+    ) -> Result<Pid, DcExecClientError> {
         let first_lease_ms = u32::try_from(first_lease.as_millis()).unwrap_or(u32::MAX);
-        let request = Request { digest, first_lease_ms, ..request(Verb::Start, of) };
-        let (pid, told) = self.ask(&request, stderr, None)?;
-        match told {
-            Told::Started => Ok(pid),
+        let request = DcExecRequest { digest, first_lease_ms, ..request(DcExecVerb::Start, user_job) };
+        let (pid, reply) = self.send_request(&request, stderr, None)?;
+        match reply {
+            DcExecOutcome::Started => Ok(pid),
             other => {
                 let _ = reap_blocking(pid);
-                self.done(other).and(Err(self.silent()))
+                self.into_result(other).and(Err(self.no_reply_error()))
             }
         }
     }
@@ -93,26 +93,30 @@ impl Privileged {
     /// everything left of it. The process is a child of the caller; `None` if the job has no directory.
     pub fn sweep(
         &self,
-        of: Owned,
+        user_job: UserJob,
         does_kill: bool,
         stderr: BorrowedFd<'_>,
-    ) -> Result<Option<Pid>, PrivilegedError> {
+    ) -> Result<Option<Pid>, DcExecClientError> {
         let signal = if does_kill { nix::libc::SIGKILL } else { 0 };
-        let (pid, told) = self.ask(&Request { signal, ..request(Verb::Sweep, of) }, stderr, None)?;
-        if let Told::Started = told {
+        let (pid, reply) = self.send_request(
+            &DcExecRequest { signal, ..request(DcExecVerb::Sweep, user_job) },
+            stderr,
+            None,
+        )?;
+        if let DcExecOutcome::Started = reply {
             return Ok(Some(pid));
         }
         let _ = reap_blocking(pid);
-        self.done(told).map(|_| None)
+        self.into_result(reply).map(|_| None)
     }
 
     /// Connects to the job's starter.
-    pub fn connect(&self, of: Owned) -> Result<UnixStream, PrivilegedError> {
-        let stream = UnixStream::from(self.handed(&request(Verb::Connect, of))?);
-        let peer = getsockopt(&stream, PeerCredentials).map_err(|errno| self.os(errno))?;
+    pub fn connect(&self, user_job: UserJob) -> Result<UnixStream, DcExecClientError> {
+        let stream = UnixStream::from(self.call_for_fd(&request(DcExecVerb::Connect, user_job))?);
+        let peer = getsockopt(&stream, PeerCredentials).map_err(|errno| self.os_error(errno))?;
         match peer.uid() {
-            found if found == of.uid => Ok(stream),
-            found => Err(PrivilegedError::Stranger { found, wanted: of.uid }),
+            found if found == user_job.uid => Ok(stream),
+            found => Err(DcExecClientError::WrongOwner { found, requested: user_job.uid }),
         }
     }
 
@@ -120,9 +124,9 @@ impl Privileged {
     ///
     /// # Errors
     /// When the file does not exist, or is not a regular file of the user.
-    pub fn open(&self, of: Owned, name: &str) -> Result<File, PrivilegedError> {
-        let request = Request { name: name.to_owned(), ..request(Verb::Open, of) };
-        self.handed(&request).map(File::from)
+    pub fn open(&self, user_job: UserJob, name: &str) -> Result<File, DcExecClientError> {
+        let request = DcExecRequest { name: name.to_owned(), ..request(DcExecVerb::Open, user_job) };
+        self.call_for_fd(&request).map(File::from)
     }
 
     /// Sends a signal to the process of a pidfd, as the job's user; SIGKILL also goes to the job's control
@@ -130,99 +134,123 @@ impl Privileged {
     ///
     /// # Errors
     /// When there is no target, or it belongs to another user.
-    pub fn kill(&self, of: Owned, signal: i32, pidfd: Option<BorrowedFd<'_>>) -> Result<(), PrivilegedError> {
-        self.do_it(&Request { signal, ..request(Verb::Kill, of) }, pidfd)
+    pub fn kill(
+        &self,
+        user_job: UserJob,
+        signal: i32,
+        pidfd: Option<BorrowedFd<'_>>,
+    ) -> Result<(), DcExecClientError> {
+        self.call(&DcExecRequest { signal, ..request(DcExecVerb::Kill, user_job) }, pidfd)
     }
 
     /// Sets which of these devices the job's processes may open.
-    pub fn restrict_devices(&self, of: Owned, list: &[Access]) -> Result<(), PrivilegedError> {
-        self.do_it(&Request { name: Access::text(list), ..request(Verb::Devices, of) }, None)
+    pub fn restrict_devices(
+        &self,
+        user_job: UserJob,
+        list: &[DeviceAccess],
+    ) -> Result<(), DcExecClientError> {
+        self.call(
+            &DcExecRequest {
+                name: DeviceAccess::format_list(list),
+                ..request(DcExecVerb::Devices, user_job)
+            },
+            None,
+        )
     }
 
     /// Removes the job's directory and control group.
     ///
     /// # Errors
     /// While processes of the job are running, or when something cannot be removed.
-    pub fn remove(&self, of: Owned) -> Result<(), PrivilegedError> {
-        self.do_it(&request(Verb::Remove, of), None)
+    pub fn remove(&self, user_job: UserJob) -> Result<(), DcExecClientError> {
+        self.call(&request(DcExecVerb::Remove, user_job), None)
     }
 
-    fn do_it(&self, request: &Request, pidfd: Option<BorrowedFd<'_>>) -> Result<(), PrivilegedError> {
-        self.told(request, pidfd).and_then(|told| self.done(told)).map(drop)
+    fn call(&self, request: &DcExecRequest, pidfd: Option<BorrowedFd<'_>>) -> Result<(), DcExecClientError> {
+        self.request_and_reap(request, pidfd).and_then(|reply| self.into_result(reply)).map(drop)
     }
 
-    fn handed(&self, request: &Request) -> Result<OwnedFd, PrivilegedError> {
-        self.told(request, None).and_then(|told| self.done(told))?.ok_or_else(|| self.silent())
+    fn call_for_fd(&self, request: &DcExecRequest) -> Result<OwnedFd, DcExecClientError> {
+        self.request_and_reap(request, None)
+            .and_then(|reply| self.into_result(reply))?
+            .ok_or_else(|| self.no_reply_error())
     }
 
-    fn done(&self, told: Told) -> Result<Option<OwnedFd>, PrivilegedError> {
-        match told {
-            Told::Done(handed) => Ok(handed),
-            Told::Refused { stage, errno, text } => Err(PrivilegedError::Refused { stage, errno, text }),
-            Told::Started | Told::Nothing => Err(self.silent()),
+    fn into_result(&self, reply: DcExecOutcome) -> Result<Option<OwnedFd>, DcExecClientError> {
+        match reply {
+            DcExecOutcome::Done(handed) => Ok(handed),
+            DcExecOutcome::Refused { stage, errno, text } => {
+                Err(DcExecClientError::Refused { stage, errno, text })
+            }
+            DcExecOutcome::Started | DcExecOutcome::NoReply => Err(self.no_reply_error()),
         }
     }
 
     /// Sends a request, and reaps the dc-exec process.
-    fn told(&self, request: &Request, pidfd: Option<BorrowedFd<'_>>) -> Result<Told, PrivilegedError> {
+    fn request_and_reap(
+        &self,
+        request: &DcExecRequest,
+        pidfd: Option<BorrowedFd<'_>>,
+    ) -> Result<DcExecOutcome, DcExecClientError> {
         // dc-exec's stderr is discarded: its error message is also in the reply.
-        let null = File::options().write(true).open("/dev/null").map_err(|error| self.io(&error))?;
-        let (pid, told) = self.ask(request, null.as_fd(), pidfd)?;
+        let null = File::options().write(true).open("/dev/null").map_err(|error| self.io_error(&error))?;
+        let (pid, reply) = self.send_request(request, null.as_fd(), pidfd)?;
         let _ = reap_blocking(pid);
-        Ok(told)
+        Ok(reply)
     }
 
-    fn ask(
+    fn send_request(
         &self,
-        request: &Request,
+        request: &DcExecRequest,
         stderr: BorrowedFd<'_>,
         pidfd: Option<BorrowedFd<'_>>,
-    ) -> Result<(Pid, Told), PrivilegedError> {
-        let word = |text: &[u8]| CString::new(text).map_err(|_| self.os(Errno::EINVAL));
-        let words = [word(self.exe.as_os_str().as_bytes())?, word(request.verb.word().as_bytes())?];
-        let asked = Asked::spawn(&words, &[], request, stderr, pidfd).map_err(|errno| self.os(errno))?;
+    ) -> Result<(Pid, DcExecOutcome), DcExecClientError> {
+        let word = |text: &[u8]| CString::new(text).map_err(|_| self.os_error(Errno::EINVAL));
+        let words = [word(self.exe.as_os_str().as_bytes())?, word(request.verb.as_str().as_bytes())?];
+        let asked =
+            DcExecCall::spawn(&words, &[], request, stderr, pidfd).map_err(|errno| self.os_error(errno))?;
         let pid = asked.pid;
-        asked.wait().map(|told| (pid, told)).map_err(|errno| {
-            let _ = dc_host::process::calls::reap(Whose::Pid(pid));
-            self.os(errno)
+        asked.wait().map(|reply| (pid, reply)).map_err(|errno| {
+            let _ = dc_host::process::calls::reap(WaitTarget::Pid(pid));
+            self.os_error(errno)
         })
     }
 
-    fn silent(&self) -> PrivilegedError {
-        PrivilegedError::Silent { path: self.shown() }
+    fn no_reply_error(&self) -> DcExecClientError {
+        DcExecClientError::NoReply { path: self.escaped_path() }
     }
 
-    fn os(&self, errno: Errno) -> PrivilegedError {
-        PrivilegedError::Os { path: self.shown(), errno }
+    fn os_error(&self, errno: Errno) -> DcExecClientError {
+        DcExecClientError::Os { path: self.escaped_path(), errno }
     }
 
-    fn io(&self, error: &io::Error) -> PrivilegedError {
-        self.os(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
+    fn io_error(&self, error: &io::Error) -> DcExecClientError {
+        self.os_error(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
     }
 
-    fn shown(&self) -> String {
+    fn escaped_path(&self) -> String {
         self.exe.to_string_lossy().escape_debug().to_string()
     }
 }
 
-fn request(verb: Verb, of: Owned) -> Request {
-    Request::new(verb, of.uid, of.job.0)
+fn request(verb: DcExecVerb, user_job: UserJob) -> DcExecRequest {
+    DcExecRequest::new(verb, user_job.uid, user_job.job.0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const OF: Owned = Owned { job: JobUuid([1; 16]), uid: 4201 };
+    const USER_JOB: UserJob = UserJob { job: JobUuid([1; 16]), uid: 4201 };
 
     #[test]
-    fn one_that_is_not_there_and_one_that_says_nothing_are_told() {
-        let missing = Privileged::new(Path::new("/nonexistent/dc-exec"));
-        assert!(matches!(missing.remove(OF), Err(PrivilegedError::Os { errno: Errno::ENOENT, .. })));
-        let other = Privileged::new(Path::new("/bin/true"));
-        assert!(matches!(other.connect(OF), Err(PrivilegedError::Silent { .. })));
+    fn missing_or_silent_dc_exec_is_an_error() {
+        let missing = DcExecClient::new(Path::new("/nonexistent/dc-exec"));
+        assert!(matches!(missing.remove(USER_JOB), Err(DcExecClientError::Os { errno: Errno::ENOENT, .. })));
+        let other = DcExecClient::new(Path::new("/bin/true"));
+        assert!(matches!(other.connect(USER_JOB), Err(DcExecClientError::NoReply { .. })));
         let null = File::options().write(true).open("/dev/null").unwrap();
-        let started = other.start(OF, [0; 32], Duration::from_secs(1), null.as_fd());
-        assert!(matches!(started, Err(PrivilegedError::Silent { .. })), "{started:?}");
+        let started = other.start(USER_JOB, [0; 32], Duration::from_secs(1), null.as_fd());
+        assert!(matches!(started, Err(DcExecClientError::NoReply { .. })), "{started:?}");
     }
 }

@@ -1,8 +1,8 @@
 //! Starts a starter that outlives this process. Its program forks, and the first process exits when the
 //! second one accepts connections, or has failed and reported why.
 
-use crate::spawn::{STARTER_VARIABLE, spawn_server};
-use dc_host::process::calls::{End, PidFd, Whose, reap};
+use crate::spawn::{STARTER_VARIABLE, spawn_serving_starter};
+use dc_host::process::calls::{PidFd, ProcessTermination, WaitTarget, reap};
 use dc_model::JobUuid;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::Pid;
@@ -14,11 +14,11 @@ use std::time::Duration;
 use thiserror::Error;
 
 /// How many bytes of a failed starter's error output are kept.
-const SAID_BYTES_MAX: u64 = 4096;
+const STDERR_BYTES_MAX: u64 = 4096;
 
 /// Why a starter could not be started.
 #[derive(Debug, Error)]
-pub enum StartError {
+pub enum StarterStartError {
     /// The process could not be created.
     #[error("cannot start {path}: {source}; set {STARTER_VARIABLE} to the path of a dc-starter that runs")]
     Exec {
@@ -28,33 +28,38 @@ pub enum StartError {
     },
     /// dc-exec refused to start the starter.
     #[error(transparent)]
-    Privileged(#[from] super::privileged::PrivilegedError),
+    Privileged(#[from] super::privileged::DcExecClientError),
     /// The starter exited at once.
-    #[error("the starter ended at once ({how}){}", after_colon(.said))]
+    #[error("the starter ended at once ({how}){}", colon_prefixed(.said))]
     Ended {
         how: String,
         /// The starter's error output, escaped.
-        said: String,
+        stderr: String,
     },
 }
 
-fn after_colon(said: &str) -> String {
-    if said.is_empty() { String::new() } else { format!(": {said}") }
+fn colon_prefixed(stderr: &str) -> String {
+    if stderr.is_empty() { String::new() } else { format!(": {stderr}") }
 }
 
 /// A starter that was just started.
 #[derive(Debug)]
-pub struct Starting {
+pub struct PendingStarter {
     pid: Pid,
     pidfd: PidFd,
-    said: File,
+    stderr: File,
     is_reaped: bool,
 }
 
 /// Starts a starter for a job in its directory: in a new session, with an empty signal mask and no ignored signals, as
 /// a child of init (or of a subreaper: if that is this process, it must reap it). The starter carries the job's tag.
 /// Without a lease it kills its ranks and exits after `first_lease`.
-pub fn start(exe: &Path, job: JobUuid, dir: &Path, first_lease: Duration) -> Result<Starting, StartError> {
+pub fn start(
+    exe: &Path,
+    job: JobUuid,
+    dir: &Path,
+    first_lease: Duration,
+) -> Result<PendingStarter, StarterStartError> {
     start_with(exe, job, dir, first_lease, true)
 }
 
@@ -65,56 +70,60 @@ pub fn start_with(
     dir: &Path,
     first_lease: Duration,
     binds: bool,
-) -> Result<Starting, StartError> {
-    let failed = |source: io::Error| StartError::Exec {
+) -> Result<PendingStarter, StarterStartError> {
+    let failed = |source: io::Error| StarterStartError::Exec {
         path: exe.to_string_lossy().escape_debug().to_string(),
         source,
     };
-    let said = memfd_create("dc-starter", MFdFlags::MFD_CLOEXEC).map_err(|e| failed(e.into()))?;
-    let pid = spawn_server(exe, job, dir, (first_lease, binds), &said).map_err(|e| failed(e.into()))?;
+    let stderr = memfd_create("dc-starter", MFdFlags::MFD_CLOEXEC).map_err(|e| failed(e.into()))?;
+    let pid =
+        spawn_serving_starter(exe, job, dir, (first_lease, binds), &stderr).map_err(|e| failed(e.into()))?;
     let pidfd = PidFd::open(pid).map_err(|e| failed(e.into()))?;
-    Ok(Starting { pid, pidfd, said: File::from(said), is_reaped: false })
+    Ok(PendingStarter { pid, pidfd, stderr: File::from(stderr), is_reaped: false })
 }
 
-impl Starting {
+impl PendingStarter {
     /// Starts a process by `spawn`, which gets the descriptor for its output.
-    pub(super) fn through(
-        spawn: impl FnOnce(BorrowedFd<'_>) -> Result<Pid, StartError>,
-    ) -> Result<Self, StartError> {
-        let failed = |source: io::Error| StartError::Exec { path: "dc-exec".to_owned(), source };
-        let said = memfd_create("dc-starter", MFdFlags::MFD_CLOEXEC).map_err(|e| failed(e.into()))?;
-        let pid = spawn(said.as_fd())?;
+    pub(super) fn spawn_with(
+        spawn: impl FnOnce(BorrowedFd<'_>) -> Result<Pid, StarterStartError>,
+    ) -> Result<Self, StarterStartError> {
+        let failed = |source: io::Error| StarterStartError::Exec { path: "dc-exec".to_owned(), source };
+        let stderr = memfd_create("dc-starter", MFdFlags::MFD_CLOEXEC).map_err(|e| failed(e.into()))?;
+        let pid = spawn(stderr.as_fd())?;
         let pidfd = PidFd::open(pid).map_err(|e| failed(e.into()))?;
-        Ok(Self { pid, pidfd, said: File::from(said), is_reaped: false })
+        Ok(Self { pid, pidfd, stderr: File::from(stderr), is_reaped: false })
     }
 
     /// Calls `end` if the process does not exit within `within_ms`. The process runs as another user, who may stop it,
     /// and that must not block this one.
-    pub(super) fn or_ended_by(self, within_ms: u16, end: impl FnOnce(BorrowedFd<'_>)) -> Self {
-        self.pidfd.wait_end(within_ms);
-        if let Some(process) = self.pidfd.name().filter(|_| !self.pidfd.has_ended()) {
+    pub(super) fn terminate_after(self, within_ms: u16, end: impl FnOnce(BorrowedFd<'_>)) -> Self {
+        self.pidfd.wait_for_exit(within_ms);
+        if let Some(process) = self.pidfd.signal_fd().filter(|_| !self.pidfd.has_ended()) {
             end(process);
         }
         self
     }
 
     /// Waits for the process to exit, and translates its exit status.
-    pub(super) fn wait_for<T>(mut self, meaning: impl Fn(u8) -> Option<T>) -> Result<T, StartError> {
+    pub(super) fn wait_and_map_status<T>(
+        mut self,
+        meaning: impl Fn(u8) -> Option<T>,
+    ) -> Result<T, StarterStartError> {
         loop {
-            let end = match reap(Whose::Pid(self.pid)) {
+            let end = match reap(WaitTarget::Pid(self.pid)) {
                 Ok(Some((_, end))) => end,
                 Ok(None) => {
-                    self.pidfd.wait_end(u16::MAX);
+                    self.pidfd.wait_for_exit(u16::MAX);
                     continue;
                 }
-                Err(errno) => return Err(self.ended(errno.desc().to_owned())),
+                Err(errno) => return Err(self.exit_error(errno.desc().to_owned())),
             };
             self.is_reaped = true;
             return match end {
-                End::Exited(status) => {
-                    meaning(status).ok_or_else(|| self.ended(format!("exit status {status}")))
+                ProcessTermination::Exited(status) => {
+                    meaning(status).ok_or_else(|| self.exit_error(format!("exit status {status}")))
                 }
-                End::Signalled(signal) => Err(self.ended(format!("signal {signal}"))),
+                ProcessTermination::Signalled(signal) => Err(self.exit_error(format!("signal {signal}"))),
             };
         }
     }
@@ -126,41 +135,41 @@ impl Starting {
     }
 
     /// Whether the starter accepts connections. Never blocks.
-    pub fn try_finish(&mut self) -> Result<bool, StartError> {
+    pub fn try_finish(&mut self) -> Result<bool, StarterStartError> {
         if self.is_reaped {
             return Ok(true);
         }
-        let end = match reap(Whose::Pid(self.pid)) {
+        let end = match reap(WaitTarget::Pid(self.pid)) {
             Ok(Some((_, end))) => end,
             Ok(None) => return Ok(false),
-            Err(errno) => return Err(self.ended(errno.desc().to_owned())),
+            Err(errno) => return Err(self.exit_error(errno.desc().to_owned())),
         };
         self.is_reaped = true;
         match end {
-            End::Exited(0) => Ok(true),
-            End::Exited(status) => Err(self.ended(format!("exit status {status}"))),
-            End::Signalled(signal) => Err(self.ended(format!("signal {signal}"))),
+            ProcessTermination::Exited(0) => Ok(true),
+            ProcessTermination::Exited(status) => Err(self.exit_error(format!("exit status {status}"))),
+            ProcessTermination::Signalled(signal) => Err(self.exit_error(format!("signal {signal}"))),
         }
     }
 
-    pub fn wait(mut self) -> Result<(), StartError> {
+    pub fn wait(mut self) -> Result<(), StarterStartError> {
         while !self.try_finish()? {
-            self.pidfd.wait_end(u16::MAX);
+            self.pidfd.wait_for_exit(u16::MAX);
         }
         Ok(())
     }
 
-    fn ended(&mut self, how: String) -> StartError {
+    fn exit_error(&mut self, how: String) -> StarterStartError {
         let mut text = Vec::new();
-        let _ = self.said.seek(SeekFrom::Start(0));
-        let _ = (&self.said).take(SAID_BYTES_MAX).read_to_end(&mut text);
+        let _ = self.stderr.seek(SeekFrom::Start(0));
+        let _ = (&self.stderr).take(STDERR_BYTES_MAX).read_to_end(&mut text);
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<String> = text.lines().map(|line| line.escape_debug().to_string()).collect();
-        StartError::Ended { how, said: lines.join("; ") }
+        StarterStartError::Ended { how, stderr: lines.join("; ") }
     }
 }
 
-impl Drop for Starting {
+impl Drop for PendingStarter {
     fn drop(&mut self) {
         // The first process exits in a moment by itself: this waits no longer than the start takes.
         if !self.is_reaped {
@@ -175,19 +184,19 @@ mod tests {
     use nix::sys::signal::{Signal, kill};
 
     #[test]
-    fn one_that_was_stopped_is_ended() {
+    fn stopped_helper_is_terminated_after_timeout() {
         let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        let started = Starting::through(|_| {
+        let started = PendingStarter::spawn_with(|_| {
             let pid = Pid::from_raw(child.id() as i32);
             kill(pid, Signal::SIGSTOP).unwrap();
             Ok(pid)
         });
         let starting = started.unwrap();
         let pid = starting.pid;
-        let ended = starting.or_ended_by(10, |_| {
+        let ended = starting.terminate_after(10, |_| {
             [Signal::SIGTERM, Signal::SIGCONT].into_iter().for_each(|signal| kill(pid, signal).unwrap());
         });
-        assert!(matches!(ended.wait(), Err(StartError::Ended { how, .. }) if how == "signal 15"));
+        assert!(matches!(ended.wait(), Err(StarterStartError::Ended { how, .. }) if how == "signal 15"));
         assert!(child.wait().is_err(), "it was reaped");
     }
 }

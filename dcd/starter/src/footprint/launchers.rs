@@ -2,8 +2,8 @@
 //! processes of all attempts are listed at growing intervals, so that short subtasks cost nothing.
 
 use crate::stop_plan::is_mpi_launcher;
-use crate::table::Table;
-use crate::timers::{Timer, Timers};
+use crate::table::AttemptTable;
+use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
 use dc_model::wire::FileFootprint;
 use nix::time::{ClockId, clock_gettime};
@@ -25,25 +25,25 @@ fn has_launcher(rank: Pid) -> bool {
 }
 
 #[derive(Default, Debug)]
-pub struct LauncherWatch {
+pub struct MpiLauncherWatch {
     has_timer: bool,
 }
 
-impl LauncherWatch {
+impl MpiLauncherWatch {
     /// Sets the timer of the first search, unless a search is due already.
-    pub(crate) fn begin(&mut self, timers: &mut Timers) {
+    pub(crate) fn start(&mut self, timers: &mut StarterTimers) {
         if !std::mem::replace(&mut self.has_timer, true) {
-            timers.set(Instant::now() + INTERVAL_MIN, Timer::Launchers);
+            timers.set(Instant::now() + INTERVAL_MIN, StarterTimer::CheckMpiLaunchers);
         }
     }
 
     /// Sets the footprint of attempts that run an MPI launcher, and schedules the next search while others run.
-    pub(crate) fn search(&mut self, table: &mut Table, timers: &mut Timers, now: Instant) {
+    pub(crate) fn search(&mut self, table: &mut AttemptTable, timers: &mut StarterTimers, now: Instant) {
         let cpu_before = cpu_time();
         let mut youngest: Option<Duration> = None;
         for entry in table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none()) {
             let Some(process) = entry.process else { continue };
-            let age = now.saturating_duration_since(process.since);
+            let age = now.saturating_duration_since(process.started_at);
             if age >= INTERVAL_MIN / 2 && has_launcher(process.pid) {
                 entry.footprint = Some(FileFootprint::LaunchedMpi);
             } else {
@@ -54,7 +54,7 @@ impl LauncherWatch {
         if let Some(age) = youngest {
             let cost = cpu_time().saturating_sub(cpu_before);
             let interval = (age / 4).clamp(INTERVAL_MIN, INTERVAL_MAX).max(cost * PAUSE_FACTOR);
-            timers.set(now + interval, Timer::Launchers);
+            timers.set(now + interval, StarterTimer::CheckMpiLaunchers);
         }
     }
 }

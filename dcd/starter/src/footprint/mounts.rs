@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
+const IN_MEMORY_FS_TYPES: [&str; 2] = ["tmpfs", "ramfs"];
 /// File systems that do not write through Linux's page cache, or not always.
-const OWN_CACHE: [&str; 11] =
+const UNCACHED_FS_TYPES: [&str; 11] =
     ["gpfs", "beegfs", "wekafs", "panfs", "pvfs2", "dvs", "zfs", "9p", "virtiofs", "fuse", "fuseblk"];
 /// System directories, in which jobs keep no results.
-const OF_SYSTEM: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/var/lib/lxcfs", "/var/lib/kubelet"];
+const SYSTEM_DIRS: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/var/lib/lxcfs", "/var/lib/kubelet"];
 const SHARED_MEMORY: &str = "/dev/shm";
 
 #[derive(PartialEq, Eq, Default, Debug)]
@@ -27,17 +27,17 @@ impl UncountedMounts {
         let mut mounts = Self::default();
         for line in table.split(|byte| *byte == b'\n') {
             let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
-            let [_, place, kind, options, ..] = fields[..] else { continue };
-            let place = unescaped(place);
-            let is_of_system =
-                OF_SYSTEM.iter().any(|dir| place.starts_with(dir)) && !place.starts_with(SHARED_MEMORY);
+            let [_, mount_point, kind, options, ..] = fields[..] else { continue };
+            let mount_point = unescaped(mount_point);
+            let is_of_system = SYSTEM_DIRS.iter().any(|dir| mount_point.starts_with(dir))
+                && !mount_point.starts_with(SHARED_MEMORY);
             if is_of_system || !options.starts_with(b"rw") {
                 continue;
             }
             let kind = String::from_utf8_lossy(kind);
-            mounts.has_others |= OWN_CACHE.contains(&kind.split('.').next().unwrap_or_default());
-            if IN_MEMORY.contains(&&*kind) && !mounts.in_memory.contains(&place) {
-                mounts.in_memory.push(place);
+            mounts.has_others |= UNCACHED_FS_TYPES.contains(&kind.split('.').next().unwrap_or_default());
+            if IN_MEMORY_FS_TYPES.contains(&&*kind) && !mounts.in_memory.contains(&mount_point) {
+                mounts.in_memory.push(mount_point);
             }
         }
         mounts
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_places_for_a_jobs_files_count() {
+    fn system_and_read_only_mounts_are_ignored() {
         let table = "a / ext4 rw 0 0\na /home nfs4 rw 0 0\na /run tmpfs rw 0 0\na /dev/shm tmpfs rw,nosuid 0 0\n\
                      a /ram\\040disk tmpfs rw 0 0\na /run/user/7/gvfs fuse.gvfsd rw 0 0\na /apps gpfs ro 0 0\n";
         let in_memory = vec!["/dev/shm".into(), "/ram disk".into()];

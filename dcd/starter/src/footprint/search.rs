@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 
 /// The search aborts after this many entries, because the other ranks wait for its result.
 const ENTRIES_MAX: usize = 20_000;
-const NAMED_MAX: usize = 64;
+const ARGUMENT_PATHS_MAX: usize = 64;
 /// Name prefixes of shared memory and session files: of dc, MPI libraries, their transports, and OpenMP.
-const NO_RESULTS: [&str; 15] = [
+const IGNORED_NAME_PREFIXES: [&str; 15] = [
     "dc-mpi-",
     "dc-claims",
     "mpich_",
@@ -41,21 +41,21 @@ type FileId = (u64, u64);
 /// Seconds and nanoseconds since 1970.
 type FileTime = (i64, i64);
 
-fn id(meta: &Metadata) -> FileId {
+fn file_id(meta: &Metadata) -> FileId {
     (meta.dev(), meta.ino())
 }
 
-fn changed(meta: &Metadata) -> FileTime {
+fn change_time(meta: &Metadata) -> FileTime {
     (meta.ctime(), meta.ctime_nsec())
 }
 
 #[derive(Clone, Debug)]
-pub struct FileSearch {
+pub struct ChangedFileSearch {
     since: FileTime,
     directory: PathBuf,
     spool: PathBuf,
     /// The paths in the kernel's arguments.
-    named: Vec<PathBuf>,
+    argument_paths: Vec<PathBuf>,
     /// The files of the ranks' standard output and error.
     streams: HashSet<FileId>,
     /// The directories of the stream files, each with its change time after their creation.
@@ -64,7 +64,7 @@ pub struct FileSearch {
     direct_streams: Vec<(PathBuf, u64)>,
 }
 
-impl FileSearch {
+impl ChangedFileSearch {
     /// Starts recording at the current time. `directory` is the ranks' working directory, if it is not the starter's.
     #[must_use]
     pub fn from_now(directory: Option<&CStr>, spool: &Path) -> Self {
@@ -74,7 +74,7 @@ impl FileSearch {
             since: now.map_or((0, 0), |now| (now.tv_sec(), now.tv_nsec())),
             directory: directory.map_or(".".as_ref(), |path| OsStr::from_bytes(path.to_bytes())).into(),
             spool: spool.to_owned(),
-            named: Vec::new(),
+            argument_paths: Vec::new(),
             streams: HashSet::new(),
             stream_directories: HashMap::new(),
             direct_streams: Vec::new(),
@@ -87,8 +87,8 @@ impl FileSearch {
         let words = argument.split(|byte| b" \t\n=,:;<>'\"".contains(byte)).chain([argument]);
         for word in words.filter(|word| word.contains(&b'/') && *word != b"/") {
             let path = self.directory.join(OsStr::from_bytes(word));
-            if self.named.len() < NAMED_MAX && !self.named.contains(&path) {
-                self.named.push(path);
+            if self.argument_paths.len() < ARGUMENT_PATHS_MAX && !self.argument_paths.contains(&path) {
+                self.argument_paths.push(path);
             }
         }
     }
@@ -96,11 +96,11 @@ impl FileSearch {
     /// Excludes a stream's file, which has just been opened, from the search.
     pub fn exempt_stream(&mut self, path: PathBuf, is_direct: bool) {
         let Some(file) = fs::metadata(&path).ok().filter(Metadata::is_file) else { return };
-        if !self.streams.insert(id(&file)) {
+        if !self.streams.insert(file_id(&file)) {
             return;
         }
         if let Ok(parent) = fs::metadata(path.with_file_name(".")) {
-            self.stream_directories.insert(id(&parent), changed(&parent));
+            self.stream_directories.insert(file_id(&parent), change_time(&parent));
         }
         if is_direct {
             self.direct_streams.push((path, file.len()));
@@ -114,7 +114,7 @@ impl FileSearch {
 
     /// Whether the ranks may have written a file. `counted_bytes`: Linux's count of their writes.
     #[must_use]
-    pub fn finds(&self, counted_bytes: u64) -> bool {
+    pub fn may_have_written(&self, counted_bytes: u64) -> bool {
         let Ok(table) = fs::read("/proc/self/mounts") else { return true };
         let mounts = UncountedMounts::parse(&table);
         if mounts.has_others || !Path::new("/proc/self/io").exists() {
@@ -123,15 +123,15 @@ impl FileSearch {
         if counted_bytes > self.stream_bytes(&mounts) {
             return true;
         }
-        let mut walk = TreeWalk {
+        let mut walk = ChangedFileWalk {
             search: self,
-            spool: fs::metadata(&self.spool).ok().map(|meta| id(&meta)),
-            others: LazyCell::new(OpenFiles::now),
+            spool: fs::metadata(&self.spool).ok().map(|meta| file_id(&meta)),
+            others: LazyCell::new(FilesOpenForWriting::scan),
             entries: 0,
         };
-        walk.finds(&self.directory, false)
-            || self.named.iter().any(|path| walk.finds_at(path))
-            || mounts.in_memory.iter().any(|place| walk.finds(place, true))
+        walk.has_changes_under(&self.directory, false)
+            || self.argument_paths.iter().any(|path| walk.has_changes_at(path))
+            || mounts.in_memory.iter().any(|place| walk.has_changes_under(place, true))
     }
 
     /// A lower bound of the bytes that Linux has counted for the streams: their new pages.
@@ -149,20 +149,20 @@ impl FileSearch {
 
 /// The files that live processes have open for writing. The ranks are dead, so changes there are those of others.
 #[derive(Default, Debug)]
-struct OpenFiles {
+struct FilesOpenForWriting {
     files: HashSet<PathBuf>,
     /// Directories with a lock file of one of dc's programs: the state of a daemon, or another job's directory.
-    of_dc: HashSet<PathBuf>,
+    dc_directories: HashSet<PathBuf>,
 }
 
-impl OpenFiles {
-    fn now() -> Self {
+impl FilesOpenForWriting {
+    fn scan() -> Self {
         let mut open = Self::default();
-        for pid in children::all().unwrap_or_default() {
+        for pid in children::all_pids().unwrap_or_default() {
             let is_dc = fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with(b"dc"));
             for path in tree::writing_descriptors(pid).filter_map(|link| fs::read_link(link).ok()) {
                 if is_dc && path.as_os_str().as_bytes().ends_with(b"lock") {
-                    open.of_dc.extend(path.parent().map(Path::to_owned));
+                    open.dc_directories.extend(path.parent().map(Path::to_owned));
                 }
                 open.files.insert(path);
             }
@@ -170,23 +170,23 @@ impl OpenFiles {
         open
     }
 
-    fn explains(&self, path: &Path, root: &Path) -> bool {
+    fn explains_change(&self, path: &Path, root: &Path) -> bool {
         let mut directories = path.ancestors().take_while(|directory| *directory != root);
-        self.files.contains(path) || directories.any(|directory| self.of_dc.contains(directory))
+        self.files.contains(path) || directories.any(|directory| self.dc_directories.contains(directory))
     }
 }
 
-struct TreeWalk<'a> {
-    search: &'a FileSearch,
+struct ChangedFileWalk<'a> {
+    search: &'a ChangedFileSearch,
     spool: Option<FileId>,
-    others: LazyCell<OpenFiles>,
+    others: LazyCell<FilesOpenForWriting>,
     entries: usize,
 }
 
-impl TreeWalk<'_> {
+impl ChangedFileWalk<'_> {
     /// Whether something in a tree has changed, or may have. `is_public` marks a tree where all users create and remove
     /// files, so that only this user's files count.
-    fn finds(&mut self, root: &Path, is_public: bool) -> bool {
+    fn has_changes_under(&mut self, root: &Path, is_public: bool) -> bool {
         let Ok((meta, root)) = fs::canonicalize(root).and_then(|root| Ok((fs::metadata(&root)?, root)))
         else {
             return !is_public;
@@ -195,10 +195,10 @@ impl TreeWalk<'_> {
         let mut open = vec![(root.clone(), meta)];
         while let Some((path, meta)) = open.pop() {
             let counts = !is_public || meta.is_file() && meta.uid() == user;
-            if counts && self.is_changed(&meta) && !self.others.explains(&path, &root) {
+            if counts && self.is_changed(&meta) && !self.others.explains_change(&path, &root) {
                 return true;
             }
-            if !meta.is_dir() || meta.dev() != device || Some(id(&meta)) == self.spool {
+            if !meta.is_dir() || meta.dev() != device || Some(file_id(&meta)) == self.spool {
                 continue;
             }
             let entries = match fs::read_dir(&path) {
@@ -214,7 +214,8 @@ impl TreeWalk<'_> {
                     return true;
                 }
                 let name = entry.file_name();
-                if !NO_RESULTS.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes())) {
+                if !IGNORED_NAME_PREFIXES.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
+                {
                     open.extend(entry.metadata().ok().map(|meta| (entry.path(), meta)));
                 }
             }
@@ -223,9 +224,9 @@ impl TreeWalk<'_> {
     }
 
     /// Whether a path has changed; if it does not exist, whether its parent has.
-    fn finds_at(&mut self, path: &Path) -> bool {
+    fn has_changes_at(&mut self, path: &Path) -> bool {
         match path.exists() {
-            true => self.finds(path, false),
+            true => self.has_changes_under(path, false),
             false => {
                 path.parent().and_then(|parent| parent.metadata().ok()).is_some_and(|it| self.is_changed(&it))
             }
@@ -233,11 +234,11 @@ impl TreeWalk<'_> {
     }
 
     fn is_changed(&self, meta: &Metadata) -> bool {
-        let FileSearch { since, streams, stream_directories, .. } = self.search;
+        let ChangedFileSearch { since, streams, stream_directories, .. } = self.search;
         (meta.is_file() || meta.is_dir())
-            && changed(meta) >= *since
-            && !streams.contains(&id(meta))
-            && Some(id(meta)) != self.spool
-            && stream_directories.get(&id(meta)) != Some(&changed(meta))
+            && change_time(meta) >= *since
+            && !streams.contains(&file_id(meta))
+            && Some(file_id(meta)) != self.spool
+            && stream_directories.get(&file_id(meta)) != Some(&change_time(meta))
     }
 }

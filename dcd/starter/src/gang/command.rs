@@ -1,7 +1,7 @@
 //! The MPI launcher's command line and environment: one launcher process for all ranks on this host, with its own CPU
 //! binding and remote launching turned off.
 
-use crate::shim::protocol::OF_PRTE;
+use crate::shim::protocol::PRTE_LAUNCHER_VARS;
 use dc_model::{JobUuid, MpiFamily};
 use nix::sys::statvfs::statvfs;
 use std::ffi::{CStr, CString, NulError};
@@ -11,25 +11,25 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
-const SHARED_BYTES: u64 = 12 << 20;
-const SHARED_A_RANK_BYTES: u64 = 5 << 20;
+const SHM_BASE_BYTES: u64 = 12 << 20;
+const SHM_PER_RANK_BYTES: u64 = 5 << 20;
 /// Variables inherited from Slurm that mislead Intel MPI: it guesses the ranks' nodes from the first, and looks for
 /// srun because of the second.
-const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
+const MISLEADING_SLURM_VARS: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
 /// Settings that stop Intel MPI and MVAPICH from binding ranks in the library.
-pub const NO_OWN_BINDING: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
+pub const DISABLE_MPI_BINDING_VARS: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
 
 /// The argv of the launcher `path`, from argv\[0\] on; the program to start comes last. `programs`: the number of
 /// each rank's program.
-pub fn arguments(
+pub fn launcher_argv(
     path: &[u8],
     family: MpiFamily,
     programs: &[u32],
     directory: Option<&Path>,
     shim: &[&[u8]],
 ) -> Result<Vec<CString>, NulError> {
-    let mut words: Vec<Vec<u8>> = Vec::new();
-    let mut add = |list: &[&str]| words.extend(list.iter().map(|word| word.as_bytes().to_vec()));
+    let mut args: Vec<Vec<u8>> = Vec::new();
+    let mut add = |list: &[&str]| args.extend(list.iter().map(|word| word.as_bytes().to_vec()));
     let mut counts = programs.chunk_by(|a, b| a == b).map(|ranks| ranks.len().to_string());
     let count = counts.next().unwrap_or_default();
     match family {
@@ -52,17 +52,17 @@ pub fn arguments(
             // Hydra starts the proxy next to argv[0], or else one from PATH, which may be of another release.
             add(&["", "-n", &count, "-bind-to", "none", "-launcher", "fork"]);
             add(&["-rmk", "user", "-hosts", "localhost"]);
-            words[0] = path.to_vec();
+            args[0] = path.to_vec();
         }
         MpiFamily::Pmi | MpiFamily::Pmix => {}
     }
-    words.extend(shim.iter().map(|word| word.to_vec()));
+    args.extend(shim.iter().map(|word| word.to_vec()));
     // Each program's ranks are a separate application to the launcher, so that MPI_APPNUM is right.
     for count in counts {
-        words.extend([":", "-n", &count].map(|word| word.as_bytes().to_vec()));
-        words.extend(shim.iter().map(|word| word.to_vec()));
+        args.extend([":", "-n", &count].map(|word| word.as_bytes().to_vec()));
+        args.extend(shim.iter().map(|word| word.to_vec()));
     }
-    words.into_iter().map(CString::new).collect()
+    args.into_iter().map(CString::new).collect()
 }
 
 /// The launcher's own variables, which override the job's.
@@ -75,13 +75,13 @@ pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str)
                 variables.push("OMPI_ALLOW_RUN_AS_ROOT=1".to_owned());
                 variables.push("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM=1".to_owned());
             }
-            let [directory_of, hostfile] = OF_PRTE;
+            let [directory_of, hostfile] = PRTE_LAUNCHER_VARS;
             variables.extend(directory.map(|path| format!("{directory_of}={}", path.display())));
             variables.push(format!("{hostfile}=none"));
         }
         MpiFamily::Pmi | MpiFamily::Pmix => {}
         MpiFamily::Mpich => {
-            for (name, value) in NO_OWN_BINDING {
+            for (name, value) in DISABLE_MPI_BINDING_VARS {
                 if !has(name) {
                     variables.push(format!("{name}={value}"));
                 }
@@ -95,27 +95,27 @@ fn name(variable: &CString) -> &[u8] {
     variable.to_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
 }
 
-pub fn is_set(variables: &[CString], wanted: &str) -> bool {
-    variables.iter().any(|variable| name(variable) == wanted.as_bytes())
+pub fn is_set(variables: &[CString], requested: &str) -> bool {
+    variables.iter().any(|variable| name(variable) == requested.as_bytes())
 }
 
 /// The variables whose names are not in `overrides`.
-pub fn without(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
+pub fn without_overridden(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
     let names: Vec<_> = overrides.iter().map(name).collect();
     variables.iter().filter(|variable| !names.contains(&name(variable))).cloned().collect()
 }
 
-pub fn without_misleading(variables: &[CString]) -> Vec<CString> {
-    without(variables, &MISLEADING.map(CString::from))
+pub fn without_misleading_vars(variables: &[CString]) -> Vec<CString> {
+    without_overridden(variables, &MISLEADING_SLURM_VARS.map(CString::from))
 }
 
 /// Creates a private directory for MPI's temporary files, which is removed with the gang. It is named after the job, so
 /// that a later starter removes what a killed one has left. It is in /dev/shm, or in the temporary directory if that
 /// has too little space.
-pub fn private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
+pub fn create_private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
     let shared = Path::new("/dev/shm");
     let free_bytes = statvfs(shared).map_or(0, |space| space.blocks_available() * space.fragment_size());
-    let has_room = free_bytes >= SHARED_BYTES + ranks as u64 * SHARED_A_RANK_BYTES;
+    let has_room = free_bytes >= SHM_BASE_BYTES + ranks as u64 * SHM_PER_RANK_BYTES;
     let base = if has_room { shared.to_owned() } else { std::env::temp_dir() };
     // Two nodes of a cluster may be on one host.
     let node = if node == 0 { String::new() } else { format!(".{node}") };
@@ -140,12 +140,13 @@ mod tests {
     use super::*;
 
     fn line(family: MpiFamily, programs: &[u32]) -> String {
-        let words = arguments(b"/bin/x", family, programs, Some(Path::new("/d")), &[b"/s", b"rank"]).unwrap();
-        words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+        let args =
+            launcher_argv(b"/bin/x", family, programs, Some(Path::new("/d")), &[b"/s", b"rank"]).unwrap();
+        args.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn the_launchers_own_binding_is_off_and_no_other_host_is_reached() {
+    fn launcher_argv_disables_binding_and_remote_launch() {
         assert_eq!(
             line(MpiFamily::OpenMpi, &[0; 3]),
             "mpirun -n 3 --bind-to none --oversubscribe --mca plm ^rsh,ssh,slurm,tm,lsf,alps,pals \

@@ -1,11 +1,11 @@
 //! Handles the exit of natively launched MPI ranks: by MPI_Abort, without MPI_Init or MPI_Finalize, or normally.
 
-use super::pmi::Phase;
-use super::{Deadline, Starter};
-use crate::attempt::State;
-use crate::pmix::protocol::{JOB, Member};
+use super::pmi::MpiRankPhase;
+use super::{GangDeadline, Starter};
+use crate::attempt::AttemptState;
+use crate::pmix::protocol::{JOB_WORLD, Member};
 use crate::table::AttemptKey;
-use crate::timers::Timer;
+use crate::timers::StarterTimer;
 use dc_host::process::calls::signal_group;
 use dc_model::Outcome;
 use nix::libc::SIGKILL;
@@ -13,43 +13,52 @@ use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
 /// How long a rank that has called MPI_Abort waits, so that the failure behind it is reported first.
-const ABORTS_WAIT: Duration = Duration::from_millis(150);
+const ABORT_KILL_DELAY: Duration = Duration::from_millis(150);
 
 /// The notice on which srun kills the other tasks of a step: they would wait for this one for ever.
-pub const STEP_FAILS: &str = "a task has ended inside MPI: the step is killed";
+pub const STEP_FAILED_NOTICE: &str = "a task has ended inside MPI: the step is killed";
 
 impl Starter {
     /// Schedules the kill of a rank that called MPI_Abort. The delay lets another rank's failure, which may be the
     /// cause, be reported first.
     pub(super) fn on_abort(&mut self) {
         if let Some(gang) = &self.gang {
-            self.timers.set(Instant::now() + ABORTS_WAIT, Timer::Gang(gang.serial, Deadline::Aborted));
+            self.timers.set(
+                Instant::now() + ABORT_KILL_DELAY,
+                StarterTimer::Gang(gang.serial, GangDeadline::Aborted),
+            );
         }
     }
 
     /// Kills the ranks that called MPI_Init after another exited without it: they would wait for that rank for ever.
-    pub(super) fn end_stranded(&mut self) {
+    pub(super) fn kill_stranded_ranks(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        let Some(native) = gang.native.as_mut().filter(|it| gang.succeeded > 0 || it.hint.is_step()) else {
+        let Some(native) = gang.native.as_mut().filter(|it| gang.succeeded > 0 || it.mpi_mode.is_step())
+        else {
             return;
         };
-        let is_gone = |at: &usize| gang.seats[*at].is_over && native.server().phase(*at) == Phase::Outside;
-        let Some(gone) = (0..gang.seats.len()).find(is_gone) else { return };
-        for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
-            let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
-            let (Some(process), None, Phase::Inside) =
-                (entry.process, &entry.report, native.server().phase(at))
+        let is_gone = |at: &usize| {
+            gang.slots[*at].is_over && native.job_pmi_server().phase(*at) == MpiRankPhase::BeforeInit
+        };
+        let Some(gone) = (0..gang.slots.len()).find(is_gone) else { return };
+        for (at, slot) in gang.slots.iter().enumerate().filter(|(_, slot)| !slot.is_over) {
+            let Some(entry) = slot.keys.first().and_then(|lead_key| self.table.get(*lead_key)) else {
+                continue;
+            };
+            let (Some(process), None, MpiRankPhase::Initialized) =
+                (entry.process, &entry.report, native.job_pmi_server().phase(at))
             else {
                 continue;
             };
-            if native.aborts_ended.is_empty() {
-                let rank = native.server().rank_at(gone);
-                self.control
-                    .notice(format!("rank {rank} has ended without MPI_Init, which all ranks must call"));
+            if native.killed_slots.is_empty() {
+                let rank = native.job_pmi_server().rank_at(gone);
+                self.control.send_notice(format!(
+                    "rank {rank} has ended without MPI_Init, which all ranks must call"
+                ));
             }
-            native.aborts_ended.insert(at);
-            let who = Member { world: JOB, rank: native.server().rank_at(at) };
-            native.with_seat(who, |server, seat| server.set_aborted(seat, 1));
+            native.killed_slots.insert(at);
+            let who = Member { world: JOB_WORLD, rank: native.job_pmi_server().rank_at(at) };
+            native.with_slot(who, |server, slot| server.set_aborted(slot, 1));
             let _ = signal_group(process.pid, SIGKILL as u8);
         }
     }
@@ -57,33 +66,35 @@ impl Starter {
     /// Whether a running rank can finish without the others: it has left MPI_Finalize, or a local rank has done so and
     /// ended.
     pub(crate) fn is_past_finalize(&mut self, key: AttemptKey) -> bool {
-        let seat =
-            self.gang.as_ref().and_then(|gang| gang.seats.iter().position(|seat| seat.keys.contains(&key)));
-        let Some(seat) = seat else { return false };
-        self.on_rank_said(JOB, seat);
-        self.on_pmix_said();
+        let slot =
+            self.gang.as_ref().and_then(|gang| gang.slots.iter().position(|slot| slot.keys.contains(&key)));
+        let Some(slot) = slot else { return false };
+        self.read_pmi_messages(JOB_WORLD, slot);
+        self.read_pmix_messages();
         let Some((gang, native)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.native.as_ref()?)))
         else {
             return false;
         };
-        let has_left = |at: usize| native.server().phase(at) == Phase::Finalized;
-        let mut ended = (0..gang.seats.len()).filter(|at| gang.seats[*at].is_over).peekable();
-        has_left(seat) || (ended.peek().is_some() && ended.all(has_left))
+        let has_left = |at: usize| native.job_pmi_server().phase(at) == MpiRankPhase::Finalized;
+        let mut ended = (0..gang.slots.len()).filter(|at| gang.slots[*at].is_over).peekable();
+        has_left(slot) || (ended.peek().is_some() && ended.all(has_left))
     }
 
     /// Ends the ranks that have called MPI_Abort.
-    pub(super) fn end_aborted(&mut self) {
+    pub(super) fn kill_aborted_ranks(&mut self) {
         self.end_aborted_spawned();
         let Some(gang) = &mut self.gang else { return };
         let Some(native) = &mut gang.native else { return };
-        for (at, seat) in gang.seats.iter().enumerate().filter(|(_, seat)| !seat.is_over) {
-            let Some(code) = native.server().aborted(at) else { continue };
-            let Some(entry) = seat.keys.first().and_then(|lead| self.table.get(*lead)) else { continue };
+        for (at, slot) in gang.slots.iter().enumerate().filter(|(_, slot)| !slot.is_over) {
+            let Some(code) = native.job_pmi_server().abort_code(at) else { continue };
+            let Some(entry) = slot.keys.first().and_then(|lead_key| self.table.get(*lead_key)) else {
+                continue;
+            };
             if let Some(process) =
-                entry.process.filter(|_| entry.report.is_none() || entry.state == State::Leaving)
-                && native.aborts_ended.insert(at)
+                entry.process.filter(|_| entry.report.is_none() || entry.state == AttemptState::Leaving)
+                && native.killed_slots.insert(at)
             {
-                self.control.notice(format!("rank {} has called MPI_Abort({code})", entry.launch.rank));
+                self.control.send_notice(format!("rank {} has called MPI_Abort({code})", entry.launch.rank));
                 let _ = signal_group(process.pid, SIGKILL as u8);
             }
         }
@@ -92,35 +103,39 @@ impl Starter {
     /// The outcome of a rank's process: after MPI_Abort, the code given there; without MPI_Finalize, a
     /// failure, since the other ranks would wait for it forever.
     pub(crate) fn outcome_in_gang(&mut self, key: AttemptKey, outcome: Outcome) -> Outcome {
-        let has_native = |gang: &&super::Gang| gang.native.is_some();
+        let has_native = |gang: &&super::LocalGang| gang.native.is_some();
         let Some(gang) = self.gang.as_ref().filter(has_native) else { return outcome };
-        let Some(seat) = gang.seats.iter().position(|seat| seat.keys.first() == Some(&key)) else {
+        let Some(slot) = gang.slots.iter().position(|slot| slot.keys.first() == Some(&key)) else {
             return outcome;
         };
-        if let Some(verdict) = gang.seats[seat].verdict {
+        if let Some(verdict) = gang.slots[slot].forced_outcome {
             return verdict;
         }
         // The rank's last messages may still be in the socket.
-        self.on_rank_said(JOB, seat);
-        self.on_pmix_said();
+        self.read_pmi_messages(JOB_WORLD, slot);
+        self.read_pmix_messages();
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return outcome };
-        let has_failed_early = !outcome.success() && native.server().phase(seat) == Phase::Outside;
+        let has_failed_early =
+            !outcome.is_success() && native.job_pmi_server().phase(slot) == MpiRankPhase::BeforeInit;
         if let Some(why) = native.pmix_error.take_if(|_| has_failed_early) {
-            self.control.notice(format!(
+            self.control.send_notice(format!(
                 "programs of Open MPI cannot start: {why}; --mpi=exec uses its own launcher"
             ));
         }
         let Some(entry) = self.table.get(key) else { return outcome };
-        if native.hint.is_step()
-            && native.server().phase(seat) == Phase::Inside
+        if native.mpi_mode.is_step()
+            && native.job_pmi_server().phase(slot) == MpiRankPhase::Initialized
             && !entry.state.is_stopped_by_dc()
         {
-            self.control.notice(STEP_FAILS);
+            self.control.send_notice(STEP_FAILED_NOTICE);
         }
-        match native.server().aborted(seat) {
-            Some(code) => Outcome::of_abort(code),
-            None if outcome.success() && native.server().phase(seat) == Phase::Inside => {
-                self.control.notice(format!("rank {} has ended without MPI_Finalize", entry.launch.rank));
+        match native.job_pmi_server().abort_code(slot) {
+            Some(code) => Outcome::from_mpi_abort(code),
+            None if outcome.is_success()
+                && native.job_pmi_server().phase(slot) == MpiRankPhase::Initialized =>
+            {
+                self.control
+                    .send_notice(format!("rank {} has ended without MPI_Finalize", entry.launch.rank));
                 Outcome::Exited(1)
             }
             // MPICH reports no abort of a single rank. If the process had no child, its status cannot be a shell's
@@ -129,7 +144,7 @@ impl Starter {
                 (Outcome::Exited(status), Some(process))
                     if outcome.signal().is_some() && has_had_no_child(process.pid) =>
                 {
-                    Outcome::of_abort(status.into())
+                    Outcome::from_mpi_abort(status.into())
                 }
                 _ => outcome,
             },

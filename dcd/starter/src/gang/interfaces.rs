@@ -4,16 +4,16 @@
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
-const HOST_ONLY: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr", "lxdbr"];
+const HOST_ONLY_PREFIXES: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr", "lxdbr"];
 
 #[derive(PartialEq, Eq, Debug)]
-pub struct Interfaces {
+pub struct MpiInterfaces {
     pub host_only: Vec<String>,
     /// The fastest interface that is not host-only.
-    pub best: String,
+    pub fastest: String,
 }
 
-impl Interfaces {
+impl MpiInterfaces {
     /// Inspects this host's interfaces; `None` if it has no host-only bridge, or no other interface.
     #[must_use]
     pub fn find() -> Option<Self> {
@@ -24,19 +24,19 @@ impl Interfaces {
         let speed = |name: &str| {
             std::fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok()?.trim().parse().ok()
         };
-        Self::among(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed)
+        Self::from_names(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed)
     }
 
-    fn among(names: impl Iterator<Item = String>, speed: impl Fn(&str) -> Option<u32>) -> Option<Self> {
+    fn from_names(names: impl Iterator<Item = String>, speed: impl Fn(&str) -> Option<u32>) -> Option<Self> {
         // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
         let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
         let (host_only, others): (Vec<_>, Vec<_>) = names.partition(|name| {
-            HOST_ONLY.iter().any(|prefix| name.starts_with(prefix))
+            HOST_ONLY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
                 || name.strip_prefix("br-").is_some_and(is_dockers)
         });
-        let best =
+        let fastest =
             others.into_iter().rev().filter(|_| !host_only.is_empty()).max_by_key(|name| speed(name))?;
-        Some(Self { host_only, best })
+        Some(Self { host_only, fastest })
     }
 }
 
@@ -45,15 +45,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bridges_of_containers_are_avoided_unless_there_is_no_other_way() {
+    fn container_bridges_are_avoided_if_possible() {
         let speed = |name: &str| (name == "ib0").then_some(100_000);
-        let among = |names: &str| Interfaces::among(names.split(' ').map(str::to_owned), speed);
+        let from_names = |names: &str| MpiInterfaces::from_names(names.split(' ').map(str::to_owned), speed);
         let host_only = vec!["docker0".to_owned(), "br-0123456789ab".to_owned()];
         assert_eq!(
-            among("br-ex docker0 ib0 br-0123456789ab"),
-            Some(Interfaces { host_only, best: "ib0".into() })
+            from_names("br-ex docker0 ib0 br-0123456789ab"),
+            Some(MpiInterfaces { host_only, fastest: "ib0".into() })
         );
-        assert_eq!(among("eth0 ib0"), None);
-        assert_eq!(among("docker0"), None);
+        assert_eq!(from_names("eth0 ib0"), None);
+        assert_eq!(from_names("docker0"), None);
     }
 }

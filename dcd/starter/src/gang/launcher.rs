@@ -1,13 +1,15 @@
 //! The extra process that a gang needs: its MPI's own launcher, or the PMIx server. The output of that process does not
 //! affect a rank's state, and each of its steps has a deadline.
 
-use super::{Deadline, Stage, Starter, command, no_launcher, own_program, refused};
-use crate::ROLE_WORD;
-use crate::job::not_a_string;
-use crate::shim::protocol::{GANG_VARIABLE, SHIM_WORD};
-use crate::timers::Timer;
-use dc_host::launch::{Plan, Refused};
-use dc_host::process::calls::{End, Whose, reap, signal_group, signal_process};
+use super::{
+    GangDeadline, GangStage, Starter, command, launch_failure, launcher_failure, own_executable_path,
+};
+use crate::STARTER_ROLE_ARG;
+use crate::job::nul_byte_error;
+use crate::shim::protocol::{GANG_VARIABLE, SHIM_ROLE_ARG};
+use crate::timers::StarterTimer;
+use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
+use dc_host::process::calls::{ProcessTermination, WaitTarget, reap, signal_group, signal_process};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -19,39 +21,40 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
 /// How long ranks may take to exit after their launcher.
-const ORPHANED: Duration = Duration::from_secs(2);
+const RANK_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of the launcher's output that are kept.
-const CHATTER_BYTES_MAX: usize = 16 << 10;
+const LAUNCHER_OUTPUT_BYTES_MAX: usize = 16 << 10;
 
 impl Starter {
     pub(super) fn start_launcher(&mut self) -> Result<(), Outcome> {
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
-        gang.stage = Stage::Assembling;
-        if gang.what.family == dc_model::MpiFamily::OpenMpi {
-            gang.directory =
-                Some(command::private_directory(job.uuid, 0, gang.seats.len()).map_err(no_launcher)?);
+        gang.stage = GangStage::Assembling;
+        if gang.spec.family == dc_model::MpiFamily::OpenMpi {
+            gang.directory = Some(
+                command::create_private_directory(job.uuid, 0, gang.slots.len()).map_err(launcher_failure)?,
+            );
         }
-        let shim = own_program().map_err(no_launcher)?;
-        let words = [shim.as_os_str().as_bytes(), ROLE_WORD.as_bytes(), SHIM_WORD.as_bytes()];
+        let shim = own_executable_path().map_err(launcher_failure)?;
+        let words = [shim.as_os_str().as_bytes(), STARTER_ROLE_ARG.as_bytes(), SHIM_ROLE_ARG.as_bytes()];
         let of_string = |e| {
-            let Refused { stage, errno } = not_a_string(e);
+            let ProcessLaunchError { stage, errno } = nul_byte_error(e);
             Outcome::NotLaunched { stage, errno }
         };
-        let (what, directory) = (&gang.what, gang.directory.as_deref());
-        let argv = command::arguments(&what.launcher, what.family, &gang.programs, directory, &words)
+        let (what, directory) = (&gang.spec, gang.directory.as_deref());
+        let argv = command::launcher_argv(&what.launcher, what.family, &gang.programs, directory, &words)
             .map_err(of_string)?;
         let shared = job.env.shared();
         let has = |name: &str| command::is_set(shared, name);
-        let mut env = command::variables(gang.what.family, gang.directory.as_deref(), has);
+        let mut env = command::variables(gang.spec.family, gang.directory.as_deref(), has);
         env.push(format!("{GANG_VARIABLE}={}", gang.listener.address()));
         let env: Vec<CString> =
             env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
-        let program = CString::new(&gang.what.launcher[..]).map_err(of_string)?;
-        let (pipe, said) = pipe2(OFlag::O_CLOEXEC).map_err(no_launcher)?;
-        fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(no_launcher)?;
-        gang.listener.add_chatter(&pipe).map_err(no_launcher)?;
-        gang.chatter_pipe = Some(pipe);
-        self.spawn_launcher(&program, &argv, &env, said.as_fd(), None)
+        let program = CString::new(&gang.spec.launcher[..]).map_err(of_string)?;
+        let (pipe, output) = pipe2(OFlag::O_CLOEXEC).map_err(launcher_failure)?;
+        fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(launcher_failure)?;
+        gang.listener.watch_launcher_output(&pipe).map_err(launcher_failure)?;
+        gang.launcher_output_pipe = Some(pipe);
+        self.spawn_launcher(&program, &argv, &env, output.as_fd(), None)
     }
 
     /// Starts the launcher or the PMIx server, unbound; `env` overrides the job's variables.
@@ -64,26 +67,26 @@ impl Starter {
         pmi: Option<BorrowedFd<'_>>,
     ) -> Result<(), Outcome> {
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
-        let plan = Plan {
+        let plan = ProcessLaunchPlan {
             program,
             argv: [argv, &[]],
-            env: [&command::without(job.env.shared(), env), env],
+            env: [&command::without_overridden(job.env.shared(), env), env],
             // The server needs no directory; if the job's is missing, the ranks report that.
             cwd: job.cwd.as_deref().filter(|_| pmi.is_none()),
-            groups: &[],
+            cgroup_join_files: &[],
             cpus: &CpuSet::new(),
             numa: None,
             stdin: None,
             stdout: output,
             stderr: output,
-            mask: &self.rank_mask,
-            files_max: job.files_max,
+            signal_mask: &self.rank_mask,
+            files_max: job.rank_nofile_limits,
             pmi,
         };
-        let launched = self.launcher.launch(&plan).map_err(|e| no_launcher(Errno::from_raw(e.errno)))?;
+        let launched = self.launcher.launch(&plan).map_err(|e| launcher_failure(Errno::from_raw(e.errno)))?;
         gang.launcher = Some(launched.pid);
-        let deadline = Instant::now() + Duration::from_millis(gang.what.timeout_ms);
-        self.timers.set(deadline, Timer::Gang(gang.serial, Deadline::Assembled));
+        let deadline = Instant::now() + Duration::from_millis(gang.spec.timeout_ms);
+        self.timers.set(deadline, StarterTimer::Gang(gang.serial, GangDeadline::Assembled));
         Ok(())
     }
 
@@ -95,51 +98,55 @@ impl Starter {
     }
 
     /// Handles the end of a child if it is the launcher; returns whether it was.
-    pub(crate) fn on_launcher_exited(&mut self, pid: Pid, end: End) -> bool {
+    pub(crate) fn on_launcher_exited(&mut self, pid: Pid, end: ProcessTermination) -> bool {
         let Some(gang) = self.gang.as_mut().filter(|gang| gang.launcher == Some(pid)) else { return false };
         let _ = signal_group(pid, SIGKILL as u8);
-        let _ = reap(Whose::Pid(pid));
-        self.launcher.forget(pid);
-        self.orphans.want_look();
+        let _ = reap(WaitTarget::Pid(pid));
+        self.launcher.release_context(pid);
+        self.orphans.request_scan();
         gang.launcher = None;
         match gang.stage {
-            Stage::Picking | Stage::Assembling => {
+            GangStage::Picking | GangStage::Assembling => {
                 let how = match end {
-                    End::Exited(status) => format!("ended with status {status}"),
-                    End::Signalled(signal) => format!("was killed by signal {signal}"),
+                    ProcessTermination::Exited(status) => format!("ended with status {status}"),
+                    ProcessTermination::Signalled(signal) => format!("was killed by signal {signal}"),
                 };
-                let came = gang.seats.iter().filter(|seat| seat.shim.is_some()).count();
-                let count = gang.seats.len();
-                self.control
-                    .notice(format!("the MPI launcher {how} when {came} of {count} ranks had started"));
-                self.fail_gang(refused(LaunchStage::Launcher, Errno::ECHILD), false);
+                let received = gang.slots.iter().filter(|slot| slot.shim.is_some()).count();
+                let count = gang.slots.len();
+                self.control.send_notice(format!(
+                    "the MPI launcher {how} when {received} of {count} ranks had started"
+                ));
+                self.fail_gang(launch_failure(LaunchStage::Launcher, Errno::ECHILD), false);
             }
-            Stage::Running if gang.seats.iter().any(|seat| !seat.is_over) => {
+            GangStage::Running if gang.slots.iter().any(|slot| !slot.is_over) => {
                 // The shims' messages may still be on their way.
-                self.timers.set(Instant::now() + ORPHANED, Timer::Gang(gang.serial, Deadline::Orphaned));
+                self.timers.set(
+                    Instant::now() + RANK_EXIT_TIMEOUT,
+                    StarterTimer::Gang(gang.serial, GangDeadline::RanksExit),
+                );
             }
-            Stage::Running | Stage::Over => {}
+            GangStage::Running | GangStage::Over => {}
         }
-        self.maybe_gang_over();
+        self.finish_gang_if_done();
         true
     }
 
-    pub(super) fn on_chatter(&mut self) {
+    pub(super) fn read_launcher_output(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        let Some(pipe) = &gang.chatter_pipe else { return };
+        let Some(pipe) = &gang.launcher_output_pipe else { return };
         let mut bytes = [0; 4096];
         loop {
             match read(pipe, &mut bytes) {
                 Ok(len) if len > 0 => {
-                    let room = CHATTER_BYTES_MAX.saturating_sub(gang.chatter.len());
-                    gang.chatter.extend_from_slice(&bytes[..len.min(room)]);
+                    let room = LAUNCHER_OUTPUT_BYTES_MAX.saturating_sub(gang.launcher_output.len());
+                    gang.launcher_output.extend_from_slice(&bytes[..len.min(room)]);
                 }
                 Err(Errno::EINTR) => {}
                 Err(Errno::EAGAIN) => return,
                 _ => break,
             }
         }
-        gang.listener.remove_chatter(pipe);
-        gang.chatter_pipe = None;
+        gang.listener.unwatch_launcher_output(pipe);
+        gang.launcher_output_pipe = None;
     }
 }

@@ -1,7 +1,7 @@
 //! The socket to which shims connect: abstract, for this user alone, and protected by a token that only the launcher's
 //! processes know.
 
-use crate::shim::protocol::{FromShim, TOKEN_BYTES, WORD_BYTES_MAX};
+use crate::shim::protocol::{FromShim, MESSAGE_BYTES_MAX, TOKEN_BYTES};
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::socket::{
@@ -14,27 +14,27 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 const EVENTS_MAX: usize = 64;
 /// Epoll tokens: the listening socket, the launcher's output, the PMIx server; connections use their index.
-const LISTENER: u64 = u64::MAX;
-const CHATTER: u64 = u64::MAX - 1;
-const SERVER: u64 = u64::MAX - 2;
+const LISTENER_TOKEN: u64 = u64::MAX;
+const LAUNCHER_OUTPUT_TOKEN: u64 = u64::MAX - 1;
+const PMIX_SERVER_TOKEN: u64 = u64::MAX - 2;
 /// Base of the epoll token of a rank's socket; the world is added in the upper half, and the slot in the lower.
-const RANK: u64 = 1 << 62;
+const RANK_TOKEN_BASE: u64 = 1 << 62;
 
 #[derive(Debug)]
-pub enum Incoming {
+pub enum GangSocketEvent {
     /// A shim's message; `None` if the connection was closed, or sent something invalid.
-    Word(usize, Option<FromShim>),
+    ShimMessage(usize, Option<FromShim>),
     /// The launcher has written output, or closed it.
-    Chatter,
+    LauncherOutput,
     /// A rank that dc launched itself has written to its socket, or closed it.
-    Rank { world: u32, seat: usize },
+    Rank { world: u32, slot: usize },
     /// The PMIx server has sent something, or is gone.
-    Server,
+    PmixServer,
 }
 
 /// The listening socket and its connections.
 #[derive(Debug)]
-pub struct Listener {
+pub struct GangListener {
     epoll: Epoll,
     /// `None` if there are no shims.
     listener: Option<OwnedFd>,
@@ -43,7 +43,7 @@ pub struct Listener {
     name: String,
 }
 
-impl Listener {
+impl GangListener {
     /// Listens for this many shims.
     pub fn open(ranks: usize) -> nix::Result<Self> {
         let mut random = [0; 2 * TOKEN_BYTES];
@@ -57,12 +57,12 @@ impl Listener {
         let backlog = i32::try_from(ranks).unwrap_or(i32::MAX).clamp(1, 4096);
         listen(&listener, Backlog::new(backlog)?)?;
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER))?;
+        epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN))?;
         Ok(Self { epoll, listener: Some(listener), connections: Vec::new(), token: *token, name })
     }
 
     /// Creates a listener without a listening socket, for ranks that dc launches itself.
-    pub fn of_ranks() -> nix::Result<Self> {
+    pub fn for_native_ranks() -> nix::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self {
             epoll,
@@ -73,9 +73,11 @@ impl Listener {
         })
     }
 
-    pub fn add_rank(&self, world: u32, seat: usize, socket: impl AsFd) -> nix::Result<()> {
-        self.epoll
-            .add(socket, EpollEvent::new(EpollFlags::EPOLLIN, RANK | u64::from(world) << 32 | seat as u64))
+    pub fn add_rank(&self, world: u32, slot: usize, socket: impl AsFd) -> nix::Result<()> {
+        self.epoll.add(
+            socket,
+            EpollEvent::new(EpollFlags::EPOLLIN, RANK_TOKEN_BASE | u64::from(world) << 32 | slot as u64),
+        )
     }
 
     /// The value of the variable by which shims find the starter.
@@ -85,16 +87,16 @@ impl Listener {
     }
 
     pub fn add_server(&self, socket: impl AsFd) -> nix::Result<()> {
-        self.epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, SERVER))
+        self.epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, PMIX_SERVER_TOKEN))
     }
 
     /// Watches the launcher's output.
-    pub fn add_chatter(&self, pipe: &OwnedFd) -> nix::Result<()> {
-        self.epoll.add(pipe, EpollEvent::new(EpollFlags::EPOLLIN, CHATTER))
+    pub fn watch_launcher_output(&self, pipe: &OwnedFd) -> nix::Result<()> {
+        self.epoll.add(pipe, EpollEvent::new(EpollFlags::EPOLLIN, LAUNCHER_OUTPUT_TOKEN))
     }
 
     /// Stops watching the launcher's output, which has ended.
-    pub fn remove_chatter(&self, pipe: &OwnedFd) {
+    pub fn unwatch_launcher_output(&self, pipe: &OwnedFd) {
         let _ = self.epoll.delete(pipe);
     }
 
@@ -105,30 +107,30 @@ impl Listener {
     }
 
     /// Returns the pending events, with at most one message per connection.
-    pub fn take(&mut self) -> Vec<Incoming> {
+    pub fn take_events(&mut self) -> Vec<GangSocketEvent> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
-        let mut came = Vec::new();
+        let mut incoming = Vec::new();
         for event in &events[..ready] {
             match event.data() {
-                LISTENER => self.accept(),
-                CHATTER => came.push(Incoming::Chatter),
-                SERVER => came.push(Incoming::Server),
-                token if token & RANK != 0 => came.push(Incoming::Rank {
-                    world: ((token & !RANK) >> 32) as u32,
-                    seat: token as u32 as usize,
+                LISTENER_TOKEN => self.accept(),
+                LAUNCHER_OUTPUT_TOKEN => incoming.push(GangSocketEvent::LauncherOutput),
+                PMIX_SERVER_TOKEN => incoming.push(GangSocketEvent::PmixServer),
+                token if token & RANK_TOKEN_BASE != 0 => incoming.push(GangSocketEvent::Rank {
+                    world: ((token & !RANK_TOKEN_BASE) >> 32) as u32,
+                    slot: token as u32 as usize,
                 }),
-                index => came.extend(self.receive(index as usize)),
+                index => incoming.extend(self.receive(index as usize)),
             }
         }
-        came
+        incoming
     }
 
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Some(listener) = &self.listener else { return };
         while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
-            let connection = dc_host::process::calls::own(fd);
+            let connection = dc_host::process::calls::take_ownership(fd);
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
             if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;
@@ -140,13 +142,15 @@ impl Listener {
         }
     }
 
-    fn receive(&mut self, index: usize) -> Option<Incoming> {
+    fn receive(&mut self, index: usize) -> Option<GangSocketEvent> {
         let connection = self.connections.get(index)?.as_ref()?;
-        let mut bytes = [0; WORD_BYTES_MAX];
+        let mut bytes = [0; MESSAGE_BYTES_MAX];
         match recv(connection.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Err(Errno::EAGAIN | Errno::EINTR) => None,
-            Ok(len) if len > 0 => Some(Incoming::Word(index, FromShim::decode(&bytes[..len]).ok())),
-            _ => Some(Incoming::Word(index, None)),
+            Ok(len) if len > 0 => {
+                Some(GangSocketEvent::ShimMessage(index, FromShim::decode(&bytes[..len]).ok()))
+            }
+            _ => Some(GangSocketEvent::ShimMessage(index, None)),
         }
     }
 

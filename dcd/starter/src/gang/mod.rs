@@ -23,44 +23,44 @@ mod shims;
 mod spawned;
 
 use super::Starter;
-use super::attempt::{Event, State};
-use super::env::Origin;
+use super::attempt::{AttemptEvent, AttemptState};
+use super::env::RestartCheckpoint;
 use super::streams::StreamKey;
-use super::table::{AttemptKey, Process, Report};
-use super::timers::Timer;
-use dc_host::launch::{Launched, Refused};
+use super::table::{AttemptEndReport, AttemptKey, RankProcess};
+use super::timers::StarterTimer;
+use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_host::process::calls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
-pub use ends::STEP_FAILS;
-pub use fences::Parts;
-use listener::{Incoming, Listener};
-use native::Native;
+pub use ends::STEP_FAILED_NOTICE;
+pub use fences::FenceContributions;
+use listener::{GangListener, GangSocketEvent};
+use native::NativeGang;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Pid, write};
-pub use requests::SPAWN_FAILS;
+pub use requests::SPAWN_FAILED_NOTICE;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long the launcher may take to exit after its ranks.
-const LINGER: Duration = Duration::from_secs(5);
+const LAUNCHER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra descriptors reserved for spawned processes, counted in ranks.
-const SPAWNED_ROOM: usize = 1024;
+const SPAWNED_FD_RESERVE: usize = 1024;
 
 /// The purpose of a gang's timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Deadline {
+pub enum GangDeadline {
     Assembled,
     /// Ranks must end after their launcher has.
-    Orphaned,
+    RanksExit,
     /// The launcher must exit after its ranks.
-    Lingering,
+    LauncherExit,
     /// The other nodes of this exchange must answer.
-    OtherNodes(wire::FenceId),
+    FenceRetry(wire::MpiFenceId),
     /// Ranks that wait in the barrier of MPI_Finalize are released.
-    LastBarrier,
+    FinalizeBarrier,
     /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
     Aborted,
     /// The spawn request with this number retries finding free cores.
@@ -68,7 +68,7 @@ pub enum Deadline {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum GangStage {
     /// The gang's checkpoint set is being picked.
     Picking,
     Assembling,
@@ -79,46 +79,46 @@ enum Stage {
 }
 
 #[derive(Debug)]
-struct Seat {
+struct GangRankSlot {
     /// The attempts of the rank's subtasks; the first one owns the process.
     keys: Vec<AttemptKey>,
     shim: Option<usize>,
     streams: [Option<StreamKey>; 2],
     /// The file that lists the rank's subtasks, kept open while it runs.
-    list: Option<OwnedFd>,
+    subtask_list: Option<OwnedFd>,
     /// The rank's standard output and error, while it may get spawned processes.
     output: Option<[OwnedFd; 2]>,
     /// The rank's outcome, if it is killed because a spawn failed.
-    verdict: Option<Outcome>,
+    forced_outcome: Option<Outcome>,
     /// The rank's kernel has ended, or will never start.
     is_over: bool,
 }
 
 /// The live gang on this node.
 #[derive(Debug)]
-pub struct Gang {
-    what: wire::Gang,
+pub struct LocalGang {
+    spec: wire::GangLaunch,
     /// Number of this gang: timers of earlier gangs are ignored.
     serial: u64,
-    stage: Stage,
-    seats: Vec<Seat>,
+    stage: GangStage,
+    slots: Vec<GangRankSlot>,
     /// The number of each rank's program.
     programs: Vec<u32>,
-    listener: Listener,
+    listener: GangListener,
     /// Set if dc launches the ranks itself, without a launcher.
-    native: Option<Native>,
+    native: Option<NativeGang>,
     launcher: Option<Pid>,
-    chatter_pipe: Option<OwnedFd>,
-    chatter: Vec<u8>,
+    launcher_output_pipe: Option<OwnedFd>,
+    launcher_output: Vec<u8>,
     /// The launcher failed, so that its output is shown.
-    failed: bool,
+    has_launcher_failed: bool,
     directory: Option<PathBuf>,
-    begun: SystemTime,
+    started_at: SystemTime,
     /// Ranks that have ended with status 0, and so have removed their shared memory.
     succeeded: usize,
 }
 
-impl Gang {
+impl LocalGang {
     /// An epoll descriptor that is readable when the gang has messages.
     #[must_use]
     pub fn listener(&self) -> &nix::sys::epoll::Epoll {
@@ -133,8 +133,8 @@ impl Gang {
     /// Whether the ranks may be Open MPI's, which rely on mpirun's terminals for line buffering. MPICH turns buffering
     /// off by itself.
     #[must_use]
-    pub fn wants_terminals(&self) -> bool {
-        matches!(self.what.family, MpiFamily::Pmix | MpiFamily::OpenMpi)
+    pub fn needs_terminals(&self) -> bool {
+        matches!(self.spec.family, MpiFamily::Pmix | MpiFamily::OpenMpi)
     }
 
     /// Forgets the launcher after it was killed and reaped: its pid may be reused.
@@ -142,130 +142,142 @@ impl Gang {
         self.launcher = None;
     }
 
-    fn seat_of(&self, connection: usize) -> Option<usize> {
-        self.seats.iter().position(|seat| seat.shim == Some(connection))
+    fn slot_of_connection(&self, connection: usize) -> Option<usize> {
+        self.slots.iter().position(|slot| slot.shim == Some(connection))
     }
 }
 
-fn refused(stage: LaunchStage, errno: Errno) -> Outcome {
+fn launch_failure(stage: LaunchStage, errno: Errno) -> Outcome {
     Outcome::NotLaunched { stage, errno: errno as i32 }
 }
 
 impl Starter {
     /// Handles a new gang: its checkpoints are picked first, all from one set.
-    pub(super) fn on_gang(&mut self, mut what: wire::Gang) {
+    pub(super) fn on_gang(&mut self, mut spec: wire::GangLaunch) {
         self.drop_gang();
-        let lists = std::mem::take(&mut what.ranks);
-        let is_native = what.family.is_native();
-        let programs: Vec<u32> = lists.iter().map(|list| program(list)).collect();
+        let lists = std::mem::take(&mut spec.ranks);
+        let is_native = spec.family.is_native();
+        let programs: Vec<u32> = lists.iter().map(|list| program_index(list)).collect();
         let hello = self.hello.as_ref().filter(|_| is_native);
-        let native = hello.map(|hello| Native::new(hello, &what, &lists, &programs));
+        let native = hello.map(|hello| NativeGang::new(hello, &spec, &lists, &programs));
         if let Some(job) = &mut self.job {
-            let spawned =
-                if native.as_ref().is_some_and(Native::may_spawn) { lists.len() + SPAWNED_ROOM } else { 0 };
-            job.make_room_for_sockets(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
-            job.env.set_ranks(what.nodes.len() as u32);
+            let spawned = if native.as_ref().is_some_and(NativeGang::may_spawn) {
+                lists.len() + SPAWNED_FD_RESERVE
+            } else {
+                0
+            };
+            job.raise_nofile_for_sockets(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
+            job.env.set_ranks(spec.nodes.len() as u32);
         }
-        let listener = match if is_native { Listener::of_ranks() } else { Listener::open(lists.len()) } {
+        let listener = match if is_native {
+            GangListener::for_native_ranks()
+        } else {
+            GangListener::open(lists.len())
+        } {
             Ok(listener) => listener,
-            Err(errno) => return self.refuse_gang(&lists, errno),
+            Err(errno) => return self.report_gang_launch_failure(&lists, errno),
         };
         let is_in_cluster = self.is_serving();
         let subtasks: Vec<_> = lists.iter().flatten().map(|launch| launch.subtask).collect();
-        let first = lists.iter().flatten().next().map(|launch| (launch.attempt, launch.before));
+        let first = lists.iter().flatten().next().map(|launch| (launch.attempt, launch.resume_before));
         let (Some(job), Some((attempt, before))) = (&mut self.job, first) else { return };
-        job.set_gang(&subtasks, native.as_ref().filter(|_| is_in_cluster).map(|native| native.nodes));
-        let mut seats = Vec::with_capacity(lists.len());
+        job.set_gang(&subtasks, native.as_ref().filter(|_| is_in_cluster).map(|native| native.node_count));
+        let mut slots = Vec::with_capacity(lists.len());
         for list in lists {
             let keys: Vec<_> =
                 list.into_iter().filter_map(|launch| self.table.add(Box::new(launch))).collect();
-            seats.push(Seat {
+            slots.push(GangRankSlot {
                 keys,
                 shim: None,
                 streams: [None; 2],
-                list: None,
+                subtask_list: None,
                 output: None,
-                verdict: None,
+                forced_outcome: None,
                 is_over: false,
             });
         }
-        self.gangs += 1;
-        self.fence_parts = Parts::default();
-        self.gang = Some(Gang {
-            what,
-            serial: self.gangs,
-            stage: Stage::Picking,
-            seats,
+        self.gang_count += 1;
+        self.fence_parts = FenceContributions::default();
+        self.gang = Some(LocalGang {
+            spec,
+            serial: self.gang_count,
+            stage: GangStage::Picking,
+            slots,
             programs,
             listener,
             native,
             launcher: None,
-            chatter_pipe: None,
-            chatter: Vec::new(),
-            failed: false,
+            launcher_output_pipe: None,
+            launcher_output: Vec::new(),
+            has_launcher_failed: false,
             directory: None,
-            begun: SystemTime::now(),
+            started_at: SystemTime::now(),
             succeeded: 0,
         });
         let keys = self.gang_keys();
         for key in &keys {
-            self.on_event(*key, Event::Freed);
+            self.on_attempt_event(*key, AttemptEvent::Freed);
         }
         if attempt <= Attempt(1) {
             return self.on_set_picked(Vec::new());
         }
         if let Some(job) = &mut self.job {
-            job.wake_keeper(self.lookups.way_back());
-            self.lookups.pick_set(job.place(), keys.into_iter().zip(subtasks).collect(), attempt, before);
+            job.start_pruner(self.lookups.event_sender());
+            self.lookups.request_restart_sets(
+                job.spool_and_uuid(),
+                keys.into_iter().zip(subtasks).collect(),
+                attempt,
+                before,
+            );
         }
     }
 
-    fn refuse_gang(&mut self, lists: &[Vec<wire::Launch>], errno: Errno) {
+    fn report_gang_launch_failure(&mut self, lists: &[Vec<wire::AttemptLaunch>], errno: Errno) {
         for launch in lists.iter().flatten() {
             if let Some(key) = self.table.add(Box::new(launch.clone())) {
-                self.end_unstarted(key, refused(LaunchStage::Launcher, errno), false);
+                self.end_unstarted(key, launch_failure(LaunchStage::Launcher, errno), false);
             }
         }
     }
 
     fn gang_keys(&self) -> Vec<AttemptKey> {
-        self.gang.iter().flat_map(|gang| &gang.seats).flat_map(|seat| seat.keys.clone()).collect()
+        self.gang.iter().flat_map(|gang| &gang.slots).flat_map(|slot| slot.keys.clone()).collect()
     }
 
     /// Whether this attempt belongs to a gang, which picks checkpoints and starts processes in its own way.
-    pub(super) fn is_of_gang(&self, key: AttemptKey) -> bool {
-        self.sharing_rank(key).is_some()
+    pub(super) fn is_gang_member(&self, key: AttemptKey) -> bool {
+        self.attempts_sharing_rank(key).is_some()
     }
 
     /// All attempts that share a gang rank with this one; the first owns the process.
-    pub(super) fn sharing_rank(&self, key: AttemptKey) -> Option<&[AttemptKey]> {
+    pub(super) fn attempts_sharing_rank(&self, key: AttemptKey) -> Option<&[AttemptKey]> {
         self.gang
             .iter()
-            .flat_map(|gang| &gang.seats)
-            .map(|seat| &seat.keys[..])
+            .flat_map(|gang| &gang.slots)
+            .map(|slot| &slot.keys[..])
             .find(|keys| keys.contains(&key))
     }
 
     /// Starts the launcher or the ranks, once the checkpoint set is chosen.
-    pub(super) fn on_set_picked(&mut self, origins: Vec<(AttemptKey, Origin)>) {
-        if !self.gang.as_ref().is_some_and(|gang| gang.stage == Stage::Picking) {
+    pub(super) fn on_set_picked(&mut self, origins: Vec<(AttemptKey, RestartCheckpoint)>) {
+        if !self.gang.as_ref().is_some_and(|gang| gang.stage == GangStage::Picking) {
             return;
         }
-        self.begin_pruning(origins.first().map(|(_, origin)| origin.from));
+        self.start_pruning(origins.first().map(|(_, origin)| origin.from));
         for (key, origin) in origins {
             if let Some(entry) = self.table.get_mut(key) {
-                entry.origin = Some(origin);
+                entry.restart_checkpoint = Some(origin);
             }
         }
         for key in self.gang_keys() {
-            self.on_event(key, Event::Picked);
+            self.on_attempt_event(key, AttemptEvent::Picked);
         }
         let Some(gang) = &mut self.gang else { return };
-        let started = match gang.what.family {
+        let started = match gang.spec.family {
             MpiFamily::OpenMpi | MpiFamily::Mpich => self.start_launcher(),
             MpiFamily::Pmix => self.start_pmix(),
             MpiFamily::Pmi => {
-                gang.stage = Stage::Running;
+                gang.stage = GangStage::Running;
                 return self.start_kernels();
             }
         };
@@ -277,138 +289,149 @@ impl Starter {
     /// Handles messages from shims, ranks, launcher and PMIx server.
     pub(super) fn on_gang_ready(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        for came in gang.listener.take() {
-            match came {
-                Incoming::Chatter => self.on_chatter(),
-                Incoming::Rank { world, seat } => self.on_rank_said(world, seat),
-                Incoming::Server => self.on_pmix_said(),
-                Incoming::Word(connection, Some(word)) => self.on_shim(connection, word),
-                Incoming::Word(connection, None) => self.on_shim_gone(connection),
+        for received in gang.listener.take_events() {
+            match received {
+                GangSocketEvent::LauncherOutput => self.read_launcher_output(),
+                GangSocketEvent::Rank { world, slot } => self.read_pmi_messages(world, slot),
+                GangSocketEvent::PmixServer => self.read_pmix_messages(),
+                GangSocketEvent::ShimMessage(connection, Some(word)) => {
+                    self.on_shim_message(connection, word)
+                }
+                GangSocketEvent::ShimMessage(connection, None) => self.on_shim_gone(connection),
             }
         }
-        self.maybe_gang_over();
+        self.finish_gang_if_done();
     }
 
     /// Starts each rank's kernel, once all shims are connected or none is needed.
     fn start_kernels(&mut self) {
-        for seat in 0..self.gang.as_ref().map_or(0, |gang| gang.seats.len()) {
-            if let Err(Refused { stage, errno }) = self.try_start_kernel(seat) {
-                self.end_seat(seat, Outcome::NotLaunched { stage, errno }, false);
+        for slot in 0..self.gang.as_ref().map_or(0, |gang| gang.slots.len()) {
+            if let Err(ProcessLaunchError { stage, errno }) = self.try_start_kernel(slot) {
+                self.end_unstarted_rank(slot, Outcome::NotLaunched { stage, errno }, false);
             }
         }
     }
 
-    fn try_start_kernel(&mut self, seat: usize) -> Result<(), Refused> {
-        let gone = |errno: Errno| Refused { stage: LaunchStage::Launcher, errno: errno as i32 };
+    fn try_start_kernel(&mut self, slot: usize) -> Result<(), ProcessLaunchError> {
+        let gone = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Launcher, errno: errno as i32 };
         let Some(gang) = &mut self.gang else { return Err(gone(Errno::ECHILD)) };
-        let keys = gang.seats[seat].keys.clone();
-        let Some(lead) = keys.first().copied() else { return Err(gone(Errno::EINVAL)) };
+        let keys = gang.slots[slot].keys.clone();
+        let Some(lead_key) = keys.first().copied() else { return Err(gone(Errno::EINVAL)) };
         let mut extra = Vec::new();
         if keys.len() > 1 {
             let entries = keys.iter().filter_map(|key| self.table.get(*key));
-            let text: Vec<u8> =
-                entries.flat_map(|entry| list::line(&entry.launch, entry.origin.as_ref())).collect();
+            let text: Vec<u8> = entries
+                .flat_map(|entry| list::subtask_line(&entry.launch, entry.restart_checkpoint.as_ref()))
+                .collect();
             let file = memory_file(&text).map_err(gone)?;
             extra =
                 format!("DC_SUBTASK_FILE=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into_bytes();
-            gang.seats[seat].list = Some(file);
+            gang.slots[slot].subtask_list = Some(file);
             // The arguments are in the list: on the command line they would seem to be for all subtasks.
-            if let Some(entry) = self.table.get_mut(lead) {
+            if let Some(entry) = self.table.get_mut(lead_key) {
                 entry.launch.args.clear();
             }
         }
-        match self.gang.as_ref().filter(|gang| gang.native.is_none()).map(|gang| gang.seats[seat].shim) {
-            Some(connection) => self.order_shim(connection.ok_or(gone(Errno::ENOTCONN))?, seat, lead, extra),
-            None => self.launch_rank(seat, lead, extra),
+        match self.gang.as_ref().filter(|gang| gang.native.is_none()).map(|gang| gang.slots[slot].shim) {
+            Some(connection) => {
+                self.launch_via_shim(connection.ok_or(gone(Errno::ENOTCONN))?, slot, lead_key, extra)
+            }
+            None => self.launch_rank(slot, lead_key, extra),
         }
     }
 
-    fn on_kernel_started(&mut self, seat: usize, launched: &Launched) {
+    fn on_kernel_started(&mut self, slot: usize, launched: &LaunchedProcess) {
         let Some(gang) = &self.gang else { return };
-        let (keys, streams) = (gang.seats[seat].keys.clone(), gang.seats[seat].streams);
-        let Some((lead, riders)) = keys.split_first() else { return };
+        let (keys, streams) = (gang.slots[slot].keys.clone(), gang.slots[slot].streams);
+        let Some((lead_key, secondary_keys)) = keys.split_first() else { return };
         let Some(state) =
-            self.table.get(*lead).filter(|entry| entry.process.is_none()).map(|entry| entry.state)
+            self.table.get(*lead_key).filter(|entry| entry.process.is_none()).map(|entry| entry.state)
         else {
             return;
         };
-        self.table.set_process(*lead, Process { pid: launched.pid, since: Instant::now(), streams });
-        self.on_launched(*lead, launched);
-        self.maybe_freeze(*lead);
-        self.on_event(*lead, Event::Started);
-        for rider in riders {
-            self.on_event(*rider, Event::Started);
-            if let Some(entry) = self.table.get_mut(*rider) {
-                entry.told_started = true;
-                self.control.tell(&FromStarter::Started {
+        self.table
+            .set_process(*lead_key, RankProcess { pid: launched.pid, started_at: Instant::now(), streams });
+        self.on_launched(*lead_key, launched);
+        self.freeze_if_job_frozen(*lead_key);
+        self.on_attempt_event(*lead_key, AttemptEvent::Started);
+        for secondary_key in secondary_keys {
+            self.on_attempt_event(*secondary_key, AttemptEvent::Started);
+            if let Some(entry) = self.table.get_mut(*secondary_key) {
+                entry.is_start_reported = true;
+                self.control.send(&FromStarter::Started {
                     subtask: entry.launch.subtask,
                     attempt: entry.launch.attempt,
                     pid: launched.pid.as_raw().unsigned_abs(),
-                    from: entry.origin.as_ref().map(|origin| origin.from),
+                    from: entry.restart_checkpoint.as_ref().map(|origin| origin.from),
                 });
             }
         }
         // A stop that arrived before the process existed is delivered here.
         match state {
-            State::Stopping => self.signal(*lead),
-            State::Killing => self.kill_group(*lead),
+            AttemptState::Stopping => self.send_stop_signal(*lead_key),
+            AttemptState::Killing => self.kill_process_group(*lead_key),
             _ => {}
         }
     }
 
     /// Ends all subtasks of a gang rank whose process has exited.
-    pub(super) fn on_gang_rank_exited(&mut self, lead: AttemptKey, report: Report) {
+    pub(super) fn on_gang_rank_exited(&mut self, lead_key: AttemptKey, report: AttemptEndReport) {
         let Some(gang) = &mut self.gang else { return };
-        let Some(seat) = gang.seats.iter_mut().find(|seat| seat.keys.first() == Some(&lead)) else { return };
-        seat.is_over = true;
-        seat.list = None;
-        gang.succeeded += usize::from(report.outcome.success());
-        for rider in seat.keys.clone().into_iter().skip(1) {
-            if let Some(entry) = self.table.get_mut(rider) {
-                entry.report = Some(Report { ran_ns: report.ran_ns, ..Report::bare(report.outcome) });
+        let Some(slot) = gang.slots.iter_mut().find(|slot| slot.keys.first() == Some(&lead_key)) else {
+            return;
+        };
+        slot.is_over = true;
+        slot.subtask_list = None;
+        gang.succeeded += usize::from(report.outcome.is_success());
+        for secondary_key in slot.keys.clone().into_iter().skip(1) {
+            if let Some(entry) = self.table.get_mut(secondary_key) {
+                entry.report = Some(AttemptEndReport {
+                    ran_ns: report.ran_ns,
+                    ..AttemptEndReport::from_outcome(report.outcome)
+                });
             }
-            self.on_event(rider, Event::Exited);
+            self.on_attempt_event(secondary_key, AttemptEvent::Exited);
         }
-        if report.outcome.success() || self.native().is_some_and(|native| native.hint.is_step()) {
-            self.end_stranded();
+        if report.outcome.is_success() || self.native_gang().is_some_and(|native| native.mpi_mode.is_step()) {
+            self.kill_stranded_ranks();
         }
     }
 
     /// Handles the end of a stopped rank's last process. Until then the rank needed its shim, PMI and shared memory.
-    pub(super) fn on_gang_rank_left(&mut self, lead: AttemptKey, report: Report) {
-        let mut seats = self.gang.iter().flat_map(|gang| &gang.seats);
-        if let Some(seat) = seats.position(|seat| !seat.is_over && seat.keys.first() == Some(&lead)) {
-            self.on_gang_rank_exited(lead, report);
-            self.release_shim(seat);
-            self.maybe_gang_over();
+    pub(super) fn on_gang_rank_leftovers_ended(&mut self, lead_key: AttemptKey, report: AttemptEndReport) {
+        let mut slots = self.gang.iter().flat_map(|gang| &gang.slots);
+        if let Some(slot) = slots.position(|slot| !slot.is_over && slot.keys.first() == Some(&lead_key)) {
+            self.on_gang_rank_exited(lead_key, report);
+            self.release_shim(slot);
+            self.finish_gang_if_done();
         }
     }
 
     /// Ends all subtasks of a rank that will not start.
-    fn end_seat(&mut self, seat: usize, outcome: Outcome, stopped: bool) {
+    fn end_unstarted_rank(&mut self, slot: usize, outcome: Outcome, stopped: bool) {
         let Some(gang) = &mut self.gang else { return };
-        gang.seats[seat].is_over = true;
-        for key in gang.seats[seat].keys.clone() {
+        gang.slots[slot].is_over = true;
+        for key in gang.slots[slot].keys.clone() {
             self.end_unstarted(key, outcome, stopped);
         }
     }
 
     fn end_unstarted(&mut self, key: AttemptKey, outcome: Outcome, stopped: bool) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.process.is_none()) else { return };
-        if matches!(entry.state, State::Following | State::Picking) {
-            entry.state = State::Launching;
+        if matches!(entry.state, AttemptState::Following | AttemptState::Picking) {
+            entry.state = AttemptState::Launching;
         }
-        entry.report = Some(Report { stopped, ..Report::bare(outcome) });
-        self.on_event(key, Event::Refused);
+        entry.report = Some(AttemptEndReport { stopped, ..AttemptEndReport::from_outcome(outcome) });
+        self.on_attempt_event(key, AttemptEvent::Refused);
     }
 
     /// Ends a gang that cannot be started completely.
     fn fail_gang(&mut self, outcome: Outcome, stopped: bool) {
         let Some(gang) = &mut self.gang else { return };
-        gang.stage = Stage::Over;
-        gang.failed |= !stopped;
-        for seat in 0..gang.seats.len() {
-            self.end_seat(seat, outcome, stopped);
+        gang.stage = GangStage::Over;
+        gang.has_launcher_failed |= !stopped;
+        for slot in 0..gang.slots.len() {
+            self.end_unstarted_rank(slot, outcome, stopped);
         }
         self.kill_launcher();
     }
@@ -416,52 +439,58 @@ impl Starter {
     /// Ends the whole gang if one rank is stopped before the gang runs.
     pub(super) fn on_gang_stopped(&mut self, key: AttemptKey, signal: u8) {
         let Some(gang) = &self.gang else { return };
-        if matches!(gang.stage, Stage::Picking | Stage::Assembling) && self.is_of_gang(key) {
+        if matches!(gang.stage, GangStage::Picking | GangStage::Assembling) && self.is_gang_member(key) {
             self.fail_gang(Outcome::Signalled(signal), true);
         }
     }
 
-    pub(super) fn on_gang_deadline(&mut self, serial: u64, deadline: Deadline) {
+    pub(super) fn on_gang_deadline(&mut self, serial: u64, deadline: GangDeadline) {
         let Some(gang) = self.gang.as_mut().filter(|gang| gang.serial == serial) else { return };
         match deadline {
-            Deadline::Assembled if gang.stage == Stage::Assembling => {
-                let came = gang.seats.iter().filter(|seat| seat.shim.is_some()).count();
-                let (count, seconds) = (gang.seats.len(), gang.what.timeout_ms.div_ceil(1000));
-                self.control.notice(format!(
-                    "the MPI launcher has started {came} of {count} ranks in {seconds} s, and is killed (DC_MPI_TIMEOUT)"
+            GangDeadline::Assembled if gang.stage == GangStage::Assembling => {
+                let received = gang.slots.iter().filter(|slot| slot.shim.is_some()).count();
+                let (count, seconds) = (gang.slots.len(), gang.spec.timeout_ms.div_ceil(1000));
+                self.control.send_notice(format!(
+                    "the MPI launcher has started {received} of {count} ranks in {seconds} s, and is killed (DC_MPI_TIMEOUT)"
                 ));
-                self.fail_gang(refused(LaunchStage::Launcher, Errno::ETIMEDOUT), false);
+                self.fail_gang(launch_failure(LaunchStage::Launcher, Errno::ETIMEDOUT), false);
             }
-            Deadline::Orphaned => self.kill_ranks(),
-            Deadline::Lingering => self.kill_launcher(),
-            Deadline::OtherNodes(id) => self.send_pending_part(id),
-            Deadline::LastBarrier => self.give_up_last_barrier(),
-            Deadline::Aborted => self.end_aborted(),
-            Deadline::Spawn(number) => self.post_request(number),
-            Deadline::Assembled => {}
+            GangDeadline::RanksExit => self.kill_ranks(),
+            GangDeadline::LauncherExit => self.kill_launcher(),
+            GangDeadline::FenceRetry(id) => self.send_fence_contribution(id),
+            GangDeadline::FinalizeBarrier => self.abandon_finalize_barrier(),
+            GangDeadline::Aborted => self.kill_aborted_ranks(),
+            GangDeadline::Spawn(number) => self.post_request(number),
+            GangDeadline::Assembled => {}
         }
-        self.maybe_gang_over();
+        self.finish_gang_if_done();
     }
 
     fn kill_ranks(&mut self) {
-        let seats = self.gang.iter().flat_map(|gang| &gang.seats).filter(|seat| !seat.is_over);
-        for key in seats.flat_map(|seat| seat.keys.clone()).collect::<Vec<_>>() {
-            self.on_event(key, Event::Kill);
+        let slots = self.gang.iter().flat_map(|gang| &gang.slots).filter(|slot| !slot.is_over);
+        for key in slots.flat_map(|slot| slot.keys.clone()).collect::<Vec<_>>() {
+            self.on_attempt_event(key, AttemptEvent::Kill);
         }
     }
 
     /// Drops a gang whose ranks are all over, once its launcher has exited too.
-    pub(super) fn maybe_gang_over(&mut self) {
+    pub(super) fn finish_gang_if_done(&mut self) {
         let Some(gang) = &mut self.gang else { return };
-        if gang.stage == Stage::Picking || gang.seats.iter().any(|seat| !seat.is_over) || gang.has_spawned() {
+        if gang.stage == GangStage::Picking
+            || gang.slots.iter().any(|slot| !slot.is_over)
+            || gang.has_spawned()
+        {
             return;
         }
-        if gang.stage == Stage::Running {
-            gang.stage = Stage::Over;
-            self.timers.set(Instant::now() + LINGER, Timer::Gang(gang.serial, Deadline::Lingering));
+        if gang.stage == GangStage::Running {
+            gang.stage = GangStage::Over;
+            self.timers.set(
+                Instant::now() + LAUNCHER_EXIT_TIMEOUT,
+                StarterTimer::Gang(gang.serial, GangDeadline::LauncherExit),
+            );
             if gang.native.is_some() && gang.launcher.is_some() {
                 self.kill_launcher();
-                return self.on_children();
+                return self.reap_exited_children();
             }
         }
         if gang.launcher.is_none() {
@@ -470,22 +499,23 @@ impl Starter {
     }
 
     fn forget_gang(&mut self) {
-        self.on_chatter();
+        self.read_launcher_output();
         let Some(gang) = self.gang.take() else { return };
         self.job.iter_mut().for_each(|job| job.end_agreement());
-        if gang.failed || gang.what.verbose {
-            for line in String::from_utf8_lossy(&gang.chatter).lines().filter(|line| !line.trim().is_empty())
+        if gang.has_launcher_failed || gang.spec.verbose {
+            for line in
+                String::from_utf8_lossy(&gang.launcher_output).lines().filter(|line| !line.trim().is_empty())
             {
-                self.control.notice(format!("MPI launcher: {}", line.escape_debug()));
+                self.control.send_notice(format!("MPI launcher: {}", line.escape_debug()));
             }
         }
-        if gang.succeeded < gang.seats.len() {
-            shared_memory::remove_unused(Path::new("/dev/shm"), gang.begun);
+        if gang.succeeded < gang.slots.len() {
+            shared_memory::remove_unused(Path::new("/dev/shm"), gang.started_at);
         }
         if let Some(directory) = gang.directory {
             let _ = std::fs::remove_dir_all(directory); // A later gang of the job tries again.
         }
-        self.orphans.want_look();
+        self.orphans.request_scan();
     }
 
     /// Kills the current gang's launcher and drops the gang, before another gang or the starter's end.
@@ -493,14 +523,14 @@ impl Starter {
         self.kill_launcher();
         if let Some(pid) = self.gang.as_ref().and_then(|gang| gang.launcher) {
             let _ = reap_blocking(pid);
-            self.launcher.forget(pid);
+            self.launcher.release_context(pid);
         }
         self.forget_gang();
     }
 }
 
 /// The number of the program of a rank with these subtasks.
-fn program(list: &[wire::Launch]) -> u32 {
+fn program_index(list: &[wire::AttemptLaunch]) -> u32 {
     list.first().map_or(0, |launch| args::program(launch.args.iter().map(Vec::as_slice)).0)
 }
 
@@ -519,13 +549,13 @@ fn memory_file(content: &[u8]) -> nix::Result<OwnedFd> {
 }
 
 /// A path by which other processes can start this program, even if an upgrade has replaced its file.
-fn own_program() -> std::io::Result<PathBuf> {
+fn own_executable_path() -> std::io::Result<PathBuf> {
     let path = std::env::current_exe()?;
     let open = || Path::new("/proc").join(std::process::id().to_string()).join("exe");
     Ok(if path.exists() { path } else { open() })
 }
 
 /// The outcome of ranks whose launcher or PMIx server cannot be started.
-fn no_launcher(error: impl Into<std::io::Error>) -> Outcome {
-    refused(LaunchStage::Launcher, error.into().raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))
+fn launcher_failure(error: impl Into<std::io::Error>) -> Outcome {
+    launch_failure(LaunchStage::Launcher, error.into().raw_os_error().map_or(Errno::EINVAL, Errno::from_raw))
 }

@@ -1,65 +1,70 @@
 //! The requests of PMI-1 that go to the gang's services, and their answers.
 
-use crate::pmix::protocol::{Program, Reply, Request, Spawn};
+use crate::pmix::protocol::{MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram};
 
 /// The first byte of a published value says that it is text, as in PMIx.
-const TEXT: u8 = 3;
+const TEXT_VALUE_TAG: u8 = 3;
 /// Maximum total size of the lines of a spawn request.
 const SPAWN_BYTES_MAX: usize = 4 << 20;
 
 /// Parses a line such as `cmd=publish_name service=sea port=P`. Names may contain spaces.
-pub fn of_line(line: &str) -> Option<Request> {
+pub fn parse_request(line: &str) -> Option<MpiServiceRequest> {
     let (command, rest) = line.split_once(" service=")?;
     Some(match command {
         "cmd=publish_name" => {
             let (name, port) = rest.rsplit_once(" port=")?;
-            Request::Publish { name: name.into(), value: [&[TEXT], port.as_bytes()].concat(), is_once: false }
+            MpiServiceRequest::Publish {
+                name: name.into(),
+                value: [&[TEXT_VALUE_TAG], port.as_bytes()].concat(),
+                is_once: false,
+            }
         }
-        "cmd=lookup_name" => Request::Lookup { name: rest.into(), waits: false },
-        "cmd=unpublish_name" => Request::Unpublish { name: rest.into() },
+        "cmd=lookup_name" => MpiServiceRequest::Lookup { name: rest.into(), waits: false },
+        "cmd=unpublish_name" => MpiServiceRequest::Unpublish { name: rest.into() },
         _ => return None,
     })
 }
 
-pub fn answer(request: &Request, reply: &Reply) -> String {
+pub fn format_reply(request: &MpiServiceRequest, reply: &MpiServiceReply) -> String {
     let command = match request {
-        Request::Publish { .. } => "publish",
-        Request::Lookup { .. } | Request::Addresses(_) => "lookup",
-        Request::Unpublish { .. } => "unpublish",
-        Request::Spawn(_) => "spawn",
+        MpiServiceRequest::Publish { .. } => "publish",
+        MpiServiceRequest::Lookup { .. } | MpiServiceRequest::Addresses(_) => "lookup",
+        MpiServiceRequest::Unpublish { .. } => "unpublish",
+        MpiServiceRequest::MpiSpawnRequest(_) => "spawn",
     };
     let result = match reply {
-        Reply::Done(value) if !value.is_empty() => {
+        MpiServiceReply::Done(value) if !value.is_empty() => {
             format!("rc=0 port={}", String::from_utf8_lossy(&value[1..]))
         }
-        Reply::Done(_) | Reply::Spawned(_) => "rc=0".to_owned(),
-        Reply::NotFound => "rc=1 msg=service_not_found".to_owned(),
-        Reply::Exists => "rc=1 msg=key_already_present".to_owned(),
-        Reply::Failed => "rc=1 msg=failed".to_owned(),
+        MpiServiceReply::Done(_) | MpiServiceReply::Spawned(_) => "rc=0".to_owned(),
+        MpiServiceReply::NotFound => "rc=1 msg=service_not_found".to_owned(),
+        MpiServiceReply::Exists => "rc=1 msg=key_already_present".to_owned(),
+        MpiServiceReply::Failed => "rc=1 msg=failed".to_owned(),
     };
     format!("cmd={command}_result {result}\n")
 }
 
 /// Parses a spawn request: for each program, lines of `name=value` from `mcmd=spawn` to `endcmd`.
 #[derive(Default, Debug)]
-pub struct SpawnLines {
-    spawn: Spawn,
-    program: Program,
+pub struct PmiSpawnParser {
+    spawn: MpiSpawnRequest,
+    program: SpawnProgram,
     programs: usize,
     /// The key that the next value belongs to.
     key: Vec<u8>,
     bytes: usize,
 }
 
-impl SpawnLines {
+impl PmiSpawnParser {
     /// Returns the spawn after its last line. One that is too long has no programs, and is refused for that.
-    pub fn on_line(&mut self, line: &[u8]) -> Option<Spawn> {
+    pub fn on_line(&mut self, line: &[u8]) -> Option<MpiSpawnRequest> {
         self.bytes += line.len();
         if line == b"endcmd" {
             self.spawn.programs.push(std::mem::take(&mut self.program));
             let is_whole = self.spawn.programs.len() >= self.programs;
             let spawn = is_whole.then(|| std::mem::take(&mut self.spawn));
-            return spawn.map(|spawn| if self.bytes > SPAWN_BYTES_MAX { Spawn::default() } else { spawn });
+            return spawn
+                .map(|spawn| if self.bytes > SPAWN_BYTES_MAX { MpiSpawnRequest::default() } else { spawn });
         }
         let at = line.iter().position(|byte| *byte == b'=').filter(|_| self.bytes <= SPAWN_BYTES_MAX)?;
         let (name, value) = (std::str::from_utf8(&line[..at]).ok()?, line[at + 1..].to_vec());
@@ -84,27 +89,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spawn_of_two_programs() {
+    fn spawn_of_two_programs_is_parsed() {
         let text = "mcmd=spawn\nnprocs=2\nexecname=a b\ntotspawns=2\nspawnssofar=1\narg1=x=1 y\narg2=\nargcnt=2\n\
                     preput_num=1\npreput_key_0=PORT\npreput_val_0=p#1\ninfo_num=1\ninfo_key_0=wdir\ninfo_val_0=/d\nendcmd\n\
                     mcmd=spawn\nnprocs=1\nexecname=c\ntotspawns=2\nspawnssofar=2\nendcmd";
-        let mut lines = SpawnLines::default();
-        let spawns: Vec<Spawn> = text.lines().filter_map(|line| lines.on_line(line.as_bytes())).collect();
-        let program = |name: &str, count| Program { name: name.into(), count, ..Program::default() };
+        let mut lines = PmiSpawnParser::default();
+        let spawns: Vec<MpiSpawnRequest> =
+            text.lines().filter_map(|line| lines.on_line(line.as_bytes())).collect();
+        let program =
+            |name: &str, count| SpawnProgram { name: name.into(), count, ..SpawnProgram::default() };
         let first =
-            Program { args: vec!["x=1 y".into(), vec![]], directory: "/d".into(), ..program("a b", 2) };
+            SpawnProgram { args: vec!["x=1 y".into(), vec![]], directory: "/d".into(), ..program("a b", 2) };
         let values = vec![("PORT".to_owned(), "p#1".to_owned())];
-        assert_eq!(spawns, [Spawn { programs: vec![first, program("c", 1)], values, strands_others: false }]);
+        assert_eq!(
+            spawns,
+            [MpiSpawnRequest { programs: vec![first, program("c", 1)], values, strands_others: false }]
+        );
     }
 
     #[test]
-    fn a_lookup_gives_the_published_port() {
-        let Some(Request::Publish { name, value, .. }) = of_line("cmd=publish_name service=a b port=p#1")
+    fn lookup_returns_published_port() {
+        let Some(MpiServiceRequest::Publish { name, value, .. }) =
+            parse_request("cmd=publish_name service=a b port=p#1")
         else {
             panic!()
         };
-        let lookup = of_line("cmd=lookup_name service=a b").unwrap();
-        assert_eq!(lookup, Request::Lookup { name, waits: false });
-        assert_eq!(answer(&lookup, &Reply::Done(value)), "cmd=lookup_result rc=0 port=p#1\n");
+        let lookup = parse_request("cmd=lookup_name service=a b").unwrap();
+        assert_eq!(lookup, MpiServiceRequest::Lookup { name, waits: false });
+        assert_eq!(format_reply(&lookup, &MpiServiceReply::Done(value)), "cmd=lookup_result rc=0 port=p#1\n");
     }
 }

@@ -1,15 +1,17 @@
 //! The starter's side of the PMIx server (`crate::starter::pmix`), by which ranks of Open MPI find each other.
 
-use super::native::Waiter;
-use super::open_mpi::{self, Situation};
-use super::pmi::{Phase, group_number};
-use super::requests::Client;
-use super::services::Post;
-use super::{Stage, Starter, command, no_launcher};
-use crate::ROLE_WORD;
+use super::native::ExchangeWaiter;
+use super::open_mpi::{self, OpenMpiContext};
+use super::pmi::{MpiRankPhase, group_number};
+use super::requests::MpiRequester;
+use super::services::ServicePost;
+use super::{GangStage, Starter, command, launcher_failure};
+use crate::STARTER_ROLE_ARG;
 use crate::pmix::protocol;
-use crate::pmix::protocol::{Begin, FromServer, JOB, Member, PMIX_WORD, SESSION, ToServer, World};
-use dc_model::wire::{Fence, FrameBuffer};
+use crate::pmix::protocol::{
+    FromPmixServer, JOB_WORLD, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR, ToPmixServer,
+};
+use dc_model::wire::{FrameBuffer, MpiFence};
 use dc_model::{CpuSet, Outcome};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
@@ -28,11 +30,11 @@ const SHARED_STORE_RANKS: usize = 16;
 const SHARED_STORE: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
 const PLAIN_STORE: &CStr = c"PMIX_MCA_gds=hash";
 /// Makes MPI_Init of Open MPI fail, by a component that does not exist. Without a server each rank would be 0 of 1.
-const WITHOUT_SERVER: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
+const NO_PMIX_SERVER_SETTING: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
 
 /// The connection to this node's PMIx server.
 #[derive(Debug)]
-pub struct Pmix {
+pub struct PmixServerConnection {
     socket: UnixStream,
     frames: FrameBuffer,
     is_working: bool,
@@ -45,73 +47,87 @@ impl Starter {
     pub(super) fn start_pmix(&mut self) -> Result<(), Outcome> {
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         let Some(native) = &mut gang.native else { return Ok(()) };
-        gang.stage = Stage::Assembling;
-        let directory =
-            command::private_directory(job.uuid, native.node, gang.seats.len()).map_err(no_launcher)?;
+        gang.stage = GangStage::Assembling;
+        let directory = command::create_private_directory(job.uuid, native.node, gang.slots.len())
+            .map_err(launcher_failure)?;
         gang.directory = Some(directory.clone());
-        std::fs::create_dir(directory.join(SESSION)).map_err(no_launcher)?;
-        let (ours, theirs) = UnixStream::pair().map_err(no_launcher)?;
-        ours.set_nonblocking(true).map_err(no_launcher)?;
-        gang.listener.add_server(&ours).map_err(no_launcher)?;
-        let leads = gang.seats.iter().filter_map(|seat| self.table.get(*seat.keys.first()?));
-        let cpus = leads.clone().fold(CpuSet::new(), |all, lead| all.or(job.env.cpus(&lead.launch)));
-        let bound = leads.map(|lead| if self.binds { lead.launch.cpus.clone() } else { CpuSet::new() });
+        std::fs::create_dir(directory.join(SESSION_DIR)).map_err(launcher_failure)?;
+        let (ours, peer_end) = UnixStream::pair().map_err(launcher_failure)?;
+        ours.set_nonblocking(true).map_err(launcher_failure)?;
+        gang.listener.add_server(&ours).map_err(launcher_failure)?;
+        let leads = gang.slots.iter().filter_map(|slot| self.table.get(*slot.keys.first()?));
+        let cpus =
+            leads.clone().fold(CpuSet::new(), |all, lead_key| all.union(job.env.cpus(&lead_key.launch)));
+        let bound =
+            leads.map(|lead_key| if self.binds_cpus { lead_key.launch.cpus.clone() } else { CpuSet::new() });
         let here = gang.programs.iter().copied().zip(bound).collect();
-        let settings = open_mpi::settings(&Situation {
+        let settings = open_mpi::settings(&OpenMpiContext {
             job: job.uuid,
             attempt: native.attempt,
             env: job.env.shared(),
             directory: &directory,
-            library: &gang.what.launcher,
+            library: &gang.spec.launcher,
             interfaces: native.interfaces.as_ref(),
-            is_on_one_node: native.nodes == 1,
+            is_on_one_node: native.node_count == 1,
             may_spawn: native.may_spawn(),
-            are_cpus_shared: cpus.len() < gang.seats.len(),
+            are_cpus_shared: cpus.len() < gang.slots.len(),
         });
         let name = |node| match node == native.node {
             true => job.env.node_name().to_vec(),
             false => format!("dc-node{node}").into_bytes(),
         };
-        let begin = Begin {
+        let begin = PmixJobInfo {
             nspace: native.name.clone(),
-            hosts: (0..native.nodes).map(name).collect(),
+            hosts: (0..native.node_count).map(name).collect(),
             node: native.node,
             directory,
-            library: gang.what.launcher.clone(),
+            library: gang.spec.launcher.clone(),
         };
-        let program = super::own_program().map_err(no_launcher)?;
-        let word = |word: &[u8]| CString::new(word).map_err(no_launcher);
-        let argv =
-            [word(program.as_os_str().as_bytes())?, word(ROLE_WORD.as_bytes())?, word(PMIX_WORD.as_bytes())?];
-        native.pmix = Some(Pmix { socket: ours, frames: FrameBuffer::default(), is_working: true, settings });
-        let store =
-            if native.worlds[&JOB].nodes.len() < SHARED_STORE_RANKS { PLAIN_STORE } else { SHARED_STORE };
+        let program = super::own_executable_path().map_err(launcher_failure)?;
+        let word = |word: &[u8]| CString::new(word).map_err(launcher_failure);
+        let argv = [
+            word(program.as_os_str().as_bytes())?,
+            word(STARTER_ROLE_ARG.as_bytes())?,
+            word(PMIX_ROLE_ARG.as_bytes())?,
+        ];
+        native.pmix = Some(PmixServerConnection {
+            socket: ours,
+            frames: FrameBuffer::default(),
+            is_working: true,
+            settings,
+        });
+        let store = if native.worlds[&JOB_WORLD].rank_nodes.len() < SHARED_STORE_RANKS {
+            PLAIN_STORE
+        } else {
+            SHARED_STORE
+        };
         let store = (!command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(store);
         let env: Vec<_> = SERVER_VARIABLES.into_iter().chain(store).map(CString::from).collect();
-        self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(theirs.as_fd()))?;
-        drop(theirs);
-        self.tell_pmix(&ToServer::Begin(begin));
-        self.register_world(JOB, here);
+        self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(peer_end.as_fd()))?;
+        drop(peer_end);
+        self.send_to_pmix(&ToPmixServer::PmixJobInfo(begin));
+        self.register_world(JOB_WORLD, here);
         Ok(())
     }
 
     /// Registers a world with the PMIx server, with the program and CPUs of each local rank. Returns whether there is a
     /// server, whose reply launches the world.
     pub(super) fn register_world(&mut self, number: u32, here: Vec<(u32, CpuSet)>) -> bool {
-        let Some(native) = self.native().filter(|it| it.pmix.as_ref().is_some_and(|pmix| pmix.is_working))
+        let Some(native) =
+            self.native_gang().filter(|it| it.pmix.as_ref().is_some_and(|pmix| pmix.is_working))
         else {
             return false;
         };
         let (nodes, universe) =
-            (native.worlds[&number].nodes.clone(), native.worlds[&number].server.universe());
-        self.tell_pmix(&ToServer::World(World { number, nodes, here, universe }));
+            (native.worlds[&number].rank_nodes.clone(), native.worlds[&number].pmi_server.universe());
+        self.send_to_pmix(&ToPmixServer::PmixWorldInfo(PmixWorldInfo { number, nodes, here, universe }));
         true
     }
 
     /// Handles the messages of the PMIx server.
-    pub(super) fn on_pmix_said(&mut self) {
+    pub(super) fn read_pmix_messages(&mut self) {
         let mut bytes = vec![0; PMIX_READ_BYTES];
-        while let Some(native) = self.native()
+        while let Some(native) = self.native_gang()
             && let Some(pmix) = &mut native.pmix
         {
             match pmix.socket.read(&mut bytes) {
@@ -121,37 +137,39 @@ impl Starter {
                 // The server is gone: handled when its process's end is noticed.
                 _ => native.pmix = None,
             }
-            while let Some(pmix) = self.native().and_then(|native| native.pmix.as_mut())
+            while let Some(pmix) = self.native_gang().and_then(|native| native.pmix.as_mut())
                 && let Ok(Some((_, body))) = pmix.frames.next_frame()
-                && let Ok(said) = protocol::decode(body)
+                && let Ok(message) = protocol::decode(body)
             {
-                self.on_pmix(said);
+                self.on_pmix_message(message);
             }
         }
     }
 
-    fn on_pmix(&mut self, said: FromServer) {
-        let Some(native) = self.native() else { return };
-        match said {
-            FromServer::Ready { world, variables } => {
+    fn on_pmix_message(&mut self, message: FromPmixServer) {
+        let Some(native) = self.native_gang() else { return };
+        match message {
+            FromPmixServer::Ready { world, variables } => {
                 if let Some(world) = native.worlds.get_mut(&world) {
                     world.pmix_variables = variables;
                 }
-                if world == JOB { self.start_ranks() } else { self.launch_world(world) }
+                if world == JOB_WORLD { self.start_ranks() } else { self.launch_world(world) }
             }
             // The kernel may be a script in front of a program that speaks PMI-1.
-            FromServer::Failed { world: JOB, why } => {
+            FromPmixServer::Failed { world: JOB_WORLD, why } => {
                 native.pmix_error = Some(why);
                 if let Some(pmix) = &mut native.pmix {
-                    (pmix.is_working, pmix.settings) = (false, vec![WITHOUT_SERVER.to_owned()]);
+                    (pmix.is_working, pmix.settings) = (false, vec![NO_PMIX_SERVER_SETTING.to_owned()]);
                 }
                 self.start_ranks();
             }
-            FromServer::Failed { world, why } => self.post(Post::Started { world, error: why }),
-            FromServer::Collective { ticket, name, mut members, bytes } => {
+            FromPmixServer::Failed { world, why } => {
+                self.post_to_services(ServicePost::Started { world, error: why })
+            }
+            FromPmixServer::Collective { ticket, name, mut members, bytes } => {
                 members.sort_unstable();
                 let nodes_of = |member: &Member| {
-                    let nodes = native.worlds.get(&member.world).map_or(&[][..], |world| &world.nodes);
+                    let nodes = native.worlds.get(&member.world).map_or(&[][..], |world| &world.rank_nodes);
                     let rank = member.rank as usize;
                     if member.rank == Member::ALL {
                         nodes
@@ -160,36 +178,45 @@ impl Starter {
                     }
                 };
                 let nodes = members.iter().flat_map(nodes_of).collect::<BTreeSet<_>>().len() as u32;
-                let is_of_job = name.is_empty() && members == [Member { world: JOB, rank: Member::ALL }];
-                let group = if is_of_job { Fence::ALL } else { group_number(&format!("{name} {members:?}")) };
-                self.exchange(Waiter::Pmix { ticket }, group, nodes, bytes);
+                let is_of_job =
+                    name.is_empty() && members == [Member { world: JOB_WORLD, rank: Member::ALL }];
+                let group = if is_of_job {
+                    MpiFence::ALL_RANKS_GROUP
+                } else {
+                    group_number(&format!("{name} {members:?}"))
+                };
+                self.start_exchange(ExchangeWaiter::Pmix { ticket }, group, nodes, bytes);
             }
-            FromServer::Request { ticket, request } => self.request(Client::Pmix { ticket }, request),
-            FromServer::Addresses { of, reply } => self.post(Post::Addresses { of, reply }),
-            FromServer::Connected(who) => {
-                native.with_seat(who, |server, seat| server.set_phase(seat, Phase::Inside));
-                self.end_stranded();
+            FromPmixServer::MpiServiceRequest { ticket, request } => {
+                self.submit_mpi_request(MpiRequester::Pmix { ticket }, request)
             }
-            FromServer::Finalized(who) => {
-                native.with_seat(who, |it, seat| it.set_phase(seat, Phase::Finalized))
+            FromPmixServer::Addresses { of, reply } => {
+                self.post_to_services(ServicePost::Addresses { of, reply })
             }
-            FromServer::Aborted { who, code } => {
-                native.with_seat(who, |server, seat| server.set_aborted(seat, code));
+            FromPmixServer::Connected(who) => {
+                native.with_slot(who, |server, slot| server.set_phase(slot, MpiRankPhase::Initialized));
+                self.kill_stranded_ranks();
+            }
+            FromPmixServer::Finalized(who) => {
+                native.with_slot(who, |it, slot| it.set_phase(slot, MpiRankPhase::Finalized))
+            }
+            FromPmixServer::Aborted { who, code } => {
+                native.with_slot(who, |server, slot| server.set_aborted(slot, code));
                 self.on_abort();
             }
         }
     }
 
     fn start_ranks(&mut self) {
-        if let Some(gang) = self.gang.as_mut().filter(|gang| gang.stage == Stage::Assembling) {
-            gang.stage = Stage::Running;
+        if let Some(gang) = self.gang.as_mut().filter(|gang| gang.stage == GangStage::Assembling) {
+            gang.stage = GangStage::Running;
             self.start_kernels();
         }
     }
 
     /// Sends a message to the PMIx server. That fails only if the server has ended, which is handled when it is reaped.
-    pub(super) fn tell_pmix(&mut self, message: &ToServer) {
-        let Some(pmix) = self.native().and_then(|native| native.pmix.as_mut()) else { return };
+    pub(super) fn send_to_pmix(&mut self, message: &ToPmixServer) {
+        let Some(pmix) = self.native_gang().and_then(|native| native.pmix.as_mut()) else { return };
         // The server reads while another of its threads writes, so that a blocking write does not hang.
         let _ = pmix.socket.set_nonblocking(false);
         let _ = pmix.socket.write_all(&protocol::encode(message));

@@ -1,69 +1,75 @@
 //! Passes the ranks' requests to the gang's `services`, and the replies back. Across nodes a round is an exchange,
 //! started by a node that has something to post; the scheduler then asks the other nodes for their contributions.
 
-use super::native::Waiter;
-use super::services::{Effect, Part, Post, SPAWNED_MAX, Services, Ticket};
-use super::{Deadline, Starter};
-use crate::pmix::protocol::{JOB, Member, Mpi, Reply, Request, ToServer};
-use crate::timers::Timer;
-use dc_model::codec::{Layout, Reader, Writer};
-use dc_model::job::NodeMpi;
-use dc_model::wire::FenceId;
+use super::native::ExchangeWaiter;
+use super::services::{
+    GangServices, MpiRequestId, RoundContribution, SPAWNED_PROCESSES_MAX, ServiceEffect, ServicePost,
+};
+use super::{GangDeadline, Starter};
+use crate::pmix::protocol::{
+    JOB_WORLD, Member, MpiServiceReply, MpiServiceRequest, MpiWireFormat, ToPmixServer,
+};
+use crate::timers::StarterTimer;
+use dc_model::codec::{ByteLayout, ByteReader, ByteWriter};
+use dc_model::job::NodeMpiHint;
+use dc_model::wire::MpiFenceId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-pub const SPAWN_FAILS: &str = "MPI_Comm_spawn fails";
+pub const SPAWN_FAILED_NOTICE: &str = "MPI_Comm_spawn fails";
 /// The fence group that service rounds use.
-const ROUNDS: u64 = u64::MAX;
+const ROUND_FENCE_GROUP: u64 = u64::MAX;
 /// How long a spawn waits for the cores of earlier processes. They exit some time after they have disconnected.
-const CORES_WAIT: Duration = Duration::from_secs(10);
-const CORES_POLL: Duration = Duration::from_millis(50);
+const SPAWN_CORES_TIMEOUT: Duration = Duration::from_secs(10);
+const SPAWN_CORES_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Client {
-    Pmi { world: u32, seat: usize },
+pub enum MpiRequester {
+    Pmi { world: u32, slot: usize },
     Pmix { ticket: u32 },
 }
 
 #[derive(Debug)]
-pub struct Requests {
-    services: Services,
+pub struct GangRequests {
+    services: GangServices,
     /// This node's requests without a reply, by number.
-    open: BTreeMap<u32, (Client, Request, Instant)>,
+    pending: BTreeMap<u32, (MpiRequester, MpiServiceRequest, Instant)>,
     last_number: u32,
     /// The posts for the next round.
-    posts: Vec<Post>,
-    rounds_begun: u32,
+    posts: Vec<ServicePost>,
+    rounds_started: u32,
     is_in_round: bool,
 }
 
-impl Requests {
+impl GangRequests {
     #[must_use]
     pub fn new(may_oversubscribe: bool) -> Self {
-        let (services, open) = (Services::new(may_oversubscribe), BTreeMap::new());
-        Self { services, open, last_number: 0, posts: Vec::new(), rounds_begun: 0, is_in_round: false }
+        let (services, pending) = (GangServices::new(may_oversubscribe), BTreeMap::new());
+        Self { services, pending, last_number: 0, posts: Vec::new(), rounds_started: 0, is_in_round: false }
     }
 }
 
 impl Starter {
-    pub(super) fn request(&mut self, client: Client, request: Request) {
-        let Some(native) = self.native() else { return };
+    pub(super) fn submit_mpi_request(&mut self, client: MpiRequester, request: MpiServiceRequest) {
+        let Some(native) = self.native_gang() else { return };
         let number = native.requests.last_number.wrapping_add(1);
         native.requests.last_number = number;
-        native.requests.open.insert(number, (client, request, Instant::now()));
+        native.requests.pending.insert(number, (client, request, Instant::now()));
         self.post_request(number);
     }
 
     pub(super) fn post_request(&mut self, number: u32) {
-        if let Some((_, request, _)) = self.native().and_then(|native| native.requests.open.get(&number)) {
+        if let Some((_, request, _)) =
+            self.native_gang().and_then(|native| native.requests.pending.get(&number))
+        {
             let request = request.clone();
-            self.post(Post::Request { number, request });
+            self.post_to_services(ServicePost::Request { number, request });
         }
     }
 
-    pub(super) fn post(&mut self, post: Post) {
-        if let Some(native) = self.native() {
+    pub(super) fn post_to_services(&mut self, post: ServicePost) {
+        if let Some(native) = self.native_gang() {
             native.requests.posts.push(post);
         }
         self.run_rounds();
@@ -71,25 +77,25 @@ impl Starter {
 
     /// Starts a round if there is something to post. On a single node the round completes at once.
     fn run_rounds(&mut self) {
-        while let Some(native) = self.native()
+        while let Some(native) = self.native_gang()
             && !native.requests.is_in_round
             && !native.requests.posts.is_empty()
         {
             let Some(id) = self.join_round() else { continue };
             // A resent contribution makes the scheduler ask the other nodes at once.
-            self.send_pending_part(id);
+            self.send_fence_contribution(id);
         }
     }
 
     /// Joins a round that another node may have started, when the scheduler asks for this node's contribution.
-    pub(crate) fn on_round_wanted(&mut self, id: FenceId) {
-        if let Some(native) = self.native()
+    pub(crate) fn on_round_wanted(&mut self, id: MpiFenceId) {
+        if let Some(native) = self.native_gang()
             && !native.requests.is_in_round
             && id
-                == (FenceId {
+                == (MpiFenceId {
                     attempt: native.attempt,
-                    group: ROUNDS,
-                    number: native.requests.rounds_begun + 1,
+                    group: ROUND_FENCE_GROUP,
+                    number: native.requests.rounds_started + 1,
                 })
         {
             self.join_round();
@@ -97,29 +103,32 @@ impl Starter {
     }
 
     /// Contributes to the next round; returns the exchange, if there are other nodes to wait for.
-    fn join_round(&mut self) -> Option<FenceId> {
+    fn join_round(&mut self) -> Option<MpiFenceId> {
         let (spare, free) = self.spare_cores();
-        let native = self.native()?;
+        let native = self.native_gang()?;
         let requests = &mut native.requests;
-        let part = Part { node: native.node, spare, free, posts: std::mem::take(&mut requests.posts) };
+        let part =
+            RoundContribution { node: native.node, spare, free, posts: std::mem::take(&mut requests.posts) };
         requests.is_in_round = true;
-        requests.rounds_begun += 1;
-        if native.nodes == 1 {
+        requests.rounds_started += 1;
+        if native.node_count == 1 {
             self.apply_round(vec![part]);
             return None;
         }
-        let (id, nodes) =
-            (FenceId { attempt: native.attempt, group: ROUNDS, number: requests.rounds_begun }, native.nodes);
-        let mut w = Writer::new();
-        Mpi::put(&part, &mut w);
-        self.exchange(Waiter::Round, ROUNDS, nodes, w.bytes);
+        let (id, nodes) = (
+            MpiFenceId { attempt: native.attempt, group: ROUND_FENCE_GROUP, number: requests.rounds_started },
+            native.node_count,
+        );
+        let mut w = ByteWriter::new();
+        MpiWireFormat::put(&part, &mut w);
+        self.start_exchange(ExchangeWaiter::ServiceRound, ROUND_FENCE_GROUP, nodes, w.bytes);
         Some(id)
     }
 
     pub(super) fn on_round(&mut self, bytes: &[u8]) {
-        let (r, mut parts) = (&mut Reader::new(bytes), Vec::new());
+        let (r, mut parts) = (&mut ByteReader::new(bytes), Vec::new());
         while !r.rest().is_empty() {
-            match Mpi::get(r) {
+            match MpiWireFormat::get(r) {
                 Ok(part) => parts.push(part),
                 Err(error) => return self.on_bad_exchange(error),
             }
@@ -129,79 +138,87 @@ impl Starter {
     }
 
     /// Applies a completed round. Posts caused by its effects wait until all effects are carried out.
-    fn apply_round(&mut self, parts: Vec<Part>) {
-        let Some(native) = self.native() else { return };
+    fn apply_round(&mut self, parts: Vec<RoundContribution>) {
+        let Some(native) = self.native_gang() else { return };
         let here = native.node;
         for effect in native.requests.services.apply(parts) {
             match effect {
-                Effect::Start { world, nodes, spawn } => self.start_world(world, nodes, spawn),
-                Effect::Fetch(of) => self.fetch_addresses(of),
-                Effect::Failed { ticket, world, error } => {
+                ServiceEffect::Start { world, nodes, spawn } => self.start_world(world, nodes, spawn),
+                ServiceEffect::Fetch(of) => self.fetch_addresses(of),
+                ServiceEffect::Failed { ticket, world, error } => {
                     self.kill_world(world);
                     if ticket.node == here {
                         self.refuse_spawn(ticket, &error);
                     }
                 }
-                Effect::Reply(ticket, reply) if ticket.node == here => self.reply(ticket, reply),
-                Effect::NoRoom { ticket, wanted, spare, free } if ticket.node == here => {
-                    self.on_no_room(ticket, wanted, spare, free);
+                ServiceEffect::Reply(ticket, reply) if ticket.node == here => {
+                    self.reply_to_requester(ticket, reply)
                 }
-                Effect::Reply(..) | Effect::NoRoom { .. } => {}
+                ServiceEffect::NotEnoughCores { ticket, requested, spare, free } if ticket.node == here => {
+                    self.on_spawn_lacks_cores(ticket, requested, spare, free);
+                }
+                ServiceEffect::Reply(..) | ServiceEffect::NotEnoughCores { .. } => {}
             }
         }
-        if let Some(native) = self.native() {
+        if let Some(native) = self.native_gang() {
             native.requests.is_in_round = false;
         }
     }
 
     fn fetch_addresses(&mut self, of: Member) {
-        let Some(native) = self.native() else { return };
-        match native.worlds.get(&of.world).and_then(|world| world.nodes.get(of.rank as usize)) {
-            Some(node) if *node == native.node => self.tell_pmix(&ToServer::Addresses(of)),
+        let Some(native) = self.native_gang() else { return };
+        match native.worlds.get(&of.world).and_then(|world| world.rank_nodes.get(of.rank as usize)) {
+            Some(node) if *node == native.node => self.send_to_pmix(&ToPmixServer::Addresses(of)),
             Some(_) => {}
-            None => self.post(Post::Addresses { of, reply: Reply::NotFound }),
+            None => self.post_to_services(ServicePost::Addresses { of, reply: MpiServiceReply::NotFound }),
         }
     }
 
-    fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        let Some(native) = self.native() else { return };
-        match native.requests.open.remove(&ticket.number) {
-            Some((Client::Pmix { ticket }, ..)) => self.tell_pmix(&ToServer::Reply { ticket, reply }),
-            Some((Client::Pmi { world, seat }, request, _)) => {
-                native.answer(world, seat, &super::pmi_requests::answer(&request, &reply));
+    fn reply_to_requester(&mut self, ticket: MpiRequestId, reply: MpiServiceReply) {
+        let Some(native) = self.native_gang() else { return };
+        match native.requests.pending.remove(&ticket.number) {
+            Some((MpiRequester::Pmix { ticket }, ..)) => {
+                self.send_to_pmix(&ToPmixServer::MpiServiceReply { ticket, reply })
+            }
+            Some((MpiRequester::Pmi { world, slot }, request, _)) => {
+                native.send_pmi_reply(world, slot, &super::pmi_requests::format_reply(&request, &reply));
             }
             None => {}
         }
     }
 
-    fn on_no_room(&mut self, ticket: Ticket, wanted: u64, spare: u64, free: u64) {
+    fn on_spawn_lacks_cores(&mut self, ticket: MpiRequestId, requested: u64, spare: u64, free: u64) {
         let Some(gang) = &self.gang else { return };
         let Some(native) = &gang.native else { return };
-        let may_wait = |(.., since): &(_, _, Instant)| since.elapsed() < CORES_WAIT;
-        if (1..=spare).contains(&wanted) && native.requests.open.get(&ticket.number).is_some_and(may_wait) {
-            let timer = Timer::Gang(gang.serial, Deadline::Spawn(ticket.number));
-            return self.timers.set(Instant::now() + CORES_POLL, timer);
+        let may_wait = |(.., since): &(_, _, Instant)| since.elapsed() < SPAWN_CORES_TIMEOUT;
+        if (1..=spare).contains(&requested)
+            && native.requests.pending.get(&ticket.number).is_some_and(may_wait)
+        {
+            let timer = StarterTimer::Gang(gang.serial, GangDeadline::Spawn(ticket.number));
+            return self.timers.set(Instant::now() + SPAWN_CORES_POLL_INTERVAL, timer);
         }
-        let why = if native.hint == NodeMpi::WithoutSpawn {
+        let why = if native.mpi_mode == NodeMpiHint::WithoutSpawn {
             "the kernel's own file does not call it, so that the job is not prepared for it; give --mpi=native".to_owned()
-        } else if wanted == 0 || native.hint == NodeMpi::Oversubscribed {
-            format!("it can start 1 to {SPAWNED_MAX} processes, not {wanted}")
+        } else if requested == 0 || native.mpi_mode == NodeMpiHint::Oversubscribed {
+            format!("it can start 1 to {SPAWNED_PROCESSES_MAX} processes, not {requested}")
         } else {
             format!(
-                "it needs a core for each process, {wanted} in all, and the job has {free} free; give the ranks more \
+                "it needs a core for each process, {requested} in all, and the job has {free} free; give the ranks more \
                  with -c, or let processes share cores with --oversubscribe"
             )
         };
         self.refuse_spawn(ticket, &why);
     }
 
-    fn refuse_spawn(&mut self, ticket: Ticket, why: &str) {
-        self.control.notice(format!("{SPAWN_FAILS}: {why}"));
-        let Some(native) = self.native() else { return };
-        let is_alone = native.worlds[&JOB].nodes.len() == 1 && native.spawned.is_empty();
-        match native.requests.open.get(&ticket.number) {
-            Some((_, Request::Spawn(spawn), _)) if spawn.strands_others && !is_alone => self.fail_job(),
-            _ => self.reply(ticket, Reply::Failed),
+    fn refuse_spawn(&mut self, ticket: MpiRequestId, why: &str) {
+        self.control.send_notice(format!("{SPAWN_FAILED_NOTICE}: {why}"));
+        let Some(native) = self.native_gang() else { return };
+        let is_alone = native.worlds[&JOB_WORLD].rank_nodes.len() == 1 && native.spawned.is_empty();
+        match native.requests.pending.get(&ticket.number) {
+            Some((_, MpiServiceRequest::MpiSpawnRequest(spawn), _)) if spawn.strands_others && !is_alone => {
+                self.fail_job()
+            }
+            _ => self.reply_to_requester(ticket, MpiServiceReply::Failed),
         }
     }
 }

@@ -8,15 +8,16 @@ use std::path::Path;
 use std::time::SystemTime;
 
 /// Name prefixes of the shared memory files of MPICH 4, MPICH 5 and UCX.
-const PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_posix_"];
+const SHM_FILE_PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_posix_"];
 
 /// Removes this user's MPI shared memory files that were written since the given time and that no process uses.
-pub fn remove_unused(directory: &Path, begun: SystemTime) {
+pub fn remove_unused(directory: &Path, started: SystemTime) {
     let is_new =
-        |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= begun);
+        |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= started);
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let is_mpis =
-            PREFIXES.iter().any(|prefix| entry.file_name().as_bytes().starts_with(prefix.as_bytes()));
+        let is_mpis = SHM_FILE_PREFIXES
+            .iter()
+            .any(|prefix| entry.file_name().as_bytes().starts_with(prefix.as_bytes()));
         if is_mpis && entry.metadata().is_ok_and(is_new) && !is_used(&entry.path()) {
             let _ = fs::remove_file(entry.path()); // Another gang's starter may have been faster.
         }
@@ -35,7 +36,7 @@ fn is_used(path: &Path) -> bool {
         fs::read(format!("/proc/{pid}/maps"))
             .is_ok_and(|maps| maps.windows(name.len()).any(|piece| piece == name))
     };
-    dc_host::process::children::all()
+    dc_host::process::children::all_pids()
         .map_or(true, |pids| pids.into_iter().any(|pid| has_open(pid) || has_mapped(pid)))
 }
 
@@ -45,7 +46,7 @@ mod tests {
     use nix::sys::stat::{Mode, SFlag, mknod};
 
     #[test]
-    fn files_of_other_programs_and_of_a_starting_rank_stay() {
+    fn foreign_and_open_shm_files_are_kept() {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path().canonicalize().unwrap();
         let files =

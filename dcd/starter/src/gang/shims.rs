@@ -1,45 +1,45 @@
 //! Ranks under an MPI's own launcher. The launcher starts a shim for each rank, which connects to the starter; the
 //! kernels start when all shims are connected.
 
-use super::{Stage, Starter, memory_file, refused};
-use crate::attempt::Event;
-use crate::shim::protocol::{FromShim, GO, Orders, REAP};
+use super::{GangStage, Starter, launch_failure, memory_file};
+use crate::attempt::AttemptEvent;
+use crate::shim::protocol::{FromShim, LAUNCH_MESSAGE, REAP_MESSAGE, ShimLaunchSpec};
 use crate::table::AttemptKey;
-use dc_host::launch::Refused;
-use dc_host::process::calls::End;
-use dc_model::wire::Usage;
+use dc_host::launch::ProcessLaunchError;
+use dc_host::process::calls::ProcessTermination;
+use dc_model::wire::AttemptUsage;
 use dc_model::{LaunchStage, Outcome};
 use nix::errno::Errno;
 use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
 
 impl Starter {
-    pub(super) fn on_shim(&mut self, connection: usize, word: FromShim) {
+    pub(super) fn on_shim_message(&mut self, connection: usize, message: FromShim) {
         let Some(gang) = &mut self.gang else { return };
-        match (word, gang.seat_of(connection)) {
+        match (message, gang.slot_of_connection(connection)) {
             (FromShim::Hello { token, rank, size }, None) => {
-                let count = gang.seats.len();
-                let is_ours = token == gang.listener.token && gang.stage == Stage::Assembling;
-                let free = gang.seats.get_mut(rank as usize).filter(|seat| seat.shim.is_none());
+                let count = gang.slots.len();
+                let is_ours = token == gang.listener.token && gang.stage == GangStage::Assembling;
+                let free = gang.slots.get_mut(rank as usize).filter(|slot| slot.shim.is_none());
                 match free.filter(|_| is_ours && (size == 0 || size as usize == count)) {
-                    Some(seat) => seat.shim = Some(connection),
+                    Some(slot) => slot.shim = Some(connection),
                     None => return gang.listener.close(connection),
                 }
-                if gang.seats.iter().all(|seat| seat.shim.is_some()) {
-                    gang.stage = Stage::Running;
+                if gang.slots.iter().all(|slot| slot.shim.is_some()) {
+                    gang.stage = GangStage::Running;
                     self.start_kernels();
                 }
             }
-            (FromShim::Started(launched), Some(seat)) => self.on_kernel_started(seat, &launched),
-            (FromShim::Refused(Refused { stage, errno }), Some(seat)) => {
-                self.end_seat(seat, Outcome::NotLaunched { stage, errno }, false);
+            (FromShim::Started(launched), Some(slot)) => self.on_kernel_started(slot, &launched),
+            (FromShim::Refused(ProcessLaunchError { stage, errno }), Some(slot)) => {
+                self.end_unstarted_rank(slot, Outcome::NotLaunched { stage, errno }, false);
                 self.close_shim(connection);
             }
-            (FromShim::Ended(end, usage), Some(seat)) => {
-                let lead = gang.seats[seat].keys.first().copied();
-                self.on_kernel_ended(seat, end, usage);
-                if !lead.is_some_and(|lead| self.is_leaving(lead)) {
-                    self.release_shim(seat);
+            (FromShim::Ended(end, usage), Some(slot)) => {
+                let lead_key = gang.slots[slot].keys.first().copied();
+                self.on_kernel_ended(slot, end, usage);
+                if !lead_key.is_some_and(|lead_key| self.has_stopping_leftovers(lead_key)) {
+                    self.release_shim(slot);
                 }
             }
             _ => self.on_shim_gone(connection),
@@ -47,11 +47,11 @@ impl Starter {
     }
 
     /// Lets a rank's shim reap its kernel, kill what is left of that, and exit.
-    pub(super) fn release_shim(&self, seat: usize) {
+    pub(super) fn release_shim(&self, slot: usize) {
         if let Some(gang) = &self.gang
-            && let Some(connection) = gang.seats[seat].shim
+            && let Some(connection) = gang.slots[slot].shim
         {
-            let _ = gang.listener.send(connection, REAP, &[]);
+            let _ = gang.listener.send(connection, REAP_MESSAGE, &[]);
         }
     }
 
@@ -62,17 +62,17 @@ impl Starter {
     }
 
     /// Tells a shim to start its kernel; `extra` is an additional variable, or empty.
-    pub(super) fn order_shim(
+    pub(super) fn launch_via_shim(
         &mut self,
         connection: usize,
-        seat: usize,
-        lead: AttemptKey,
+        slot: usize,
+        lead_key: AttemptKey,
         extra: Vec<u8>,
-    ) -> Result<(), Refused> {
-        let gone = |errno: Errno| Refused { stage: LaunchStage::Launcher, errno: errno as i32 };
+    ) -> Result<(), ProcessLaunchError> {
+        let gone = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Launcher, errno: errno as i32 };
         let mut orders = None;
         let mut files: Vec<OwnedFd> = Vec::new();
-        let made = self.make(lead, |_, plan| {
+        let made = self.prepare_and_launch(lead_key, |_, plan| {
             let bytes = |list: &[&[CString]; 2]| -> Vec<Vec<u8>> {
                 list.iter().flat_map(|part| part.iter()).map(|item| item.to_bytes().to_vec()).collect()
             };
@@ -80,14 +80,14 @@ impl Starter {
             if !extra.is_empty() {
                 env.push(extra);
             }
-            orders = Some(Orders {
+            orders = Some(ShimLaunchSpec {
                 program: plan.program.to_bytes().to_vec(),
                 argv: bytes(&plan.argv),
                 env,
                 cwd: plan.cwd.map(|cwd| cwd.to_bytes().to_vec()),
                 cpus: plan.cpus.clone(),
                 numa: plan.numa,
-                groups: bytes(&[plan.groups, &[]]),
+                groups: bytes(&[plan.cgroup_join_files, &[]]),
                 files_max: plan.files_max,
             });
             for stream in [Some(plan.stdout), Some(plan.stderr), plan.stdin].into_iter().flatten() {
@@ -96,38 +96,41 @@ impl Starter {
             }
             Ok(())
         })?;
-        if let Some(entry) = self.table.get_mut(lead) {
-            entry.own_files = made.ends.own;
+        if let Some(entry) = self.table.get_mut(lead_key) {
+            entry.direct_files = made.stdio.direct_files;
         }
-        let streams = made.ends.streams;
+        let streams = made.stdio.streams;
         let sent = memory_file(&orders.unwrap_or_default().encode()).and_then(|file| {
             let mut fds = vec![file.as_fd()];
             fds.extend(files.iter().map(AsFd::as_fd));
-            self.gang.as_ref().ok_or(Errno::ECHILD)?.listener.send(connection, GO, &fds)
+            self.gang.as_ref().ok_or(Errno::ECHILD)?.listener.send(connection, LAUNCH_MESSAGE, &fds)
         });
         match sent {
             Ok(()) => {
                 if let Some(gang) = &mut self.gang {
-                    gang.seats[seat].streams = streams;
+                    gang.slots[slot].streams = streams;
                 }
-                self.want_first_input(lead);
+                self.request_first_input(lead_key);
                 Ok(())
             }
             Err(errno) => {
-                self.disconnect(lead, streams);
+                self.discard_stdio(lead_key, streams);
                 Err(gone(errno))
             }
         }
     }
 
     /// Handles a kernel's end, as reported by its shim, or noticed as a child's exit after the shim was killed.
-    fn on_kernel_ended(&mut self, seat: usize, end: End, usage: Usage) {
+    fn on_kernel_ended(&mut self, slot: usize, end: ProcessTermination, usage: AttemptUsage) {
         let Some(gang) = &self.gang else { return };
-        let keys = gang.seats[seat].keys.clone();
-        if let Some(lead) = keys.first()
-            && self.table.get(*lead).is_some_and(|entry| entry.process.is_some() && entry.report.is_none())
+        let keys = gang.slots[slot].keys.clone();
+        if let Some(lead_key) = keys.first()
+            && self
+                .table
+                .get(*lead_key)
+                .is_some_and(|entry| entry.process.is_some() && entry.report.is_none())
         {
-            self.on_rank_exited(*lead, end, usage);
+            self.on_rank_exited(*lead_key, end, usage);
         }
     }
 
@@ -135,28 +138,34 @@ impl Starter {
     pub(super) fn on_shim_gone(&mut self, connection: usize) {
         let Some(gang) = &mut self.gang else { return };
         gang.listener.close(connection);
-        let Some(seat) = gang.seat_of(connection) else { return };
-        if gang.seats[seat].is_over {
+        let Some(slot) = gang.slot_of_connection(connection) else { return };
+        if gang.slots[slot].is_over {
             return;
         }
         match gang.stage {
-            Stage::Assembling => {
-                gang.failed = true;
-                self.fail_gang(refused(LaunchStage::Launcher, Errno::ECONNRESET), false);
+            GangStage::Assembling => {
+                gang.has_launcher_failed = true;
+                self.fail_gang(launch_failure(LaunchStage::Launcher, Errno::ECONNRESET), false);
             }
-            Stage::Running => {
-                let keys = gang.seats[seat].keys.clone();
-                let has_process =
-                    keys.first().and_then(|lead| self.table.get(*lead)).is_some_and(|e| e.process.is_some());
+            GangStage::Running => {
+                let keys = gang.slots[slot].keys.clone();
+                let has_process = keys
+                    .first()
+                    .and_then(|lead_key| self.table.get(*lead_key))
+                    .is_some_and(|e| e.process.is_some());
                 if has_process {
                     // The attempts count as stopped. The kernel's end is noticed as that of a child.
-                    keys.iter().rev().for_each(|key| self.on_event(*key, Event::Kill));
-                    self.on_children();
+                    keys.iter().rev().for_each(|key| self.on_attempt_event(*key, AttemptEvent::Kill));
+                    self.reap_exited_children();
                 } else {
-                    self.end_seat(seat, refused(LaunchStage::Launcher, Errno::ECONNRESET), false);
+                    self.end_unstarted_rank(
+                        slot,
+                        launch_failure(LaunchStage::Launcher, Errno::ECONNRESET),
+                        false,
+                    );
                 }
             }
-            Stage::Picking | Stage::Over => {}
+            GangStage::Picking | GangStage::Over => {}
         }
     }
 }

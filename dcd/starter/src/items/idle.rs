@@ -6,19 +6,19 @@ use nix::unistd::Pid;
 use std::fs;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Activity {
+pub(super) enum WorkerActivity {
     Idle,
     /// A process waits for a timer: that may be the work, or a helper beside it.
-    Sleeps,
+    Sleeping,
     Busy,
 }
 
 /// The highest activity among all processes below a supervisor.
-pub(super) fn below(keeper: Pid) -> Activity {
-    descendants(keeper).into_iter().map(of_process).max().unwrap_or(Activity::Idle)
+pub(super) fn descendant_activity(supervisor: Pid) -> WorkerActivity {
+    descendants(supervisor).into_iter().map(process_activity).max().unwrap_or(WorkerActivity::Idle)
 }
 
-fn of_process(pid: Pid) -> Activity {
+fn process_activity(pid: Pid) -> WorkerActivity {
     let is_busy = |thread: fs::DirEntry| {
         let stat = fs::read(thread.path().join("stat")).unwrap_or_default();
         // The state follows the name, which is in parentheses.
@@ -26,8 +26,8 @@ fn of_process(pid: Pid) -> Activity {
         state.is_some_and(|state| !b"SZXI".contains(state))
     };
     if fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten().any(is_busy) {
-        return Activity::Busy;
+        return WorkerActivity::Busy;
     }
     let waits_in = fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
-    if waits_in.contains("nanosleep") { Activity::Sleeps } else { Activity::Idle }
+    if waits_in.contains("nanosleep") { WorkerActivity::Sleeping } else { WorkerActivity::Idle }
 }

@@ -1,9 +1,11 @@
 //! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
 
-use super::{RELEASE, SIGNALLED, START, STOPPED, address, own_peer};
-use dc_host::process::calls::{End, Whose, own, reap, reap_blocking, signal_process};
+use super::{RELEASE, SIGNALLED, START, STOPPED, dispatcher_address, same_user_peer};
+use dc_host::process::calls::{
+    ProcessTermination, WaitTarget, reap, reap_blocking, signal_process, take_ownership,
+};
 use dc_model::exit;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -21,15 +23,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// How long a supervisor waits for the node dispatcher. Time in which the job is paused does not count.
-const PATIENCE: Duration = Duration::from_secs(90);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Signals that also act on the supervisor. All others that are sent to the rank are left to the worker.
-const OWN_SIGNALS: [Signal; 6] =
+const UNBLOCKED_SIGNALS: [Signal; 6] =
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU, Signal::SIGTSTP];
 
 /// The supervisor's exit status and error message.
-type Failed = (u8, String);
+type SupervisorFailure = (u8, String);
 
-struct Keeper {
+struct WorkerSupervisor {
     program: OsString,
     argv: Vec<CString>,
     env: Vec<CString>,
@@ -40,94 +42,101 @@ struct Keeper {
     worker: Option<Pid>,
 }
 
-pub(crate) fn keep(words: impl Iterator<Item = OsString>) -> ExitCode {
+pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-keeper");
-    let kept = Keeper::new(words).map_err(own_error).and_then(|mut keeper| {
+    let result = WorkerSupervisor::new(args).map_err(supervisor_error).and_then(|mut supervisor| {
         loop {
-            let (dealer, term) = (connect()?, SigSet::from(Signal::SIGTERM));
-            term.thread_block().map_err(own_error)?;
-            let is_released = keeper.serve(&dealer);
-            term.thread_unblock().map_err(own_error)?;
-            keeper.kill_worker();
+            let (dispatcher, term) = (connect()?, SigSet::from(Signal::SIGTERM));
+            term.thread_block().map_err(supervisor_error)?;
+            let is_released = supervisor.serve(&dispatcher);
+            term.thread_unblock().map_err(supervisor_error)?;
+            supervisor.kill_worker();
             if is_released? {
                 return Ok(());
             }
         }
     });
-    kept.map_or_else(
+    result.map_or_else(
         |(status, text)| {
-            dc_cli::say("dcrun", &text);
+            dc_cli::print_error_line("dcrun", &text);
             ExitCode::from(status)
         },
         |()| ExitCode::SUCCESS,
     )
 }
 
-fn own_error(error: impl std::fmt::Display) -> Failed {
+fn supervisor_error(error: impl std::fmt::Display) -> SupervisorFailure {
     (exit::DC_ERROR, format!("cannot supervise the worker: {error}"))
 }
 
-fn connect() -> Result<UnixStream, Failed> {
-    let variable = |name| std::env::var(name).map_err(own_error);
-    let address = address(variable("DC_JOB_UUID")?).map_err(own_error)?;
-    let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(own_error)?;
+fn connect() -> Result<UnixStream, SupervisorFailure> {
+    let variable = |name| std::env::var(name).map_err(supervisor_error);
+    let address = dispatcher_address(variable("DC_JOB_UUID")?).map_err(supervisor_error)?;
+    let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(supervisor_error)?;
     let mut waited = Duration::ZERO;
-    while waited < PATIENCE {
-        if let Some(mut dealer) = UnixStream::connect_addr(&address).ok().filter(|it| own_peer(it).is_some())
-            && dealer.write_all(&subtask.to_le_bytes()).is_ok()
+    while waited < CONNECT_TIMEOUT {
+        if let Some(mut dispatcher) =
+            UnixStream::connect_addr(&address).ok().filter(|it| same_user_peer(it).is_some())
+            && dispatcher.write_all(&subtask.to_le_bytes()).is_ok()
         {
-            return Ok(dealer);
+            return Ok(dispatcher);
         }
         let pause = (waited / 4).clamp(Duration::from_micros(500), Duration::from_millis(200));
         std::thread::park_timeout(pause);
         waited += pause;
     }
-    Err((exit::DC_ERROR, format!("dcrun has not been connected to this node for {} s", PATIENCE.as_secs())))
+    Err((
+        exit::DC_ERROR,
+        format!("dcrun has not been connected to this node for {} s", CONNECT_TIMEOUT.as_secs()),
+    ))
 }
 
-impl Keeper {
-    fn new(mut words: impl Iterator<Item = OsString>) -> nix::Result<Self> {
+impl WorkerSupervisor {
+    fn new(mut args: impl Iterator<Item = OsString>) -> nix::Result<Self> {
         let mut blocked = SigSet::all();
-        OWN_SIGNALS.into_iter().for_each(|signal| blocked.remove(signal));
+        UNBLOCKED_SIGNALS.into_iter().for_each(|signal| blocked.remove(signal));
         let mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
         let signals = SignalFd::with_flags(&(Signal::SIGCHLD | Signal::SIGTERM), flags)?;
-        let program = words.next().unwrap_or_default();
-        let argv = words.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
+        let program = args.next().unwrap_or_default();
+        let argv = args.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
         let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         let env = env.filter_map(|entry| CString::new(entry).ok()).collect();
         Ok(Self { program, argv, env, mask, signals, worker: None })
     }
 
     /// Executes the node dispatcher's commands. Returns true if it released the rank, false if it is gone.
-    fn serve(&mut self, mut dealer: &UnixStream) -> Result<bool, Failed> {
+    fn serve(&mut self, mut dispatcher: &UnixStream) -> Result<bool, SupervisorFailure> {
         loop {
-            let mut fds = [dealer.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let mut fds =
+                [dispatcher.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
             let _ = poll(&mut fds, PollTimeout::NONE);
             if fds[0].any() == Some(true) {
-                match receive(dealer).as_ref().map(|(word, fds)| (*word, &fds[..])) {
-                    Some((START, [input, output])) => self.worker = Some(self.start(input, output)?),
+                match receive_command(dispatcher).as_ref().map(|(word, fds)| (*word, &fds[..])) {
+                    Some((START, [input, output])) => self.worker = Some(self.start_worker(input, output)?),
                     other => return Ok(matches!(other, Some((RELEASE, _)))),
                 }
             }
             while let Ok(Some(info)) = self.signals.read_signal() {
                 if info.ssi_signo == Signal::SIGTERM as u32 {
-                    terminate(dealer, Pid::from_raw(info.ssi_pid as i32));
+                    terminate(dispatcher, Pid::from_raw(info.ssi_pid as i32));
                 }
             }
-            let Some((_, end)) = self.worker.and_then(|pid| reap(Whose::Pid(pid)).ok()?) else { continue };
+            let Some((_, end)) = self.worker.and_then(|pid| reap(WaitTarget::Pid(pid)).ok()?) else {
+                continue;
+            };
             self.worker = None;
             let report = match end {
-                End::Exited(status) => u32::from(status),
-                End::Signalled(signal) => SIGNALLED | u32::from(signal),
+                ProcessTermination::Exited(status) => u32::from(status),
+                ProcessTermination::Signalled(signal) => SIGNALLED | u32::from(signal),
             };
-            if dealer.write_all(&report.to_le_bytes()).is_err() {
+            if dispatcher.write_all(&report.to_le_bytes()).is_err() {
                 return Ok(false);
             }
         }
     }
 
-    fn start(&self, input: &OwnedFd, output: &OwnedFd) -> Result<Pid, Failed> {
+    fn start_worker(&self, input: &OwnedFd, output: &OwnedFd) -> Result<Pid, SupervisorFailure> {
         let spawn = || {
             let (mut files, mut attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
             files.add_dup2(input.as_raw_fd(), 0)?;
@@ -142,7 +151,7 @@ impl Keeper {
         };
         spawn().map_err(|errno| {
             let status = if errno == Errno::ENOENT { exit::NOT_FOUND } else { exit::CANNOT_EXECUTE };
-            (status, format!("cannot run the worker {}: {}", shown(&self.program), errno.desc()))
+            (status, format!("cannot run the worker {}: {}", escaped(&self.program), errno.desc()))
         })
     }
 
@@ -155,22 +164,22 @@ impl Keeper {
 
 /// Terminates this process by SIGTERM. If the starter sent it, as in a preemption, first reports that no item is to
 /// blame.
-fn terminate(mut dealer: &UnixStream, sender: Pid) {
+fn terminate(mut dispatcher: &UnixStream, sender: Pid) {
     if sender == getppid() {
-        let _ = dealer.write_all(&STOPPED.to_le_bytes());
+        let _ = dispatcher.write_all(&STOPPED.to_le_bytes());
     }
     let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());
 }
 
 /// Receives the node dispatcher's next command with its descriptors; `None` at the end of the connection.
-fn receive(dealer: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
+fn receive_command(dispatcher: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
     let (mut word, mut space, mut fds) = ([0], cmsg_space!([RawFd; 2]), Vec::new());
     let mut slices = [IoSliceMut::new(&mut word)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    let message = recvmsg::<UnixAddr>(dealer.as_raw_fd(), &mut slices, Some(&mut space), flags).ok()?;
+    let message = recvmsg::<UnixAddr>(dispatcher.as_raw_fd(), &mut slices, Some(&mut space), flags).ok()?;
     for control in message.cmsgs().ok()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(own));
+            fds.extend(received.into_iter().map(take_ownership));
         }
     }
     (message.bytes == 1).then(|| (word[0], fds))

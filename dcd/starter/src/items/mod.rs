@@ -11,11 +11,11 @@ mod idle;
 mod keeper;
 mod seat;
 
-pub(super) use dealer::deal;
-pub(super) use keeper::keep;
+pub(super) use dealer::run_node_dispatcher;
+pub(super) use keeper::run_supervisor;
 
-use super::ROLE_WORD;
-use dc_model::wire::Hello;
+use super::STARTER_ROLE_ARG;
+use dc_model::wire::StarterHello;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
 use std::ffi::{CString, NulError};
@@ -25,38 +25,39 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 /// The argument that makes the starter's program act as a worker supervisor.
-pub(super) const KEEPER_WORD: &str = "keep";
+pub(super) const SUPERVISOR_ROLE_ARG: &str = "keep";
 const START: u8 = b'S';
 const RELEASE: u8 = b'R';
 const SIGNALLED: u32 = 0x100;
 const STOPPED: u32 = 0x200;
 
 /// The program and arguments of a job's ranks.
-pub(super) fn command(hello: &Hello) -> Result<(CString, Vec<CString>), NulError> {
+pub(super) fn rank_command(hello: &StarterHello) -> Result<(CString, Vec<CString>), NulError> {
     let argv = hello.argv.iter().map(Vec::as_slice);
     if !hello.options.has_items {
         return Ok((CString::new(&hello.program[..])?, argv.map(CString::new).collect::<Result<_, _>>()?));
     }
-    let keeper = [b"dc-starter", ROLE_WORD.as_bytes(), KEEPER_WORD.as_bytes(), &hello.program];
-    let argv = keeper.into_iter().chain(argv).map(CString::new).collect::<Result<_, _>>()?;
+    let supervisor =
+        [b"dc-starter", STARTER_ROLE_ARG.as_bytes(), SUPERVISOR_ROLE_ARG.as_bytes(), &hello.program];
+    let argv = supervisor.into_iter().chain(argv).map(CString::new).collect::<Result<_, _>>()?;
     Ok((c"/proc/self/exe".to_owned(), argv))
 }
 
 /// The node dispatcher's socket address. The name has the starter's pid and the node: dispatcher and supervisors are
 /// children of one starter, and several nodes may share a host.
-fn address(job: impl Display) -> io::Result<SocketAddr> {
+fn dispatcher_address(job: impl Display) -> io::Result<SocketAddr> {
     let node = std::env::var("DC_NODEID").unwrap_or_default();
     SocketAddr::from_abstract_name(format!("dc-items-{job}-{node}-{}", nix::unistd::getppid()))
 }
 
 pub(super) fn listen(job: impl Display) -> io::Result<UnixListener> {
-    let listener = UnixListener::bind_addr(&address(job)?)?;
+    let listener = UnixListener::bind_addr(&dispatcher_address(job)?)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }
 
 /// The peer's pid, if the peer is this user's process: anybody can reach an abstract socket.
-fn own_peer(socket: &UnixStream) -> Option<Pid> {
+fn same_user_peer(socket: &UnixStream) -> Option<Pid> {
     let peer = getsockopt(socket, PeerCredentials).ok()?;
     (peer.uid() == geteuid().as_raw()).then(|| Pid::from_raw(peer.pid()))
 }

@@ -1,10 +1,10 @@
 //! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
 
-use super::idle::{self, Activity};
+use super::idle::{self, WorkerActivity};
 use super::{RELEASE, SIGNALLED, START, STOPPED};
 use dc_host::process::calls::bytes_readable;
-use dc_items::dealer::{End, Fate, Order, Watch};
-use dc_items::frame::Buffer;
+use dc_items::dealer::{DrainPollSchedule, ItemWorkerExit, ItemWorkerOrder, WorkerRankOutcome};
+use dc_items::frame::ItemByteQueue;
 use dc_model::exit;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -20,21 +20,21 @@ use std::os::unix::net::UnixStream;
 const SLEEP_NS_MAX: u64 = 10_000_000_000;
 
 #[derive(Debug)]
-pub(super) struct Seat {
-    keeper: UnixStream,
+pub(super) struct WorkerSlot {
+    supervisor: UnixStream,
     pid: Pid,
-    pipes: Option<Pipes>,
-    pub looked_ns: u64,
+    pipes: Option<WorkerPipes>,
+    pub last_checked_ns: u64,
 }
 
 #[derive(Debug)]
-struct Pipes {
+struct WorkerPipes {
     /// The write end of the worker's stdin; `None` once closed.
     input: Option<OwnedFd>,
     /// The worker's end of its stdin, kept to count unread bytes.
-    theirs: OwnedFd,
-    unwritten: Buffer,
-    closes: bool,
+    peer_end: OwnedFd,
+    unwritten: ItemByteQueue,
+    should_close_input: bool,
     /// The read end of the worker's stdout; `None` after end of file.
     output: Option<OwnedFd>,
     /// When the worker was last offered an item while it slept.
@@ -43,9 +43,9 @@ struct Pipes {
     always_sleeps: bool,
 }
 
-impl Seat {
-    pub fn new(keeper: UnixStream, pid: Pid) -> Self {
-        Self { keeper, pid, pipes: None, looked_ns: 0 }
+impl WorkerSlot {
+    pub fn new(supervisor: UnixStream, pid: Pid) -> Self {
+        Self { supervisor, pid, pipes: None, last_checked_ns: 0 }
     }
 
     /// The poll requests for the supervisor's connection, the worker's output and its input, where needed.
@@ -53,7 +53,7 @@ impl Seat {
         let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
         let input = self.pipes.as_ref().filter(|pipes| !pipes.unwritten.front().is_empty());
         [
-            Some(PollFd::new(self.keeper.as_fd(), PollFlags::POLLIN)),
+            Some(PollFd::new(self.supervisor.as_fd(), PollFlags::POLLIN)),
             output.map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN)),
             input
                 .and_then(|pipes| pipes.input.as_ref())
@@ -62,33 +62,34 @@ impl Seat {
     }
 
     /// Reads the supervisor's next number, once its connection is ready; `None` if the supervisor is gone.
-    pub fn hear(&mut self) -> Option<u32> {
+    pub fn read_report(&mut self) -> Option<u32> {
         let mut number = [0; 4];
-        self.keeper.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
+        self.supervisor.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
     }
 
-    pub fn obey(&mut self, order: Order) -> nix::Result<()> {
+    pub fn apply_command(&mut self, order: ItemWorkerOrder) -> nix::Result<()> {
         match (order, &mut self.pipes) {
-            (Order::Start, _) => self.start()?,
-            (Order::Release, _) => self.tell(RELEASE, &[])?,
-            (Order::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
-            (Order::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
-            (Order::Close, Some(pipes)) => pipes.closes = true,
+            (ItemWorkerOrder::Start, _) => self.start_worker()?,
+            (ItemWorkerOrder::Release, _) => self.send_command(RELEASE, &[])?,
+            (ItemWorkerOrder::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
+            (ItemWorkerOrder::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
+            (ItemWorkerOrder::Close, Some(pipes)) => pipes.should_close_input = true,
             (_, None) => {}
         }
         Ok(())
     }
 
-    fn start(&mut self) -> nix::Result<()> {
-        let ((theirs, input), (output, their_output)) = (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
+    fn start_worker(&mut self) -> nix::Result<()> {
+        let ((peer_end, input), (output, their_output)) =
+            (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
         fcntl(&input, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        self.tell(START, &[theirs.as_raw_fd(), their_output.as_raw_fd()])?;
-        self.pipes = Some(Pipes {
+        self.send_command(START, &[peer_end.as_raw_fd(), their_output.as_raw_fd()])?;
+        self.pipes = Some(WorkerPipes {
             input: Some(input),
-            theirs,
-            unwritten: Buffer::default(),
-            closes: false,
+            peer_end,
+            unwritten: ItemByteQueue::default(),
+            should_close_input: false,
             output: Some(output),
             offered_ns: None,
             always_sleeps: false,
@@ -96,10 +97,11 @@ impl Seat {
         Ok(())
     }
 
-    fn tell(&self, word: u8, fds: &[RawFd]) -> nix::Result<()> {
+    fn send_command(&self, word: u8, fds: &[RawFd]) -> nix::Result<()> {
         let (rights, flags) = ([ControlMessage::ScmRights(fds)], MsgFlags::MSG_NOSIGNAL);
         let rights = if fds.is_empty() { &[][..] } else { &rights };
-        match sendmsg::<UnixAddr>(self.keeper.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None) {
+        match sendmsg::<UnixAddr>(self.supervisor.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None)
+        {
             // A closed connection is noticed by the next read.
             Ok(_) | Err(Errno::EPIPE | Errno::ECONNRESET) => Ok(()),
             Err(errno) => Err(errno),
@@ -108,12 +110,12 @@ impl Seat {
 
     /// Writes as much as the worker's stdin accepts.
     pub fn write(&mut self) {
-        let Some(Pipes { input, unwritten, closes, .. }) = &mut self.pipes else { return };
+        let Some(WorkerPipes { input, unwritten, should_close_input, .. }) = &mut self.pipes else { return };
         if let Some(fd) = input.as_ref().filter(|_| !unwritten.front().is_empty()) {
             // The pipe always has a reader, so it can only be full.
             unwritten.take(write(fd, unwritten.front()).unwrap_or(0));
         }
-        input.take_if(|_| *closes && unwritten.front().is_empty());
+        input.take_if(|_| *should_close_input && unwritten.front().is_empty());
     }
 
     /// Reads the worker's output once.
@@ -134,43 +136,44 @@ impl Seat {
     }
 
     fn unread_bytes(&self) -> usize {
-        let unread =
-            |pipes: &Pipes| pipes.unwritten.front().len() + bytes_readable(&pipes.theirs).unwrap_or(0);
+        let unread = |pipes: &WorkerPipes| {
+            pipes.unwritten.front().len() + bytes_readable(&pipes.peer_end).unwrap_or(0)
+        };
         self.pipes.as_ref().map_or(0, unread)
     }
 
     /// Closes the pipes of a worker that has ended. `report` is the supervisor's, unless that is gone too.
-    pub fn end(&mut self, report: Option<u32>) -> Option<End> {
+    pub fn end(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
         let unread_bytes = self.unread_bytes() as u64;
         self.pipes.take()?;
         let (rank, is_signal, code) = match report {
-            None => (Fate::Killed, true, Signal::SIGKILL as u8),
-            Some(STOPPED) => (Fate::Stopped, true, Signal::SIGTERM as u8),
-            Some(report) => (Fate::Lives, report >= SIGNALLED, report as u8),
+            None => (WorkerRankOutcome::Killed, true, Signal::SIGKILL as u8),
+            Some(STOPPED) => (WorkerRankOutcome::Stopped, true, Signal::SIGTERM as u8),
+            Some(report) => (WorkerRankOutcome::Alive, report >= SIGNALLED, report as u8),
         };
         let text = match Signal::try_from(i32::from(code)) {
-            _ if rank == Fate::Killed => "killed with its rank".to_owned(),
-            _ if rank == Fate::Stopped => "stopped with its rank".to_owned(),
+            _ if rank == WorkerRankOutcome::Killed => "killed with its rank".to_owned(),
+            _ if rank == WorkerRankOutcome::Stopped => "stopped with its rank".to_owned(),
             _ if !is_signal => format!("exit status {code}"),
             Ok(signal) => format!("killed by {signal}"),
             Err(_) => format!("killed by signal {code}"),
         };
         let status = if is_signal { exit::SIGNAL_BASE.saturating_add(code) } else { code };
-        Some(End { status, is_signal, rank, text, unread_bytes })
+        Some(ItemWorkerExit { status, is_signal, rank, text, unread_bytes })
     }
 
     /// Whether the worker has read everything and wants more.
-    pub fn is_drained(&mut self, watch: Watch, now_ns: u64) -> bool {
-        self.looked_ns = now_ns;
+    pub fn is_drained(&mut self, watch: DrainPollSchedule, now_ns: u64) -> bool {
+        self.last_checked_ns = now_ns;
         if self.unread_bytes() > 0 {
             self.pipes.iter_mut().for_each(|pipes| pipes.offered_ns = None);
             return false;
         }
         let Some(pipes) = self.pipes.as_mut().filter(|_| !watch.is_eager) else { return true };
-        let is_idle = match idle::below(self.pid) {
-            Activity::Busy => false,
-            Activity::Idle => true,
-            Activity::Sleeps => {
+        let is_idle = match idle::descendant_activity(self.pid) {
+            WorkerActivity::Busy => false,
+            WorkerActivity::Idle => true,
+            WorkerActivity::Sleeping => {
                 pipes.always_sleeps |= pipes.offered_ns.is_some_and(|at| at == watch.since_ns);
                 pipes.offered_ns = (now_ns - watch.since_ns > SLEEP_NS_MAX).then_some(now_ns);
                 pipes.always_sleeps || pipes.offered_ns.is_some()

@@ -1,11 +1,11 @@
 //! Checks whether a process can take over another subtask without losing input or output.
 
 use crate::Starter;
-use crate::connect::RankEnds;
+use crate::connect::RankStdio;
 use crate::table::AttemptKey;
 use dc_host::process::children::descendants;
-use dc_model::args::Entry;
-use dc_model::wire::Launch;
+use dc_model::args::SubtaskArgEntry;
+use dc_model::wire::AttemptLaunch;
 use nix::libc::{S_IFIFO, S_IFMT};
 use nix::sys::stat::{FileStat, fstat, stat};
 use nix::unistd::Pid;
@@ -13,7 +13,7 @@ use std::path::Path;
 use thiserror::Error;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
-pub(super) enum Unfit {
+pub(super) enum WorkerReuseObstacle {
     #[error("the kernel was started by another program; end a wrapper script with `exec KERNEL`")]
     Wrapper,
     #[error("it has other arguments; columns of a table (DC_PARAM_) can change within a process")]
@@ -29,13 +29,13 @@ pub(super) enum Unfit {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct FileId {
+struct OutputFileId {
     device: u64,
     inode: u64,
     is_pipe: bool,
 }
 
-impl From<FileStat> for FileId {
+impl From<FileStat> for OutputFileId {
     fn from(stat: FileStat) -> Self {
         Self { device: stat.st_dev, inode: stat.st_ino, is_pipe: stat.st_mode & S_IFMT == S_IFIFO }
     }
@@ -43,15 +43,15 @@ impl From<FileStat> for FileId {
 
 /// The files that an attempt was given as standard output and error.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Outputs([Option<FileId>; 2]);
+pub struct OutputIdentities([Option<OutputFileId>; 2]);
 
-impl Outputs {
-    pub fn of(ends: &RankEnds) -> Self {
-        Self([ends.stdout(), ends.stderr()].map(|fd| fstat(fd).ok().map(FileId::from)))
+impl OutputIdentities {
+    pub fn from_stdio(ends: &RankStdio) -> Self {
+        Self([ends.stdout(), ends.stderr()].map(|fd| fstat(fd).ok().map(OutputFileId::from)))
     }
 
-    fn of_process(pid: Pid) -> Self {
-        Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(FileId::from)))
+    fn from_process(pid: Pid) -> Self {
+        Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(OutputFileId::from)))
     }
 
     /// Whether a process has one of the pipes open under a number that is not in `except`. The pipes are closed after
@@ -66,43 +66,47 @@ impl Outputs {
     }
 }
 
-fn command_line(launch: &Launch) -> impl Iterator<Item = Entry<'_>> {
+fn command_line(launch: &AttemptLaunch) -> impl Iterator<Item = SubtaskArgEntry<'_>> {
     launch
         .args
         .iter()
-        .map(|entry| Entry::from(&entry[..]))
-        .filter(|entry| !matches!(entry, Entry::Variable(_)))
+        .map(|entry| SubtaskArgEntry::from(&entry[..]))
+        .filter(|entry| !matches!(entry, SubtaskArgEntry::Variable(_)))
 }
 
 impl Starter {
     pub(super) fn has_input(&self, key: AttemptKey) -> bool {
         let both = self.job.as_ref().zip(self.table.get(key));
-        both.is_some_and(|(job, entry)| job.files.plan().stdin.is_for(entry.launch.subtask))
+        both.is_some_and(|(job, entry)| job.files.plan().stdin.has_input_for(entry.launch.subtask))
     }
 
     /// Why the process of an attempt cannot take any other subtask.
-    pub(super) fn unfit_process(&mut self, key: AttemptKey) -> Option<Unfit> {
+    pub(super) fn process_reuse_obstacle(&mut self, key: AttemptKey) -> Option<WorkerReuseObstacle> {
         let entry = self.table.get(key)?;
         let (pid, outputs) = (entry.process?.pid, entry.outputs);
         let reads_nothing =
             || std::fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|it| it == Path::new("/dev/null"));
-        if Outputs::of_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
-            return Some(Unfit::Redirected);
+        if OutputIdentities::from_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
+            return Some(WorkerReuseObstacle::Redirected);
         }
-        let roots = self.processes_of(key).into_iter();
+        let roots = self.attempt_processes(key).into_iter();
         let mut others =
             roots.flat_map(|root| [vec![root], descendants(root)].concat()).filter(|it| *it != pid);
         (outputs.are_open_in(pid, &["1", "2"]) || others.any(|other| outputs.are_open_in(other, &[])))
-            .then_some(Unfit::Shared)
+            .then_some(WorkerReuseObstacle::Shared)
     }
 
     /// Why an attempt cannot run in the process of its predecessor `ahead`. A successor always has its predecessor's
     /// cores, memory and devices.
-    pub(super) fn unfit_follower(&self, ahead: AttemptKey, key: AttemptKey) -> Option<Unfit> {
+    pub(super) fn successor_reuse_obstacle(
+        &self,
+        ahead: AttemptKey,
+        key: AttemptKey,
+    ) -> Option<WorkerReuseObstacle> {
         let (old, new) = (&self.table.get(ahead)?.launch, &self.table.get(key)?.launch);
         if !command_line(old).eq(command_line(new)) {
-            return Some(Unfit::Arguments);
+            return Some(WorkerReuseObstacle::Arguments);
         }
-        self.has_input(key).then_some(Unfit::Input)
+        self.has_input(key).then_some(WorkerReuseObstacle::Input)
     }
 }

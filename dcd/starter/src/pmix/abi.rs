@@ -3,7 +3,7 @@
 //! Unsafe because it reads the unions and pointers of a C library.
 #![allow(unsafe_code)]
 
-use super::protocol::{JOB, Member};
+use super::protocol::{JOB_WORLD, Member};
 use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 
@@ -30,46 +30,46 @@ const KEY_BYTES: usize = 512;
 
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Proc {
+pub struct PmixProc {
     pub nspace: [c_char; NAMESPACE_BYTES],
     pub rank: u32,
 }
 
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Bytes {
+pub struct PmixByteObject {
     pub start: *const u8,
     pub len: usize,
 }
 
 #[repr(C)]
-pub union Data {
+pub union PmixValueData {
     pub text: *const c_char,
     pub byte: u8,
     pub short: u16,
     pub number: u32,
     pub size: usize,
-    pub bytes: Bytes,
-    pub array: *const Array,
+    pub bytes: PmixByteObject,
+    pub array: *const PmixDataArray,
     /// Makes the union as large as its largest member in C.
     all: [u64; 3],
 }
 
 #[repr(C)]
-pub struct Value {
+pub struct PmixValue {
     pub kind: u16,
-    pub data: Data,
+    pub data: PmixValueData,
 }
 
 #[repr(C)]
-pub struct Info {
+pub struct PmixInfo {
     key: [c_char; KEY_BYTES],
     flags: u32,
-    pub value: Value,
+    pub value: PmixValue,
 }
 
 #[repr(C)]
-pub struct Array {
+pub struct PmixDataArray {
     pub kind: u16,
     pub size: usize,
     pub items: *const c_void,
@@ -77,29 +77,31 @@ pub struct Array {
 
 /// The result of a lookup.
 #[repr(C)]
-pub struct Published {
-    pub by: Proc,
+pub struct PmixPublishedData {
+    pub by: PmixProc,
     pub key: [c_char; KEY_BYTES],
-    pub value: Value,
+    pub value: PmixValue,
 }
 
 #[repr(C)]
-pub struct App {
+pub struct PmixApp {
     pub cmd: *const c_char,
     pub argv: *const *const c_char,
     pub env: *const *const c_char,
     pub cwd: *const c_char,
     pub maxprocs: c_int,
-    pub infos: *const Info,
+    pub infos: *const PmixInfo,
     pub info_count: usize,
 }
 
-pub type Release = extern "C" fn(*mut c_void);
-pub type OnDone = extern "C" fn(c_int, *mut c_void);
-pub type OnBytes = extern "C" fn(c_int, *const u8, usize, *mut c_void, Option<Release>, *mut c_void);
-pub type OnInfos = extern "C" fn(c_int, *const Info, usize, *mut c_void, Option<Release>, *mut c_void);
-pub type OnFound = extern "C" fn(c_int, *const Published, usize, *mut c_void);
-pub type OnSpawned = extern "C" fn(c_int, *const c_char, *mut c_void);
+pub type PmixReleaseCallback = extern "C" fn(*mut c_void);
+pub type PmixOpCallback = extern "C" fn(c_int, *mut c_void);
+pub type PmixModexCallback =
+    extern "C" fn(c_int, *const u8, usize, *mut c_void, Option<PmixReleaseCallback>, *mut c_void);
+pub type PmixInfoCallback =
+    extern "C" fn(c_int, *const PmixInfo, usize, *mut c_void, Option<PmixReleaseCallback>, *mut c_void);
+pub type PmixLookupCallback = extern "C" fn(c_int, *const PmixPublishedData, usize, *mut c_void);
+pub type PmixSpawnCallback = extern "C" fn(c_int, *const c_char, *mut c_void);
 
 /// Copies a C string into a fixed-size array, truncating it if necessary.
 pub fn characters<const N: usize>(text: &[u8]) -> [c_char; N] {
@@ -110,30 +112,30 @@ pub fn characters<const N: usize>(text: &[u8]) -> [c_char; N] {
     all
 }
 
-fn text_of(characters: &[c_char]) -> Vec<u8> {
+fn from_c_array(characters: &[c_char]) -> Vec<u8> {
     characters.iter().take_while(|byte| **byte != 0).map(|byte| *byte as u8).collect()
 }
 
-impl Proc {
+impl PmixProc {
     /// `job` is the namespace of the job's own ranks; that of a spawned world has its number added.
     pub fn new(job: &str, Member { world, rank }: Member) -> Self {
-        let nspace = if world == JOB { job.to_owned() } else { format!("{job}-{world}") };
+        let nspace = if world == JOB_WORLD { job.to_owned() } else { format!("{job}-{world}") };
         Self { nspace: characters(nspace.as_bytes()), rank }
     }
 
     /// Converts to a world and rank; `None` for a process of another job.
     pub fn member(&self, job: &str) -> Option<Member> {
-        let world = match String::from_utf8(text_of(&self.nspace)).ok()?.strip_prefix(job)? {
-            "" => JOB,
+        let world = match String::from_utf8(from_c_array(&self.nspace)).ok()?.strip_prefix(job)? {
+            "" => JOB_WORLD,
             number => number.strip_prefix('-')?.parse().ok()?,
         };
         Some(Member { world, rank: self.rank })
     }
 }
 
-impl Value {
-    pub fn new(kind: u16, set: impl FnOnce(&mut Data)) -> Self {
-        let mut data = Data { all: [0; 3] };
+impl PmixValue {
+    pub fn new(kind: u16, set: impl FnOnce(&mut PmixValueData)) -> Self {
+        let mut data = PmixValueData { all: [0; 3] };
         set(&mut data);
         Self { kind, data }
     }
@@ -154,9 +156,9 @@ impl Value {
     }
 }
 
-impl Info {
-    pub fn new(key: &str, kind: u16, set: impl FnOnce(&mut Data)) -> Self {
-        Self { key: characters(key.as_bytes()), flags: 0, value: Value::new(kind, set) }
+impl PmixInfo {
+    pub fn new(key: &str, kind: u16, set: impl FnOnce(&mut PmixValueData)) -> Self {
+        Self { key: characters(key.as_bytes()), flags: 0, value: PmixValue::new(kind, set) }
     }
 
     pub fn text(key: &str, text: &CStr) -> Self {
@@ -168,11 +170,11 @@ impl Info {
     }
 
     pub fn key(&self) -> Vec<u8> {
-        text_of(&self.key)
+        from_c_array(&self.key)
     }
 }
 
-pub fn find<'a>(infos: &'a [Info], key: &str) -> Option<&'a Value> {
+pub fn find_info<'a>(infos: &'a [PmixInfo], key: &str) -> Option<&'a PmixValue> {
     infos.iter().find(|info| info.key() == key.as_bytes()).map(|info| &info.value)
 }
 
@@ -209,17 +211,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn structs_are_laid_out_as_the_headers_have_them() {
-        assert_eq!((size_of::<Proc>(), size_of::<Value>(), size_of::<Info>()), (260, 32, 552));
-        assert_eq!((std::mem::offset_of!(Info, value), std::mem::offset_of!(Value, data)), (520, 8));
-        assert_eq!((size_of::<Published>(), size_of::<App>()), (808, 56));
+    fn struct_layouts_match_pmix_headers() {
+        assert_eq!((size_of::<PmixProc>(), size_of::<PmixValue>(), size_of::<PmixInfo>()), (260, 32, 552));
+        assert_eq!((std::mem::offset_of!(PmixInfo, value), std::mem::offset_of!(PmixValue, data)), (520, 8));
+        assert_eq!((size_of::<PmixPublishedData>(), size_of::<PmixApp>()), (808, 56));
     }
 
     #[test]
-    fn a_namespace_names_its_world() {
-        for member in [Member { world: JOB, rank: 3 }, Member { world: 12, rank: Member::ALL }] {
-            assert_eq!(Proc::new("dc-1", member).member("dc-1"), Some(member));
+    fn namespace_round_trips_world_number() {
+        for member in [Member { world: JOB_WORLD, rank: 3 }, Member { world: 12, rank: Member::ALL }] {
+            assert_eq!(PmixProc::new("dc-1", member).member("dc-1"), Some(member));
         }
-        assert_eq!(Proc::new("dc-12", Member { world: JOB, rank: 0 }).member("dc-1"), None);
+        assert_eq!(PmixProc::new("dc-12", Member { world: JOB_WORLD, rank: 0 }).member("dc-1"), None);
     }
 }

@@ -4,12 +4,16 @@
 #![allow(unsafe_code)]
 
 use super::abi::{
-    App, Array, BYTES, Bytes, DATA_ARRAY, ERROR, EXISTS, Info, NOT_FOUND, NOT_SUPPORTED, OnBytes, OnDone,
-    OnFound, OnInfos, OnSpawned, PROC, Proc, Published, SIZE, STRING, SUCCEEDED, SUCCESS, Value, characters,
-    find, slice, string, strings,
+    BYTES, DATA_ARRAY, ERROR, EXISTS, NOT_FOUND, NOT_SUPPORTED, PROC, PmixApp, PmixByteObject, PmixDataArray,
+    PmixInfo, PmixInfoCallback, PmixLookupCallback, PmixModexCallback, PmixOpCallback, PmixProc,
+    PmixPublishedData, PmixSpawnCallback, PmixValue, SIZE, STRING, SUCCEEDED, SUCCESS, characters, find_info,
+    slice, string, strings,
 };
-use super::protocol::{FromServer, JOB, Member, Program, Reply, Request, Spawn, encode};
-use dc_model::codec::{DecodeError, Reader, Writer};
+use super::protocol::{
+    FromPmixServer, JOB_WORLD, Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram,
+    encode,
+};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -18,46 +22,50 @@ use std::ptr::{null, null_mut};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 /// The size of the callback table: more entries than any libpmix version has.
-pub const FUNCTIONS: usize = 64;
+pub const CALLBACK_TABLE_LEN: usize = 64;
 const GROUP_CONSTRUCT: c_int = 0;
 const PERSIST_FIRST_READ: u8 = 1;
 const GROUP_DATA: &str = "pmix.grp.endpt";
 
 /// The library's function that completes a call.
-enum Completion {
-    Done(OnDone),
-    Bytes(OnBytes),
-    Lookup(OnFound, Vec<u8>),
-    Spawn(OnSpawned),
-    Group(OnInfos, Vec<Proc>),
+enum PmixCompletion {
+    Done(PmixOpCallback),
+    Bytes(PmixModexCallback),
+    Lookup(PmixLookupCallback, Vec<u8>),
+    Spawn(PmixSpawnCallback),
+    Group(PmixInfoCallback, Vec<PmixProc>),
 }
 
 /// Data shared with the library's threads.
-struct Shared {
+struct PmixCallbackState {
     nspace: String,
     node: u32,
     socket: Mutex<UnixStream>,
-    open: Mutex<Open>,
+    pending: Mutex<PendingPmixCalls>,
 }
 
 /// The calls that wait for a reply, by ticket, each with the argument of its completion.
 #[derive(Default)]
-struct Open {
+struct PendingPmixCalls {
     last_ticket: u32,
-    calls: BTreeMap<u32, (Completion, usize)>,
+    calls: BTreeMap<u32, (PmixCompletion, usize)>,
 }
 
-static SHARED: OnceLock<Shared> = OnceLock::new();
+static SHARED: OnceLock<PmixCallbackState> = OnceLock::new();
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Initializes the shared state, and returns the callback table for `PMIx_server_init`.
-pub fn begin(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; FUNCTIONS] {
-    let _ =
-        SHARED.set(Shared { nspace: nspace.to_owned(), node, socket: socket.into(), open: Mutex::default() });
-    let mut functions = [null(); FUNCTIONS];
+pub fn init_callbacks(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; CALLBACK_TABLE_LEN] {
+    let _ = SHARED.set(PmixCallbackState {
+        nspace: nspace.to_owned(),
+        node,
+        socket: socket.into(),
+        pending: Mutex::default(),
+    });
+    let mut functions = [null(); CALLBACK_TABLE_LEN];
     functions[..11].copy_from_slice(&[
         on_connected as *const c_void,
         on_finalized as _,
@@ -77,7 +85,7 @@ pub fn begin(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; FUN
 
 /// Sends a message to the starter, blocking until it is in the socket: the starter reads it before it evaluates a
 /// rank's exit.
-pub fn tell(message: &FromServer) {
+pub fn send_to_starter(message: &FromPmixServer) {
     if let Some(shared) = SHARED.get() {
         // Fails if the starter is gone, which needs no answer.
         let _ = lock(&shared.socket).write_all(&encode(message));
@@ -88,123 +96,139 @@ fn nspace() -> &'static str {
     SHARED.get().map_or("", |shared| &shared.nspace)
 }
 
-fn member(who: &Proc) -> Option<Member> {
+fn member(who: &PmixProc) -> Option<Member> {
     who.member(nspace())
 }
 
-fn ask(completion: Completion, with: *mut c_void, message: impl FnOnce(u32) -> FromServer) -> c_int {
+fn start_call(
+    completion: PmixCompletion,
+    callback_data: *mut c_void,
+    message: impl FnOnce(u32) -> FromPmixServer,
+) -> c_int {
     let Some(shared) = SHARED.get() else { return ERROR };
-    let mut open = lock(&shared.open);
+    let mut open = lock(&shared.pending);
     let ticket = open.last_ticket.wrapping_add(1);
     open.last_ticket = ticket;
-    open.calls.insert(ticket, (completion, with as usize));
+    open.calls.insert(ticket, (completion, callback_data as usize));
     drop(open);
-    tell(&message(ticket));
+    send_to_starter(&message(ticket));
     SUCCESS
 }
 
-fn request(completion: Completion, with: *mut c_void, request: Request) -> c_int {
-    ask(completion, with, |ticket| FromServer::Request { ticket, request })
+fn request(completion: PmixCompletion, callback_data: *mut c_void, request: MpiServiceRequest) -> c_int {
+    start_call(completion, callback_data, |ticket| FromPmixServer::MpiServiceRequest { ticket, request })
 }
 
-fn members(procs: &[Proc]) -> Option<Vec<Member>> {
+fn members(procs: &[PmixProc]) -> Option<Vec<Member>> {
     procs.iter().map(member).collect()
 }
 
-extern "C" fn on_connected(who: &Proc) -> c_int {
-    member(who).into_iter().for_each(|who| tell(&FromServer::Connected(who)));
+extern "C" fn on_connected(who: &PmixProc) -> c_int {
+    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Connected(who)));
     SUCCEEDED
 }
 
-extern "C" fn on_finalized(who: &Proc) -> c_int {
-    member(who).into_iter().for_each(|who| tell(&FromServer::Finalized(who)));
+extern "C" fn on_finalized(who: &PmixProc) -> c_int {
+    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Finalized(who)));
     SUCCEEDED
 }
 
 /// The aborting rank waits for an answer, but is killed before it gets one.
-extern "C" fn on_abort(who: &Proc, _: *mut c_void, code: c_int) -> c_int {
-    member(who).into_iter().for_each(|who| tell(&FromServer::Aborted { who, code }));
+extern "C" fn on_abort(who: &PmixProc, _: *mut c_void, code: c_int) -> c_int {
+    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Aborted { who, code }));
     SUCCESS
 }
 
 extern "C" fn on_fence(
-    procs: *const Proc,
+    procs: *const PmixProc,
     count: usize,
-    _: *const Info,
+    _: *const PmixInfo,
     _: usize,
     data: *const u8,
     len: usize,
-    done: OnBytes,
-    with: *mut c_void,
+    done: PmixModexCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: the library gives arrays with their lengths.
     let (procs, bytes) = unsafe { (slice(procs, count), slice(data, len).to_vec()) };
     let Some(members) = members(procs) else { return NOT_FOUND };
     let name = String::new();
-    ask(Completion::Bytes(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
+    start_call(PmixCompletion::Bytes(done), callback_data, |ticket| FromPmixServer::Collective {
+        ticket,
+        name,
+        members,
+        bytes,
+    })
 }
 
 /// Handles connect and disconnect: both only wait for all members.
 extern "C" fn on_connect(
-    procs: *const Proc,
+    procs: *const PmixProc,
     count: usize,
-    _: *const Info,
+    _: *const PmixInfo,
     _: usize,
-    done: OnDone,
-    with: *mut c_void,
+    done: PmixOpCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix passes `count` processes.
     let Some(members) = members(unsafe { slice(procs, count) }) else { return NOT_FOUND };
     let (name, bytes) = ("connect".to_owned(), Vec::new());
-    ask(Completion::Done(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
+    start_call(PmixCompletion::Done(done), callback_data, |ticket| FromPmixServer::Collective {
+        ticket,
+        name,
+        members,
+        bytes,
+    })
 }
 
 /// Constructs a communicator of MPI sessions, which needs a unique number: each node proposes one.
 extern "C" fn on_group(
     operation: c_int,
     name: *const c_char,
-    procs: *const Proc,
+    procs: *const PmixProc,
     count: usize,
-    infos: *const Info,
+    infos: *const PmixInfo,
     info_count: usize,
-    done: OnInfos,
-    with: *mut c_void,
+    done: PmixInfoCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     if operation != GROUP_CONSTRUCT {
         return SUCCEEDED;
     }
     // SAFETY: arrays come with their lengths; the name and the values are the library's.
     let (name, procs, data) = unsafe {
-        let data = find(slice(infos, info_count), GROUP_DATA).and_then(|value| value.bytes());
+        let data = find_info(slice(infos, info_count), GROUP_DATA).and_then(|value| value.bytes());
         (string(name), slice(procs, count), data.unwrap_or_default())
     };
     let (Some(members), Some(shared)) = (members(procs), SHARED.get()) else { return NOT_FOUND };
-    ask(Completion::Group(done, procs.to_vec()), with, |ticket| {
-        let mut w = Writer::new();
+    start_call(PmixCompletion::Group(done, procs.to_vec()), callback_data, |ticket| {
+        let mut w = ByteWriter::new();
         w.u64((u64::from(shared.node) + 1) << 32 | u64::from(ticket));
         w.bytes(&data);
         let name = format!("group {}", name.escape_ascii());
-        FromServer::Collective { ticket, name, members, bytes: w.bytes }
+        FromPmixServer::Collective { ticket, name, members, bytes: w.bytes }
     })
 }
 
 extern "C" fn on_addresses_wanted(
-    of: &Proc,
-    _: *const Info,
+    of: &PmixProc,
+    _: *const PmixInfo,
     _: usize,
-    done: OnBytes,
-    with: *mut c_void,
+    done: PmixModexCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
-    member(of).map_or(NOT_FOUND, |of| request(Completion::Bytes(done), with, Request::Addresses(of)))
+    member(of).map_or(NOT_FOUND, |of| {
+        request(PmixCompletion::Bytes(done), callback_data, MpiServiceRequest::Addresses(of))
+    })
 }
 
 /// Publishes a name; the stored value starts with its type. MPI libraries publish one name at a time.
 extern "C" fn on_publish(
-    _: &Proc,
-    infos: *const Info,
+    _: &PmixProc,
+    infos: *const PmixInfo,
     count: usize,
-    done: OnDone,
-    with: *mut c_void,
+    done: PmixOpCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix passes `count` infos.
     let infos = unsafe { slice(infos, count) };
@@ -212,55 +236,63 @@ extern "C" fn on_publish(
     let (Some(info), None) = (names.next(), names.next()) else { return NOT_SUPPORTED };
     // SAFETY: the values are the library's; a persistence is one byte.
     let (bytes, is_once) = unsafe {
-        let is_once = find(infos, "pmix.persist").is_some_and(|it| it.data.byte == PERSIST_FIRST_READ);
+        let is_once = find_info(infos, "pmix.persist").is_some_and(|it| it.data.byte == PERSIST_FIRST_READ);
         (info.value.bytes(), is_once)
     };
     let Some(bytes) = bytes else { return NOT_SUPPORTED };
     let value = [&[info.value.kind as u8], &bytes[..]].concat();
-    request(Completion::Done(done), with, Request::Publish { name: info.key(), value, is_once })
+    request(
+        PmixCompletion::Done(done),
+        callback_data,
+        MpiServiceRequest::Publish { name: info.key(), value, is_once },
+    )
 }
 
 extern "C" fn on_lookup(
-    _: &Proc,
+    _: &PmixProc,
     names: *const *const c_char,
-    infos: *const Info,
+    infos: *const PmixInfo,
     count: usize,
-    done: OnFound,
-    with: *mut c_void,
+    done: PmixLookupCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: arrays come with their lengths; the names end with null.
     let (names, infos) = unsafe { (strings(names), slice(infos, count)) };
     let Ok([name]) = <[_; 1]>::try_from(names) else { return NOT_SUPPORTED };
-    let waits = find(infos, "pmix.wait").is_some();
-    request(Completion::Lookup(done, name.clone()), with, Request::Lookup { name, waits })
+    let waits = find_info(infos, "pmix.wait").is_some();
+    request(
+        PmixCompletion::Lookup(done, name.clone()),
+        callback_data,
+        MpiServiceRequest::Lookup { name, waits },
+    )
 }
 
 extern "C" fn on_unpublish(
-    _: &Proc,
+    _: &PmixProc,
     names: *const *const c_char,
-    _: *const Info,
+    _: *const PmixInfo,
     _: usize,
-    done: OnDone,
-    with: *mut c_void,
+    done: PmixOpCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix ends the names with null.
     let Ok([name]) = <[_; 1]>::try_from(unsafe { strings(names) }) else { return NOT_SUPPORTED };
-    request(Completion::Done(done), with, Request::Unpublish { name })
+    request(PmixCompletion::Done(done), callback_data, MpiServiceRequest::Unpublish { name })
 }
 
 extern "C" fn on_spawn(
-    _: &Proc,
-    infos: *const Info,
+    _: &PmixProc,
+    infos: *const PmixInfo,
     info_count: usize,
-    apps: *const App,
+    apps: *const PmixApp,
     count: usize,
-    done: OnSpawned,
-    with: *mut c_void,
+    done: PmixSpawnCallback,
+    callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: arrays come with their lengths; a program's lists end with null.
     let spawn = unsafe {
-        let text = |infos: &[Info], key: &str| find(infos, key).and_then(|value| value.bytes());
-        let program = |app: &App| Program {
+        let text = |infos: &[PmixInfo], key: &str| find_info(infos, key).and_then(|value| value.bytes());
+        let program = |app: &PmixApp| SpawnProgram {
             name: string(app.cmd),
             args: strings(app.argv).into_iter().skip(1).collect(),
             count: u32::try_from(app.maxprocs).unwrap_or(0),
@@ -268,18 +300,18 @@ extern "C" fn on_spawn(
             directory: text(slice(app.infos, app.info_count), "pmix.wdir").unwrap_or_else(|| string(app.cwd)),
             path: Vec::new(),
         };
-        Spawn {
+        MpiSpawnRequest {
             programs: slice(apps, count).iter().map(program).collect(),
             values: Vec::new(),
             // Since version 5 Open MPI names itself "ompi5".
             strands_others: text(slice(infos, info_count), "pmix.pers").is_none_or(|name| name == b"ompi"),
         }
     };
-    request(Completion::Spawn(done), with, Request::Spawn(spawn))
+    request(PmixCompletion::Spawn(done), callback_data, MpiServiceRequest::MpiSpawnRequest(spawn))
 }
 
 /// Lends a value to libpmix, which calls the returned function with the pointer once it has finished with it.
-fn lend<T>(value: Box<T>) -> (Option<super::abi::Release>, *mut c_void) {
+fn lend<T>(value: Box<T>) -> (Option<super::abi::PmixReleaseCallback>, *mut c_void) {
     extern "C" fn release<T>(value: *mut c_void) {
         // SAFETY: made below, and given back once.
         drop(unsafe { Box::from_raw(value.cast::<T>()) });
@@ -288,8 +320,8 @@ fn lend<T>(value: Box<T>) -> (Option<super::abi::Release>, *mut c_void) {
 }
 
 /// The first node's proposal for a group's number, and the data of all nodes.
-fn group_of(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
-    let (r, mut number, mut data) = (&mut Reader::new(parts), None, Vec::new());
+fn decode_group(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
+    let (r, mut number, mut data) = (&mut ByteReader::new(parts), None, Vec::new());
     while !r.rest().is_empty() {
         number.get_or_insert(r.u64()?);
         data.extend_from_slice(r.bytes()?);
@@ -297,56 +329,57 @@ fn group_of(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
     Ok((number.unwrap_or_default(), data))
 }
 
-pub fn complete(ticket: u32, reply: Reply) {
-    let call = SHARED.get().and_then(|shared| lock(&shared.open).calls.remove(&ticket));
-    let Some((completion, with)) = call else { return };
-    let with = with as *mut c_void;
+pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
+    let call = SHARED.get().and_then(|shared| lock(&shared.pending).calls.remove(&ticket));
+    let Some((completion, callback_data)) = call else { return };
+    let callback_data = callback_data as *mut c_void;
     let (status, mut bytes, world) = match reply {
-        Reply::Done(bytes) => (SUCCESS, bytes, JOB),
-        Reply::Spawned(world) => (SUCCESS, Vec::new(), world),
-        Reply::NotFound => (NOT_FOUND, Vec::new(), JOB),
-        Reply::Exists => (EXISTS, Vec::new(), JOB),
-        Reply::Failed => (ERROR, Vec::new(), JOB),
+        MpiServiceReply::Done(bytes) => (SUCCESS, bytes, JOB_WORLD),
+        MpiServiceReply::Spawned(world) => (SUCCESS, Vec::new(), world),
+        MpiServiceReply::NotFound => (NOT_FOUND, Vec::new(), JOB_WORLD),
+        MpiServiceReply::Exists => (EXISTS, Vec::new(), JOB_WORLD),
+        MpiServiceReply::Failed => (ERROR, Vec::new(), JOB_WORLD),
     };
-    let first = Proc::new(nspace(), Member { world, rank: 0 });
+    let first = PmixProc::new(nspace(), Member { world, rank: 0 });
     match completion {
-        Completion::Done(done) => done(status, with),
-        Completion::Spawn(done) => {
-            done(status, if status == SUCCESS { first.nspace.as_ptr() } else { null() }, with)
+        PmixCompletion::Done(done) => done(status, callback_data),
+        PmixCompletion::Spawn(done) => {
+            done(status, if status == SUCCESS { first.nspace.as_ptr() } else { null() }, callback_data)
         }
-        Completion::Bytes(done) => {
+        PmixCompletion::Bytes(done) => {
             let (start, len) = (bytes.as_ptr(), bytes.len());
             let (release, lent) = lend(Box::new(bytes));
-            done(status, if len == 0 { null() } else { start }, len, with, release, lent);
+            done(status, if len == 0 { null() } else { start }, len, callback_data, release, lent);
         }
-        Completion::Lookup(done, _) if bytes.is_empty() => done(status, null(), 0, with),
-        Completion::Lookup(done, name) => {
+        PmixCompletion::Lookup(done, _) if bytes.is_empty() => done(status, null(), 0, callback_data),
+        PmixCompletion::Lookup(done, name) => {
             let (kind, len) = (u16::from(bytes.remove(0)), bytes.len());
             bytes.push(0);
             // A string has its pointer in the same place.
-            let value = Value::new(if kind == STRING { STRING } else { BYTES }, |data| {
-                data.bytes = Bytes { start: bytes.as_ptr(), len };
+            let value = PmixValue::new(if kind == STRING { STRING } else { BYTES }, |data| {
+                data.bytes = PmixByteObject { start: bytes.as_ptr(), len };
             });
-            done(status, &Published { by: first, key: characters(&name), value }, 1, with);
+            done(status, &PmixPublishedData { by: first, key: characters(&name), value }, 1, callback_data);
         }
-        Completion::Group(done, procs) => {
-            let (SUCCESS, Ok((number, data))) = (status, group_of(&bytes)) else {
-                return done(ERROR, null(), 0, with, None, null_mut());
+        PmixCompletion::Group(done, procs) => {
+            let (SUCCESS, Ok((number, data))) = (status, decode_group(&bytes)) else {
+                return done(ERROR, null(), 0, callback_data, None, null_mut());
             };
-            let members = Box::new(Array { kind: PROC, size: procs.len(), items: procs.as_ptr().cast() });
+            let members =
+                Box::new(PmixDataArray { kind: PROC, size: procs.len(), items: procs.as_ptr().cast() });
             let mut infos = vec![
-                Info::new("pmix.grp.ctxid", SIZE, |it| it.size = number as usize),
-                Info::new("pmix.grp.mbrs", DATA_ARRAY, |it| it.array = &raw const *members),
+                PmixInfo::new("pmix.grp.ctxid", SIZE, |it| it.size = number as usize),
+                PmixInfo::new("pmix.grp.mbrs", DATA_ARRAY, |it| it.array = &raw const *members),
             ];
             if !data.is_empty() {
                 // The library frees these bytes, with the C allocator that Rust uses too.
                 let data = data.leak();
-                let bytes = Bytes { start: data.as_ptr(), len: data.len() };
-                infos.push(Info::new(GROUP_DATA, BYTES, |it| it.bytes = bytes));
+                let bytes = PmixByteObject { start: data.as_ptr(), len: data.len() };
+                infos.push(PmixInfo::new(GROUP_DATA, BYTES, |it| it.bytes = bytes));
             }
             let (start, count) = (infos.as_ptr(), infos.len());
             let (release, lent) = lend(Box::new((infos, members, procs)));
-            done(SUCCESS, start, count, with, release, lent);
+            done(SUCCESS, start, count, callback_data, release, lent);
         }
     }
 }

@@ -4,12 +4,13 @@
 #![allow(unsafe_code)]
 
 use super::abi::{
-    Array, DATA_ARRAY, INFO, Info, OnDone, PROC_RANK, Proc, SUCCEEDED, SUCCESS, UINT16, slice, strings,
+    DATA_ARRAY, INFO, PROC_RANK, PmixDataArray, PmixInfo, PmixOpCallback, PmixProc, SUCCEEDED, SUCCESS,
+    UINT16, slice, strings,
 };
-use super::calls::{self, FUNCTIONS};
+use super::calls::{self, CALLBACK_TABLE_LEN};
 use super::locality;
-use super::protocol::{Begin, FromServer, Member, Reply, SESSION, World};
-use dc_domain::file::library::{LoadError, open};
+use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
+use dc_domain::file::library::{LibraryLoadError, open};
 use nix::libc::{self, c_char, c_int, c_void};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};
@@ -23,27 +24,40 @@ const VERSION_MIN: u32 = 3;
 /// The prefix of a list that is not encoded otherwise (since version 4).
 const PLAIN_LIST: &str = "raw:";
 
-type Init = unsafe extern "C" fn(*const [*const c_void; FUNCTIONS], *const Info, usize) -> c_int;
-type Version = unsafe extern "C" fn() -> *const c_char;
-type Generate = unsafe extern "C" fn(*const c_char, *mut *mut c_char) -> c_int;
-type RegisterWorld =
-    unsafe extern "C" fn(*const c_char, c_int, *const Info, usize, Option<OnDone>, *mut c_void) -> c_int;
-type RegisterRank =
-    unsafe extern "C" fn(*const Proc, u32, u32, *mut c_void, Option<OnDone>, *mut c_void) -> c_int;
-type SetupFork = unsafe extern "C" fn(*const Proc, *mut *const *const c_char) -> c_int;
-type OnAddresses = extern "C" fn(c_int, *const u8, usize, Box<Member>);
-type Addresses = unsafe extern "C" fn(*const Proc, OnAddresses, Box<Member>) -> c_int;
+type PmixInitFn =
+    unsafe extern "C" fn(*const [*const c_void; CALLBACK_TABLE_LEN], *const PmixInfo, usize) -> c_int;
+type PmixVersionFn = unsafe extern "C" fn() -> *const c_char;
+type PmixGenerateFn = unsafe extern "C" fn(*const c_char, *mut *mut c_char) -> c_int;
+type PmixRegisterNspaceFn = unsafe extern "C" fn(
+    *const c_char,
+    c_int,
+    *const PmixInfo,
+    usize,
+    Option<PmixOpCallback>,
+    *mut c_void,
+) -> c_int;
+type PmixRegisterClientFn = unsafe extern "C" fn(
+    *const PmixProc,
+    u32,
+    u32,
+    *mut c_void,
+    Option<PmixOpCallback>,
+    *mut c_void,
+) -> c_int;
+type PmixSetupForkFn = unsafe extern "C" fn(*const PmixProc, *mut *const *const c_char) -> c_int;
+type PmixDmodexCallback = extern "C" fn(c_int, *const u8, usize, Box<Member>);
+type PmixDmodexRequestFn = unsafe extern "C" fn(*const PmixProc, PmixDmodexCallback, Box<Member>) -> c_int;
 
 /// The loaded and initialized libpmix.
-pub struct Library {
-    job: Begin,
+pub struct PmixLibrary {
+    job: PmixJobInfo,
     session: CString,
-    regex: Generate,
-    ppn: Generate,
-    register_world: RegisterWorld,
-    register_rank: RegisterRank,
-    setup_fork: SetupFork,
-    addresses: Addresses,
+    regex: PmixGenerateFn,
+    ppn: PmixGenerateFn,
+    register_world: PmixRegisterNspaceFn,
+    register_rank: PmixRegisterClientFn,
+    setup_fork: PmixSetupForkFn,
+    addresses: PmixDmodexRequestFn,
 }
 
 fn c_string(bytes: &[u8]) -> Result<CString, String> {
@@ -58,7 +72,7 @@ fn check(what: &str, status: c_int) -> Result<(), String> {
 }
 
 /// The library's encoding of a list of hosts, or of their ranks.
-fn encoded(generate: Generate, list: &[u8]) -> Result<CString, String> {
+fn encode_list(generate: PmixGenerateFn, list: &[u8]) -> Result<CString, String> {
     let (text, mut made) = (c_string(list)?, null_mut());
     // SAFETY: the function takes a C string, and makes one.
     let made = unsafe {
@@ -78,8 +92,8 @@ fn load(own: &[u8]) -> Result<*mut c_void, String> {
     for file in [own, LIBRARY.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
         match open(Path::new(OsStr::from_bytes(file)), libc::RTLD_GLOBAL) {
             Ok(handle) => return Ok(handle),
-            Err(LoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
-            Err(LoadError::NotFound) => {}
+            Err(LibraryLoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
+            Err(LibraryLoadError::NotFound) => {}
         }
     }
     let name = LIBRARY.to_string_lossy();
@@ -87,9 +101,9 @@ fn load(own: &[u8]) -> Result<*mut c_void, String> {
         .map_or(format!("{name} is not installed"), |reason| format!("{name} cannot be loaded: {reason}")))
 }
 
-impl Library {
-    pub fn begin(job: Begin, socket: UnixStream) -> Result<Self, String> {
-        let functions = calls::begin(&job.nspace, job.node, socket);
+impl PmixLibrary {
+    pub fn init(job: PmixJobInfo, socket: UnixStream) -> Result<Self, String> {
+        let functions = calls::init_callbacks(&job.nspace, job.node, socket);
         let handle = load(&job.library)?;
         let find = |name: &CStr| {
             // SAFETY: the library is open.
@@ -100,7 +114,7 @@ impl Library {
         let host = c_string(job.hosts.get(job.node as usize).map_or(&b"localhost"[..], |host| host))?;
         // SAFETY: the types are those of the library's headers; strings and structs outlive the calls that take them.
         unsafe {
-            let version: Version = std::mem::transmute(find(c"PMIx_Get_version")?);
+            let version: PmixVersionFn = std::mem::transmute(find(c"PMIx_Get_version")?);
             let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
             let major =
                 version.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok());
@@ -109,26 +123,28 @@ impl Library {
                     "libpmix says that it is {version}, and dc needs version {VERSION_MIN} or later"
                 ));
             }
-            let init: Init = std::mem::transmute(find(c"PMIx_server_init")?);
+            let init: PmixInitFn = std::mem::transmute(find(c"PMIx_server_init")?);
             let settings = [
-                Info::text("pmix.srvr.tmpdir", &directory),
-                Info::text("pmix.sys.tmpdir", &directory),
-                Info::text("pmix.hname", &host),
+                PmixInfo::text("pmix.srvr.tmpdir", &directory),
+                PmixInfo::text("pmix.sys.tmpdir", &directory),
+                PmixInfo::text("pmix.hname", &host),
             ];
             check("PMIx_server_init", init(&raw const functions, settings.as_ptr(), settings.len()))?;
-            let regex: Generate = std::mem::transmute(find(c"PMIx_generate_regex")?);
-            let ppn: Generate = std::mem::transmute(find(c"PMIx_generate_ppn")?);
-            let register_world: RegisterWorld = std::mem::transmute(find(c"PMIx_server_register_nspace")?);
-            let register_rank: RegisterRank = std::mem::transmute(find(c"PMIx_server_register_client")?);
-            let setup_fork: SetupFork = std::mem::transmute(find(c"PMIx_server_setup_fork")?);
-            let addresses: Addresses = std::mem::transmute(find(c"PMIx_server_dmodex_request")?);
-            let session = c_string(job.directory.join(SESSION).as_os_str().as_bytes())?;
+            let regex: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_regex")?);
+            let ppn: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_ppn")?);
+            let register_world: PmixRegisterNspaceFn =
+                std::mem::transmute(find(c"PMIx_server_register_nspace")?);
+            let register_rank: PmixRegisterClientFn =
+                std::mem::transmute(find(c"PMIx_server_register_client")?);
+            let setup_fork: PmixSetupForkFn = std::mem::transmute(find(c"PMIx_server_setup_fork")?);
+            let addresses: PmixDmodexRequestFn = std::mem::transmute(find(c"PMIx_server_dmodex_request")?);
+            let session = c_string(job.directory.join(SESSION_DIR).as_os_str().as_bytes())?;
             Ok(Self { job, session, regex, ppn, register_world, register_rank, setup_fork, addresses })
         }
     }
 
     /// Registers a world, also on nodes without its ranks. Returns the variables of each rank on this node.
-    pub fn register(&self, world: &World) -> Result<Vec<Vec<Vec<u8>>>, String> {
+    pub fn register(&self, world: &PmixWorldInfo) -> Result<Vec<Vec<Vec<u8>>>, String> {
         let ranks_of = |node: u32| {
             let ranks = (0u32..).zip(&world.nodes).filter(move |(_, of)| **of == node);
             ranks.map(|(rank, _)| rank)
@@ -137,30 +153,34 @@ impl Library {
         let list = |node: &u32| ranks_of(*node).map(|rank| rank.to_string()).collect::<Vec<_>>().join(",");
         let hosts: Vec<_> =
             used.iter().filter_map(|node| self.job.hosts.get(*node as usize).cloned()).collect();
-        let hosts = encoded(self.regex, &hosts.join(&b','))?;
-        let places = encoded(self.ppn, used.iter().map(list).collect::<Vec<_>>().join(";").as_bytes())?;
+        let hosts = encode_list(self.regex, &hosts.join(&b','))?;
+        let places = encode_list(self.ppn, used.iter().map(list).collect::<Vec<_>>().join(";").as_bytes())?;
         let bindings = world.here.iter().map(|(_, cpus)| {
-            let locality = locality::of(Path::new(locality::CPUS), cpus)?;
+            let locality = locality::locality_string(Path::new(locality::SYSFS_CPU_DIR), cpus)?;
             Some([CString::new(locality).ok()?, CString::new(format!("hwloc:{cpus}")).ok()?])
         });
         let bindings: Vec<_> = bindings.collect();
-        let data = self.data_of_ranks(world, &used, &bindings);
-        let array = |data: &Vec<Info>| Array { kind: INFO, size: data.len(), items: data.as_ptr().cast() };
-        let arrays: Vec<Array> = data.iter().map(array).collect();
+        let data = self.rank_infos(world, &used, &bindings);
+        let array = |data: &Vec<PmixInfo>| PmixDataArray {
+            kind: INFO,
+            size: data.len(),
+            items: data.as_ptr().cast(),
+        };
+        let arrays: Vec<PmixDataArray> = data.iter().map(array).collect();
         let mut infos = vec![
-            Info::text("pmix.nmap", &hosts),
-            Info::text("pmix.pmap", &places),
-            Info::number("pmix.job.size", world.nodes.len() as u32),
-            Info::number("pmix.univ.size", world.universe),
-            Info::number("pmix.max.size", world.universe),
-            Info::number("pmix.local.size", world.here.len() as u32),
+            PmixInfo::text("pmix.nmap", &hosts),
+            PmixInfo::text("pmix.pmap", &places),
+            PmixInfo::number("pmix.job.size", world.nodes.len() as u32),
+            PmixInfo::number("pmix.univ.size", world.universe),
+            PmixInfo::number("pmix.max.size", world.universe),
+            PmixInfo::number("pmix.local.size", world.here.len() as u32),
             // Otherwise Open MPI 5 creates a session directory elsewhere, and leaves it behind.
-            Info::text("pmix.tmpdir", &self.session),
+            PmixInfo::text("pmix.tmpdir", &self.session),
         ];
         infos.extend(
-            arrays.iter().map(|array| Info::new("pmix.pdata", DATA_ARRAY, |data| data.array = array)),
+            arrays.iter().map(|array| PmixInfo::new("pmix.pdata", DATA_ARRAY, |data| data.array = array)),
         );
-        let process = |rank| Proc::new(&self.job.nspace, Member { world: world.number, rank });
+        let process = |rank| PmixProc::new(&self.job.nspace, Member { world: world.number, rank });
         let (first, here) = (process(0), world.here.len() as c_int);
         // SAFETY: strings and structs outlive the call.
         let status = unsafe {
@@ -168,7 +188,7 @@ impl Library {
         };
         check("PMIx_server_register_nspace", status)?;
         let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        let register = |who: Proc| {
+        let register = |who: PmixProc| {
             let mut environment = std::ptr::null();
             // SAFETY: as above; the library makes a list that ends with null.
             unsafe {
@@ -183,28 +203,33 @@ impl Library {
 
     /// The data of each rank, starting with its number. If any is given, libpmix does not derive the ranks' nodes and
     /// local ranks itself.
-    fn data_of_ranks(
+    fn rank_infos(
         &self,
-        world: &World,
+        world: &PmixWorldInfo,
         used: &[u32],
         bindings: &[Option<[CString; 2]>],
-    ) -> Vec<Vec<Info>> {
-        let mut seats = vec![0u16; used.len()];
+    ) -> Vec<Vec<PmixInfo>> {
+        let mut slots = vec![0u16; used.len()];
         let of_rank = |(rank, node): (u32, &u32)| {
             let index = used.partition_point(|other| other < node);
-            let seat = seats[index];
-            seats[index] = seat.wrapping_add(1);
+            let slot = slots[index];
+            slots[index] = slot.wrapping_add(1);
             let mut data = vec![
-                Info::new("pmix.rank", PROC_RANK, |data| data.number = rank),
-                Info::number("pmix.nodeid", index as u32),
-                Info::new("pmix.lrank", UINT16, |data| data.short = seat),
-                Info::new("pmix.nrank", UINT16, |data| data.short = seat),
+                PmixInfo::new("pmix.rank", PROC_RANK, |data| data.number = rank),
+                PmixInfo::number("pmix.nodeid", index as u32),
+                PmixInfo::new("pmix.lrank", UINT16, |data| data.short = slot),
+                PmixInfo::new("pmix.nrank", UINT16, |data| data.short = slot),
             ];
             if *node == self.job.node {
-                let seat = usize::from(seat);
-                data.extend(world.here.get(seat).map(|(program, _)| Info::number("pmix.appnum", *program)));
-                if let Some(Some([locality, cpus])) = bindings.get(seat) {
-                    data.extend([Info::text("pmix.locstr", locality), Info::text("pmix.cpuset", cpus)]);
+                let slot = usize::from(slot);
+                data.extend(
+                    world.here.get(slot).map(|(program, _)| PmixInfo::number("pmix.appnum", *program)),
+                );
+                if let Some(Some([locality, cpus])) = bindings.get(slot) {
+                    data.extend([
+                        PmixInfo::text("pmix.locstr", locality),
+                        PmixInfo::text("pmix.cpuset", cpus),
+                    ]);
                 }
             }
             data
@@ -217,12 +242,13 @@ impl Library {
         extern "C" fn send(status: c_int, data: *const u8, len: usize, of: Box<Member>) {
             // SAFETY: the library gives bytes with their length.
             let bytes = unsafe { slice(data, len) }.to_vec();
-            let reply = if status == SUCCESS { Reply::Done(bytes) } else { Reply::NotFound };
-            calls::tell(&FromServer::Addresses { of: *of, reply });
+            let reply =
+                if status == SUCCESS { MpiServiceReply::Done(bytes) } else { MpiServiceReply::NotFound };
+            calls::send_to_starter(&FromPmixServer::Addresses { of: *of, reply });
         }
         // SAFETY: the library copies the process, and calls `send` once if it returns a success.
-        if unsafe { (self.addresses)(&Proc::new(&self.job.nspace, of), send, Box::new(of)) } != SUCCESS {
-            calls::tell(&FromServer::Addresses { of, reply: Reply::NotFound });
+        if unsafe { (self.addresses)(&PmixProc::new(&self.job.nspace, of), send, Box::new(of)) } != SUCCESS {
+            calls::send_to_starter(&FromPmixServer::Addresses { of, reply: MpiServiceReply::NotFound });
         }
     }
 }

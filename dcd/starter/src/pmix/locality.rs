@@ -4,10 +4,10 @@
 use dc_model::CpuSet;
 use std::path::Path;
 
-pub const CPUS: &str = "/sys/devices/system/cpu";
+pub const SYSFS_CPU_DIR: &str = "/sys/devices/system/cpu";
 
 /// Open MPI's name of each level, and the file of a CPU that lists the CPUs of its object there.
-const LEVELS: [(&str, &str); 5] = [
+const TOPOLOGY_LEVELS: [(&str, &str); 5] = [
     ("SK", "topology/core_siblings_list"),
     ("L3", "cache/index3/shared_cpu_list"),
     ("L2", "cache/index2/shared_cpu_list"),
@@ -16,10 +16,10 @@ const LEVELS: [(&str, &str); 5] = [
 ];
 
 /// Builds PMIx's locality string; `None` for an unbound rank. `root` is [`SYSFS_CPU_DIR`].
-pub fn of(root: &Path, cpus: &CpuSet) -> Option<String> {
+pub fn locality_string(root: &Path, cpus: &CpuSet) -> Option<String> {
     let directory = |cpu: u32| root.join(format!("cpu{cpu}"));
     let mut levels = Vec::new();
-    for (name, file) in LEVELS {
+    for (name, file) in TOPOLOGY_LEVELS {
         let (mut objects, mut covered) = (CpuSet::new(), CpuSet::new());
         for cpu in cpus.iter() {
             if !covered.contains(cpu)
@@ -27,7 +27,7 @@ pub fn of(root: &Path, cpus: &CpuSet) -> Option<String> {
                 && let Some(shared) = CpuSet::parse(text.trim())
             {
                 objects.insert(shared.first().unwrap_or(cpu));
-                covered = covered.or(&shared);
+                covered = covered.union(&shared);
             }
         }
         levels.push((name, objects));
@@ -51,18 +51,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_named_by_their_first_cpu() {
+    fn locality_names_objects_by_first_cpu() {
         let root = tempfile::tempdir().unwrap();
         for cpu in 0..4 {
             let (directory, socket) = (root.path().join(format!("cpu{cpu}")), ["0-1", "2-3"][cpu / 2]);
             std::fs::create_dir_all(directory.join("topology")).unwrap();
             std::fs::create_dir(directory.join(format!("node{}", cpu / 2))).unwrap();
-            std::fs::write(directory.join(LEVELS[0].1), format!("{socket}\n")).unwrap();
-            std::fs::write(directory.join(LEVELS[4].1), format!("{cpu}\n")).unwrap();
+            std::fs::write(directory.join(TOPOLOGY_LEVELS[0].1), format!("{socket}\n")).unwrap();
+            std::fs::write(directory.join(TOPOLOGY_LEVELS[4].1), format!("{cpu}\n")).unwrap();
         }
-        let locality = |cpus: &str| of(root.path(), &CpuSet::parse(cpus).unwrap()).unwrap();
+        let locality = |cpus: &str| locality_string(root.path(), &CpuSet::parse(cpus).unwrap()).unwrap();
         assert_eq!(locality("3"), "SK2:CR3:HT3:NM1");
         assert_eq!(locality("1-2"), "SK0,2:CR1,2:HT1,2:NM0,1");
-        assert_eq!(of(root.path(), &CpuSet::new()), None);
+        assert_eq!(locality_string(root.path(), &CpuSet::new()), None);
     }
 }

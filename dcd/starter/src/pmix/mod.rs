@@ -8,11 +8,11 @@ mod library;
 mod locality;
 pub mod protocol;
 
-use dc_host::launch::PMI;
-use dc_host::process::calls::own;
+use dc_host::launch::PMI_FD;
+use dc_host::process::calls::take_ownership;
 use dc_model::wire::FrameBuffer;
-use library::Library;
-use protocol::{FromServer, ToServer};
+use library::PmixLibrary;
+use protocol::{FromPmixServer, ToPmixServer};
 use std::io::{ErrorKind, Read};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ const READ_BYTES: usize = 64 << 10;
 /// The entry point when the first argument is [`protocol::PMIX_ROLE_ARG`].
 #[must_use]
 pub fn main() -> ExitCode {
-    serve(&UnixStream::from(own(PMI)))
+    serve(&UnixStream::from(take_ownership(PMI_FD)))
         .map_or(ExitCode::from(dc_model::exit::DC_ERROR), |()| ExitCode::SUCCESS)
 }
 
@@ -31,25 +31,27 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
     let mut library = Err(String::new());
     for message in start_reader(socket.try_clone()?)? {
         match message {
-            ToServer::Begin(job) => library = Library::begin(job, socket.try_clone()?),
-            ToServer::World(what) => {
+            ToPmixServer::PmixJobInfo(job) => library = PmixLibrary::init(job, socket.try_clone()?),
+            ToPmixServer::PmixWorldInfo(what) => {
                 let world = what.number;
-                calls::tell(
-                    &match library.as_ref().map_err(String::clone).and_then(|it| it.register(&what)) {
-                        Ok(variables) => FromServer::Ready { world, variables },
-                        Err(why) => FromServer::Failed { world, why },
-                    },
-                );
+                calls::send_to_starter(&match library
+                    .as_ref()
+                    .map_err(String::clone)
+                    .and_then(|it| it.register(&what))
+                {
+                    Ok(variables) => FromPmixServer::Ready { world, variables },
+                    Err(why) => FromPmixServer::Failed { world, why },
+                });
             }
-            ToServer::Reply { ticket, reply } => calls::complete(ticket, reply),
-            ToServer::Addresses(of) => library.iter().for_each(|library| library.send_addresses(of)),
+            ToPmixServer::MpiServiceReply { ticket, reply } => calls::complete_call(ticket, reply),
+            ToPmixServer::Addresses(of) => library.iter().for_each(|library| library.send_addresses(of)),
         }
     }
     Ok(())
 }
 
 /// Reads in a separate thread: the starter does not read while it writes, so both sides could otherwise deadlock.
-fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
+fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToPmixServer>> {
     let (sender, messages) = channel();
     let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; READ_BYTES], Vec::new());
     std::thread::Builder::new().spawn(move || -> Option<()> {
@@ -61,7 +63,7 @@ fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
             }
             while let Some((kind, body)) = frames.next_frame().ok()? {
                 message.extend_from_slice(body);
-                if kind != protocol::CONTINUED {
+                if kind != protocol::CONTINUED_FRAME_KIND {
                     sender.send(protocol::decode(&std::mem::take(&mut message)).ok()?).ok()?;
                 }
             }

@@ -1,16 +1,16 @@
 //! The messages between a starter and its PMIx server, and the requests of MPI processes that both protocols share.
 
-use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
-use dc_model::wire::{FRAME_BYTES_MAX, frame};
+use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
+use dc_model::wire::{FRAME_BYTES_MAX, write_frame};
 use dc_model::{CpuSet, layouts};
 use std::path::PathBuf;
 
 /// The first argument of the program as a PMIx server.
-pub const PMIX_WORD: &str = "pmix";
+pub const PMIX_ROLE_ARG: &str = "pmix";
 /// Open MPI's session directory, within the library's.
-pub const SESSION: &str = "session";
+pub const SESSION_DIR: &str = "session";
 /// The number of the world of the job's own ranks. Spawned worlds follow.
-pub const JOB: u32 = 0;
+pub const JOB_WORLD: u32 = 0;
 
 /// A process, by its `MPI_COMM_WORLD` and its rank there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,7 +26,7 @@ impl Member {
 
 /// One command of MPI_Comm_spawn.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Program {
+pub struct SpawnProgram {
     pub name: Vec<u8>,
     pub args: Vec<Vec<u8>>,
     pub count: u32,
@@ -39,8 +39,8 @@ pub struct Program {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Spawn {
-    pub programs: Vec<Program>,
+pub struct MpiSpawnRequest {
+    pub programs: Vec<SpawnProgram>,
     /// The first keys and values of the new world's PMI store.
     pub values: Vec<(String, String)>,
     /// Whether a failure must end the job: in Open MPI 4 only the call's root returns, and the other ranks wait for ever.
@@ -49,7 +49,7 @@ pub struct Spawn {
 
 /// A request that may concern any node of the gang.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
+pub enum MpiServiceRequest {
     /// With `is_once` the first lookup removes the name.
     Publish {
         name: Vec<u8>,
@@ -64,13 +64,13 @@ pub enum Request {
         name: Vec<u8>,
     },
     /// The reply is the new world's number.
-    Spawn(Spawn),
+    MpiSpawnRequest(MpiSpawnRequest),
     /// The addresses of a process on another node.
     Addresses(Member),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reply {
+pub enum MpiServiceReply {
     Done(Vec<u8>),
     Spawned(u32),
     NotFound,
@@ -80,7 +80,7 @@ pub enum Reply {
 
 /// The job, as described to one node's server.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Begin {
+pub struct PmixJobInfo {
     /// A namespace that no other job on this host has.
     pub nspace: String,
     /// The names of the job's nodes.
@@ -94,7 +94,7 @@ pub struct Begin {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct World {
+pub struct PmixWorldInfo {
     pub number: u32,
     /// The node of each rank.
     pub nodes: Vec<u32>,
@@ -104,20 +104,20 @@ pub struct World {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ToServer {
-    Begin(Begin),
-    World(World),
+pub enum ToPmixServer {
+    PmixJobInfo(PmixJobInfo),
+    PmixWorldInfo(PmixWorldInfo),
     /// Answers [`FromServer::Collective`] or [`FromServer::Request`].
-    Reply {
+    MpiServiceReply {
         ticket: u32,
-        reply: Reply,
+        reply: MpiServiceReply,
     },
     /// Another node wants the addresses of a process of this one.
     Addresses(Member),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum FromServer {
+pub enum FromPmixServer {
     /// The world's ranks on this node can be started, each with these variables.
     Ready {
         world: u32,
@@ -136,13 +136,13 @@ pub enum FromServer {
         members: Vec<Member>,
         bytes: Vec<u8>,
     },
-    Request {
+    MpiServiceRequest {
         ticket: u32,
-        request: Request,
+        request: MpiServiceRequest,
     },
     Addresses {
         of: Member,
-        reply: Reply,
+        reply: MpiServiceReply,
     },
     Connected(Member),
     Finalized(Member),
@@ -154,50 +154,52 @@ pub enum FromServer {
 
 /// The wire format of the PMIx and service messages, which are never stored.
 #[derive(Debug)]
-pub struct Mpi;
-impl Format for Mpi {}
+pub struct MpiWireFormat;
+impl ByteFormat for MpiWireFormat {}
 
-layouts! { Mpi;
+layouts! { MpiWireFormat;
     struct Member { world, rank }
-    struct Program { name, args, count, env, directory, path }
-    struct Spawn { programs, values, strands_others }
-    enum Request: u8, "request" {
-        1 => Publish { name, value, is_once }, 2 => Lookup { name, waits }, 3 => Unpublish { name }, 4 => Spawn(spawn),
+    struct SpawnProgram { name, args, count, env, directory, path }
+    struct MpiSpawnRequest { programs, values, strands_others }
+    enum MpiServiceRequest: u8, "request" {
+        1 => Publish { name, value, is_once }, 2 => Lookup { name, waits }, 3 => Unpublish { name }, 4 => MpiSpawnRequest(spawn),
         5 => Addresses(member),
     }
-    enum Reply: u8, "reply" { 1 => Done(bytes), 2 => Spawned(world), 3 => NotFound, 4 => Exists, 5 => Failed }
-    struct Begin { nspace, hosts, node, directory, library }
-    struct World { number, nodes, here, universe }
-    enum ToServer: u8, "message" {
-        1 => Begin(begin), 2 => World(world), 3 => Reply { ticket, reply }, 4 => Addresses(member),
+    enum MpiServiceReply: u8, "reply" { 1 => Done(bytes), 2 => Spawned(world), 3 => NotFound, 4 => Exists, 5 => Failed }
+    struct PmixJobInfo { nspace, hosts, node, directory, library }
+    struct PmixWorldInfo { number, nodes, here, universe }
+    enum ToPmixServer: u8, "message" {
+        1 => PmixJobInfo(begin), 2 => PmixWorldInfo(world), 3 => MpiServiceReply { ticket, reply }, 4 => Addresses(member),
     }
-    enum FromServer: u8, "message" {
+    enum FromPmixServer: u8, "message" {
         1 => Ready { world, variables }, 2 => Failed { world, why }, 3 => Collective { ticket, name, members, bytes },
-        4 => Request { ticket, request }, 5 => Addresses { of, reply }, 6 => Connected(member), 7 => Finalized(member),
+        4 => MpiServiceRequest { ticket, request }, 5 => Addresses { of, reply }, 6 => Connected(member), 7 => Finalized(member),
         8 => Aborted { who, code },
     }
 }
 
 /// The kind of a frame whose message continues in the next one, as the addresses of a large job do.
-pub const CONTINUED: u8 = 2;
+pub const CONTINUED_FRAME_KIND: u8 = 2;
 
 #[must_use]
 pub fn encode<T>(message: &T) -> Vec<u8>
 where
-    Mpi: Layout<T>,
+    MpiWireFormat: ByteLayout<T>,
 {
-    let (mut whole, mut out) = (Writer::new(), Vec::new());
-    Mpi::put(message, &mut whole);
+    let (mut whole, mut out) = (ByteWriter::new(), Vec::new());
+    MpiWireFormat::put(message, &mut whole);
     let mut pieces = whole.bytes.chunks(FRAME_BYTES_MAX - 1).peekable();
     while let Some(piece) = pieces.next() {
-        frame(&mut out, if pieces.peek().is_some() { CONTINUED } else { 1 }, |w| w.bytes.extend(piece));
+        write_frame(&mut out, if pieces.peek().is_some() { CONTINUED_FRAME_KIND } else { 1 }, |w| {
+            w.bytes.extend(piece)
+        });
     }
     out
 }
 
 pub fn decode<T>(body: &[u8]) -> Result<T, DecodeError>
 where
-    Mpi: Layout<T>,
+    MpiWireFormat: ByteLayout<T>,
 {
-    Mpi::get(&mut Reader::new(body))
+    MpiWireFormat::get(&mut ByteReader::new(body))
 }

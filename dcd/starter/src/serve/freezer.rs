@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 const PASSES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Freezer {
+pub struct RankFreezer {
     groups: Vec<PathBuf>,
     /// The processes that this freezer stopped. Those that were stopped before are left out, and stay stopped.
     stopped: HashSet<Pid>,
 }
 
-impl Freezer {
+impl RankFreezer {
     /// Freezes a cgroup, which must not contain this process; returns whether that worked.
     pub fn freeze(&mut self, group: &Path) -> bool {
         let file = group.join("cgroup.freeze");

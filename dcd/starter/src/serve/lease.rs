@@ -2,11 +2,11 @@
 //! which also runs while the machine sleeps and which nobody can set. The table is in docs/design/starter-states.md,
 //! and a test compares the two.
 
-use super::freezer::Freezer;
-use super::suspension::Suspension;
-use super::watchdog::Watchdog;
+use super::freezer::RankFreezer;
+use super::suspension::SuspensionDetector;
+use super::watchdog::LeaseWatchdog;
 use crate::named_enum::named_enum;
-use dc_model::lease::{LeaseTerms, OnLeaseEnd};
+use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use nix::sys::time::{TimeSpec, TimeValLike};
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use nix::time::clock_gettime;
@@ -14,14 +14,14 @@ use std::sync::MutexGuard;
 use std::time::Duration;
 
 /// After the lease, the starter stays for this many lease lengths, so that its reports can be fetched.
-pub const STORY_LEASES: u32 = 10;
+pub const REPORT_RETENTION_LEASES: u32 = 10;
 /// The minimum time for which reports are retained, however short leases are.
-const STORY_MIN: Duration = Duration::from_secs(1);
+const REPORT_RETENTION_MIN: Duration = Duration::from_secs(1);
 
 const INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 named_enum! {
-    State {
+    StarterLeaseState {
         /// No lease was received yet.
         Awaited = "awaited",
         Held = "held",
@@ -35,7 +35,7 @@ named_enum! {
 }
 
 named_enum! {
-    Event {
+    StarterLeaseEvent {
         /// A new expiry time was received.
         Renewed = "renewed",
         RanOut = "ran out",
@@ -49,7 +49,7 @@ named_enum! {
 }
 
 named_enum! {
-    Act {
+    StarterLeaseAction {
         /// Set the timer to the new end of the lease.
         SetTimer = "set timer",
         /// Kill everything at once.
@@ -65,23 +65,36 @@ named_enum! {
 }
 
 #[must_use]
-pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
+pub fn transition(
+    state: StarterLeaseState,
+    event: StarterLeaseEvent,
+) -> (StarterLeaseState, &'static [StarterLeaseAction]) {
     match (state, event) {
-        (State::Awaited | State::Held | State::Over, Event::Renewed) => (State::Held, &[Act::SetTimer]),
-        (State::Held, Event::Expired) => (State::Lapsed, &[Act::Pause]),
-        (State::Lapsed, Event::Resumed) => (State::Held, &[Act::SetTimer, Act::Thaw]),
-        (State::Awaited | State::Held, Event::RanOut | Event::Expired) => {
-            (State::Over, &[Act::KillAll, Act::Stay])
+        (
+            StarterLeaseState::Awaited | StarterLeaseState::Held | StarterLeaseState::Over,
+            StarterLeaseEvent::Renewed,
+        ) => (StarterLeaseState::Held, &[StarterLeaseAction::SetTimer]),
+        (StarterLeaseState::Held, StarterLeaseEvent::Expired) => {
+            (StarterLeaseState::Lapsed, &[StarterLeaseAction::Pause])
         }
-        (State::Lapsed, Event::RanOut | Event::Expired) => {
-            (State::Over, &[Act::KillAll, Act::Thaw, Act::Stay])
+        (StarterLeaseState::Lapsed, StarterLeaseEvent::Resumed) => {
+            (StarterLeaseState::Held, &[StarterLeaseAction::SetTimer, StarterLeaseAction::Thaw])
         }
-        (State::Over, Event::RanOut | Event::Expired) | (State::Lapsed | State::Over, Event::Unneeded) => {
-            (State::Ended, &[Act::End])
+        (
+            StarterLeaseState::Awaited | StarterLeaseState::Held,
+            StarterLeaseEvent::RanOut | StarterLeaseEvent::Expired,
+        ) => (StarterLeaseState::Over, &[StarterLeaseAction::KillAll, StarterLeaseAction::Stay]),
+        (StarterLeaseState::Lapsed, StarterLeaseEvent::RanOut | StarterLeaseEvent::Expired) => (
+            StarterLeaseState::Over,
+            &[StarterLeaseAction::KillAll, StarterLeaseAction::Thaw, StarterLeaseAction::Stay],
+        ),
+        (StarterLeaseState::Over, StarterLeaseEvent::RanOut | StarterLeaseEvent::Expired)
+        | (StarterLeaseState::Lapsed | StarterLeaseState::Over, StarterLeaseEvent::Unneeded) => {
+            (StarterLeaseState::Ended, &[StarterLeaseAction::End])
         }
-        (State::Lapsed, Event::Renewed) | (_, Event::Unneeded | Event::Resumed) | (State::Ended, _) => {
-            (state, &[])
-        }
+        (StarterLeaseState::Lapsed, StarterLeaseEvent::Renewed)
+        | (_, StarterLeaseEvent::Unneeded | StarterLeaseEvent::Resumed)
+        | (StarterLeaseState::Ended, _) => (state, &[]),
     }
 }
 
@@ -95,19 +108,19 @@ pub fn boottime_ns() -> u64 {
 
 /// The lease and its timer.
 #[derive(Debug)]
-pub struct Lease {
-    state: State,
+pub struct StarterLease {
+    state: StarterLeaseState,
     timer: TimerFd,
     /// The latest expiry time that was received; 0 if none was.
-    said_ns: u64,
-    ends_ns: u64,
+    received_expiry_ns: u64,
+    expiry_ns: u64,
     length: Duration,
     terms: LeaseTerms,
-    watch: Watchdog,
-    suspension: Suspension,
+    watchdog: LeaseWatchdog,
+    suspension: SuspensionDetector,
 }
 
-impl Lease {
+impl StarterLease {
     /// Creates a provisional lease of this length, which holds until the first real one is received.
     ///
     /// # Errors
@@ -115,20 +128,20 @@ impl Lease {
     pub fn await_first(first: Duration) -> nix::Result<Self> {
         let timer =
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
-        let ends_ns = boottime_ns().saturating_add(nanoseconds(first));
-        let suspension = Suspension::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
-        let (state, watch) = (State::Awaited, Watchdog::start(suspension.clone())?);
+        let expiry_ns = boottime_ns().saturating_add(nanoseconds(first));
+        let suspension = SuspensionDetector::watch().map_err(|_| nix::errno::Errno::EAGAIN)?;
+        let (state, watchdog) = (StarterLeaseState::Awaited, LeaseWatchdog::start(suspension.clone())?);
         let lease = Self {
             state,
             timer,
-            said_ns: 0,
-            ends_ns,
+            received_expiry_ns: 0,
+            expiry_ns,
             length: first,
             terms: LeaseTerms::default(),
-            watch,
+            watchdog,
             suspension,
         };
-        lease.set_to_end();
+        lease.arm_for_expiry();
         Ok(lease)
     }
 
@@ -141,18 +154,18 @@ impl Lease {
     /// Whether the lease has expired, so that nothing may start.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        matches!(self.state, State::Lapsed | State::Over | State::Ended)
+        matches!(self.state, StarterLeaseState::Lapsed | StarterLeaseState::Over | StarterLeaseState::Ended)
     }
 
     #[must_use]
     pub fn has_lapsed(&self) -> bool {
-        self.state == State::Lapsed
+        self.state == StarterLeaseState::Lapsed
     }
 
     /// Whether the latest expiry time is still in the future.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        boottime_ns() < self.ends_ns || self.suspension.reprieve_ns().is_some()
+        boottime_ns() < self.expiry_ns || self.suspension.extension_until_ns().is_some()
     }
 
     #[must_use]
@@ -163,30 +176,30 @@ impl Lease {
     pub fn set_terms(&mut self, terms: LeaseTerms) {
         self.terms = terms;
         if !self.is_over() {
-            self.set_to_end();
+            self.arm_for_expiry();
         }
     }
 
-    pub fn freezer(&self) -> MutexGuard<'_, Freezer> {
-        self.watch.freezer()
+    pub fn freezer(&self) -> MutexGuard<'_, RankFreezer> {
+        self.watchdog.freezer()
     }
 
     /// Whether something may be launched. Looks at the clock too: the timer may have fired unnoticed.
     #[must_use]
-    pub fn lets_launch(&self) -> bool {
+    pub fn allows_launch(&self) -> bool {
         !self.is_over() && self.is_valid()
     }
 
     /// Whether the timer has fired since it was set; resets that. After a suspension the timer is rearmed instead.
-    pub fn has_run_out(&mut self) -> bool {
+    pub fn take_timer_expiry(&mut self) -> bool {
         let mut count = [0; 8];
         let has_fired = nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len());
         if has_fired
             && !self.is_over()
-            && let Some(until_ns) = self.suspension.reprieve_ns()
+            && let Some(until_ns) = self.suspension.extension_until_ns()
         {
-            self.ends_ns = until_ns;
-            self.set_to_end();
+            self.expiry_ns = until_ns;
+            self.arm_for_expiry();
             return false;
         }
         has_fired
@@ -195,42 +208,43 @@ impl Lease {
     /// Applies a new expiry time. Returns whether it is accepted: it must be later than the previous one, and in the
     /// future unless it is the first.
     #[must_use]
-    pub fn takes(&mut self, until_ns: u64) -> bool {
+    pub fn try_extend(&mut self, until_ns: u64) -> bool {
         let now_ns = boottime_ns();
-        let is_news = until_ns > self.said_ns && (until_ns > now_ns || self.state == State::Awaited);
-        if is_news {
-            (self.said_ns, self.ends_ns) = (until_ns, until_ns);
+        let is_new = until_ns > self.received_expiry_ns
+            && (until_ns > now_ns || self.state == StarterLeaseState::Awaited);
+        if is_new {
+            (self.received_expiry_ns, self.expiry_ns) = (until_ns, until_ns);
             self.length = Duration::from_nanos(until_ns.saturating_sub(now_ns));
             self.suspension.set_lease(nanoseconds(self.length));
         }
-        is_news
+        is_new
     }
 
     /// Applies an event; returns the resulting actions.
-    pub fn on(&mut self, event: Event) -> &'static [Act] {
-        let (state, acts) = next(self.state, event);
+    pub fn apply_event(&mut self, event: StarterLeaseEvent) -> &'static [StarterLeaseAction] {
+        let (state, actions) = transition(self.state, event);
         self.state = state;
-        acts
+        actions
     }
 
     /// Sets the timer to the end of the lease.
-    pub fn set_to_end(&self) {
-        self.set(self.ends_ns);
-        self.watch.expect(self.ends_ns, self.terms.on_end);
+    pub fn arm_for_expiry(&self) {
+        self.set(self.expiry_ns);
+        self.watchdog.arm(self.expiry_ns, self.terms.on_expiry);
     }
 
     /// Sets the timer to the end of the time for which ranks outlive the lease.
-    pub fn set_to_bound(&self) {
+    pub fn arm_for_outage_limit(&self) {
         let bound_ns = boottime_ns().saturating_add(self.terms.outage_max_ns);
         self.set(bound_ns);
-        self.watch.expect(bound_ns, OnLeaseEnd::Kill);
+        self.watchdog.arm(bound_ns, LeaseExpiryAction::Kill);
     }
 
     /// Sets the timer to the end of the report retention time.
-    pub fn set_to_story(&self) {
-        self.watch.rest();
-        let story = self.length.saturating_mul(STORY_LEASES).max(STORY_MIN);
-        self.set(boottime_ns().saturating_add(nanoseconds(story)));
+    pub fn arm_for_report_retention(&self) {
+        self.watchdog.disarm();
+        let retention = self.length.saturating_mul(REPORT_RETENTION_LEASES).max(REPORT_RETENTION_MIN);
+        self.set(boottime_ns().saturating_add(nanoseconds(retention)));
     }
 
     fn set(&self, until_ns: u64) {

@@ -1,8 +1,8 @@
 //! The listener of a serving starter: its socket and its lock in the job's directory, and the connections that have not
 //! sent their first message yet.
 
-use crate::client::{HeldElsewhere, LOCK, Lock, SOCKET};
-use dc_model::wire::{FrameBuffer, FromStarter, Opening, OutputAt, ToStarter};
+use crate::client::{LOCK_FILE, SOCKET_FILE, StarterLock, StarterLockBusy};
+use dc_model::wire::{FrameBuffer, FromStarter, OutputPosition, StarterConnectionKind, ToStarter};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, open, renameat};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -22,17 +22,17 @@ use std::path::Path;
 use thiserror::Error;
 
 /// Connections without a first message; above this number the oldest is closed.
-const SILENT_MAX: usize = 8;
-const WAITING_MAX: i32 = 16;
+const UNIDENTIFIED_CONNECTIONS_MAX: usize = 8;
+const LISTEN_BACKLOG: i32 = 16;
 const READ_BYTES: usize = 4096;
 const EVENTS_MAX: usize = 16;
-const LISTENER: u64 = u64::MAX;
+const LISTENER_TOKEN: u64 = u64::MAX;
 /// The epoll token of the lease's timer, which wakes the loop by the same descriptor.
-pub const TIMER: u64 = u64::MAX - 1;
+pub const LEASE_TIMER_TOKEN: u64 = u64::MAX - 1;
 
 /// Why a directory cannot be served.
 #[derive(Debug, Error)]
-pub enum ListenError {
+pub enum StarterListenError {
     /// The directory is not private to this user.
     #[error("{dir} cannot be used: it must be a directory of this user, with mode 0700")]
     NotPrivate {
@@ -40,7 +40,7 @@ pub enum ListenError {
         dir: String,
     },
     #[error("{dir} has a starter already")]
-    Taken {
+    AlreadyServed {
         /// The directory's path, escaped.
         dir: String,
     },
@@ -55,55 +55,56 @@ pub enum ListenError {
 
 /// A new connection, classified by its first message.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum IncomingStarterConnection {
     /// Commands and reports; with the bytes that followed the first message.
     Control(UnixStream, FrameBuffer),
-    Output(UnixStream, FrameBuffer, Option<OutputAt>),
+    Output(UnixStream, FrameBuffer, Option<OutputPosition>),
     /// Access to the files of the job's directory.
     Data(UnixStream),
-    Visit(UnixStream),
+    ExecSession(UnixStream),
 }
 
 #[derive(Debug)]
-struct Silent {
+struct UnidentifiedConnection {
     token: u64,
     socket: UnixStream,
     frames: FrameBuffer,
 }
 
 #[derive(Debug)]
-pub struct Listener {
+pub struct StarterListener {
     epoll: Epoll,
     listener: OwnedFd,
-    silent: VecDeque<Silent>,
+    unidentified: VecDeque<UnidentifiedConnection>,
     tokens: u64,
     dir: OwnedFd,
-    lock: Lock,
+    lock: StarterLock,
     /// Closed for a moment when descriptors have run out, so that a client can be accepted and closed.
-    spare: Option<File>,
+    spare_fd: Option<File>,
 }
 
-impl Listener {
+impl StarterListener {
     /// Takes the lock of this directory, and listens in it.
-    pub fn open(path: &Path) -> Result<Self, ListenError> {
+    pub fn open(path: &Path) -> Result<Self, StarterListenError> {
         let name = || path.to_string_lossy().escape_debug().to_string();
-        let os = |what| move |source: io::Error| ListenError::Os { dir: name(), what, source };
-        let errno = |what| move |errno: Errno| ListenError::Os { dir: name(), what, source: errno.into() };
+        let os = |what| move |source: io::Error| StarterListenError::Os { dir: name(), what, source };
+        let errno =
+            |what| move |errno: Errno| StarterListenError::Os { dir: name(), what, source: errno.into() };
         let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_RDONLY;
         let dir = open(path, flags, Mode::empty()).map_err(errno("open"))?;
         let stat = fstat(&dir).map_err(errno("stat"))?;
         if stat.st_uid != geteuid().as_raw() || stat.st_mode & 0o077 != 0 {
-            return Err(ListenError::NotPrivate { dir: name() });
+            return Err(StarterListenError::NotPrivate { dir: name() });
         }
-        let lock = match Lock::take(&dir).map_err(os("lock"))? {
+        let lock = match StarterLock::try_acquire(&dir).map_err(os("lock"))? {
             Ok(lock) => lock,
-            Err(HeldElsewhere) => return Err(ListenError::Taken { dir: name() }),
+            Err(StarterLockBusy) => return Err(StarterListenError::AlreadyServed { dir: name() }),
         };
         let listener = listen_in(&dir).map_err(errno("listen"))?;
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(errno("epoll"))?;
-        epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER)).map_err(errno("epoll"))?;
-        let spare = File::open("/dev/null").ok();
-        Ok(Self { epoll, listener, silent: VecDeque::new(), tokens: 0, dir, lock, spare })
+        epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN)).map_err(errno("epoll"))?;
+        let spare_fd = File::open("/dev/null").ok();
+        Ok(Self { epoll, listener, unidentified: VecDeque::new(), tokens: 0, dir, lock, spare_fd })
     }
 
     /// An epoll descriptor that is readable when [`StarterListener::take_connections`] has something.
@@ -113,36 +114,36 @@ impl Listener {
     }
 
     /// Writes a note into the lock file, for whoever finds this starter dead.
-    pub fn note(&self, text: &[u8]) {
-        let _ = self.lock.note(text);
+    pub fn write_lock_note(&self, text: &[u8]) {
+        let _ = self.lock.write_note(text);
     }
 
     /// The connections that have sent their first message since the last call.
-    pub fn take(&mut self) -> Vec<Incoming> {
+    pub fn take_connections(&mut self) -> Vec<IncomingStarterConnection> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let count = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
-        let mut came = Vec::new();
+        let mut incoming = Vec::new();
         for event in &events[..count] {
             match event.data() {
-                LISTENER => self.accept(),
-                TIMER => {}
-                token => came.extend(self.listen_to(token)),
+                LISTENER_TOKEN => self.accept(),
+                LEASE_TIMER_TOKEN => {}
+                token => incoming.extend(self.read_first_message(token)),
             }
         }
-        came
+        incoming
     }
 
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = match accept4(self.listener.as_raw_fd(), flags) {
-            Ok(fd) => dc_host::process::calls::own(fd),
+            Ok(fd) => dc_host::process::calls::take_ownership(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
-                self.silent.clear();
-                self.spare = None;
+                self.unidentified.clear();
+                self.spare_fd = None;
                 if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-                    drop(dc_host::process::calls::own(fd));
+                    drop(dc_host::process::calls::take_ownership(fd));
                 }
-                self.spare = File::open("/dev/null").ok();
+                self.spare_fd = File::open("/dev/null").ok();
                 return;
             }
             Err(_) => return,
@@ -156,38 +157,46 @@ impl Listener {
         if self.epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, token)).is_err() {
             return;
         }
-        if self.silent.len() >= SILENT_MAX {
-            self.silent.pop_front();
+        if self.unidentified.len() >= UNIDENTIFIED_CONNECTIONS_MAX {
+            self.unidentified.pop_front();
         }
-        self.silent.push_back(Silent { token, socket, frames: FrameBuffer::default() });
+        self.unidentified.push_back(UnidentifiedConnection { token, socket, frames: FrameBuffer::default() });
     }
 
-    fn listen_to(&mut self, token: u64) -> Option<Incoming> {
-        let at = self.silent.iter().position(|silent| silent.token == token)?;
-        let silent = &mut self.silent[at];
+    fn read_first_message(&mut self, token: u64) -> Option<IncomingStarterConnection> {
+        let at = self.unidentified.iter().position(|unidentified| unidentified.token == token)?;
+        let unidentified = &mut self.unidentified[at];
         let mut bytes = [0; READ_BYTES];
-        match recv(silent.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
+        match recv(unidentified.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Err(Errno::EAGAIN | Errno::EINTR) => return None,
-            Ok(count) if count > 0 => silent.frames.push(&bytes[..count]),
+            Ok(count) if count > 0 => unidentified.frames.push(&bytes[..count]),
             _ => {
-                self.silent.remove(at);
+                self.unidentified.remove(at);
                 return None;
             }
         }
-        let first = match silent.frames.next_frame() {
+        let first = match unidentified.frames.next_frame() {
             Ok(None) => return None,
             Ok(Some((kind, body))) => ToStarter::decode(kind, body),
             Err(e) => Err(e),
         };
-        let Silent { socket, frames, .. } = self.silent.remove(at)?;
+        let UnidentifiedConnection { socket, frames, .. } = self.unidentified.remove(at)?;
         let _ = self.epoll.delete(&socket);
         match first {
-            Ok(ToStarter::Open(Opening::Control)) => Some(Incoming::Control(socket, frames)),
-            Ok(ToStarter::Open(Opening::Output { have })) => Some(Incoming::Output(socket, frames, have)),
-            Ok(ToStarter::Open(Opening::Data)) if !frames.is_partial() => Some(Incoming::Data(socket)),
-            Ok(ToStarter::Open(Opening::Visit)) if !frames.is_partial() => Some(Incoming::Visit(socket)),
-            Ok(_) => refuse(&socket, "the first message must say what the connection is for"),
-            Err(e) => refuse(&socket, &format!("the first message {e}")),
+            Ok(ToStarter::Open(StarterConnectionKind::Control)) => {
+                Some(IncomingStarterConnection::Control(socket, frames))
+            }
+            Ok(ToStarter::Open(StarterConnectionKind::Output { received })) => {
+                Some(IncomingStarterConnection::Output(socket, frames, received))
+            }
+            Ok(ToStarter::Open(StarterConnectionKind::Data)) if !frames.is_partial() => {
+                Some(IncomingStarterConnection::Data(socket))
+            }
+            Ok(ToStarter::Open(StarterConnectionKind::ExecSession)) if !frames.is_partial() => {
+                Some(IncomingStarterConnection::ExecSession(socket))
+            }
+            Ok(_) => send_refusal(&socket, "the first message must say what the connection is for"),
+            Err(e) => send_refusal(&socket, &format!("the first message {e}")),
         }
     }
 
@@ -198,18 +207,18 @@ impl Listener {
 
     /// Whether the socket's name, or its whole directory, was removed.
     pub fn is_removed(&self) -> bool {
-        matches!(fstatat(&self.dir, SOCKET, AtFlags::AT_SYMLINK_NOFOLLOW), Err(Errno::ENOENT))
+        matches!(fstatat(&self.dir, SOCKET_FILE, AtFlags::AT_SYMLINK_NOFOLLOW), Err(Errno::ENOENT))
     }
 
     /// Removes the socket and then the lock file: in this order nobody mistakes the starter for dead.
     pub fn close(self) {
-        for name in [SOCKET, LOCK] {
+        for name in [SOCKET_FILE, LOCK_FILE] {
             let _ = unlinkat(&self.dir, name, UnlinkatFlags::NoRemoveDir);
         }
     }
 }
 
-fn refuse(socket: &UnixStream, text: &str) -> Option<Incoming> {
+fn send_refusal(socket: &UnixStream, text: &str) -> Option<IncomingStarterConnection> {
     let mut bytes = Vec::new();
     FromStarter::Refused { text: text.to_owned() }.encode(&mut bytes);
     let _ = send(socket.as_raw_fd(), &bytes, MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);
@@ -221,7 +230,7 @@ fn refuse(socket: &UnixStream, text: &str) -> Option<Incoming> {
 fn listen_in(dir: &OwnedFd) -> nix::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let listener = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
-    let new = format!("{SOCKET}.new");
+    let new = format!("{SOCKET_FILE}.new");
     // The lock is held, so that no other starter is using this name.
     match unlinkat(dir, new.as_str(), UnlinkatFlags::NoRemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => {}
@@ -230,7 +239,7 @@ fn listen_in(dir: &OwnedFd) -> nix::Result<OwnedFd> {
     let path = format!("/proc/self/fd/{}/{new}", dir.as_raw_fd());
     bind(listener.as_raw_fd(), &UnixAddr::new(path.as_str())?)?;
     fchmodat(dir, new.as_str(), Mode::from_bits_truncate(0o600), FchmodatFlags::FollowSymlink)?;
-    listen(&listener, Backlog::new(WAITING_MAX)?)?;
-    renameat(dir, new.as_str(), dir, SOCKET)?;
+    listen(&listener, Backlog::new(LISTEN_BACKLOG)?)?;
+    renameat(dir, new.as_str(), dir, SOCKET_FILE)?;
     Ok(listener)
 }

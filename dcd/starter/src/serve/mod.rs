@@ -11,14 +11,14 @@ mod watchdog;
 
 pub use begin::main as serve;
 
-use super::attempt::State;
-use super::{Ending, Starter, link};
+use super::attempt::AttemptState;
+use super::{Starter, StarterExitReason, link};
 use crate::transfer;
-use dc_host::sweep::strike_descendants;
-use dc_model::lease::{LeaseTerms, OnLeaseEnd};
-use dc_spool::progress::Slots;
-use lease::Lease;
-use listener::{Incoming, Listener};
+use dc_host::sweep::kill_descendants_once;
+use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
+use dc_spool::progress::ProgressSlots;
+use lease::StarterLease;
+use listener::{IncomingStarterConnection, StarterListener};
 use nix::fcntl::OFlag;
 use nix::libc::SIGKILL;
 use nix::unistd::dup3;
@@ -27,18 +27,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// Interval at which a starter without lease and client checks that its socket still exists.
-pub(super) const SOCKET_LOOK: Duration = Duration::from_secs(1);
+pub(super) const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The additional state of a serving starter.
 #[derive(Debug)]
-pub(super) struct Serve {
+pub(super) struct ServingState {
     pub(super) dir: PathBuf,
-    listener: Listener,
-    lease: Lease,
+    listener: StarterListener,
+    lease: StarterLease,
     pub(super) starter_inc: u64,
     /// The starter is to exit.
-    is_ended: bool,
-    pause: pause::Pause,
+    should_exit: bool,
+    pause: pause::LeasePause,
     /// End reports up to this sequence number are on disk.
     pub(super) saved_seq: u64,
     /// Ranks were abandoned because the lease expired, and nothing was launched since.
@@ -47,15 +47,15 @@ pub(super) struct Serve {
     is_terminated: bool,
 }
 
-impl Serve {
-    fn new(dir: PathBuf, listener: Listener, lease: Lease, starter_inc: u64) -> Self {
+impl ServingState {
+    fn new(dir: PathBuf, listener: StarterListener, lease: StarterLease, starter_inc: u64) -> Self {
         Self {
             dir,
             listener,
             lease,
             starter_inc,
-            is_ended: false,
-            pause: pause::Pause::default(),
+            should_exit: false,
+            pause: pause::LeasePause::default(),
             saved_seq: 0,
             has_lost_ranks: false,
             is_terminated: false,
@@ -63,13 +63,13 @@ impl Serve {
     }
 
     /// An epoll descriptor that is readable when there are new connections, or the lease has expired.
-    pub(super) fn bell(&self) -> &nix::sys::epoll::Epoll {
+    pub(super) fn wakeup(&self) -> &nix::sys::epoll::Epoll {
         self.listener.epoll()
     }
 
     /// Records the cgroup in the lock file, for whoever finds this starter dead.
-    pub(super) fn note_group(&self, dir: &[u8]) {
-        self.listener.note(dir);
+    pub(super) fn record_cgroup(&self, dir: &[u8]) {
+        self.listener.write_lock_note(dir);
     }
 
     pub(super) fn close(self) {
@@ -86,65 +86,72 @@ impl Starter {
     /// Handles new connections and the lease's timer.
     pub(super) fn on_serve_ready(&mut self) {
         let Some(serve) = &mut self.serve else { return };
-        let (came, dir) = (serve.listener.take(), serve.dir.clone());
-        if serve.lease.has_run_out() {
+        let (received, dir) = (serve.listener.take_connections(), serve.dir.clone());
+        if serve.lease.take_timer_expiry() {
             let keeps_ranks = serve.lease.terms().keeps_ranks();
-            self.on_lease(if keeps_ranks { lease::Event::Expired } else { lease::Event::RanOut });
+            self.on_lease_event(if keeps_ranks {
+                lease::StarterLeaseEvent::Expired
+            } else {
+                lease::StarterLeaseEvent::RanOut
+            });
         }
-        for came in came {
-            match came {
-                Incoming::Control(socket, frames) => {
-                    self.link.came = Some((socket, frames));
-                    self.on_link(link::Event::Opened);
+        for received in received {
+            match received {
+                IncomingStarterConnection::Control(socket, frames) => {
+                    self.link.new_connection = Some((socket, frames));
+                    self.on_control_link_event(link::ControlLinkEvent::Opened);
                 }
-                Incoming::Output(socket, frames, have) => self.output.join(socket, frames, have),
-                Incoming::Data(socket) => transfer::serve(socket, &dir),
-                Incoming::Visit(socket) => self.on_visit(&socket),
+                IncomingStarterConnection::Output(socket, frames, have) => {
+                    self.output.attach_reader(socket, frames, have)
+                }
+                IncomingStarterConnection::Data(socket) => transfer::serve(socket, &dir),
+                IncomingStarterConnection::ExecSession(socket) => self.on_exec_session(&socket),
             }
         }
     }
 
     /// Handles an event of the lease.
-    fn on_lease(&mut self, event: lease::Event) {
+    fn on_lease_event(&mut self, event: lease::StarterLeaseEvent) {
         let Some(serve) = &mut self.serve else { return };
-        let acts = serve.lease.on(event);
-        for act in acts {
+        let actions = serve.lease.apply_event(event);
+        for action in actions {
             let Some(serve) = &mut self.serve else { return };
-            match act {
-                lease::Act::SetTimer => {
-                    serve.lease.set_to_end();
+            match action {
+                lease::StarterLeaseAction::SetTimer => {
+                    serve.lease.arm_for_expiry();
                     // The watchdog may have stopped the ranks a moment ago.
                     serve.lease.freezer().thaw();
                 }
-                lease::Act::Pause => {
-                    serve.lease.set_to_bound();
-                    let pauses = serve.lease.terms().on_end == OnLeaseEnd::Pause;
+                lease::StarterLeaseAction::Pause => {
+                    serve.lease.arm_for_outage_limit();
+                    let pauses = serve.lease.terms().on_expiry == LeaseExpiryAction::Pause;
                     self.drop_unstarted();
                     if pauses {
-                        self.pause();
+                        self.pause_ranks();
                     }
                 }
-                lease::Act::Thaw => self.resume(),
-                lease::Act::KillAll => {
+                lease::StarterLeaseAction::Thaw => self.resume_ranks(),
+                lease::StarterLeaseAction::KillAll => {
                     serve.has_lost_ranks = true;
-                    self.strike();
-                    self.control.notice("the lease of this node has expired: everything it ran was killed");
+                    self.kill_all_and_keep_serving();
+                    self.control
+                        .send_notice("the lease of this node has expired: everything it ran was killed");
                 }
-                lease::Act::Stay => serve.lease.set_to_story(),
-                lease::Act::End => serve.is_ended = true,
+                lease::StarterLeaseAction::Stay => serve.lease.arm_for_report_retention(),
+                lease::StarterLeaseAction::End => serve.should_exit = true,
             }
         }
     }
 
     /// Kills all processes at once, and continues serving: the ends are reported as usual.
-    pub(super) fn strike(&mut self) {
+    pub(super) fn kill_all_and_keep_serving(&mut self) {
         // Attempts that have ended by themselves do not count as killed.
-        self.on_children();
+        self.reap_exited_children();
         self.stop_all(SIGKILL as u8);
         // Processes that have left their group are still descendants.
-        strike_descendants();
-        self.orphans.want_look();
-        self.end_late();
+        kill_descendants_once();
+        self.orphans.request_scan();
+        self.cancel_all_deferred();
     }
 
     pub(super) fn stop_all(&mut self, signal: u8) {
@@ -153,15 +160,15 @@ impl Starter {
             .table
             .keys()
             .into_iter()
-            .partition(|key| self.table.get(*key).is_some_and(|e| e.state == State::Held));
+            .partition(|key| self.table.get(*key).is_some_and(|e| e.state == AttemptState::Held));
         for key in held.into_iter().chain(others) {
-            self.stop_by(key, signal);
+            self.stop_with_signal(key, signal);
         }
     }
 
     /// Records a SIGTERM. Returns whether this is a serving starter whose lease still allows the ranks their grace
     /// period.
-    pub(super) fn note_terminated(&mut self) -> bool {
+    pub(super) fn record_sigterm(&mut self) -> bool {
         self.serve.as_mut().is_some_and(|serve| {
             serve.is_terminated = true;
             !serve.lease.is_over()
@@ -176,35 +183,36 @@ impl Starter {
     /// Extends the lease. A private starter's lease has no expiry time.
     pub(super) fn renew_lease(&mut self, until_boottime_ns: u64) {
         // A renewal must not hide a lapse that the loop has not seen: attempts may have been abandoned during it.
-        let is_late = |lease: &Lease| lease.terms().keeps_ranks() && !lease.is_over() && !lease.is_valid();
+        let is_late =
+            |lease: &StarterLease| lease.terms().keeps_ranks() && !lease.is_over() && !lease.is_valid();
         if self.serve.as_ref().is_some_and(|serve| is_late(&serve.lease)) {
-            self.on_lease(lease::Event::Expired);
+            self.on_lease_event(lease::StarterLeaseEvent::Expired);
         }
-        if self.serve.as_mut().is_some_and(|serve| serve.lease.takes(until_boottime_ns)) {
-            self.on_lease(lease::Event::Renewed);
+        if self.serve.as_mut().is_some_and(|serve| serve.lease.try_extend(until_boottime_ns)) {
+            self.on_lease_event(lease::StarterLeaseEvent::Renewed);
         }
     }
 
-    pub(super) fn on_terms(&mut self, terms: LeaseTerms) {
+    pub(super) fn on_lease_terms(&mut self, terms: LeaseTerms) {
         self.serve.iter_mut().for_each(|serve| serve.lease.set_terms(terms));
     }
 
     pub(super) fn on_bye(&mut self) {
-        self.bye = true;
+        self.has_received_bye = true;
         // The job has ended without this node.
         self.serve.iter_mut().for_each(|serve| serve.has_lost_ranks |= serve.lease.has_lapsed());
     }
 
     pub(super) fn on_resume(&mut self) {
         if self.serve.as_ref().is_some_and(|serve| serve.lease.is_valid()) {
-            self.on_lease(lease::Event::Resumed);
+            self.on_lease_event(lease::StarterLeaseEvent::Resumed);
         }
     }
 
     /// Whether the lease lets a new attempt start. If so, the job uses this node again.
     pub(super) fn use_lease(&mut self) -> bool {
         self.serve.as_mut().is_none_or(|serve| {
-            let is_held = serve.lease.lets_launch();
+            let is_held = serve.lease.allows_launch();
             serve.has_lost_ranks &= !is_held;
             serve.is_terminated &= !is_held;
             is_held
@@ -213,10 +221,10 @@ impl Starter {
 
     /// Whether the watchdog may have killed the ranks. Checks the clock, because the lease's timer may have fired
     /// unnoticed.
-    pub(super) fn may_watch_have_killed(&self) -> bool {
-        self.serve
-            .as_ref()
-            .is_some_and(|serve| !serve.lease.lets_launch() && serve.lease.terms().on_end != OnLeaseEnd::Run)
+    pub(super) fn may_watchdog_have_killed(&self) -> bool {
+        self.serve.as_ref().is_some_and(|serve| {
+            !serve.lease.allows_launch() && serve.lease.terms().on_expiry != LeaseExpiryAction::Run
+        })
     }
 
     pub(super) fn is_lease_over(&self) -> bool {
@@ -224,37 +232,38 @@ impl Starter {
     }
 
     /// Creates the ranks' progress file and passes it to the client. A private starter has inherited its file.
-    pub(super) fn make_progress(&mut self, ranks: u32) -> std::io::Result<()> {
+    pub(super) fn create_progress_file(&mut self, ranks: u32) -> std::io::Result<()> {
         if self.is_serving() {
-            dup3(Slots::create(ranks)?.as_fd(), &mut self.progress, OFlag::O_CLOEXEC)?;
-            self.owe_progress();
+            dup3(ProgressSlots::create(ranks)?.as_fd(), &mut self.progress, OFlag::O_CLOEXEC)?;
+            self.send_progress_fd();
         }
         Ok(())
     }
 
     /// Decides whether to exit after the lease: when no client needs the reports, or their retention time has passed.
-    pub(super) fn lease_ending(&mut self, is_idle: bool) -> Option<Ending> {
+    pub(super) fn lease_exit_reason(&mut self, is_idle: bool) -> Option<StarterExitReason> {
         // Without its socket no client can ever connect again.
         if let Some(serve) = &self.serve
             && (serve.is_terminated || self.is_cut_off() && serve.listener.is_removed())
         {
             if serve.lease.has_lapsed() {
-                self.on_lease(lease::Event::RanOut);
+                self.on_lease_event(lease::StarterLeaseEvent::RanOut);
             }
             if self.table.is_empty() && self.control.socket().is_none() {
-                return Some(Ending::Closed);
+                return Some(StarterExitReason::Closed);
             }
         }
-        let has_story = || self.control.keeps_own_end() || self.output.keeps_whole();
+        let has_undelivered =
+            || self.control.has_unacked_natural_end() || self.output.has_unacked_final_output();
         let is_over = self.is_lease_over();
-        if is_over && is_idle && self.control.socket().is_none() && !has_story() {
-            self.on_lease(lease::Event::Unneeded);
+        if is_over && is_idle && self.control.socket().is_none() && !has_undelivered() {
+            self.on_lease_event(lease::StarterLeaseEvent::Unneeded);
         }
-        self.serve.as_ref().map_or(is_over, |serve| serve.is_ended).then_some(Ending::Closed)
+        self.serve.as_ref().map_or(is_over, |serve| serve.should_exit).then_some(StarterExitReason::Closed)
     }
 
     /// Whether the output will never be read: the job ended without this node, and no command is attached.
-    pub(super) fn is_given_up(&self) -> bool {
+    pub(super) fn is_abandoned(&self) -> bool {
         self.serve.as_ref().is_some_and(|serve| serve.has_lost_ranks) && self.output.socket().is_none()
     }
 }

@@ -2,18 +2,18 @@
 
 use super::lease::boottime_ns;
 use crate::Starter;
-use crate::attempt::State;
+use crate::attempt::AttemptState;
 use crate::table::AttemptKey;
-use crate::timers::Timers;
+use crate::timers::StarterTimers;
 use dc_host::sweep::kill_tree;
 use dc_model::wire::FromStarter;
 use nix::libc::SIGKILL;
 use std::time::Instant;
 
 #[derive(Debug, Default)]
-pub struct Pause {
+pub struct LeasePause {
     /// The start of the current pause, and the timers that are suspended during it.
-    current: Option<(Instant, Timers)>,
+    current: Option<(Instant, StarterTimers)>,
     /// Start and end of the latest pause, by CLOCK_BOOTTIME.
     latest: Option<(u64, Option<u64>)>,
 }
@@ -21,20 +21,28 @@ pub struct Pause {
 impl Starter {
     /// Ends the attempts that have not started: they must not start without a lease.
     pub(super) fn drop_unstarted(&mut self) {
-        self.on_children();
+        self.reap_exited_children();
         for key in self.table.keys() {
             let state = self.table.get(key).map(|entry| entry.state);
-            if matches!(state, Some(State::Following | State::Held | State::Picking | State::Launching)) {
-                self.stop_by(key, SIGKILL as u8);
+            if matches!(
+                state,
+                Some(
+                    AttemptState::Following
+                        | AttemptState::Held
+                        | AttemptState::Picking
+                        | AttemptState::Launching
+                )
+            ) {
+                self.stop_with_signal(key, SIGKILL as u8);
             }
         }
-        self.end_late();
+        self.cancel_all_deferred();
     }
 
-    pub(super) fn pause(&mut self) {
+    pub(super) fn pause_ranks(&mut self) {
         let ranks = || self.table.values().filter(|entry| entry.state.holds_cores());
         let Some(serve) = self.serve.as_mut().filter(|_| ranks().next().is_some()) else { return };
-        serve.pause = Pause {
+        serve.pause = LeasePause {
             current: Some((Instant::now(), self.timers.suspend())),
             latest: Some((boottime_ns(), None)),
         };
@@ -42,7 +50,7 @@ impl Starter {
         let is_frozen = match &self.group {
             Some(group) => group.leave().is_ok() && freezer.freeze(group.dir()),
             None => ranks()
-                .all(|entry| entry.group.iter().flat_map(|it| it.dirs()).any(|dir| freezer.freeze(dir))),
+                .all(|entry| entry.cgroup.iter().flat_map(|it| it.dirs()).any(|dir| freezer.freeze(dir))),
         };
         if !is_frozen {
             freezer.stop_descendants();
@@ -50,23 +58,23 @@ impl Starter {
     }
 
     /// Resumes the ranks, and shifts their clocks past the pause.
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume_ranks(&mut self) {
         let Some(serve) = &mut self.serve else { return };
         serve.lease.freezer().thaw();
         let Some((since, timers)) = serve.pause.current.take() else { return };
         serve.pause.latest = serve.pause.latest.map(|(start, _)| (start, Some(boottime_ns())));
-        if let Some(Err(error)) = self.group.as_ref().map(|group| group.take(nix::unistd::getpid())) {
-            self.control.notice(format!("later ranks run outside the job's control group: {error}"));
+        if let Some(Err(error)) = self.group.as_ref().map(|group| group.add_process(nix::unistd::getpid())) {
+            self.control.send_notice(format!("later ranks run outside the job's control group: {error}"));
         }
         let length = since.elapsed();
         self.timers.resume(timers, length);
         for key in self.table.keys() {
             let Some(entry) = self.table.get_mut(key) else { continue };
             entry.paused += length;
-            entry.process.iter_mut().for_each(|process| process.since += length);
-            entry.left.iter_mut().for_each(|left| left.postpone(length));
+            entry.process.iter_mut().for_each(|process| process.started_at += length);
+            entry.leftovers.iter_mut().for_each(|left| left.postpone(length));
         }
-        self.tell_pause();
+        self.report_pause();
     }
 
     /// The current time for the ranks' clocks, which stop during a pause.
@@ -84,8 +92,8 @@ impl Starter {
         Some(FromStarter::Paused { length_ns: end.saturating_sub(start), age_ns: now.saturating_sub(end) })
     }
 
-    fn tell_pause(&mut self) {
-        self.pause_report().iter().for_each(|report| self.control.tell(report));
+    fn report_pause(&mut self) {
+        self.pause_report().iter().for_each(|report| self.control.send(report));
     }
 
     /// Kills the whole process tree of an attempt that the scheduler kills after the lease lapsed; returns whether it
@@ -94,7 +102,7 @@ impl Starter {
     pub(crate) fn kill_if_lapsed(&mut self, key: AttemptKey) -> bool {
         let Some(serve) = self.serve.as_mut().filter(|serve| serve.lease.has_lapsed()) else { return false };
         serve.has_lost_ranks = true;
-        self.processes_of(key).into_iter().for_each(kill_tree);
+        self.attempt_processes(key).into_iter().for_each(kill_tree);
         true
     }
 }

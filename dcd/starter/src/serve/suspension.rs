@@ -7,31 +7,33 @@ use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
 /// A longer gap between two ticks counts as a suspension.
-const GAP_NS: u64 = 6_000_000_000;
+const SUSPENSION_GAP_NS: u64 = 6_000_000_000;
 
 #[derive(Debug, Default)]
-struct Times {
+struct SuspensionTimes {
     ticked_ns: u64,
     woke_ns: Option<u64>,
     lease_ns: u64,
 }
 
 #[derive(Clone, Debug)]
-pub struct Suspension(Option<Arc<Mutex<Times>>>);
+pub struct SuspensionDetector(Option<Arc<Mutex<SuspensionTimes>>>);
 
-impl Suspension {
+impl SuspensionDetector {
     /// Starts the detector's thread, if this node may be suspended.
     pub fn watch() -> std::io::Result<Self> {
         if std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_none() {
             return Ok(Self(None));
         }
-        let suspension =
-            Self(Some(Arc::new(Mutex::new(Times { ticked_ns: boottime_ns(), ..Times::default() }))));
+        let suspension = Self(Some(Arc::new(Mutex::new(SuspensionTimes {
+            ticked_ns: boottime_ns(),
+            ..SuspensionTimes::default()
+        }))));
         let ticking = suspension.clone();
         std::thread::Builder::new().name("suspension".to_owned()).spawn(move || {
             loop {
                 std::thread::sleep(TICK);
-                ticking.reprieve_ns();
+                ticking.extension_until_ns();
             }
         })?;
         Ok(suspension)
@@ -44,10 +46,10 @@ impl Suspension {
     }
 
     /// Until when ranks may run because a suspension has just ended, by CLOCK_BOOTTIME.
-    pub fn reprieve_ns(&self) -> Option<u64> {
+    pub fn extension_until_ns(&self) -> Option<u64> {
         let mut times = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         let now_ns = boottime_ns();
-        if now_ns.saturating_sub(std::mem::replace(&mut times.ticked_ns, now_ns)) > GAP_NS {
+        if now_ns.saturating_sub(std::mem::replace(&mut times.ticked_ns, now_ns)) > SUSPENSION_GAP_NS {
             times.woke_ns = Some(now_ns);
         }
         Some(times.woke_ns?.saturating_add(times.lease_ns)).filter(|until_ns| *until_ns > now_ns)

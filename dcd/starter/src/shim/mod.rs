@@ -4,8 +4,8 @@
 
 pub mod protocol;
 
-use dc_host::launch::{Launcher, Plan, Refused};
-use dc_host::process::calls::{PidFd, Whose, peek, reap, signal_group, usage};
+use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
+use dc_host::process::calls::{PidFd, WaitTarget, child_usage, peek_exited_child, reap, signal_group};
 use dc_model::LaunchStage;
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -16,7 +16,9 @@ use nix::sys::socket::{
     AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, UnixAddr, connect, recv, recvmsg, send,
     socket,
 };
-use protocol::{FromShim, GANG_VARIABLE, GO, OF_PRTE, Orders, REAP, TOKEN_BYTES};
+use protocol::{
+    FromShim, GANG_VARIABLE, LAUNCH_MESSAGE, PRTE_LAUNCHER_VARS, REAP_MESSAGE, ShimLaunchSpec, TOKEN_BYTES,
+};
 use std::ffi::{CString, OsString};
 use std::fs::File;
 use std::io::{IoSliceMut, Read, Seek};
@@ -55,17 +57,17 @@ fn serve() -> nix::Result<()> {
     // Signals from the launcher are blocked: the starter signals the kernel itself.
     let mask = SigSet::thread_get_mask()?;
     SigSet::all().thread_block()?;
-    let (name, token) = place().ok_or(Errno::EINVAL)?;
+    let (name, token) = starter_address().ok_or(Errno::EINVAL)?;
     let (rank, size) = rank().ok_or(Errno::ENOMSG)?;
     let flags = SockFlag::SOCK_CLOEXEC;
     let starter = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
     connect(starter.as_raw_fd(), &UnixAddr::new_abstract(&name)?)?;
-    tell(&starter, &FromShim::Hello { token, rank, size })?;
-    let Some((orders, streams)) = receive(&starter)? else { return Ok(()) };
-    let launched = match launch(&orders, streams, &mask) {
+    send_to_starter(&starter, &FromShim::Hello { token, rank, size })?;
+    let Some((spec, streams)) = receive_launch_spec(&starter)? else { return Ok(()) };
+    let launched = match launch(&spec, streams, &mask) {
         Ok(launched) => launched,
         Err(refused) => {
-            tell(&starter, &FromShim::Refused(refused))?;
+            send_to_starter(&starter, &FromShim::Refused(refused))?;
             // Waits until the starter has handled it: launchers may kill all ranks when one shim exits.
             let _ = recv(starter.as_raw_fd(), &mut [0; 1], MsgFlags::empty());
             return Ok(());
@@ -73,11 +75,11 @@ fn serve() -> nix::Result<()> {
     };
     let pid = launched.pid;
     let watched = PidFd::open(pid);
-    let told = tell(&starter, &FromShim::Started(launched));
-    if told.is_ok()
+    let reported = send_to_starter(&starter, &FromShim::Started(launched));
+    if reported.is_ok()
         && let Ok(watched) = &watched
     {
-        watch(&starter, watched, pid);
+        wait_for_kernel(&starter, watched, pid);
     }
     let _ = signal_group(pid, SIGKILL as u8);
     let _ = dc_host::process::calls::reap_blocking(pid);
@@ -85,12 +87,12 @@ fn serve() -> nix::Result<()> {
 }
 
 /// Waits until the kernel has ended and the starter says that it may be reaped, or until the starter is gone.
-fn watch(starter: &OwnedFd, kernel: &PidFd, pid: nix::unistd::Pid) {
-    let mut is_told = false;
+fn wait_for_kernel(starter: &OwnedFd, kernel: &PidFd, pid: nix::unistd::Pid) {
+    let mut is_reported = false;
     loop {
         let mut fds = [
             PollFd::new(starter.as_fd(), PollFlags::POLLIN),
-            PollFd::new(kernel.as_fd(), if is_told { PollFlags::empty() } else { PollFlags::POLLIN }),
+            PollFd::new(kernel.as_fd(), if is_reported { PollFlags::empty() } else { PollFlags::POLLIN }),
         ];
         match poll(&mut fds, PollTimeout::NONE) {
             Ok(_) => {}
@@ -98,21 +100,23 @@ fn watch(starter: &OwnedFd, kernel: &PidFd, pid: nix::unistd::Pid) {
             Err(_) => return,
         }
         let [from_starter, from_kernel] = fds.map(|fd| fd.revents().unwrap_or(PollFlags::empty()));
-        if !is_told && from_kernel.contains(PollFlags::POLLIN) {
-            match peek(Whose::Pid(pid)) {
-                Ok(Some((_, end))) => is_told = tell(starter, &FromShim::Ended(end, usage(pid))).is_ok(),
+        if !is_reported && from_kernel.contains(PollFlags::POLLIN) {
+            match peek_exited_child(WaitTarget::Pid(pid)) {
+                Ok(Some((_, end))) => {
+                    is_reported = send_to_starter(starter, &FromShim::Ended(end, child_usage(pid))).is_ok()
+                }
                 _ => return,
             }
-            if !is_told {
+            if !is_reported {
                 return;
             }
         }
         if !from_starter.is_empty() {
-            let mut word = [0; 1];
-            match recv(starter.as_raw_fd(), &mut word, MsgFlags::MSG_DONTWAIT) {
+            let mut message = [0; 1];
+            match recv(starter.as_raw_fd(), &mut message, MsgFlags::MSG_DONTWAIT) {
                 Ok(0) => return,
-                Ok(_) if word[0] == REAP => {
-                    let _ = reap(Whose::Pid(pid));
+                Ok(_) if message[0] == REAP_MESSAGE => {
+                    let _ = reap(WaitTarget::Pid(pid));
                     return;
                 }
                 Err(errno) if errno != Errno::EAGAIN && errno != Errno::EINTR => return,
@@ -122,12 +126,12 @@ fn watch(starter: &OwnedFd, kernel: &PidFd, pid: nix::unistd::Pid) {
     }
 }
 
-fn tell(starter: &OwnedFd, word: &FromShim) -> nix::Result<()> {
-    send(starter.as_raw_fd(), &word.encode(), MsgFlags::MSG_NOSIGNAL).map(drop)
+fn send_to_starter(starter: &OwnedFd, message: &FromShim) -> nix::Result<()> {
+    send(starter.as_raw_fd(), &message.encode(), MsgFlags::MSG_NOSIGNAL).map(drop)
 }
 
 /// The name of the starter's socket, and the token.
-fn place() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
+fn starter_address() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
     let text = std::env::var(GANG_VARIABLE).ok()?;
     let (name, token) = text.split_once(':')?;
     let token: Vec<u8> = (0..token.len() / 2)
@@ -144,7 +148,7 @@ fn rank() -> Option<(u32, u32)> {
 
 /// Receives the launch specification and the streams (output, error, maybe input). `None` means that the rank is not
 /// needed.
-fn receive(starter: &OwnedFd) -> nix::Result<Option<(Orders, Vec<OwnedFd>)>> {
+fn receive_launch_spec(starter: &OwnedFd) -> nix::Result<Option<(ShimLaunchSpec, Vec<OwnedFd>)>> {
     let mut word = [0; 1];
     let mut space = cmsg_space!([RawFd; 4]);
     let mut slices = [IoSliceMut::new(&mut word)];
@@ -158,62 +162,64 @@ fn receive(starter: &OwnedFd) -> nix::Result<Option<(Orders, Vec<OwnedFd>)>> {
     let (bytes, mut fds) = (message.bytes, Vec::new());
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(dc_host::process::calls::own));
+            fds.extend(received.into_iter().map(dc_host::process::calls::take_ownership));
         }
     }
-    if bytes == 0 || word[0] != GO || fds.len() < 3 {
+    if bytes == 0 || word[0] != LAUNCH_MESSAGE || fds.len() < 3 {
         return Ok(None);
     }
     let mut file = File::from(fds.remove(0));
     let mut held = Vec::new();
     let read = file.rewind().and_then(|()| file.read_to_end(&mut held));
     read.map_err(|_| Errno::EIO)?;
-    Ok(Orders::decode(&held).ok().map(|orders| (orders, fds)))
+    Ok(ShimLaunchSpec::decode(&held).ok().map(|spec| (spec, fds)))
 }
 
 fn launch(
-    orders: &Orders,
+    spec: &ShimLaunchSpec,
     streams: Vec<OwnedFd>,
-    mask: &SigSet,
-) -> Result<dc_host::launch::Launched, Refused> {
-    let no_string = |_| Refused { stage: LaunchStage::Exec, errno: Errno::EINVAL as i32 };
-    let strings = |list: &[Vec<u8>]| -> Result<Vec<CString>, Refused> {
+    signal_mask: &SigSet,
+) -> Result<dc_host::launch::LaunchedProcess, ProcessLaunchError> {
+    let no_string = |_| ProcessLaunchError { stage: LaunchStage::Exec, errno: Errno::EINVAL as i32 };
+    let strings = |list: &[Vec<u8>]| -> Result<Vec<CString>, ProcessLaunchError> {
         list.iter().map(|item| CString::new(&item[..]).map_err(no_string)).collect()
     };
-    let program = CString::new(&orders.program[..]).map_err(no_string)?;
-    let cwd = orders.cwd.as_ref().map(|cwd| CString::new(&cwd[..])).transpose().map_err(no_string)?;
-    let (argv, own) = (strings(&orders.argv)?, strings(&orders.env)?);
-    let inherited = inherited(&orders.env);
+    let program = CString::new(&spec.program[..]).map_err(no_string)?;
+    let cwd = spec.cwd.as_ref().map(|cwd| CString::new(&cwd[..])).transpose().map_err(no_string)?;
+    let (argv, own) = (strings(&spec.argv)?, strings(&spec.env)?);
+    let inherited = inherited_env(&spec.env);
     let null = File::open("/dev/null");
-    let no_file =
-        |e: std::io::Error| Refused { stage: LaunchStage::Streams, errno: e.raw_os_error().unwrap_or(0) };
+    let no_file = |e: std::io::Error| ProcessLaunchError {
+        stage: LaunchStage::Streams,
+        errno: e.raw_os_error().unwrap_or(0),
+    };
     let null = OwnedFd::from(null.map_err(no_file)?);
-    let mut launcher =
-        Launcher::new().map_err(|errno| Refused { stage: LaunchStage::Clone, errno: errno as i32 })?;
-    let plan = Plan {
+    let mut launcher = ProcessLauncher::new()
+        .map_err(|errno| ProcessLaunchError { stage: LaunchStage::Clone, errno: errno as i32 })?;
+    let plan = ProcessLaunchPlan {
         program: &program,
         argv: [&argv, &[]],
         env: [&inherited, &own],
         cwd: cwd.as_deref(),
-        groups: &strings(&orders.groups)?,
-        cpus: &orders.cpus,
-        numa: orders.numa,
+        cgroup_join_files: &strings(&spec.groups)?,
+        cpus: &spec.cpus,
+        numa: spec.numa,
         stdin: Some(streams.get(2).unwrap_or(&null).as_fd()),
         stdout: streams[0].as_fd(),
         stderr: streams[1].as_fd(),
-        mask,
-        files_max: orders.files_max,
+        signal_mask,
+        files_max: spec.files_max,
         pmi: None,
     };
     launcher.launch(&plan)
 }
 
 /// The variables that the launcher has set, except for its own settings and for those that the starter sets itself.
-fn inherited(own: &[Vec<u8>]) -> Vec<CString> {
+fn inherited_env(own: &[Vec<u8>]) -> Vec<CString> {
     let name = |var: &[u8]| var.split(|byte| *byte == b'=').next().unwrap_or_default().to_vec();
     let own: std::collections::HashSet<Vec<u8>> = own.iter().map(|var| name(var)).collect();
     let is_wanted = |(name, _): &(OsString, OsString)| {
-        let is_launchers = name == GANG_VARIABLE || OF_PRTE.iter().any(|own| name == own);
+        let is_launchers = name == GANG_VARIABLE || PRTE_LAUNCHER_VARS.iter().any(|own| name == own);
         !is_launchers && !own.contains(name.as_bytes())
     };
     std::env::vars_os()

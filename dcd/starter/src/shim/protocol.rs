@@ -1,22 +1,22 @@
 //! The messages between a rank's shim and the starter: one datagram each, over a socket that preserves their
 //! boundaries. Long data (arguments, environment) is passed in a memory file.
 
-use dc_host::launch::{Launched, Refused};
-use dc_host::process::calls::End;
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::wire::Usage;
+use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
+use dc_host::process::calls::ProcessTermination;
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::wire::AttemptUsage;
 use dc_model::{CpuSet, LaunchStage};
 use nix::unistd::Pid;
 
 /// The longest datagram, in bytes.
-pub const WORD_BYTES_MAX: usize = 16 << 10;
+pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// The variable with the starter's address for shims: the socket's name and the token, in hexadecimal.
 pub const GANG_VARIABLE: &str = "DC_GANG";
 /// Settings that Open MPI 5's launcher takes only from its environment: directory and host file. Not passed on to
 /// ranks.
-pub const OF_PRTE: [&str; 2] = ["PRTE_MCA_prte_tmpdir_base", "PRTE_MCA_prte_default_hostfile"];
+pub const PRTE_LAUNCHER_VARS: [&str; 2] = ["PRTE_MCA_prte_tmpdir_base", "PRTE_MCA_prte_default_hostfile"];
 /// The starter's first argument that makes it a shim.
-pub const SHIM_WORD: &str = "rank";
+pub const SHIM_ROLE_ARG: &str = "rank";
 pub const TOKEN_BYTES: usize = 16;
 
 /// Messages from a shim to its starter.
@@ -31,15 +31,15 @@ pub enum FromShim {
         size: u32,
     },
     /// The kernel's exec has succeeded.
-    Started(Launched),
-    Refused(Refused),
+    Started(LaunchedProcess),
+    Refused(ProcessLaunchError),
     /// The kernel has ended, and is not reaped yet.
-    Ended(End, Usage),
+    Ended(ProcessTermination, AttemptUsage),
 }
 
 /// How a shim starts its kernel. Sent as descriptors: a file with this struct, standard output, error, and maybe input.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Orders {
+pub struct ShimLaunchSpec {
     pub program: Vec<u8>,
     /// The kernel's arguments, argv\[0\] first.
     pub argv: Vec<Vec<u8>>,
@@ -57,14 +57,14 @@ pub struct Orders {
 }
 
 /// The datagram that carries the descriptors of a launch.
-pub const GO: u8 = 1;
+pub const LAUNCH_MESSAGE: u8 = 1;
 /// The starter's reply to the kernel's end, which allows the shim to reap it.
-pub const REAP: u8 = 2;
+pub const REAP_MESSAGE: u8 = 2;
 
 impl FromShim {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         match self {
             Self::Hello { token, rank, size } => {
                 w.u8(1);
@@ -75,20 +75,20 @@ impl FromShim {
             Self::Started(launched) => {
                 w.u8(2);
                 w.i32(launched.pid.as_raw());
-                w.i32(launched.memory_refused.unwrap_or(0));
-                w.u8(u8::from(launched.bound.is_some()));
-                launched.bound.clone().unwrap_or_default().encode(&mut w);
+                w.i32(launched.mempolicy_errno.unwrap_or(0));
+                w.u8(u8::from(launched.bound_cpus.is_some()));
+                launched.bound_cpus.clone().unwrap_or_default().encode(&mut w);
             }
             Self::Refused(refused) => {
                 w.u8(3);
                 w.u8(refused.stage as u8);
                 w.i32(refused.errno);
             }
-            Self::Ended(End::Exited(status), usage) => {
+            Self::Ended(ProcessTermination::Exited(status), usage) => {
                 w.raw(&[4, *status]);
                 usage.encode(&mut w);
             }
-            Self::Ended(End::Signalled(signal), usage) => {
+            Self::Ended(ProcessTermination::Signalled(signal), usage) => {
                 w.raw(&[5, *signal]);
                 usage.encode(&mut w);
             }
@@ -97,41 +97,41 @@ impl FromShim {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(bytes);
-        let word = match r.u8()? {
+        let r = &mut ByteReader::new(bytes);
+        let message = match r.u8()? {
             1 => Self::Hello { token: r.array()?, rank: r.u32()?, size: r.u32()? },
             2 => {
                 let pid = r.i32()?;
                 if pid <= 1 {
-                    return Err(DecodeError::Impossible("process"));
+                    return Err(DecodeError::Invalid("process"));
                 }
                 let memory = r.i32()?;
                 let is_bound = r.bool()?;
                 let cpus = CpuSet::decode(r)?;
-                Self::Started(Launched {
+                Self::Started(LaunchedProcess {
                     pid: Pid::from_raw(pid),
-                    memory_refused: (memory != 0).then_some(memory),
-                    bound: is_bound.then_some(cpus),
+                    mempolicy_errno: (memory != 0).then_some(memory),
+                    bound_cpus: is_bound.then_some(cpus),
                 })
             }
-            3 => Self::Refused(Refused {
+            3 => Self::Refused(ProcessLaunchError {
                 stage: LaunchStage::from_number(r.u8()?).ok_or(DecodeError::Unknown("launch stage"))?,
                 errno: r.i32()?,
             }),
-            4 => Self::Ended(End::Exited(r.u8()?), Usage::decode(r)?),
-            5 => Self::Ended(End::Signalled(r.u8()?), Usage::decode(r)?),
+            4 => Self::Ended(ProcessTermination::Exited(r.u8()?), AttemptUsage::decode(r)?),
+            5 => Self::Ended(ProcessTermination::Signalled(r.u8()?), AttemptUsage::decode(r)?),
             _ => return Err(DecodeError::Unknown("message")),
         };
-        r.end()?;
-        Ok(word)
+        r.expect_end()?;
+        Ok(message)
     }
 }
 
-impl Orders {
+impl ShimLaunchSpec {
     /// Encodes the specification for the memory file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         w.bytes(&self.program);
         for list in [&self.argv, &self.env, &self.groups] {
             w.u32(list.len() as u32);
@@ -151,7 +151,7 @@ impl Orders {
 
     /// Decodes the content of a memory file.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let r = &mut Reader::new(bytes);
+        let r = &mut ByteReader::new(bytes);
         let program = r.bytes()?.to_vec();
         let mut list = || -> Result<Vec<Vec<u8>>, DecodeError> {
             (0..r.count(4)?).map(|_| r.bytes().map(<[u8]>::to_vec)).collect()
@@ -161,7 +161,7 @@ impl Orders {
         let cpus = CpuSet::decode(r)?;
         let (has_numa, numa) = (r.bool()?, r.u32()?);
         let (has_files, soft, hard) = (r.bool()?, r.u64()?, r.u64()?);
-        r.end()?;
+        r.expect_end()?;
         Ok(Self {
             program,
             argv,
@@ -180,21 +180,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_come_back_and_damaged_ones_do_no_harm() {
-        let launched = Launched {
+    fn messages_round_trip_and_corruption_does_not_panic() {
+        let launched = LaunchedProcess {
             pid: Pid::from_raw(77),
-            memory_refused: Some(1),
-            bound: Some(CpuSet::from_iter([1, 70])),
+            mempolicy_errno: Some(1),
+            bound_cpus: Some(CpuSet::from_iter([1, 70])),
         };
-        for word in [
+        for message in [
             FromShim::Hello { token: [7; TOKEN_BYTES], rank: 1, size: 2 },
             FromShim::Started(launched),
-            FromShim::Refused(Refused { stage: LaunchStage::Exec, errno: 2 }),
-            FromShim::Ended(End::Exited(3), Usage::default()),
-            FromShim::Ended(End::Signalled(9), Usage::default()),
+            FromShim::Refused(ProcessLaunchError { stage: LaunchStage::Exec, errno: 2 }),
+            FromShim::Ended(ProcessTermination::Exited(3), AttemptUsage::default()),
+            FromShim::Ended(ProcessTermination::Signalled(9), AttemptUsage::default()),
         ] {
-            let bytes = word.encode();
-            assert_eq!(FromShim::decode(&bytes), Ok(word));
+            let bytes = message.encode();
+            assert_eq!(FromShim::decode(&bytes), Ok(message));
             for at in 0..bytes.len() * 8 {
                 let mut damaged = bytes.clone();
                 damaged[at / 8] ^= 1 << (at % 8);
@@ -202,7 +202,7 @@ mod tests {
                 let _ = FromShim::decode(&bytes[..at / 8]);
             }
         }
-        let orders = Orders {
+        let spec = ShimLaunchSpec {
             program: b"/k".to_vec(),
             argv: vec![b"k".to_vec(), Vec::new()],
             env: vec![b"A=1".to_vec()],
@@ -212,7 +212,10 @@ mod tests {
             groups: vec![b"/g/tasks".to_vec()],
             files_max: Some((1, 2)),
         };
-        assert_eq!(Orders::decode(&orders.encode()), Ok(orders));
-        assert_eq!(Orders::decode(&Orders::default().encode()), Ok(Orders::default()));
+        assert_eq!(ShimLaunchSpec::decode(&spec.encode()), Ok(spec));
+        assert_eq!(
+            ShimLaunchSpec::decode(&ShimLaunchSpec::default().encode()),
+            Ok(ShimLaunchSpec::default())
+        );
     }
 }

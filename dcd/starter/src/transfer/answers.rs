@@ -1,51 +1,53 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
-use super::location::{LISTED, Location, PieceSink, listed};
-use dc_model::cluster::data::{COPIES_MAX, FromData, PIECE_BYTES_MAX, ToData};
+use super::location::{CheckpointLocation, LISTED_PER_SUBTASK_MAX, PieceSink, oldest_and_newest};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, COPIES_MAX, DataReply, DataRequest};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_node_client::clock;
-use dc_node_client::line::{Line, LineError};
-use dc_spool::checkpoint::Incoming;
+use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_spool::checkpoint::IncomingCheckpoint;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Timeout for the next piece of a file, in ns.
-pub const PIECE_NS: u64 = 60_000_000_000;
+pub const PIECE_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// Lists the newest checkpoints of several locations. An unreachable location counts as empty.
-pub fn list(
-    line: &mut Line<'_>,
-    places: &mut [Location<'_>],
+pub fn list_checkpoints(
+    line: &mut BlockingConn<'_>,
+    locations: &mut [CheckpointLocation<'_>],
     below: &[(SubtaskId, Attempt)],
-) -> Result<(), LineError> {
+) -> Result<(), BlockingConnError> {
     let mut found: BTreeMap<SubtaskId, BTreeSet<Restart>> = BTreeMap::new();
-    for place in places {
-        let newest = place.newest(below, || line.maybe_say_alive(clock::boottime_ns()));
+    for location in locations {
+        let newest = location.list_newest(below, || line.send_keep_alive_if_due(clock::boottime_ns()));
         for (subtask, restart) in newest.unwrap_or_default() {
             found.entry(subtask).or_default().insert(restart);
         }
     }
-    let found: Vec<_> =
-        found.into_iter().map(|(subtask, all)| (subtask, listed(all.into_iter().collect()))).collect();
+    let found: Vec<_> = found
+        .into_iter()
+        .map(|(subtask, all)| (subtask, oldest_and_newest(all.into_iter().collect())))
+        .collect();
     // The newest of every subtask first: an older dcd asks for more subtasks at once than fit.
-    let newest = (0..LISTED).flat_map(|age| {
+    let newest = (0..LISTED_PER_SUBTASK_MAX).flat_map(|age| {
         found.iter().filter_map(move |(subtask, all)| Some((*subtask, *all.iter().nth_back(age)?)))
     });
-    line.say(&ToData::Copies(newest.take(COPIES_MAX).collect()))
+    line.send(&DataReply::Copies(newest.take(COPIES_MAX).collect()))
 }
 
 /// Sends a checkpoint from the first location that has it.
-pub fn send(
-    line: &mut Line<'_>,
-    places: &mut [Location<'_>],
+pub fn send_checkpoint(
+    line: &mut BlockingConn<'_>,
+    locations: &mut [CheckpointLocation<'_>],
     subtask: SubtaskId,
     restart: Restart,
-) -> Result<(), LineError> {
-    for place in places {
+) -> Result<(), BlockingConnError> {
+    for location in locations {
         let mut is_announced = false;
-        let sent = place.read(subtask, restart, |bytes, give| {
+        let sent = location.read(subtask, restart, |bytes, send_pieces| {
             is_announced = true;
-            line.say(&ToData::Length(Some(bytes)))?;
-            give(&mut |piece| line.say(&ToData::Piece(piece)))
+            line.send(&DataReply::Length(Some(bytes)))?;
+            send_pieces(&mut |piece| line.send(&DataReply::Chunk(piece)))
         });
         match sent {
             Ok(true) => return Ok(()),
@@ -54,34 +56,41 @@ pub fn send(
             Ok(false) | Err(_) => {}
         }
     }
-    line.say(&ToData::Length(None))
+    line.send(&DataReply::Length(None))
 }
 
-pub fn pieces(file: &dc_sys::files::ReadFile, take: PieceSink<'_>) -> Result<(), LineError> {
+pub fn read_in_pieces(
+    file: &dc_sys::files::ReadOnlyFile,
+    store: PieceSink<'_>,
+) -> Result<(), BlockingConnError> {
     let (mut at, end) = (0, file.len_bytes());
     while at < end {
         let left = usize::try_from(end - at).unwrap_or(usize::MAX);
-        let mut piece = vec![0; left.min(PIECE_BYTES_MAX)];
-        file.read_exact_at(&mut piece, at).map_err(|error| LineError::Refused(error.to_string()))?;
+        let mut piece = vec![0; left.min(CHUNK_BYTES_MAX)];
+        file.read_exact_at(&mut piece, at).map_err(|error| BlockingConnError::Refused(error.to_string()))?;
         at += piece.len() as u64;
-        take(piece)?;
+        store(piece)?;
     }
     Ok(())
 }
 
 /// Receives a checkpoint.
-pub fn take(line: &mut Line<'_>, mut incoming: Incoming, bytes: u64) -> Result<(), LineError> {
-    line.say(&ToData::Length(Some(bytes)))?;
+pub fn store(
+    line: &mut BlockingConn<'_>,
+    mut incoming: IncomingCheckpoint,
+    bytes: u64,
+) -> Result<(), BlockingConnError> {
+    line.send(&DataReply::Length(Some(bytes)))?;
     // All pieces are read even after an error, so that the connection stays usable for other checkpoints.
     let mut appended = Ok(());
-    line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| {
+    line.receive_pieces::<DataRequest>(bytes, PIECE_TIMEOUT_NS, |piece| {
         if appended.is_ok() {
             appended = incoming.append(&piece);
         }
         Ok(())
     })?;
     match appended.and_then(|()| incoming.finish()) {
-        Ok(()) => line.say(&ToData::Done),
-        Err(error) => line.say(&ToData::No(error.to_string())),
+        Ok(()) => line.send(&DataReply::Done),
+        Err(error) => line.send(&DataReply::Refused(error.to_string())),
     }
 }

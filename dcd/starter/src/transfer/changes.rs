@@ -9,20 +9,20 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 
 /// Interval for scans, and for checking whether a job's directory exists yet, in ns.
-const LOOK_NS: u64 = 200_000_000;
+const SCAN_INTERVAL_NS: u64 = 200_000_000;
 
-pub type Key = (JobUuid, SubtaskId);
+pub type WatchedSubtask = (JobUuid, SubtaskId);
 
 #[derive(Debug)]
-pub struct Changes {
+pub struct CheckpointWatcher {
     inotify: Option<Inotify>,
     watched: HashMap<WatchDescriptor, (JobUuid, Option<SubtaskId>)>,
     /// Jobs and their directories; `false`: the checkpoint directory does not exist yet.
     open: BTreeMap<JobUuid, (PathBuf, bool)>,
-    changed: BTreeSet<Key>,
+    changed: BTreeSet<WatchedSubtask>,
 }
 
-impl Default for Changes {
+impl Default for CheckpointWatcher {
     fn default() -> Self {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK);
         if let Err(errno) = &inotify {
@@ -37,7 +37,7 @@ impl Default for Changes {
     }
 }
 
-impl Changes {
+impl CheckpointWatcher {
     /// Starts watching a job, whose directory may not exist yet.
     pub fn open(&mut self, job: JobUuid, dir: PathBuf) {
         self.open.entry(job).or_insert((dir, false));
@@ -58,12 +58,12 @@ impl Changes {
     }
 
     /// Subtasks that may have a new checkpoint since the last call.
-    pub fn take(&mut self) -> BTreeSet<Key> {
+    pub fn take_changed(&mut self) -> BTreeSet<WatchedSubtask> {
         let unmade: Vec<JobUuid> =
             self.open.iter().filter(|(_, (_, is_there))| !is_there).map(|(job, _)| *job).collect();
-        unmade.into_iter().for_each(|job| self.look(job));
+        unmade.into_iter().for_each(|job| self.try_watch_job(job));
         if self.inotify.is_none() {
-            self.look_at_all();
+            self.rescan_all();
         }
         while let Some(Ok(events)) = self.inotify.as_ref().map(Inotify::read_events) {
             events.into_iter().for_each(|event| self.on_event(&event));
@@ -77,15 +77,15 @@ impl Changes {
     }
 
     /// Longest time until the next call of [`CheckpointWatcher::take_changed`], in ns.
-    pub fn look_again_ns(&self) -> u64 {
-        let is_all_told = self.inotify.is_some() && self.open.values().all(|(_, is_there)| *is_there);
-        if is_all_told { u64::MAX } else { LOOK_NS }
+    pub fn next_scan_ns(&self) -> u64 {
+        let is_all_watched = self.inotify.is_some() && self.open.values().all(|(_, is_there)| *is_there);
+        if is_all_watched { u64::MAX } else { SCAN_INTERVAL_NS }
     }
 
     /// Starts watching a job's checkpoint directory once it exists.
-    fn look(&mut self, job: JobUuid) {
+    fn try_watch_job(&mut self, job: JobUuid) {
         let Some((dir, is_there)) = self.open.get_mut(&job) else { return };
-        let ckpt = dir.join(layout::CKPT);
+        let ckpt = dir.join(layout::CHECKPOINT_DIR);
         if !ckpt.is_dir() {
             return;
         }
@@ -93,17 +93,17 @@ impl Changes {
         if let Some(watch) = self.add_watch(&ckpt, AddWatchFlags::IN_CREATE) {
             self.watched.insert(watch, (job, None));
         }
-        self.list(job, &ckpt);
+        self.watch_all_subtasks(job, &ckpt);
     }
 
     /// Marks all existing checkpoints as changed.
-    pub fn look_at_all(&mut self) {
+    pub fn rescan_all(&mut self) {
         let there = self.open.iter().filter(|(_, (_, is_there))| *is_there);
-        let jobs: Vec<_> = there.map(|(job, (dir, _))| (*job, dir.join(layout::CKPT))).collect();
-        jobs.into_iter().for_each(|(job, ckpt)| self.list(job, &ckpt));
+        let jobs: Vec<_> = there.map(|(job, (dir, _))| (*job, dir.join(layout::CHECKPOINT_DIR))).collect();
+        jobs.into_iter().for_each(|(job, ckpt)| self.watch_all_subtasks(job, &ckpt));
     }
 
-    fn list(&mut self, job: JobUuid, ckpt: &Path) {
+    fn watch_all_subtasks(&mut self, job: JobUuid, ckpt: &Path) {
         for entry in std::fs::read_dir(ckpt).into_iter().flatten().flatten() {
             if let Some(subtask) = layout::parse_subtask_dir(&entry.file_name()) {
                 self.watch_subtask(job, ckpt, subtask);
@@ -127,7 +127,7 @@ impl Changes {
 
     fn on_event(&mut self, event: &InotifyEvent) {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-            return self.look_at_all();
+            return self.rescan_all();
         }
         if event.mask.contains(AddWatchFlags::IN_IGNORED) {
             self.watched.remove(&event.wd);
@@ -142,7 +142,7 @@ impl Changes {
                 if let Some(subtask) = layout::parse_subtask_dir(name)
                     && let Some((dir, _)) = self.open.get(&job)
                 {
-                    let ckpt = dir.join(layout::CKPT);
+                    let ckpt = dir.join(layout::CHECKPOINT_DIR);
                     self.watch_subtask(job, &ckpt, subtask);
                 }
             }

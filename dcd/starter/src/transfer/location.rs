@@ -1,78 +1,85 @@
 //! A job's checkpoints in one place: a local directory of this user, another node, or the starter of another
 //! user's job. All support the same operations, and checkpoints can be copied between any two.
 
-use super::answers::pieces;
-use crate::client::JobDir;
-use dc_model::cluster::data::{COPIES_MAX, FromData, ToData};
+use super::answers::read_in_pieces;
+use crate::client::NodeJobDir;
+use dc_model::cluster::data::{COPIES_MAX, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_net::Conn;
-use dc_node_client::client::NodeAt;
+use dc_net::LinkConn;
+use dc_node_client::client::NodeDialTarget;
 use dc_node_client::dial::dial;
-use dc_node_client::line::{Line, LineError};
-use dc_spool::checkpoint::{Checkpoints, SETS_MAX};
-use dc_sys::files::Dir;
+use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_spool::checkpoint::{CheckpointStore, SETS_MAX};
+use dc_sys::files::OpenDir;
 use std::path::Path;
 
 /// How many checkpoints of a subtask are listed.
-pub const LISTED: usize = 2 * SETS_MAX;
-pub const UP_NS: u64 = 2_000_000_000;
+pub const LISTED_PER_SUBTASK_MAX: usize = 2 * SETS_MAX;
+pub const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
 /// Timeout for a list, in ns.
-const LIST_NS: u64 = 5_000_000_000;
+const LIST_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for the next piece of a file, in ns.
-const PIECE_NS: u64 = 5_000_000_000;
+const PIECE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for storing a checkpoint, in ns: the peer writes it to disk before answering.
-const DONE_NS: u64 = 60_000_000_000;
+const STORE_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// Receives the pieces of a file.
-pub type PieceSink<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), LineError>;
+pub type PieceSink<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), BlockingConnError>;
 /// Sends all pieces of a file.
-pub type PieceSource<'a> = &'a mut dyn FnMut(PieceSink<'_>) -> Result<(), LineError>;
+pub type PieceSource<'a> = &'a mut dyn FnMut(PieceSink<'_>) -> Result<(), BlockingConnError>;
 
-pub enum Location<'a> {
-    Local(Checkpoints),
+pub enum CheckpointLocation<'a> {
+    Local(CheckpointStore),
     /// The checkpoints of this job on the peer.
-    Remote(JobUuid, Line<'a>),
+    Remote(JobUuid, BlockingConn<'a>),
 }
 
-fn refused(error: impl ToString) -> LineError {
-    LineError::Refused(error.to_string())
+fn refused(error: impl ToString) -> BlockingConnError {
+    BlockingConnError::Refused(error.to_string())
 }
 
 /// The oldest and the newest of a subtask's sorted checkpoints. A rank that runs ahead of others on its node has many,
 /// and its gang's sets are the oldest.
-pub(super) fn listed(mut all: Vec<Restart>) -> Vec<Restart> {
-    if all.len() > LISTED {
+pub(super) fn oldest_and_newest(mut all: Vec<Restart>) -> Vec<Restart> {
+    if all.len() > LISTED_PER_SUBTASK_MAX {
         all.drain(SETS_MAX..all.len() - SETS_MAX);
     }
     all
 }
 
 /// Copies a checkpoint; `false` if `from` does not have it.
-pub fn copy(
-    from: &mut Location<'_>,
-    to: &mut Location<'_>,
+pub fn copy_checkpoint(
+    from: &mut CheckpointLocation<'_>,
+    to: &mut CheckpointLocation<'_>,
     subtask: SubtaskId,
     restart: Restart,
-) -> Result<bool, LineError> {
-    from.read(subtask, restart, |bytes, give| to.write(subtask, restart, bytes, give))
+) -> Result<bool, BlockingConnError> {
+    from.read(subtask, restart, |bytes, send_pieces| to.write(subtask, restart, bytes, send_pieces))
 }
 
-impl<'a> Location<'a> {
+impl<'a> CheckpointLocation<'a> {
     /// A job's own checkpoints on this node; `conn` holds the connection if one is needed.
-    pub fn of(job_dir: &JobDir, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
-        if !job_dir.is_other_users() {
-            return Location::here(job_dir.dir(), job_dir.job());
+    pub fn from_job_dir(
+        job_dir: &NodeJobDir,
+        conn: &'a mut Option<LinkConn>,
+    ) -> Result<Self, BlockingConnError> {
+        if !job_dir.belongs_to_other_user() {
+            return CheckpointLocation::from_local_dir(job_dir.dir(), job_dir.job());
         }
-        let line = Line::dialled(conn.insert(super::dial(job_dir)?), UP_NS)?;
+        let line = BlockingConn::dialled(conn.insert(super::dial(job_dir)?), CONNECT_TIMEOUT_NS)?;
         Ok(Self::Remote(job_dir.job(), line))
     }
 
     /// A job's checkpoints on another node; `at` is `None` if the node is unknown.
-    pub fn of_node(at: Option<NodeAt>, job: JobUuid, conn: &'a mut Option<Conn>) -> Result<Self, LineError> {
+    pub fn from_remote_node(
+        at: Option<NodeDialTarget>,
+        job: JobUuid,
+        conn: &'a mut Option<LinkConn>,
+    ) -> Result<Self, BlockingConnError> {
         let at = at.ok_or_else(|| refused("its address or key is not known"))?;
         let conn = conn.insert(dial(&at).map_err(refused)?);
-        Ok(Self::Remote(job, Line::dialled(conn, UP_NS)?))
+        Ok(Self::Remote(job, BlockingConn::dialled(conn, CONNECT_TIMEOUT_NS)?))
     }
 
     /// Closes the connection cleanly, if there is one.
@@ -83,36 +90,36 @@ impl<'a> Location<'a> {
     }
 }
 
-impl Location<'_> {
+impl CheckpointLocation<'_> {
     /// The checkpoints in a job's directory.
-    pub fn here(dir: &Path, job: JobUuid) -> Result<Self, LineError> {
-        Dir::open(dir).and_then(|dir| Checkpoints::open(&dir, job)).map(Self::Local).map_err(refused)
+    pub fn from_local_dir(dir: &Path, job: JobUuid) -> Result<Self, BlockingConnError> {
+        OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
     /// The checkpoints of each subtask from attempts before the given one; at most [`LISTED`] for each. They
     /// are listed by name: reading them would take minutes where they are large.
-    pub fn newest(
+    pub fn list_newest(
         &mut self,
         below: &[(SubtaskId, Attempt)],
-        mut alive: impl FnMut() -> Result<(), LineError>,
-    ) -> Result<Vec<(SubtaskId, Restart)>, LineError> {
+        mut alive: impl FnMut() -> Result<(), BlockingConnError>,
+    ) -> Result<Vec<(SubtaskId, Restart)>, BlockingConnError> {
         let mut found = Vec::new();
         match self {
             Self::Local(own) => {
                 for (subtask, attempt) in below {
                     let mut all = own.list(*subtask).unwrap_or_default();
                     all.retain(|restart| restart.attempt < *attempt);
-                    found.extend(listed(all).into_iter().rev().map(|restart| (*subtask, restart)));
+                    found.extend(oldest_and_newest(all).into_iter().rev().map(|restart| (*subtask, restart)));
                     alive()?;
                 }
             }
             Self::Remote(job, line) => {
-                for below in below.chunks(COPIES_MAX / LISTED) {
-                    line.say(&FromData::ListCopies { job: *job, below: below.to_vec() })?;
-                    match line.hear(LIST_NS)? {
-                        ToData::Copies(list) => found.extend(list),
-                        ToData::No(why) => return Err(LineError::Refused(why)),
-                        _ => return Err(DecodeError::Impossible("answer").into()),
+                for below in below.chunks(COPIES_MAX / LISTED_PER_SUBTASK_MAX) {
+                    line.send(&DataRequest::ListCopies { job: *job, below: below.to_vec() })?;
+                    match line.receive(LIST_TIMEOUT_NS)? {
+                        DataReply::Copies(list) => found.extend(list),
+                        DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+                        _ => return Err(DecodeError::Invalid("answer").into()),
                     }
                 }
             }
@@ -126,22 +133,22 @@ impl Location<'_> {
         &mut self,
         subtask: SubtaskId,
         restart: Restart,
-        to: impl FnOnce(u64, PieceSource<'_>) -> Result<(), LineError>,
-    ) -> Result<bool, LineError> {
+        to: impl FnOnce(u64, PieceSource<'_>) -> Result<(), BlockingConnError>,
+    ) -> Result<bool, BlockingConnError> {
         match self {
             Self::Local(own) => {
-                let Ok(file) = own.raw(subtask, restart) else { return Ok(false) };
-                to(file.len_bytes(), &mut |take| pieces(&file, take))?;
+                let Ok(file) = own.open_unverified(subtask, restart) else { return Ok(false) };
+                to(file.len_bytes(), &mut |take| read_in_pieces(&file, take))?;
             }
             Self::Remote(job, line) => {
-                line.say(&FromData::GetCopy { job: *job, subtask, restart })?;
-                let bytes = match line.hear(LIST_NS)? {
-                    ToData::Length(Some(bytes)) => bytes,
-                    ToData::Length(None) => return Ok(false),
-                    ToData::No(why) => return Err(LineError::Refused(why)),
-                    _ => return Err(DecodeError::Impossible("answer").into()),
+                line.send(&DataRequest::GetCopy { job: *job, subtask, restart })?;
+                let bytes = match line.receive(LIST_TIMEOUT_NS)? {
+                    DataReply::Length(Some(bytes)) => bytes,
+                    DataReply::Length(None) => return Ok(false),
+                    DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+                    _ => return Err(DecodeError::Invalid("answer").into()),
                 };
-                to(bytes, &mut |take| line.hear_pieces::<ToData>(bytes, PIECE_NS, take))?;
+                to(bytes, &mut |take| line.receive_pieces::<DataReply>(bytes, PIECE_TIMEOUT_NS, take))?;
             }
         }
         Ok(true)
@@ -154,20 +161,28 @@ impl Location<'_> {
         subtask: SubtaskId,
         restart: Restart,
         bytes: u64,
-        give: PieceSource<'_>,
-    ) -> Result<(), LineError> {
+        send_pieces: PieceSource<'_>,
+    ) -> Result<(), BlockingConnError> {
         match self {
             Self::Local(own) => {
-                let mut incoming = own.take(subtask, restart, bytes).map_err(refused)?;
-                give(&mut |piece| incoming.append(&piece).map_err(refused))?;
+                let mut incoming = own.receive(subtask, restart, bytes).map_err(refused)?;
+                send_pieces(&mut |piece| incoming.append(&piece).map_err(refused))?;
                 incoming.finish().map_err(refused)
             }
             Self::Remote(job, line) => {
-                let (job, from, held) = (*job, String::new(), Vec::new());
+                let (job, from, retained) = (*job, String::new(), Vec::new());
                 upload(
                     line,
-                    &FromData::PutCopy { job, subtask, restart, bytes, from, held, is_passed_on: false },
-                    give,
+                    &DataRequest::PutCopy {
+                        job,
+                        subtask,
+                        restart,
+                        bytes,
+                        from,
+                        retained,
+                        is_forwarded: false,
+                    },
+                    send_pieces,
                 )
             }
         }
@@ -176,18 +191,22 @@ impl Location<'_> {
 
 /// Offers a file by this request, and sends its pieces if the peer lacks it. A refusal leaves the connection usable,
 /// unless it comes from `send_pieces`.
-pub fn upload(line: &mut Line<'_>, request: &FromData, give: PieceSource<'_>) -> Result<(), LineError> {
-    line.say(request)?;
-    match line.hear(DONE_NS)? {
-        ToData::Length(None) => return Ok(()),
-        ToData::Length(Some(_)) => {}
-        ToData::No(why) => return Err(LineError::Refused(why)),
-        _ => return Err(DecodeError::Impossible("answer").into()),
+pub fn upload(
+    line: &mut BlockingConn<'_>,
+    request: &DataRequest,
+    send_pieces: PieceSource<'_>,
+) -> Result<(), BlockingConnError> {
+    line.send(request)?;
+    match line.receive(STORE_TIMEOUT_NS)? {
+        DataReply::Length(None) => return Ok(()),
+        DataReply::Length(Some(_)) => {}
+        DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+        _ => return Err(DecodeError::Invalid("answer").into()),
     }
-    give(&mut |piece| line.say(&FromData::Piece(piece)))?;
-    match line.hear(DONE_NS)? {
-        ToData::Done => Ok(()),
-        ToData::No(why) => Err(LineError::Refused(why)),
-        _ => Err(DecodeError::Impossible("answer").into()),
+    send_pieces(&mut |piece| line.send(&DataRequest::Chunk(piece)))?;
+    match line.receive(STORE_TIMEOUT_NS)? {
+        DataReply::Done => Ok(()),
+        DataReply::Refused(why) => Err(BlockingConnError::Refused(why)),
+        _ => Err(DecodeError::Invalid("answer").into()),
     }
 }

@@ -9,20 +9,20 @@ pub mod changes;
 pub mod job_files;
 pub mod location;
 
-use crate::client::JobDir;
-use changes::Changes;
-use dc_model::cluster::Kind;
-use dc_model::cluster::data::{FROM_DATA, FromData, TO_DATA, ToData};
+use crate::client::NodeJobDir;
+use changes::CheckpointWatcher;
+use dc_model::cluster::MessageKindSpec;
+use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA, TO_DATA};
 use dc_model::cluster::peer::{FROM_PEER, TO_PEER};
 use dc_model::codec::DecodeError;
-use dc_model::wire::{Opening, ToStarter};
+use dc_model::wire::{StarterConnectionKind, ToStarter};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_net::{Conn, Credentials, Session, Socket};
-use dc_node_client::line::{Line, LineError};
-use dc_node_client::{DIALLED, DIALLERS, clock, settings};
-use dc_sys::files::{Dir, FileError, ReadFile};
-use job_files::{JOB_FILE_MODE, job_files};
-use location::Location;
+use dc_net::{LinkConn, LinkSession, StreamSocket, UnixPeerCredentials};
+use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_node_client::{PEER_PORT_CLIENTS, PEER_PORT_SERVERS, clock, peer_port_settings};
+use dc_sys::files::{FileError, OpenDir, ReadOnlyFile};
+use job_files::{JOB_FILE_MODE, open_job_files_dir};
+use location::CheckpointLocation;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use std::convert::Infallible;
@@ -32,51 +32,55 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 /// Timeout for the starter to answer a new connection, in ns.
-pub const UP_NS: u64 = 5_000_000_000;
+pub const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for the next request, in ns.
-const REQUEST_NS: u64 = 600_000_000_000;
+const REQUEST_TIMEOUT_NS: u64 = 600_000_000_000;
 /// Timeout for the next piece of a file, in ns.
-const PIECE_NS: u64 = 60_000_000_000;
+const PIECE_TIMEOUT_NS: u64 = 60_000_000_000;
 
-fn away(why: impl ToString) -> LineError {
-    LineError::Ended(why.to_string())
+fn connection_error(why: impl ToString) -> BlockingConnError {
+    BlockingConnError::Ended(why.to_string())
 }
 
 /// Wraps the starter's side of a data connection.
-pub(super) fn accepted(socket: UnixStream) -> Result<Conn, LineError> {
-    over(socket, DIALLERS, [FROM_PEER, FROM_DATA])
+pub(super) fn server_connection(socket: UnixStream) -> Result<LinkConn, BlockingConnError> {
+    local_connection(socket, PEER_PORT_CLIENTS, [FROM_PEER, FROM_DATA])
 }
 
-pub(super) fn dialled(socket: UnixStream) -> Result<Conn, LineError> {
-    over(socket, DIALLED, [TO_PEER, TO_DATA])
+pub(super) fn client_connection(socket: UnixStream) -> Result<LinkConn, BlockingConnError> {
+    local_connection(socket, PEER_PORT_SERVERS, [TO_PEER, TO_DATA])
 }
 
-fn over(socket: UnixStream, from: dc_net::Parties, kinds: [&[Kind]; 2]) -> Result<Conn, LineError> {
-    let who = getsockopt(&socket, PeerCredentials).map_err(away)?;
-    let who = Credentials { uid: who.uid(), gid: who.gid(), pid: who.pid() };
-    socket.set_nonblocking(true).map_err(away)?;
-    let settings = settings(from, &kinds.concat()).map_err(away)?;
-    Ok(Conn::new(Socket::Unix(socket), Session::local(who, settings, clock::boottime_ns())))
+fn local_connection(
+    socket: UnixStream,
+    from: dc_net::FrameSenderSet,
+    kinds: [&[MessageKindSpec]; 2],
+) -> Result<LinkConn, BlockingConnError> {
+    let who = getsockopt(&socket, PeerCredentials).map_err(connection_error)?;
+    let who = UnixPeerCredentials { uid: who.uid(), gid: who.gid(), pid: who.pid() };
+    socket.set_nonblocking(true).map_err(connection_error)?;
+    let settings = peer_port_settings(from, &kinds.concat()).map_err(connection_error)?;
+    Ok(LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, clock::boottime_ns())))
 }
 
 /// Connects to the starter of another user's job.
-pub fn dial(job_dir: &JobDir) -> Result<Conn, LineError> {
-    open(job_dir, Opening::Data)
+pub fn dial(job_dir: &NodeJobDir) -> Result<LinkConn, BlockingConnError> {
+    open(job_dir, StarterConnectionKind::Data)
 }
 
-pub fn open(job_dir: &JobDir, opening: Opening) -> Result<Conn, LineError> {
-    let mut socket = UnixStream::from(job_dir.connect().map_err(away)?);
+pub fn open(job_dir: &NodeJobDir, opening: StarterConnectionKind) -> Result<LinkConn, BlockingConnError> {
+    let mut socket = UnixStream::from(job_dir.connect().map_err(connection_error)?);
     let mut first = Vec::new();
     ToStarter::Open(opening).encode(&mut first);
-    socket.write_all(&first).map_err(away)?;
+    socket.write_all(&first).map_err(connection_error)?;
     // Wait until the starter has sent something, so that it does not read link data as messages of its other
     // connections.
     let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
-    let timeout = PollTimeout::try_from(UP_NS / 1_000_000).unwrap_or(PollTimeout::MAX);
+    let timeout = PollTimeout::try_from(CONNECT_TIMEOUT_NS / 1_000_000).unwrap_or(PollTimeout::MAX);
     if poll(&mut fds, timeout) != Ok(1) {
-        return Err(LineError::Late(UP_NS / 1_000_000_000));
+        return Err(BlockingConnError::Timeout(CONNECT_TIMEOUT_NS / 1_000_000_000));
     }
-    dialled(socket)
+    client_connection(socket)
 }
 
 /// Serves a data connection in a new thread of the starter, until the connection ends.
@@ -86,14 +90,14 @@ pub fn serve(socket: UnixStream, dir: &Path) {
     let _ = std::thread::Builder::new().name("data".to_owned()).spawn(move || try_serve(socket, &dir));
 }
 
-fn try_serve(socket: UnixStream, dir: &Path) -> Result<(), LineError> {
-    let mut conn = accepted(socket)?;
-    let mut line = Line::accepting(&mut conn, UP_NS)?;
+fn try_serve(socket: UnixStream, dir: &Path) -> Result<(), BlockingConnError> {
+    let mut conn = server_connection(socket)?;
+    let mut line = BlockingConn::accepting(&mut conn, CONNECT_TIMEOUT_NS)?;
     loop {
-        let message = line.hear(REQUEST_NS)?;
-        if let Err(error) = answer(&mut line, dir, message) {
-            if let LineError::Refused(why) = &error {
-                line.say(&ToData::No(why.clone()))?;
+        let message = line.receive(REQUEST_TIMEOUT_NS)?;
+        if let Err(error) = handle_request(&mut line, dir, message) {
+            if let BlockingConnError::Refused(why) = &error {
+                line.send(&DataReply::Refused(why.clone()))?;
                 line.close();
             }
             return Err(error);
@@ -101,35 +105,53 @@ fn try_serve(socket: UnixStream, dir: &Path) -> Result<(), LineError> {
     }
 }
 
-fn answer(line: &mut Line<'_>, dir: &Path, message: FromData) -> Result<(), LineError> {
+fn handle_request(
+    line: &mut BlockingConn<'_>,
+    dir: &Path,
+    message: DataRequest,
+) -> Result<(), BlockingConnError> {
     match message {
-        FromData::ListCopies { job, below } => answers::list(line, &mut [Location::here(dir, job)?], &below),
-        FromData::GetCopy { job, subtask, restart } => {
-            answers::send(line, &mut [Location::here(dir, job)?], subtask, restart)
+        DataRequest::ListCopies { job, below } => {
+            answers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], &below)
         }
-        FromData::PutCopy { job, subtask, restart, bytes, .. } => {
-            let Location::Local(own) = Location::here(dir, job)? else { return Ok(()) };
-            match own.take(subtask, restart, bytes) {
-                Ok(incoming) => answers::take(line, incoming, bytes),
-                Err(error) => line.say(&ToData::No(error.to_string())),
+        DataRequest::GetCopy { job, subtask, restart } => answers::send_checkpoint(
+            line,
+            &mut [CheckpointLocation::from_local_dir(dir, job)?],
+            subtask,
+            restart,
+        ),
+        DataRequest::PutCopy { job, subtask, restart, bytes, .. } => {
+            let CheckpointLocation::Local(own) = CheckpointLocation::from_local_dir(dir, job)? else {
+                return Ok(());
+            };
+            match own.receive(subtask, restart, bytes) {
+                Ok(incoming) => answers::store(line, incoming, bytes),
+                Err(error) => line.send(&DataReply::Refused(error.to_string())),
             }
         }
-        FromData::PutFile { name, bytes } => take_file(line, dir, &name, bytes),
-        FromData::WatchCopies { job } => tell_changes(line, dir, job),
-        _ => Err(LineError::Refused("a starter does not accept this request".to_owned())),
+        DataRequest::PutFile { name, bytes } => receive_file(line, dir, &name, bytes),
+        DataRequest::WatchCopies { job } => stream_checkpoint_changes(line, dir, job),
+        _ => Err(BlockingConnError::Refused("a starter does not accept this request".to_owned())),
     }
 }
 
 /// Receives a file for the job's file directory.
-fn take_file(line: &mut Line<'_>, dir: &Path, name: &str, bytes: u64) -> Result<(), LineError> {
-    let refused = |error: FileError| LineError::Refused(error.to_string());
-    let files = Dir::open(dir).and_then(|job| job_files(&job)).map_err(refused)?;
+fn receive_file(
+    line: &mut BlockingConn<'_>,
+    dir: &Path,
+    name: &str,
+    bytes: u64,
+) -> Result<(), BlockingConnError> {
+    let refused = |error: FileError| BlockingConnError::Refused(error.to_string());
+    let files = OpenDir::open(dir).and_then(|job| open_job_files_dir(&job)).map_err(refused)?;
     let mut file = files.new_file(JOB_FILE_MODE).map_err(refused)?;
     file.allocate(bytes).map_err(refused)?;
-    line.say(&ToData::Length(Some(bytes)))?;
-    line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| file.append(&piece).map_err(refused))?;
-    file.commit_hint(name).map_err(refused)?;
-    line.say(&ToData::Done)
+    line.send(&DataReply::Length(Some(bytes)))?;
+    line.receive_pieces::<DataRequest>(bytes, PIECE_TIMEOUT_NS, |piece| {
+        file.append(&piece).map_err(refused)
+    })?;
+    file.commit_unsynced(name).map_err(refused)?;
+    line.send(&DataReply::Done)
 }
 
 /// Sends files to the starter of another user's job, which stores them in the job's directory.
@@ -137,25 +159,26 @@ fn take_file(line: &mut Line<'_>, dir: &Path, name: &str, bytes: u64) -> Result<
 /// # Errors
 /// When a file is missing or the starter refuses it.
 pub fn put_files<'a>(
-    job_dir: &JobDir,
-    files: impl Iterator<Item = (&'a str, Option<ReadFile>)>,
-) -> Result<(), LineError> {
+    job_dir: &NodeJobDir,
+    files: impl Iterator<Item = (&'a str, Option<ReadOnlyFile>)>,
+) -> Result<(), BlockingConnError> {
     let mut conn = dial(job_dir)?;
-    let mut line = Line::dialled(&mut conn, UP_NS)?;
+    let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS)?;
     for (name, file) in files {
         // The file was evicted from the store in the meantime.
-        let file = file.ok_or_else(|| LineError::Refused(format!("{name} is not on this node any more")))?;
-        line.say(&FromData::PutFile { name: name.to_owned(), bytes: file.len_bytes() })?;
-        match line.hear(PIECE_NS)? {
-            ToData::Length(Some(_)) => {}
-            ToData::No(why) => return Err(LineError::Refused(why)),
-            _ => return Err(DecodeError::Impossible("answer").into()),
+        let file =
+            file.ok_or_else(|| BlockingConnError::Refused(format!("{name} is not on this node any more")))?;
+        line.send(&DataRequest::PutFile { name: name.to_owned(), bytes: file.len_bytes() })?;
+        match line.receive(PIECE_TIMEOUT_NS)? {
+            DataReply::Length(Some(_)) => {}
+            DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+            _ => return Err(DecodeError::Invalid("answer").into()),
         }
-        answers::pieces(&file, &mut |piece| line.say(&FromData::Piece(piece)))?;
-        match line.hear(PIECE_NS)? {
-            ToData::Done => {}
-            ToData::No(why) => return Err(LineError::Refused(why)),
-            _ => return Err(DecodeError::Impossible("answer").into()),
+        answers::read_in_pieces(&file, &mut |piece| line.send(&DataRequest::Chunk(piece)))?;
+        match line.receive(PIECE_TIMEOUT_NS)? {
+            DataReply::Done => {}
+            DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+            _ => return Err(DecodeError::Invalid("answer").into()),
         }
     }
     line.close();
@@ -163,40 +186,49 @@ pub fn put_files<'a>(
 }
 
 /// Reports each subtask's newest checkpoint until the connection ends.
-fn tell_changes(line: &mut Line<'_>, dir: &Path, job: JobUuid) -> Result<(), LineError> {
-    let mut changes = Changes::default();
+fn stream_checkpoint_changes(
+    line: &mut BlockingConn<'_>,
+    dir: &Path,
+    job: JobUuid,
+) -> Result<(), BlockingConnError> {
+    let mut changes = CheckpointWatcher::default();
     changes.open(job, dir.to_owned());
     loop {
         let below: Vec<(SubtaskId, Attempt)> =
-            changes.take().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
-        for below in below.chunks(dc_model::cluster::data::COPIES_MAX / location::LISTED) {
-            answers::list(line, &mut [Location::here(dir, job)?], below)?;
+            changes.take_changed().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
+        for below in below.chunks(dc_model::cluster::data::COPIES_MAX / location::LISTED_PER_SUBTASK_MAX) {
+            answers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], below)?;
         }
-        line.wait(changes.as_fd(), changes.look_again_ns())?;
+        line.wait(changes.as_fd(), changes.next_scan_ns())?;
     }
 }
 
 /// Receives reports of new checkpoints from the starter of another user's job until the connection ends;
 /// returns the reason.
-pub fn hear_changes(job_dir: &JobDir, on_news: impl FnMut(SubtaskId, Restart)) -> LineError {
-    match try_hear_changes(job_dir, on_news) {
+pub fn receive_checkpoint_changes(
+    job_dir: &NodeJobDir,
+    on_checkpoint: impl FnMut(SubtaskId, Restart),
+) -> BlockingConnError {
+    match try_receive_changes(job_dir, on_checkpoint) {
         Ok(never) => match never {},
         Err(error) => error,
     }
 }
 
-fn try_hear_changes(
-    job_dir: &JobDir,
-    mut on_news: impl FnMut(SubtaskId, Restart),
-) -> Result<Infallible, LineError> {
+fn try_receive_changes(
+    job_dir: &NodeJobDir,
+    mut on_checkpoint: impl FnMut(SubtaskId, Restart),
+) -> Result<Infallible, BlockingConnError> {
     let mut conn = dial(job_dir)?;
-    let mut line = Line::dialled(&mut conn, UP_NS)?;
-    line.say(&FromData::WatchCopies { job: job_dir.job() })?;
+    let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS)?;
+    line.send(&DataRequest::WatchCopies { job: job_dir.job() })?;
     loop {
-        match line.hear(u64::MAX)? {
-            ToData::Copies(list) => list.into_iter().for_each(|(subtask, restart)| on_news(subtask, restart)),
-            ToData::No(why) => return Err(LineError::Refused(why)),
-            _ => return Err(DecodeError::Impossible("answer").into()),
+        match line.receive(u64::MAX)? {
+            DataReply::Copies(list) => {
+                list.into_iter().for_each(|(subtask, restart)| on_checkpoint(subtask, restart))
+            }
+            DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
+            _ => return Err(DecodeError::Invalid("answer").into()),
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Runs the command of `dcrun --overlap`. Its leftover processes are killed when it ends, and all its processes when
 //! the client is gone.
 
-use super::helper::Member;
+use super::helper::SessionTargetProcess;
 use dc_host::process::calls::signal_group;
 use dc_host::sweep::{become_subreaper, kill_descendants};
-use dc_model::cluster::{FromData, ToData};
+use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::exit;
-use dc_model::shown::shown;
-use dc_node_client::line::{Line, LineError};
-use dc_node_client::pipe::{Sink, Source};
+use dc_model::shown::escaped;
+use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_node_client::pipe::{PipeReadEnd, PipeWriteEnd};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use std::ffi::OsStr;
@@ -20,25 +20,29 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 
 /// Runs the command and kills what it left behind. Returns the message with its exit status, for the caller to send.
-pub(super) fn run(line: &mut Line<'_>, argv: &[Vec<u8>], ranks: &[Member]) -> Result<ToData, LineError> {
+pub(super) fn run(
+    line: &mut BlockingConn<'_>,
+    argv: &[Vec<u8>],
+    ranks: &[SessionTargetProcess],
+) -> Result<DataReply, BlockingConnError> {
     let mut words = argv.iter().map(|word| OsStr::from_bytes(word));
     let program = words.next().unwrap_or_default();
     let pids: Vec<String> = ranks.iter().map(|member| member.pid.to_string()).collect();
     let mut command = Command::new(program);
     command.args(words).env("DC_PIDS", pids.join(" ")).process_group(0);
     let ended = match start(command) {
-        Ok((child, end)) => follow(line, child, Source(Some(end))),
+        Ok((child, end)) => relay_streams(line, child, PipeReadEnd(Some(end))),
         Err(error) => {
-            line.say(&ToData::Errors(
-                format!("dcrun: cannot run {}: {error}\n", shown(program)).into_bytes(),
+            line.send(&DataReply::Stderr(
+                format!("dcrun: cannot run {}: {error}\n", escaped(program)).into_bytes(),
             ))?;
-            while line.hear::<FromData>(u64::MAX)? != FromData::Written {}
+            while line.receive::<DataRequest>(u64::MAX)? != DataRequest::Written {}
             let is_missing = error.kind() == io::ErrorKind::NotFound;
             Ok(if is_missing { exit::NOT_FOUND } else { exit::CANNOT_EXECUTE })
         }
     };
     let _ = kill_descendants(&[]);
-    ended.map(ToData::Exited)
+    ended.map(DataReply::Exited)
 }
 
 /// Starts the command; returns the process, and a pipe that is closed when it exits.
@@ -56,21 +60,25 @@ fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
 }
 
 /// Relays the streams until the command has ended and the client has written its output; returns the exit status.
-fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, LineError> {
-    let mut stdin = Sink::new(child.stdin.take().map(Into::into));
-    let mut stdout = Source(child.stdout.take().map(Into::into));
-    let mut stderr = Source(child.stderr.take().map(Into::into));
+fn relay_streams(
+    line: &mut BlockingConn<'_>,
+    mut child: Child,
+    mut end: PipeReadEnd,
+) -> Result<u8, BlockingConnError> {
+    let mut stdin = PipeWriteEnd::new(child.stdin.take().map(Into::into));
+    let mut stdout = PipeReadEnd(child.stdout.take().map(Into::into));
+    let mut stderr = PipeReadEnd(child.stderr.take().map(Into::into));
     let (mut status, mut is_free) = (None, true);
     loop {
-        while let Some(message) = line.try_hear()? {
+        while let Some(message) = line.try_receive()? {
             match message {
-                FromData::Piece(piece) => stdin.put(piece),
-                FromData::Written => is_free = true,
-                FromData::Signal(signal) if status.is_none() => {
+                DataRequest::Chunk(piece) => stdin.put(piece),
+                DataRequest::Written => is_free = true,
+                DataRequest::Signal(signal) if status.is_none() => {
                     let _ = signal_group(Pid::from_raw(child.id().cast_signed()), signal);
                 }
-                FromData::Signal(_) => {}
-                _ => return Err(DecodeError::Impossible("request during a command").into()),
+                DataRequest::Signal(_) => {}
+                _ => return Err(DecodeError::Invalid("request during a command").into()),
             }
         }
         if let (Some(status), None, None, true) = (status, &stdout.0, &stderr.0, is_free) {
@@ -80,17 +88,17 @@ fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, 
         let [takes_input, has_output, has_errors, has_ended] = line.poll(awaited, u64::MAX)?;
         // After an error no more input is requested.
         if takes_input && stdin.write() == Ok(true) {
-            line.say(&ToData::Written)?;
+            line.send(&DataReply::Written)?;
         }
         let filled = |piece: &Vec<u8>| !piece.is_empty();
         let message = match (has_output, has_errors) {
-            (true, _) => stdout.read().filter(filled).map(ToData::Piece),
-            (_, true) => stderr.read().filter(filled).map(ToData::Errors),
+            (true, _) => stdout.read().filter(filled).map(DataReply::Chunk),
+            (_, true) => stderr.read().filter(filled).map(DataReply::Stderr),
             _ => None,
         };
         if let Some(message) = message {
             is_free = false;
-            line.say(&message)?;
+            line.send(&message)?;
         }
         if has_ended {
             end.0 = None;

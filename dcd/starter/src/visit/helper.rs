@@ -2,10 +2,10 @@
 
 use super::{command, stacks};
 use crate::items;
-use crate::transfer::{UP_NS, accepted};
-use dc_model::cluster::{FromData, ToData};
+use crate::transfer::{CONNECT_TIMEOUT_NS, server_connection};
+use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::{Rank, SubtaskId, exit};
-use dc_node_client::line::{Line, LineError};
+use dc_node_client::line::{BlockingConn, BlockingConnError};
 use nix::unistd::Pid;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -14,47 +14,49 @@ use std::process::ExitCode;
 
 /// A process of a rank.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Member {
+pub(super) struct SessionTargetProcess {
     pub rank: Rank,
     pub subtask: SubtaskId,
     pub pid: Pid,
 }
 
-fn member(word: OsString) -> Option<Member> {
+fn member(word: OsString) -> Option<SessionTargetProcess> {
     let mut numbers = word.to_str()?.split(':').map(|number| number.parse::<u32>().ok());
     let mut next = || numbers.next().flatten();
-    Some(Member {
+    Some(SessionTargetProcess {
         rank: Rank(next()?),
         subtask: SubtaskId(next()?),
         pid: Pid::from_raw(next()?.try_into().ok()?),
     })
 }
 
-pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
+pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-visit");
-    let has_cores = words.next().is_some_and(|word| word == "true");
+    let has_cores = args.next().is_some_and(|word| word == "true");
     // Subtasks of a gang may share a process.
     let mut seen = HashSet::new();
-    let ranks: Vec<Member> = words.filter_map(member).filter(|member| seen.insert(member.pid)).collect();
+    let ranks: Vec<SessionTargetProcess> =
+        args.filter_map(member).filter(|member| seen.insert(member.pid)).collect();
     // The client notices an error by the end of the connection.
     ExitCode::from(serve(has_cores, &ranks).map_or(exit::DC_ERROR, |()| exit::OK))
 }
 
-fn serve(has_cores: bool, ranks: &[Member]) -> Result<(), LineError> {
+fn serve(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result<(), BlockingConnError> {
     let socket = std::io::stdin().as_fd().try_clone_to_owned();
-    let mut conn = accepted(socket.map_err(|error| LineError::Ended(error.to_string()))?.into())?;
-    let mut line = Line::accepting(&mut conn, UP_NS)?;
-    let last = match line.hear(UP_NS)? {
-        FromData::Stacks { .. } => stacks::send(&mut line, ranks)?,
-        FromData::Run { argv, .. } if has_cores => command::run(&mut line, &argv, ranks)?,
-        FromData::Items { job, is_framed, deaths_max } => match items::listen(job) {
-            Ok(listener) => return items::deal(conn, &listener, is_framed, deaths_max),
-            Err(error) => ToData::No(format!("cannot listen for the job's workers: {error}")),
+    let mut conn =
+        server_connection(socket.map_err(|error| BlockingConnError::Ended(error.to_string()))?.into())?;
+    let mut line = BlockingConn::accepting(&mut conn, CONNECT_TIMEOUT_NS)?;
+    let last = match line.receive(CONNECT_TIMEOUT_NS)? {
+        DataRequest::Stacks { .. } => stacks::send_backtraces(&mut line, ranks)?,
+        DataRequest::Run { argv, .. } if has_cores => command::run(&mut line, &argv, ranks)?,
+        DataRequest::Items { job, is_framed, deaths_max } => match items::listen(job) {
+            Ok(listener) => return items::run_node_dispatcher(conn, &listener, is_framed, deaths_max),
+            Err(error) => DataReply::Refused(format!("cannot listen for the job's workers: {error}")),
         },
-        _ => ToData::No("no rank of the job runs there at the moment".to_owned()),
+        _ => DataReply::Refused("no rank of the job runs there at the moment".to_owned()),
     };
-    line.say(&last)?;
+    line.send(&last)?;
     // The client closes the connection when it has received everything.
-    while line.hear::<FromData>(u64::MAX).is_ok() {}
+    while line.receive::<DataRequest>(u64::MAX).is_ok() {}
     Ok(())
 }

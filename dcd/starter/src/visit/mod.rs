@@ -12,12 +12,12 @@ mod stacks;
 
 pub(super) use helper::main;
 
-use super::{ROLE_WORD, Starter, transfer};
-use dc_host::cgroup::ranks::RankGroup;
-use dc_host::launch::Plan;
-use dc_model::wire::Launch;
+use super::{STARTER_ROLE_ARG, Starter, transfer};
+use dc_host::cgroup::ranks::RankCgroup;
+use dc_host::launch::ProcessLaunchPlan;
+use dc_model::wire::AttemptLaunch;
 use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
-use dc_net::Conn;
+use dc_net::LinkConn;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{Pid, geteuid};
 use std::collections::{BTreeSet, HashMap};
@@ -29,21 +29,21 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 /// The argument that makes the starter's program act as the helper of an exec session.
-pub(super) const WORD: &str = "visit";
+pub(super) const EXEC_SESSION_ROLE_ARG: &str = "visit";
 /// The reason given when an exec session's connection ends early.
-pub const ENDED: &str = "the job has ended there";
+pub const JOB_ENDED_MESSAGE: &str = "the job has ended there";
 /// Prefixes of the rank variables that also apply to all ranks of a node together.
-const COMMON: [&str; 6] =
+const NODE_WIDE_VAR_PREFIXES: [&str; 6] =
     ["DC_NODELIST=", "DC_NNODES=", "DC_CPUS=", "DC_GRES_", "CUDA_VISIBLE", "ROCR_VISIBLE"];
 
 #[derive(Debug, Default)]
-pub(super) struct Visits {
+pub(super) struct ExecSessions {
     listener: Option<UnixListener>,
     /// The control groups of the helpers that run.
-    groups: HashMap<Pid, RankGroup>,
+    groups: HashMap<Pid, RankCgroup>,
 }
 
-impl Visits {
+impl ExecSessions {
     pub(super) fn socket(&self) -> Option<BorrowedFd<'_>> {
         self.listener.as_ref().map(AsFd::as_fd)
     }
@@ -64,7 +64,7 @@ fn address(job: JobUuid) -> io::Result<SocketAddr> {
 
 /// Whether dcrun runs this job on this machine.
 #[must_use]
-pub fn is_here(job: JobUuid) -> bool {
+pub fn is_running_locally(job: JobUuid) -> bool {
     // Reads the socket table, because connecting would start a helper.
     let sockets = std::fs::read("/proc/net/unix").unwrap_or_default();
     String::from_utf8_lossy(&sockets).contains(&format!("@{}", socket_name(job)))
@@ -75,7 +75,7 @@ pub fn is_here(job: JobUuid) -> bool {
 ///
 /// # Errors
 /// When the job belongs to another user, or the connection fails.
-pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<Conn>> {
+pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<LinkConn>> {
     let socket = match UnixStream::connect_addr(&address(job)?) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
         socket => socket?,
@@ -84,47 +84,48 @@ pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<Conn>> {
     if getsockopt(&socket, PeerCredentials)?.uid() != me.as_raw() && (runs_command || !me.is_root()) {
         return Err(io::Error::other("the job belongs to another user"));
     }
-    transfer::dialled(socket).map(Some).map_err(io::Error::other)
+    transfer::client_connection(socket).map(Some).map_err(io::Error::other)
 }
 
 impl Starter {
     /// Listens for exec sessions. The job runs even if that fails.
-    pub(super) fn listen_for_visits(&mut self, job: JobUuid) {
+    pub(super) fn listen_for_exec_sessions(&mut self, job: JobUuid) {
         if !self.is_serving() {
             let listener = address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
-            self.visits.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
+            self.exec_sessions.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
         }
     }
 
-    pub(super) fn accept_visit(&mut self) {
+    pub(super) fn accept_exec_session(&mut self) {
         let may = |socket: &UnixStream| {
             getsockopt(socket, PeerCredentials)
                 .is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid()))
         };
-        match self.visits.listener.as_ref().map(UnixListener::accept) {
-            Some(Ok((socket, _))) if may(&socket) => self.on_visit(&socket),
+        match self.exec_sessions.listener.as_ref().map(UnixListener::accept) {
+            Some(Ok((socket, _))) if may(&socket) => self.on_exec_session(&socket),
             // Without a free descriptor the listener would stay readable, and the loop would spin.
             Some(Err(error)) if error.raw_os_error() == Some(nix::libc::EMFILE) => {
-                self.visits.listener = None
+                self.exec_sessions.listener = None
             }
             _ => {}
         }
     }
 
-    pub(super) fn on_visit(&mut self, socket: &UnixStream) {
+    pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
         if let Err(error) = self.launch_helper(socket) {
-            self.control.notice(format!("cannot start a process for dcctl stacks or --overlap: {error}"));
+            self.control
+                .send_notice(format!("cannot start a process for dcctl stacks or --overlap: {error}"));
         }
     }
 
     /// The cores, memory and devices of all ranks on this node: the memory is that of the largest.
-    fn all_ranks(&self) -> Option<Launch> {
+    fn combined_rank_resources(&self) -> Option<AttemptLaunch> {
         let mut launches = self.table.values().map(|entry| &entry.launch);
-        let mut all = Launch::clone(launches.next()?);
+        let mut all = AttemptLaunch::clone(launches.next()?);
         for launch in launches {
             let (sum, more) = (&mut all.resources, &launch.resources);
-            all.cpus = all.cpus.or(&launch.cpus);
-            sum.within = sum.within.or(&more.within);
+            all.cpus = all.cpus.union(&launch.cpus);
+            sum.allowed_cpus = sum.allowed_cpus.union(&more.allowed_cpus);
             sum.mem_bytes = sum.mem_bytes.max(more.mem_bytes);
             sum.devices.extend(more.devices.iter().cloned());
         }
@@ -138,7 +139,7 @@ impl Starter {
     fn running_processes(&self) -> BTreeSet<(Rank, SubtaskId, Pid)> {
         let mut running = BTreeSet::new();
         for key in self.table.keys() {
-            let Some(entry) = self.table.get(key).filter(|it| it.told_started && it.state.holds_cores())
+            let Some(entry) = self.table.get(key).filter(|it| it.is_start_reported && it.state.holds_cores())
             else {
                 continue;
             };
@@ -149,37 +150,41 @@ impl Starter {
     }
 
     fn launch_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
-        let all = self.all_ranks();
+        let all = self.combined_rank_resources();
         let Some(job) = &self.job else { return Ok(()) };
         // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
         let running = self.running_processes();
-        let words = ["dc-starter", ROLE_WORD, WORD].map(str::to_owned).into_iter();
-        let words = words.chain([all.is_some().to_string()]);
-        let words = words.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));
-        let argv = words.map(CString::new).collect::<Result<Vec<_>, _>>()?;
-        let mut own = all.as_ref().map(|all| job.env.own(all, 0, None)).transpose()?.unwrap_or_default();
-        own.retain(|variable| COMMON.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes())));
+        let args = ["dc-starter", STARTER_ROLE_ARG, EXEC_SESSION_ROLE_ARG].map(str::to_owned).into_iter();
+        let args = args.chain([all.is_some().to_string()]);
+        let args = args.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));
+        let argv = args.map(CString::new).collect::<Result<Vec<_>, _>>()?;
+        let mut own =
+            all.as_ref().map(|all| job.env.launch_vars(all, 0, None)).transpose()?.unwrap_or_default();
+        own.retain(|variable| {
+            NODE_WIDE_VAR_PREFIXES.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes()))
+        });
         let confined = self.confinement.as_mut().zip(all.as_ref());
         // Like a rank, the helper runs without a cgroup if none can be created.
-        let group = confined.and_then(|(it, all)| it.group_beside(all, running.len().max(1) as u64).ok());
+        let group =
+            confined.and_then(|(it, all)| it.cgroup_for_exec_session(all, running.len().max(1) as u64).ok());
         let (null, unbound) = (File::options().write(true).open("/dev/null")?, CpuSet::new());
-        let launched = self.launcher.launch(&Plan {
+        let launched = self.launcher.launch(&ProcessLaunchPlan {
             program: c"/proc/self/exe",
             argv: [&argv, &[]],
             env: [job.env.shared(), &own],
             cwd: None,
-            groups: group.as_ref().map_or(&[], |group| &group.entrances),
-            cpus: all.as_ref().filter(|_| self.binds).map_or(&unbound, |all| &all.cpus),
+            cgroup_join_files: group.as_ref().map_or(&[], |group| &group.join_files),
+            cpus: all.as_ref().filter(|_| self.binds_cpus).map_or(&unbound, |all| &all.cpus),
             numa: None,
             stdin: Some(socket.as_fd()),
             stdout: null.as_fd(),
             stderr: null.as_fd(),
-            mask: &self.rank_mask,
-            files_max: job.files_max,
+            signal_mask: &self.rank_mask,
+            files_max: job.rank_nofile_limits,
             pmi: None,
         });
         let pid = launched.map_err(|refused| io::Error::from_raw_os_error(refused.errno))?.pid;
-        self.visits.groups.extend(group.map(|group| (pid, group)));
+        self.exec_sessions.groups.extend(group.map(|group| (pid, group)));
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
 //! Takes the backtraces of the ranks on this node, and of the processes that they have started.
 
-use super::debugger::{Debugger, Thread};
-use super::helper::Member;
+use super::debugger::{StackDebugger, ThreadStack};
+use super::helper::SessionTargetProcess;
 use dc_host::process::children;
-use dc_model::cluster::ToData;
-use dc_model::cluster::data::Backtrace;
-use dc_node_client::line::{Line, LineError};
+use dc_model::cluster::DataReply;
+use dc_model::cluster::data::ThreadBacktrace;
+use dc_node_client::line::{BlockingConn, BlockingConnError};
 use nix::unistd::{Pid, getpgid, getppid};
 use std::collections::{BTreeSet, HashMap};
 use std::fs::read_to_string;
@@ -17,13 +17,16 @@ use std::time::Duration;
 const DEBUGGERS_MAX: usize = 8;
 /// A process found in an uninterruptible wait this many times in a row is not attached: the debugger would hang with
 /// it.
-const LOOKS: usize = 10;
-const LOOK: Duration = Duration::from_millis(20);
+const STUCK_CHECKS: usize = 10;
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends all backtraces, and returns the last message.
-pub(super) fn send(line: &mut Line<'_>, ranks: &[Member]) -> Result<ToData, LineError> {
-    let Some(debugger) = Debugger::find() else {
-        return Ok(ToData::No("neither eu-stack nor gdb is installed: install elfutils".to_owned()));
+pub(super) fn send_backtraces(
+    line: &mut BlockingConn<'_>,
+    ranks: &[SessionTargetProcess],
+) -> Result<DataReply, BlockingConnError> {
+    let Some(debugger) = StackDebugger::find() else {
+        return Ok(DataReply::Refused("neither eu-stack nor gdb is installed: install elfutils".to_owned()));
     };
     let (members, next) = (with_descendants(ranks), AtomicUsize::new(0));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -38,55 +41,58 @@ pub(super) fn send(line: &mut Line<'_>, ranks: &[Member]) -> Result<ToData, Line
                 {}
             };
             if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, work) {
-                return Ok(ToData::No(format!("cannot start a thread: {error}")));
+                return Ok(DataReply::Refused(format!("cannot start a thread: {error}")));
             }
         }
         loop {
             match received.recv_timeout(Duration::from_secs(1)) {
-                Ok(found) => found.into_iter().try_for_each(|one| line.say(&ToData::Backtrace(one)))?,
+                Ok(found) => found.into_iter().try_for_each(|one| line.send(&DataReply::Backtrace(one)))?,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return Ok(ToData::Done),
+                Err(RecvTimeoutError::Disconnected) => return Ok(DataReply::Done),
             }
             line.poll([], 0)?;
-            line.try_hear::<dc_model::cluster::FromData>()?;
+            line.try_receive::<dc_model::cluster::DataRequest>()?;
         }
     })
 }
 
 /// Adds the descendants of the ranks, and orphans that are still in a rank's process group.
-fn with_descendants(ranks: &[Member]) -> Vec<Member> {
-    let mut owners: HashMap<Pid, Member> = ranks.iter().map(|rank| (rank.pid, *rank)).collect();
+fn with_descendants(ranks: &[SessionTargetProcess]) -> Vec<SessionTargetProcess> {
+    let mut owners: HashMap<Pid, SessionTargetProcess> = ranks.iter().map(|rank| (rank.pid, *rank)).collect();
     let mut members = Vec::new();
     for pid in children::descendants(getppid()) {
-        let kin = [Some(pid), children::parent_of(pid), getpgid(Some(pid)).ok()];
-        if let Some(owner) = kin.into_iter().find_map(|kin| owners.get(&kin?).copied()) {
+        let relatives = [Some(pid), children::parent_of(pid), getpgid(Some(pid)).ok()];
+        if let Some(owner) = relatives.into_iter().find_map(|relatives| owners.get(&relatives?).copied()) {
             owners.insert(pid, owner);
-            members.push(Member { pid, ..owner });
+            members.push(SessionTargetProcess { pid, ..owner });
         }
     }
     members
 }
 
-fn state(pid: Pid) -> Option<char> {
+fn process_state(pid: Pid) -> Option<char> {
     let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.chars().next()
 }
 
 fn is_stuck(pid: Pid) -> bool {
-    (0..LOOKS).all(|look| {
-        std::thread::sleep(if look == 0 { Duration::ZERO } else { LOOK });
-        state(pid) == Some('D')
+    (0..STUCK_CHECKS).all(|look| {
+        std::thread::sleep(if look == 0 { Duration::ZERO } else { STUCK_CHECK_INTERVAL });
+        process_state(pid) == Some('D')
     })
 }
 
 /// Returns one backtrace for each distinct stack of the process; none if it has ended.
-fn backtraces(debugger: &Debugger, Member { rank, subtask, pid }: Member) -> Vec<Backtrace> {
+fn backtraces(
+    debugger: &StackDebugger,
+    SessionTargetProcess { rank, subtask, pid }: SessionTargetProcess,
+) -> Vec<ThreadBacktrace> {
     let Ok(name) = std::fs::read(format!("/proc/{pid}/comm")) else { return Vec::new() };
     let program = String::from_utf8_lossy(&name).trim_end().to_owned();
     let threads = if is_stuck(pid) {
         let place = read_to_string(format!("/proc/{pid}/wchan")).ok().filter(|place| place.len() > 1);
         let frame = format!("[uninterruptible wait in {}]", place.as_deref().unwrap_or("the kernel"));
-        Ok(vec![Thread { id: pid.as_raw(), frames: vec![frame] }])
+        Ok(vec![ThreadStack { id: pid.as_raw(), frames: vec![frame] }])
     } else {
         debugger.threads(pid)
     };
@@ -94,18 +100,18 @@ fn backtraces(debugger: &Debugger, Member { rank, subtask, pid }: Member) -> Vec
         Ok(threads) => {
             (threads.into_iter().map(|it| (it.id == pid.as_raw(), it.frames)).collect(), String::new())
         }
-        Err(_) if matches!(state(pid), None | Some('Z' | 'X')) => return Vec::new(),
-        Err(error) => (BTreeSet::from([(true, Vec::new())]), explained(pid, error)),
+        Err(_) if matches!(process_state(pid), None | Some('Z' | 'X')) => return Vec::new(),
+        Err(error) => (BTreeSet::from([(true, Vec::new())]), explain_attach_error(pid, error)),
     };
     let backtrace = |(is_main, frames)| {
         let (pid, program, error) = (pid.as_raw().cast_unsigned(), program.clone(), error.clone());
-        Backtrace { rank, subtask, pid, program, is_main, frames, error }
+        ThreadBacktrace { rank, subtask, pid, program, is_main, frames, error }
     };
     stacks.into_iter().map(backtrace).collect()
 }
 
 /// Replaces the debugger's message about a refused attach by its cause.
-fn explained(pid: Pid, error: String) -> String {
+fn explain_attach_error(pid: Pid, error: String) -> String {
     if !error.contains("not permitted") {
         return error;
     }

@@ -2,16 +2,19 @@
 //! started, by process id. Every wait has a deadline and says what it waited for.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_model::cluster::node::{FROM_NODE, FromNode, Held, Register, ToNode};
+use dc_model::cluster::node::{FROM_NODE, FromNode, HeldAttempt, NodeRegisterMessage, ToNode};
 use dc_model::job::JobRecord;
-use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Sink, StreamPlan, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, FrameBuffer, FromStarter, OutputSink, StarterHello, StreamPlan, ToStarter,
+};
 use dc_model::{Attempt, JobUuid, Outcome};
 use dc_net::{
-    Acceptor, Admission, Caps, ClusterId, Conn, Endpoint, Event, Gate, KeyPair, LocalListener, LocalPolicy,
-    Name, Party, Peer, PeersFile, Role, Session, Settings, Socket, UnixSeconds,
+    ClusterId, ConnectionLimiter, ConnectionLimits, FrameSender, KeyAdmission, KeyPair, LinkConn, LinkEvent,
+    LinkSession, LinkSettings, LocalListener, LocalSocketPolicy, PeerName, PeerRole, PeersFile, StreamSocket,
+    TlsAcceptor, TlsEndpoint, TrustedPeer, UnixSeconds,
 };
-use dc_test_support::process::tagged;
-use dc_test_support::sample::{self, new_job};
+use dc_test_support::process::with_env_variable;
+use dc_test_support::sample::{self, unique_job_uuid};
 use dc_test_support::wait::{holds_within, within};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
@@ -29,45 +32,45 @@ use tempfile::TempDir;
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The scheduler's end of one connection.
-pub struct Talk {
-    pub conn: Conn,
+pub struct FakeSchedulerSession {
+    pub conn: LinkConn,
     pub epoch: u32,
     pub lease_ms: u64,
     pub heartbeat_ms: u64,
-    pub grants: bool,
+    pub grants_leases: bool,
     pub heartbeats: u64,
-    came: VecDeque<FromNode>,
-    over: Option<String>,
+    received: VecDeque<FromNode>,
+    close_reason: Option<String>,
 }
 
-enum Listener {
+enum FakeSchedulerListener {
     Local(LocalListener),
-    Tls { acceptor: Acceptor, endpoint: Endpoint, peers: PeersFile },
+    Tls { acceptor: TlsAcceptor, endpoint: TlsEndpoint, peers: PeersFile },
 }
 
-pub struct Sched {
-    listener: Listener,
+pub struct FakeNodeScheduler {
+    listener: FakeSchedulerListener,
     pub dir: TempDir,
-    began: Instant,
+    started_at: Instant,
 }
 
-fn settings() -> Settings {
-    dc_test_support::link::settings(&[Party::Node, Party::Local], &[FROM_NODE])
+fn settings() -> LinkSettings {
+    dc_test_support::link::settings(&[FrameSender::Node, FrameSender::Local], &[FROM_NODE])
 }
 
-pub fn name(text: &str) -> Name {
-    Name::parse(text).unwrap()
+pub fn name(text: &str) -> PeerName {
+    PeerName::parse(text).unwrap()
 }
 
-fn peer(role: Role, text: &str, pair: &KeyPair) -> Peer {
-    Peer { fingerprint: pair.fingerprint(), role, name: name(text), not_after: None, owner: None }
+fn peer(role: PeerRole, text: &str, pair: &KeyPair) -> TrustedPeer {
+    TrustedPeer { fingerprint: pair.fingerprint(), role, name: name(text), not_after: None, owner: None }
 }
 
-impl Sched {
+impl FakeNodeScheduler {
     pub fn local() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let listener = LocalListener::bind(&dir.path().join("sched.sock"), LocalPolicy::Own).unwrap();
-        Self { listener: Listener::Local(listener), dir, began: Instant::now() }
+        let listener = LocalListener::bind(&dir.path().join("sched.sock"), LocalSocketPolicy::Own).unwrap();
+        Self { listener: FakeSchedulerListener::Local(listener), dir, started_at: Instant::now() }
     }
 
     /// On loopback with TLS; the directory has keys for `node` and `client`.
@@ -75,53 +78,55 @@ impl Sched {
         let dir = tempfile::tempdir().unwrap();
         let [sched, node, client] = std::array::from_fn(|_| KeyPair::generate().unwrap());
         let mut peers = PeersFile::create(&dir.path().join("peers"), ClusterId::random().unwrap()).unwrap();
-        peers.try_add(peer(Role::Scheduler, "sched", &sched)).unwrap();
-        peers.try_add(peer(Role::Node, "a", &node)).unwrap();
-        peers.try_add(peer(Role::Client, "ann", &client)).unwrap();
+        peers.try_add(peer(PeerRole::Scheduler, "sched", &sched)).unwrap();
+        peers.try_add(peer(PeerRole::Node, "a", &node)).unwrap();
+        peers.try_add(peer(PeerRole::Client, "ann", &client)).unwrap();
         node.write_new(&dir.path().join("node.key")).unwrap();
         client.write_new(&dir.path().join("client.key")).unwrap();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let acceptor = Acceptor::new(listener, Gate::new(Caps::default())).unwrap();
-        let listener = Listener::Tls { acceptor, endpoint: Endpoint::new(&sched).unwrap(), peers };
-        Self { listener, dir, began: Instant::now() }
+        let acceptor =
+            TlsAcceptor::new(listener, ConnectionLimiter::new(ConnectionLimits::default())).unwrap();
+        let listener =
+            FakeSchedulerListener::Tls { acceptor, endpoint: TlsEndpoint::new(&sched).unwrap(), peers };
+        Self { listener, dir, started_at: Instant::now() }
     }
 
     /// The scheduler's address as a node's dc.toml has it.
     pub fn address(&self) -> String {
         match &self.listener {
-            Listener::Local(listener) => listener.path().to_str().unwrap().to_owned(),
-            Listener::Tls { acceptor, .. } => acceptor.local_addr().unwrap().to_string(),
+            FakeSchedulerListener::Local(listener) => listener.path().to_str().unwrap().to_owned(),
+            FakeSchedulerListener::Tls { acceptor, .. } => acceptor.local_addr().unwrap().to_string(),
         }
     }
 
     /// The fingerprint of the node's key, as commands expect it.
-    pub fn node_key(&self) -> dc_net::Fingerprint {
+    pub fn node_key(&self) -> dc_net::KeyFingerprint {
         KeyPair::read(&self.dir.path().join("node.key")).unwrap().fingerprint()
     }
 
     fn now_ns(&self) -> u64 {
-        self.began.elapsed().as_nanos() as u64
+        self.started_at.elapsed().as_nanos() as u64
     }
 
     /// Accepts the next node that connects, and reads its registration.
-    pub fn accept(&mut self) -> (Talk, Register) {
+    pub fn accept(&mut self) -> (FakeSchedulerSession, NodeRegisterMessage) {
         let end = Instant::now() + DEADLINE;
         loop {
             let left = end.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "waited for a node to dial in vain");
             let fd = match &self.listener {
-                Listener::Local(listener) => listener.as_fd(),
-                Listener::Tls { acceptor, .. } => acceptor.as_fd(),
+                FakeSchedulerListener::Local(listener) => listener.as_fd(),
+                FakeSchedulerListener::Tls { acceptor, .. } => acceptor.as_fd(),
             };
             let mut fds = [PollFd::new(fd, PollFlags::POLLIN)];
             poll(&mut fds, PollTimeout::try_from(left).unwrap()).unwrap();
             let now = self.now_ns();
             let conn = match &mut self.listener {
-                Listener::Local(listener) => listener.accept().unwrap().map(|(stream, who)| {
-                    Conn::new(Socket::Unix(stream), Session::local(who, settings(), now))
+                FakeSchedulerListener::Local(listener) => listener.accept().unwrap().map(|(stream, who)| {
+                    LinkConn::new(StreamSocket::Unix(stream), LinkSession::local(who, settings(), now))
                 }),
-                Listener::Tls { acceptor, endpoint, peers } => {
-                    let admission = Admission::of(peers.peers(), &[Role::Node]);
+                FakeSchedulerListener::Tls { acceptor, endpoint, peers } => {
+                    let admission = KeyAdmission::from_peers(peers.peers(), &[PeerRole::Node]);
                     acceptor
                         .accept(endpoint, &admission, &settings(), now, UnixSeconds::now())
                         .unwrap()
@@ -129,49 +134,56 @@ impl Sched {
                 }
             };
             let Some(conn) = conn else { continue };
-            let mut talk = Talk {
+            let mut session = FakeSchedulerSession {
                 conn,
                 epoch: 1,
                 lease_ms: 20_000,
                 heartbeat_ms: 200,
-                grants: true,
+                grants_leases: true,
                 heartbeats: 0,
-                came: VecDeque::new(),
-                over: None,
+                received: VecDeque::new(),
+                close_reason: None,
             };
-            match talk.next() {
-                FromNode::Register(register) => return (talk, *register),
+            match session.next() {
+                FromNode::Register(register) => return (session, *register),
                 other => panic!("a registration was to come first, not {other:?}"),
             }
         }
     }
 
     /// Accepts and welcomes a node; returns its messages up to `Settled`. Reports are left for later.
-    pub fn settle(&mut self, epoch: u32) -> (Talk, Register, Vec<FromNode>) {
-        self.settle_with(epoch, 20_000)
+    pub fn accept_and_settle(
+        &mut self,
+        epoch: u32,
+    ) -> (FakeSchedulerSession, NodeRegisterMessage, Vec<FromNode>) {
+        self.accept_and_settle_with(epoch, 20_000)
     }
 
-    pub fn settle_with(&mut self, epoch: u32, lease_ms: u64) -> (Talk, Register, Vec<FromNode>) {
-        let (mut talk, register) = self.accept();
-        talk.lease_ms = lease_ms;
-        talk.epoch = epoch;
-        talk.welcome();
-        let (mut told, mut reports) = (Vec::new(), VecDeque::new());
+    pub fn accept_and_settle_with(
+        &mut self,
+        epoch: u32,
+        lease_ms: u64,
+    ) -> (FakeSchedulerSession, NodeRegisterMessage, Vec<FromNode>) {
+        let (mut session, register) = self.accept();
+        session.lease_ms = lease_ms;
+        session.epoch = epoch;
+        session.welcome();
+        let (mut reported, mut reports) = (Vec::new(), VecDeque::new());
         loop {
-            match talk.next() {
-                FromNode::Settled => {
-                    reports.append(&mut talk.came);
-                    talk.came = reports;
-                    return (talk, register, told);
+            match session.next() {
+                FromNode::InventoryComplete => {
+                    reports.append(&mut session.received);
+                    session.received = reports;
+                    return (session, register, reported);
                 }
                 report @ FromNode::Report { .. } => reports.push_back(report),
-                other => told.push(other),
+                other => reported.push(other),
             }
         }
     }
 }
 
-impl Talk {
+impl FakeSchedulerSession {
     pub fn welcome(&mut self) {
         let (epoch, lease_ms, heartbeat_ms) = (self.epoch, self.lease_ms, self.heartbeat_ms);
         self.send(&ToNode::Welcome { epoch, node: 1, lease_ms, heartbeat_ms });
@@ -198,7 +210,7 @@ impl Talk {
     pub fn next(&mut self) -> FromNode {
         match self.maybe_next(DEADLINE) {
             Some(message) => message,
-            None => panic!("a message was to come: {:?}", self.over),
+            None => panic!("a message was to come: {:?}", self.close_reason),
         }
     }
 
@@ -206,11 +218,11 @@ impl Talk {
     pub fn maybe_next(&mut self, within: Duration) -> Option<FromNode> {
         let end = Instant::now() + within;
         loop {
-            while let Some(message) = self.came.pop_front() {
+            while let Some(message) = self.received.pop_front() {
                 match message {
                     FromNode::Heartbeat { number, .. } => {
                         self.heartbeats += 1;
-                        if self.grants && self.over.is_none() {
+                        if self.grants_leases && self.close_reason.is_none() {
                             self.send(&ToNode::Lease { number });
                         }
                     }
@@ -218,7 +230,7 @@ impl Talk {
                 }
             }
             let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() || self.over.is_some() {
+            if left.is_zero() || self.close_reason.is_some() {
                 return None;
             }
             self.read(left);
@@ -233,52 +245,52 @@ impl Talk {
         if self.conn.want_write()
             && let Err(error) = self.conn.on_writable(1)
         {
-            self.over = Some(error.to_string());
+            self.close_reason = Some(error.to_string());
         }
         if let Err(error) = self.conn.on_readable(1) {
-            self.over = Some(error.to_string());
+            self.close_reason = Some(error.to_string());
         }
         loop {
             match self.conn.next_event() {
-                Ok(Some(Event::Frame { kind, body })) => {
-                    self.came.push_back(FromNode::decode(kind, body).unwrap())
+                Ok(Some(LinkEvent::Frame { kind, body })) => {
+                    self.received.push_back(FromNode::decode(kind, body).unwrap())
                 }
-                Ok(Some(Event::Ended { text })) => self.over = Some(format!("ended: {text}")),
+                Ok(Some(LinkEvent::Ended { text })) => self.close_reason = Some(format!("ended: {text}")),
                 Ok(Some(_)) => {}
                 Ok(None) => return,
-                Err(error) => return self.over = Some(error.to_string()),
+                Err(error) => return self.close_reason = Some(error.to_string()),
             }
         }
     }
 
     /// Waits until the node closes the connection; returns its reason.
-    pub fn is_refused(&mut self) -> String {
+    pub fn wait_for_close(&mut self) -> String {
         let end = Instant::now() + DEADLINE;
-        while self.over.is_none() {
+        while self.close_reason.is_none() {
             assert!(Instant::now() < end, "the connection was to end");
             let _ = self.maybe_next(DEADLINE);
         }
-        self.over.clone().unwrap()
+        self.close_reason.clone().unwrap()
     }
 
     /// Answers heartbeats for a while.
     pub fn idle(&mut self, time: Duration) -> Vec<FromNode> {
         let end = Instant::now() + time;
-        let mut came = Vec::new();
+        let mut received = Vec::new();
         while let Some(message) = self.maybe_next(end.saturating_duration_since(Instant::now())) {
-            came.push(message);
+            received.push(message);
         }
-        came
+        received
     }
 
-    pub fn open(&mut self, job: &TestJob) {
+    pub fn open(&mut self, job: &NodeTestJob) {
         self.send(&job.open());
     }
 
     pub fn order(&mut self, job: JobUuid, orders: &[ToStarter]) {
         let mut frames = Vec::new();
         orders.iter().for_each(|order| order.encode(&mut frames));
-        self.send(&ToNode::Order { job, frames });
+        self.send(&ToNode::StarterFrames { job, frames });
     }
 
     /// The next report of this job: starter, sequence number, report.
@@ -291,7 +303,7 @@ impl Talk {
     }
 
     /// Reads reports up to the end of this attempt; returns its starter, sequence number and outcome.
-    pub fn ended(&mut self, of: JobUuid, subtask: u32, attempt: u32) -> (u64, u64, Outcome) {
+    pub fn wait_for_end(&mut self, of: JobUuid, subtask: u32, attempt: u32) -> (u64, u64, Outcome) {
         loop {
             let (starter, seq, report) = self.report(of);
             if let FromStarter::Ended { subtask: s, attempt: a, outcome, .. } = report
@@ -303,7 +315,7 @@ impl Talk {
     }
 
     /// Reads reports up to this attempt's start; returns its process id.
-    pub fn started(&mut self, of: JobUuid, subtask: u32, attempt: u32) -> i32 {
+    pub fn wait_for_start(&mut self, of: JobUuid, subtask: u32, attempt: u32) -> i32 {
         loop {
             match self.report(of).2 {
                 FromStarter::Started { subtask: s, attempt: a, pid, .. }
@@ -320,11 +332,11 @@ impl Talk {
     /// Closes a job, acknowledging the reports that still arrive.
     pub fn close(&mut self, job: JobUuid, remove: bool) {
         self.send(&ToNode::Close { job, remove });
-        self.closed(job);
+        self.wait_for_job_closed(job);
     }
 
     /// Acknowledges reports until the node confirms that the job is closed.
-    pub fn closed(&mut self, job: JobUuid) {
+    pub fn wait_for_job_closed(&mut self, job: JobUuid) {
         loop {
             match self.next() {
                 FromNode::Closed { job: closed, asked, .. } if closed == job => return assert!(asked),
@@ -346,22 +358,23 @@ pub fn read(frame: &[u8]) -> FromStarter {
 }
 
 /// A job with the shell as its kernel.
-pub struct TestJob {
+pub struct NodeTestJob {
     pub uuid: JobUuid,
     pub cwd: PathBuf,
     pub uid: u32,
     pub streams: StreamPlan,
 }
 
-impl TestJob {
+impl NodeTestJob {
     pub fn new(cwd: &Path) -> Self {
         let uid = nix::unistd::geteuid().as_raw();
-        Self { uuid: new_job(), cwd: cwd.to_owned(), uid, streams: StreamPlan::default() }
+        Self { uuid: unique_job_uuid(), cwd: cwd.to_owned(), uid, streams: StreamPlan::default() }
     }
 
     /// Without output that a command would have to fetch before the job can close.
     pub fn quiet(cwd: &Path) -> Self {
-        let streams = StreamPlan { stdout: Sink::Null, stderr: Sink::Null, ..StreamPlan::default() };
+        let streams =
+            StreamPlan { stdout: OutputSink::Null, stderr: OutputSink::Null, ..StreamPlan::default() };
         Self { streams, ..Self::new(cwd) }
     }
 
@@ -369,8 +382,8 @@ impl TestJob {
         JobRecord { cwd: self.cwd.clone(), ..sample::record(self.uuid, 100) }
     }
 
-    pub fn hello(&self) -> Hello {
-        Hello {
+    pub fn hello(&self) -> StarterHello {
+        StarterHello {
             spool: Vec::new(),
             streams: self.streams.clone(),
             ..sample::shell_hello(self.uuid, &self.cwd)
@@ -387,40 +400,40 @@ impl TestJob {
 
 /// An order to run a shell script as an attempt of a subtask, unbound, on the rank of the same number.
 pub fn shell(subtask: u32, attempt: u32, script: &str) -> ToStarter {
-    ToStarter::Launch(Box::new(Launch {
+    ToStarter::Launch(Box::new(AttemptLaunch {
         attempt: Attempt(attempt),
         cells: 1,
-        ..sample::shell(subtask, script)
+        ..sample::shell_launch(subtask, script)
     }))
 }
 
-pub struct Node {
+pub struct DcdProcess {
     pub child: Child,
     pub state: PathBuf,
     config: PathBuf,
     name: String,
-    pub said: Arc<Mutex<Vec<String>>>,
+    pub log_lines: Arc<Mutex<Vec<String>>>,
 }
 
-impl Node {
+impl DcdProcess {
     /// Starts node `a` of this scheduler, with its files below `dir`.
-    pub fn start(sched: &Sched, dir: &Path) -> Self {
+    pub fn start(sched: &FakeNodeScheduler, dir: &Path) -> Self {
         Self::start_with(sched, dir, "a", "")
     }
 
     /// Starts a node; `more` holds further lines of `[node]`.
-    pub fn start_with(sched: &Sched, dir: &Path, name: &str, more: &str) -> Self {
+    pub fn start_with(sched: &FakeNodeScheduler, dir: &Path, name: &str, more: &str) -> Self {
         let state = dir.join(format!("node-{name}"));
         let config = dir.join(format!("{name}.toml"));
         let mut text = format!("[node]\nscheduler = {:?}\nstate = {state:?}\n{more}\n", sched.address());
-        if matches!(sched.listener, Listener::Tls { .. }) {
+        if matches!(sched.listener, FakeSchedulerListener::Tls { .. }) {
             let at = |file: &str| sched.dir.path().join(file);
             text +=
                 &format!("listen = \"127.0.0.1:0\"\nkey = {:?}\npeers = {:?}\n", at("node.key"), at("peers"));
         }
         std::fs::write(&config, text).unwrap();
-        let (child, said) = Self::run(&config, name);
-        Self { child, state, config, name: name.to_owned(), said }
+        let (child, log_lines) = Self::run(&config, name);
+        Self { child, state, config, name: name.to_owned(), log_lines }
     }
 
     fn run(config: &Path, name: &str) -> (Child, Arc<Mutex<Vec<String>>>) {
@@ -433,20 +446,20 @@ impl Node {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let said = Arc::new(Mutex::new(Vec::new()));
-        let (lines, keeps) = (BufReader::new(child.stderr.take().unwrap()), Arc::clone(&said));
+        let log_lines = Arc::new(Mutex::new(Vec::new()));
+        let (lines, keeps) = (BufReader::new(child.stderr.take().unwrap()), Arc::clone(&log_lines));
         std::thread::spawn(move || {
             for line in lines.lines().map_while(Result::ok) {
                 eprintln!("dcd: {line}");
                 keeps.lock().unwrap().push(line);
             }
         });
-        (child, said)
+        (child, log_lines)
     }
 
     /// Starts dcd again after it has ended.
-    pub fn again(&mut self) {
-        (self.child, self.said) = Self::run(&self.config, &self.name);
+    pub fn restart(&mut self) {
+        (self.child, self.log_lines) = Self::run(&self.config, &self.name);
     }
 
     pub fn pid(&self) -> Pid {
@@ -467,19 +480,19 @@ impl Node {
         self.wait();
     }
 
-    pub fn job(&self, job: JobUuid) -> PathBuf {
+    pub fn job_dir(&self, job: JobUuid) -> PathBuf {
         self.state.join("jobs").join(job.to_string())
     }
 
     /// Waits until dcd has logged a line that contains `what`.
-    pub fn says(&self, what: &str) {
+    pub fn wait_for_log(&self, what: &str) {
         until(&format!("dcd to say {what:?}"), || {
-            self.said.lock().unwrap().iter().any(|line| line.contains(what))
+            self.log_lines.lock().unwrap().iter().any(|line| line.contains(what))
         });
     }
 }
 
-impl Drop for Node {
+impl Drop for DcdProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -487,7 +500,7 @@ impl Drop for Node {
         let jobs = std::fs::read_dir(self.state.join("jobs")).into_iter().flatten().flatten();
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
-                let _ = dc_host::sweep::sweep_job_in(job, &entry.path());
+                let _ = dc_host::sweep::kill_job_processes_in(job, &entry.path());
                 let _ = dc_starter::client::clean_up(job, &entry.path());
             }
         }
@@ -495,8 +508,8 @@ impl Drop for Node {
 }
 
 /// Polls until the condition holds.
-pub fn until(what: &str, so: impl FnMut() -> bool) {
-    holds_within(DEADLINE, what, so);
+pub fn until(what: &str, condition: impl FnMut() -> bool) {
+    holds_within(DEADLINE, what, condition);
 }
 
 /// The process id of the starter in a job's directory.
@@ -506,13 +519,13 @@ pub fn starter_of(dir: &Path) -> i32 {
         let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         words.split(|b| *b == 0).nth(1) == Some(b"serve")
     };
-    let find = || tagged("DC_SPOOL", &dir).iter().map(|process| process.pid).find(serves);
+    let find = || with_env_variable("DC_SPOOL", &dir).iter().map(|process| process.pid).find(serves);
     within(DEADLINE, find).expect("a starter")
 }
 
-pub fn held(told: &[FromNode], of: JobUuid) -> Option<(u64, Vec<Held>)> {
-    told.iter().find_map(|message| match message {
-        FromNode::Running { job, starter, held } if *job == of => Some((*starter, held.clone())),
+pub fn reported_attempts(reported: &[FromNode], of: JobUuid) -> Option<(u64, Vec<HeldAttempt>)> {
+    reported.iter().find_map(|message| match message {
+        FromNode::Running { job, starter, attempts } if *job == of => Some((*starter, attempts.clone())),
         _ => None,
     })
 }

@@ -5,11 +5,11 @@
 pub mod proc;
 pub mod served;
 
-use dc_model::wire::{FrameBuffer, FromStarter, Hello, Launch, Output, ToStarter};
+use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, OutputFrame, StarterHello, ToStarter};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
-use dc_starter::spawn::Starter;
-pub use dc_test_support::sample::shell;
-use dc_test_support::sample::{new_job, shell_hello};
+use dc_starter::spawn::StarterProcess;
+pub use dc_test_support::sample::shell_launch;
+use dc_test_support::sample::{shell_hello, unique_job_uuid};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -22,8 +22,8 @@ use tempfile::TempDir;
 /// Longer than anything takes on a loaded machine, and shorter than the grace of a stopped rank.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
-pub struct Job {
-    pub starter: Starter,
+pub struct StarterHarness {
+    pub starter: StarterProcess,
     pub dir: TempDir,
     pub progress: File,
     control: FrameBuffer,
@@ -34,24 +34,24 @@ pub struct Job {
 
 /// A message, an output frame or the end of the connection, as received from a starter.
 #[derive(Debug)]
-pub enum Came {
+pub enum HarnessEvent {
     Message(FromStarter),
-    Frame(Output),
+    Frame(OutputFrame),
     End,
 }
 
-impl Job {
+impl StarterHarness {
     /// A starter with the shell as its kernel: arguments of a launch are `-c` and the script.
     pub fn shell() -> Self {
         Self::with(|_| {})
     }
 
-    pub fn with(change: impl FnOnce(&mut Hello)) -> Self {
+    pub fn with(change: impl FnOnce(&mut StarterHello)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         for sub in ["ckpt", "result"] {
             std::fs::create_dir(dir.path().join(sub)).unwrap();
         }
-        let uuid = new_job();
+        let uuid = unique_job_uuid();
         let mut hello = shell_hello(uuid, dir.path());
         change(&mut hello);
         let progress: OwnedFd =
@@ -61,7 +61,8 @@ impl Job {
         use nix::fcntl::{FcntlArg, SealFlag, fcntl};
         fcntl(&progress, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW)).unwrap();
         let starter =
-            Starter::spawn(Path::new(env!("CARGO_BIN_EXE_dc-starter")), progress.as_fd(), hello.job).unwrap();
+            StarterProcess::spawn(Path::new(env!("CARGO_BIN_EXE_dc-starter")), progress.as_fd(), hello.job)
+                .unwrap();
         starter.control.set_read_timeout(Some(DEADLINE)).unwrap();
         starter.output.set_read_timeout(Some(DEADLINE)).unwrap();
         let uuid = hello.job;
@@ -90,10 +91,10 @@ impl Job {
 
     /// Launches a shell script as attempt 1 of a subtask, unbound, on the rank of the same number.
     pub fn run(&mut self, subtask: u32, script: &str) {
-        self.launch(shell(subtask, script));
+        self.launch(shell_launch(subtask, script));
     }
 
-    pub fn launch(&mut self, launch: Launch) {
+    pub fn launch(&mut self, launch: AttemptLaunch) {
         self.send(&ToStarter::Launch(Box::new(launch)));
     }
 
@@ -106,7 +107,7 @@ impl Job {
     pub fn message(&mut self) -> FromStarter {
         match self.pending.pop_front() {
             Some(message) => message,
-            None => self.fresh_message().expect("a message, not the end"),
+            None => self.read_message().expect("a message, not the end"),
         }
     }
 
@@ -119,7 +120,7 @@ impl Job {
         *report
     }
 
-    fn fresh_message(&mut self) -> Option<FromStarter> {
+    fn read_message(&mut self) -> Option<FromStarter> {
         loop {
             if let Some((kind, body)) = self.control.next_frame().unwrap() {
                 let message = FromStarter::decode(kind, body).unwrap();
@@ -136,15 +137,15 @@ impl Job {
     }
 
     /// The next event on either socket; `None` on timeout or after the output has ended.
-    pub fn next(&mut self, limit: Duration) -> Option<Came> {
+    pub fn next(&mut self, limit: Duration) -> Option<HarnessEvent> {
         use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
         loop {
             if let Some((kind, body)) = self.control.next_frame().unwrap() {
                 let message = FromStarter::decode(kind, body).unwrap();
-                return Some(Came::Message(self.acknowledge(message)));
+                return Some(HarnessEvent::Message(self.acknowledge(message)));
             }
             if let Some((kind, body)) = self.output.next_frame().unwrap() {
-                return Some(Came::Frame(Output::decode(kind, body).unwrap()));
+                return Some(HarnessEvent::Frame(OutputFrame::decode(kind, body).unwrap()));
             }
             let sockets = [&self.starter.control, &self.starter.output];
             let mut fds = sockets.map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN));
@@ -162,7 +163,7 @@ impl Job {
             if control {
                 match self.starter.control.read(&mut chunk) {
                     Ok(n) if n > 0 => self.control.push(&chunk[..n]),
-                    _ => return Some(Came::End),
+                    _ => return Some(HarnessEvent::End),
                 }
             } else {
                 assert!(!output, "the output ended before the control socket");
@@ -178,7 +179,7 @@ impl Job {
             return found;
         }
         loop {
-            let message = self.fresh_message().expect("a message, not the end");
+            let message = self.read_message().expect("a message, not the end");
             match fits(&message) {
                 Some(found) => return found,
                 None => self.pending.push_back(message),
@@ -186,7 +187,7 @@ impl Job {
         }
     }
 
-    pub fn started(&mut self, subtask: u32) -> u32 {
+    pub fn wait_for_start(&mut self, subtask: u32) -> u32 {
         self.wait_for(|m| match m {
             FromStarter::Started { subtask: s, pid, .. } if s.0 == subtask => Some(*pid),
             FromStarter::Ended { subtask: s, outcome, .. } if s.0 == subtask => {
@@ -196,12 +197,12 @@ impl Job {
         })
     }
 
-    pub fn ended(&mut self, subtask: u32) -> Outcome {
-        self.ended_fully(subtask).0
+    pub fn wait_for_end(&mut self, subtask: u32) -> Outcome {
+        self.wait_for_end_and_stopped(subtask).0
     }
 
     /// An attempt's outcome, and whether it was stopped.
-    pub fn ended_fully(&mut self, subtask: u32) -> (Outcome, bool) {
+    pub fn wait_for_end_and_stopped(&mut self, subtask: u32) -> (Outcome, bool) {
         self.wait_for(|m| match m {
             FromStarter::Ended { subtask: s, outcome, stopped, .. } if s.0 == subtask => {
                 Some((*outcome, *stopped))
@@ -211,14 +212,14 @@ impl Job {
     }
 
     /// Waits until the control socket is closed.
-    pub fn control_ends(&mut self) {
-        while self.fresh_message().is_some() {}
+    pub fn wait_for_control_close(&mut self) {
+        while self.read_message().is_some() {}
     }
 
-    pub fn frame(&mut self) -> Option<Output> {
+    pub fn frame(&mut self) -> Option<OutputFrame> {
         loop {
             if let Some((kind, body)) = self.output.next_frame().unwrap() {
-                return Some(Output::decode(kind, body).unwrap());
+                return Some(OutputFrame::decode(kind, body).unwrap());
             }
             let mut chunk = [0; 65536];
             match self.starter.output.read(&mut chunk).expect("output before the deadline") {
@@ -229,10 +230,10 @@ impl Job {
     }
 
     /// The next chunk of any rank's standard output. Shells report their children's ends on standard error.
-    pub fn said(&mut self) -> String {
+    pub fn next_stdout(&mut self) -> String {
         loop {
             let frame = self.frame().expect("output, not its end");
-            if !frame.stderr && !frame.bytes.is_empty() {
+            if !frame.is_stderr && !frame.bytes.is_empty() {
                 return String::from_utf8_lossy(&frame.bytes).into_owned();
             }
         }
@@ -243,9 +244,9 @@ impl Job {
         let mut text = Vec::new();
         loop {
             let frame = self.frame().expect("output, not its end");
-            if frame.subtask.0 == subtask && frame.stderr == stderr {
+            if frame.subtask.0 == subtask && frame.is_stderr == stderr {
                 text.extend_from_slice(&frame.bytes);
-                if frame.last {
+                if frame.is_last {
                     return String::from_utf8_lossy(&text).into_owned();
                 }
             }
@@ -256,25 +257,25 @@ impl Job {
     pub fn output_of(&mut self, script: &str) -> String {
         self.run(0, script);
         let text = self.text(0, false);
-        assert_eq!(self.ended(0), Outcome::Exited(0), "{text}");
+        assert_eq!(self.wait_for_end(0), Outcome::Exited(0), "{text}");
         text
     }
 
     /// Sends `Bye`, and waits until the starter has exited by itself.
     pub fn bye(mut self) {
         self.send(&ToStarter::Bye);
-        self.control_ends();
+        self.wait_for_control_close();
         assert!(self.frame().is_none(), "all output was read");
         // Both sockets close only when the starter ends.
         self.starter.wait().unwrap();
     }
 
     pub fn wait_end(&self) {
-        proc::until("the starter's end", || self.starter.peek().is_some());
+        proc::until("the starter's end", || self.starter.peek_exit().is_some());
     }
 }
 
-impl Drop for Job {
+impl Drop for StarterHarness {
     fn drop(&mut self) {
         // Closing the control socket ends everything; if that fails, the starter is killed.
         let _ = self.starter.control.shutdown(std::net::Shutdown::Both);
@@ -290,6 +291,6 @@ impl Drop for Job {
             std::thread::yield_now();
         }
         // As dcrun does; a long job has a control group.
-        let _ = dc_host::sweep::kill_groups(self.uuid);
+        let _ = dc_host::sweep::kill_job_cgroups(self.uuid);
     }
 }

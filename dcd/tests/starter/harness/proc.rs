@@ -2,18 +2,18 @@
 
 use super::DEADLINE;
 use dc_model::JobUuid;
-use dc_test_support::process::tagged;
+use dc_test_support::process::with_env_variable;
 use dc_test_support::wait::holds_within;
 use std::fs;
 
 /// Polls until the condition holds.
-pub fn until(what: &str, so: impl FnMut() -> bool) {
-    holds_within(DEADLINE, what, so);
+pub fn until(what: &str, condition: impl FnMut() -> bool) {
+    holds_within(DEADLINE, what, condition);
 }
 
 /// The live processes that have the job's `DC_JOB_UUID`.
-pub fn of_job(job: JobUuid) -> Vec<i32> {
-    tagged("DC_JOB_UUID", job.to_string()).iter().map(|process| process.pid).collect()
+pub fn job_pids(job: JobUuid) -> Vec<i32> {
+    with_env_variable("DC_JOB_UUID", job.to_string()).iter().map(|process| process.pid).collect()
 }
 
 /// The number in a file, once the file is complete (ends with a newline).

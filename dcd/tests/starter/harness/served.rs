@@ -3,12 +3,18 @@
 
 use super::{DEADLINE, proc};
 use dc_host::process::calls::{PidFd, signal_process};
-use dc_model::wire::{FromStarter, Hello, KnownPhase, Launch, Opening, Output, StarterState, ToStarter};
+use dc_model::wire::{
+    AttemptLaunch, FromStarter, OutputFrame, StarterAttemptPhase, StarterConnectionKind, StarterHello,
+    StarterState, ToStarter,
+};
 use dc_model::{Attempt, JobUuid, Outcome, SubtaskId};
 use dc_starter::client;
-use dc_starter::client::{Control, Event, Life, Lost, OutputEvent, OutputReader, Told};
+use dc_starter::client::{
+    ReportCursor, StarterControlClient, StarterControlEvent, StarterDisconnect, StarterLiveness,
+    StarterOutputEvent, StarterOutputReader,
+};
 use dc_test_support::process;
-use dc_test_support::sample::{new_job, shell_hello};
+use dc_test_support::sample::{shell_hello, unique_job_uuid};
 use dc_test_support::wait::within;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
@@ -18,26 +24,26 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-pub const EXE: &str = env!("CARGO_BIN_EXE_dc-starter");
+pub const STARTER_EXE: &str = env!("CARGO_BIN_EXE_dc-starter");
 
 /// A lease that no test outlives.
-pub const LONG: Duration = Duration::from_secs(600);
+pub const LONG_LEASE: Duration = Duration::from_secs(600);
 
-pub struct Served {
+pub struct ServingStarterHarness {
     pub top: TempDir,
     pub dir: PathBuf,
     pub uuid: JobUuid,
-    pub hello: Hello,
-    pub control: Option<Control>,
-    pub told: Option<Told>,
+    pub hello: StarterHello,
+    pub control: Option<StarterControlClient>,
+    pub last_report: Option<ReportCursor>,
     pub state: Option<StarterState>,
     pub pid: i32,
-    pending: VecDeque<Event>,
+    pending: VecDeque<StarterControlEvent>,
 }
 
 /// Creates a job's directory below `top`, and the Hello for its starter, with a shell as the kernel.
-pub fn job_dir(top: &Path) -> (PathBuf, JobUuid, Hello) {
-    let uuid = new_job();
+pub fn job_dir(top: &Path) -> (PathBuf, JobUuid, StarterHello) {
+    let uuid = unique_job_uuid();
     let dir = top.join("jobs").join(uuid.to_string());
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir).unwrap();
     for sub in ["ckpt", "result"] {
@@ -47,18 +53,18 @@ pub fn job_dir(top: &Path) -> (PathBuf, JobUuid, Hello) {
     (dir, uuid, hello)
 }
 
-pub fn hello(uuid: JobUuid, dir: &Path) -> Hello {
-    Hello { ranks: 64, ..shell_hello(uuid, dir) }
+pub fn hello(uuid: JobUuid, dir: &Path) -> StarterHello {
+    StarterHello { ranks: 64, ..shell_hello(uuid, dir) }
 }
 
-impl Served {
+impl ServingStarterHarness {
     pub fn start() -> Self {
-        Self::with(LONG, |_| {})
+        Self::with(LONG_LEASE, |_| {})
     }
 
-    pub fn with(first_lease: Duration, change: impl FnOnce(&mut Hello)) -> Self {
+    pub fn with(first_lease: Duration, change: impl FnOnce(&mut StarterHello)) -> Self {
         Self::started_by(change, |uuid, dir| {
-            client::start(Path::new(EXE), uuid, dir, first_lease).unwrap().wait().unwrap();
+            client::start(Path::new(STARTER_EXE), uuid, dir, first_lease).unwrap().wait().unwrap();
         })
     }
 
@@ -67,7 +73,7 @@ impl Served {
         Self::started_by(
             |_| {},
             |_, dir| {
-                let mut starter = std::process::Command::new(EXE);
+                let mut starter = std::process::Command::new(STARTER_EXE);
                 assert!(
                     starter.arg("serve").arg(dir).env("SLURMD_NODENAME", "n1").status().unwrap().success()
                 );
@@ -75,7 +81,7 @@ impl Served {
         )
     }
 
-    fn started_by(change: impl FnOnce(&mut Hello), start: impl FnOnce(JobUuid, &Path)) -> Self {
+    fn started_by(change: impl FnOnce(&mut StarterHello), start: impl FnOnce(JobUuid, &Path)) -> Self {
         let top = tempfile::tempdir().unwrap();
         let (dir, uuid, mut hello) = job_dir(top.path());
         change(&mut hello);
@@ -86,13 +92,13 @@ impl Served {
             uuid,
             hello,
             control: None,
-            told: None,
+            last_report: None,
             state: None,
             pid: 0,
             pending: VecDeque::new(),
         };
-        it.join();
-        it.greet();
+        it.connect();
+        it.send_hello();
         it
     }
 
@@ -101,23 +107,27 @@ impl Served {
     }
 
     /// Connects, and reads the starter's state.
-    pub fn join(&mut self) -> StarterState {
+    pub fn connect(&mut self) -> StarterState {
         self.pending.clear();
-        self.control = Some(Control::connect(&self.dir, self.told).unwrap());
-        let Event::State(state) = self.fresh().unwrap() else { panic!("the state comes first") };
+        self.control = Some(StarterControlClient::connect(&self.dir, self.last_report).unwrap());
+        let StarterControlEvent::State(state) = self.read_event().unwrap() else {
+            panic!("the state comes first")
+        };
         self.pid = state.pid as i32;
         self.state = Some((*state).clone());
         *state
     }
 
-    pub fn leave(&mut self) {
+    pub fn disconnect(&mut self) {
         self.control = None;
         self.pending.clear();
     }
 
-    pub fn greet(&mut self) {
+    pub fn send_hello(&mut self) {
         self.send(&ToStarter::Hello(Box::new(self.hello.clone())));
-        self.wait_for(|event| matches!(event, Event::Said(FromStarter::Ready { .. })).then_some(()));
+        self.wait_for(|event| {
+            matches!(event, StarterControlEvent::Transient(FromStarter::Ready { .. })).then_some(())
+        });
     }
 
     pub fn send(&mut self, message: &ToStarter) {
@@ -136,21 +146,21 @@ impl Served {
         self.send(&ToStarter::Lease { until_boottime_ns: now_ns + length.as_nanos() as u64 });
     }
 
-    pub fn launch(&mut self, launch: Launch) {
+    pub fn launch(&mut self, launch: AttemptLaunch) {
         self.send(&ToStarter::Launch(Box::new(launch)));
     }
 
     pub fn run(&mut self, subtask: u32, script: &str) {
-        self.launch(super::shell(subtask, script));
+        self.launch(super::shell_launch(subtask, script));
     }
 
     /// The next event, ignoring those put aside.
-    pub fn fresh(&mut self) -> Result<Event, Lost> {
+    pub fn read_event(&mut self) -> Result<StarterControlEvent, StarterDisconnect> {
         let control = self.control.as_mut().unwrap();
         let until = Instant::now() + DEADLINE;
         loop {
             if let Some(event) = control.next_event()? {
-                self.told = control.told();
+                self.last_report = control.cursor();
                 return Ok(event);
             }
             let left = until.checked_duration_since(Instant::now()).expect("an event before the deadline");
@@ -161,13 +171,13 @@ impl Served {
     }
 
     /// The first event that fits; others are put aside in order.
-    pub fn wait_for<T>(&mut self, mut fits: impl FnMut(&Event) -> Option<T>) -> T {
+    pub fn wait_for<T>(&mut self, mut fits: impl FnMut(&StarterControlEvent) -> Option<T>) -> T {
         if let Some((at, found)) = self.pending.iter().enumerate().find_map(|(i, e)| Some((i, fits(e)?))) {
             self.pending.remove(at);
             return found;
         }
         loop {
-            let event = self.fresh().unwrap();
+            let event = self.read_event().unwrap();
             match fits(&event) {
                 Some(found) => return found,
                 None => self.pending.push_back(event),
@@ -175,17 +185,19 @@ impl Served {
         }
     }
 
-    pub fn lost(&mut self) -> Lost {
+    pub fn wait_for_disconnect(&mut self) -> StarterDisconnect {
         loop {
-            if let Err(lost) = self.fresh() {
-                return lost;
+            if let Err(wait_for_disconnect) = self.read_event() {
+                return wait_for_disconnect;
             }
         }
     }
 
-    pub fn started(&mut self, subtask: u32) -> i32 {
+    pub fn wait_for_start(&mut self, subtask: u32) -> i32 {
         self.wait_for(|event| match event {
-            Event::Report { report: FromStarter::Started { subtask: s, pid, .. }, .. } if s.0 == subtask => {
+            StarterControlEvent::Report { report: FromStarter::Started { subtask: s, pid, .. }, .. }
+                if s.0 == subtask =>
+            {
                 Some(*pid as i32)
             }
             _ => None,
@@ -193,21 +205,22 @@ impl Served {
     }
 
     /// The end of an attempt: the report's sequence number, the outcome, and whether it was stopped.
-    pub fn ended(&mut self, subtask: u32, attempt: u32) -> (u64, Outcome, bool) {
+    pub fn wait_for_end(&mut self, subtask: u32, attempt: u32) -> (u64, Outcome, bool) {
         let key = (SubtaskId(subtask), Attempt(attempt));
         self.wait_for(|event| match event {
-            Event::Report { seq, report: FromStarter::Ended { subtask, attempt, outcome, stopped, .. } }
-                if (*subtask, *attempt) == key =>
-            {
-                Some((*seq, *outcome, *stopped))
-            }
+            StarterControlEvent::Report {
+                seq,
+                report: FromStarter::Ended { subtask, attempt, outcome, stopped, .. },
+            } if (*subtask, *attempt) == key => Some((*seq, *outcome, *stopped)),
             _ => None,
         })
     }
 
     pub fn notice(&mut self, part: &str) -> String {
         self.wait_for(|event| match event {
-            Event::Report { report: FromStarter::Notice { text }, .. } if text.contains(part) => {
+            StarterControlEvent::Report { report: FromStarter::Notice { text }, .. }
+                if text.contains(part) =>
+            {
                 Some(text.clone())
             }
             _ => None,
@@ -218,44 +231,46 @@ impl Served {
         self.send(&ToStarter::Ack { seq });
     }
 
-    pub fn phase(&self, subtask: u32) -> Option<KnownPhase> {
+    pub fn phase(&self, subtask: u32) -> Option<StarterAttemptPhase> {
         let state = self.state.as_ref().unwrap();
         state.attempts.iter().find(|known| known.subtask.0 == subtask).map(|known| known.phase)
     }
 
     /// Waits until the starter has ended and removed its files.
     pub fn wait_gone(&self) {
-        proc::until("the starter's end", || !process::lives(self.pid));
-        assert_eq!(client::life(&self.dir).unwrap(), Life::Absent);
+        proc::until("the starter's end", || !process::is_alive(self.pid));
+        assert_eq!(client::liveness(&self.dir).unwrap(), StarterLiveness::Absent);
     }
 
     pub fn kill_starter(&self) {
         let pid = Pid::from_raw(self.pid);
         let fd = PidFd::open(pid).unwrap();
         fd.kill().unwrap();
-        fd.wait_end(u16::MAX);
+        fd.wait_for_exit(u16::MAX);
     }
 }
 
 /// Ends the starter of a directory, if there is one, even if the test failed.
-pub struct Ends(pub PathBuf);
+pub struct StarterCloseGuard(pub PathBuf);
 
-impl Drop for Ends {
+impl Drop for StarterCloseGuard {
     fn drop(&mut self) {
-        if let Ok(mut control) = Control::connect(&self.0, None) {
+        if let Ok(mut control) = StarterControlClient::connect(&self.0, None) {
             control.send(&ToStarter::Close);
-            within(DEADLINE, || (client::life(&self.0).ok() != Some(Life::Alive)).then_some(()));
+            within(DEADLINE, || {
+                (client::liveness(&self.0).ok() != Some(StarterLiveness::Alive)).then_some(())
+            });
         }
     }
 }
 
-impl Drop for Served {
+impl Drop for ServingStarterHarness {
     fn drop(&mut self) {
-        if client::life(&self.dir).ok() == Some(Life::Alive) {
-            if let Ok(mut control) = Control::connect(&self.dir, None) {
+        if client::liveness(&self.dir).ok() == Some(StarterLiveness::Alive) {
+            if let Ok(mut control) = StarterControlClient::connect(&self.dir, None) {
                 control.send(&ToStarter::Close);
             }
-            if within(DEADLINE, || (!process::lives(self.pid)).then_some(())).is_none() {
+            if within(DEADLINE, || (!process::is_alive(self.pid)).then_some(())).is_none() {
                 let _ = signal_process(Pid::from_raw(self.pid), 9);
             }
         }
@@ -264,7 +279,10 @@ impl Drop for Served {
 }
 
 /// The next event of an output connection; `None` on timeout.
-pub fn output_event(reader: &mut OutputReader, limit: Duration) -> Result<Option<OutputEvent>, Lost> {
+pub fn output_event(
+    reader: &mut StarterOutputReader,
+    limit: Duration,
+) -> Result<Option<StarterOutputEvent>, StarterDisconnect> {
     let until = Instant::now() + limit;
     loop {
         if let Some(event) = reader.next_event()? {
@@ -277,14 +295,14 @@ pub fn output_event(reader: &mut OutputReader, limit: Duration) -> Result<Option
     }
 }
 
-pub fn output_frame(reader: &mut OutputReader) -> (Output, u64) {
+pub fn output_frame(reader: &mut StarterOutputReader) -> (OutputFrame, u64) {
     loop {
         match output_event(reader, DEADLINE).unwrap().expect("output before the deadline") {
-            OutputEvent::Frame { frame, end } => return (frame, end),
-            OutputEvent::From(_) => {}
+            StarterOutputEvent::Frame { frame, end } => return (frame, end),
+            StarterOutputEvent::StartOffset(_) => {}
         }
     }
 }
 
 /// The opening message of a control connection, for tests that write raw bytes.
-pub const CONTROL: ToStarter = ToStarter::Open(Opening::Control);
+pub const CONTROL: ToStarter = ToStarter::Open(StarterConnectionKind::Control);

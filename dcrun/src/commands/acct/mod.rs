@@ -4,14 +4,14 @@ mod columns;
 mod named;
 mod query;
 
-pub use query::time;
+pub use query::parse_query_time;
 
-use super::{Failed, NOT_ALL, Said, SchedArgs, document};
+use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_json_line};
 use clap::Parser;
-use dc_cli::columns::{Column, choose};
+use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_model::cluster::books::{Entry, NOT_ENDED, Row, Sum};
-use dc_model::shown::plain;
+use dc_model::cluster::books::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED};
+use dc_model::shown::escape_controls;
 use serde_json::{Map, Value, json};
 
 #[derive(Parser, Debug)]
@@ -21,7 +21,7 @@ use serde_json::{Map, Value, json};
     about = "Shows what the jobs of a cluster have used",
     after_help = "See dcacct(1)."
 )]
-pub struct Cli {
+pub struct DcacctCli {
     /// These jobs with their steps and tasks, or tasks such as 12_3, of any user and time
     #[arg(short, long, value_name = "JOBS")]
     jobs: Option<String>,
@@ -53,7 +53,7 @@ pub struct Cli {
     #[arg(short = 'X', long)]
     allocations: bool,
     /// Sums instead of jobs, of all users and times unless named
-    #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = Sum::TEXTS.to_vec())]
+    #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXTS.to_vec())]
     by: Vec<String>,
     /// Columns, with commas between
     #[arg(short = 'o', long, value_name = "COLUMNS")]
@@ -83,69 +83,90 @@ pub struct Cli {
     #[arg(long, group = "form", conflicts_with_all = ["format", "long", "brief", "noheader"])]
     json: bool,
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
 }
 
 /// Runs `dcacct` and returns its exit status.
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let named = cli.jobs.as_deref().map(named::Named::parse).transpose()?.unwrap_or_default();
-    let query = query::of(&cli, &named, &jiff::Zoned::now())?;
-    let dial =
-        || cli.sched.dial().and_then(|mut connection| Ok(connection.check_release().map(|()| connection)?));
+pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let named = cli.jobs.as_deref().map(named::AcctJobSelection::parse).transpose()?.unwrap_or_default();
+    let query = query::build_query(&cli, &named, &jiff::Zoned::now())?;
+    let dial = || {
+        cli.sched
+            .connect()
+            .and_then(|mut connection| Ok(connection.require_batch_support().map(|()| connection)?))
+    };
     if !cli.by.is_empty() {
         let keys = cli.by.join(",");
-        let columns = cli.columns(columns::SUMS, &format!("{keys},{}", columns::USUAL_SUMS))?;
-        let (mut sums, keys) = (dial()?.sums(query)?, choose(columns::SUMS, &keys)?);
-        sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.text)(sum)).collect::<Vec<_>>());
-        let all = || document(&json!({"v": 1, "sums": sums.iter().map(object).collect::<Vec<_>>()}));
-        said.text(&if cli.json { all()? } else { cli.draw(&columns, &sums)? })?;
+        let columns =
+            cli.selected_columns(columns::SUM_COLUMNS, &format!("{keys},{}", columns::DEFAULT_SUM_COLUMNS))?;
+        let (mut sums, keys) =
+            (dial()?.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
+        sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.format_cell)(sum)).collect::<Vec<_>>());
+        let all = || to_json_line(&json!({"v": 1, "sums": sums.iter().map(json_object).collect::<Vec<_>>()}));
+        printer.print_raw(&if cli.json { all()? } else { cli.render_rows(&columns, &sums)? })?;
         return Ok(0);
     }
-    let columns = cli.columns(columns::JOBS, if cli.brief { columns::BRIEF } else { columns::USUAL_JOBS })?;
-    let (mut jobs, missing) = named.select(dial()?.entries(query)?);
+    let columns = cli.selected_columns(
+        columns::JOB_COLUMNS,
+        if cli.brief { columns::BRIEF_JOB_COLUMNS } else { columns::DEFAULT_JOB_COLUMNS },
+    )?;
+    let (mut jobs, missing) = named.filter_entries(dial()?.accounting_entries(query)?);
     // Sort tasks and steps directly after their script.
     jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
     if cli.json {
         // Stream job by job: a JSON tree of a million objects would take gigabytes.
-        write!(said.out, "{{\"v\":1,\"jobs\":[")?;
+        write!(printer.out, "{{\"v\":1,\"jobs\":[")?;
         for (at, job) in jobs.iter().enumerate() {
-            write!(said.out, "{}{}", if at == 0 { "" } else { "," }, job_object(job))?;
+            write!(printer.out, "{}{}", if at == 0 { "" } else { "," }, job_to_json(job))?;
         }
-        said.text("]}\n")?;
+        printer.print_raw("]}\n")?;
     } else {
-        said.text(&cli.draw(&columns, &jobs)?)?;
+        printer.print_raw(&cli.render_rows(&columns, &jobs)?)?;
     }
     let mut status = 0;
     for id in missing {
-        said.complain(&format!("job {id} is not in the accounting database, or other options exclude it"))?;
-        status = NOT_ALL;
+        printer.print_error(&format!(
+            "job {id} is not in the accounting database, or other options exclude it"
+        ))?;
+        status = EXIT_PARTIAL_FAILURE;
     }
     Ok(status)
 }
 
-impl Cli {
-    fn columns<'a, R>(&self, all: &'a [Column<R>], usual: &str) -> Result<Vec<&'a Column<R>>, Failed> {
+impl DcacctCli {
+    fn selected_columns<'a, R>(
+        &self,
+        all: &'a [TableColumn<R>],
+        default_names: &str,
+    ) -> Result<Vec<&'a TableColumn<R>>, CliError> {
         if self.long {
             return Ok(all.iter().collect());
         }
-        choose(all, &self.format.as_deref().map_or_else(|| usual.to_owned(), columns::own_names))
+        select_columns(
+            all,
+            &self.format.as_deref().map_or_else(|| default_names.to_owned(), columns::normalize_column_names),
+        )
     }
 
-    fn draw<R>(&self, columns: &[&Column<R>], rows: &[R]) -> Result<String, Failed> {
+    fn render_rows<R>(&self, columns: &[&TableColumn<R>], rows: &[R]) -> Result<String, CliError> {
         if !(self.csv || self.parsable || self.parsable2) {
-            return Ok(table::draw(columns, rows, !self.noheader));
+            return Ok(table::render_table(columns, rows, !self.noheader));
         }
         let header = (!self.noheader).then(|| columns.iter().map(|column| column.name.to_owned()).collect());
-        let cells =
-            |row| columns.iter().map(|column| plain(&(column.text)(row)).to_string()).collect::<Vec<_>>();
+        let cells = |row| {
+            columns
+                .iter()
+                .map(|column| escape_controls(&(column.format_cell)(row)).to_string())
+                .collect::<Vec<_>>()
+        };
         let lines = header.into_iter().chain(rows.iter().map(cells));
         if self.csv {
             // A spreadsheet would run another user's job name as a formula.
-            let inert =
+            let escape_formula =
                 |cell: String| if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell };
             let mut csv = csv::Writer::from_writer(Vec::new());
             for line in lines {
-                csv.write_record(line.into_iter().map(inert))?;
+                csv.write_record(line.into_iter().map(escape_formula))?;
             }
             csv.flush()?;
             return Ok(String::from_utf8_lossy(csv.get_ref()).into_owned());
@@ -160,14 +181,20 @@ impl Cli {
     }
 }
 
-fn object<R: Row>(row: &R) -> Value {
+fn json_object<R: AccountingRow>(row: &R) -> Value {
     let (numbers, texts) = row.fields();
     let values = numbers.into_iter().map(Value::from).chain(texts.into_iter().map(Value::from));
-    R::NUMBERS.iter().chain(R::TEXTS).map(|name| (*name).to_owned()).zip(values).collect::<Map<_, _>>().into()
+    R::NUMBER_FIELDS
+        .iter()
+        .chain(R::TEXT_FIELDS)
+        .map(|name| (*name).to_owned())
+        .zip(values)
+        .collect::<Map<_, _>>()
+        .into()
 }
 
-fn job_object(job: &Entry) -> Value {
-    let mut object = object(job);
+fn job_to_json(job: &AccountingEntry) -> Value {
+    let mut object = json_object(job);
     for name in ["parent", "submitted_ms", "started_ms", "limit_ms", "balance_permille"] {
         if object[name] == 0 {
             object[name] = Value::Null;

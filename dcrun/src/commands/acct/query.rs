@@ -1,47 +1,51 @@
 //! Turns dcacct's options into a query.
 
-use super::Cli;
-use super::named::Named;
-use crate::commands::{Failed, begin, filter, queue};
-use dc_model::cluster::books::{NOT_ENDED, Query};
-use dc_sys::files::shown;
+use super::DcacctCli;
+use super::named::AcctJobSelection;
+use crate::commands::{CliError, begin, filter, queue};
+use dc_model::cluster::books::{AccountingQuery, NOT_ENDED};
+use dc_sys::files::escaped;
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-pub fn of(cli: &Cli, named: &Named, now: &Zoned) -> Result<Query, Failed> {
+pub fn build_query(
+    cli: &DcacctCli,
+    named: &AcctJobSelection,
+    now: &Zoned,
+) -> Result<AccountingQuery, CliError> {
     if named.has_tasks() && !cli.by.is_empty() {
-        return Err(Failed::own("--by sums whole jobs: name the array without tasks"));
+        return Err(CliError::message("--by sums whole jobs: name the array without tasks"));
     }
     let is_list = cli.jobs.is_none() && cli.by.is_empty();
-    let users = filter::users(cli.user.as_deref(), is_list && cli.user.is_none() && !cli.allusers)?;
+    let users = filter::parse_users(cli.user.as_deref(), is_list && cli.user.is_none() && !cli.allusers)?;
     let ms = |option: &str, given: &str| {
         let wanted = "wanted 2026-03-01, 2026-03-01T08:00, 2026-03, 08:00, yesterday or now-7days";
-        let at =
-            time(given, now).ok_or_else(|| Failed::own(format!("{option} {}: {wanted}", shown(given))))?;
-        Ok::<u64, Failed>(at.as_millisecond().try_into().unwrap_or(0))
+        let at = parse_query_time(given, now)
+            .ok_or_else(|| CliError::message(format!("{option} {}: {wanted}", escaped(given))))?;
+        Ok::<u64, CliError>(at.as_millisecond().try_into().unwrap_or(0))
     };
     let start = cli.starttime.as_deref().or((is_list && cli.endtime.is_none()).then_some("today"));
     let from_ms = start.map_or(Ok(0), |given| ms("-S", given))?;
     let until_ms = cli.endtime.as_deref().map_or(Ok(NOT_ENDED), |given| ms("-E", given))?;
     if until_ms <= from_ms {
-        return Err(Failed::own("-E must be later than -S; a date alone is the start of that day"));
+        return Err(CliError::message("-E must be later than -S; a date alone is the start of that day"));
     }
-    Ok(Query {
-        ids: named.ids(),
-        positions: named.positions(),
+    Ok(AccountingQuery {
+        ids: named.job_ids(),
+        positions: named.task_positions(),
         uids: users.into_iter().flatten().map(u64::from).collect(),
         names: cli.name.clone(),
         accounts: cli.accounts.clone(),
         queues: cli.queue.clone(),
-        states: states(cli.state.as_deref().unwrap_or_default())?,
+        states: parse_states(cli.state.as_deref().unwrap_or_default())?,
         without_steps: cli.allocations,
-        from: [from_ms, 0, 0],
+        start_key: [from_ms, 0, 0],
         until_ms,
-        by: cli.by.clone(),
+        group_by: cli.by.clone(),
     })
 }
 
-fn states(given: &str) -> Result<Vec<String>, Failed> {
+fn parse_states(given: &str) -> Result<Vec<String>, CliError> {
     let given = given.to_ascii_lowercase();
     let own = given.split(',').map(|word| match word {
         "pd" | "pending" => "waiting",
@@ -58,9 +62,9 @@ fn states(given: &str) -> Result<Vec<String>, Failed> {
     Ok(queue::states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
 }
 
-pub fn time(given: &str, now: &Zoned) -> Option<Timestamp> {
+pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
-        return now.timestamp().checked_sub(SignedDuration::from_secs(begin::seconds(span)?)).ok();
+        return now.timestamp().checked_sub(SignedDuration::from_secs(begin::parse_seconds(span)?)).ok();
     }
     if let Ok(with_offset) = given.parse() {
         return Some(with_offset);
@@ -81,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_in_the_users_zone() {
+    fn query_times_parse_in_local_time_zone() {
         let now = "2026-10-24T15:30:00[Europe/Berlin]".parse().unwrap();
         for (given, wanted) in [
             ("today", "2026-10-23T22:00Z"),
@@ -92,10 +96,10 @@ mod tests {
             ("2026-03-05 08:00", "2026-03-05T07:00Z"),
             ("2026-03-05T08:00-05:00", "2026-03-05T13:00Z"),
         ] {
-            assert_eq!(time(given, &now), Some(wanted.parse().unwrap()), "{given}");
+            assert_eq!(parse_query_time(given, &now), Some(wanted.parse().unwrap()), "{given}");
         }
         for bad in ["", "0301", "01/02/26", "2026-13", "now-", "now-99999999999999weeks"] {
-            assert_eq!(time(bad, &now), None, "{bad}");
+            assert_eq!(parse_query_time(bad, &now), None, "{bad}");
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use dc_model::args::VARIABLE_MARK;
 use dc_model::cluster::SUBMIT_BYTES_MAX;
-use dc_model::job::{Array, Subtasks};
-use dc_model::{Args, Subtask, SubtaskId};
+use dc_model::job::{Array, JobSubtasks};
+use dc_model::{Subtask, SubtaskArgs, SubtaskId};
 use std::fs::File;
 use std::io::Read;
 
@@ -11,39 +11,41 @@ use std::io::Read;
 const LINE_BYTES_MAX: usize = 127 << 10;
 
 #[derive(Debug)]
-pub struct Tasks {
+pub struct BatchArray {
     pub indices: Array,
     /// The maximum number of tasks that run at a time.
-    pub limit: Option<u32>,
+    pub concurrency_limit: Option<u32>,
     /// For `-a @FILE`, the variable that holds each task's line; otherwise empty.
-    lines: Vec<Args>,
+    line_variables: Vec<SubtaskArgs>,
 }
 
-impl Tasks {
+impl BatchArray {
     /// Parses the value of `-a`. The error is a one-line message.
-    pub fn read(given: &str) -> Result<Self, String> {
+    pub fn parse(given: &str) -> Result<Self, String> {
         let wrong = |why: String| format!("-a {}: {why}", given.escape_debug());
         let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
         let (tasks, limit) = limited.unwrap_or((given, 0));
-        let (indices, lines) = match tasks.strip_prefix('@') {
-            Some(path) => content(path).and_then(|bytes| lines(&bytes)).map_err(wrong)?,
+        let (indices, line_variables) = match tasks.strip_prefix('@') {
+            Some(path) => read_task_file(path).and_then(|bytes| lines(&bytes)).map_err(wrong)?,
             None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
         };
-        Ok(Self { indices, limit: (limit > 0).then_some(limit), lines })
+        Ok(Self { indices, concurrency_limit: (limit > 0).then_some(limit), line_variables })
     }
 
-    pub fn subtasks(&self, each: &Subtask) -> Subtasks {
-        let tasks = if self.lines.is_empty() {
-            Subtasks::plain(self.indices.count(), 1, 1).map(|all| all.map(|_| each.clone()))
+    pub fn subtasks(&self, each: &Subtask) -> JobSubtasks {
+        let tasks = if self.line_variables.is_empty() {
+            JobSubtasks::uniform(self.indices.count(), 1, 1).map(|all| all.map(|_| each.clone()))
         } else {
-            Subtasks::from_list(self.lines.iter().map(|line| Subtask { args: line.clone(), ..each.clone() }))
+            JobSubtasks::from_list(
+                self.line_variables.iter().map(|line| Subtask { args: line.clone(), ..each.clone() }),
+            )
         };
         // An array has no more tasks than a job may have subtasks.
         tasks.unwrap_or_default()
     }
 
     /// Returns the shell command that exports a task's variables, under dc's and Slurm's names.
-    pub fn exports(&self) -> String {
+    pub fn export_command(&self) -> String {
         let count = self.indices.count();
         let index = |task| self.indices.index(SubtaskId(task)).unwrap_or_default().to_string();
         let variables = [
@@ -60,7 +62,7 @@ impl Tasks {
     }
 }
 
-fn content(path: &str) -> Result<Vec<u8>, String> {
+fn read_task_file(path: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(SUBMIT_BYTES_MAX as u64).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? >= SUBMIT_BYTES_MAX {
@@ -70,7 +72,7 @@ fn content(path: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Makes one task of each non-blank line, with the line number as its index.
-fn lines(bytes: &[u8]) -> Result<(Array, Vec<Args>), String> {
+fn lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
     let (mut indices, mut lines) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -81,13 +83,13 @@ fn lines(bytes: &[u8]) -> Result<(Array, Vec<Args>), String> {
         }
         if !line.trim_ascii().is_empty() {
             indices.push(number);
-            lines.push(Args::from_iter([[&[VARIABLE_MARK][..], b"DC_ARRAY_LINE=", line].concat()]));
+            lines.push(SubtaskArgs::from_iter([[&[VARIABLE_MARK][..], b"DC_ARRAY_LINE=", line].concat()]));
         }
     }
     if lines.is_empty() {
         return Err("the file is empty: wanted a line for each task".to_owned());
     }
-    Ok((Array::of(indices).map_err(|error| error.to_string())?, lines))
+    Ok((Array::from_indices(indices).map_err(|error| error.to_string())?, lines))
 }
 
 #[cfg(test)]
@@ -95,10 +97,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_keep_their_numbers_and_their_text() {
+    fn array_file_lines_keep_their_numbers_and_text() {
         let (indices, texts) = lines(b"\xef\xbb\xbfa b\r\n \r\n'$x'").unwrap();
         assert_eq!(indices.indices().collect::<Vec<_>>(), [1, 3]);
-        let texts: Vec<_> = texts.iter().flat_map(Args::iter).collect();
+        let texts: Vec<_> = texts.iter().flat_map(SubtaskArgs::iter).collect();
         assert_eq!(texts, [&b"\0DC_ARRAY_LINE=a b"[..], b"\0DC_ARRAY_LINE='$x'"]);
         assert!(lines(b"\n\n").unwrap_err().contains("empty"));
         assert!(lines(b"one\nt\0o\n").unwrap_err().starts_with("line 2 "));

@@ -1,10 +1,10 @@
 //! Computes how many nodes a batch script gets, and how many cores on each. An allocation has the same number of cores
 //! on all its nodes.
 
-use super::array::Tasks;
-use super::options::Options;
-use dc_model::cluster::{AllocationWants, NODE_NAME_BYTES_MAX, NodeRow, NodeWants, Wants};
-use dc_model::resources::Counts;
+use super::array::BatchArray;
+use super::options::BatchOptions;
+use dc_model::cluster::{AllocationRequest, NODE_NAME_BYTES_MAX, NodeRequest, NodeRow, ResourceRequest};
+use dc_model::resources::GresCounts;
 use dc_model::{hostlist, size, timespec};
 
 /// The maximum number of tasks, cores or nodes of a script.
@@ -14,13 +14,13 @@ const HOSTS_MAX: usize = 1 << 16;
 
 /// The nodes, cores and memory allocated to a batch script.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Layout {
-    pub wants: AllocationWants,
+pub struct BatchLayout {
+    pub allocation: AllocationRequest,
     pub tasks: u32,
     /// The memory on each node; 0 means no limit.
     pub mem_bytes: u64,
     /// The number of nodes that are large enough.
-    nodes_fit: u32,
+    fitting_node_count: u32,
 }
 
 pub fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
@@ -38,7 +38,7 @@ pub fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
 }
 
 /// Returns the number of cores whose proportional share of the node's memory is `mem_bytes`.
-fn share(node: &NodeRow, mem_bytes: u64) -> u32 {
+fn cores_for_memory(node: &NodeRow, mem_bytes: u64) -> u32 {
     (u128::from(mem_bytes) * u128::from(node.cores)).div_ceil(u128::from(node.memory_bytes.max(1))) as u32
 }
 
@@ -50,7 +50,7 @@ pub fn range(given: &str) -> Result<(u32, u32), String> {
     }
 }
 
-fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<String>, String> {
+fn parse_known_hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<String>, String> {
     let Some(given) = given else { return Ok(Vec::new()) };
     let wrong = |why: String| format!("{option} {}: {why}", given.escape_debug());
     let names = hostlist::parse(given, HOSTS_MAX).map_err(|error| wrong(error.to_string()))?;
@@ -63,9 +63,9 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
 }
 
 /// Returns the counted resources per node, for `nodes` nodes with `tasks` tasks each.
-pub fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
+pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresCounts, String> {
     let (mut most, mut model) = (None, None);
-    for (option, given, times, parts) in [
+    for (option, given, times, divisor) in [
         ("--gpus-per-node", &options.gpus_per_node, 1, 1),
         ("--gpus", &options.gpus, 1, nodes),
         ("--gpus-per-task", &options.gpus_per_task, tasks, 1),
@@ -79,69 +79,69 @@ pub fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, St
             ));
         }
         let number = count(option, Some(number).filter(|number| *number != "0"))?;
-        most = most.max(number.map(|number| number.saturating_mul(times).div_ceil(parts)));
+        most = most.max(number.map(|number| number.saturating_mul(times).div_ceil(divisor)));
     }
     let gpus = most.map(|most| format!("{}{most}", model.unwrap_or_default()));
-    Counts::of_options(gpus.as_deref(), options.gres.as_deref())
+    GresCounts::from_options(gpus.as_deref(), options.gres.as_deref())
 }
 
 /// Formats the ` and gpu:2` suffix of a message about a request.
-fn with(resources: &Counts) -> String {
+fn suffix(resources: &GresCounts) -> String {
     if resources.is_empty() { String::new() } else { format!(" and {resources}") }
 }
 
-impl Layout {
+impl BatchLayout {
     /// Whether the job needs an allocation. An array whose tasks each fit on one node needs none: the tasks get their
     /// cores one by one.
-    pub fn holds(&self, array: Option<&Tasks>) -> bool {
-        array.is_none() || self.wants.nodes.nodes_min > 1
+    pub fn needs_allocation(&self, array: Option<&BatchArray>) -> bool {
+        array.is_none() || self.allocation.nodes.nodes_min > 1
     }
 
     /// Returns the maximum number of array tasks that run at a time.
-    pub fn at_once(&self, array: &Tasks) -> u32 {
-        let most = match self.wants.nodes.nodes_min {
-            1 => array.limit.unwrap_or(COUNT_MAX).min(COUNT_MAX),
-            nodes => array.limit.unwrap_or(1).min(self.nodes_fit / nodes),
+    pub fn max_concurrent_tasks(&self, array: &BatchArray) -> u32 {
+        let most = match self.allocation.nodes.nodes_min {
+            1 => array.concurrency_limit.unwrap_or(COUNT_MAX).min(COUNT_MAX),
+            nodes => array.concurrency_limit.unwrap_or(1).min(self.fitting_node_count / nodes),
         };
         most.clamp(1, array.indices.count())
     }
 
     /// The job's request for nodes and cores.
-    pub fn request(&self, array: Option<&Tasks>) -> Wants {
-        let mut holds = self.wants.clone();
-        if !self.holds(array) {
+    pub fn resource_request(&self, array: Option<&BatchArray>) -> ResourceRequest {
+        let mut holds = self.allocation.clone();
+        if !self.needs_allocation(array) {
             let exclusive = holds.cores == 0;
             let nodes =
-                NodeWants { nodes_min: 0, exclusive, ranks_per_node: exclusive.into(), ..holds.nodes };
-            return Wants { nodes, ..Wants::default() };
+                NodeRequest { nodes_min: 0, exclusive, ranks_per_node: exclusive.into(), ..holds.nodes };
+            return ResourceRequest { nodes, ..ResourceRequest::default() };
         }
         if let Some(array) = array {
-            holds.nodes.nodes_min *= self.at_once(array);
+            holds.nodes.nodes_min *= self.max_concurrent_tasks(array);
             // The time limit applies to each task, not to the allocation.
             holds.time_limit_ns = None;
         }
         // Each task of an array runs on the first of its own nodes.
-        let nodes = NodeWants { ranks_per_node: array.is_some().into(), ..NodeWants::default() };
-        Wants { holds: Some(holds.into()), nodes, ..Wants::default() }
+        let nodes = NodeRequest { ranks_per_node: array.is_some().into(), ..NodeRequest::default() };
+        ResourceRequest { own_allocation: Some(holds.into()), nodes, ..ResourceRequest::default() }
     }
 
     /// Describes the layout in a sentence for the user.
-    pub fn shown(&self) -> String {
+    pub fn describe(&self) -> String {
         let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
-        let nodes = count(self.wants.nodes.nodes_min, "node");
-        let cores = match self.wants.cores {
+        let nodes = count(self.allocation.nodes.nodes_min, "node");
+        let cores = match self.allocation.cores {
             0 => "all cores".to_owned(),
             cores => count(cores, "core"),
         };
         format!(
             "{} would get {nodes} with {cores}{} each",
             count(self.tasks, "task"),
-            with(&self.wants.resources)
+            suffix(&self.allocation.resources)
         )
     }
 
     /// Computes the layout that the options ask for on these nodes. With no nodes, the scheduler lets the script wait.
-    pub fn of(options: &Options, nodes: &[NodeRow]) -> Result<Self, String> {
+    pub fn from_options(options: &BatchOptions, nodes: &[NodeRow]) -> Result<Self, String> {
         let tasks = count("-n", options.ntasks.as_deref())?;
         let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
         let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
@@ -155,8 +155,8 @@ impl Layout {
         // As in Slurm, --mem=0 is all memory.
         let is_whole = options.exclusive || mem_bytes == Some(0);
         let mem_bytes = mem_bytes.unwrap_or(0);
-        let only = hosts("-w", options.nodelist.as_deref(), nodes)?;
-        let except = hosts("-x", options.exclude.as_deref(), nodes)?;
+        let only = parse_known_hosts("-w", options.nodelist.as_deref(), nodes)?;
+        let except = parse_known_hosts("-x", options.exclude.as_deref(), nodes)?;
         let may =
             |node: &&NodeRow| (only.is_empty() || only.contains(&node.name)) && !except.contains(&node.name);
         let allowed: Vec<&NodeRow> = nodes.iter().filter(may).collect();
@@ -169,17 +169,17 @@ impl Layout {
             let with = if allowed.is_empty() {
                 String::new()
             } else {
-                format!(" with {}", size::shown(bytes_for(1)))
+                format!(" with {}", size::format_size(bytes_for(1)))
             };
             return Err(format!("no node{with} is available for the job: dcinfo lists them"));
         }
         let (min, max) = range.unwrap_or((1, (sizes.len() as u32).max(tasks.unwrap_or(1).min(COUNT_MAX))));
-        let wants = |nodes_min: u32, cores: u32, resources, small: Vec<&NodeRow>| AllocationWants {
-            nodes: NodeWants {
+        let allocation = |nodes_min: u32, cores: u32, resources, small: Vec<&NodeRow>| AllocationRequest {
+            nodes: NodeRequest {
                 nodes_min,
                 only: only.clone(),
                 except: except.iter().chain(small.iter().map(|node| &node.name)).cloned().collect(),
-                ..NodeWants::default()
+                ..NodeRequest::default()
             },
             cores: if is_whole { 0 } else { cores },
             resources,
@@ -196,7 +196,7 @@ impl Layout {
             let mem_bytes = bytes_for(each);
             let (large, small): (Vec<&NodeRow>, _) =
                 allowed.iter().partition(|node| is_large(node, mem_bytes));
-            let for_mem = large.iter().map(|node| share(node, mem_bytes)).max().unwrap_or(0);
+            let for_mem = large.iter().map(|node| cores_for_memory(node, mem_bytes)).max().unwrap_or(0);
             let needs = each.saturating_mul(cores).max(for_mem);
             let resources = resources(options, count, each)?;
             let has = |node: &NodeRow| {
@@ -206,23 +206,23 @@ impl Layout {
                 0 => counts_away && most >= needs,
                 cores => cores >= needs && has(node),
             };
-            let nodes_fit = large.iter().filter(|node| fits(node)).count() as u32;
+            let fitting_node_count = large.iter().filter(|node| fits(node)).count() as u32;
             // With no node present, the largest node size is unknown.
-            if (most == 0 || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
+            if (most == 0 || fitting_node_count >= count) && per_node.is_none_or(|most| each <= most) {
                 return Ok(Self {
-                    wants: wants(count, needs, resources, small),
+                    allocation: allocation(count, needs, resources, small),
                     tasks: all,
                     mem_bytes,
-                    nodes_fit,
+                    fitting_node_count,
                 });
             }
         }
         let all = tasks.unwrap_or_else(|| min.saturating_mul(per_node.unwrap_or(1)));
         let memory =
-            if core_bytes == 0 { String::new() } else { format!(" and {}", size::shown(bytes_for(1))) };
+            if core_bytes == 0 { String::new() } else { format!(" and {}", size::format_size(bytes_for(1))) };
         Err(format!(
             "{all} tasks of {cores} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores; see dcinfo -o name,cores,memory,resources",
-            with(&resources(options, min, all.div_ceil(min))?),
+            suffix(&resources(options, min, all.div_ceil(min))?),
             sizes.len()
         ))
     }
@@ -245,12 +245,12 @@ mod tests {
         };
         let nodes = [node("a", a), node("b", b), node("c", c)];
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        let layout = Layout::of(&super::super::options::parse(&words)?, &nodes)?;
-        Ok((layout.wants.nodes.nodes_min, layout.wants.cores, layout.tasks))
+        let layout = BatchLayout::from_options(&super::super::options::parse(&words)?, &nodes)?;
+        Ok((layout.allocation.nodes.nodes_min, layout.allocation.cores, layout.tasks))
     }
 
     #[test]
-    fn a_job_waits_for_nodes_that_have_not_reported_since_a_restart() {
+    fn job_waits_for_nodes_absent_since_scheduler_restart() {
         assert_eq!(layout_on([0, 0, 0], "-n 2"), Ok((1, 2, 2)));
         assert_eq!(layout_on([4, 0, 4], "-n 8"), Ok((2, 4, 8)));
         assert_eq!(layout_on([4, 0, 0], "-n 12"), Ok((3, 4, 12)));
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_get_as_few_nodes_as_are_enough() {
+    fn layout_uses_the_fewest_nodes_that_fit() {
         for (line, wanted) in [
             ("", (1, 1, 1)),
             ("-n 8 -t UNLIMITED", (1, 8, 8)),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_can_never_run_is_refused() {
+    fn layout_rejects_impossible_requests() {
         for (line, why) in [
             ("-n 13", "13 tasks"),
             ("-N 4", "3 nodes"),
@@ -299,15 +299,15 @@ mod tests {
             ("-w d", "no node is called d"),
             ("-w a -x a", "no node is available"),
         ] {
-            let said = layout(line).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let message = layout(line).unwrap_err();
+            assert!(message.contains(why), "{line}: {message}");
         }
     }
 
     #[test]
-    fn without_nodes_a_script_waits() {
-        let options = Options { ntasks: Some("64".to_owned()), ..Options::default() };
-        let wants = Layout::of(&options, &[]).map(|layout| layout.wants);
-        assert_eq!(wants.map(|wants| (wants.nodes.nodes_min, wants.cores)), Ok((1, 64)));
+    fn script_waits_when_cluster_has_no_nodes() {
+        let options = BatchOptions { ntasks: Some("64".to_owned()), ..BatchOptions::default() };
+        let allocation = BatchLayout::from_options(&options, &[]).map(|layout| layout.allocation);
+        assert_eq!(allocation.map(|allocation| (allocation.nodes.nodes_min, allocation.cores)), Ok((1, 64)));
     }
 }

@@ -2,13 +2,13 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, CommandFactory, Parser, value_parser};
-use dc_model::cluster::{MailOn, NOTE_BYTES_MAX};
-use dc_model::job::{OpenMode, Warning};
+use dc_model::cluster::{ANNOTATION_BYTES_MAX, MailEvents};
+use dc_model::job::{OutputOpenMode, TimeLimitWarning};
 
 /// Most are kept as text, and checked where they are used.
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 #[command(args_override_self = true)]
-pub struct Options {
+pub struct BatchOptions {
     /// The job's name [default: the script's]
     #[arg(short = 'J', long, value_name = "NAME")]
     pub job_name: Option<String>,
@@ -45,8 +45,8 @@ pub struct Options {
     #[arg(short, long, value_name = "FILE")]
     pub input: Option<String>,
     /// Whether each run appends to these files or empties them: append, truncate
-    #[arg(long, value_name = "MODE", value_parser = |text: &str| OpenMode::parse(text).ok_or("wanted append or truncate"))]
-    pub open_mode: Option<OpenMode>,
+    #[arg(long, value_name = "MODE", value_parser = |text: &str| OutputOpenMode::parse(text).ok_or("wanted append or truncate"))]
+    pub open_mode: Option<OutputOpenMode>,
     /// The script's working directory
     #[arg(short = 'D', long, value_name = "DIRECTORY")]
     pub chdir: Option<String>,
@@ -54,19 +54,19 @@ pub struct Options {
     #[arg(long, value_name = "COMMAND")]
     pub notify: Option<String>,
     /// Send a mail at these events: BEGIN, END, FAIL, REQUEUE, ALL and others
-    #[arg(long, value_name = "EVENTS", value_parser = |text: &str| MailOn::parse(text).ok_or("wanted BEGIN, END, FAIL or ALL"))]
-    pub mail_type: Option<MailOn>,
+    #[arg(long, value_name = "EVENTS", value_parser = |text: &str| MailEvents::parse(text).ok_or("wanted BEGIN, END, FAIL or ALL"))]
+    pub mail_type: Option<MailEvents>,
     /// Its address [default: the user]
-    #[arg(long, value_name = "ADDRESS", value_parser = note)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_note)]
     pub mail_user: Option<String>,
     /// Signal the script's steps so long before the time limit; with B: the script itself
     #[arg(long, value_name = "[B:]SIG[@SECONDS]", value_parser = signal)]
-    pub signal: Option<Warning>,
+    pub signal: Option<TimeLimitWarning>,
     /// Any text, kept with the job
-    #[arg(long, value_name = "TEXT", value_parser = note)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_note)]
     pub comment: Option<String>,
     /// A label, kept with the job
-    #[arg(long, value_name = "TEXT", value_parser = note)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_note)]
     pub wckey: Option<String>,
     /// Only these nodes
     #[arg(short = 'w', long, value_name = "NODES")]
@@ -156,14 +156,14 @@ pub struct Options {
 
 #[derive(Parser, Debug)]
 #[command(name = "dcbatch", disable_help_flag = true, args_override_self = true, infer_long_args = true)]
-struct Line {
+struct BatchDirective {
     #[command(flatten)]
-    options: Options,
+    options: BatchOptions,
 }
 
-impl Options {
+impl BatchOptions {
     /// Whether processes get one hardware thread of each core.
-    pub fn wants_one_thread(&self) -> bool {
+    pub fn uses_one_thread_per_core(&self) -> bool {
         let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");
         self.threads_per_core.as_ref().map_or(by_hint, |count| count == "1")
     }
@@ -175,36 +175,37 @@ fn hint(text: &str) -> Result<String, String> {
     known.map(str::to_owned).ok_or_else(|| format!("wanted one of {}", HINTS.join(", ")))
 }
 
-fn note(text: &str) -> Result<String, String> {
-    let fits = text.len() <= NOTE_BYTES_MAX;
-    fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {NOTE_BYTES_MAX} bytes at most"))
+fn parse_note(text: &str) -> Result<String, String> {
+    let fits = text.len() <= ANNOTATION_BYTES_MAX;
+    fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {ANNOTATION_BYTES_MAX} bytes at most"))
 }
 
 /// Parses `--signal`. Slurm's `R:` flag lets a job overlap a reservation that may start late; dc has no such
 /// reservations and ignores it.
-fn signal(text: &str) -> Result<Warning, &'static str> {
+fn signal(text: &str) -> Result<TimeLimitWarning, &'static str> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     let flags = flags.to_ascii_uppercase();
     let warning =
         crate::run::request::warning(rest).ok().filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
     let warning = warning.ok_or("wanted a signal and up to 65535 seconds, as in USR1@60 or B:USR1@60")?;
-    Ok(Warning { leaders_only: flags.contains('B'), ..warning })
+    Ok(TimeLimitWarning { leaders_only: flags.contains('B'), ..warning })
 }
 
 /// Parses options without a script argument. The error is a one-line message.
-pub fn parse(words: &[String]) -> Result<Options, String> {
-    let parsed = Line::try_parse_from(std::iter::once("dcbatch").chain(words.iter().map(String::as_str)));
-    parsed.map(|line| line.options).map_err(|error| one_line(&error))
+pub fn parse(words: &[String]) -> Result<BatchOptions, String> {
+    let parsed =
+        BatchDirective::try_parse_from(std::iter::once("dcbatch").chain(words.iter().map(String::as_str)));
+    parsed.map(|line| line.options).map_err(|error| clap_error_line(&error))
 }
 
-pub fn one_line(error: &clap::Error) -> String {
+pub fn clap_error_line(error: &clap::Error) -> String {
     let text = error.render().to_string();
     let first = text.lines().next().unwrap_or_default();
     first.strip_prefix("error: ").unwrap_or(first).to_owned()
 }
 
 /// Finds the option with this name, or the only one that has it as a prefix.
-fn find<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
+fn find_option<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
     let Some(long) = name.strip_prefix("--") else {
         return command.get_arguments().find(|arg| arg.get_short() == name.chars().nth(1));
     };
@@ -219,8 +220,8 @@ fn find<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
 }
 
 /// Returns the words of an `#SBATCH` line that dc supports, and adds the other options to `ignored`.
-pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<String>, String> {
-    let (command, mut obeyed) = (Line::command(), Vec::new());
+pub fn filter_sbatch_options(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<String>, String> {
+    let (command, mut supported) = (BatchDirective::command(), Vec::new());
     let mut words = words.into_iter().peekable();
     while let Some(word) = words.next() {
         if !word.starts_with('-') || word.len() < 2 {
@@ -234,15 +235,15 @@ pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<Str
                 (&word[..end], end < word.len())
             }
         };
-        if let Some(arg) = find(&command, name) {
+        if let Some(arg) = find_option(&command, name) {
             let needs_value = arg.get_action().takes_values() && !arg.is_require_equals_set();
             let value = if has_value || !needs_value { None } else { words.next() };
-            obeyed.push(word);
-            obeyed.extend(value);
+            supported.push(word);
+            supported.extend(value);
         } else {
             let value = if has_value { None } else { words.next_if(|next| !next.starts_with('-')) };
             ignored.push(value.map_or_else(|| word.clone(), |value| format!("{word} {value}")));
         }
     }
-    Ok(obeyed)
+    Ok(supported)
 }

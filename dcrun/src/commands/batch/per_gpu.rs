@@ -1,18 +1,18 @@
 //! Options that count tasks, cores and memory per GPU.
 
-use super::layout::Layout;
-use super::options::Options;
+use super::layout::BatchLayout;
+use super::options::BatchOptions;
 use dc_model::cluster::NodeRow;
 use dc_model::resources::GPU;
 use dc_model::size;
 
 /// Turns `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` into `-n`, `-c` and `--mem`, and returns the new
 /// options with their layout. The error is a one-line message.
-pub fn layout(options: &Options, nodes: &[NodeRow]) -> Result<(Options, Layout), String> {
+pub fn layout(options: &BatchOptions, nodes: &[NodeRow]) -> Result<(BatchOptions, BatchLayout), String> {
     let mut options = options.clone();
-    let mut layout = Layout::of(&options, nodes)?;
-    let on_node = |layout: &Layout, option: &str| {
-        let gpus = layout.wants.resources.get(GPU).map(u64::from);
+    let mut layout = BatchLayout::from_options(&options, nodes)?;
+    let on_node = |layout: &BatchLayout, option: &str| {
+        let gpus = layout.allocation.resources.get(GPU).map(u64::from);
         gpus.ok_or_else(|| format!("{option} needs GPUs: add --gpus or --gres"))
     };
     if let Some(each) = options.ntasks_per_gpu {
@@ -21,28 +21,28 @@ pub fn layout(options: &Options, nodes: &[NodeRow]) -> Result<(Options, Layout),
             (Ok(gpus), None) => {
                 // The layout rounds `--gpus` up to equally many on each node.
                 let asked = options.gpus.as_ref().and_then(|given| given.rsplit(':').next()?.parse().ok());
-                let all = asked.unwrap_or(gpus * u64::from(layout.wants.nodes.nodes_min));
+                let all = asked.unwrap_or(gpus * u64::from(layout.allocation.nodes.nodes_min));
                 options.ntasks = Some(all.saturating_mul(each.into()).to_string());
             }
             (Err(_), Some(_)) => options.gpus = Some(layout.tasks.div_ceil(each).to_string()),
             (Err(why), None) => return Err(why),
         }
-        layout = Layout::of(&options, nodes)?;
+        layout = BatchLayout::from_options(&options, nodes)?;
     }
     if let Some(each) = options.cpus_per_gpu {
         if options.cpus_per_task.is_some() {
             return Err("--cpus-per-gpu and --cpus-per-task exclude each other".to_owned());
         }
-        let tasks = layout.tasks.div_ceil(layout.wants.nodes.nodes_min);
+        let tasks = layout.tasks.div_ceil(layout.allocation.nodes.nodes_min);
         let cores = on_node(&layout, "--cpus-per-gpu")? * u64::from(each);
         options.cpus_per_task = Some(cores.div_ceil(tasks.into()).to_string());
-        layout = Layout::of(&options, nodes)?;
+        layout = BatchLayout::from_options(&options, nodes)?;
     }
     if let Some(given) = &options.mem_per_gpu {
         let each =
             size::parse(given).map_err(|error| format!("--mem-per-gpu {}: {error}", given.escape_debug()))?;
-        options.mem = Some(size::shown(each.saturating_mul(on_node(&layout, "--mem-per-gpu")?)));
-        layout = Layout::of(&options, nodes)?;
+        options.mem = Some(size::format_size(each.saturating_mul(on_node(&layout, "--mem-per-gpu")?)));
+        layout = BatchLayout::from_options(&options, nodes)?;
     }
     Ok((options, layout))
 }
@@ -53,18 +53,18 @@ mod tests {
 
     /// Returns the numbers of nodes and tasks, and the cores, GPUs and GiB per node.
     fn counts(line: &str) -> Result<[u64; 5], String> {
-        let resources = dc_model::Counts::parse("gpu:4").unwrap();
+        let resources = dc_model::GresCounts::parse("gpu:4").unwrap();
         let node = NodeRow { cores: 32, memory_bytes: 256 << 30, resources, ..NodeRow::default() };
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let (_, it) = layout(&super::super::options::parse(&words)?, &[node.clone(), node])?;
-        let gpus = it.wants.resources.get(GPU).unwrap_or(0);
+        let gpus = it.allocation.resources.get(GPU).unwrap_or(0);
         let [nodes, tasks, cores, gpus] =
-            [it.wants.nodes.nodes_min, it.tasks, it.wants.cores, gpus].map(u64::from);
+            [it.allocation.nodes.nodes_min, it.tasks, it.allocation.cores, gpus].map(u64::from);
         Ok([nodes, tasks, cores, gpus, it.mem_bytes >> 30])
     }
 
     #[test]
-    fn amounts_follow_the_gpus() {
+    fn per_gpu_options_scale_with_gpu_count() {
         for (line, wanted) in [
             ("-G 2 --mem-per-gpu 4G", [1, 1, 1, 2, 8]),
             ("--mem 1G -N 2 --gres gpu:3 --mem-per-gpu 2G", [2, 2, 1, 3, 6]),

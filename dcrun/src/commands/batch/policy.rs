@@ -1,6 +1,6 @@
 //! The options described in dc-queues(7): node features, QOS, reservations and licenses.
 
-use dc_model::cluster::{PolicyTexts, PolicyWants, Ticket};
+use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
 use std::sync::Arc;
 
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
@@ -22,13 +22,13 @@ pub struct PolicyOptions {
 impl PolicyOptions {
     /// Builds a job's scheduling info and policy request from these options, `-p` and `-A`. The error is a one-line
     /// message.
-    pub fn read(
+    pub fn resolve(
         &self,
         queue: Option<&str>,
         account: Option<&str>,
-    ) -> Result<(Ticket, Option<Arc<PolicyWants>>), String> {
+    ) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), String> {
         let [constraint, qos, reservation, licenses] =
             [&self.constraint, &self.qos, &self.reservation, &self.licenses].map(Option::as_deref);
-        PolicyTexts { queue, account, constraint, qos, reservation, licenses }.read()
+        PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses }.parse()
     }
 }

@@ -1,20 +1,20 @@
 //! A batch script: its text, its interpreter, and the options on its `#DC` and `#SBATCH` lines.
 
 use super::options;
-use crate::commands::Failed;
-use dc_model::cluster::NOTE_BYTES_MAX;
+use crate::commands::CliError;
+use dc_model::cluster::ANNOTATION_BYTES_MAX;
 use dc_model::exit;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 /// The maximum number of bytes read from a script. The limit for a job is lower.
-const READ_BYTES_MAX: u64 = 1 << 20;
+const SCRIPT_READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Script {
+pub struct BatchScript {
     /// The script's file name, used in messages and as the default job name.
     pub name: String,
     /// The script's absolute path if it is a regular file; otherwise empty.
@@ -28,7 +28,7 @@ pub struct Script {
 
 /// The prefix of a directive line: `#DC` or `#SBATCH`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mark {
+pub enum DirectivePrefix {
     Dc,
     Sbatch,
 }
@@ -39,34 +39,35 @@ fn name(file: Option<&Path>) -> String {
 }
 
 /// Reads a script from a file, or from standard input if there is none.
-pub fn read(file: Option<&Path>) -> Result<Vec<u8>, Failed> {
+pub fn read(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     let source: Box<dyn Read> = match file {
         Some(path) => Box::new(File::open(path).map_err(|error| {
             let status =
                 if error.kind() == io::ErrorKind::NotFound { exit::NOT_FOUND } else { exit::DC_ERROR };
-            Failed::Status(status, format!("{}: {error}", shown(path)))
+            CliError::WithStatus(status, format!("{}: {error}", escaped(path)))
         })?),
         None if io::stdin().is_terminal() => {
-            return Err(Failed::own("say which script, or --wrap COMMAND; --help lists the options"));
+            return Err(CliError::message("say which script, or --wrap COMMAND; --help lists the options"));
         }
         None => Box::new(io::stdin()),
     };
     let mut text = Vec::new();
-    let read = source.take(READ_BYTES_MAX).read_to_end(&mut text);
-    read.map_err(|error| Failed::own(format!("{}: {error}", shown(&name(file)))))?;
+    let read = source.take(SCRIPT_READ_BYTES_MAX).read_to_end(&mut text);
+    read.map_err(|error| CliError::message(format!("{}: {error}", escaped(&name(file)))))?;
     Ok(text)
 }
 
-impl Script {
+impl BatchScript {
     /// Parses the text that [`read`] returned.
-    pub fn of_file(file: Option<&Path>, text: Vec<u8>) -> Result<Self, Failed> {
+    pub fn from_file(file: Option<&Path>, text: Vec<u8>) -> Result<Self, CliError> {
         let path = file.filter(|path| path.is_file()).and_then(|path| std::path::absolute(path).ok());
-        let path = path.map(|path| path.display().to_string()).filter(|path| path.len() <= NOTE_BYTES_MAX);
-        Ok(Self { path: path.unwrap_or_default(), ..Self::of(name(file), text)? })
+        let path =
+            path.map(|path| path.display().to_string()).filter(|path| path.len() <= ANNOTATION_BYTES_MAX);
+        Ok(Self { path: path.unwrap_or_default(), ..Self::parse(name(file), text)? })
     }
 
     /// Makes a script from the command of `--wrap`.
-    pub fn wrap(command: &OsStr) -> Self {
+    pub fn from_wrap_command(command: &OsStr) -> Self {
         use std::os::unix::ffi::OsStrExt;
         Self {
             name: "wrap".to_owned(),
@@ -77,8 +78,8 @@ impl Script {
         }
     }
 
-    pub fn of(name: String, text: Vec<u8>) -> Result<Self, Failed> {
-        let wrong = |why: &str| Failed::own(format!("{}: {why}", shown(&name)));
+    pub fn parse(name: String, text: Vec<u8>) -> Result<Self, CliError> {
+        let wrong = |why: &str| CliError::message(format!("{}: {why}", escaped(&name)));
         let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let line = first.strip_prefix(b"#!").ok_or_else(|| {
             wrong(
@@ -108,7 +109,7 @@ impl Script {
     }
 
     /// Returns the numbered lines above the first command. For Slurm, an indented comment does not end them.
-    pub fn comments(&self, is_slurm: bool) -> impl Iterator<Item = (u32, &[u8])> {
+    pub fn leading_comment_lines(&self, is_slurm: bool) -> impl Iterator<Item = (u32, &[u8])> {
         (1..).zip(self.text.split(|byte| *byte == b'\n')).take_while(move |(_, line)| {
             let text = if is_slurm { line.trim_ascii() } else { line };
             text.starts_with(b"#") || line.trim_ascii().is_empty()
@@ -116,24 +117,28 @@ impl Script {
     }
 
     /// Returns the words of the directive lines, after passing each line through `check`. An error names the line.
-    pub fn header(
+    pub fn directive_words(
         &self,
         is_slurm: bool,
-        mut check: impl FnMut(Mark, Vec<String>) -> Result<Vec<String>, String>,
+        mut check: impl FnMut(DirectivePrefix, Vec<String>) -> Result<Vec<String>, String>,
     ) -> Result<Vec<String>, String> {
         let mut all = Vec::new();
-        for (number, line) in self.comments(is_slurm) {
+        for (number, line) in self.leading_comment_lines(is_slurm) {
             let of = |text: &[u8], mark| {
                 let rest = line.strip_prefix(text)?;
                 let ends = |next: &u8| {
-                    next.is_ascii_whitespace() || is_slurm && mark == Mark::Sbatch && *next == b'-'
+                    next.is_ascii_whitespace() || is_slurm && mark == DirectivePrefix::Sbatch && *next == b'-'
                 };
                 rest.first().is_none_or(ends).then_some((mark, rest))
             };
-            let Some((mark, rest)) = of(b"#DC", Mark::Dc).or(of(b"#SBATCH", Mark::Sbatch)) else { continue };
-            let at = |why: &str| format!("{}, line {number}: {why}", shown(&self.name));
-            let words =
-                split(&String::from_utf8_lossy(rest), is_slurm).ok_or_else(|| at("a quote is not closed"))?;
+            let Some((mark, rest)) =
+                of(b"#DC", DirectivePrefix::Dc).or(of(b"#SBATCH", DirectivePrefix::Sbatch))
+            else {
+                continue;
+            };
+            let at = |why: &str| format!("{}, line {number}: {why}", escaped(&self.name));
+            let words = split_words(&String::from_utf8_lossy(rest), is_slurm)
+                .ok_or_else(|| at("a quote is not closed"))?;
             if words.iter().any(|word| word.contains(char::REPLACEMENT_CHARACTER)) {
                 return Err(at("it is not UTF-8"));
             }
@@ -143,23 +148,27 @@ impl Script {
     }
 
     /// Returns the words of the options that dcbatch supports, and the ignored options of `#SBATCH` lines.
-    pub fn options(&self) -> Result<(Vec<String>, Vec<String>), Failed> {
+    pub fn supported_options(&self) -> Result<(Vec<String>, Vec<String>), CliError> {
         let mut ignored = Vec::new();
-        let own = self.header(false, |mark, words| {
-            let words = if mark == Mark::Sbatch { options::of_slurm(words, &mut ignored)? } else { words };
+        let own = self.directive_words(false, |mark, words| {
+            let words = if mark == DirectivePrefix::Sbatch {
+                options::filter_sbatch_options(words, &mut ignored)?
+            } else {
+                words
+            };
             options::parse(&words).map(|_| words)
         });
-        Ok((own.map_err(Failed::own)?, ignored))
+        Ok((own.map_err(CliError::message)?, ignored))
     }
 }
 
 /// Splits a line into words with shell quoting, up to a comment. Returns `None` if a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<String>> {
-    split(line, false)
+    split_words(line, false)
 }
 
 /// Splits a line into words. With `is_slurm`, a comment may start within a word.
-fn split(line: &str, is_slurm: bool) -> Option<Vec<String>> {
+fn split_words(line: &str, is_slurm: bool) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut chars = line.chars();
@@ -189,17 +198,17 @@ fn split(line: &str, is_slurm: bool) -> Option<Vec<String>> {
 mod tests {
     use super::*;
 
-    fn script(text: &str) -> Result<Script, String> {
-        Script::of("job.sh".to_owned(), text.into()).map_err(|error| error.to_string())
+    fn script(text: &str) -> Result<BatchScript, String> {
+        BatchScript::parse("job.sh".to_owned(), text.into()).map_err(|error| error.to_string())
     }
 
     #[test]
-    fn lines_before_the_first_command_count() {
+    fn only_directives_before_the_first_command_apply() {
         let text = "#!/bin/bash -l\n\n# A comment\n#SBATCH -J 'my run' -n4 # four\n#DC --mem=4G\n##SBATCH -n 9\n\
                     #SBATCH --nice=5 -B 2 --hold --ntasks 8\n#SBATCHX\nmodule load x\n#SBATCH -c 2\n";
         let script = script(text).unwrap();
         assert_eq!(script.interpreter, (b"/bin/bash".to_vec(), Some(b"-l".to_vec())));
-        let (words, ignored) = script.options().unwrap();
+        let (words, ignored) = script.supported_options().unwrap();
         let options = options::parse(&words).unwrap();
         let given = (options.job_name.as_deref(), options.ntasks.as_deref(), options.mem.as_deref());
         assert_eq!(given, (Some("my run"), Some("8"), Some("4G")), "the last one counts");
@@ -207,12 +216,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
-        let said = |text: &str| script(text).unwrap().options().unwrap_err().to_string();
-        assert!(said("#!/bin/sh\n#DC --nonsense\n").starts_with("job.sh, line 2: "));
-        assert!(said("#!/bin/sh\n#DC -n\n").contains("line 2"));
-        assert!(said("#!/bin/sh\n#DC other.sh\n").contains("line 2"));
-        assert!(said("#!/bin/sh\n\n#SBATCH -J 'x\n").contains("line 3: a quote"));
+    fn script_errors_name_the_line_and_cause() {
+        let error_of = |text: &str| script(text).unwrap().supported_options().unwrap_err().to_string();
+        assert!(error_of("#!/bin/sh\n#DC --nonsense\n").starts_with("job.sh, line 2: "));
+        assert!(error_of("#!/bin/sh\n#DC -n\n").contains("line 2"));
+        assert!(error_of("#!/bin/sh\n#DC other.sh\n").contains("line 2"));
+        assert!(error_of("#!/bin/sh\n\n#SBATCH -J 'x\n").contains("line 3: a quote"));
         for (text, why) in [
             ("echo\n", "#!/bin/bash"),
             ("", "#!/bin/bash"),
@@ -225,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_a_shells() {
+    fn directive_words_follow_shell_quoting() {
         let read = |line: &str| words(line).map(|words| words.join("|"));
         assert_eq!(read(" -o a\\ b  \"c 'd\\\"\" e#f #g ''"), Some("-o|a b|c 'd\"|e#f".to_owned()));
         assert_eq!(

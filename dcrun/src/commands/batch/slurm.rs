@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// Variables that a script keeps whatever `--export` says: those of a login, and those that locate the cluster.
-pub const KEPT: [&str; 8] = [
+pub const ALWAYS_EXPORTED: [&str; 8] = [
     "HOME",
     "USER",
     "LOGNAME",
@@ -15,14 +15,14 @@ pub const KEPT: [&str; 8] = [
 ];
 
 /// Applies `--export` to `vars`. The error is a one-line message.
-pub fn export(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
+pub fn apply_export(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
     let items: Vec<&str> = given.split(',').collect();
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
-        vars.retain(|(name, _)| KEPT.iter().chain(&items).any(|kept| name == kept));
+        vars.retain(|(name, _)| ALWAYS_EXPORTED.iter().chain(&items).any(|exported| name == exported));
     }
     for item in items {
         let (name, value) = item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)));
-        if !name.starts_with(|c: char| !c.is_ascii_digit()) || !name.chars().all(is_of_name) {
+        if !name.starts_with(|c: char| !c.is_ascii_digit()) || !name.chars().all(is_variable_name_char) {
             return Err(format!(
                 "--export {}: wanted ALL, NONE, NAME or NAME=VALUE; a value has no comma",
                 given.escape_debug()
@@ -36,7 +36,7 @@ pub fn export(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), S
     Ok(())
 }
 
-fn is_of_name(c: char) -> bool {
+fn is_variable_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 

@@ -1,29 +1,35 @@
 //! The Slurm variables that follow from a script's request. The scheduler adds those that depend on the allocated
 //! nodes.
 
-use super::layout::Layout;
-use super::options::Options;
-use dc_client::environment::{is_of_script, strip};
-use dc_model::slurm::{counts, spread};
+use super::layout::BatchLayout;
+use super::options::BatchOptions;
+use dc_client::environment::{is_script_job_variable, strip_outer_rank_variables};
+use dc_model::slurm::{format_counts, spread_tasks};
 use nix::unistd::{getgid, gethostname, getuid};
 use std::ffi::OsString;
 
 /// Variables that srun sets in a step, but that a user may also set as defaults for srun.
-const DEFAULTS: [&str; 3] = ["SLURM_CPU_BIND", "SLURM_DISTRIBUTION", "SLURM_MPI_TYPE"];
+const SRUN_DEFAULT_VARIABLES: [&str; 3] = ["SLURM_CPU_BIND", "SLURM_DISTRIBUTION", "SLURM_MPI_TYPE"];
 
 /// Returns `vars` without those that describe the submitting job, step or rank.
-pub fn inherited(vars: &[(OsString, OsString)]) -> Vec<(OsString, OsString)> {
-    let mut kept = strip(vars.iter().cloned()).vars;
-    kept.retain(|(name, _)| !is_of_script(name));
+pub fn inherited_variables(vars: &[(OsString, OsString)]) -> Vec<(OsString, OsString)> {
+    let mut inherited = strip_outer_rank_variables(vars.iter().cloned()).vars;
+    inherited.retain(|(name, _)| !is_script_job_variable(name));
     if vars.iter().all(|(name, _)| name != "SLURM_STEP_ID") {
-        kept.extend(vars.iter().filter(|(name, _)| DEFAULTS.iter().any(|it| name == it)).cloned());
+        inherited.extend(
+            vars.iter().filter(|(name, _)| SRUN_DEFAULT_VARIABLES.iter().any(|it| name == it)).cloned(),
+        );
     }
-    kept
+    inherited
 }
 
-pub fn of_request(options: &Options, layout: &Layout, name: &str) -> Vec<(&'static str, String)> {
-    let nodes = layout.wants.nodes.nodes_min;
-    let tasks = || spread(layout.tasks, nodes).into_iter().map(|tasks| tasks.max(1));
+pub fn request_variables(
+    options: &BatchOptions,
+    layout: &BatchLayout,
+    name: &str,
+) -> Vec<(&'static str, String)> {
+    let nodes = layout.allocation.nodes.nodes_min;
+    let tasks = || spread_tasks(layout.tasks, nodes).into_iter().map(|tasks| tasks.max(1));
     let host = gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let mut variables = vec![
         ("SLURM_JOB_NAME", name.to_owned()),
@@ -42,15 +48,15 @@ pub fn of_request(options: &Options, layout: &Layout, name: &str) -> Vec<(&'stat
     if has_tasks || !options.is_slurm {
         variables.extend(["SLURM_NTASKS", "SLURM_NPROCS"].map(|it| (it, layout.tasks.to_string())));
     }
-    let is_whole = layout.wants.cores == 0;
+    let is_whole = layout.allocation.cores == 0;
     if has_tasks || !is_whole {
-        variables.push(("SLURM_TASKS_PER_NODE", counts(tasks())));
+        variables.push(("SLURM_TASKS_PER_NODE", format_counts(tasks())));
     }
     if !is_whole {
         let each: u32 = options.cpus_per_task.as_ref().and_then(|it| it.parse().ok()).unwrap_or(1);
         let cpus = || tasks().map(|tasks| tasks.saturating_mul(each));
-        variables.push(("SLURM_CPUS_ON_NODE", counts(cpus().take(1))));
-        variables.push(("SLURM_JOB_CPUS_PER_NODE", counts(cpus())));
+        variables.push(("SLURM_CPUS_ON_NODE", format_counts(cpus().take(1))));
+        variables.push(("SLURM_JOB_CPUS_PER_NODE", format_counts(cpus())));
     }
     let megabytes =
         |given: &Option<String>| Some((dc_model::size::parse(given.as_ref()?).ok()? >> 20).to_string());

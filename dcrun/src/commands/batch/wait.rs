@@ -1,67 +1,74 @@
 //! `dcbatch -W`: waits for a job to end, even across a scheduler outage.
 
-use super::Failed;
-use dc_client::follow::{FollowError, Follower, Update};
-use dc_client::{Connection, PATIENCE, Target};
-use dc_model::cluster::client::WhichJob;
-use dc_model::codec::Reader;
-use dcsched_core::job::Durable;
+use super::CliError;
+use dc_client::follow::{JobSubscription, SubscriptionError, SubscriptionUpdate};
+use dc_client::{REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget};
+use dc_model::cluster::client::JobRef;
+use dc_model::codec::ByteReader;
+use dcsched_core::job::DurableJobState;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Slurm's `sbatch --wait` complains this often while its controller is down.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(18);
 
-pub struct Ended {
+pub struct BatchJobEnd {
     pub status: u8,
     /// The highest status with which the script or a task exited by itself; at least 1 after a failure.
-    pub own_status: u8,
+    pub script_status: u8,
     /// Why the job failed; empty if it succeeded.
     pub reason: String,
 }
 
 /// Waits for the job to end. Calls `warn_outage` each time an outage has lasted another [`OUTAGE_WARNING_INTERVAL`].
-pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<Ended, Failed> {
+pub fn wait_until_ended(
+    target: SchedulerTarget,
+    id: u64,
+    warn_outage: impl Fn(),
+) -> Result<BatchJobEnd, CliError> {
     // The job subscription has its own retry delays.
-    let target = Target { outage_wait: None, ..target };
-    let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(id), &());
-    let (connection, attached) = Connection::until_answered(None, &target, Duration::MAX, &(), attach)?;
-    let job = attached.record().map_err(|error| connection.invalid(error))?.uuid;
+    let target = SchedulerTarget { outage_wait: None, ..target };
+    let attach = |connection: &mut SchedulerConnection| connection.attach(JobRef::Id(id), &());
+    let (connection, attached) =
+        SchedulerConnection::retry_until_answered(None, &target, Duration::MAX, &(), attach)?;
+    let job = attached.record().map_err(|error| connection.invalid_answer(error))?.uuid;
     let target = Arc::new(target);
-    let mut follower = Follower::new(connection, Arc::clone(&target), job, attached)?;
+    let mut subscription = JobSubscription::new(connection, Arc::clone(&target), job, attached)?;
     let mut silent_since = Instant::now();
     loop {
-        for update in follower.turn() {
+        for update in subscription.pump() {
             match update {
-                Update::Ended(status) => {
-                    follower.close();
-                    let known = if status == 0 { None } else { failure(&target, id) };
-                    let (own_status, reason) = known.unwrap_or((status, String::new()));
-                    return Ok(Ended { status, own_status, reason });
+                SubscriptionUpdate::Ended(status) => {
+                    subscription.close();
+                    let known = if status == 0 { None } else { fetch_failure(&target, id) };
+                    let (script_status, reason) = known.unwrap_or((status, String::new()));
+                    return Ok(BatchJobEnd { status, script_status, reason });
                 }
-                Update::Failed(FollowError::Connection(error)) => return Err(error.into()),
-                Update::Failed(error) => return Err(Failed::own(error.to_string())),
+                SubscriptionUpdate::Failed(SubscriptionError::Connection(error)) => return Err(error.into()),
+                SubscriptionUpdate::Failed(error) => return Err(CliError::message(error.to_string())),
                 _ => {}
             }
         }
-        if follower.is_connected() {
+        if subscription.is_connected() {
             silent_since = Instant::now();
         } else if silent_since.elapsed() >= OUTAGE_WARNING_INTERVAL {
             silent_since = Instant::now();
-            tell_outage();
+            warn_outage();
         }
-        follower.wait();
+        subscription.wait();
     }
 }
 
 /// Fetches [`BatchJobEnd::script_status`] and [`BatchJobEnd::reason`] for a failed job.
-fn failure(target: &Target, id: u64) -> Option<(u8, String)> {
-    let list = |connection: &mut Connection| connection.jobs(vec![id], true, &());
-    let (mut connection, mut rows) = Connection::until_answered(None, target, PATIENCE, &(), list).ok()?;
+fn fetch_failure(target: &SchedulerTarget, id: u64) -> Option<(u8, String)> {
+    let list = |connection: &mut SchedulerConnection| connection.list_jobs(vec![id], true, &());
+    let (mut connection, mut rows) =
+        SchedulerConnection::retry_until_answered(None, target, REQUEST_RETRY_TIMEOUT, &(), list).ok()?;
     let row = rows.pop()?;
-    let state = connection.attach(WhichJob::Id(id), &()).map(|attached| attached.state).unwrap_or_default();
+    let state = connection.attach(JobRef::Id(id), &()).map(|attached| attached.state).unwrap_or_default();
     connection.close();
-    let entries = Durable::decode(&mut Reader::new(&state)).map(|state| state.entries);
-    let own = entries.map(|entries| entries.iter().filter_map(|entry| entry.last?.own_status()).max());
+    let entries = DurableJobState::decode(&mut ByteReader::new(&state)).map(|state| state.subtasks);
+    let own = entries
+        .map(|entries| entries.iter().filter_map(|entry| entry.last_outcome?.program_exit_status()).max());
     Some((own.unwrap_or(row.status).unwrap_or(1).max(1), row.reason))
 }

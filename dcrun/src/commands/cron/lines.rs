@@ -1,46 +1,46 @@
 //! Parses a cron table: variables, option lines and entries. The scheduler validates the schedules.
 
 use crate::commands::batch::options;
-use crate::commands::batch::options::Options;
+use crate::commands::batch::options::BatchOptions;
 use crate::commands::batch::script::words;
-use dc_model::cluster::cron::{ENTRIES_MAX, Entry, Overlap};
+use dc_model::cluster::cron::{CRON_ENTRIES_MAX, CronEntry, CronOverlap};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 /// A parsed cron entry, with the script, options and variables from which its job is built.
 #[derive(Debug)]
-pub struct Line {
-    pub entry: Entry,
+pub struct ParsedCronEntry {
+    pub entry: CronEntry,
     pub script: Vec<u8>,
-    pub options: Options,
+    pub options: BatchOptions,
     pub vars: Vec<(OsString, OsString)>,
 }
 
 #[derive(Default)]
-struct Parser {
+struct CronTableParser {
     vars: BTreeMap<OsString, OsString>,
     zone: String,
     /// The option words for the next entry, and the number of their last line.
     options: Vec<String>,
     options_line: Option<u32>,
-    overlap: Overlap,
+    overlap: CronOverlap,
     skips_missed: bool,
-    lines: Vec<Line>,
+    lines: Vec<ParsedCronEntry>,
     ignored: Vec<String>,
 }
 
 /// Parses a table into its entries and the cron or scrontab settings that have no effect. The error is a one-line
 /// message.
-pub fn parse(
+pub fn parse_cron_table(
     text: &str,
     vars: BTreeMap<OsString, OsString>,
     zone: &str,
-) -> Result<(Vec<Line>, Vec<String>), String> {
-    let mut parser = Parser { vars, zone: zone.to_owned(), ..Parser::default() };
+) -> Result<(Vec<ParsedCronEntry>, Vec<String>), String> {
+    let mut parser = CronTableParser { vars, zone: zone.to_owned(), ..CronTableParser::default() };
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
-        parser.take(number, line.trim()).map_err(|why| format!("line {number}: {why}"))?;
+        parser.parse_line(number, line.trim()).map_err(|why| format!("line {number}: {why}"))?;
     }
     match parser.options_line {
         Some(number) => {
@@ -50,24 +50,28 @@ pub fn parse(
     }
 }
 
-fn first_word(text: &str) -> (&str, &str) {
+fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).map_or((text, ""), |(word, rest)| (word, rest.trim_start()))
 }
 
-fn variable(line: &str) -> Option<(&str, &str)> {
+fn parse_assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once('=').map(|(name, value)| (name.trim_end(), value.trim_start()))?;
     let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
     let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     is_name.then_some((name, unquoted.unwrap_or(value)))
 }
 
-impl Parser {
-    fn take(&mut self, number: u32, line: &str) -> Result<(), String> {
-        match (first_word(line), variable(line)) {
+impl CronTableParser {
+    fn parse_line(&mut self, number: u32, line: &str) -> Result<(), String> {
+        match (split_first_word(line), parse_assignment(line)) {
             ((mark @ ("#DC" | "#SCRON"), rest), _) => {
                 self.options_line = Some(number);
-                let words = self.take_own_options(words(rest).ok_or("a quote is not closed")?)?;
-                let words = if mark == "#DC" { words } else { options::of_slurm(words, &mut self.ignored)? };
+                let words = self.extract_cron_options(words(rest).ok_or("a quote is not closed")?)?;
+                let words = if mark == "#DC" {
+                    words
+                } else {
+                    options::filter_sbatch_options(words, &mut self.ignored)?
+                };
                 let checked = options::parse(&words)?;
                 if checked.begin.is_some() || checked.hold {
                     return Err("--begin and --hold do not apply to a recurring job".to_owned());
@@ -82,13 +86,13 @@ impl Parser {
                 );
                 self.vars.insert(name.into(), value.into());
             }
-            _ => self.take_entry(number, line)?,
+            _ => self.parse_entry(number, line)?,
         }
         Ok(())
     }
 
     /// Consumes `--overlap` and `--catch-up`, and returns the remaining words for dcbatch's parser.
-    fn take_own_options(&mut self, words: Vec<String>) -> Result<Vec<String>, String> {
+    fn extract_cron_options(&mut self, words: Vec<String>) -> Result<Vec<String>, String> {
         let (mut words, mut others) = (words.into_iter(), Vec::new());
         while let Some(word) = words.next() {
             let (name, value) =
@@ -98,9 +102,9 @@ impl Parser {
                 continue;
             }
             match (name, value.or_else(|| words.next()).as_deref()) {
-                ("--overlap", Some("skip")) => self.overlap = Overlap::Skip,
-                ("--overlap", Some("queue")) => self.overlap = Overlap::Queue,
-                ("--overlap", Some("replace")) => self.overlap = Overlap::Replace,
+                ("--overlap", Some("skip")) => self.overlap = CronOverlap::Skip,
+                ("--overlap", Some("queue")) => self.overlap = CronOverlap::Queue,
+                ("--overlap", Some("replace")) => self.overlap = CronOverlap::Replace,
                 ("--overlap", _) => return Err("--overlap takes skip, queue or replace".to_owned()),
                 (_, Some(value @ ("once" | "none"))) => self.skips_missed = value == "none",
                 _ => return Err("--catch-up takes once or none".to_owned()),
@@ -109,18 +113,18 @@ impl Parser {
         Ok(others)
     }
 
-    fn take_entry(&mut self, number: u32, line: &str) -> Result<(), String> {
-        if self.lines.len() == ENTRIES_MAX {
-            return Err(format!("a table has at most {ENTRIES_MAX} entries"));
+    fn parse_entry(&mut self, number: u32, line: &str) -> Result<(), String> {
+        if self.lines.len() == CRON_ENTRIES_MAX {
+            return Err(format!("a table has at most {CRON_ENTRIES_MAX} entries"));
         }
-        let count = match first_word(line).0 {
+        let count = match split_first_word(line).0 {
             "@every" => 2,
             word if word.starts_with('@') => 1,
             _ => 5,
         };
         let schedule = line.split_whitespace().take(count).collect::<Vec<_>>().join(" ");
-        let command = (0..count).fold(line, |rest, _| first_word(rest).1).replace("\\%", "%");
-        let program = first_word(&command).0;
+        let command = (0..count).fold(line, |rest, _| split_first_word(rest).1).replace("\\%", "%");
+        let program = split_first_word(&command).0;
         // A sixth field of the schedule would be run as the command.
         if program.bytes().all(|byte| b"0123456789*?/,-".contains(&byte)) {
             return Err("wanted five fields (minute hour day month weekday) and a command".to_owned());
@@ -132,17 +136,22 @@ impl Parser {
         options.chdir = Some(directory.display().to_string());
         options.job_name.get_or_insert_with(|| program.rsplit('/').next().unwrap_or(program).to_owned());
         let script = format!("#!{}\n{command}\n", var("SHELL")).into_bytes();
-        let entry = Entry {
+        let entry = CronEntry {
             line: number,
             schedule,
             zone: self.zone.clone(),
             command,
             overlap: std::mem::take(&mut self.overlap),
             catches_up: !std::mem::take(&mut self.skips_missed),
-            ..Entry::default()
+            ..CronEntry::default()
         };
         self.options_line = None;
-        self.lines.push(Line { entry, script, options, vars: self.vars.clone().into_iter().collect() });
+        self.lines.push(ParsedCronEntry {
+            entry,
+            script,
+            options,
+            vars: self.vars.clone().into_iter().collect(),
+        });
         Ok(())
     }
 }
@@ -155,9 +164,9 @@ mod tests {
     fn options_apply_to_one_entry_and_variables_to_all_below() {
         let text = "\u{feff}HOME = \"/my home\"\r\nSHELL=/bin/bash\n#DC -n 4 --overlap=queue --catch-up none -D sub\n# text\n\
                     #SCRON --nonsense\n 30\t2 * *  1-5 ./bin/a x=$(date +\\%F)  b\rCRON_TZ=Asia/Tokyo\n@every 5m b";
-        let (lines, ignored) = parse(text, BTreeMap::new(), "UTC").unwrap();
+        let (lines, ignored) = parse_cron_table(text, BTreeMap::new(), "UTC").unwrap();
         let [a, b] = &lines[..] else { panic!("{lines:?}") };
-        let facts = |it: &Entry| {
+        let facts = |it: &CronEntry| {
             format!("{} {} {} {:?} {}", it.line, it.schedule, it.zone, it.overlap, it.catches_up)
         };
         assert_eq!(

@@ -3,13 +3,13 @@
 mod edit;
 mod lines;
 
-use super::{Failed, NOT_ALL, Said, SchedArgs, batch, filter};
+use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch, filter};
 use clap::Parser;
-use dc_client::{Connection, enrol_for};
+use dc_client::{SchedulerConnection, enrol_for_nodes};
 use dc_model::cluster::FromClient;
-use dc_model::cluster::cron::{Ask, Entry, TABLE_BYTES_MAX, TEXT_BYTES_MAX, Table};
-use dc_model::codec::Writer;
-use dc_sys::files::shown;
+use dc_model::cluster::cron::{CronEntry, CronRequest, CronTable, TABLE_BYTES_MAX, TEXT_BYTES_MAX};
+use dc_model::codec::ByteWriter;
+use dc_sys::files::escaped;
 use jiff::tz::TimeZone;
 use nix::unistd::getuid;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 /// The variables that recurring jobs inherit from dccron.
-const INHERITED: [&str; 9] = [
+const INHERITED_VARIABLES: [&str; 9] = [
     "HOME",
     "USER",
     "LOGNAME",
@@ -39,7 +39,7 @@ const INHERITED: [&str; 9] = [
     after_help = "See dccron(1).",
     group = clap::ArgGroup::new("verb").required(true)
 )]
-pub struct Cli {
+pub struct DccronCli {
     /// Edit the table
     #[arg(short, long, group = "verb")]
     edit: bool,
@@ -56,34 +56,39 @@ pub struct Cli {
     #[arg(short, long, value_name = "USER", conflicts_with_all = ["edit", "file"])]
     user: Option<String>,
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
 }
 
 /// Runs `dccron` and returns its exit status.
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     if let Some(file) = &cli.file {
-        let installed = read(file).and_then(|text| cli.install(text, said));
-        return installed.map(|()| 0).map_err(|why| Failed::own(format!("{}: {why}", shown(file))));
+        let installed = read(file).and_then(|text| cli.install_table(text, printer));
+        return installed.map(|()| 0).map_err(|why| CliError::message(format!("{}: {why}", escaped(file))));
     }
-    let uid = match filter::users(cli.user.as_deref(), false)? {
-        Some(users) if users.len() != 1 => return Err(Failed::own("-u wants one user")),
+    let uid = match filter::parse_users(cli.user.as_deref(), false)? {
+        Some(users) if users.len() != 1 => return Err(CliError::message("-u wants one user")),
         users => users.and_then(|users| users.first().copied()),
     };
-    let text = cli.ask(if cli.remove { Ask::Remove { uid } } else { Ask::Show { uid } })?;
+    let text = cli.send_cron_request(if cli.remove {
+        CronRequest::Remove { uid }
+    } else {
+        CronRequest::Show { uid }
+    })?;
     if cli.edit {
-        edit::run(&cli, &text, said)?;
+        edit::edit_table(&cli, &text, printer)?;
     } else if text.is_empty() {
-        said.complain(&format!("no table for {}", filter::user_name(uid.unwrap_or(getuid().as_raw()))))?;
-        return Ok(NOT_ALL);
+        printer
+            .print_error(&format!("no table for {}", filter::user_name(uid.unwrap_or(getuid().as_raw()))))?;
+        return Ok(EXIT_PARTIAL_FAILURE);
     } else if cli.list && uid.is_some() {
-        text.lines().try_for_each(|line| said.line(&line.replace('\t', " ")))?;
+        text.lines().try_for_each(|line| printer.print_line(&line.replace('\t', " ")))?;
     } else if cli.list {
-        said.text(&text)?;
+        printer.print_raw(&text)?;
     }
     Ok(0)
 }
 
-fn read(file: &Path) -> Result<String, Failed> {
+fn read(file: &Path) -> Result<String, CliError> {
     let mut bytes = Vec::new();
     let mut take = |source: &mut dyn Read| source.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     let read = if file == Path::new("-") {
@@ -91,75 +96,79 @@ fn read(file: &Path) -> Result<String, Failed> {
     } else {
         File::open(file).and_then(|mut it| take(&mut it))
     };
-    if read.map_err(|error| Failed::own(error.to_string()))? > TEXT_BYTES_MAX {
-        return Err(Failed::own(format!(
+    if read.map_err(|error| CliError::message(error.to_string()))? > TEXT_BYTES_MAX {
+        return Err(CliError::message(format!(
             "a table has at most {TEXT_BYTES_MAX} bytes: move long commands into scripts"
         )));
     }
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
-    text.ok_or_else(|| Failed::own("it is not UTF-8 text: save it as UTF-8"))
+    text.ok_or_else(|| CliError::message("it is not UTF-8 text: save it as UTF-8"))
 }
 
 /// Returns the base environment of recurring jobs, to which the table's variables are added.
-fn environment() -> BTreeMap<OsString, OsString> {
-    let inherited =
-        batch::login_environment().into_iter().filter(|(name, _)| INHERITED.iter().any(|it| name == it));
+fn base_environment() -> BTreeMap<OsString, OsString> {
+    let inherited = batch::login_environment()
+        .into_iter()
+        .filter(|(name, _)| INHERITED_VARIABLES.iter().any(|it| name == it));
     inherited.chain([("SHELL".into(), "/bin/sh".into())]).collect()
 }
 
-impl Cli {
+impl DccronCli {
     /// Sends a cron request, and returns the table's previous text.
-    fn ask(&self, ask: Ask) -> Result<String, Failed> {
-        let mut connection = dc_client::Connection::dial(&self.sched.target()?)?;
-        connection.check_release()?;
-        Ok(connection.order(|request| FromClient::Cron { request, ask })?)
+    fn send_cron_request(&self, action: CronRequest) -> Result<String, CliError> {
+        let mut connection = dc_client::SchedulerConnection::connect(&self.sched.target()?)?;
+        connection.require_batch_support()?;
+        Ok(connection.request_text(|request| FromClient::Cron { request, action })?)
     }
 
-    fn install(&self, text: String, said: &mut Said<'_>) -> Result<(), Failed> {
+    fn install_table(&self, text: String, printer: &mut CommandPrinter<'_>) -> Result<(), CliError> {
         if text.trim().is_empty() {
-            return Err(Failed::own("the new table is empty, so the old one stays; dccron -r removes it"));
+            return Err(CliError::message(
+                "the new table is empty, so the old one stays; dccron -r removes it",
+            ));
         }
         let zone = TimeZone::system();
         let (lines, ignored) =
-            lines::parse(&text, environment(), zone.iana_name().unwrap_or_default()).map_err(Failed::own)?;
+            lines::parse_cron_table(&text, base_environment(), zone.iana_name().unwrap_or_default())
+                .map_err(CliError::message)?;
         if !ignored.is_empty() {
-            said.complain(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;
+            printer.print_error(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;
         }
         let target = self.sched.target()?;
-        let mut connection = Connection::dial(&target)?;
-        connection.check_release()?;
+        let mut connection = SchedulerConnection::connect(&target)?;
+        connection.require_batch_support()?;
         let nodes = connection.all_nodes(&())?;
-        if let Err(error) = enrol_for(&nodes, &mut connection, &target) {
-            said.complain(&format!("a dcrun in a job may not reach the scheduler: {error}"))?;
+        if let Err(error) = enrol_for_nodes(&nodes, &mut connection, &target) {
+            printer.print_error(&format!("a dcrun in a job may not reach the scheduler: {error}"))?;
         }
         let entries = lines.into_iter().map(|line| {
-            let batch::options::Options { queue, account, policy, .. } = &line.options;
-            let own = match policy.read(queue.as_deref(), account.as_deref()) {
-                Ok((ticket, Some(policy))) => {
-                    Some(connection.queue_nodes(&ticket, Some(&policy), &[], &())?)
+            let batch::options::BatchOptions { queue, account, policy, .. } = &line.options;
+            let own = match policy.resolve(queue.as_deref(), account.as_deref()) {
+                Ok((scheduling, Some(policy))) => {
+                    Some(connection.queue_nodes(&scheduling, Some(&policy), &[], &())?)
                 }
                 _ => None,
             };
-            let made = batch::of_script(
+            let made = batch::build_stored_job(
                 line.script,
                 &line.options,
                 line.vars,
                 own.as_ref().unwrap_or(&nodes),
                 &target,
             );
-            let (wants, record) =
-                made.map_err(|why| Failed::own(format!("line {}: {why}", line.entry.line)))?;
-            Ok(Entry { wants, record, ..line.entry })
+            let (resource_request, record) =
+                made.map_err(|why| CliError::message(format!("line {}: {why}", line.entry.line)))?;
+            Ok(CronEntry { resource_request, record, ..line.entry })
         });
-        let table = Table { entries: entries.collect::<Result<_, Failed>>()?, text };
+        let table = CronTable { entries: entries.collect::<Result<_, CliError>>()?, text };
         connection.close();
-        let mut w = Writer::new();
+        let mut w = ByteWriter::new();
         table.encode(&mut w);
         if w.bytes.len() > TABLE_BYTES_MAX {
-            return Err(Failed::own(format!(
+            return Err(CliError::message(format!(
                 "its jobs take more than {TABLE_BYTES_MAX} bytes: set long variables in scripts"
             )));
         }
-        self.ask(Ask::Install(table)).map(drop)
+        self.send_cron_request(CronRequest::Install(table)).map(drop)
     }
 }

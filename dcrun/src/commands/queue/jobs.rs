@@ -1,12 +1,14 @@
 //! dcqueue's list of jobs.
 
-use super::super::{Failed, NOT_ALL, Said, document, filter, sum, watch};
-use super::Cli;
-use dc_cli::columns::{Column, choose};
+use super::super::{
+    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, to_json_line, watch,
+};
+use super::DcqueueCli;
+use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{Now, span};
-use dc_client::{Connection, JobFields, JobState};
-use dc_model::EndState;
+use dc_cli::times::{ListingTime, format_duration};
+use dc_client::{JobFields, JobState, SchedulerConnection};
+use dc_model::JobEndState;
 use dc_model::cluster::JobRow;
 
 use serde::Serialize;
@@ -17,88 +19,90 @@ fn all_states() -> Vec<&'static str> {
 }
 
 /// Parses a list of job states. `failed` includes the failures that have their own state.
-pub(in crate::commands) fn states(given: &str) -> Result<BTreeSet<String>, Failed> {
+pub(in crate::commands) fn states(given: &str) -> Result<BTreeSet<String>, CliError> {
     let mut states = filter::words(given, "job", &all_states())?;
-    if states.contains(EndState::Failed.word()) {
+    if states.contains(JobEndState::Failed.as_str()) {
         states.extend(
-            [EndState::OutOfMemory, EndState::NodeFailed, EndState::Preempted]
-                .map(|state| state.word().to_owned()),
+            [JobEndState::OutOfMemory, JobEndState::NodeFailed, JobEndState::Preempted]
+                .map(|state| state.as_str().to_owned()),
         );
     }
     Ok(states)
 }
 
 pub(in crate::commands) fn state(row: &JobRow) -> &'static str {
-    JobState::of(row).word()
+    JobState::from_row(row).word()
 }
 
 /// A job with the extra data that its dcqueue row needs.
-pub(super) struct Line {
+pub(super) struct DcqueueJobRow {
     row: JobRow,
     user: String,
     queue: String,
     account: String,
-    now: Now,
+    now: ListingTime,
 }
 
-const COLUMNS: &[Column<Line>] = &[
-    Column::number("id", |l| l.row.id.to_string()),
-    Column::word("name", |l| l.row.name.clone()),
-    Column::word("user", |l| l.user.clone()),
-    Column::word("state", |l| state(&l.row).to_owned()),
-    Column::number("ranks", |l| l.row.ranks.to_string()),
-    Column::number("cores", |l| l.row.cores.to_string()),
-    Column::number("nodes", |l| l.row.nodes.to_string()),
-    Column::number("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
-    Column::number("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
-    Column::number("time", |l| span(l.row.ran_ms)),
-    Column::word("end", |l| l.now.clock_ahead(l.row.left_ms)),
-    Column::word("reason", |l| l.row.reason.clone()),
-    Column::number("left", |l| span(l.row.left_ms)),
-    Column::word("started", |l| l.now.clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))),
-    Column::number("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
-    Column::word("queue", |l| l.queue.clone()),
-    Column::word("account", |l| l.account.clone()),
-    Column::number("uid", |l| l.row.uid.to_string()),
-    Column::word("uuid", |l| l.row.uuid.to_string()),
+const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
+    TableColumn::numeric("id", |l| l.row.id.to_string()),
+    TableColumn::left_aligned("name", |l| l.row.name.clone()),
+    TableColumn::left_aligned("user", |l| l.user.clone()),
+    TableColumn::left_aligned("state", |l| state(&l.row).to_owned()),
+    TableColumn::numeric("ranks", |l| l.row.ranks.to_string()),
+    TableColumn::numeric("cores", |l| l.row.cores.to_string()),
+    TableColumn::numeric("nodes", |l| l.row.nodes.to_string()),
+    TableColumn::numeric("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
+    TableColumn::numeric("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
+    TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
+    TableColumn::left_aligned("end", |l| l.now.clock_ahead(l.row.left_ms)),
+    TableColumn::left_aligned("reason", |l| l.row.reason.clone()),
+    TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
+    TableColumn::left_aligned("started", |l| {
+        l.now.clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))
+    }),
+    TableColumn::numeric("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
+    TableColumn::left_aligned("queue", |l| l.queue.clone()),
+    TableColumn::left_aligned("account", |l| l.account.clone()),
+    TableColumn::numeric("uid", |l| l.row.uid.to_string()),
+    TableColumn::left_aligned("uuid", |l| l.row.uuid.to_string()),
 ];
-const USUAL: &str = "id,name,user,state,ranks,cores,nodes,cells,subtasks,time,end,reason";
-const LONG: &str =
+const DEFAULT_COLUMNS: &str = "id,name,user,state,ranks,cores,nodes,cells,subtasks,time,end,reason";
+const LONG_COLUMNS: &str =
     "id,uuid,name,user,state,status,ranks,cores,nodes,cells,subtasks,started,time,left,end,reason";
 
 #[derive(Serialize)]
-struct Document {
+struct DcqueueJobsJson {
     v: u32,
-    jobs: Vec<Job>,
+    jobs: Vec<DcqueueJobJson>,
 }
 
 #[derive(Serialize)]
-struct Job {
+struct DcqueueJobJson {
     #[serde(flatten)]
     fields: JobFields,
     predicted_end: Option<String>,
 }
 
-impl Job {
-    fn of(Line { row, user, queue, account, now }: Line) -> Self {
+impl DcqueueJobJson {
+    fn from_row(DcqueueJobRow { row, user, queue, account, now }: DcqueueJobRow) -> Self {
         Self {
-            fields: JobFields::of(&row, user, [queue, account]),
+            fields: JobFields::from_row(&row, user, [queue, account]),
             predicted_end: now.rfc3339_ahead(row.left_ms),
         }
     }
 }
 
-pub(super) struct Wanted<'a> {
+pub(super) struct DcqueueJobFilter<'a> {
     ids: Vec<u64>,
     users: Option<BTreeSet<u32>>,
     name: Option<&'a str>,
     states: Option<BTreeSet<String>>,
-    ended: bool,
+    includes_ended: bool,
 }
 
-impl<'a> Wanted<'a> {
-    pub fn of(cli: &'a Cli, states: Option<&str>) -> Result<Self, Failed> {
-        let ids = cli.jobs.as_deref().map(filter::jobs).transpose()?.unwrap_or_default();
+impl<'a> DcqueueJobFilter<'a> {
+    pub fn from_cli(cli: &'a DcqueueCli, states: Option<&str>) -> Result<Self, CliError> {
+        let ids = cli.jobs.as_deref().map(filter::parse_job_ids).transpose()?.unwrap_or_default();
         let is_all = cli.all || states == Some("all");
         let states = match states {
             None | Some("all") => None,
@@ -106,20 +110,23 @@ impl<'a> Wanted<'a> {
         };
         let names_ended = states
             .as_ref()
-            .is_some_and(|states| EndState::ALL.iter().any(|state| states.contains(state.word())));
+            .is_some_and(|states| JobEndState::ALL.iter().any(|state| states.contains(state.as_str())));
         Ok(Self {
             // A job selected by number is shown even if it has ended.
-            ended: is_all || names_ended || !ids.is_empty(),
+            includes_ended: is_all || names_ended || !ids.is_empty(),
             ids,
-            users: filter::users(cli.user.as_deref(), cli.me)?,
+            users: filter::parse_users(cli.user.as_deref(), cli.me)?,
             name: cli.name.as_deref(),
             states,
         })
     }
 
     /// Fetches the matching jobs. Also returns the requested job numbers that do not exist.
-    pub fn ask(&self, connection: &mut Connection) -> Result<(Vec<JobRow>, Vec<u64>), Failed> {
-        let mut rows = connection.jobs(self.ids.clone(), self.ended, &())?;
+    pub fn fetch_jobs(
+        &self,
+        connection: &mut SchedulerConnection,
+    ) -> Result<(Vec<JobRow>, Vec<u64>), CliError> {
+        let mut rows = connection.list_jobs(self.ids.clone(), self.includes_ended, &())?;
         let found: BTreeSet<u64> = rows.iter().map(|row| row.id).collect();
         let absent = self.ids.iter().copied().filter(|id| !found.contains(id)).collect();
         rows.retain(|row| {
@@ -133,44 +140,51 @@ impl<'a> Wanted<'a> {
     }
 }
 
-pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG } else { USUAL });
-    let columns = choose(COLUMNS, names)?;
-    let wanted = Wanted::of(cli, cli.states.as_deref())?;
-    watch::show(&cli.list, said, |said| {
-        let mut connection = cli.sched.dial()?;
-        let (rows, absent) = wanted.ask(&mut connection)?;
-        let labels = connection.labels(&rows)?;
+pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
+    let columns = select_columns(JOB_COLUMNS, names)?;
+    let job_filter = DcqueueJobFilter::from_cli(cli, cli.states.as_deref())?;
+    watch::show(&cli.list, printer, |printer| {
+        let mut connection = cli.sched.connect()?;
+        let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
+        let labels = connection.job_labels(&rows)?;
         let has = |list: &Option<String>, names: &str| {
             list.as_ref().is_none_or(|list| list.split(',').any(|it| names.split(',').any(|name| it == name)))
         };
-        absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
-        let now = Now::here();
+        absent.iter().try_for_each(|id| printer.print_error(&format!("there is no job {id}")))?;
+        let now = ListingTime::now_local();
         let mut users = BTreeMap::new();
-        let lines: Vec<Line> = rows
+        let lines: Vec<DcqueueJobRow> = rows
             .into_iter()
             .zip(labels)
             .filter(|(_, [queue, account])| has(&cli.queue, queue) && has(&cli.account, account))
             .map(|(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                Line { user: user.clone(), queue, account, row, now: now.clone() }
+                DcqueueJobRow { user: user.clone(), queue, account, row, now: now.clone() }
             })
             .collect();
-        let status = if absent.is_empty() { 0 } else { NOT_ALL };
+        let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if cli.list.json {
             return Ok((
-                document(&Document { v: 1, jobs: lines.into_iter().map(Job::of).collect() })?,
+                to_json_line(&DcqueueJobsJson {
+                    v: 1,
+                    jobs: lines.into_iter().map(DcqueueJobJson::from_row).collect(),
+                })?,
                 status,
             ));
         }
-        let mut text = table::draw(&columns, &lines, !cli.list.noheader);
+        let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
             let count = |word: &'static str| (lines.iter().filter(|l| state(&l.row) == word).count(), word);
             text += &format!(
                 "{}\n",
-                sum("job", lines.len(), &all_states().into_iter().map(count).collect::<Vec<_>>())
+                format_state_summary(
+                    "job",
+                    lines.len(),
+                    &all_states().into_iter().map(count).collect::<Vec<_>>()
+                )
             );
-            text += &super::runs::footer(cli, &mut connection)?;
+            text += &super::runs::next_runs_footer(cli, &mut connection)?;
         }
         Ok((text, status))
     })
@@ -181,7 +195,7 @@ mod tests {
     use super::*;
     use dc_model::JobUuid;
 
-    fn line(id: u64, status: Option<u8>) -> Line {
+    fn line(id: u64, status: Option<u8>) -> DcqueueJobRow {
         let row = JobRow {
             id,
             uuid: JobUuid([7; 16]),
@@ -200,23 +214,29 @@ mod tests {
             ran_ms: Some(65_000),
             left_ms: None,
         };
-        Line { row, user: "ann".to_owned(), queue: String::new(), account: String::new(), now: Now::here() }
+        DcqueueJobRow {
+            row,
+            user: "ann".to_owned(),
+            queue: String::new(),
+            account: String::new(),
+            now: ListingTime::now_local(),
+        }
     }
 
     #[test]
-    fn the_usual_columns() {
-        let columns = choose(COLUMNS, USUAL).ok().unwrap();
+    fn job_list_prints_default_columns() {
+        let columns = select_columns(JOB_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::draw(&columns, &[line(7, None)], true),
+            table::render_table(&columns, &[line(7, None)], true),
             "ID  NAME     USER  STATE    RANKS  CORES  NODES     CELLS  SUBTASKS  TIME  END  REASON\n \
              7  ocean\\n  ann   running      8      4      2  250/1000      3/16  1:05  -    -\n"
         );
-        assert!(choose(COLUMNS, LONG).is_ok());
+        assert!(select_columns(JOB_COLUMNS, LONG_COLUMNS).is_ok());
     }
 
     #[test]
-    fn the_released_fields_of_json() {
-        let job = Job::of(line(7, None));
+    fn job_json_keeps_its_released_fields() {
+        let job = DcqueueJobJson::from_row(line(7, None));
         assert_eq!(
             serde_json::to_string(&job).unwrap().replace(&job.fields.uuid, "U"),
             concat!(
@@ -228,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_job_ended_is_its_state() {
+    fn ended_job_state_follows_exit_status() {
         let states = [None, Some(0), Some(3), Some(143), Some(124)]
             .map(|status| state(&line(1, status).row).to_owned());
         assert_eq!(states, ["running", "completed", "failed", "cancelled", "timeout"]);

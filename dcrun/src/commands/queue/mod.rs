@@ -6,7 +6,7 @@ mod subtasks;
 
 pub(super) use jobs::{state, states};
 
-use super::{Failed, ListArgs, Said, SchedArgs};
+use super::{CliError, CommandPrinter, ListOutputArgs, SchedulerArgs};
 use clap::Parser;
 
 #[derive(Parser, Debug)]
@@ -17,7 +17,7 @@ use clap::Parser;
     disable_help_flag = true,
     after_help = "See dcqueue(1)."
 )]
-pub struct Cli {
+pub struct DcqueueCli {
     /// Subtasks of this job, or of all jobs that are listed
     #[arg(short, long, value_name = "JOB", num_args = 0..=1)]
     subtasks: Option<Option<String>>,
@@ -52,9 +52,9 @@ pub struct Cli {
     #[arg(short, long)]
     long: bool,
     #[command(flatten)]
-    list: ListArgs,
+    list: ListOutputArgs,
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
     /// Print help
     #[arg(long, action = clap::ArgAction::Help)]
     help: Option<bool>,
@@ -64,10 +64,10 @@ pub struct Cli {
 ///
 /// # Errors
 /// Fails if nothing can be listed.
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+pub fn run(cli: DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match &cli.subtasks {
-        None if cli.cron => runs::run(&cli, said),
-        None => jobs::run(&cli, said),
-        Some(job) => subtasks::run(&cli, job.as_deref(), said),
+        None if cli.cron => runs::run(&cli, printer),
+        None => jobs::list_jobs(&cli, printer),
+        Some(job) => subtasks::list_subtasks(&cli, job.as_deref(), printer),
     }
 }

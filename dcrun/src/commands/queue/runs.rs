@@ -1,55 +1,64 @@
 //! dcqueue's list of the next runs of recurring jobs.
 
-use super::Cli;
-use crate::commands::{Failed, Said, document, filter, watch};
-use dc_cli::columns::{Column, choose};
+use super::DcqueueCli;
+use crate::commands::{CliError, CommandPrinter, filter, to_json_line, watch};
+use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::Now;
-use dc_client::Connection;
-use dc_model::cluster::cron::NextRun;
+use dc_cli::times::ListingTime;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::cron::NextCronRun;
 use jiff::Timestamp;
 use serde_json::json;
 
 /// The maximum number of upcoming runs shown below the job list.
-const SOONEST: u32 = 5;
+const FOOTER_RUNS_MAX: u32 = 5;
 
-const COLUMNS: &[Column<NextRun>] = &[
-    Column::word("next", |it| next(it).map(|at| Now::here().clock_at(at.as_second())).unwrap_or_default()),
-    Column::word("name", |it| it.name.clone()),
-    Column::word("user", user),
-    Column::word("schedule", |it| it.schedule.clone()),
-    Column::word("zone", |it| it.zone.clone()),
-    Column::number("line", |it| it.line.to_string()),
-    Column::number("last", |it| last(it).map(|job| job.to_string()).unwrap_or_default()),
-    Column::word("note", |it| it.note.clone()),
+const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
+    TableColumn::left_aligned("next", |it| {
+        next_run_time(it).map(|at| ListingTime::now_local().clock_at(at.as_second())).unwrap_or_default()
+    }),
+    TableColumn::left_aligned("name", |it| it.name.clone()),
+    TableColumn::left_aligned("user", owner_name),
+    TableColumn::left_aligned("schedule", |it| it.schedule.clone()),
+    TableColumn::left_aligned("zone", |it| it.zone.clone()),
+    TableColumn::numeric("line", |it| it.line.to_string()),
+    TableColumn::numeric("last", |it| last_job_id(it).map(|job| job.to_string()).unwrap_or_default()),
+    TableColumn::left_aligned("note", |it| it.note.clone()),
 ];
-const USUAL: &str = "next,name,user,schedule,zone,line,last,note";
+const DEFAULT_COLUMNS: &str = "next,name,user,schedule,zone,line,last,note";
 
-fn next(run: &NextRun) -> Option<Timestamp> {
+fn next_run_time(run: &NextCronRun) -> Option<Timestamp> {
     Timestamp::from_second(run.next_s as i64).ok().filter(|_| run.next_s > 0)
 }
 
-fn last(run: &NextRun) -> Option<u64> {
+fn last_job_id(run: &NextCronRun) -> Option<u64> {
     Some(run.last_job).filter(|job| *job > 0)
 }
 
-fn user(run: &NextRun) -> String {
+fn owner_name(run: &NextCronRun) -> String {
     filter::user_name(run.uid as u32)
 }
 
-fn ask(cli: &Cli, connection: &mut Connection, count_max: u32) -> Result<Vec<NextRun>, Failed> {
-    let uids = filter::users(cli.user.as_deref(), cli.me)?.into_iter().flatten().collect();
+fn fetch_next_runs(
+    cli: &DcqueueCli,
+    connection: &mut SchedulerConnection,
+    count_max: u32,
+) -> Result<Vec<NextCronRun>, CliError> {
+    let uids = filter::parse_users(cli.user.as_deref(), cli.me)?.into_iter().flatten().collect();
     Ok(connection.next_runs(uids, count_max)?)
 }
 
 /// Formats the next runs as a footer for the job list. Empty unless that list is filtered by user at most.
-pub(super) fn footer(cli: &Cli, connection: &mut Connection) -> Result<String, Failed> {
+pub(super) fn next_runs_footer(
+    cli: &DcqueueCli,
+    connection: &mut SchedulerConnection,
+) -> Result<String, CliError> {
     let is_narrowed = [&cli.jobs, &cli.name, &cli.states, &cli.list.output].iter().any(|it| it.is_some());
-    if is_narrowed || connection.check_release().is_err() {
+    if is_narrowed || connection.require_batch_support().is_err() {
         return Ok(String::new());
     }
-    let runs = ask(cli, connection, SOONEST)?;
-    let table = table::draw(&choose(COLUMNS, USUAL)?, &runs, true);
+    let runs = fetch_next_runs(cli, connection, FOOTER_RUNS_MAX)?;
+    let table = table::render_table(&select_columns(NEXT_RUN_COLUMNS, DEFAULT_COLUMNS)?, &runs, true);
     Ok(if runs.is_empty() {
         String::new()
     } else {
@@ -57,22 +66,22 @@ pub(super) fn footer(cli: &Cli, connection: &mut Connection) -> Result<String, F
     })
 }
 
-pub(super) fn run(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let columns = choose(COLUMNS, cli.list.output.as_deref().unwrap_or(USUAL))?;
-    watch::show(&cli.list, said, |_| {
-        let mut connection = cli.sched.dial()?;
-        connection.check_release()?;
-        let mut runs = ask(cli, &mut connection, u32::MAX)?;
+pub(super) fn run(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let columns = select_columns(NEXT_RUN_COLUMNS, cli.list.output.as_deref().unwrap_or(DEFAULT_COLUMNS))?;
+    watch::show(&cli.list, printer, |_| {
+        let mut connection = cli.sched.connect()?;
+        connection.require_batch_support()?;
+        let mut runs = fetch_next_runs(cli, &mut connection, u32::MAX)?;
         runs.retain(|run| cli.name.as_ref().is_none_or(|name| *name == run.name));
         if !cli.list.json {
-            return Ok((table::draw(&columns, &runs, !cli.list.noheader), 0));
+            return Ok((table::render_table(&columns, &runs, !cli.list.noheader), 0));
         }
-        let object = |it: &NextRun| {
+        let object = |it: &NextCronRun| {
             json!({
-                "next": next(it).map(|at| at.to_string()), "name": it.name, "user": user(it), "uid": it.uid,
-                "schedule": it.schedule, "zone": it.zone, "line": it.line, "last": last(it), "note": it.note,
+                "next": next_run_time(it).map(|at| at.to_string()), "name": it.name, "user": owner_name(it), "uid": it.uid,
+                "schedule": it.schedule, "zone": it.zone, "line": it.line, "last": last_job_id(it), "note": it.note,
             })
         };
-        Ok((document(&json!({"v": 1, "runs": runs.iter().map(object).collect::<Vec<_>>()}))?, 0))
+        Ok((to_json_line(&json!({"v": 1, "runs": runs.iter().map(object).collect::<Vec<_>>()}))?, 0))
     })
 }

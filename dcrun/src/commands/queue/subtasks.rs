@@ -1,52 +1,53 @@
 //! dcqueue's list of subtasks.
 
-use super::super::{Failed, NOT_ALL, Said, document, filter, sum, watch};
-use super::Cli;
-use super::jobs::Wanted;
-use dc_cli::columns::{Column, choose};
+use super::super::{
+    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, to_json_line, watch,
+};
+use super::DcqueueCli;
+use super::jobs::DcqueueJobFilter;
+use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{Now, span};
+use dc_cli::times::{ListingTime, format_duration};
 use dc_client::{ClusterError, SubtaskState};
 use dc_model::JobUuid;
 use dc_model::cluster::SubtaskRow;
-use dc_model::cluster::client::WhichJob;
-use dc_sys::files::shown;
+use dc_model::cluster::client::JobRef;
+use dc_sys::files::escaped;
 use serde::Serialize;
 
-struct Line {
+struct DcqueueSubtaskRow {
     job: String,
     row: SubtaskRow,
-    now: Now,
+    now: ListingTime,
 }
 
-const COLUMNS: &[Column<Line>] = &[
-    Column::number("job", |l| l.job.clone()),
-    Column::number("subtask", |l| l.row.subtask.0.to_string()),
-    Column::word("state", |l| l.row.state.clone()),
-    Column::number("cells", |l| l.row.cells.to_string()),
-    Column::number("done", |l| l.row.cells_done.to_string()),
-    Column::number(
-        "attempt",
-        |l| if l.row.attempt.0 == 0 { String::new() } else { l.row.attempt.0.to_string() },
-    ),
-    Column::number("rank", |l| l.row.rank.map(|rank| rank.0.to_string()).unwrap_or_default()),
-    Column::word("node", |l| l.row.node.clone()),
-    Column::word("started", |l| l.now.clock_ago(l.row.ran_ms)),
-    Column::word("end", |l| l.now.clock_ahead(l.row.left_ms)),
-    Column::number("time", |l| span(l.row.ran_ms)),
-    Column::number("left", |l| span(l.row.left_ms)),
+const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
+    TableColumn::numeric("job", |l| l.job.clone()),
+    TableColumn::numeric("subtask", |l| l.row.subtask.0.to_string()),
+    TableColumn::left_aligned("state", |l| l.row.state.clone()),
+    TableColumn::numeric("cells", |l| l.row.cells.to_string()),
+    TableColumn::numeric("done", |l| l.row.cells_done.to_string()),
+    TableColumn::numeric("attempt", |l| {
+        if l.row.attempt.0 == 0 { String::new() } else { l.row.attempt.0.to_string() }
+    }),
+    TableColumn::numeric("rank", |l| l.row.rank.map(|rank| rank.0.to_string()).unwrap_or_default()),
+    TableColumn::left_aligned("node", |l| l.row.node.clone()),
+    TableColumn::left_aligned("started", |l| l.now.clock_ago(l.row.ran_ms)),
+    TableColumn::left_aligned("end", |l| l.now.clock_ahead(l.row.left_ms)),
+    TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
+    TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
 ];
-const USUAL: &str = "job,subtask,state,cells,done,attempt,rank,node,started,end";
-const LONG: &str = "job,subtask,state,cells,done,attempt,rank,node,started,time,left,end";
+const DEFAULT_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,end";
+const LONG_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,time,left,end";
 
 #[derive(Serialize)]
-struct Document<'a> {
+struct DcqueueSubtasksJson<'a> {
     v: u32,
-    subtasks: Vec<Subtask<'a>>,
+    subtasks: Vec<DcqueueSubtaskJson<'a>>,
 }
 
 #[derive(Serialize)]
-struct Subtask<'a> {
+struct DcqueueSubtaskJson<'a> {
     job: &'a str,
     subtask: u32,
     state: &'a str,
@@ -61,8 +62,8 @@ struct Subtask<'a> {
     predicted_end: Option<String>,
 }
 
-impl<'a> Subtask<'a> {
-    fn of(line: &'a Line) -> Self {
+impl<'a> DcqueueSubtaskJson<'a> {
+    fn from_row(line: &'a DcqueueSubtaskRow) -> Self {
         let row = &line.row;
         Self {
             job: &line.job,
@@ -82,61 +83,67 @@ impl<'a> Subtask<'a> {
 }
 
 /// Parses a job's number or uuid.
-fn which(given: &str) -> Result<WhichJob, Failed> {
+fn job_selector(given: &str) -> Result<JobRef, CliError> {
     match (given.parse(), JobUuid::parse(given)) {
-        (Ok(id), _) => Ok(WhichJob::Id(id)),
-        (_, Some(uuid)) => Ok(WhichJob::Uuid(uuid)),
-        _ => Err(Failed::own(format!("{} is neither a job's number nor a uuid", shown(given)))),
+        (Ok(id), _) => Ok(JobRef::Id(id)),
+        (_, Some(uuid)) => Ok(JobRef::Uuid(uuid)),
+        _ => Err(CliError::message(format!("{} is neither a job's number nor a uuid", escaped(given)))),
     }
 }
 
-pub(super) fn run(cli: &Cli, job: Option<&str>, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG } else { USUAL });
-    let columns = choose(COLUMNS, names)?;
+pub(super) fn list_subtasks(
+    cli: &DcqueueCli,
+    job: Option<&str>,
+    printer: &mut CommandPrinter<'_>,
+) -> Result<u8, CliError> {
+    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
+    let columns = select_columns(SUBTASK_COLUMNS, names)?;
     let states = match cli.states.as_deref() {
         None | Some("all") => None,
         Some(given) => Some(filter::words(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?),
     };
-    let one = job.map(which).transpose()?;
-    let wanted = Wanted::of(cli, None)?;
-    watch::show(&cli.list, said, |said| {
-        let mut connection = cli.sched.dial()?;
+    let one = job.map(job_selector).transpose()?;
+    let job_filter = DcqueueJobFilter::from_cli(cli, None)?;
+    watch::show(&cli.list, printer, |printer| {
+        let mut connection = cli.sched.connect()?;
         let mut status = 0;
-        let jobs: Vec<(String, WhichJob)> = match (one, job) {
+        let jobs: Vec<(String, JobRef)> = match (one, job) {
             (Some(which), Some(job)) => vec![(job.to_owned(), which)],
             _ => {
-                let (rows, absent) = wanted.ask(&mut connection)?;
-                absent.iter().try_for_each(|id| said.complain(&format!("there is no job {id}")))?;
-                status = if absent.is_empty() { 0 } else { NOT_ALL };
-                rows.iter().map(|row| (row.id.to_string(), WhichJob::Id(row.id))).collect()
+                let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
+                absent.iter().try_for_each(|id| printer.print_error(&format!("there is no job {id}")))?;
+                status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
+                rows.iter().map(|row| (row.id.to_string(), JobRef::Id(row.id))).collect()
             }
         };
         let mut lines = Vec::new();
         for (job, which) in jobs {
-            let rows = match connection.subtasks(which) {
+            let rows = match connection.list_subtasks(which) {
                 // The job never existed, or was forgotten after it was listed.
                 Err(ClusterError::Refused { text, .. }) => {
-                    said.complain(&text)?;
-                    status = NOT_ALL;
+                    printer.print_error(&text)?;
+                    status = EXIT_PARTIAL_FAILURE;
                     continue;
                 }
                 rows => rows?,
             };
-            let now = Now::here();
+            let now = ListingTime::now_local();
             let is_wanted =
                 |row: &SubtaskRow| states.as_ref().is_none_or(|states| states.contains(&row.state));
             let rows = rows.into_iter().filter(is_wanted);
-            lines.extend(rows.map(|row| Line { job: job.clone(), row, now: now.clone() }));
+            lines.extend(rows.map(|row| DcqueueSubtaskRow { job: job.clone(), row, now: now.clone() }));
         }
         if cli.list.json {
-            let subtasks = lines.iter().map(Subtask::of).collect();
-            return Ok((document(&Document { v: 1, subtasks })?, status));
+            let subtasks = lines.iter().map(DcqueueSubtaskJson::from_row).collect();
+            return Ok((to_json_line(&DcqueueSubtasksJson { v: 1, subtasks })?, status));
         }
-        let mut text = table::draw(&columns, &lines, !cli.list.noheader);
+        let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
-            let in_state = |state| lines.iter().filter(|l| SubtaskState::of(&l.row) == Some(state)).count();
+            let in_state =
+                |state| lines.iter().filter(|l| SubtaskState::from_row(&l.row) == Some(state)).count();
             let count = |state: SubtaskState| (in_state(state), state.word());
-            text += &format!("{}\n", sum("subtask", lines.len(), &SubtaskState::ALL.map(count)));
+            text +=
+                &format!("{}\n", format_state_summary("subtask", lines.len(), &SubtaskState::ALL.map(count)));
         }
         Ok((text, status))
     })
@@ -148,7 +155,7 @@ mod tests {
     use dc_model::{Attempt, Rank, SubtaskId};
 
     #[test]
-    fn the_usual_columns() {
+    fn subtask_list_prints_default_columns() {
         let row = SubtaskRow {
             subtask: SubtaskId(4),
             state: "computed".to_owned(),
@@ -160,13 +167,13 @@ mod tests {
             ran_ms: None,
             left_ms: None,
         };
-        let lines = [Line { job: "7".to_owned(), row, now: Now::here() }];
-        let columns = choose(COLUMNS, USUAL).ok().unwrap();
+        let lines = [DcqueueSubtaskRow { job: "7".to_owned(), row, now: ListingTime::now_local() }];
+        let columns = select_columns(SUBTASK_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::draw(&columns, &lines, true),
+            table::render_table(&columns, &lines, true),
             "JOB  SUBTASK  STATE     CELLS  DONE  ATTEMPT  RANK  NODE  STARTED  END\n  \
              7        4  computed    700   700        2     1  n2    -        -\n"
         );
-        assert!(choose(COLUMNS, LONG).is_ok());
+        assert!(select_columns(SUBTASK_COLUMNS, LONG_COLUMNS).is_ok());
     }
 }

@@ -3,15 +3,15 @@
 
 use dc_client::mailbox::Mailbox;
 use dc_model::Record;
-use dc_spool::journal::Writer;
+use dc_spool::journal::JournalWriter;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Group commit delay: how long a record that is not urgent may wait to be synced with others.
-pub const GROUP_AGE: Duration = Duration::from_millis(10);
+pub const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
-pub enum Told {
+pub enum JournalThreadEvent {
     /// All records up to this one are durable.
     Durable {
         seq: u64,
@@ -25,37 +25,40 @@ pub enum Told {
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct JournalWriteQueue {
     records: Vec<(u64, Record)>,
     sync_now: bool,
     closed: bool,
 }
 
 #[derive(Debug, Default)]
-struct Shared {
-    waiting: Mutex<Waiting>,
+struct SharedJournalQueue {
+    queue: Mutex<JournalWriteQueue>,
     changed: Condvar,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+impl SharedJournalQueue {
+    fn lock(&self) -> MutexGuard<'_, JournalWriteQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Handle to the journal thread.
 #[derive(Debug)]
-pub struct Journal {
-    shared: Arc<Shared>,
+pub struct JournalThread {
+    shared: Arc<SharedJournalQueue>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Journal {
-    pub fn start<T: From<Told> + Send + 'static>(writer: Writer, told: Mailbox<T>) -> std::io::Result<Self> {
-        let shared = Arc::new(Shared::default());
+impl JournalThread {
+    pub fn start<T: From<JournalThreadEvent> + Send + 'static>(
+        writer: JournalWriter,
+        events: Mailbox<T>,
+    ) -> std::io::Result<Self> {
+        let shared = Arc::new(SharedJournalQueue::default());
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("journal".to_owned());
-        let thread = thread.spawn(move || run(&theirs, writer, &told))?;
+        let thread = thread.spawn(move || run_journal_thread(&theirs, writer, &events))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -95,13 +98,13 @@ impl Journal {
 }
 
 /// Waits until a batch is old enough or urgent. Returns `None` once the journal is closed and drained.
-fn next_batch(shared: &Shared) -> Option<Vec<(u64, Record)>> {
+fn next_batch(shared: &SharedJournalQueue) -> Option<Vec<(u64, Record)>> {
     let mut waiting = shared.lock();
     while waiting.records.is_empty() && !waiting.closed {
         waiting.sync_now = false;
         waiting = shared.changed.wait(waiting).unwrap_or_else(PoisonError::into_inner);
     }
-    let due = Instant::now() + GROUP_AGE;
+    let due = Instant::now() + GROUP_COMMIT_DELAY;
     while !waiting.sync_now && !waiting.closed {
         let Some(left) = due.checked_duration_since(Instant::now()) else { break };
         waiting = shared.changed.wait_timeout(waiting, left).unwrap_or_else(PoisonError::into_inner).0;
@@ -111,20 +114,24 @@ fn next_batch(shared: &Shared) -> Option<Vec<(u64, Record)>> {
     (!batch.is_empty()).then_some(batch)
 }
 
-fn run<T: From<Told>>(shared: &Shared, mut writer: Writer, told: &Mailbox<T>) {
-    let mut full_is_told = false;
+fn run_journal_thread<T: From<JournalThreadEvent>>(
+    shared: &SharedJournalQueue,
+    mut writer: JournalWriter,
+    events: &Mailbox<T>,
+) {
+    let mut has_reported_full = false;
     while let Some(batch) = next_batch(shared) {
         let start = Instant::now();
         match writer.append(&batch).and_then(|()| writer.sync()) {
-            Ok(seq) => told.push(Told::Durable { seq, sync: start.elapsed() }.into()),
+            Ok(seq) => events.push(JournalThreadEvent::Durable { seq, sync: start.elapsed() }.into()),
             Err(error) => {
-                told.push(Told::Failed(error.to_string()).into());
+                events.push(JournalThreadEvent::Failed(error.to_string()).into());
                 return;
             }
         }
-        if let (Some(full), false) = (writer.full(), full_is_told) {
-            full_is_told = true;
-            told.push(Told::Full(full.to_string()).into());
+        if let (Some(full), false) = (writer.disk_full_error(), has_reported_full) {
+            has_reported_full = true;
+            events.push(JournalThreadEvent::Full(full.to_string()).into());
         }
     }
 }

@@ -1,25 +1,25 @@
 //! The interface between the event loop and a back end.
 
-use crate::run::merge::MergeEnd;
-use crate::run::ui::reporter::{Driver, Front};
-use crate::signals::Wish;
-use dc_client::nodes::Reach;
-use dc_merge::Part;
+use crate::run::merge::MergeOutcome;
+use crate::run::ui::reporter::{JobControl, Reporter};
+use crate::signals::SignalAction;
+use dc_client::nodes::NodeConnector;
+use dc_merge::MergePart;
 use dc_model::SubtaskId;
 use dc_spool::spool::Spool;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use nix::poll::PollFd;
 use std::sync::Arc;
 
 /// The event loop's next action.
-pub enum Due {
+pub enum LoopAction {
     /// All subtasks are computed: start the merge.
     Merge,
-    Finish(Finish),
+    RunEnd(RunEnd),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Finish {
+pub enum RunEnd {
     /// The job has ended with this status.
     Job(u8),
     /// dcrun exits while the job continues or its state is unknown; with the reason and dcrun's status.
@@ -27,16 +27,16 @@ pub enum Finish {
 }
 
 /// The directory that a merge reads results from.
-pub enum Results {
+pub enum ResultLocation {
     /// The job's own directory.
-    In(Dir),
+    InJobDirectory(OpenDir),
     /// Another directory, which this function creates and fills in the merge thread.
-    Fetched(Box<dyn FnOnce() -> Result<Spool, MergeEnd> + Send>),
+    Fetched(Box<dyn FnOnce() -> Result<Spool, MergeOutcome> + Send>),
 }
 
 /// The effect of a merge on the job.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum MergeVerdict {
     /// The job ends with this status.
     Merged(u8),
     /// The job fails, and a resume recomputes these subtasks.
@@ -47,17 +47,17 @@ pub enum Verdict {
 
 /// Progress of writing the remaining output after the job's end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Drain {
+pub enum DrainState {
     Busy,
     /// All output is written.
     Done,
     /// The remaining output is dropped because of this signal.
-    Cut(u8),
+    Interrupted(u8),
 }
 
 /// The exit status of a run, and what it leaves behind.
 #[derive(Clone, Debug)]
-pub struct Left {
+pub struct RunExitSummary {
     /// dcrun's status: lost output makes a success a failure.
     pub status: u8,
     /// Whether the job's files still exist.
@@ -66,20 +66,20 @@ pub struct Left {
     pub advice: Option<String>,
 }
 
-pub trait Backend: Driver {
+pub trait Backend: JobControl {
     /// Handles pending input, passes the job's records to the reporter, and sends the resulting messages.
-    fn turn(&mut self) -> Option<Due>;
+    fn turn(&mut self) -> Option<LoopAction>;
 
     /// Adds the descriptors to poll. Returns the next deadline, by the reporter's clock.
-    fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64>;
+    fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64>;
 
     /// Carries out the action for a signal.
-    fn on_wish(&mut self, wish: Wish, _signal: u8) {
-        self.obey(wish);
+    fn on_signal_action(&mut self, action: SignalAction, _signal: u8) {
+        self.apply_signal_action(action);
     }
 
     /// Where the results of these parts are, or will be.
-    fn results(&mut self, parts: &[Part]) -> Results;
+    fn results(&mut self, parts: &[MergePart]) -> ResultLocation;
 
     /// The limits of open files that a merge command gets, if they are not this process's.
     fn files_max(&self) -> Option<(u64, u64)> {
@@ -87,7 +87,7 @@ pub trait Backend: Driver {
     }
 
     /// How to connect to the cluster's nodes.
-    fn reach(&self) -> Option<Arc<dyn Reach>> {
+    fn reach(&self) -> Option<Arc<dyn NodeConnector>> {
         None
     }
 
@@ -96,7 +96,7 @@ pub trait Backend: Driver {
         true
     }
 
-    fn on_merged(&mut self, verdict: Verdict);
+    fn on_merged(&mut self, verdict: MergeVerdict);
 
     /// The command that resumes the job.
     fn resume_command(&self) -> String;
@@ -108,15 +108,15 @@ pub trait Backend: Driver {
     fn close(&mut self, status: u8);
 
     /// Takes the place of [`Backend::turn`] after the job's end.
-    fn drain(&mut self) -> Drain;
+    fn drain(&mut self) -> DrainState;
 
     /// Whether the user was told that one Ctrl-C ends the wait for output.
-    fn has_offered_to_leave(&self) -> bool {
+    fn has_announced_output_wait(&self) -> bool {
         false
     }
 
     /// Keeps or removes the job's files. `status`: dcrun's so far; `None` if it abandons the job.
-    fn finish(&mut self, status: Option<u8>) -> Left;
+    fn finish(&mut self, status: Option<u8>) -> RunExitSummary;
 
-    fn into_front(self) -> Front;
+    fn into_reporter(self) -> Reporter;
 }

@@ -1,52 +1,61 @@
 //! Saves a run's timings for later predictions. They are only hints: a failure to save them does not change the exit
 //! status.
 
-use super::{Backend, Run};
-use crate::run::prepare::SetupError;
-use crate::run::prepare::learned::{Kept, Saving};
-use crate::run::ui::events::Event;
-use crate::run::ui::reporter::Front;
+use super::{Backend, RunLoop};
+use crate::run::prepare::JobSetupError;
+use crate::run::prepare::learned::{LearnedSplitSaving, TimingSaveOutcome};
+use crate::run::ui::events::JsonEvent;
+use crate::run::ui::reporter::Reporter;
 use crate::run::ui::show;
-use crate::signals::let_end;
+use crate::signals::with_signals_unblocked;
 use dc_model::exit;
-use dc_spool::cost::CostError;
+use dc_spool::cost::CostStoreError;
 
-impl<B: Backend> Run<B> {
+impl<B: Backend> RunLoop<B> {
     /// Saves the kernel's measured time per cell.
-    pub(super) fn keep_taught(&mut self) {
-        let front = self.backend.front();
-        let kept = self.learning.as_ref().map(|it| it.keep(front.job.taught(), front.account.core_ns()));
-        kept.and_then(Result::err).iter().for_each(|error| tell_trouble(front, error));
+    pub(super) fn save_cost_model(&mut self) {
+        let reporter = self.backend.reporter();
+        let saved = self
+            .learning
+            .as_ref()
+            .map(|it| it.save_cost_model(reporter.job.measured_cost(), reporter.account.core_ns()));
+        saved.and_then(Result::err).iter().for_each(|error| report_save_error(reporter, error));
     }
 
     /// Saves the times of individual subtasks, after a success.
-    pub(super) fn keep_times(&mut self, job_status: u8) -> Kept {
-        let front = &*self.backend.front();
-        let save = front.view.save_cost.as_deref();
+    pub(super) fn save_subtask_times(&mut self, job_status: u8) -> TimingSaveOutcome {
+        let reporter = &*self.backend.reporter();
+        let save = reporter.run_options.save_cost.as_deref();
         let Some(learning) = self.learning.as_mut().filter(|_| job_status == exit::OK) else {
-            let unsaved =
-                save.map(|_| SetupError::Cost("--save-cost: nothing is written for this run".to_owned()));
-            return Kept { unsaved, ..Kept::default() };
+            let save_cost_error =
+                save.map(|_| JobSetupError::Cost("--save-cost: nothing is written for this run".to_owned()));
+            return TimingSaveOutcome { save_cost_error, ..TimingSaveOutcome::default() };
         };
-        if front.record.options.node.mpi_time && !front.account.is_work_known() {
-            front.say_if_not_quiet(
+        if reporter.record.options.node.mpi_time && !reporter.account.is_work_known() {
+            reporter.print_unless_quiet(
                 "not every rank has told its time outside MPI: it must link MPI as a shared library, and call MPI_Finalize",
             );
         }
-        let host = |node| front.job.host(node).to_owned();
-        let_end(|| learning.keep_times(&front.record, &front.account, &host, save))
+        let host = |node| reporter.job.node_name(node).to_owned();
+        with_signals_unblocked(|| {
+            learning.save_subtask_times(&reporter.record, &reporter.account, &host, save)
+        })
     }
 }
 
-pub(super) fn tell_kept(front: &Front, kept: &Kept) {
-    kept.trouble.iter().for_each(|error| tell_trouble(front, error));
-    if let Some(saving @ Saving { split, predicted_ns, saved_ns }) = &kept.saving {
-        front.say_if_not_quiet(show::report::saving(saving));
-        front.event(|| Event::Learned { split, predicted_ns: *predicted_ns, saved_ns: *saved_ns });
+pub(super) fn report_saved_times(reporter: &Reporter, saved: &TimingSaveOutcome) {
+    saved.store_error.iter().for_each(|error| report_save_error(reporter, error));
+    if let Some(saving @ LearnedSplitSaving { split, predicted_ns, saved_ns }) = &saved.saving {
+        reporter.print_unless_quiet(show::report::saving_line(saving));
+        reporter.emit_event(|| JsonEvent::Learned {
+            split,
+            predicted_ns: *predicted_ns,
+            saved_ns: *saved_ns,
+        });
     }
-    kept.unsaved.iter().for_each(|error| front.say(error.to_string()));
+    saved.save_cost_error.iter().for_each(|error| reporter.print(error.to_string()));
 }
 
-fn tell_trouble(front: &Front, error: &CostError) {
-    front.tell_detail(|| format!("cannot save this run's timings for predictions: {error}"));
+fn report_save_error(reporter: &Reporter, error: &CostStoreError) {
+    reporter.print_verbose(|| format!("cannot save this run's timings for predictions: {error}"));
 }

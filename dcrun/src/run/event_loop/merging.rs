@@ -1,77 +1,97 @@
 //! Runs the merge in its own thread, and applies its outcome to the job.
 
-use super::{Backend, Results, Run, Verdict};
-use crate::run::merge::{Failed, Merge, MergeEnd, parts, sheet};
-use crate::run::ui::reporter::{FollowerRole, Front, Notice};
-use dc_merge::Part;
+use super::{Backend, MergeVerdict, ResultLocation, RunLoop};
+use crate::run::merge::{MergeFailure, MergeOutcome, ResultMerger, parts, table_for_job};
+use crate::run::ui::reporter::{AttachRole, Reporter, ReporterMessage};
+use dc_merge::MergePart;
 use dc_model::{SubtaskId, exit};
 use dcsched_core::job::JobPhase;
 
 /// Limit on the subtasks named in one message.
 const REFUSED_SHOWN_MAX: usize = 10;
 
-impl<B: Backend> Run<B> {
+impl<B: Backend> RunLoop<B> {
     /// Merges these parts, or all, into all targets.
-    pub(super) fn start_merge(&mut self, only: Option<Vec<Part>>) {
+    pub(super) fn start_merge(&mut self, only: Option<Vec<MergePart>>) {
         let files_max = self.backend.files_max();
-        let front = self.backend.front();
-        let (record, entries) = (&front.record, &front.job.durable().entries);
-        let (is_whole, parts) = (only.is_none(), only.unwrap_or_else(|| parts(record, entries)));
-        let (job, sheet, targets) = (record.uuid, sheet(record, entries), record.options.merges.clone());
-        let (blocks, around) = (record.of_first_program(), front.around_command(&self.hello, files_max));
-        let (leash, mailbox) = (front.leash.clone(), front.mailbox.clone());
+        let reporter = self.backend.reporter();
+        let (record, entries) = (&reporter.record, &reporter.job.durable().subtasks);
+        let (is_complete, parts) = (only.is_none(), only.unwrap_or_else(|| parts(record, entries)));
+        let (job, sheet, targets) =
+            (record.uuid, table_for_job(record, entries), record.options.merges.clone());
+        let (blocks, command_context) =
+            (record.first_program_subtask_count(), reporter.merge_command_context(&self.hello, files_max));
+        let (stopper, mailbox) = (reporter.merge_stopper.clone(), reporter.mailbox.clone());
         // Another merge may follow one that has refused or lost results.
-        let may_repeat = front.view.partial || front.job.names_nodes();
+        let may_repeat = reporter.run_options.partial || reporter.job.should_name_nodes();
         let domain = if may_repeat { self.domain.clone() } else { self.domain.take() };
         let results = self.backend.results(&parts);
         let merge = move |dir| {
-            Merge { dir, job, parts, sheet, targets, domain, blocks, around, leash, is_whole }.judge()
+            ResultMerger {
+                dir,
+                job,
+                parts,
+                sheet,
+                targets,
+                domain,
+                blocks,
+                command_context,
+                stopper,
+                is_complete,
+            }
+            .run_and_diagnose()
         };
-        let told = mailbox.clone();
+        let thread_mailbox = mailbox.clone();
         let work = move || {
             let end = match results {
-                Results::In(dir) => merge(dir),
-                Results::Fetched(fetch) => fetch().map_or_else(|end| end, |spool| merge(spool.dir().clone())),
+                ResultLocation::InJobDirectory(dir) => merge(dir),
+                ResultLocation::Fetched(fetch) => {
+                    fetch().map_or_else(|end| end, |spool| merge(spool.dir().clone()))
+                }
             };
-            told.push(Notice::Merged(end));
+            thread_mailbox.push(ReporterMessage::Merged(end));
         };
         if let Err(error) = std::thread::Builder::new().name("merge".to_owned()).spawn(work) {
-            mailbox.push(Notice::Merged(Failed::own("start a thread", &error).into()));
+            mailbox
+                .push(ReporterMessage::Merged(MergeFailure::from_io_error("start a thread", &error).into()));
         }
     }
 
-    pub(super) fn on_merged(&mut self, end: MergeEnd) {
+    pub(super) fn on_merged(&mut self, end: MergeOutcome) {
         let recomputes = self.backend.recomputes_results();
-        let front = self.backend.front();
-        front.on_merge_ended();
+        let reporter = self.backend.reporter();
+        reporter.on_merge_ended();
         let verdict = match end {
             // The job keeps waiting for a dcrun that can merge it.
-            MergeEnd::Ended(Err(failed), _) if is_watchers_own(front, &failed) => {
-                let status =
-                    if crate::run::ui::console::is_stdout_gone() { exit::BROKEN_PIPE } else { failed.status };
-                front.leaves_with.get_or_insert(status);
-                return front.tell_merged(&Err(failed));
-            }
-            MergeEnd::Ended(result, refused) => {
-                front.tell_merged(&result);
-                if refused.is_empty() {
-                    Verdict::Merged(result.map_or_else(|failed| failed.status, |_| exit::OK))
+            MergeOutcome::Ended(Err(failed), _) if is_watcher_local_failure(reporter, &failed) => {
+                let status = if crate::run::ui::console::is_stdout_closed() {
+                    exit::BROKEN_PIPE
                 } else {
-                    front.say(refused_text(&refused, self.is_resumable));
-                    Verdict::Refused(refused)
+                    failed.status
+                };
+                reporter.detach_status.get_or_insert(status);
+                return reporter.report_merged(&Err(failed));
+            }
+            MergeOutcome::Ended(result, refused) => {
+                reporter.report_merged(&result);
+                if refused.is_empty() {
+                    MergeVerdict::Merged(result.map_or_else(|failed| failed.status, |_| exit::OK))
+                } else {
+                    reporter.print(refused_text(&refused, self.is_resumable));
+                    MergeVerdict::Refused(refused)
                 }
             }
-            MergeEnd::Lost(subtasks, why) if !recomputes => {
-                front.say(format!("cannot merge: {} lost: {why}", results_are(subtasks.len())));
-                Verdict::Refused(subtasks)
+            MergeOutcome::Lost(subtasks, why) if !recomputes => {
+                reporter.print(format!("cannot merge: {} lost: {why}", results_are(subtasks.len())));
+                MergeVerdict::Refused(subtasks)
             }
-            MergeEnd::Lost(subtasks, why) => {
-                let all = if front.job.spec().is_gang() { "; all ranks run again" } else { "" };
-                front.say_if_not_quiet(format!(
+            MergeOutcome::Lost(subtasks, why) => {
+                let all = if reporter.job.spec().is_gang() { "; all ranks run again" } else { "" };
+                reporter.print_unless_quiet(format!(
                     "{} lost and computed again: {why}{all}",
                     results_are(subtasks.len())
                 ));
-                Verdict::Lost(subtasks)
+                MergeVerdict::Lost(subtasks)
             }
         };
         self.backend.on_merged(verdict);
@@ -79,11 +99,11 @@ impl<B: Backend> Run<B> {
 }
 
 /// Whether a watcher's merge has failed for a reason of its own, such as a closed pipe or a full disk.
-fn is_watchers_own(front: &Front, failed: &Failed) -> bool {
+fn is_watcher_local_failure(reporter: &Reporter, failed: &MergeFailure) -> bool {
     let is_local = failed.is_local || failed.status == exit::BROKEN_PIPE;
-    front.role == FollowerRole::Watcher
-        && front.job.durable().phase == JobPhase::Merging
-        && (is_local || crate::run::ui::console::is_stdout_gone())
+    reporter.role == AttachRole::Watcher
+        && reporter.job.durable().phase == JobPhase::Merging
+        && (is_local || crate::run::ui::console::is_stdout_closed())
 }
 
 pub(super) fn results_are(count: usize) -> String {

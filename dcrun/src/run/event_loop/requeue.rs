@@ -1,39 +1,41 @@
 //! Ends a chain of requeued batch jobs (`--requeue`) whose runs make no progress.
 
-use crate::run::prepare::Surroundings;
+use crate::run::prepare::ProcessEnv;
 use crate::words;
 use dc_model::{Attempt, Record, SubtaskId};
-use dc_spool::checkpoint::Checkpoints;
-use dc_sys::files::Dir;
+use dc_spool::checkpoint::CheckpointStore;
+use dc_sys::files::OpenDir;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The environment variable for how many consecutive runs without progress end the chain; 0 means never.
-const VARIABLE: &str = "DC_REQUEUE_RUNS";
-const RUNS: usize = 3;
+const REQUEUE_RUNS_VAR: &str = "DC_REQUEUE_RUNS";
+const DEFAULT_REQUEUE_RUNS: usize = 3;
 
 /// Whether the job in this directory is worth another run. If not, prints why.
-pub(super) fn is_worthwhile(directory: &Path, at: &Surroundings) -> bool {
-    let runs = at.var(VARIABLE).map_or(RUNS, |given| {
+pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
+    let runs = at.var(REQUEUE_RUNS_VAR).map_or(DEFAULT_REQUEUE_RUNS, |given| {
         given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
-            words::say(&format!("{VARIABLE} is not a number: {RUNS} is used"));
-            RUNS
+            words::print_message(&format!(
+                "{REQUEUE_RUNS_VAR} is not a number: {DEFAULT_REQUEUE_RUNS} is used"
+            ));
+            DEFAULT_REQUEUE_RUNS
         })
     });
-    if runs == 0 || has_gained(directory, runs) != Some(false) {
+    if runs == 0 || has_progressed(directory, runs) != Some(false) {
         return true;
     }
-    words::say(&format!(
+    words::print_message(&format!(
         "the job is not queued again: in its last {runs} runs no subtask was completed and no checkpoint got further; \
-         give it more time, or set {VARIABLE}=0 if the kernel saves its state without dc"
+         give it more time, or set {REQUEUE_RUNS_VAR}=0 if the kernel saves its state without dc"
     ));
     false
 }
 
 /// Whether one of the last runs has completed a subtask, logged an answer or written a later checkpoint; `None` if there were fewer
 /// runs, or the directory cannot be read.
-fn has_gained(directory: &Path, runs: usize) -> Option<bool> {
-    let dir = Dir::open(directory).ok()?;
+fn has_progressed(directory: &Path, runs: usize) -> Option<bool> {
+    let dir = OpenDir::open(directory).ok()?;
     let uuid = dc_spool::job::load(&dir).ok()?.uuid;
     let records = dc_spool::journal::read_all(&dir, uuid).ok()?.records;
     let all: Vec<_> = records.split_inclusive(|(_, record)| matches!(record, Record::Ended { .. })).collect();
@@ -41,23 +43,25 @@ fn has_gained(directory: &Path, runs: usize) -> Option<bool> {
         return Some(true);
     }
     // Each subtask's first attempt in these runs, and the step that it resumed from.
-    let mut began = BTreeMap::<SubtaskId, (Attempt, Option<u64>)>::new();
+    let mut first_attempts = BTreeMap::<SubtaskId, (Attempt, Option<u64>)>::new();
     for (_, record) in all[all.len().checked_sub(runs)?..].iter().copied().flatten() {
         match record {
             Record::Done { .. } => return Some(true),
             Record::Launched { subtask, attempt, .. } => {
-                began.entry(*subtask).or_insert((*attempt, None));
+                first_attempts.entry(*subtask).or_insert((*attempt, None));
             }
             Record::Started { subtask, from: Some(from), .. } => {
-                if let Some((_, step)) = began.get_mut(subtask).filter(|(first, _)| from.attempt < *first) {
+                if let Some((_, step)) =
+                    first_attempts.get_mut(subtask).filter(|(first, _)| from.attempt < *first)
+                {
                     *step = Some(from.step).max(*step);
                 }
             }
             _ => {}
         }
     }
-    let checkpoints = Checkpoints::open(&dir, uuid).ok()?;
-    for (subtask, (first, from)) in began {
+    let checkpoints = CheckpointStore::open(&dir, uuid).ok()?;
+    for (subtask, (first, from)) in first_attempts {
         let files = checkpoints.list(subtask).ok()?;
         let furthest =
             |is_new| files.iter().filter(|it| (it.attempt >= first) == is_new).map(|it| it.step).max();

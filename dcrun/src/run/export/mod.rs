@@ -7,22 +7,22 @@ mod parts;
 mod places;
 
 use super::cli::PlanFormat;
-use super::prepare::Planned;
-use super::prepare::plan::Plan;
-use super::request::NewJob;
+use super::prepare::PlannedJob;
+use super::prepare::plan::JobPlan;
+use super::request::NewJobRequest;
 use super::ui::console;
 use dc_domain::Domain;
 use dc_model::Topology;
 use dc_model::job::{FileIdentity, JobRecord};
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use std::io::{self, Write};
 use thiserror::Error;
 
 /// Why a format cannot express the plan.
 #[derive(Debug, Error)]
-pub enum ExportError {
+pub enum PlanExportError {
     #[error("--plan={format} is for one machine: leave -N out")]
-    Nodes { format: &'static str },
+    MultipleNodes { format: &'static str },
     /// A rank has no subtask.
     #[error(
         "--plan={format}: rank {rank} of {ranks} has no subtask in this plan, and the format needs one for each: give a \
@@ -44,13 +44,13 @@ pub enum ExportError {
         "--plan={format}: rank {rank} runs on CPUs {first}, then on {then}, and the format binds it once: give as many \
          ranks as subtasks"
     )]
-    Moves { format: &'static str, rank: u32, first: String, then: String },
+    RankChangesCpus { format: &'static str, rank: u32, first: String, then: String },
     /// Ranks that take turns on a core.
     #[error(
         "--plan={format}: ranks {first} and {second} run one after another on CPUs {cpus}, and the format starts all ranks \
          at once: give a smaller -n, or --oversubscribe"
     )]
-    Turns { format: &'static str, first: u32, second: u32, cpus: String },
+    RanksShareCore { format: &'static str, first: u32, second: u32, cpus: String },
     /// A rank has several cores, which `map_cpu` cannot express.
     #[error(
         "--plan=map_cpu: rank {rank} has CPUs {cpus}, and the format names one a rank: --plan=rankfile has all"
@@ -70,19 +70,19 @@ pub enum ExportError {
         "--plan=mom: MOM has a regular layout, not blocks of equal cost: leave --split out, or give the tiles as --split \
          WxH"
     )]
-    Blocks,
+    IrregularBlocks,
     /// MOM would cut the tiles to other sizes.
     #[error(
         "--plan=mom: of {cells} {axis} MOM makes {parts} parts of {smallest} to {largest}, not of {asked}: give a side that \
          divides {cells}, or leave --split out"
     )]
-    Uneven { axis: &'static str, cells: u32, parts: u32, smallest: u32, largest: u32, asked: u32 },
+    UnevenTiles { axis: &'static str, cells: u32, parts: u32, smallest: u32, largest: u32, asked: u32 },
     /// The layout does not fit this number of ranks.
     #[error("--plan=mom: a layout of {nx},{ny} takes {least} to {most} ranks, not {ranks}: give such an -n")]
-    Ranks { nx: u32, ny: u32, least: u32, most: u32, ranks: u32 },
+    RankCountMismatch { nx: u32, ny: u32, least: u32, most: u32, ranks: u32 },
     #[error(
         "--plan=mom: there is no layout for {ranks} ranks with tiles of {} cells a side: give a smaller -n",
-        layout::SIDE_MIN
+        layout::TILE_SIDE_MIN
     )]
     NoLayout { ranks: u32 },
     #[error("--plan=mom takes at most {} ranks and {} cells", layout::RANKS_MAX, layout::CELLS_MAX)]
@@ -92,47 +92,51 @@ pub enum ExportError {
 }
 
 /// The parts of a plan that the formats use.
-struct Export<'a> {
+struct PlanExport<'a> {
     record: &'a JobRecord,
-    plan: &'a Plan,
+    plan: &'a JobPlan,
     topology: &'a Topology,
     domain: Option<&'a Domain>,
     /// The file that the subtasks come from.
     source: Option<&'a FileIdentity>,
-    job: &'a NewJob,
+    job: &'a NewJobRequest,
 }
 
 /// Writes a plan to standard output. The inner error is that of writing.
 ///
 /// # Errors
 /// If the format cannot express the plan. Nothing is then written.
-pub fn write(format: PlanFormat, job: &NewJob, planned: &Planned) -> Result<io::Result<()>, ExportError> {
-    let export = Export {
+pub fn export_plan(
+    format: PlanFormat,
+    job: &NewJobRequest,
+    planned: &PlannedJob,
+) -> Result<io::Result<()>, PlanExportError> {
+    let export = PlanExport {
         record: &planned.record,
         plan: &planned.plan,
-        topology: &planned.found.topology,
+        topology: &planned.machine.topology,
         domain: planned.domain.as_ref(),
         source: planned.source.as_ref(),
         job,
     };
-    let mut out = console::Stdout::pieces();
+    let mut out = console::RawStdout::buffered();
     let written = match format {
-        PlanFormat::Metis => parts::write(&export, &mut out),
-        PlanFormat::Mom => masked::write(&export, &mut out),
-        PlanFormat::Rankfile => places::rankfile(&export, &mut out),
-        PlanFormat::MapCpu => places::map_cpu(&export, &mut out),
+        PlanFormat::Metis => parts::write_partition(&export, &mut out),
+        PlanFormat::Mom => masked::write_mask_table(&export, &mut out),
+        PlanFormat::Rankfile => places::write_rankfile(&export, &mut out),
+        PlanFormat::MapCpu => places::write_map_cpu(&export, &mut out),
     };
     match written.and_then(|()| Ok(out.flush()?)) {
-        Err(ExportError::Write(error)) => Ok(Err(error)),
+        Err(PlanExportError::Write(error)) => Ok(Err(error)),
         other => other.map(Ok),
     }
 }
 
-impl Export<'_> {
+impl PlanExport<'_> {
     /// A comment that names the source by its content, so that a stale file is noticed.
-    fn comment(&self) -> String {
+    fn source_comment(&self) -> String {
         self.source.map_or_else(String::new, |source| {
-            format!("# of {}, XXH3-128 {}\n", shown(&source.path), source.hash)
+            format!("# of {}, XXH3-128 {}\n", escaped(&source.path), source.hash)
         })
     }
 }

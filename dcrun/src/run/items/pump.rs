@@ -1,20 +1,22 @@
 //! The item pump: a thread that drives the item dispatcher, polling the input and the connections to the nodes.
 
-use super::links::{Down, Links, Site};
-use super::log::Log;
-use super::source::Source;
-use super::writer::{End, Failure, Work, Writer};
-use super::{Standing, Told};
+use super::links::{ItemConnections, ItemDisconnect, ItemNode};
+use super::log::AnswerLog;
+use super::source::ItemReader;
+use super::writer::{AnswerOutputEnd, AnswerWriteError, AnswerWriter, AnswerWriterCommand};
+use super::{ItemProgress, ItemPumpEvent};
 use crate::run::ui::console;
-use crate::run::ui::console::Pass;
-use crate::run::ui::reporter::Notice;
-use dc_client::mailbox::{LOOK_AGAIN, Mailbox};
-use dc_host::draw::amount::counted;
-use dc_items::Format;
-use dc_items::hub::{self, Actions, Event, Hub, Settings};
-use dc_model::cluster::FromData;
+use crate::run::ui::console::ConsoleWriter;
+use crate::run::ui::reporter::ReporterMessage;
+use dc_client::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
+use dc_host::draw::amount::count_with_noun;
+use dc_items::ItemFormat;
+use dc_items::hub::{
+    self, ItemDispatcher, ItemDispatcherActions, ItemDispatcherEvent, ItemDispatcherSettings,
+};
+use dc_model::cluster::DataRequest;
 use dc_model::{JobUuid, exit, job};
-use dc_net::Conn;
+use dc_net::LinkConn;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use std::mem::take;
 use std::os::fd::AsFd;
@@ -25,155 +27,180 @@ use std::time::Instant;
 
 const HELD_BYTES_MAX: usize = 64 << 20;
 
-pub enum Order {
+pub enum ItemPumpCommand {
     /// All nodes that run ranks.
-    Sites(Vec<Site>),
+    SetNodes(Vec<ItemNode>),
     /// The job is being stopped.
     Stop,
     /// The job has ended.
     Close {
         has_succeeded: bool,
     },
-    Dialled(u32, Result<Box<Conn>, String>),
+    Dialled(u32, Result<Box<LinkConn>, String>),
     Wake,
     /// The answer writer thread has ended.
-    Written(Result<End, Failure>),
+    WriterEnded(Result<AnswerOutputEnd, AnswerWriteError>),
 }
 
-pub struct Plan {
+pub struct ItemPumpSetup {
     pub job: JobUuid,
-    pub options: job::Items,
-    pub log: Option<Log>,
+    pub options: job::ItemOptions,
+    pub log: Option<AnswerLog>,
     /// The number of this run of the job, from 1.
     pub run: u32,
-    pub console: Pass,
-    pub notices: Mailbox<Notice>,
-    pub orders: Mailbox<Order>,
-    pub(super) standing: Arc<Mutex<Standing>>,
+    pub console: ConsoleWriter,
+    pub notices: Mailbox<ReporterMessage>,
+    pub commands: Mailbox<ItemPumpCommand>,
+    pub(super) item_progress: Arc<Mutex<ItemProgress>>,
 }
 
-pub struct Pump {
-    hub: Hub,
-    out: Actions,
-    source: Source,
-    links: Links,
+pub struct ItemPump {
+    dispatcher: ItemDispatcher,
+    actions: ItemDispatcherActions,
+    source: ItemReader,
+    links: ItemConnections,
     /// `None` once the writer was asked to finish.
-    writer: Option<Sender<Work>>,
+    writer: Option<Sender<AnswerWriterCommand>>,
     written_bytes: Arc<AtomicUsize>,
-    notices: Mailbox<Notice>,
-    orders: Mailbox<Order>,
-    standing: Arc<Mutex<Standing>>,
+    notices: Mailbox<ReporterMessage>,
+    commands: Mailbox<ItemPumpCommand>,
+    item_progress: Arc<Mutex<ItemProgress>>,
     /// Whether the run is ending, so that lost nodes are not reported.
     is_ending: bool,
     is_closed: bool,
     is_settled: bool,
 }
 
-fn fault(text: String) -> Notice {
-    Told::Hub(hub::Told::Fault { status: exit::DC_ERROR, text, voids_log: false }).into()
+fn fault_message(text: String) -> ReporterMessage {
+    ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::Fault {
+        status: exit::DC_ERROR,
+        text,
+        voids_log: false,
+    })
+    .into()
 }
 
-impl Pump {
-    pub fn run(plan: Plan) {
+impl ItemPump {
+    pub fn run(plan: ItemPumpSetup) {
         let notices = plan.notices.clone();
         match Self::new(plan) {
             Ok(mut pump) => {
                 while !(pump.is_closed && pump.is_settled) {
-                    pump.turn();
+                    pump.dispatch();
                     pump.wait();
                 }
             }
-            Err(text) => [fault(text), Told::Settled { is_whole: false }.into()]
+            Err(text) => [fault_message(text), ItemPumpEvent::Settled { is_complete: false }.into()]
                 .into_iter()
                 .for_each(|it| notices.push(it)),
         }
     }
 
-    fn new(plan: Plan) -> Result<Self, String> {
-        let Plan { job, options, mut log, run, console, notices, orders, standing } = plan;
-        let job::Items { input, output, is_framed, is_unordered, deaths_max, .. } = options;
+    fn new(plan: ItemPumpSetup) -> Result<Self, String> {
+        let ItemPumpSetup { job, options, mut log, run, console, notices, commands, item_progress } = plan;
+        let job::ItemOptions { input, output, is_framed, is_unordered, deaths_max, .. } = options;
         let logged = log.as_mut().map_or(Ok(0), |log| log.scan(job)).map_err(|error| error.to_string())?;
         let is_resumed = run > 1;
         if is_resumed {
             let again = if input.is_none() { "; standard input must have all items again" } else { "" };
-            let text = format!("resuming: the log has {}{again}", counted(logged, "answer", "answers"));
-            notices.push(Told::Say(text).into());
+            let text =
+                format!("resuming: the log has {}{again}", count_with_noun(logged, "answer", "answers"));
+            notices.push(ItemPumpEvent::Message(text).into());
         }
-        let (format, is_logged, written_bytes) = (Format::of(is_framed), log.is_some(), Arc::default());
+        let (format, is_logged, written_bytes) =
+            (ItemFormat::from_framed(is_framed), log.is_some(), Arc::default());
         let appender = log.as_ref().map(|log| log.next_segment(job, run));
-        let source = Source::open(input.as_deref(), format, log, is_resumed)?;
+        let source = ItemReader::open(input.as_deref(), format, log, is_resumed)?;
         let (works, theirs) = channel();
-        let writer = Writer {
+        let writer = AnswerWriter {
             output,
             console,
             log: appender,
             written_bytes: Arc::clone(&written_bytes),
-            orders: orders.clone(),
+            pump_commands: commands.clone(),
         };
         let thread = std::thread::Builder::new().name("answers".to_owned());
         thread
             .spawn(move || writer.run(&theirs))
             .map_err(|error| format!("cannot start a thread: {error}"))?;
         Ok(Self {
-            hub: Hub::new(Settings { format, is_unordered, is_logged, held_bytes_max: HELD_BYTES_MAX }),
-            out: Actions::default(),
+            dispatcher: ItemDispatcher::new(ItemDispatcherSettings {
+                format,
+                is_unordered,
+                is_logged,
+                held_bytes_max: HELD_BYTES_MAX,
+            }),
+            actions: ItemDispatcherActions::default(),
             source,
-            links: Links::new(job, FromData::Items { job, is_framed, deaths_max }, orders.clone()),
+            links: ItemConnections::new(
+                job,
+                DataRequest::Items { job, is_framed, deaths_max },
+                commands.clone(),
+            ),
             writer: Some(works),
             written_bytes,
             notices,
-            orders,
-            standing,
+            commands,
+            item_progress,
             is_ending: false,
             is_closed: false,
             is_settled: false,
         })
     }
 
-    fn step(&mut self, event: Event<'_>) {
-        self.hub.step(event, &mut self.out);
+    fn step(&mut self, event: ItemDispatcherEvent<'_>) {
+        self.dispatcher.step(event, &mut self.actions);
     }
 
     fn fail(&mut self, text: String) {
-        self.out.told.push(hub::Told::Fault { status: exit::DC_ERROR, text, voids_log: false });
-        self.step(Event::Stop);
+        self.actions.notices.push(hub::ItemDispatcherNotice::Fault {
+            status: exit::DC_ERROR,
+            text,
+            voids_log: false,
+        });
+        self.step(ItemDispatcherEvent::Stop);
     }
 
     /// Dispatches new items and passes on the answers.
-    fn turn(&mut self) {
-        self.step(Event::Written(self.written_bytes.swap(0, Ordering::Relaxed)));
-        self.links.on_time().into_iter().for_each(|down| self.on_down(down));
+    fn dispatch(&mut self) {
+        self.step(ItemDispatcherEvent::Written(self.written_bytes.swap(0, Ordering::Relaxed)));
+        self.links.poll_timers().into_iter().for_each(|down| self.on_disconnect(down));
         // Dispatching makes room for input that has already been read.
         while {
             self.take_input();
-            let wanted_none = !self.hub.wants_input();
-            self.step(Event::Turn);
-            wanted_none && self.hub.wants_input()
+            let wanted_none = !self.dispatcher.needs_input();
+            self.step(ItemDispatcherEvent::Dispatch);
+            wanted_none && self.dispatcher.needs_input()
         } {}
-        let counts = self.hub.counts();
+        let counts = self.dispatcher.counts();
         if self.is_closed && !self.is_ending && counts.read > counts.answered {
             self.fail("the job's ranks have ended before its items were answered".to_owned());
         }
-        let total = if counts.has_input_ended { counts.read } else { self.source.total() };
-        *self.standing.lock().unwrap_or_else(PoisonError::into_inner) = Standing { counts, total };
+        let total = if counts.has_input_ended { counts.read } else { self.source.estimated_total() };
+        *self.item_progress.lock().unwrap_or_else(PoisonError::into_inner) = ItemProgress { counts, total };
         self.write();
-        for told in take(&mut self.out.told) {
-            match told {
-                hub::Told::Finished { status: 0 } => self.end(End::Whole),
-                hub::Told::Fault { voids_log: true, .. } => self.end(End::Void),
-                hub::Told::Finished { .. } | hub::Told::Fault { .. } => self.end(End::Partial),
-                hub::Told::Died { .. } | hub::Told::SetAside { .. } => {}
+        for event in take(&mut self.actions.notices) {
+            match event {
+                hub::ItemDispatcherNotice::Finished { status: 0 } => self.end(AnswerOutputEnd::Complete),
+                hub::ItemDispatcherNotice::Fault { voids_log: true, .. } => {
+                    self.end(AnswerOutputEnd::Invalid)
+                }
+                hub::ItemDispatcherNotice::Finished { .. } | hub::ItemDispatcherNotice::Fault { .. } => {
+                    self.end(AnswerOutputEnd::Partial)
+                }
+                hub::ItemDispatcherNotice::WorkerDied { .. } | hub::ItemDispatcherNotice::SetAside { .. } => {
+                }
             }
-            self.notices.push(Told::Hub(told).into());
+            self.notices.push(ItemPumpEvent::Dispatcher(event).into());
         }
-        for down in self.links.send(&mut self.out.to_nodes) {
-            self.on_down(down);
-            self.orders.push(Order::Wake);
+        for down in self.links.send(&mut self.actions.to_nodes) {
+            self.on_disconnect(down);
+            self.commands.push(ItemPumpCommand::Wake);
         }
     }
 
     fn take_input(&mut self) {
-        while self.hub.wants_input() {
+        while self.dispatcher.needs_input() {
             match self.source.next() {
                 Ok(Some(event)) => self.step(event),
                 Ok(None) => return,
@@ -183,95 +210,106 @@ impl Pump {
     }
 
     fn write(&mut self) {
-        let (log, output) = (take(&mut self.out.log), take(&mut self.out.output));
+        let (log, output) = (take(&mut self.actions.log), take(&mut self.actions.output));
         if let Some(writer) = self.writer.as_ref().filter(|_| !log.is_empty() || !output.is_empty()) {
             // A writer that has failed reports that itself.
-            let _ = writer.send(Work::Write { log, output, wakes: self.hub.is_backlogged() });
+            let _ = writer.send(AnswerWriterCommand::Write {
+                log,
+                output,
+                wakes: self.dispatcher.is_backlogged(),
+            });
         }
     }
 
-    fn end(&mut self, end: End) {
+    fn end(&mut self, end: AnswerOutputEnd) {
         self.write();
         self.is_ending = true;
-        self.writer.take().into_iter().for_each(|writer| drop(writer.send(Work::End(end))));
+        self.writer
+            .take()
+            .into_iter()
+            .for_each(|writer| drop(writer.send(AnswerWriterCommand::AnswerOutputEnd(end))));
     }
 
     fn wait(&mut self) {
         let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let (nodes, mut fds): (Vec<u32>, Vec<_>) =
-            self.links.up().map(|(node, it)| (node, it.interest())).unzip();
-        fds.push(readable(self.orders.as_fd()));
-        fds.extend(self.hub.wants_input().then(|| readable(self.source.as_fd())));
-        let left = self.links.due().map_or(LOOK_AGAIN, |due| due.saturating_duration_since(Instant::now()));
+            self.links.connected().map(|(node, it)| (node, it.interest())).unzip();
+        fds.push(readable(self.commands.as_fd()));
+        fds.extend(self.dispatcher.needs_input().then(|| readable(self.source.as_fd())));
+        let left = self
+            .links
+            .next_deadline()
+            .map_or(MAILBOX_RECHECK_INTERVAL, |due| due.saturating_duration_since(Instant::now()));
         // After an error nothing is ready.
-        let _ = ppoll(&mut fds, Some(left.min(LOOK_AGAIN).into()), None);
+        let _ = ppoll(&mut fds, Some(left.min(MAILBOX_RECHECK_INTERVAL).into()), None);
         let ready: Vec<bool> = fds.iter().map(|fd| fd.any() == Some(true)).collect();
         if ready.get(nodes.len() + 1) == Some(&true) {
             self.source.read().unwrap_or_else(|text| self.fail(text));
         }
-        let mut orders = Vec::new();
-        self.orders.drain(&mut orders);
+        let mut commands = Vec::new();
+        self.commands.drain(&mut commands);
         // Handle a stop before the worker deaths that it causes, and the last answers before the job's end.
         let (last, first): (Vec<_>, Vec<_>) =
-            orders.into_iter().partition(|it| matches!(it, Order::Close { .. }));
-        first.into_iter().for_each(|order| self.on_order(order));
+            commands.into_iter().partition(|it| matches!(it, ItemPumpCommand::Close { .. }));
+        first.into_iter().for_each(|order| self.on_command(order));
         for (node, _) in nodes.into_iter().zip(ready).filter(|(_, is_ready)| *is_ready) {
-            let down =
-                self.links.receive(node, |bytes| self.hub.step(Event::Node(node, bytes), &mut self.out));
-            down.into_iter().for_each(|down| self.on_down(down));
+            let down = self.links.receive(node, |bytes| {
+                self.dispatcher.step(ItemDispatcherEvent::FromNode(node, bytes), &mut self.actions)
+            });
+            down.into_iter().for_each(|down| self.on_disconnect(down));
         }
-        last.into_iter().for_each(|order| self.on_order(order));
+        last.into_iter().for_each(|order| self.on_command(order));
     }
 
-    fn on_down(&mut self, down: Down) {
-        self.step(Event::Lost(down.node));
-        down.news
+    fn on_disconnect(&mut self, down: ItemDisconnect) {
+        self.step(ItemDispatcherEvent::NodeLost(down.node));
+        down.message
             .filter(|_| !self.is_ending)
             .into_iter()
-            .for_each(|text| self.notices.push(Told::Say(text).into()));
+            .for_each(|text| self.notices.push(ItemPumpEvent::Message(text).into()));
     }
 
     fn stop(&mut self) {
         self.is_ending = true;
-        self.step(Event::Stop);
+        self.step(ItemDispatcherEvent::Stop);
     }
 
-    fn on_order(&mut self, order: Order) {
+    fn on_command(&mut self, order: ItemPumpCommand) {
         match order {
-            Order::Sites(sites) => self.links.on_sites(sites),
-            Order::Stop => self.stop(),
+            ItemPumpCommand::SetNodes(sites) => self.links.set_nodes(sites),
+            ItemPumpCommand::Stop => self.stop(),
             // All ranks may have ended in an earlier run; then the log has the answers.
-            Order::Close { has_succeeded: true } => self.is_closed = true,
-            Order::Close { has_succeeded: false } => {
+            ItemPumpCommand::Close { has_succeeded: true } => self.is_closed = true,
+            ItemPumpCommand::Close { has_succeeded: false } => {
                 self.is_closed = true;
                 self.stop();
-                self.end(End::Partial);
+                self.end(AnswerOutputEnd::Partial);
             }
-            Order::Dialled(node, Ok(conn)) => {
+            ItemPumpCommand::Dialled(node, Ok(conn)) => {
                 if let Some(name) = self.links.on_dialled(node, *conn) {
-                    self.hub.step(Event::Linked(node, name), &mut self.out);
+                    self.dispatcher.step(ItemDispatcherEvent::NodeConnected(node, name), &mut self.actions);
                 }
             }
-            Order::Dialled(node, Err(why)) => {
+            ItemPumpCommand::Dialled(node, Err(why)) => {
                 let down = self.links.on_failed(node, &why);
-                self.on_down(down);
+                self.on_disconnect(down);
             }
-            Order::Wake => {}
-            Order::Written(ended) => self.on_written(ended),
+            ItemPumpCommand::Wake => {}
+            ItemPumpCommand::WriterEnded(ended) => self.on_writer_ended(ended),
         }
     }
 
-    fn on_written(&mut self, ended: Result<End, Failure>) {
-        let is_whole = matches!(ended, Ok(End::Whole));
+    fn on_writer_ended(&mut self, ended: Result<AnswerOutputEnd, AnswerWriteError>) {
+        let is_complete = matches!(ended, Ok(AnswerOutputEnd::Complete));
         match ended {
-            Ok(_) | Err(Failure::Console) => {}
-            Err(Failure::Stdout(error)) => {
-                self.notices.push(Notice::Console(console::Told::StdoutFailed(error)))
+            Ok(_) | Err(AnswerWriteError::Console) => {}
+            Err(AnswerWriteError::Stdout(error)) => {
+                self.notices.push(ReporterMessage::Console(console::ConsoleEvent::StdoutFailed(error)))
             }
-            Err(Failure::Other(text)) => self.notices.push(fault(text)),
+            Err(AnswerWriteError::Other(text)) => self.notices.push(fault_message(text)),
         }
         (self.is_settled, self.is_ending) = (true, true);
-        self.step(if is_whole { Event::Release } else { Event::Stop });
-        self.notices.push(Told::Settled { is_whole }.into());
+        self.step(if is_complete { ItemDispatcherEvent::Release } else { ItemDispatcherEvent::Stop });
+        self.notices.push(ItemPumpEvent::Settled { is_complete }.into());
     }
 }

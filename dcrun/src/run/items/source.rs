@@ -1,11 +1,11 @@
 //! Reads the items, and on a resume matches them with the log's answers.
 
-use super::log::{Found, Log};
-use dc_items::Format;
-use dc_items::hub::Event;
-use dc_items::input::{Input, Piece};
-use dc_items::log::{Hasher, Head};
-use dc_sys::files::shown;
+use super::log::{AnswerLog, AnswerLookup};
+use dc_items::ItemFormat;
+use dc_items::hub::ItemDispatcherEvent;
+use dc_items::input::{ItemInputChunk, ItemInputParser};
+use dc_items::log::{AnswerRecordHeader, Hasher};
+use dc_sys::files::escaped;
 use nix::errno::Errno;
 use nix::unistd::read;
 use std::fs::File;
@@ -17,35 +17,35 @@ use std::path::Path;
 const READ_BYTES: usize = 64 << 10;
 
 /// A logged record whose items are being reread from the input, to verify their hash.
-struct Replay {
-    head: Head,
+struct ReplayedAnswers {
+    head: AnswerRecordHeader,
     answers: Vec<u8>,
     hasher: Hasher,
 }
 
-pub struct Source {
+pub struct ItemReader {
     file: File,
     name: String,
-    format: Format,
+    format: ItemFormat,
     /// The length of a regular file.
     len_bytes: Option<u64>,
     read_bytes: u64,
     scratch: Vec<u8>,
-    input: Input,
-    log: Option<Log>,
-    replay: Option<Box<Replay>>,
+    input: ItemInputParser,
+    log: Option<AnswerLog>,
+    replay: Option<Box<ReplayedAnswers>>,
     /// Whether empty input is an error: a resume that is given no input must not look like a job without items.
     needs_items: bool,
 }
 
-impl Source {
+impl ItemReader {
     pub fn open(
         path: Option<&Path>,
-        format: Format,
-        log: Option<Log>,
+        format: ItemFormat,
+        log: Option<AnswerLog>,
         is_resumed: bool,
     ) -> Result<Self, String> {
-        let name = path.map_or_else(|| "standard input".to_owned(), |path| shown(path).to_string());
+        let name = path.map_or_else(|| "standard input".to_owned(), |path| escaped(path).to_string());
         let opened = match path {
             // A named pipe may have no writer yet.
             Some(path) => File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path),
@@ -60,7 +60,7 @@ impl Source {
             format,
             read_bytes: 0,
             scratch: vec![0; READ_BYTES],
-            input: Input::new(format),
+            input: ItemInputParser::new(format),
             log,
             replay: None,
             needs_items: is_resumed && path.is_none(),
@@ -81,54 +81,57 @@ impl Source {
     }
 
     /// Estimates the total number of items; 0 if unknown.
-    pub fn total(&self) -> u64 {
+    pub fn estimated_total(&self) -> u64 {
         let all =
             u128::from(self.input.position()) * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
         all.checked_div(self.read_bytes.into()).filter(|_| self.len_bytes.is_some()).unwrap_or(0) as u64
     }
 
     /// Returns the next event for the dispatcher; `None` if more input must be read first.
-    pub fn next(&mut self) -> Result<Option<Event<'static>>, String> {
+    pub fn next(&mut self) -> Result<Option<ItemDispatcherEvent<'static>>, String> {
         let position = self.input.position();
         let until = match (&self.replay, &mut self.log) {
             (Some(replay), _) => Some(replay.head.first + replay.head.count),
             (None, None) => None,
             (None, Some(log)) => match log.find(position)? {
-                Found::MissingUntil(until) => until,
-                Found::Record(head, answers) => {
-                    self.replay = Some(Box::new(Replay { head, answers, hasher: Hasher::new() }));
+                AnswerLookup::MissingUntil(until) => until,
+                AnswerLookup::Record(head, answers) => {
+                    self.replay = Some(Box::new(ReplayedAnswers { head, answers, hasher: Hasher::new() }));
                     return self.next();
                 }
             },
         };
-        let cut = self.input.cut(until.map_or(u64::MAX, |until| until - position));
+        let cut = self.input.next_chunk(until.map_or(u64::MAX, |until| until - position));
         let piece =
-            cut.map_err(|error| format!("{} {error}, at {}", self.name, self.format.name(position)))?;
+            cut.map_err(|error| format!("{} {error}, at {}", self.name, self.format.item_name(position)))?;
         match (piece, &mut self.replay) {
-            (Some(Piece::End), _) if until.is_some() || (position == 0 && self.needs_items) => {
-                Err(self.changed(&format!("it ends before {}", self.format.name(position))))
+            (Some(ItemInputChunk::End), _) if until.is_some() || (position == 0 && self.needs_items) => {
+                Err(self
+                    .input_changed_message(&format!("it ends before {}", self.format.item_name(position))))
             }
-            (Some(Piece::Items(run)), Some(replay)) => {
+            (Some(ItemInputChunk::Items(run)), Some(replay)) => {
                 replay.hasher.update(run.bytes());
                 let Some(replay) = self.replay.take_if(|_| until == Some(run.end())) else { return Ok(None) };
-                let Head { first, count, hash, .. } = replay.head;
+                let AnswerRecordHeader { first, count, hash, .. } = replay.head;
                 if replay.hasher.digest() != hash {
-                    let (first, last) = (self.format.name(first), self.format.name(first + count - 1));
+                    let (first, last) =
+                        (self.format.item_name(first), self.format.item_name(first + count - 1));
                     let place = if count == 1 {
                         format!("at {first}")
                     } else {
                         format!("between {first} and {last}")
                     };
-                    return Err(self.changed(&format!("it differs {place}")));
+                    return Err(self.input_changed_message(&format!("it differs {place}")));
                 }
-                Ok(Some(Event::Logged { count, answers: replay.answers }))
+                Ok(Some(ItemDispatcherEvent::Logged { count, answers: replay.answers }))
             }
-            (piece, _) => Ok(piece.map(Event::Input)),
+            (piece, _) => Ok(piece.map(ItemDispatcherEvent::Input)),
         }
     }
 
-    fn changed(&self, how: &str) -> String {
-        let dir = self.log.as_ref().map(|log| format!(", or remove {} to start anew", shown(log.dir.path())));
+    fn input_changed_message(&self, how: &str) -> String {
+        let dir =
+            self.log.as_ref().map(|log| format!(", or remove {} to start anew", escaped(log.dir.path())));
         format!(
             "{} is not the input of the earlier run: {how}; give the same items{}",
             self.name,
@@ -137,7 +140,7 @@ impl Source {
     }
 }
 
-impl AsFd for Source {
+impl AsFd for ItemReader {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
     }

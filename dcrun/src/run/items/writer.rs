@@ -1,13 +1,13 @@
 //! The thread that writes answers to the log and to their target, so that a slow disk or reader never blocks the
 //! connections to the nodes.
 
-use super::log::Appender;
-use super::pump::Order;
+use super::log::AnswerLogWriter;
+use super::pump::ItemPumpCommand;
 use crate::run::own_stream;
 use crate::run::ui::console;
-use crate::run::ui::console::Pass;
-use dc_client::mailbox::{LOOK_AGAIN, Mailbox};
-use dc_sys::files::{NewFile, shown};
+use crate::run::ui::console::ConsoleWriter;
+use dc_client::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
+use dc_sys::files::{AtomicFile, escaped};
 use nix::sys::stat::fstat;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
@@ -18,121 +18,127 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 /// Sync interval of the answer log. A machine crash loses at most this much; a dcrun crash loses no received answer.
-const SYNC_AFTER: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-pub enum Work {
+pub enum AnswerWriterCommand {
     /// `wakes`: wake the pump, which is waiting for this write.
     Write {
         log: Vec<u8>,
         output: Vec<u8>,
         wakes: bool,
     },
-    End(End),
+    AnswerOutputEnd(AnswerOutputEnd),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
-    Whole,
+pub enum AnswerOutputEnd {
+    Complete,
     Partial,
     /// The logged answers may be wrong.
-    Void,
+    Invalid,
 }
 
 #[derive(Debug)]
-pub enum Failure {
+pub enum AnswerWriteError {
     Stdout(io::Error),
     /// The console has already reported the error.
     Console,
     Other(String),
 }
 
-fn other(error: impl ToString) -> Failure {
-    Failure::Other(error.to_string())
+fn other_error(error: impl ToString) -> AnswerWriteError {
+    AnswerWriteError::Other(error.to_string())
 }
 
-enum Target {
+enum AnswerSink {
     Stdout,
     /// Stdout through the console, because the console writes to the same file or terminal.
-    Console(Pass),
+    Console(ConsoleWriter),
     Stream(PathBuf, File),
-    File(NewFile),
+    File(AtomicFile),
 }
 
-pub struct Writer {
+pub struct AnswerWriter {
     pub output: Option<PathBuf>,
-    pub console: Pass,
-    pub log: Option<Appender>,
+    pub console: ConsoleWriter,
+    pub log: Option<AnswerLogWriter>,
     pub written_bytes: Arc<AtomicUsize>,
-    pub orders: Mailbox<Order>,
+    pub pump_commands: Mailbox<ItemPumpCommand>,
 }
 
-impl Target {
-    fn open(path: Option<&Path>, console: &Pass) -> Result<Self, Failure> {
+impl AnswerSink {
+    fn open(path: Option<&Path>, console: &ConsoleWriter) -> Result<Self, AnswerWriteError> {
         let Some(path) = path else {
             let id = |stat: nix::sys::stat::FileStat| (stat.st_dev, stat.st_ino);
             let is_shared =
                 io::stdout().is_terminal() || fstat(io::stdout()).map(id) == fstat(io::stderr()).map(id);
             return Ok(if is_shared { Self::Console(console.clone()) } else { Self::Stdout });
         };
-        if own_stream::number(path).is_some() || path.metadata().is_ok_and(|meta| !meta.is_file()) {
-            let file = own_stream::create(path).map_err(|error| cannot_write(path, &error))?;
+        if own_stream::resolve_descriptor(path).is_some() || path.metadata().is_ok_and(|meta| !meta.is_file())
+        {
+            let file = own_stream::open_for_writing(path).map_err(|error| cannot_write(path, &error))?;
             return Ok(Self::Stream(path.to_owned(), file));
         }
-        NewFile::at_target(path).map(Self::File).map_err(other)
+        AtomicFile::for_target(path).map(Self::File).map_err(other_error)
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), AnswerWriteError> {
         match self {
             _ if bytes.is_empty() => Ok(()),
-            Self::Stdout => console::write_stdout(bytes).map_err(Failure::Stdout),
-            Self::Console(pass) => {
-                pass.write(false, bytes, LOOK_AGAIN, || Ok(())).map_err(|_| Failure::Console)
-            }
+            Self::Stdout => console::write_stdout(bytes).map_err(AnswerWriteError::Stdout),
+            Self::Console(pass) => pass
+                .write(false, bytes, MAILBOX_RECHECK_INTERVAL, || Ok(()))
+                .map_err(|_| AnswerWriteError::Console),
             Self::Stream(path, file) => file.write_all(bytes).map_err(|error| cannot_write(path, &error)),
-            Self::File(file) => file.append(bytes).map_err(other),
+            Self::File(file) => file.append(bytes).map_err(other_error),
         }
     }
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> Failure {
-    other(format!("cannot write {}: {error}", shown(path)))
+fn cannot_write(path: &Path, error: &io::Error) -> AnswerWriteError {
+    other_error(format!("cannot write {}: {error}", escaped(path)))
 }
 
-impl Writer {
-    pub fn run(mut self, works: &Receiver<Work>) {
-        let ended = self.write_all(works);
-        self.orders.push(Order::Written(ended));
+impl AnswerWriter {
+    pub fn run(mut self, commands: &Receiver<AnswerWriterCommand>) {
+        let ended = self.write_all(commands);
+        self.pump_commands.push(ItemPumpCommand::WriterEnded(ended));
     }
 
-    fn write_all(&mut self, works: &Receiver<Work>) -> Result<End, Failure> {
-        let mut target = Target::open(self.output.as_deref(), &self.console)?;
+    fn write_all(
+        &mut self,
+        commands: &Receiver<AnswerWriterCommand>,
+    ) -> Result<AnswerOutputEnd, AnswerWriteError> {
+        let mut target = AnswerSink::open(self.output.as_deref(), &self.console)?;
         let mut sync_at: Option<Instant> = None;
         let end = loop {
             let wait = sync_at.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            match works.recv_timeout(wait) {
-                Ok(Work::Write { log, output, wakes }) => {
+            match commands.recv_timeout(wait) {
+                Ok(AnswerWriterCommand::Write { log, output, wakes }) => {
                     if let Some(appender) = self.log.as_mut().filter(|_| !log.is_empty()) {
-                        appender.append(&log).map_err(other)?;
-                        sync_at.get_or_insert_with(|| Instant::now() + SYNC_AFTER);
+                        appender.append(&log).map_err(other_error)?;
+                        sync_at.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
                     }
                     target.write(&output)?;
                     self.written_bytes.fetch_add(log.len() + output.len(), Ordering::Relaxed);
                     if wakes {
-                        self.orders.push(Order::Wake);
+                        self.pump_commands.push(ItemPumpCommand::Wake);
                     }
                 }
-                Ok(Work::End(end)) => break end,
+                Ok(AnswerWriterCommand::AnswerOutputEnd(end)) => break end,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break End::Partial,
+                Err(RecvTimeoutError::Disconnected) => break AnswerOutputEnd::Partial,
             }
             if sync_at.take_if(|at| *at <= Instant::now()).is_some() {
-                self.log.iter().try_for_each(Appender::sync).map_err(other)?;
+                self.log.iter().try_for_each(AnswerLogWriter::sync).map_err(other_error)?;
             }
         };
-        let close = |log: Appender| if end == End::Void { log.remove_all() } else { log.sync() };
-        self.log.take().map_or(Ok(()), close).map_err(other)?;
-        if let (Target::File(file), End::Whole) = (target, end) {
-            file.commit_target().map_err(other)?;
+        let close = |log: AnswerLogWriter| {
+            if end == AnswerOutputEnd::Invalid { log.remove_all() } else { log.sync() }
+        };
+        self.log.take().map_or(Ok(()), close).map_err(other_error)?;
+        if let (AnswerSink::File(file), AnswerOutputEnd::Complete) = (target, end) {
+            file.commit_target().map_err(other_error)?;
         }
         Ok(end)
     }

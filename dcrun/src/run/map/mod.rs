@@ -3,17 +3,17 @@
 
 pub mod pieces;
 
-use super::cli::{Cli, ResultWord};
-use super::request::{RequestError, Work};
+use super::cli::{DcrunArgs, ResultSourceArg};
+use super::request::{RequestError, SubtaskSource};
 use dc_model::job::{MergeKind, MergeTarget};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-const STAGES: &str = include_str!("stages.sh");
+const STAGES_SCRIPT: &str = include_str!("stages.sh");
 /// For `pipefail`, which /bin/sh may lack.
 const BASH: &str = "/bin/bash";
-const COUNT: &str = "count";
+const COUNT_REDUCER: &str = "count";
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
 pub struct MapOptions {
@@ -39,19 +39,19 @@ pub struct MapOptions {
     pub piece: Option<String>,
 }
 
-fn refused(text: impl Into<String>) -> RequestError {
+fn map_error(text: impl Into<String>) -> RequestError {
     RequestError::Map(text.into())
 }
 
 impl MapOptions {
     /// The merge of `--reduce`.
-    pub fn merge(&self) -> Result<Option<MergeTarget>, RequestError> {
+    pub fn reduce_target(&self) -> Result<Option<MergeTarget>, RequestError> {
         let Some(reducer) = &self.reduce else { return Ok(None) };
         if is_blank(reducer) {
-            return Err(refused("--reduce is empty: give sum, count or a command"));
+            return Err(map_error("--reduce is empty: give sum, count or a command"));
         }
-        if reducer == COUNT && self.map.is_none() {
-            return Err(refused(
+        if reducer == COUNT_REDUCER && self.map.is_none() {
+            return Err(map_error(
                 "--reduce count counts on the nodes: give it with --map, at the job's start",
             ));
         }
@@ -64,33 +64,33 @@ fn is_blank(command: &OsStr) -> bool {
 }
 
 /// Rewrites a `--map` command line into that of an ordinary job, and returns its work.
-pub fn expand(cli: &mut Cli) -> Result<Option<Work>, RequestError> {
+pub fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, RequestError> {
     let MapOptions { map, combine, reduce, piece } = &cli.map_options;
     let Some(mapper) = map else {
         return reduce
             .as_ref()
-            .map_or(Ok(None), |_| Err(refused("--reduce needs --map; --map cat passes lines on")));
+            .map_or(Ok(None), |_| Err(map_error("--reduce needs --map; --map cat passes lines on")));
     };
     if is_blank(mapper) || combine.as_deref().is_some_and(is_blank) {
-        return Err(refused("--map and --combine need a command"));
+        return Err(map_error("--map and --combine need a command"));
     }
     if cli.kernel.is_empty() {
-        return Err(refused("--map needs files: dcrun --map COMMAND [--reduce COMMAND] FILE..."));
+        return Err(map_error("--map needs files: dcrun --map COMMAND [--reduce COMMAND] FILE..."));
     }
     let combiner = match (combine, reduce) {
-        (Some(_), Some(reducer)) if reducer == COUNT => {
-            return Err(refused(
+        (Some(_), Some(reducer)) if reducer == COUNT_REDUCER => {
+            return Err(map_error(
                 "--reduce count combines by itself: leave --combine out, or use --reduce sum",
             ));
         }
         (Some(combiner), _) => combiner.clone(),
-        (None, Some(reducer)) if reducer == COUNT || reducer == "sum" => reducer.clone(),
+        (None, Some(reducer)) if reducer == COUNT_REDUCER || reducer == "sum" => reducer.clone(),
         (None, _) => OsString::new(),
     };
     let bytes = |given: &String| {
         let bytes = dc_model::size::parse(given).ok().filter(|bytes| *bytes > 0);
         bytes.ok_or_else(|| {
-            refused(format!("--piece {}: wanted a size such as 512K or 16M", given.escape_debug()))
+            map_error(format!("--piece {}: wanted a size such as 512K or 16M", given.escape_debug()))
         })
     };
     let piece_bytes = piece.as_ref().map(bytes).transpose()?;
@@ -102,19 +102,19 @@ pub fn expand(cli: &mut Cli) -> Result<Option<Work>, RequestError> {
     let files = std::mem::replace(&mut cli.kernel, kernel).into_iter().map(PathBuf::from).collect();
     cli.job_name.get_or_insert_with(|| "map".to_owned());
     (cli.result, cli.input, cli.mpi) =
-        (Some(ResultWord::Stdout), Some("none".into()), Some("none".to_owned()));
+        (Some(ResultSourceArg::Stdout), Some("none".into()), Some("none".to_owned()));
     cli.after_dashes = true;
-    Ok(Some(Work::Pieces { files, piece_bytes }))
+    Ok(Some(SubtaskSource::Pieces { files, piece_bytes }))
 }
 
 /// The environment variable that carries `stages.sh` to the nodes. It keeps the script out of the command line shown in
 /// job lists.
-pub fn variable(work: &Work) -> Option<(OsString, OsString)> {
-    matches!(work, Work::Pieces { .. }).then(|| ("DC_MAP_SCRIPT".into(), STAGES.into()))
+pub fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString)> {
+    matches!(work, SubtaskSource::Pieces { .. }).then(|| ("DC_MAP_SCRIPT".into(), STAGES_SCRIPT.into()))
 }
 
 /// The program and arguments that sort standard input, and run this reducer on it.
 pub fn reduce_command(reducer: &OsStr) -> Vec<Vec<u8>> {
-    let script = format!("{STAGES}reduce \"$1\"");
+    let script = format!("{STAGES_SCRIPT}reduce \"$1\"");
     [BASH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()].map(<[u8]>::to_vec).to_vec()
 }

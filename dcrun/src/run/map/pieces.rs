@@ -1,7 +1,7 @@
 //! Cuts the files of `--map` into subtasks, at the ends of lines. The pieces depend on nothing but the files and
 //! `--piece`, so that `--continue` finds the same ones with any number of cores.
 
-use crate::run::prepare::SetupError;
+use crate::run::prepare::JobSetupError;
 use crate::run::request::COUNT_MAX;
 use dc_model::Subtask;
 use dc_model::args::VARIABLE_MARK;
@@ -13,53 +13,54 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The number of pieces that is aimed at, and the limits of their size.
-const PIECES: u64 = 64;
+const TARGET_PIECE_COUNT: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 1 << 20;
 const PIECE_BYTES_MAX: u64 = 64 << 20;
 /// File extensions that `read_piece` in stages.sh decompresses. Such a file is one piece.
-const PACKED: [&str; 4] = [".gz", ".bz2", ".xz", ".zst"];
+const COMPRESSED_EXTENSIONS: [&str; 4] = [".gz", ".bz2", ".xz", ".zst"];
 /// The assumed compression ratio, for the cost of a compressed piece.
-const PACKED_COST: u64 = 4;
+const COMPRESSION_RATIO: u64 = 4;
 
 /// Cuts the files into subtasks, in input order. One cell of cost is one byte.
-pub fn cut(
+pub fn split_into_pieces(
     files: &[PathBuf],
     piece_bytes: Option<u64>,
     cores: u32,
     cwd: &Path,
-) -> Result<Vec<Subtask>, SetupError> {
+) -> Result<Vec<Subtask>, JobSetupError> {
     let unreadable = |file: &Path| {
         let path = file.to_owned();
-        move |source| SetupError::Read { path, source }
+        move |source| JobSetupError::Read { path, source }
     };
     let mut total = 0_u64;
     for file in files {
-        total = total.saturating_add(open(file, cwd).map_err(unreadable(file))?.1.len());
+        total = total.saturating_add(open_input_file(file, cwd).map_err(unreadable(file))?.1.len());
     }
-    let piece_bytes = piece_bytes.unwrap_or(total.div_ceil(PIECES).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
+    let piece_bytes =
+        piece_bytes.unwrap_or(total.div_ceil(TARGET_PIECE_COUNT).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX));
     if total / piece_bytes + files.len() as u64 > u64::from(COUNT_MAX) {
         let why = format!("there would be more than {COUNT_MAX} pieces; raise --piece");
         return Err(unreadable(&files[0])(io::Error::other(why)));
     }
     let mut subtasks = Vec::new();
     for file in files {
-        let (opened, meta) = open(file, cwd).map_err(unreadable(file))?;
+        let (opened, meta) = open_input_file(file, cwd).map_err(unreadable(file))?;
         let name = file.as_os_str().as_bytes();
-        let is_packed = PACKED.iter().any(|ending| name.ends_with(ending.as_bytes()));
-        let (most, cost) = if is_packed { (u64::MAX, PACKED_COST) } else { (piece_bytes, 1) };
+        let is_packed = COMPRESSED_EXTENSIONS.iter().any(|ending| name.ends_with(ending.as_bytes()));
+        let (most, cost) = if is_packed { (u64::MAX, COMPRESSION_RATIO) } else { (piece_bytes, 1) };
         let named = [&[VARIABLE_MARK], "DC_MAP_FILE=".as_bytes(), name].concat();
         let path = cwd.join(file).as_os_str().as_bytes().to_vec();
         for (offset, bytes) in ranges(BufReader::new(opened), meta.len(), most).map_err(unreadable(file))? {
             let numbers = [offset, bytes, meta.len()].map(|number| number.to_string());
             let numbers = numbers.into_iter().chain([meta.mtime().to_string()]).map(String::into_bytes);
             let args = [named.clone(), path.clone()].into_iter().chain(numbers).collect();
-            subtasks.push(Subtask { args, ..Subtask::plain(bytes.saturating_mul(cost).max(1), cores) });
+            subtasks.push(Subtask { args, ..Subtask::unnamed(bytes.saturating_mul(cost).max(1), cores) });
         }
     }
     Ok(subtasks)
 }
 
-fn open(file: &Path, cwd: &Path) -> io::Result<(File, Metadata)> {
+fn open_input_file(file: &Path, cwd: &Path) -> io::Result<(File, Metadata)> {
     let path = cwd.join(file);
     let no_file = || io::Error::other("--map reads pieces again after a failure, so it needs regular files");
     // Such names mean another file in a rank.

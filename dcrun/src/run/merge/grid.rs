@@ -1,66 +1,78 @@
 //! Merges results onto the domain's grid, in the target's format.
 
-use super::{Failed, Merge, Merged, NPY, has_ending};
+use super::{MergeFailure, MergedTarget, NPY_NOTE, ResultMerger, has_extension};
 use dc_domain::file::DomainFile;
-use dc_merge::{Fill, Format, GridReport, NetCdf, Part};
+use dc_merge::{FillValue, GridFormat, GridMergeReport, MergePart, NetCdfOutput};
 use dc_model::exit;
 use dc_model::job::{MergeKind, MergeTarget};
-use dc_spool::result::Results;
-use dc_sys::files::shown;
+use dc_spool::result::ResultStore;
+use dc_sys::files::escaped;
 
-impl Merge {
-    pub(super) fn of_grid(&self) -> &[Part] {
+impl ResultMerger {
+    pub(super) fn grid_parts(&self) -> &[MergePart] {
         &self.parts[..self.parts.partition_point(|part| part.subtask.index() < self.blocks)]
     }
 
-    pub(super) fn grid(&self, target: &MergeTarget, results: &Results) -> Result<Merged, Failed> {
-        let found = self.domain.as_ref().ok_or_else(|| own("a grid needs the job's domain"))?;
-        let fill = target.fill.as_deref().map(str::parse::<Fill>).transpose();
-        let fill = fill.map_err(own)?;
+    pub(super) fn merge_grid(
+        &self,
+        target: &MergeTarget,
+        results: &ResultStore,
+    ) -> Result<MergedTarget, MergeFailure> {
+        let domain_file =
+            self.domain.as_ref().ok_or_else(|| grid_failure("a grid needs the job's domain"))?;
+        let fill = target.fill.as_deref().map(str::parse::<FillValue>).transpose();
+        let fill = fill.map_err(grid_failure)?;
         let netcdf = match target.kind {
-            MergeKind::GridNetCdf => Some(netcdf(found, target.variable.as_deref())?),
+            MergeKind::GridNetCdf => Some(netcdf(domain_file, target.variable.as_deref())?),
             _ => None,
         };
         let format = match (target.kind, &netcdf) {
-            (_, Some(netcdf)) => Format::NetCdf(netcdf),
-            (MergeKind::GridRaw, _) => Format::Raw,
-            (MergeKind::GridPgm, _) => Format::Pgm,
-            _ => Format::Npy,
+            (_, Some(netcdf)) => GridFormat::NetCdf(netcdf),
+            (MergeKind::GridRaw, _) => GridFormat::Raw,
+            (MergeKind::GridPgm, _) => GridFormat::Pgm,
+            _ => GridFormat::Npy,
         };
-        let grid = if self.is_whole { dc_merge::grid } else { dc_merge::grid_of_some };
-        let report =
-            grid(&target.path, format, &found.domain, self.of_grid().iter().cloned(), results, fill.as_ref());
-        let report = report.map_err(Failed::merge)?;
+        let grid = if self.is_complete { dc_merge::merge_grid } else { dc_merge::merge_partial_grid };
+        let report = grid(
+            &target.path,
+            format,
+            &domain_file.domain,
+            self.grid_parts().iter().cloned(),
+            results,
+            fill.as_ref(),
+        );
+        let report = report.map_err(MergeFailure::from_merge_error)?;
         let note = match format {
-            Format::NetCdf(_) => {
+            GridFormat::NetCdf(_) => {
                 let renamed = report.renamed.iter();
                 let notes = renamed
                     .map(|(wanted, given)| format!("its variable is {given}: {wanted} is a coordinate"));
                 notes.reduce(|all, note| format!("{all}; {note}"))
             }
-            Format::Npy => (!has_ending(&target.path, "npy")).then(|| NPY.to_owned()),
-            Format::Raw | Format::Pgm => note(format, &report),
+            GridFormat::Npy => (!has_extension(&target.path, "npy")).then(|| NPY_NOTE.to_owned()),
+            GridFormat::Raw | GridFormat::Pgm => note(format, &report),
         };
-        Ok(Merged::File(target.path.clone(), note))
+        Ok(MergedTarget::File(target.path.clone(), note))
     }
 }
 
-fn own(why: impl std::fmt::Display) -> Failed {
-    Failed::of_job(exit::DC_ERROR, why.to_string())
+fn grid_failure(why: impl std::fmt::Display) -> MergeFailure {
+    MergeFailure::caused_by_job(exit::DC_ERROR, why.to_string())
 }
 
 /// Builds the NetCDF metadata that surrounds the results.
-fn netcdf(found: &DomainFile, names: Option<&str>) -> Result<NetCdf, Failed> {
-    let (frame, source) =
-        found.frame().map_err(|error| own(format!("{}: {error}", shown(&found.file.path))))?;
-    Ok(NetCdf::new(frame, source, names.and_then(NetCdf::names).unwrap_or_default()))
+fn netcdf(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput, MergeFailure> {
+    let (frame, source) = domain_file
+        .frame()
+        .map_err(|error| grid_failure(format!("{}: {error}", escaped(&domain_file.file.path))))?;
+    Ok(NetCdfOutput::new(frame, source, names.and_then(NetCdfOutput::names).unwrap_or_default()))
 }
 
 /// Describes the layout or scale of a file whose format does not record it.
-fn note(format: Format, report: &GridReport) -> Option<String> {
-    let GridReport { dtype, nx, ny, values_per_cell, scale, .. } = report;
+fn note(format: GridFormat, report: &GridMergeReport) -> Option<String> {
+    let GridMergeReport { dtype, nx, ny, values_per_cell, scale, .. } = report;
     match (format, scale) {
-        (Format::Raw, _) => {
+        (GridFormat::Raw, _) => {
             let order = if dtype.bytes() > 1 { ", little-endian" } else { "" };
             let values = if *values_per_cell > 1 { format!(" x {values_per_cell}") } else { String::new() };
             Some(format!("{ny} rows x {nx} columns{values} of {dtype}{order}"))

@@ -6,54 +6,54 @@ mod sheet;
 mod stream;
 
 use dc_domain::file::DomainFile;
-use dc_merge::{MergeError, Part, Reduction, ReductionReport, Sheet, StreamError};
+use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableSheet};
 use dc_model::job::{JobRecord, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
-use dc_spool::result::Results;
-use dc_sys::files::{Dir, shown};
-use dcsched_core::job::Entry;
-use exec::Leash;
+use dc_spool::result::ResultStore;
+use dc_sys::files::{OpenDir, escaped};
+use dcsched_core::job::DurableSubtaskState;
+use exec::MergeStopper;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-pub use sheet::sheet;
+pub use sheet::table_for_job;
 
 /// The inputs of a merge.
 #[derive(Debug)]
-pub struct Merge {
-    pub dir: Dir,
+pub struct ResultMerger {
+    pub dir: OpenDir,
     pub job: dc_model::JobUuid,
-    pub parts: Vec<Part>,
+    pub parts: Vec<MergePart>,
     /// The table's rows, if a table is requested, including subtasks without a result.
-    pub sheet: Option<Sheet>,
+    pub sheet: Option<TableSheet>,
     pub targets: Vec<MergeTarget>,
     pub domain: Option<DomainFile>,
     /// How many subtasks, from the first, are blocks of that domain.
     pub blocks: usize,
-    pub around: exec::Surroundings,
+    pub command_context: exec::MergeCommandContext,
     /// Handle that stops a running merge command.
-    pub leash: Leash,
+    pub stopper: MergeStopper,
     /// Whether `parts` covers the whole job.
-    pub is_whole: bool,
+    pub is_complete: bool,
 }
 
 #[derive(Debug)]
-pub enum MergeEnd {
+pub enum MergeOutcome {
     /// The merge ran. Also lists the subtasks whose results no merge would accept.
-    Ended(Result<Vec<Merged>, Failed>, Vec<SubtaskId>),
+    Ended(Result<Vec<MergedTarget>, MergeFailure>, Vec<SubtaskId>),
     /// Nothing was merged, because these results were lost with their nodes; with the reason.
     Lost(Vec<SubtaskId>, String),
 }
 
-impl From<Failed> for MergeEnd {
-    fn from(failed: Failed) -> Self {
+impl From<MergeFailure> for MergeOutcome {
+    fn from(failed: MergeFailure) -> Self {
         Self::Ended(Err(failed), Vec::new())
     }
 }
 
 /// The outcome for one target.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Merged {
+pub enum MergedTarget {
     /// The file is written; with a note on how to read it.
     File(PathBuf, Option<String>),
     /// The command has succeeded.
@@ -62,16 +62,16 @@ pub enum Merged {
 
 /// A merge that failed: a message, and the job's exit status.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failed {
+pub struct MergeFailure {
     pub status: u8,
     pub text: String,
     /// Whether the cause lies in this process's files, streams or host, so that another dcrun may succeed.
     pub is_local: bool,
 }
 
-impl Failed {
+impl MergeFailure {
     /// A failure that the job's results or command have caused.
-    pub fn of_job(status: u8, text: impl Into<String>) -> Self {
+    pub fn caused_by_job(status: u8, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), is_local: false }
     }
 
@@ -80,23 +80,23 @@ impl Failed {
     }
 
     /// Converts an error about the results or the target.
-    pub fn merge(error: MergeError) -> Self {
+    pub fn from_merge_error(error: MergeError) -> Self {
         let is_local = matches!(error, MergeError::Target(_) | MergeError::Memory { .. });
         Self { status: exit::DC_ERROR, text: error.to_string(), is_local }
     }
 
-    pub fn own(what: &str, error: &std::io::Error) -> Self {
+    pub fn from_io_error(what: &str, error: &std::io::Error) -> Self {
         Self::local(format!("cannot {what}: {error}"))
     }
 }
 
 /// The parts of a job: its subtasks with a cost, each with its committed result.
 #[must_use]
-pub fn parts(record: &JobRecord, entries: &[Entry]) -> Vec<Part> {
+pub fn parts(record: &JobRecord, entries: &[DurableSubtaskState]) -> Vec<MergePart> {
     let all = record.subtasks.iter().zip(entries).enumerate();
     all.filter(|(_, (subtask, _))| subtask.cells > 0)
         .map(|(id, (subtask, entry))| {
-            Part::of(
+            MergePart::new(
                 SubtaskId(id as u32),
                 subtask,
                 entry.result.as_deref().map(|meta| (entry.attempt, *meta)),
@@ -105,19 +105,19 @@ pub fn parts(record: &JobRecord, entries: &[Entry]) -> Vec<Part> {
         .collect()
 }
 
-impl Merge {
+impl ResultMerger {
     /// Runs the merge and, if it fails, finds the results that no merge would accept.
-    pub fn judge(&self) -> MergeEnd {
+    pub fn run_and_diagnose(&self) -> MergeOutcome {
         let result = self.run();
         let may_be_theirs = matches!(&result, Err(failed) if failed.status == exit::DC_ERROR);
-        MergeEnd::Ended(result, if may_be_theirs { self.refused() } else { Vec::new() })
+        MergeOutcome::Ended(result, if may_be_theirs { self.invalid_results() } else { Vec::new() })
     }
 
-    fn refused(&self) -> Vec<SubtaskId> {
-        let Ok(results) = Results::open(&self.dir, self.job) else { return Vec::new() };
+    fn invalid_results(&self) -> Vec<SubtaskId> {
+        let Ok(results) = ResultStore::open(&self.dir, self.job) else { return Vec::new() };
         let has_grid = self.targets.iter().any(|target| target.kind.is_grid());
-        dc_merge::unfit(
-            if has_grid { self.of_grid() } else { &self.parts },
+        dc_merge::unusable_results(
+            if has_grid { self.grid_parts() } else { &self.parts },
             &results,
             self.domain.as_ref().filter(|_| has_grid).map(|found| &found.domain),
         )
@@ -127,94 +127,124 @@ impl Merge {
     ///
     /// # Errors
     /// A one-line message. The failed target is unchanged.
-    fn run(&self) -> Result<Vec<Merged>, Failed> {
-        let results = Results::open(&self.dir, self.job).map_err(|e| Failed::merge(e.into()))?;
-        self.targets.iter().map(|target| self.one(target, &results)).collect()
+    fn run(&self) -> Result<Vec<MergedTarget>, MergeFailure> {
+        let results =
+            ResultStore::open(&self.dir, self.job).map_err(|e| MergeFailure::from_merge_error(e.into()))?;
+        self.targets.iter().map(|target| self.merge_target(target, &results)).collect()
     }
 
-    fn one(&self, target: &MergeTarget, results: &Results) -> Result<Merged, Failed> {
+    fn merge_target(
+        &self,
+        target: &MergeTarget,
+        results: &ResultStore,
+    ) -> Result<MergedTarget, MergeFailure> {
         match target.kind {
             MergeKind::Exec | MergeKind::Reduce => {
                 let command = target.path.as_os_str();
                 let (kind, words) = match target.kind {
-                    MergeKind::Exec => ("exec:", exec::by_shell(command)),
+                    MergeKind::Exec => ("exec:", exec::shell_argv(command)),
                     _ => ("--reduce ", super::map::reduce_command(command)),
                 };
-                let done = exec::run(words, &self.parts, results, &self.around, &self.leash);
-                done.map_err(|failed| Failed {
-                    text: format!("{kind}{}: {}", shown(command), failed.text),
+                let done = exec::run_merge_command(
+                    words,
+                    &self.parts,
+                    results,
+                    &self.command_context,
+                    &self.stopper,
+                );
+                done.map_err(|failed| MergeFailure {
+                    text: format!("{kind}{}: {}", escaped(command), failed.text),
                     ..failed
                 })?;
-                Ok(Merged::Command(format!("{kind}{}", command.display())))
+                Ok(MergedTarget::Command(format!("{kind}{}", command.display())))
             }
             MergeKind::Concat => {
                 let path = &target.path;
                 match self.open_stream(path)? {
-                    Some(mut stream) => self.stream(path, &mut stream, results)?,
+                    Some(mut stream) => self.stream_results(path, &mut stream, results)?,
                     None => drop(
-                        dc_merge::concat(path, self.parts.iter().cloned(), results).map_err(Failed::merge)?,
+                        dc_merge::concat(path, self.parts.iter().cloned(), results)
+                            .map_err(MergeFailure::from_merge_error)?,
                     ),
                 }
-                Ok(Merged::File(path.clone(), None))
+                Ok(MergedTarget::File(path.clone(), None))
             }
             MergeKind::Grid | MergeKind::GridRaw | MergeKind::GridPgm | MergeKind::GridNetCdf => {
-                self.grid(target, results)
+                self.merge_grid(target, results)
             }
-            MergeKind::Table => self.table(&target.path, results),
-            MergeKind::Sum => self.reduce(&target.path, Reduction::Sum, results),
-            MergeKind::Mean => self.reduce(&target.path, Reduction::Mean, results),
-            MergeKind::Min => self.reduce(&target.path, Reduction::Min, results),
-            MergeKind::Max => self.reduce(&target.path, Reduction::Max, results),
+            MergeKind::Table => self.merge_table(&target.path, results),
+            MergeKind::Sum => self.merge_reduction(&target.path, ReductionOp::Sum, results),
+            MergeKind::Mean => self.merge_reduction(&target.path, ReductionOp::Mean, results),
+            MergeKind::Min => self.merge_reduction(&target.path, ReductionOp::Min, results),
+            MergeKind::Max => self.merge_reduction(&target.path, ReductionOp::Max, results),
         }
     }
 
-    fn open_stream(&self, path: &Path) -> Result<Option<stream::Stream<'_>>, Failed> {
-        let stream = stream::open(path, &self.around.console, &self.leash);
-        stream.map_err(|error| Failed::own(&format!("open {}", shown(path)), &error))
+    fn open_stream(&self, path: &Path) -> Result<Option<stream::MergeOutputStream<'_>>, MergeFailure> {
+        let stream = stream::open(path, &self.command_context.console, &self.stopper);
+        stream.map_err(|error| MergeFailure::from_io_error(&format!("open {}", escaped(path)), &error))
     }
 
-    fn table(&self, path: &Path, results: &Results) -> Result<Merged, Failed> {
-        let separator = if has_ending(path, "tsv") { b'\t' } else { b',' };
-        let none = || Failed::of_job(exit::DC_ERROR, "a table needs the job's subtasks");
+    fn merge_table(&self, path: &Path, results: &ResultStore) -> Result<MergedTarget, MergeFailure> {
+        let separator = if has_extension(path, "tsv") { b'\t' } else { b',' };
+        let none = || MergeFailure::caused_by_job(exit::DC_ERROR, "a table needs the job's subtasks");
         let sheet = self.sheet.as_ref().ok_or_else(none)?;
         match self.open_stream(path)? {
-            Some(mut stream) => dc_merge::stream_table(&mut stream, sheet, separator, self.is_whole, results)
-                .map_err(|error| failed_stream(path, error))?,
-            None => dc_merge::table(path, sheet, separator, self.is_whole, results).map_err(Failed::merge)?,
+            Some(mut stream) => {
+                dc_merge::stream_table(&mut stream, sheet, separator, self.is_complete, results)
+                    .map_err(|error| stream_failure(path, error))?
+            }
+            None => dc_merge::table(path, sheet, separator, self.is_complete, results)
+                .map_err(MergeFailure::from_merge_error)?,
         }
-        Ok(Merged::File(path.to_owned(), None))
+        Ok(MergedTarget::File(path.to_owned(), None))
     }
 
-    fn reduce(&self, path: &Path, how: Reduction, results: &Results) -> Result<Merged, Failed> {
-        let is_raw = has_ending(path, "raw");
-        let report = dc_merge::reduce(path, how, is_raw, &self.parts, results).map_err(Failed::merge)?;
+    fn merge_reduction(
+        &self,
+        path: &Path,
+        how: ReductionOp,
+        results: &ResultStore,
+    ) -> Result<MergedTarget, MergeFailure> {
+        let is_raw = has_extension(path, "raw");
+        let report = dc_merge::reduce(path, how, is_raw, &self.parts, results)
+            .map_err(MergeFailure::from_merge_error)?;
         let ReductionReport { dtype, shape } = report;
         let shape: Vec<String> = shape.iter().map(u64::to_string).collect();
         let order = if dtype.bytes() > 1 { ", little-endian" } else { "" };
         let note = match is_raw {
             true => Some(format!("{} values of {dtype}{order}", shape.join(" x "))),
-            false => (!has_ending(path, "npy")).then(|| NPY.to_owned()),
+            false => (!has_extension(path, "npy")).then(|| NPY_NOTE.to_owned()),
         };
-        Ok(Merged::File(path.to_owned(), note))
+        Ok(MergedTarget::File(path.to_owned(), note))
     }
 
     /// Verifies all results before writing any, because a stream cannot be rolled back.
-    fn stream(&self, path: &Path, to: &mut dyn Write, results: &Results) -> Result<(), Failed> {
-        dc_merge::list(&self.parts, results).map_err(Failed::merge)?;
-        dc_merge::stream(&self.parts, results, to).map(drop).map_err(|error| failed_stream(path, error))
+    fn stream_results(
+        &self,
+        path: &Path,
+        to: &mut dyn Write,
+        results: &ResultStore,
+    ) -> Result<(), MergeFailure> {
+        dc_merge::list_results(&self.parts, results).map_err(MergeFailure::from_merge_error)?;
+        dc_merge::stream_results(&self.parts, results, to)
+            .map(drop)
+            .map_err(|error| stream_failure(path, error))
     }
 }
 
 /// The note on a file in numpy's format under another name.
-const NPY: &str = "an .npy array";
+const NPY_NOTE: &str = "an .npy array";
 
-fn has_ending(path: &Path, wanted: &str) -> bool {
+fn has_extension(path: &Path, wanted: &str) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted))
 }
 
-fn failed_stream(path: &Path, error: StreamError) -> Failed {
+fn stream_failure(path: &Path, error: ResultStreamError) -> MergeFailure {
     match error {
-        StreamError::Merge(error) => Failed::merge(error),
-        StreamError::Output(error) => Failed::own(&format!("write {}", shown(path)), &error),
+        ResultStreamError::Merge(error) => MergeFailure::from_merge_error(error),
+        ResultStreamError::Output(error) => {
+            MergeFailure::from_io_error(&format!("write {}", escaped(path)), &error)
+        }
     }
 }

@@ -1,9 +1,9 @@
 //! Merges into targets that are no regular files: dcrun's standard output, after the ranks' output, a named
 //! pipe, a device. Nothing is replaced, and a stopped job does not wait for a reader.
 
-use super::exec::Leash;
+use super::exec::MergeStopper;
 use crate::run::own_stream;
-use crate::run::ui::console::Pass;
+use crate::run::ui::console::ConsoleWriter;
 use nix::errno::Errno;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -15,17 +15,17 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How often a wait for a pipe is interrupted to check whether the job is stopped.
-const LOOK: Duration = Duration::from_millis(100);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-pub struct Stream<'a> {
-    to: To<'a>,
-    leash: &'a Leash,
+pub struct MergeOutputStream<'a> {
+    sink: MergeStreamSink<'a>,
+    stopper: &'a MergeStopper,
 }
 
 #[derive(Debug)]
-enum To<'a> {
-    Console(&'a Pass, bool),
+enum MergeStreamSink<'a> {
+    Console(&'a ConsoleWriter, bool),
     File(File),
 }
 
@@ -33,54 +33,60 @@ enum To<'a> {
 ///
 /// # Errors
 /// If the stream cannot be opened, or the job is stopped before it has a reader.
-pub fn open<'a>(path: &Path, console: &'a Pass, leash: &'a Leash) -> io::Result<Option<Stream<'a>>> {
-    let to = match own_stream::number(path) {
-        Some(number @ (1 | 2)) => To::Console(console, number == 2),
-        Some(_) => To::File(open_written(path, leash)?),
+pub fn open<'a>(
+    path: &Path,
+    console: &'a ConsoleWriter,
+    stopper: &'a MergeStopper,
+) -> io::Result<Option<MergeOutputStream<'a>>> {
+    let sink = match own_stream::resolve_descriptor(path) {
+        Some(number @ (1 | 2)) => MergeStreamSink::Console(console, number == 2),
+        Some(_) => MergeStreamSink::File(open_when_read(path, stopper)?),
         None => {
             let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
             if !kind.is_some_and(|kind| kind.is_fifo() || kind.is_char_device()) {
                 return Ok(None);
             }
-            To::File(open_written(path, leash)?)
+            MergeStreamSink::File(open_when_read(path, stopper)?)
         }
     };
-    Ok(Some(Stream { to, leash }))
+    Ok(Some(MergeOutputStream { sink, stopper }))
 }
 
 /// Opens the file. While a pipe has no reader, tries again until the job is stopped.
-fn open_written(path: &Path, leash: &Leash) -> io::Result<File> {
+fn open_when_read(path: &Path, stopper: &MergeStopper) -> io::Result<File> {
     loop {
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
         match File::options().append(true).custom_flags(flags).open(path) {
             Err(error) if error.raw_os_error() == Some(libc::ENXIO) => {
-                std::thread::park_timeout(LOOK);
-                check(leash)?;
+                std::thread::park_timeout(STOP_POLL_INTERVAL);
+                fail_if_stopped(stopper)?;
             }
             opened => return opened,
         }
     }
 }
 
-fn check(leash: &Leash) -> io::Result<()> {
-    if leash.is_stopped() { Err(io::Error::other("the job is stopped")) } else { Ok(()) }
+fn fail_if_stopped(stopper: &MergeStopper) -> io::Result<()> {
+    if stopper.is_stopped() { Err(io::Error::other("the job is stopped")) } else { Ok(()) }
 }
 
-impl Write for Stream<'_> {
+impl Write for MergeOutputStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let file = match &mut self.to {
-            To::Console(console, stderr) => {
-                return console.write(*stderr, bytes, LOOK, || check(self.leash)).map(|()| bytes.len());
+        let file = match &mut self.sink {
+            MergeStreamSink::Console(console, stderr) => {
+                return console
+                    .write(*stderr, bytes, STOP_POLL_INTERVAL, || fail_if_stopped(self.stopper))
+                    .map(|()| bytes.len());
             }
-            To::File(file) => file,
+            MergeStreamSink::File(file) => file,
         };
         loop {
             match nix::unistd::write(&*file, bytes) {
                 Err(Errno::EAGAIN) => {
-                    let timeout = PollTimeout::try_from(LOOK).unwrap_or(PollTimeout::ZERO);
+                    let timeout = PollTimeout::try_from(STOP_POLL_INTERVAL).unwrap_or(PollTimeout::ZERO);
                     // The next write shows whether the pipe is ready.
                     let _ = poll(&mut [PollFd::new(file.as_fd(), PollFlags::POLLOUT)], timeout);
-                    check(self.leash)?;
+                    fail_if_stopped(self.stopper)?;
                 }
                 Err(Errno::EPIPE) => return Err(ErrorKind::BrokenPipe.into()),
                 written => return Ok(written?),

@@ -6,8 +6,8 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 /// Returns the first argument that names a descriptor which dcrun inherited, other than the standard three.
-pub fn find(arguments: &[OsString]) -> Option<&OsStr> {
-    arguments.iter().map(OsString::as_os_str).find(|argument| number(argument).is_some_and(is_given))
+pub fn find_descriptor_argument(arguments: &[OsString]) -> Option<&OsStr> {
+    arguments.iter().map(OsString::as_os_str).find(|argument| number(argument).is_some_and(is_inherited))
 }
 
 /// The number in `/dev/fd/63` or `--input=/dev/fd/63`.
@@ -19,9 +19,9 @@ fn number(argument: &OsStr) -> Option<i32> {
 }
 
 /// Whether dcrun inherited this descriptor. Those that dcrun opened itself are close-on-exec.
-fn is_given(number: i32) -> bool {
-    let told = std::fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap_or_default();
-    let flags = told.lines().find_map(|line| line.strip_prefix("flags:"));
+fn is_inherited(number: i32) -> bool {
+    let fdinfo = std::fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap_or_default();
+    let flags = fdinfo.lines().find_map(|line| line.strip_prefix("flags:"));
     let flags = flags.and_then(|flags| i32::from_str_radix(flags.trim(), 8).ok());
     flags.is_some_and(|flags| flags & libc::O_CLOEXEC == 0)
 }
@@ -32,16 +32,16 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     #[test]
-    fn a_file_of_dcruns_own_is_none() {
+    fn only_inherited_descriptors_are_detected() {
         let own = std::fs::File::open("/dev/null").unwrap();
         let words = |text: String| [OsString::from("a/b"), OsString::from("-1"), OsString::from(text)];
-        assert_eq!(find(&words(format!("/dev/fd/{}", own.as_raw_fd()))), None);
+        assert_eq!(find_descriptor_argument(&words(format!("/dev/fd/{}", own.as_raw_fd()))), None);
         let given = nix::fcntl::fcntl(&own, nix::fcntl::FcntlArg::F_DUPFD(30)).unwrap();
         for text in [format!("/dev/fd/{given}"), format!("--in=/proc/self/fd/{given}")] {
-            assert_eq!(find(&words(text.clone())), Some(OsStr::new(&text)));
+            assert_eq!(find_descriptor_argument(&words(text.clone())), Some(OsStr::new(&text)));
         }
         for text in ["/dev/fd/0", "/dev/fd/29999", "/dev/fd/x", "/data/30"] {
-            assert_eq!(find(&words(text.to_owned())), None);
+            assert_eq!(find_descriptor_argument(&words(text.to_owned())), None);
         }
     }
 }

@@ -3,60 +3,65 @@
 //! Blocks keep their places and subtasks their numbers. The job record is replaced in one step, and says from
 //! which record on the journal applies to each block ([`JobRecord::current`]).
 
-use super::SetupError;
+use super::JobSetupError;
 use super::resume::{check_domain, check_kernel};
-use crate::run::request::{NewJob, Split, View, Work};
+use crate::run::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource};
 use dc_domain::file::DomainFile;
-use dc_domain::mesh::Origin;
+use dc_domain::mesh::MeshOrigin;
 use dc_domain::{Domain, file};
-use dc_host::draw::amount::{count, counted};
-use dc_model::job::{BlockVersion, Blocks, DomainIdentity, JobRecord, Subtasks};
-use dc_model::{Block, Subtask, SubtaskId};
-use dc_spool::journal::Replay;
+use dc_host::draw::amount::{count_with_noun, format_count};
+use dc_model::job::{BlockVersion, DomainBlocks, DomainIdentity, JobRecord, JobSubtasks};
+use dc_model::{GridBlock, Subtask, SubtaskId};
+use dc_spool::journal::JobJournalReplay;
 use dc_spool::spool::Spool;
-use dc_sys::files::shown;
+use dc_sys::files::escaped;
 use dc_sys::hash;
-use dcsched_core::partition::{Piece, cover_rest, tiles};
+use dcsched_core::partition::{DomainBlock, cover_remaining_cells, split_into_tiles};
 use std::collections::BTreeSet;
 
 /// The domain's identity for a new job's record, with block hashes if the job uses `--continue`.
-pub(super) fn identity(found: &DomainFile, subtasks: &Subtasks, job: &NewJob, view: &View) -> DomainIdentity {
+pub(super) fn domain_identity(
+    found: &DomainFile,
+    subtasks: &JobSubtasks,
+    job: &NewJobRequest,
+    run_options: &RunOptions,
+) -> DomainIdentity {
     let tile = match job.work {
-        Work::Domain { split: Split::Tiles { width, height }, .. } => Some((width, height)),
+        SubtaskSource::Domain { split: DomainSplit::Tiles { width, height }, .. } => Some((width, height)),
         _ => None,
     };
     // Blocks of other programs are not of this domain.
-    let blocks = (view.continues && job.parts.is_empty())
-        .then(|| Blocks { tile, versions: versions(&found.domain, subtasks, 0) });
+    let blocks = (run_options.continues && job.other_programs.is_empty())
+        .then(|| DomainBlocks { tile, versions: versions(&found.domain, subtasks, 0) });
     DomainIdentity { blocks, ..found.identity() }
 }
 
-fn versions(domain: &Domain, subtasks: &Subtasks, since_seq: u64) -> Vec<BlockVersion> {
+fn versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Vec<BlockVersion> {
     let hash = |subtask: &Subtask| subtask.block.map_or(0, |block| dc_domain::block_hash(domain, block));
     subtasks.iter().map(|subtask| BlockVersion { hash: hash(subtask), since_seq }).collect()
 }
 
 /// Adapts the stored job to its domain's file, if that has changed, and returns a line for the user.
-pub(super) fn follow(
+pub(super) fn apply_domain_edit(
     spool: &Spool,
     record: &mut JobRecord,
-    replay: &Replay,
-) -> Result<Option<String>, SetupError> {
+    replay: &JobJournalReplay,
+) -> Result<Option<String>, JobSetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
-    let mesh = super::work::is_mesh(&old).then(|| file::origin(&old.file.path));
+    let mesh = super::work::is_mesh(&old).then(|| file::mesh_origin(&old.file.path));
     let is_edited =
-        |mesh: &Origin| hash::identify(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
-    if let Some(Origin { path, .. }) = mesh.flatten().filter(is_edited) {
-        return Err(SetupError::DomainChanged {
+        |mesh: &MeshOrigin| hash::identify(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
+    if let Some(MeshOrigin { path, .. }) = mesh.flatten().filter(is_edited) {
+        return Err(JobSetupError::DomainChanged {
             path,
             remedy: "remove the job's directory to split the mesh again",
         });
     }
     // A file that cannot be read is reported later, if the job still needs it.
-    if !hash::identify(&old.file.path).is_ok_and(|file| !file.same_content(&old.file)) {
+    if !hash::identify(&old.file.path).is_ok_and(|file| !file.has_same_content(&old.file)) {
         return Ok(None);
     }
-    let refuse = |remedy| SetupError::DomainChanged { path: old.file.path.clone(), remedy };
+    let refuse = |remedy| JobSetupError::DomainChanged { path: old.file.path.clone(), remedy };
     if record.options.mpi.is_some() {
         return Err(refuse(
             "MPI ranks depend on each other: remove the job's directory to compute all again",
@@ -73,7 +78,7 @@ pub(super) fn follow(
         ));
     };
     check_kernel(record, false)?;
-    record.subtasks = recut(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
+    record.subtasks = update_blocks(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
         refuse("it would have too many subtasks: remove the job's directory to split the domain again")
     })?;
     let last_seq = replay.records.last().map_or(0, |(seq, _)| *seq);
@@ -85,33 +90,39 @@ pub(super) fn follow(
             None => changed.push(id),
         }
     }
-    record.domain =
-        Some(DomainIdentity { blocks: Some(Blocks { tile: blocks.tile, versions }), ..found.identity() });
+    record.domain = Some(DomainIdentity {
+        blocks: Some(DomainBlocks { tile: blocks.tile, versions }),
+        ..found.identity()
+    });
     // A rank of a killed run could still write a checkpoint of its old block.
-    dc_host::sweep::sweep_job(record.uuid)
-        .map_err(SetupError::system("kill the processes left by the job's last run"))?;
-    spool.revise(record, &changed, replay)?;
+    dc_host::sweep::kill_job_processes(record.uuid)
+        .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
+    spool.apply_domain_edit(record, &changed, replay)?;
     Ok(Some(format!(
         "{} has changed in {} of {}; the work on the others is kept",
-        shown(&old.file.path),
-        count(changed.len() as u64),
-        counted(u64::from(record.subtasks.len()), "block", "blocks"),
+        escaped(&old.file.path),
+        format_count(changed.len() as u64),
+        count_with_noun(u64::from(record.subtasks.len()), "block", "blocks"),
     )))
 }
 
 /// Returns the old blocks with their costs in this domain, followed by new blocks for uncovered cells.
-fn recut(old: &Subtasks, domain: &Domain, tile: Option<(u32, u32)>) -> Option<Subtasks> {
-    let taken: Vec<Block> = old.iter().filter_map(|subtask| subtask.block).collect();
+fn update_blocks(old: &JobSubtasks, domain: &Domain, tile: Option<(u32, u32)>) -> Option<JobSubtasks> {
+    let taken: Vec<GridBlock> = old.iter().filter_map(|subtask| subtask.block).collect();
     let largest = old.iter().max_by_key(|subtask| subtask.cells)?;
     let added = match tile {
         Some((width, height)) => {
             let taken = BTreeSet::from_iter(taken);
-            tiles(domain, width, height).into_iter().filter(|piece| !taken.contains(&piece.block)).collect()
+            split_into_tiles(domain, width, height)
+                .into_iter()
+                .filter(|piece| !taken.contains(&piece.block))
+                .collect()
         }
-        None => cover_rest(domain, &taken, largest.cells),
+        None => cover_remaining_cells(domain, &taken, largest.cells),
     };
     let kept =
         |it: &Subtask| Subtask { cells: it.block.map_or(0, |block| domain.cost_in(block)), ..it.clone() };
-    let new = |piece: &Piece| Subtask { cells: piece.cells, block: Some(piece.block), ..largest.clone() };
-    Subtasks::from_list(old.iter().map(kept).chain(added.iter().map(new)))
+    let new =
+        |piece: &DomainBlock| Subtask { cells: piece.cells, block: Some(piece.block), ..largest.clone() };
+    JobSubtasks::from_list(old.iter().map(kept).chain(added.iter().map(new)))
 }

@@ -1,27 +1,27 @@
 //! Why a job cannot be started or resumed: one line each, with what to do about it.
 
-use super::fit::FitError;
-use super::kernel::KernelError;
-use super::mpi::MpiError;
+use super::fit::MachineFitError;
+use super::kernel::KernelLookupError;
+use super::mpi::MpiSetupError;
 use crate::run::request::RequestError;
 use dc_domain::DomainError;
-use dc_host::draw::amount::counted;
+use dc_host::draw::amount::count_with_noun;
 use dc_host::topology::TopologyError;
-use dc_lists::ListError;
+use dc_lists::SubtaskListError;
 use dc_model::exit;
-use dc_spool::job::JobError;
-use dc_spool::lock::LockError;
+use dc_spool::job::JobRecordError;
+use dc_spool::lock::JobLockError;
 use dc_spool::spool::SpoolError;
-use dc_starter::spawn::SpawnError;
-use dc_sys::files::{FileError, shown};
-use dcsched_core::job::ReplayError;
+use dc_starter::spawn::StarterSpawnError;
+use dc_sys::files::{FileError, escaped};
+use dcsched_core::job::JobReplayError;
 use std::io;
 use std::path::PathBuf;
 use thiserror::Error;
 
 /// Why a job cannot be started or resumed.
 #[derive(Debug, Error)]
-pub enum SetupError {
+pub enum JobSetupError {
     /// A new option does not fit the job.
     #[error(transparent)]
     Request(RequestError),
@@ -30,12 +30,12 @@ pub enum SetupError {
     Cost(String),
     /// The kernel cannot be run.
     #[error("cannot run the kernel: {0}")]
-    Kernel(#[from] KernelError),
+    Kernel(#[from] KernelLookupError),
     /// The kernel is an MPI program, but cannot be launched as one.
     #[error(transparent)]
-    Mpi(#[from] MpiError),
+    Mpi(#[from] MpiSetupError),
     /// A file of the user's cannot be read.
-    #[error("cannot read {}: {source}", shown(path))]
+    #[error("cannot read {}: {source}", escaped(path))]
     Read { path: PathBuf, source: io::Error },
     /// Input for a rank that does not exist.
     #[error("-i {rank}: there are {total} subtasks, numbered from 0; give a smaller number, all or none")]
@@ -44,7 +44,7 @@ pub enum SetupError {
     #[error("DC_STDIN_KEEP={}: not a number of bytes, with or without K, M or G", given.escape_debug())]
     StdinKeep { given: String },
     /// The domain file is invalid.
-    #[error("{}: {source}", shown(path))]
+    #[error("{}: {source}", escaped(path))]
     Domain { path: PathBuf, source: DomainError },
     #[error("--bcast: {0}")]
     Broadcast(String),
@@ -55,37 +55,37 @@ pub enum SetupError {
     )]
     Tiles { width: u32, height: u32, total: u64 },
     /// The subtask list is invalid.
-    #[error("{}: {source}", shown(path))]
-    List { path: PathBuf, source: ListError },
+    #[error("{}: {source}", escaped(path))]
+    List { path: PathBuf, source: SubtaskListError },
     /// `--report` names a directory that does not exist.
     #[error(
         "{} does not exist: a job's directory is removed after a success, unless it was run with --keep",
-        shown(dir)
+        escaped(dir)
     )]
     NoJobToReport { dir: PathBuf },
     /// No job was started in this directory that `--resume` or `--report` could use.
     #[error(
         "there is no job to {purpose} that was started in {}: dcrun --list shows all, and each takes a job's directory too",
-        shown(dir)
+        escaped(dir)
     )]
     NoJobHere { dir: PathBuf, purpose: &'static str },
     /// `--report` for a job in which no attempt has ended.
-    #[error("{} has no finished attempt: there is nothing to report yet", shown(dir))]
+    #[error("{} has no finished attempt: there is nothing to report yet", escaped(dir))]
     NothingToReport { dir: PathBuf },
     /// `--report` for a job run by an older dc that recorded no times.
     #[error(
         "{} has no timings: an older dc ran it; only work resumed with this version is measured",
-        shown(dir)
+        escaped(dir)
     )]
     NoTimes { dir: PathBuf },
     /// The subtask list would be read from a terminal.
     #[error("--subtasks -: standard input is a terminal; pipe a list into dcrun, or give its file")]
     ListFromTerminal,
     /// Every subtask of the list costs nothing.
-    #[error("{}: every subtask has 0 cells, so that there is nothing to run", shown(path))]
+    #[error("{}: every subtask has 0 cells, so that there is nothing to run", escaped(path))]
     NothingToDo { path: PathBuf },
     /// A subtask needs more cores than there are.
-    #[error("{what} needs {}, but this process may use {allowed}; ask for fewer with {remedy}", counted(u64::from(*cores), "core", "cores"))]
+    #[error("{what} needs {}, but this process may use {allowed}; ask for fewer with {remedy}", count_with_noun(u64::from(*cores), "core", "cores"))]
     Cores {
         what: String,
         cores: u32,
@@ -107,14 +107,14 @@ pub enum SetupError {
     NoNodes,
     #[error(
         "{} has {weights} weights, and -n asks for {ranks} ranks: give a line for each rank",
-        shown(path)
+        escaped(path)
     )]
     Weights { path: PathBuf, weights: u32, ranks: u32 },
     /// `-N` asks for more nodes than exist.
     #[error("-N {min}: there are {nodes} nodes for this job; ranks a node are --ntasks-per-node, ranks -n")]
     TooFewNodes { min: u32, nodes: usize },
     /// More cores than any node has.
-    #[error("{what} needs {}, and no node for this job has more than {most}; ask for fewer with -c", counted(u64::from(*cores), "core", "cores"))]
+    #[error("{what} needs {}, and no node for this job has more than {most}; ask for fewer with -c", count_with_noun(u64::from(*cores), "core", "cores"))]
     NodeCores {
         what: String,
         cores: u32,
@@ -133,7 +133,7 @@ pub enum SetupError {
     },
     /// The job can never run on this machine.
     #[error(transparent)]
-    Fit(#[from] FitError),
+    Fit(#[from] MachineFitError),
     /// `--mem-per-cpu` times the cores overflows.
     #[error("--mem-per-cpu: a subtask's cores together need too much memory (overflow)")]
     MemoryOverflow,
@@ -143,16 +143,16 @@ pub enum SetupError {
     )]
     Arguments { subtask: String, bytes: usize, max: usize },
     /// The working directory cannot be used.
-    #[error("-D {}: {source}", shown(path))]
+    #[error("-D {}: {source}", escaped(path))]
     Directory { path: PathBuf, source: io::Error },
     /// dcrun's own working directory is gone.
     #[error("cannot determine the working directory: {0}; change to another one")]
     NoDirectory(#[source] io::Error),
     /// The merge target cannot be written.
-    #[error("--merge into {}: {why}", shown(target))]
+    #[error("--merge into {}: {why}", escaped(target))]
     Target { target: PathBuf, why: String },
     /// The event file cannot be opened.
-    #[error("--json={}: {source}", shown(path))]
+    #[error("--json={}: {source}", escaped(path))]
     Events { path: PathBuf, source: io::Error },
     /// There is no default directory for the job's files.
     #[error(
@@ -166,42 +166,42 @@ pub enum SetupError {
     #[error(transparent)]
     Spool(#[from] SpoolError),
     #[error(transparent)]
-    Job(#[from] JobError),
+    Job(#[from] JobRecordError),
     #[error(transparent)]
     Topology(#[from] TopologyError),
     #[error(transparent)]
-    Starter(#[from] SpawnError),
+    Starter(#[from] StarterSpawnError),
     #[error("cannot {what}: {source}")]
     System { what: &'static str, source: io::Error },
     /// A resume of another user's job.
-    #[error("{} is a job of user {}: only that user can resume it", shown(dir), shown(owner))]
+    #[error("{} is a job of user {}: only that user can resume it", escaped(dir), escaped(owner))]
     NotOwner { dir: PathBuf, owner: String },
     /// The kernel has changed since the job was started.
     #[error(
         "the kernel {} has changed since the job was started: results could be inconsistent; --force resumes anyway",
-        shown(path)
+        escaped(path)
     )]
     KernelChanged { path: PathBuf },
     #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
          the directory to start this one",
-        shown(dir)
+        escaped(dir)
     )]
     OtherJob { dir: PathBuf, what: &'static str, stored: String, typed: String },
     /// The domain has changed since the job was started.
     #[error(
         "the domain {} has changed since the job was started: its blocks would not fit it; {remedy}",
-        shown(path)
+        escaped(path)
     )]
     DomainChanged { path: PathBuf, remedy: &'static str },
     /// A fill value for a job that merges no grid.
     #[error("--fill: this job merges no grid; leave it out")]
     NoGrid,
-    #[error("{}: {error}; dcspool dump shows it, the job must be started from scratch", shown(dir))]
-    Replay { dir: PathBuf, error: ReplayError },
+    #[error("{}: {error}; dcspool dump shows it, the job must be started from scratch", escaped(dir))]
+    Replay { dir: PathBuf, error: JobReplayError },
 }
 
-impl SetupError {
+impl JobSetupError {
     #[must_use]
     pub fn status(&self) -> u8 {
         match self {
@@ -214,7 +214,7 @@ impl SetupError {
     /// Whether another dcrun holds the job's lock.
     #[must_use]
     pub fn is_job_running(&self) -> bool {
-        matches!(self, Self::Spool(SpoolError::Lock(LockError::Held { .. })))
+        matches!(self, Self::Spool(SpoolError::Lock(JobLockError::Held { .. })))
     }
 
     /// For failures of the system that the user did not cause.

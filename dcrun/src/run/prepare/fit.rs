@@ -1,24 +1,24 @@
 //! Whether a job fits on this machine: its cores, its memory, the CPUs given by number. Checked before
 //! anything is made, and again at a resume, perhaps on another machine.
 
-use dc_host::devices::Inventory;
+use dc_host::devices::DeviceInventory;
 use dc_model::job::JobRecord;
-use dc_model::wire::{Enforced, Host};
-use dc_model::{Bind, Counts, CpuSet, Rank, Subtask, SubtaskId, resources, size};
+use dc_model::wire::{EnforcedLimits, StarterHost};
+use dc_model::{CpuBind, CpuSet, GresCounts, Rank, Subtask, SubtaskId, resources, size};
 use dcsched_core::job::JobSpec;
-use dcsched_core::seats::{Misfit, check};
+use dcsched_core::seats::{UnplaceableReason, check_job_fits};
 use thiserror::Error;
 
 /// Why a job does not fit on this machine.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum FitError {
+pub enum MachineFitError {
     /// A subtask needs more cores than are allowed.
     #[error(
         "subtask {subtask} needs {wanted} {what}, but this process may use {allowed}; ask for fewer with -c"
     )]
     Cores { subtask: String, wanted: u32, what: &'static str, allowed: u32 },
     /// A subtask needs more memory than the host has.
-    #[error("subtask {subtask} needs {} of memory, and {host} has {}; ask for less with --mem", size::shown(*wanted), size::shown(*node >> 20 << 20))]
+    #[error("subtask {subtask} needs {} of memory, and {host} has {}; ask for less with --mem", size::format_size(*wanted), size::format_size(*node >> 20 << 20))]
     Memory {
         subtask: String,
         /// Requested memory, in bytes.
@@ -28,7 +28,7 @@ pub enum FitError {
         node: u64,
     },
     #[error("{what} {wanted}, and this process may use {found}; see GPUS in dc-placement(7)")]
-    Resources { what: String, wanted: Counts, found: Counts },
+    Resources { what: String, wanted: GresCounts, found: GresCounts },
     #[error("{name}={}: wanted {wanted}", given.escape_debug())]
     Variable { name: &'static str, given: String, wanted: &'static str },
     /// `--bind` names a CPU that is not allowed.
@@ -54,8 +54,8 @@ pub enum FitError {
 
 /// Whether the job has needs that were not checked when its subtasks were made.
 #[must_use]
-pub fn is_asked_for(record: &JobRecord) -> bool {
-    matches!(record.options.bind, Some(Bind::Fixed(_))) || needs_memory(record)
+pub fn needs_fit_check(record: &JobRecord) -> bool {
+    matches!(record.options.bind, Some(CpuBind::Fixed(_))) || needs_memory(record)
 }
 
 fn needs_memory(record: &JobRecord) -> bool {
@@ -65,21 +65,25 @@ fn needs_memory(record: &JobRecord) -> bool {
 /// dcrun's own memory limit, for all ranks; `None` for another machine, or if no subtask gives its memory.
 #[must_use]
 pub fn memory_max_bytes(record: &JobRecord, is_here: bool) -> Option<u64> {
-    let least =
-        || dc_host::memory_limit::own_bytes().into_iter().chain(crate::run::slurm::memory_bytes()).min();
+    let least = || {
+        dc_host::memory_limit::own_memory_limit_bytes()
+            .into_iter()
+            .chain(crate::run::slurm::memory_bytes())
+            .min()
+    };
     (is_here && needs_memory(record)).then(least).flatten()
 }
 
-fn variable<T: Default>(
+fn parse_env_var<T: Default>(
     name: &'static str,
     wanted: &'static str,
     parse: impl Fn(&str) -> Option<T>,
-) -> Result<T, FitError> {
+) -> Result<T, MachineFitError> {
     let given = std::env::var_os(name).unwrap_or_default().to_string_lossy().into_owned();
     if given.is_empty() {
         Ok(T::default())
     } else {
-        parse(&given).ok_or(FitError::Variable { name, given, wanted })
+        parse(&given).ok_or(MachineFitError::Variable { name, given, wanted })
     }
 }
 
@@ -87,45 +91,57 @@ fn variable<T: Default>(
 ///
 /// # Errors
 /// If the machine has too few of them.
-pub fn inventory(record: &JobRecord) -> Result<Inventory, FitError> {
+pub fn check_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFitError> {
     let (options, wanted) = (&record.options, &record.options.resources);
-    let of_word = |given: &str| Enforced::WORDS.iter().find(|(word, _)| *word == given).map(|(_, it)| *it);
-    let mut enforced = variable("DC_ENFORCE", "all, cores, memory or none", of_word)?;
-    enforced.memory |= options.failure.growth.of_memory();
-    let Inventory { devices, host } = match wanted.is_empty() {
-        true => Inventory::default(),
-        false => dc_host::devices::find(&variable("DC_RESOURCES", resources::FORM, Counts::parse)?),
+    let of_word =
+        |given: &str| EnforcedLimits::KEYWORDS.iter().find(|(word, _)| *word == given).map(|(_, it)| *it);
+    let mut enforced = parse_env_var("DC_ENFORCE", "all, cores, memory or none", of_word)?;
+    enforced.memory |= options.failure.growth.grows_memory();
+    let DeviceInventory { devices, host } = match wanted.is_empty() {
+        true => DeviceInventory::default(),
+        false => dc_host::devices::discover_devices(&parse_env_var(
+            "DC_RESOURCES",
+            resources::GRES_SYNTAX,
+            GresCounts::parse,
+        )?),
     };
     let ranks = if options.mpi.is_some() { options.ranks_min.unwrap_or(options.ranks) } else { 1 };
     if wanted.times_in(&devices) < ranks {
         let what =
             if ranks > 1 { format!("each of {ranks} MPI ranks needs") } else { "a rank needs".to_owned() };
-        return Err(FitError::Resources { what, wanted: wanted.clone(), found: Counts::of(&devices) });
+        return Err(MachineFitError::Resources {
+            what,
+            wanted: wanted.clone(),
+            found: GresCounts::from_devices(&devices),
+        });
     }
-    Ok(Inventory { devices, host: Host { enforced, ..host } })
+    Ok(DeviceInventory { devices, host: StarterHost { enforced, ..host } })
 }
 
 /// Sets the core's memory limit, and checks all needs against the idle machine.
 ///
 /// # Errors
 /// If a need can never be met.
-pub fn fit(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), FitError> {
+pub fn check_fit(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), MachineFitError> {
     spec.memory_max_bytes = memory_max_bytes(record, is_here);
-    let shown =
-        |id: SubtaskId| record.subtasks.get(id).map_or_else(|| id.to_string(), |s: &Subtask| s.shown(id));
-    check(spec).map_err(|misfit| match misfit {
-        Misfit::Cores { subtask, wanted, allowed } => {
-            let what = if *spec.bind() == Bind::Thread { "hardware threads" } else { "cores" };
-            FitError::Cores { subtask: shown(subtask), wanted, what, allowed }
+    let shown = |id: SubtaskId| {
+        record.subtasks.get(id).map_or_else(|| id.to_string(), |s: &Subtask| s.display_name(id))
+    };
+    check_job_fits(spec).map_err(|problem| match problem {
+        UnplaceableReason::Cores { subtask, wanted, allowed } => {
+            let what = if *spec.bind() == CpuBind::Thread { "hardware threads" } else { "cores" };
+            MachineFitError::Cores { subtask: shown(subtask), wanted, what, allowed }
         }
-        Misfit::Memory { subtask, wanted, node } => {
+        UnplaceableReason::Memory { subtask, wanted, node } => {
             let host = spec.topology.host.escape_debug().to_string();
-            FitError::Memory { subtask: shown(subtask), wanted, host, node }
+            MachineFitError::Memory { subtask: shown(subtask), wanted, host, node }
         }
-        Misfit::Cpu { entry, cpu, allowed } => FitError::Cpu { entry, cpu, allowed },
-        Misfit::Overlap { first, second, cpus } => FitError::Overlap { first, second, cpus },
-        Misfit::Entry { rank, cpus, subtask, wanted } => {
-            FitError::Entry { rank, cpus, subtask: shown(subtask), wanted }
+        UnplaceableReason::Cpu { entry, cpu, allowed } => MachineFitError::Cpu { entry, cpu, allowed },
+        UnplaceableReason::Overlap { first, second, cpus } => {
+            MachineFitError::Overlap { first, second, cpus }
+        }
+        UnplaceableReason::CpuMapEntry { rank, cpus, subtask, wanted } => {
+            MachineFitError::Entry { rank, cpus, subtask: shown(subtask), wanted }
         }
     })
 }

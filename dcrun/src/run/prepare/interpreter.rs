@@ -6,12 +6,12 @@ use std::io::Read;
 use std::path::Path;
 
 /// How much of the `#!` line Linux reads.
-const LINE_BYTES_MAX: u64 = 256;
+const SHEBANG_BYTES_MAX: u64 = 256;
 
 /// The interpreter that is not found because its name ends with a carriage return.
-pub fn with_carriage_return(script: &Path) -> Option<String> {
+pub fn find_crlf_interpreter(script: &Path) -> Option<String> {
     let mut head = Vec::new();
-    File::open(script).ok()?.take(LINE_BYTES_MAX).read_to_end(&mut head).ok()?;
+    File::open(script).ok()?.take(SHEBANG_BYTES_MAX).read_to_end(&mut head).ok()?;
     let line = head.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
     let line = std::str::from_utf8(line).ok()?;
     let mut words = line.split([' ', '\t']).filter(|word| !word.is_empty());
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_name_with_a_carriage_return_is_told() {
+    fn only_interpreter_with_carriage_return_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let script = dir.path().join("k");
         for (text, wanted) in [
@@ -40,8 +40,8 @@ mod tests {
             ("", None),
         ] {
             std::fs::write(&script, text).unwrap();
-            assert_eq!(with_carriage_return(&script).as_deref(), wanted, "{text:?}");
+            assert_eq!(find_crlf_interpreter(&script).as_deref(), wanted, "{text:?}");
         }
-        assert_eq!(with_carriage_return(dir.path()), None);
+        assert_eq!(find_crlf_interpreter(dir.path()), None);
     }
 }

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// Where programs are looked for when PATH is not set.
-const PATH_DEFAULT: &str = "/usr/local/bin:/usr/bin:/bin";
+const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// Why a kernel cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum KernelError {
+pub enum KernelLookupError {
     /// A name that no directory of PATH has.
     #[error("{name}: not found in PATH; give its path, such as ./{name}")]
     NotInPath {
@@ -40,7 +40,7 @@ pub enum KernelError {
     #[error(
         "{path}: its lines end with a carriage return, as on Windows, so that {interpreter} is not found; fix it with sed -i 's/\\r$//' {path}"
     )]
-    LineEnds {
+    WindowsLineEndings {
         /// The path, escaped.
         path: String,
         /// The script's interpreter, escaped.
@@ -63,11 +63,11 @@ pub enum KernelError {
     },
 }
 
-impl KernelError {
+impl KernelLookupError {
     #[must_use]
     pub fn status(&self) -> u8 {
         match self {
-            Self::NotInPath { .. } | Self::NoFile { .. } | Self::LineEnds { .. } => exit::NOT_FOUND,
+            Self::NotInPath { .. } | Self::NoFile { .. } | Self::WindowsLineEndings { .. } => exit::NOT_FOUND,
             Self::Descriptor { .. } => exit::DC_ERROR,
             _ => exit::CANNOT_EXECUTE,
         }
@@ -75,46 +75,48 @@ impl KernelError {
 }
 
 /// The kernel's file, absolute. A relative path counts from `cwd`, which is dcrun's own and not the ranks'.
-pub fn find(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, KernelError> {
+pub fn find(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, KernelLookupError> {
     if name.as_bytes().contains(&b'/') {
         let file = cwd.join(name);
-        return check(&file, name).map(|()| file);
+        return check_executable(&file, name).map(|()| file);
     }
-    let path = path.map_or_else(|| OsString::from(PATH_DEFAULT), OsStr::to_owned);
+    let path = path.map_or_else(|| OsString::from(DEFAULT_PATH), OsStr::to_owned);
     let mut denied = None;
     for directory in std::env::split_paths(&path) {
         let file = cwd.join(directory).join(name);
-        match check(&file, file.as_os_str()) {
+        match check_executable(&file, file.as_os_str()) {
             Ok(()) if !name.is_empty() => return Ok(file),
             // Like a shell, skip directories that may not be searched.
-            Err(error @ KernelError::Denied { .. }) if file.exists() => denied = denied.or(Some(error)),
-            Err(error @ KernelError::LineEnds { .. }) => return Err(error),
+            Err(error @ KernelLookupError::Denied { .. }) if file.exists() => denied = denied.or(Some(error)),
+            Err(error @ KernelLookupError::WindowsLineEndings { .. }) => return Err(error),
             _ => {}
         }
     }
-    Err(denied.unwrap_or_else(|| KernelError::NotInPath { name: shown(name) }))
+    Err(denied.unwrap_or_else(|| KernelLookupError::NotInPath { name: escaped(name) }))
 }
 
 /// Checks that `file` can be executed. `named` is the name to show in errors.
-fn check(file: &Path, named: &OsStr) -> Result<(), KernelError> {
-    let path = shown(named);
+fn check_executable(file: &Path, named: &OsStr) -> Result<(), KernelLookupError> {
+    let path = escaped(named);
     let meta = match std::fs::metadata(file) {
         Ok(meta) => meta,
         Err(e) => {
             use std::io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
             return Err(match e.kind() {
-                NotFound | NotADirectory => KernelError::NoFile { path },
-                PermissionDenied => KernelError::Denied { path },
-                _ => KernelError::Other { path, why: e.to_string() },
+                NotFound | NotADirectory => KernelLookupError::NoFile { path },
+                PermissionDenied => KernelLookupError::Denied { path },
+                _ => KernelLookupError::Other { path, why: e.to_string() },
             });
         }
     };
     if !meta.is_file() {
-        return Err(KernelError::NoProgram { path });
+        return Err(KernelLookupError::NoProgram { path });
     }
-    access(file, AccessFlags::X_OK).map_err(|_| KernelError::Denied { path: path.clone() })?;
-    match interpreter::with_carriage_return(file) {
-        Some(interpreter) => Err(KernelError::LineEnds { path, interpreter: shown(interpreter.as_ref()) }),
+    access(file, AccessFlags::X_OK).map_err(|_| KernelLookupError::Denied { path: path.clone() })?;
+    match interpreter::find_crlf_interpreter(file) {
+        Some(interpreter) => {
+            Err(KernelLookupError::WindowsLineEndings { path, interpreter: escaped(interpreter.as_ref()) })
+        }
         None => Ok(()),
     }
 }
@@ -123,14 +125,14 @@ fn check(file: &Path, named: &OsStr) -> Result<(), KernelError> {
 ///
 /// # Errors
 /// If an argument names a descriptor that is open only in dcrun.
-pub fn check_arguments(arguments: &[OsString]) -> Result<(), KernelError> {
-    match descriptors::find(arguments) {
-        Some(argument) => Err(KernelError::Descriptor { argument: shown(argument) }),
+pub fn check_arguments(arguments: &[OsString]) -> Result<(), KernelLookupError> {
+    match descriptors::find_descriptor_argument(arguments) {
+        Some(argument) => Err(KernelLookupError::Descriptor { argument: escaped(argument) }),
         None => Ok(()),
     }
 }
 
-fn shown(text: &OsStr) -> String {
+fn escaped(text: &OsStr) -> String {
     text.to_string_lossy().escape_debug().to_string()
 }
 
@@ -139,20 +141,20 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    fn put(path: &Path, mode: u32) {
+    fn write_script(path: &Path, mode: u32) {
         std::fs::write(path, "#!/bin/sh\n").unwrap();
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
     }
 
     #[test]
-    fn names_are_looked_for_and_paths_are_taken() {
+    fn kernel_lookup_follows_shell_rules() {
         let dir = tempfile::tempdir().unwrap();
         let cwd = dir.path();
         for sub in ["a", "b"] {
             std::fs::create_dir(cwd.join(sub)).unwrap();
         }
-        put(&cwd.join("a/k"), 0o644);
-        put(&cwd.join("b/k"), 0o755);
+        write_script(&cwd.join("a/k"), 0o644);
+        write_script(&cwd.join("b/k"), 0o755);
         let find = |name: &str, path: &str| find(OsStr::new(name), Some(OsStr::new(path)), cwd);
         assert_eq!(find("k", "a:b"), Ok(cwd.join("b/k")), "relative PATH, the executable one");
         assert_eq!(find("./b/k", "").map(|p| p.ends_with("b/k")), Ok(true));
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_cannot_speak_to_the_terminal() {
+    fn kernel_errors_escape_control_characters() {
         let error = find(OsStr::new("\x1b[2Jx"), Some(OsStr::new("")), Path::new("/")).unwrap_err();
         assert!(!error.to_string().contains('\x1b'));
     }

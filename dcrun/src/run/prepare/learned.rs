@@ -5,33 +5,35 @@ mod apply;
 mod keep;
 mod times;
 
-pub use apply::apply;
-pub use keep::{Kept, Learnable, Saving, check_target, save_known};
+pub use apply::apply_learned_times;
+pub use keep::{
+    LearnedSplitOptions, LearnedSplitSaving, TimingSaveOutcome, check_save_cost_target, write_stored_cost,
+};
 
-use super::Surroundings;
+use super::ProcessEnv;
 use super::place_of_files::state_directory;
 use dc_domain::Domain;
 use dc_model::job::{ContentHash, JobRecord};
 use dc_model::{CostSums, Topology};
-use dc_spool::cost::{CostDir, CostError, CostKey, KernelCost};
-use dc_sys::hash::short;
+use dc_spool::cost::{CostDir, CostKey, CostStoreError, KernelCost};
+use dc_sys::hash::hash64;
 use dcsched_core::cost::{CostModel, makespan};
 use std::time::{SystemTime, UNIX_EPOCH};
-use times::Times;
+use times::SubtaskTimesFile;
 
 /// Runs whose ranks ran for less than this in total are not learned from: they measure mostly overhead, and
 /// should not wait for a file.
-const TAUGHT_NS_MIN: u64 = 100_000_000;
+const LEARNED_RUN_NS_MIN: u64 = 100_000_000;
 /// Earlier knowledge counts as at most this many observations, so that the run's own soon outweigh it.
-const KNOWN_OBSERVATIONS_MAX: u64 = 16;
+const PRIOR_OBSERVATIONS_MAX: u64 = 16;
 /// A larger domain is not copied for the end of the run, but read again.
 const COPIED_CELLS_MAX: u64 = 1 << 24;
 /// Directory of the cost files, beside those of jobs.
-const COST: &str = "cost";
+const COST_DIR_NAME: &str = "cost";
 
 /// Which earlier runs a prediction is based on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Source {
+pub enum PredictionSource {
     /// The same kernel, on this node, with these arguments.
     Same,
     /// The same kernel, on this node, with other arguments.
@@ -40,9 +42,9 @@ pub enum Source {
     OtherNode,
 }
 
-impl Source {
+impl PredictionSource {
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn json_name(self) -> &'static str {
         match self {
             Self::Same => "same",
             Self::OtherArguments => "other_arguments",
@@ -53,10 +55,10 @@ impl Source {
 
 /// A kernel's timings from earlier runs.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Known {
+pub struct KernelTimings {
     pub model: CostModel,
     /// Which earlier runs the timings come from.
-    pub source: Source,
+    pub source: PredictionSource,
     pub observations: u64,
     /// Time of the latest observed run, in seconds since 1970.
     pub last_s: u64,
@@ -68,7 +70,7 @@ pub struct Known {
 
 /// Loads a kernel's timings from earlier runs, and stores new ones.
 #[derive(Debug)]
-pub struct Learning {
+pub struct KernelTimingStore {
     dir: Option<CostDir>,
     /// Hash of the kernel and of the program that it runs.
     kernel: ContentHash,
@@ -76,22 +78,22 @@ pub struct Learning {
     shape: String,
     arguments: u64,
     /// Timings from earlier runs; `None` for a new kernel.
-    pub known: Option<Known>,
+    pub timings: Option<KernelTimings>,
     /// Why the stored times cannot be used.
-    pub trouble: Option<CostError>,
-    times: Option<Times>,
+    pub error: Option<CostStoreError>,
+    times: Option<SubtaskTimesFile>,
     domain: Option<Domain>,
     /// How the job could be cut by its times, and how many of its blocks run at a time.
-    pub learnable: Option<(Learnable, u32)>,
+    pub learnable: Option<(LearnedSplitOptions, u32)>,
 }
 
-impl Learning {
+impl KernelTimingStore {
     /// Loads the stored timings of a job's kernel.
     #[must_use]
-    pub fn look(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &Surroundings) -> Self {
-        let dir = directory(at);
+    pub fn load(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &ProcessEnv) -> Self {
+        let dir = cost_directory(at);
         let kernel = kernel(record);
-        let unit = Unit::of(record);
+        let unit = CostUnit::from_record(record);
         let (shape, old) = (shape(topology), arguments(record));
         let arguments = unit.key(old);
         let read = |kernel| dir.as_ref().map_or(Ok(None), |dir| dir.read(kernel));
@@ -100,51 +102,61 @@ impl Learning {
             Err(error) => (None, Some(error)),
         };
         // The node is identified only if times are stored: otherwise the job starts sooner.
-        let known = found.and_then(|cost| {
+        let timings = found.and_then(|cost| {
             let node = node(&shape);
-            choose(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
+            closest_timings(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
         });
-        let times = Times::of(record, at);
+        let times = SubtaskTimesFile::for_job(record, at);
         let copy = domain
-            .filter(|it| times::grid(record).is_some() && it.block().area() <= COPIED_CELLS_MAX)
+            .filter(|it| times::grid(record).is_some() && it.full_block().area() <= COPIED_CELLS_MAX)
             .cloned();
-        let mut learning =
-            Self { dir, kernel, shape, arguments, known, trouble, times, domain: copy, learnable: None };
-        if times::are_distinct(record) {
-            learning.recall_times(record, domain);
+        let mut learning = Self {
+            dir,
+            kernel,
+            shape,
+            arguments,
+            timings,
+            error: trouble,
+            times,
+            domain: copy,
+            learnable: None,
+        };
+        if times::has_distinct_subtasks(record) {
+            learning.load_subtask_times(record, domain);
         }
         learning
     }
 
     /// Prefers the times of single subtasks, unless they come from runs that are less like this one.
-    fn recall_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
-        let found = match self.times.as_ref().map(Times::read) {
+    fn load_subtask_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
+        let found = match self.times.as_ref().map(SubtaskTimesFile::read) {
             Some(Ok(found)) => found,
-            Some(Err(error)) if self.known.is_none() => return self.trouble = Some(error),
+            Some(Err(error)) if self.timings.is_none() => return self.error = Some(error),
             _ => return,
         };
         let Some(subtask_ns) = times::predict(&found, record, domain) else { return };
-        let source = match (found.node == node(&self.shape), found.arguments == self.arguments) {
-            (true, true) => Source::Same,
-            (true, false) => Source::OtherArguments,
-            (false, _) => Source::OtherNode,
+        let source = match (found.node_key == node(&self.shape), found.arguments_key == self.arguments) {
+            (true, true) => PredictionSource::Same,
+            (true, false) => PredictionSource::OtherArguments,
+            (false, _) => PredictionSource::OtherNode,
         };
-        if self.known.as_ref().is_none_or(|known| source <= known.source) {
-            let model = self.known.take().filter(|known| known.source == source).map(|known| known.model);
+        if self.timings.as_ref().is_none_or(|timings| source <= timings.source) {
+            let model =
+                self.timings.take().filter(|timings| timings.source == source).map(|timings| timings.model);
             let (model, observations) =
                 (model.unwrap_or_default(), found.runs.iter().map(|run| run.len() as u64).sum());
-            let (last_s, extra_ns) = (found.last_s, found.extra_ns);
-            self.known = Some(Known { model, source, observations, last_s, subtask_ns, extra_ns });
+            let (last_s, extra_ns) = (found.last_run_end_s, found.extra_ns);
+            self.timings = Some(KernelTimings { model, source, observations, last_s, subtask_ns, extra_ns });
         }
     }
 
     /// The cost model to start with. Uses only timings of the same kernel, node and arguments.
     #[must_use]
-    pub fn seed(&self) -> CostModel {
-        match &self.known {
-            Some(Known { model, source: Source::Same, .. }) => {
+    pub fn initial_cost_model(&self) -> CostModel {
+        match &self.timings {
+            Some(KernelTimings { model, source: PredictionSource::Same, .. }) => {
                 let mut model = model.clone();
-                model.weigh_at_most(KNOWN_OBSERVATIONS_MAX);
+                model.limit_weight(PRIOR_OBSERVATIONS_MAX);
                 model
             }
             _ => CostModel::default(),
@@ -155,19 +167,20 @@ impl Learning {
     ///
     /// # Errors
     /// If the timings cannot be written. Nothing depends on them.
-    pub fn keep(&self, taught: &CostModel, ran_ns: u64) -> Result<(), CostError> {
-        let Some(dir) = self.dir.as_ref().filter(|_| taught.observations() > 0 && ran_ns >= TAUGHT_NS_MIN)
+    pub fn save_cost_model(&self, measured: &CostModel, ran_ns: u64) -> Result<(), CostStoreError> {
+        let Some(dir) =
+            self.dir.as_ref().filter(|_| measured.observations() > 0 && ran_ns >= LEARNED_RUN_NS_MIN)
         else {
             return Ok(());
         };
         let key = CostKey { node: node(&self.shape), arguments: self.arguments };
-        dir.add(self.kernel, key, taught.sums(), now_s())
+        dir.add(self.kernel, key, measured.sums(), now_s())
     }
 }
 
-fn directory(at: &Surroundings) -> Option<CostDir> {
+fn cost_directory(at: &ProcessEnv) -> Option<CostDir> {
     state_directory(|name| at.var(name).map(std::ffi::OsStr::to_owned))
-        .map(|state| CostDir::new(state.join(COST)))
+        .map(|state| CostDir::new(state.join(COST_DIR_NAME)))
 }
 
 fn now_s() -> u64 {
@@ -175,34 +188,34 @@ fn now_s() -> u64 {
 }
 
 /// The makespan when the longest subtasks start first.
-fn longest_first_ns(times_ns: &[u64], slots: u32) -> u64 {
+fn longest_first_makespan_ns(times_ns: &[u64], slots: u32) -> u64 {
     let mut sorted = times_ns.to_vec();
     sorted.sort_unstable_by(|a, b| b.cmp(a));
     u64::try_from(makespan(sorted, slots)).unwrap_or(u64::MAX)
 }
 
 /// Whether a change saves at least a twentieth of the time, and a tenth of a second.
-fn is_worth(before_ns: u64, after_ns: u64) -> bool {
+fn is_significant_saving(before_ns: u64, after_ns: u64) -> bool {
     before_ns.saturating_sub(after_ns) >= (before_ns / 20).max(100_000_000)
 }
 
 /// The unit of a subtask's cost: times for one unit say nothing about the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Unit {
+enum CostUnit {
     /// Subtasks of equal cost, 1 each.
     Subtasks,
     /// Cells, of a domain or a list.
     Cells,
 }
 
-impl Unit {
-    fn of(record: &JobRecord) -> Self {
+impl CostUnit {
+    fn from_record(record: &JobRecord) -> Self {
         let is_plain = record.domain.is_none() && record.subtasks.iter().all(|subtask| subtask.cells == 1);
         if is_plain { Self::Subtasks } else { Self::Cells }
     }
 
     /// Infers the unit from stored sums: if every subtask cost 1, they were equal subtasks.
-    fn of_sums(sums: &CostSums) -> Self {
+    fn from_sums(sums: &CostSums) -> Self {
         let weight = u128::from(sums.weight);
         if sums.shift == 0 && sums.x == weight && sums.xx == weight { Self::Subtasks } else { Self::Cells }
     }
@@ -210,29 +223,29 @@ impl Unit {
     /// Combines the hash of the arguments with this unit.
     fn key(self, arguments: u64) -> u64 {
         match self {
-            Self::Subtasks => short(&[&arguments.to_le_bytes()[..], b"subtasks"].concat()),
-            Self::Cells => short(&[&arguments.to_le_bytes()[..], b"cells"].concat()),
+            Self::Subtasks => hash64(&[&arguments.to_le_bytes()[..], b"subtasks"].concat()),
+            Self::Cells => hash64(&[&arguments.to_le_bytes()[..], b"cells"].concat()),
         }
     }
 }
 
 /// The closest match: one of `keys` (of this node), else all other arguments, else all other nodes.
-fn choose(cost: &KernelCost, unit: Unit, keys: &[CostKey]) -> Option<Known> {
-    let sources: [(Source, &dyn Fn(CostKey) -> bool); 3] = [
-        (Source::Same, &|other| keys.contains(&other)),
-        (Source::OtherArguments, &|other| keys.iter().any(|key| other.node == key.node)),
-        (Source::OtherNode, &|_| true),
+fn closest_timings(cost: &KernelCost, unit: CostUnit, keys: &[CostKey]) -> Option<KernelTimings> {
+    let sources: [(PredictionSource, &dyn Fn(CostKey) -> bool); 3] = [
+        (PredictionSource::Same, &|other| keys.contains(&other)),
+        (PredictionSource::OtherArguments, &|other| keys.iter().any(|key| other.node == key.node)),
+        (PredictionSource::OtherNode, &|_| true),
     ];
     sources.into_iter().find_map(|(source, is_meant)| {
         let mut model = CostModel::default();
         let mut last_s = 0;
-        let of_unit = cost.entries.iter().filter(|entry| Unit::of_sums(&entry.sums) == unit);
+        let of_unit = cost.entries.iter().filter(|entry| CostUnit::from_sums(&entry.sums) == unit);
         for entry in of_unit.filter(|entry| is_meant(entry.key)) {
             model.add(&CostModel::from(entry.sums));
             last_s = last_s.max(entry.last_s);
         }
         let observations = model.observations();
-        (observations > 0).then_some(Known {
+        (observations > 0).then_some(KernelTimings {
             model,
             source,
             observations,
@@ -246,7 +259,7 @@ fn choose(cost: &KernelCost, unit: Unit, keys: &[CostKey]) -> Option<Known> {
 /// Identifies a node by what determines its speed. A name alone says little where containers get a new one
 /// each time, and a processor alone little where two nodes share a home.
 fn node(shape: &str) -> u64 {
-    short(format!("{shape}\n{}", processor()).as_bytes())
+    hash64(format!("{shape}\n{}", processor_id()).as_bytes())
 }
 
 fn shape(topology: &Topology) -> String {
@@ -277,12 +290,12 @@ fn arguments(record: &JobRecord) -> u64 {
         bytes.push(0);
     }
     bytes.extend_from_slice(&record.options.cores.to_le_bytes());
-    short(&bytes)
+    hash64(&bytes)
 }
 
 /// Identifies the processor by the short sysfs file with its family, model and features; empty without one. Reading
 /// /proc/cpuinfo takes milliseconds on large machines.
-fn processor() -> String {
+fn processor_id() -> String {
     let paths =
         ["/sys/devices/system/cpu/modalias", "/sys/devices/system/cpu/cpu0/regs/identification/midr_el1"];
     paths.iter().filter_map(|path| std::fs::read_to_string(path).ok()).collect()
@@ -292,44 +305,53 @@ fn processor() -> String {
 mod tests {
     use super::*;
 
-    fn taught(ns: u64) -> dc_model::CostSums {
+    fn measured(ns: u64) -> dc_model::CostSums {
         let mut model = CostModel::default();
         model.observe(10, ns);
         model.sums()
     }
 
     #[test]
-    fn the_nearest_is_taken() {
+    fn closest_matching_timings_are_chosen() {
         let key = |node, arguments| CostKey { node, arguments };
         let mut cost = KernelCost::new(ContentHash(1));
-        let choose = |cost: &KernelCost, key| choose(cost, Unit::Cells, &[key]);
+        let choose = |cost: &KernelCost, key| closest_timings(cost, CostUnit::Cells, &[key]);
         assert_eq!(choose(&cost, key(1, 1)), None);
-        cost.add(key(2, 1), taught(100), 5);
-        let known = |cost: &KernelCost, key| choose(cost, key).unwrap();
-        assert_eq!(known(&cost, key(1, 1)).source, Source::OtherNode);
-        cost.add(key(1, 2), taught(200), 6);
-        cost.add(key(1, 3), taught(400), 7);
-        let other = known(&cost, key(1, 1));
-        assert_eq!((other.source, other.observations, other.last_s), (Source::OtherArguments, 2, 7));
+        cost.add(key(2, 1), measured(100), 5);
+        let timings = |cost: &KernelCost, key| choose(cost, key).unwrap();
+        assert_eq!(timings(&cost, key(1, 1)).source, PredictionSource::OtherNode);
+        cost.add(key(1, 2), measured(200), 6);
+        cost.add(key(1, 3), measured(400), 7);
+        let other = timings(&cost, key(1, 1));
+        assert_eq!(
+            (other.source, other.observations, other.last_s),
+            (PredictionSource::OtherArguments, 2, 7)
+        );
         assert_eq!(other.model.predict_ns(10), Some(300));
-        cost.add(key(1, 1), taught(800), 4);
-        let same = known(&cost, key(1, 1));
-        assert_eq!((same.source, same.model.predict_ns(10)), (Source::Same, Some(800)));
+        cost.add(key(1, 1), measured(800), 4);
+        let same = timings(&cost, key(1, 1));
+        assert_eq!((same.source, same.model.predict_ns(10)), (PredictionSource::Same, Some(800)));
     }
 
     #[test]
-    fn times_of_equal_subtasks_say_nothing_of_cells() {
+    fn per_subtask_timings_are_not_used_for_cells() {
         let key = |arguments| CostKey { node: 1, arguments };
         let mut cost = KernelCost::new(ContentHash(1));
         let mut model = CostModel::default();
         model.observe(1, 1_000_000_000);
         model.observe(1, 3_000_000_000);
         cost.add(key(1), model.sums(), 5);
-        assert_eq!(choose(&cost, Unit::Cells, &[key(1)]), None);
-        let known = choose(&cost, Unit::Subtasks, &[key(7), key(1)]).unwrap();
-        assert_eq!((known.source, known.model.predict_ns(1)), (Source::Same, Some(2_000_000_000)));
-        cost.add(key(2), taught(500), 6);
-        assert_eq!(choose(&cost, Unit::Cells, &[key(1)]).unwrap().model.predict_ns(10), Some(500));
-        assert_ne!(Unit::Cells.key(1), Unit::Subtasks.key(1));
+        assert_eq!(closest_timings(&cost, CostUnit::Cells, &[key(1)]), None);
+        let timings = closest_timings(&cost, CostUnit::Subtasks, &[key(7), key(1)]).unwrap();
+        assert_eq!(
+            (timings.source, timings.model.predict_ns(1)),
+            (PredictionSource::Same, Some(2_000_000_000))
+        );
+        cost.add(key(2), measured(500), 6);
+        assert_eq!(
+            closest_timings(&cost, CostUnit::Cells, &[key(1)]).unwrap().model.predict_ns(10),
+            Some(500)
+        );
+        assert_ne!(CostUnit::Cells.key(1), CostUnit::Subtasks.key(1));
     }
 }

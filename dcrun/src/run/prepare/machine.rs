@@ -1,11 +1,11 @@
 //! Work that is started early, in parallel with everything else: asking hwloc for the topology takes a
 //! millisecond, and so does starting the starter.
 
-use super::SetupError;
-use crate::run::backend::local::starter::{Link, Program};
-use dc_host::topology::{self, Cache, Found, Source, TopologyError};
+use super::JobSetupError;
+use crate::run::backend::local::starter::{StarterConnection, StarterExecutable};
+use dc_host::topology::{self, DiscoveredTopology, TopologyCache, TopologyError, TopologySource};
 use dc_model::{JobUuid, Topology};
-use dc_spool::progress::Slots;
+use dc_spool::progress::ProgressSlots;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -13,24 +13,27 @@ use std::thread::JoinHandle;
 
 /// The result of work that runs in its own thread.
 #[derive(Debug)]
-enum Pending<T, E> {
-    Coming(JoinHandle<Result<T, E>>),
-    Here(T),
+enum BackgroundResult<T, E> {
+    Running(JoinHandle<Result<T, E>>),
+    Ready(T),
     /// The work failed and that was reported, or its result was taken.
     Gone,
 }
 
-impl<T: Send + 'static, E: Send + 'static> Pending<T, E> {
-    fn start(name: &str, make: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<Self, SetupError> {
+impl<T: Send + 'static, E: Send + 'static> BackgroundResult<T, E> {
+    fn start(
+        name: &str,
+        make: impl FnOnce() -> Result<T, E> + Send + 'static,
+    ) -> Result<Self, JobSetupError> {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn(make);
-        Ok(Self::Coming(thread.map_err(SetupError::system("start a thread"))?))
+        Ok(Self::Running(thread.map_err(JobSetupError::system("start a thread"))?))
     }
 
     fn wait(&mut self) -> Result<(), E> {
         match std::mem::replace(self, Self::Gone) {
-            Self::Coming(thread) => {
-                if let Ok(made) = thread.join() {
-                    *self = Self::Here(made?);
+            Self::Running(thread) => {
+                if let Ok(built) = thread.join() {
+                    *self = Self::Ready(built?);
                 }
             }
             other => *self = other,
@@ -42,94 +45,100 @@ impl<T: Send + 'static, E: Send + 'static> Pending<T, E> {
 /// The topology and, where nothing can go wrong before it is needed, the starter: prepared while the command
 /// line is read and the job's directory is made.
 #[derive(Debug)]
-pub struct Machine {
-    source: Source,
-    found: Pending<Found, TopologyError>,
-    crew: Pending<Crew, SetupError>,
+pub struct LocalMachine {
+    source: TopologySource,
+    discovery: BackgroundResult<DiscoveredTopology, TopologyError>,
+    starter: BackgroundResult<PrelaunchedStarter, JobSetupError>,
 }
 
-impl Machine {
+impl LocalMachine {
     /// Starts topology discovery in the background. `cache`: the cache directory.
-    pub fn ask(source: Source, cache: Option<PathBuf>) -> Result<Self, SetupError> {
-        let cache = cache.and_then(|dir| Cache::of(&source, &dir));
-        if let Some(found) = cache.as_ref().and_then(Cache::found) {
-            return Ok(Self { source, found: Pending::Here(found), crew: Pending::Gone });
+    pub fn start_discovery(source: TopologySource, cache: Option<PathBuf>) -> Result<Self, JobSetupError> {
+        let cache = cache.and_then(|dir| TopologyCache::new(&source, &dir));
+        if let Some(discovery) = cache.as_ref().and_then(TopologyCache::load) {
+            return Ok(Self {
+                source,
+                discovery: BackgroundResult::Ready(discovery),
+                starter: BackgroundResult::Gone,
+            });
         }
         let asked = source.clone();
-        let found = Pending::start("topology", move || match cache {
-            Some(cache) => cache.discover(&asked),
-            None => topology::discover(&asked),
+        let discovery = BackgroundResult::start("topology", move || match cache {
+            Some(cache) => cache.discover_and_store(&asked),
+            None => topology::discover_topology(&asked),
         })?;
-        Ok(Self { source, found, crew: Pending::Gone })
+        Ok(Self { source, discovery, starter: BackgroundResult::Gone })
     }
 
     /// Refuses to run on a machine that is only described.
-    pub fn must_be_here(&self) -> Result<(), SetupError> {
-        Ok(self.source.must_be_here()?)
+    pub fn require_real_machine(&self) -> Result<(), JobSetupError> {
+        Ok(self.source.require_local_machine()?)
     }
 
     /// Whether the machine is this one, and not a described one.
     #[must_use]
-    pub fn is_here(&self) -> bool {
-        self.source.is_here()
+    pub fn is_real_machine(&self) -> bool {
+        self.source.is_local_machine()
     }
 
-    pub fn topology(&mut self) -> Result<Topology, SetupError> {
-        Ok(self.found()?.topology.clone())
+    pub fn topology(&mut self) -> Result<Topology, JobSetupError> {
+        Ok(self.discovery()?.topology.clone())
     }
 
     /// Waits for topology discovery and returns its result.
-    pub fn found(&mut self) -> Result<&Found, SetupError> {
-        self.found.wait()?;
-        match &self.found {
-            Pending::Here(found) => Ok(found),
+    pub fn discovery(&mut self) -> Result<&DiscoveredTopology, JobSetupError> {
+        self.discovery.wait()?;
+        match &self.discovery {
+            BackgroundResult::Ready(found) => Ok(found),
             _ => Err(TopologyError::Load.into()),
         }
     }
 
     /// Starts launching a starter in the background.
-    pub fn call_crew(&mut self, ranks: u32, job: JobUuid) -> Result<(), SetupError> {
-        self.crew = Pending::start("crew", move || Crew::start(ranks, job))?;
+    pub fn prelaunch_starter(&mut self, ranks: u32, job: JobUuid) -> Result<(), JobSetupError> {
+        self.starter = BackgroundResult::start("crew", move || PrelaunchedStarter::start(ranks, job))?;
         Ok(())
     }
 
     /// Waits for the starter, or starts one now.
-    pub fn crew(&mut self, ranks: u32, job: JobUuid) -> Result<Crew, SetupError> {
-        self.crew.wait()?;
-        match std::mem::replace(&mut self.crew, Pending::Gone) {
-            Pending::Here(crew) => Ok(crew),
-            _ => Crew::start(ranks, job),
+    pub fn starter(&mut self, ranks: u32, job: JobUuid) -> Result<PrelaunchedStarter, JobSetupError> {
+        self.starter.wait()?;
+        match std::mem::replace(&mut self.starter, BackgroundResult::Gone) {
+            BackgroundResult::Ready(starter) => Ok(starter),
+            _ => PrelaunchedStarter::start(ranks, job),
         }
     }
 
     /// Ends a starter that is not needed.
-    pub fn dismiss(&mut self) {
+    pub fn discard_starter(&mut self) {
         // Other errors were reported already.
-        let _ = self.crew.wait();
-        if let Pending::Here(crew) = std::mem::replace(&mut self.crew, Pending::Gone) {
-            let _ = crew.link.bury();
+        let _ = self.starter.wait();
+        if let BackgroundResult::Ready(starter) = std::mem::replace(&mut self.starter, BackgroundResult::Gone)
+        {
+            let _ = starter.link.kill_and_reap();
         }
     }
 }
 
 /// A starter that was started early, and what it shares with dcrun.
 #[derive(Debug)]
-pub struct Crew {
+pub struct PrelaunchedStarter {
     /// The starter's executable, for spawning a replacement.
-    pub program: Program,
-    pub link: Link,
+    pub program: StarterExecutable,
+    pub link: StarterConnection,
     pub output: UnixStream,
     /// Shared memory in which ranks report their progress.
-    pub slots: Slots,
+    pub slots: ProgressSlots,
 }
 
-impl Crew {
+impl PrelaunchedStarter {
     /// Launches a starter for this many ranks.
-    pub fn start(ranks: u32, job: JobUuid) -> Result<Self, SetupError> {
-        let slots = Slots::create(ranks);
-        let slots = slots.map_err(SetupError::system("make the progress file (it counts for ulimit -f)"))?;
-        let program = Program::new(dc_starter::spawn::find_starter_or_self()?);
-        let (link, output) = Link::start(&program, slots.as_fd(), job)?;
+    pub fn start(ranks: u32, job: JobUuid) -> Result<Self, JobSetupError> {
+        let slots = ProgressSlots::create(ranks);
+        let slots =
+            slots.map_err(JobSetupError::system("make the progress file (it counts for ulimit -f)"))?;
+        let program = StarterExecutable::new(dc_starter::spawn::find_starter_or_self()?);
+        let (link, output) = StarterConnection::spawn(&program, slots.as_fd(), job)?;
         Ok(Self { program, link, output, slots })
     }
 }

@@ -1,11 +1,11 @@
 //! Checks the merge targets before anything runs, so that hours of computing end neither with a missing
 //! directory, nor with the loss of a file that the job itself needs.
 
-use super::{SetupError, program};
+use super::{JobSetupError, program};
 use crate::run::own_stream;
-use crate::run::request::{NewJob, View, Work};
-use dc_model::job::{InputFrom, JobRecord, MergeTarget, OutputTo, StreamOptions};
-use dc_sys::files::NewFile;
+use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource};
+use dc_model::job::{JobRecord, MergeTarget, OutputTarget, StdinOption, StreamOptions};
+use dc_sys::files::AtomicFile;
 use nix::unistd::{AccessFlags, access};
 use std::ffi::OsStr;
 use std::fs::FileType;
@@ -14,18 +14,18 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// A file that the job uses for something else, with a description of its role.
-type Used = (&'static str, PathBuf);
+type UsedFile = (&'static str, PathBuf);
 
 /// Checks the merge targets and returns them as stored in the job record.
 ///
 /// # Errors
 /// If a file cannot be written, or the job itself uses it.
-pub fn check(
+pub fn resolve_and_check(
     merges: &[MergeTarget],
     fill: Option<&String>,
     cwd: &Path,
-    used: &[Used],
-) -> Result<Vec<MergeTarget>, SetupError> {
+    used: &[UsedFile],
+) -> Result<Vec<MergeTarget>, JobSetupError> {
     let target = |merge: &MergeTarget| match merge.kind {
         kind if kind.is_command() => merge.clone(),
         kind => MergeTarget {
@@ -35,19 +35,19 @@ pub fn check(
         },
     };
     let targets: Vec<MergeTarget> = merges.iter().map(target).collect();
-    check_again(&targets, used)?;
+    check_resolved(&targets, used)?;
     Ok(targets)
 }
 
 /// Checks that the resolved targets are writable and replace none of the job's files.
-pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupError> {
+pub fn check_resolved(targets: &[MergeTarget], used: &[UsedFile]) -> Result<(), JobSetupError> {
     let mut used = used.to_vec();
     for target in targets.iter().filter(|target| !target.kind.is_command()) {
-        let refused = |why: String| SetupError::Target { target: target.path.clone(), why };
-        if check_one(target).map_err(refused)? {
+        let refused = |why: String| JobSetupError::Target { target: target.path.clone(), why };
+        if check_target(target).map_err(refused)? {
             continue;
         }
-        if let Some((what, _)) = used.iter().find(|(_, path)| is_same(path, &target.path)) {
+        if let Some((what, _)) = used.iter().find(|(_, path)| is_same_file(path, &target.path)) {
             return Err(refused(format!("this is {what}, and would be replaced; give another file")));
         }
         used.push(("the target of another --merge", target.path.clone()));
@@ -56,13 +56,13 @@ pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupEr
 }
 
 /// Checks one target. Returns whether it is a stream, which replaces no file.
-fn check_one(target: &MergeTarget) -> Result<bool, String> {
+fn check_target(target: &MergeTarget) -> Result<bool, String> {
     let path = &target.path;
     let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
     if kind.is_some_and(|kind| kind.is_dir()) {
         return Err("this is a directory; give a file in it".to_owned());
     }
-    let is_own = own_stream::number(path).is_some();
+    let is_own = own_stream::resolve_descriptor(path).is_some();
     if !is_own && kind.is_none_or(|kind| kind.is_file()) {
         return check_file(path).map(|()| false);
     }
@@ -88,12 +88,12 @@ fn is_stream(kind: FileType) -> bool {
 }
 
 fn check_file(path: &Path) -> Result<(), String> {
-    let real = NewFile::real_target(path).map_err(|error| error.to_string())?;
+    let real = AtomicFile::resolve_symlinks(path).map_err(|error| error.to_string())?;
     let directory = real.parent().unwrap_or(Path::new("/"));
     if !directory.is_dir() {
         return Err(match real == path {
             true => "there is no such directory; make it first".to_owned(),
-            false => format!("it leads to {}, and there is no such directory", dc_sys::files::shown(&real)),
+            false => format!("it leads to {}, and there is no such directory", dc_sys::files::escaped(&real)),
         });
     }
     access(directory, AccessFlags::W_OK | AccessFlags::X_OK)
@@ -101,11 +101,11 @@ fn check_file(path: &Path) -> Result<(), String> {
 }
 
 /// Whether two paths name the same file, or would once it exists.
-fn is_same(one: &Path, other: &Path) -> bool {
+fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| std::fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
     match (id(one), id(other)) {
         (None, None) => {
-            let real = |path: &Path| NewFile::real_target(path).ok();
+            let real = |path: &Path| AtomicFile::resolve_symlinks(path).ok();
             real(one).is_some_and(|real_one| real(other) == Some(real_one))
         }
         (one, other) => one == other,
@@ -113,49 +113,58 @@ fn is_same(one: &Path, other: &Path) -> bool {
 }
 
 /// The files that a new job uses.
-pub fn used_by(job: &NewJob, view: &View, kernel: Option<&Path>, at: &Path, ranks_at: &Path) -> Vec<Used> {
-    let mut used: Vec<Used> = kernel.map(|path| ("the job's kernel", path.to_owned())).into_iter().collect();
+pub fn files_of_new_job(
+    job: &NewJobRequest,
+    run_options: &RunOptions,
+    kernel: Option<&Path>,
+    at: &Path,
+    ranks_at: &Path,
+) -> Vec<UsedFile> {
+    let mut used: Vec<UsedFile> =
+        kernel.map(|path| ("the job's kernel", path.to_owned())).into_iter().collect();
     match &job.work {
-        Work::Domain { file, .. } => used.push(("the job's domain", at.join(file))),
-        Work::List { file, .. } | Work::Commands { file } | Work::Weights { file }
+        SubtaskSource::Domain { file, .. } => used.push(("the job's domain", at.join(file))),
+        SubtaskSource::List { file, .. }
+        | SubtaskSource::Commands { file }
+        | SubtaskSource::Weights { file }
             if file.as_os_str() == "-" =>
         {
             used.push(("the job's list", "/dev/stdin".into()));
         }
-        Work::List { file, .. } | Work::Commands { file } | Work::Weights { file } => {
-            used.push(("the job's list", at.join(file)))
-        }
-        Work::Pieces { files, .. } => {
+        SubtaskSource::List { file, .. }
+        | SubtaskSource::Commands { file }
+        | SubtaskSource::Weights { file } => used.push(("the job's list", at.join(file))),
+        SubtaskSource::Pieces { files, .. } => {
             used.extend(files.iter().map(|file| ("the job's input", at.join(file))))
         }
-        Work::Plain => {}
+        SubtaskSource::Plain => {}
     }
-    used.extend(program::others(job, ranks_at).map(|path| ("the program that the job runs", path)));
-    used.extend(view.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
+    used.extend(program::other_programs(job, ranks_at).map(|path| ("the program that the job runs", path)));
+    used.extend(run_options.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
     used.extend(streams(&job.options.streams, ranks_at));
     used
 }
 
 /// The files that a resumed job uses.
-pub fn used_again(record: &JobRecord, view: &View, at: &Path) -> Vec<Used> {
+pub fn files_of_resumed_job(record: &JobRecord, run_options: &RunOptions, at: &Path) -> Vec<UsedFile> {
     let mut used = vec![("the job's kernel", record.kernel.path.clone())];
     used.extend(record.programs.iter().map(|file| ("the program that the job runs", file.path.clone())));
     used.extend(record.domain.iter().map(|domain| ("the job's domain", domain.file.path.clone())));
-    used.extend(view.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
+    used.extend(run_options.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
     used.extend(streams(&record.options.streams, &record.cwd));
     used
 }
 
 /// The files of the ranks' streams whose names have no placeholders.
-fn streams(streams: &StreamOptions, cwd: &Path) -> Vec<Used> {
+fn streams(streams: &StreamOptions, cwd: &Path) -> Vec<UsedFile> {
     let file = |name: &[u8]| (!name.contains(&b'%')).then(|| cwd.join(OsStr::from_bytes(name)));
-    let output = |to: &Option<OutputTo>| match to {
-        Some(OutputTo::File(name)) => file(name),
+    let output = |to: &Option<OutputTarget>| match to {
+        Some(OutputTarget::File(name)) => file(name),
         _ => None,
     };
     let input = match &streams.stdin {
-        InputFrom::File(name) => file(name),
-        InputFrom::Nowhere => None,
+        StdinOption::File(name) => file(name),
+        StdinOption::Nowhere => None,
         _ => Some(PathBuf::from("/dev/stdin")),
     };
     let input = input.map(|path| ("the ranks' standard input", path));

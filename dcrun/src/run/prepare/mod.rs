@@ -29,27 +29,27 @@ mod stdin;
 pub mod step;
 mod work;
 
-pub use claim::Claimed;
-pub use error::SetupError;
-pub use machine::{Crew, Machine};
-pub use mpi::gather::Gatherer;
-pub use mpi::{find_parts, timeout_of};
-pub use new::{Planned, new, plan_only};
-pub use offer::Offer;
-pub use outputs::begin_outputs;
+pub use claim::HostClaim;
+pub use error::JobSetupError;
+pub use machine::{LocalMachine, PrelaunchedStarter};
+pub use mpi::gather::GatherProgram;
+pub use mpi::{find_mpmd_programs, parse_mpi_timeout};
+pub use new::{PlannedJob, new, plan_only};
+pub use offer::ClusterOffer;
+pub use outputs::truncate_shared_outputs;
 pub use past::read_account;
 pub use place_of_files::{cache_directory, default_directory, state_directory};
-pub use resume::{Changes, Resumption, resume};
+pub use resume::{ResumeOutcome, ResumeOverrides, resume};
 pub use same_job::check_same_job;
-pub use stdin::is_missed as is_stdin_missed;
+pub use stdin::is_stdin_missed;
 
-use super::request::{Verbosity, View};
-use dc_client::report::Account;
+use super::request::{RunOptions, Verbosity};
+use dc_client::report::JobReportBuilder;
 use dc_domain::file::DomainFile;
-use dc_model::Limits;
-use dc_model::job::{GangLauncher, JobRecord, RunInputs, Source};
-use dc_model::wire::Hello;
-use dc_spool::journal::Writer;
+use dc_model::ProcessLimits;
+use dc_model::job::{GangLauncher, JobRecord, RunInputs, StdinSource};
+use dc_model::wire::StarterHello;
+use dc_spool::journal::JournalWriter;
 use dc_spool::spool::Spool;
 use dcsched_core::cost::CostModel;
 use dcsched_core::job::Job;
@@ -59,18 +59,18 @@ use std::path::PathBuf;
 
 /// dcrun's own working directory, environment and limits.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub struct ProcessEnv {
     pub cwd: PathBuf,
     /// The environment, before dcrun added anything.
     pub vars: Vec<(OsString, OsString)>,
     /// Resource limits and umask.
-    pub limits: Limits,
+    pub limits: ProcessLimits,
 }
 
-impl Surroundings {
-    pub fn now() -> Result<Self, SetupError> {
-        let cwd = std::env::current_dir().map_err(SetupError::NoDirectory)?;
-        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dc_host::limits::own() })
+impl ProcessEnv {
+    pub fn capture() -> Result<Self, JobSetupError> {
+        let cwd = std::env::current_dir().map_err(JobSetupError::NoDirectory)?;
+        Ok(Self { cwd, vars: std::env::vars_os().collect(), limits: dc_host::limits::current_limits() })
     }
 
     #[must_use]
@@ -81,77 +81,82 @@ impl Surroundings {
 
 /// A job prepared to run on either back end.
 #[derive(Debug)]
-pub struct Prepared {
+pub struct PreparedJob {
     pub record: JobRecord,
     pub inputs: RunInputs,
     /// The domain, where results are merged onto its grid.
     pub domain: Option<DomainFile>,
-    pub outlook: Outlook,
+    pub prediction: RunPrediction,
     /// Report figures from the job's earlier runs.
-    pub account: Account,
+    pub account: JobReportBuilder,
     /// Whether the subtasks have individual costs.
     pub has_costs: bool,
     /// Bytes of standard input that are kept for another attempt.
-    pub stdin_kept_bytes: u64,
+    pub stdin_buffer_bytes: u64,
     /// Lines for the user before anything runs.
     pub warnings: Vec<String>,
 }
 
 /// Predictions for a run.
 #[derive(Debug, Default)]
-pub struct Outlook {
+pub struct RunPrediction {
     /// The job's plan, if it is to be shown.
-    pub plan: Option<plan::Plan>,
+    pub plan: Option<plan::JobPlan>,
     /// The kernel's timing history, and where new timings are stored.
-    pub learning: Option<learned::Learning>,
+    pub learning: Option<learned::KernelTimingStore>,
     /// Predicted remaining time, in ns.
     pub predicted_ns: Option<u64>,
 }
 
-impl Outlook {
+impl RunPrediction {
     /// The cost model that the run starts with.
     #[must_use]
-    pub fn seed(&self) -> CostModel {
-        self.learning.as_ref().map(learned::Learning::seed).unwrap_or_default()
+    pub fn initial_cost_model(&self) -> CostModel {
+        self.learning.as_ref().map(learned::KernelTimingStore::initial_cost_model).unwrap_or_default()
     }
 }
 
 /// A job's own directory, with its journal.
 #[derive(Debug)]
-pub struct Home {
+pub struct OwnedJobDirectory {
     pub spool: Spool,
-    pub writer: Writer,
+    pub writer: JournalWriter,
 }
 
 /// A job that can run on this machine.
 #[derive(Debug)]
-pub struct Ready {
-    pub prepared: Prepared,
+pub struct ReadyLocalJob {
+    pub prepared: PreparedJob,
     pub job: Job,
-    pub home: Home,
+    pub home: OwnedJobDirectory,
     /// The job's starter, and the first message to it.
-    pub crew: Crew,
-    pub hello: Hello,
+    pub starter: PrelaunchedStarter,
+    pub hello: StarterHello,
     /// Whether the user named the directory.
     pub named_spool: bool,
     /// The CPUs that the job claims, and the other dcruns on this host.
-    pub claimed: Claimed,
+    pub claimed: HostClaim,
 }
 
 /// Lists the MPIs on this machine, and which one the kernel uses.
-pub fn mpi_list(kernel: Option<&OsStr>, at: &Surroundings) -> Result<Vec<String>, SetupError> {
+pub fn mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<Vec<String>, JobSetupError> {
     let program = kernel.map(|name| kernel::find(name, at.var("PATH"), &at.cwd)).transpose()?;
-    Ok(mpi::list(program.as_deref(), at))
+    Ok(mpi::describe_installed_mpis(program.as_deref(), at))
 }
 
 /// Builds the inputs of this run that are not part of the job record.
-fn inputs(record: &JobRecord, view: &View, launcher: Option<&mpi::Launcher>, stdin: Source) -> RunInputs {
+fn inputs(
+    record: &JobRecord,
+    run_options: &RunOptions,
+    launcher: Option<&mpi::MpiLauncher>,
+    stdin: StdinSource,
+) -> RunInputs {
     RunInputs {
         launcher: launcher.map(|launcher| GangLauncher {
             family: launcher.family,
             path: launcher.path.as_os_str().as_bytes().to_vec(),
             timeout_ms: u64::try_from(launcher.timeout.as_millis()).unwrap_or(u64::MAX),
-            verbose: view.verbosity == Verbosity::Verbose,
+            verbose: run_options.verbosity == Verbosity::Verbose,
         }),
         ..dc_client::run_inputs(record, stdin)
     }

@@ -1,6 +1,6 @@
 //! Default directories: one per job under the state directory, and the cache.
 
-use super::SetupError;
+use super::JobSetupError;
 pub use dc_client::history::state_directory;
 use dc_model::JobUuid;
 use std::ffi::OsString;
@@ -11,9 +11,9 @@ pub fn default_directory(
     name: &str,
     uuid: JobUuid,
     var: impl Fn(&str) -> Option<OsString>,
-) -> Result<PathBuf, SetupError> {
-    let state = state_directory(var).ok_or(SetupError::NoHome)?;
-    Ok(state.join(format!("{name}-{:08x}", uuid.number())))
+) -> Result<PathBuf, JobSetupError> {
+    let state = state_directory(var).ok_or(JobSetupError::NoHome)?;
+    Ok(state.join(format!("{name}-{:08x}", uuid.short_id())))
 }
 
 /// The directory for dc's cache, if there is one.
@@ -30,7 +30,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_state_directory_is_the_users() {
+    fn default_directory_follows_xdg_state_home() {
         let uuid = JobUuid([0x0a, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
         let at = |xdg: Option<&str>, home: Option<&str>| {
             default_directory("k", uuid, |name| match name {
@@ -40,6 +40,6 @@ mod tests {
         };
         assert_eq!(at(Some("/x"), Some("/h")).unwrap(), Path::new("/x/dc/k-0a010203"));
         assert_eq!(at(Some("x"), Some("/h")).unwrap(), Path::new("/h/.local/state/dc/k-0a010203"));
-        assert!(matches!(at(Some(""), None), Err(SetupError::NoHome)));
+        assert!(matches!(at(Some(""), None), Err(JobSetupError::NoHome)));
     }
 }

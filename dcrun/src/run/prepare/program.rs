@@ -1,7 +1,7 @@
 //! The program that the kernel is given to run, where the kernel is an interpreter or a wrapper: m.py in `python3 m.py`,
 //! ./ocean in `nice ./ocean`. What a job computes depends on it as much as on the kernel's own file.
 
-use crate::run::request::{NewJob, Part, Work};
+use crate::run::request::{MpmdProgram, NewJobRequest, SubtaskSource};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
@@ -35,44 +35,47 @@ const INTERPRETERS: &[(&str, u8)] = &[
 ];
 
 /// The first bytes of an executable file: of a script, and of an ELF file.
-const MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
+const EXECUTABLE_MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
 /// The files that ranks run besides the kernel: its script or wrapped program, and the other programs of an MPI job
 /// with their domains.
-pub fn others(job: &NewJob, cwd: &Path) -> impl Iterator<Item = PathBuf> {
-    let of_part = |part: &Part| {
-        let domain = if let Work::Domain { file, .. } = &part.work { Some(file.clone()) } else { None };
-        [Some(part.file.clone()), find(&part.kernel, cwd), domain]
+pub fn other_programs(job: &NewJobRequest, cwd: &Path) -> impl Iterator<Item = PathBuf> {
+    let of_part = |part: &MpmdProgram| {
+        let domain =
+            if let SubtaskSource::Domain { file, .. } = &part.work { Some(file.clone()) } else { None };
+        [Some(part.file.clone()), find_wrapped_program(&part.kernel, cwd), domain]
     };
-    find(&job.kernel, cwd).into_iter().chain(job.parts.iter().flat_map(of_part).flatten())
+    find_wrapped_program(&job.kernel, cwd)
+        .into_iter()
+        .chain(job.other_programs.iter().flat_map(of_part).flatten())
 }
 
 /// The first argument that names a file, if it is run: by an interpreter any file is, by other programs a script or an
 /// executable. Relative names count from `cwd`.
-pub fn find(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
-    let mut code_letter = interpreter(argv.first()?);
+pub fn find_wrapped_program(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
+    let mut code_letter = interpreter_code_option(argv.first()?);
     for arg in argv.get(1..).unwrap_or_default() {
-        if code_letter.is_some_and(|letter| takes_code(arg, letter)) {
+        if code_letter.is_some_and(|letter| is_code_option(arg, letter)) {
             return None;
         }
         let path = cwd.join(arg);
         if path.is_file() {
             return (code_letter.is_some() || is_executable(&path)).then_some(path);
         }
-        code_letter = code_letter.or_else(|| interpreter(arg));
+        code_letter = code_letter.or_else(|| interpreter_code_option(arg));
     }
     None
 }
 
 /// The letter of an interpreter's option for code; `None` for any other program.
-fn interpreter(name: &OsStr) -> Option<u8> {
+fn interpreter_code_option(name: &OsStr) -> Option<u8> {
     let name = Path::new(name).file_name()?.to_str()?;
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.' || c == '-');
     INTERPRETERS.iter().find(|(known, _)| *known == stem).map(|(_, letter)| *letter)
 }
 
 /// `-c CODE`, also as the last of several letters such as `-lc`; and Python's `-m MODULE`.
-fn takes_code(arg: &OsStr, letter: u8) -> bool {
+fn is_code_option(arg: &OsStr, letter: u8) -> bool {
     let bytes = arg.as_bytes();
     bytes.len() > 1
         && bytes[0] == b'-'
@@ -83,7 +86,7 @@ fn takes_code(arg: &OsStr, letter: u8) -> bool {
 fn is_executable(path: &Path) -> bool {
     let mut start = [0; 4];
     let read = File::open(path).and_then(|mut file| file.read(&mut start)).unwrap_or(0);
-    MAGICS.iter().any(|magic| start[..read].starts_with(magic))
+    EXECUTABLE_MAGICS.iter().any(|magic| start[..read].starts_with(magic))
 }
 
 #[cfg(test)]
@@ -91,14 +94,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_that_is_run_is_found() {
+    fn script_behind_interpreter_or_wrapper_is_found() {
         let dir = tempfile::tempdir().unwrap();
         for (name, content) in [("m.py", "print()"), ("k", "#!/bin/sh\n"), ("data", "1 2 3")] {
             std::fs::write(dir.path().join(name), content).unwrap();
         }
         let found = |line: &str| {
             let argv: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            find(&argv, dir.path()).map(|path| path.strip_prefix(dir.path()).unwrap().display().to_string())
+            find_wrapped_program(&argv, dir.path())
+                .map(|path| path.strip_prefix(dir.path()).unwrap().display().to_string())
         };
         for (line, wanted) in [
             ("python3 m.py data", Some("m.py")),
@@ -116,6 +120,6 @@ mod tests {
         ] {
             assert_eq!(found(line).as_deref(), wanted, "{line}");
         }
-        assert_eq!(find(&[], dir.path()), None);
+        assert_eq!(find_wrapped_program(&[], dir.path()), None);
     }
 }

@@ -1,36 +1,36 @@
 //! Resumes a job: finds and locks it, compares it with what it was, and cleans up after its last run.
 
-use super::machine::Machine;
-use super::plan::Cores;
+use super::machine::LocalMachine;
+use super::plan::PredictionCores;
 use super::{
-    Home, Outlook, Prepared, Ready, SetupError, Surroundings, broadcast, claim, fit, inputs, kernel,
-    merge_target, mpi, stdin, work,
+    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction, broadcast,
+    claim, fit, inputs, kernel, merge_target, mpi, stdin, work,
 };
-use crate::run::request::{RequestError, Verbosity, View, check_merges, check_warning};
-use crate::signals::let_end;
-use dc_client::report::Account;
+use crate::run::request::{RequestError, RunOptions, Verbosity, check_merges, check_warning};
+use crate::signals::with_signals_unblocked;
+use dc_client::report::JobReportBuilder;
 use dc_client::user_name;
 use dc_domain::file::DomainFile;
-use dc_domain::{Meaning, Selection};
+use dc_domain::{CellInterpretation, DomainSelection};
 use dc_model::job::{DomainKind, JobRecord, MergeTarget};
-use dc_model::wire::Hello;
-use dc_spool::journal::Replay;
-use dc_spool::spool::{Resumed, Spool, SpoolError};
-use dcsched_core::job::{Durable, Job, JobPhase, JobSpec};
+use dc_model::wire::StarterHello;
+use dc_spool::journal::JobJournalReplay;
+use dc_spool::spool::{ResumedSpool, Spool, SpoolError};
+use dcsched_core::job::{DurableJobState, Job, JobPhase, JobSpec};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The result of preparing a resume: a job to run, or one that has already succeeded.
 #[derive(Debug)]
-pub enum Resumption<T> {
+pub enum ResumeOutcome<T> {
     Ready(T),
     Succeeded { name: String },
 }
 
 /// What a resume's command line changes about the job.
 #[derive(Clone, Copy, Debug)]
-pub struct Changes<'a> {
+pub struct ResumeOverrides<'a> {
     /// Whether to accept a changed kernel or domain.
     pub force: bool,
     /// New merge targets, if any are given.
@@ -45,131 +45,153 @@ pub struct Changes<'a> {
 /// If the job cannot be resumed. It is then unchanged.
 pub fn resume(
     directory: &Path,
-    changes: Changes<'_>,
-    view: &mut View,
-    at: &Surroundings,
-    machine: &mut Machine,
-) -> Result<Resumption<Ready>, SetupError> {
-    let Resumed { spool, job: record, replay } = find(directory, changes.merges, view, at)?;
-    let mut spec = JobSpec::of(&record, machine.topology()?);
-    fit::fit(&mut spec, &record, machine.is_here())?;
-    let inventory = fit::inventory(&record)?;
+    changes: ResumeOverrides<'_>,
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Result<ResumeOutcome<ReadyLocalJob>, JobSetupError> {
+    let ResumedSpool { spool, job: record, replay } =
+        open_and_lock_job(directory, changes.merges, run_options, at)?;
+    let mut spec = JobSpec::from_record(&record, machine.topology()?);
+    fit::check_fit(&mut spec, &record, machine.is_real_machine())?;
+    let inventory = fit::check_inventory(&record)?;
     spec.devices = inventory.devices;
     let claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
-    let job = replayed(spec, &record, &replay, &spool)?;
+    let job = replay_job(spec, &record, &replay, &spool)?;
     // Results that were kept can be merged later.
     if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && changes.merges.is_empty() {
-        return Ok(Resumption::Succeeded { name: record.name });
+        return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
-    broadcast::copies(spool.dir(), &record, changes.files)?;
-    let (account, cores) = (super::past::account(&record, &replay), Cores::here(job.spec()));
-    let prepared = prepare_again(record, account, (job.durable(), &cores), changes.force, view, at)?;
+    broadcast::ensure_copies(spool.dir(), &record, changes.files)?;
+    let (account, cores) = (super::past::account(&record, &replay), PredictionCores::local(job.spec()));
+    let prepared =
+        prepare_resumed_run(record, account, (job.durable(), &cores), changes.force, run_options, at)?;
     let record = &prepared.record;
     if job.spec().is_gang() {
         mpi::check_gang(job.spec())?;
     }
     // Ranks of a killed run may still be dying, or have escaped their starter's end.
-    dc_host::sweep::sweep_job(record.uuid)
-        .map_err(SetupError::system("kill the processes left by the job's last run"))?;
-    let crew = machine.crew(record.options.ranks, record.uuid)?;
+    dc_host::sweep::kill_job_processes(record.uuid)
+        .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
+    let starter = machine.starter(record.options.ranks, record.uuid)?;
     let writer = spool.next_epoch(&replay)?;
-    let mut hello = Hello::of(record, spool.path(), &prepared.inputs);
-    (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::directory(spool.dir(), record));
+    let mut hello = StarterHello::from_record(record, spool.path(), &prepared.inputs);
+    (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::broadcast_dir(spool.dir(), record));
     // If they equal the present limits, the starter has them already.
     hello.limits = record.limits.clone().filter(|limits| *limits != at.limits);
-    let (job, home) = (job.learned(prepared.outlook.seed()), Home { spool, writer });
-    Ok(Resumption::Ready(Ready { prepared, job, home, crew, hello, named_spool: true, claimed }))
+    let (job, home) =
+        (job.with_cost_model(prepared.prediction.initial_cost_model()), OwnedJobDirectory { spool, writer });
+    Ok(ResumeOutcome::Ready(ReadyLocalJob {
+        prepared,
+        job,
+        home,
+        starter,
+        hello,
+        named_spool: true,
+        claimed,
+    }))
 }
 
 /// Finds and locks the job, with the options of this run.
-pub(super) fn find(
+pub(super) fn open_and_lock_job(
     directory: &Path,
     merges: &[MergeTarget],
-    view: &mut View,
-    at: &Surroundings,
-) -> Result<Resumed, SetupError> {
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<ResumedSpool, JobSetupError> {
     let directory = at.cwd.join(directory);
     check_owner(&directory)?;
-    let Resumed { spool, job: mut record, replay } = Spool::resume(&directory)?;
-    if view.continues && (view.keep || record.options.keep) {
-        let note = let_end(|| super::edited::follow(&spool, &mut record, &replay))?;
-        note.iter().filter(|_| view.verbosity > Verbosity::Quiet).for_each(|note| crate::words::say(note));
+    let ResumedSpool { spool, job: mut record, replay } = Spool::resume(&directory)?;
+    if run_options.continues && (run_options.keep || record.options.keep) {
+        let note = with_signals_unblocked(|| super::edited::apply_domain_edit(&spool, &mut record, &replay))?;
+        note.iter()
+            .filter(|_| run_options.verbosity > Verbosity::Quiet)
+            .for_each(|note| crate::words::print_message(note));
     }
-    revise(&mut record, merges, view, at)?;
-    Ok(Resumed { spool, job: record, replay })
+    apply_run_options(&mut record, merges, run_options, at)?;
+    Ok(ResumedSpool { spool, job: record, replay })
 }
 
 /// Applies this run's environment and options to a job's record.
-pub(super) fn revise(
+pub(super) fn apply_run_options(
     record: &mut JobRecord,
     merges: &[MergeTarget],
-    view: &mut View,
-    at: &Surroundings,
-) -> Result<(), SetupError> {
-    renew(&mut record.env, view.continues, at);
-    let warns_anew = view.warning.is_some();
-    view.inherit(&record.options);
-    if let Err(error) = check_warning(view.warning, view.time_limit) {
+    run_options: &mut RunOptions,
+    at: &ProcessEnv,
+) -> Result<(), JobSetupError> {
+    refresh_env(&mut record.env, run_options.continues, at);
+    let warns_anew = run_options.warning.is_some();
+    run_options.inherit(&record.options);
+    if let Err(error) = check_warning(run_options.warning, run_options.time_limit) {
         if warns_anew {
-            return Err(SetupError::Request(error));
+            return Err(JobSetupError::Request(error));
         }
-        view.warning = None;
-        if view.verbosity > Verbosity::Quiet {
-            crate::words::say(&format!("no signal is sent before the time limit: {error}"));
+        run_options.warning = None;
+        if run_options.verbosity > Verbosity::Quiet {
+            crate::words::print_message(&format!("no signal is sent before the time limit: {error}"));
         }
     }
-    view.apply(&mut record.options);
+    run_options.apply(&mut record.options);
     if !merges.is_empty() {
-        record.options.merges = other_targets(record, merges, view, at)?;
+        record.options.merges = new_merge_targets(record, merges, run_options, at)?;
     }
-    if view.partial {
+    if run_options.partial {
         record.options.failure.keep_going = true;
         if record.options.merges.is_empty() {
-            return Err(SetupError::Request(RequestError::PartialWithoutMerge));
+            return Err(JobSetupError::Request(RequestError::PartialWithoutMerge));
         }
     }
-    if let Some(fill) = &view.fill {
+    if let Some(fill) = &run_options.fill {
         let mut grids = record.options.merges.iter_mut().filter(|merge| merge.kind.is_grid()).peekable();
-        grids.peek().ok_or(SetupError::NoGrid)?;
+        grids.peek().ok_or(JobSetupError::NoGrid)?;
         grids.for_each(|merge| merge.fill = Some(fill.clone()));
     }
     Ok(())
 }
 
 /// Rebuilds the job's state by replaying its journal.
-pub(super) fn replayed(
+pub(super) fn replay_job(
     spec: JobSpec,
     record: &JobRecord,
-    replay: &Replay,
+    replay: &JobJournalReplay,
     spool: &Spool,
-) -> Result<Job, SetupError> {
-    Job::stored(spec, record, &replay.records)
-        .map_err(|error| SetupError::Replay { dir: spool.path().to_owned(), error })
+) -> Result<Job, JobSetupError> {
+    Job::from_stored(spec, record, &replay.records)
+        .map_err(|error| JobSetupError::Replay { dir: spool.path().to_owned(), error })
 }
 
 /// Prepares the next run of a job in this state, on these cores. Checks that targets, kernel and domain are as they were.
-pub(super) fn prepare_again(
+pub(super) fn prepare_resumed_run(
     mut record: JobRecord,
-    account: Account,
-    (state, cores): (&Durable, &Cores<'_>),
+    account: JobReportBuilder,
+    (state, cores): (&DurableJobState, &PredictionCores<'_>),
     force: bool,
-    view: &View,
-    at: &Surroundings,
-) -> Result<Prepared, SetupError> {
-    merge_target::check_again(&record.options.merges, &merge_target::used_again(&record, view, &at.cwd))?;
-    super::items::check(&record.options, merge_target::used_again(&record, view, &at.cwd))?;
-    let_end(|| check_kernel(&mut record, force))?;
-    let launcher =
-        record.options.mpi.map(|family| mpi::again(family, &record.kernel.path, at)).transpose()?;
-    let domain = let_end(|| check_domain(&record, force))?;
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<PreparedJob, JobSetupError> {
+    merge_target::check_resolved(
+        &record.options.merges,
+        &merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
+    )?;
+    super::items::check_item_files(
+        &record.options,
+        merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
+    )?;
+    with_signals_unblocked(|| check_kernel(&mut record, force))?;
+    let launcher = record
+        .options
+        .mpi
+        .map(|family| mpi::launcher_for_resume(family, &record.kernel.path, at))
+        .transpose()?;
+    let domain = with_signals_unblocked(|| check_domain(&record, force))?;
     let input = stdin::source(&record, true)?;
-    let has_checkpoints = state.gang.iter().chain(&state.entries).any(|entry| entry.checkpoints.is_some());
+    let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
     let may_overwrite = record.options.failure.protects_files && !has_checkpoints;
-    Ok(Prepared {
-        inputs: inputs(&record, view, launcher.as_ref(), input),
-        outlook: Outlook::of_rest(&record, state, cores, at),
+    Ok(PreparedJob {
+        inputs: inputs(&record, run_options, launcher.as_ref(), input),
+        prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
         has_costs: has_costs(&record),
-        stdin_kept_bytes: stdin::kept_bytes(at.var("DC_STDIN_KEEP"))?,
+        stdin_buffer_bytes: stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
         warnings: may_overwrite
             .then(|| crate::run::ui::show::failure::RESUME_OVERWRITES.to_owned())
             .into_iter()
@@ -185,60 +207,64 @@ pub(super) fn has_costs(record: &JobRecord) -> bool {
 }
 
 /// Validates new merge targets for a resumed job.
-fn other_targets(
+fn new_merge_targets(
     record: &JobRecord,
     merges: &[MergeTarget],
-    view: &View,
-    at: &Surroundings,
-) -> Result<Vec<MergeTarget>, SetupError> {
-    check_merges(merges, record.domain.is_some(), view.fill.is_some()).map_err(SetupError::Request)?;
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<Vec<MergeTarget>, JobSetupError> {
+    check_merges(merges, record.domain.is_some(), run_options.fill.is_some())
+        .map_err(JobSetupError::Request)?;
     if record.options.streams.result_stdout && merges.iter().any(|merge| merge.kind.is_grid()) {
-        return Err(SetupError::Request(RequestError::ResultIsNoGrid));
+        return Err(JobSetupError::Request(RequestError::ResultWithGridMerge));
     }
-    let used = merge_target::used_again(record, view, &at.cwd);
-    merge_target::check(merges, view.fill.as_ref(), &at.cwd, &used)
+    let used = merge_target::files_of_resumed_job(record, run_options, &at.cwd);
+    merge_target::resolve_and_check(merges, run_options.fill.as_ref(), &at.cwd, &used)
 }
 
 /// Only a job's own user may resume it: another one would run that user's kernel with rights that it was not
 /// given, and leave files that the owner cannot use. Checked before anything in the directory is opened.
-pub(super) fn check_owner(directory: &Path) -> Result<(), SetupError> {
+pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
     let me = nix::unistd::geteuid();
-    for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB)] {
+    for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB_FILE)] {
         // A missing or unreadable directory is reported when it is read.
         let owner = std::fs::metadata(&path).map_or(me.as_raw(), |meta| meta.uid());
         if owner != me.as_raw() {
-            return Err(SetupError::NotOwner { dir: directory.to_owned(), owner: user_name(owner.into()) });
+            return Err(JobSetupError::NotOwner {
+                dir: directory.to_owned(),
+                owner: user_name(owner.into()),
+            });
         }
     }
     Ok(())
 }
 
-pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), SetupError> {
+pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
     let path = record.kernel.path.clone();
     kernel::find(path.as_os_str(), None, Path::new("/"))?;
     for file in std::iter::once(&record.kernel).chain(&record.programs) {
-        if !force && !dc_sys::hash::identify(&file.path).map_err(SpoolError::File)?.same_content(file) {
-            return Err(SetupError::KernelChanged { path: file.path.clone() });
+        if !force && !dc_sys::hash::identify(&file.path).map_err(SpoolError::File)?.has_same_content(file) {
+            return Err(JobSetupError::KernelChanged { path: file.path.clone() });
         }
     }
     Ok(())
 }
 
 /// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
-pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, SetupError> {
+pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, JobSetupError> {
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
-    let changed = |remedy| SetupError::DomainChanged { path: path.clone(), remedy };
-    if !dc_sys::hash::identify(&path).map_err(SpoolError::File)?.same_content(&identity.file) && !force {
+    let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
+    if !dc_sys::hash::identify(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force {
         return Err(changed("--force resumes anyway"));
     }
     let meaning = match identity.kind {
-        DomainKind::Mask => Meaning::Mask,
-        DomainKind::Weights => Meaning::Weights,
+        DomainKind::Mask => CellInterpretation::Mask,
+        DomainKind::Weights => CellInterpretation::Weights,
     };
-    let selection = Selection::parse(&identity.selection)
+    let selection = DomainSelection::parse(&identity.selection)
         .map_err(|why| RequestError::Selection { given: path.clone(), why })
-        .map_err(SetupError::Request)?;
+        .map_err(JobSetupError::Request)?;
     let found = work::read_domain(&path, meaning, selection)?;
     if (found.domain.nx(), found.domain.ny()) != (identity.nx, identity.ny) {
         return Err(changed("its grid has another shape now: restore the original file"));
@@ -247,7 +273,7 @@ pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<Dom
 }
 
 /// Prefixes of the variables that belong to an enclosing batch job: its devices, directories and ids.
-const OF_A_BATCH_JOB: [&str; 8] = [
+const BATCH_JOB_VAR_PREFIXES: [&str; 8] = [
     "SLURM_",
     "PBS_",
     "TMPDIR=",
@@ -260,14 +286,14 @@ const OF_A_BATCH_JOB: [&str; 8] = [
 
 /// Replaces the stored batch job variables with this run's. With `--continue`, replaces all that do not follow from the
 /// job's options.
-fn renew(env: &mut Vec<Vec<u8>>, continues: bool, at: &Surroundings) {
-    let begins = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
+fn refresh_env(env: &mut Vec<Vec<u8>>, continues: bool, at: &ProcessEnv) {
+    let has_prefix = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {
-        true => !begins(var, &["PWD=", "DC_MAP_SCRIPT="]),
-        false => begins(var, &OF_A_BATCH_JOB),
+        true => !has_prefix(var, &["PWD=", "DC_MAP_SCRIPT="]),
+        false => has_prefix(var, &BATCH_JOB_VAR_PREFIXES),
     };
     env.retain(|var| !is_new(var));
-    let vars = dc_client::environment::strip(at.vars.iter().cloned()).vars;
+    let vars = dc_client::environment::strip_outer_rank_variables(at.vars.iter().cloned()).vars;
     env.extend(
         vars.iter()
             .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat())

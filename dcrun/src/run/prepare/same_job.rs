@@ -1,114 +1,120 @@
 //! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::resume::check_owner;
-use super::work::{Made, is_mesh, make};
-use super::{Machine, SetupError, Surroundings, find_parts, kernel};
-use crate::run::request::{NewJob, Work};
-use dc_domain::{Selection, file};
-use dc_model::args::Entry;
-use dc_model::job::{Items, JobRecord, MergeTarget, Subtasks};
+use super::work::{BuiltSubtasks, build_subtasks, is_mesh};
+use super::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
+use crate::run::request::{NewJobRequest, SubtaskSource};
+use dc_domain::{DomainSelection, file};
+use dc_model::args::SubtaskArgEntry;
+use dc_model::job::{ItemOptions, JobRecord, JobSubtasks, MergeTarget};
 use dc_model::shell::quoted;
 use dc_spool::layout;
 use dc_spool::spool::Spool;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// What differs, with its stored value and its value on the command line.
-type Difference = (&'static str, String, String);
+type JobDifference = (&'static str, String, String);
 
 /// Refuses a stored job with another command, list, domain or merge target than `typed`. Numbers of ranks, and other
 /// options that change no result, may differ from run to run.
 pub fn check_same_job(
     directory: &Path,
-    typed: &NewJob,
-    at: &Surroundings,
-    machine: &mut Machine,
-) -> Result<(), SetupError> {
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Result<(), JobSetupError> {
     let dir = at.cwd.join(directory);
     check_owner(&dir)?;
     // The resume reports a job that cannot be read.
-    let Some(record) = Dir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
+    let Some(record) = OpenDir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
         return Ok(());
     };
-    let difference = of_command(&record, typed, at, machine)
-        .or_else(|| of_domain(&record, typed, &at.cwd))
-        .or_else(|| of_items(&record, typed))
-        .or_else(|| of_merges(&record, typed, &at.cwd));
+    let difference = command_difference(&record, typed, at, machine)
+        .or_else(|| domain_difference(&record, typed, &at.cwd))
+        .or_else(|| items_difference(&record, typed))
+        .or_else(|| merges_difference(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else { return Ok(()) };
     // Report a running job as running, rather than as different.
     Spool::resume(&dir)?;
-    Err(SetupError::OtherJob { dir, what, stored, typed })
+    Err(JobSetupError::OtherJob { dir, what, stored, typed })
 }
 
-fn of_command(
+fn command_difference(
     record: &JobRecord,
-    typed: &NewJob,
-    at: &Surroundings,
-    machine: &mut Machine,
-) -> Option<Difference> {
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+    machine: &mut LocalMachine,
+) -> Option<JobDifference> {
     let mut job = typed.clone();
-    let made = find_parts(&mut job, at, false).ok().and_then(|()| subtasks(job, &at.cwd, machine));
+    let built = find_mpmd_programs(&mut job, at, false).ok().and_then(|()| subtasks(job, &at.cwd, machine));
     // Arguments after the shared ones are stored with the subtasks.
-    let shared = made.as_ref().map_or(record.argv.len(), |made| made.shared_words);
+    let shared = built.as_ref().map_or(record.argv.len(), |built| built.shared_words);
     let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
     let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
     let is_same_program = words.first() == stored.first()
         || kernel::find(typed.kernel.first()?, at.var("PATH"), &at.cwd)
             .is_ok_and(|path| is_same_file(&path, &record.kernel.path));
     if !is_same_program || words.get(1..shared) != stored.get(1..) {
-        return Some(("other arguments", line(&stored), line(&words)));
+        return Some(("other arguments", quoted_line(&stored), quoted_line(&words)));
     }
-    let made = made?;
-    let (old, new) = (arguments(&record.subtasks), arguments(&made.subtasks));
+    let built = built?;
+    let (old, new) = (arguments(&record.subtasks), arguments(&built.subtasks));
     let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
-    let whole = |own: Option<&Vec<Entry<'_>>>| {
+    let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
         let Some(own) = own else { return "the end of the list".to_owned() };
         let (mut variables, mut words) = (Vec::new(), stored.clone());
         for entry in own {
             match *entry {
-                Entry::Variable(variable) => variables.push(variable),
-                Entry::Argument(word) => words.push(word),
-                Entry::Program { .. } => {}
+                SubtaskArgEntry::Variable(variable) => variables.push(variable),
+                SubtaskArgEntry::Argument(word) => words.push(word),
+                SubtaskArgEntry::Program { .. } => {}
             }
         }
-        line(&[variables, words].concat())
+        quoted_line(&[variables, words].concat())
     };
     Some(("other arguments for a subtask", whole(old.get(at)), whole(new.get(at))))
 }
 
 /// Subtasks with the arguments that this job would have; `None` if its list cannot be read again.
-fn subtasks(mut job: NewJob, cwd: &Path, machine: &mut Machine) -> Option<Made> {
+fn subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
     match &job.work {
-        Work::List { file, .. } | Work::Commands { file } => {
+        SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
             let path = cwd.join(file);
             (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
         }
-        Work::Pieces { .. } => {}
-        Work::Plain | Work::Domain { .. } | Work::Weights { .. } => job.work = Work::Plain,
+        SubtaskSource::Pieces { .. } => {}
+        SubtaskSource::Plain | SubtaskSource::Domain { .. } | SubtaskSource::Weights { .. } => {
+            job.work = SubtaskSource::Plain
+        }
     }
     (job.options.cores, job.auto_cores) = (1, false);
-    job.parts.iter_mut().for_each(|part| (part.work, part.cores, part.auto_cores) = (Work::Plain, 1, false));
-    make(&job, cwd, &[], &mut || machine.topology()).ok()
+    job.other_programs
+        .iter_mut()
+        .for_each(|part| (part.work, part.cores, part.auto_cores) = (SubtaskSource::Plain, 1, false));
+    build_subtasks(&job, cwd, &[], &mut || machine.topology()).ok()
 }
 
 /// The subtasks' own arguments and variables, without consecutive repeats, whose number depends on the ranks.
-fn arguments(subtasks: &Subtasks) -> Vec<Vec<Entry<'_>>> {
+fn arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry<'_>>> {
     // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
-    let counts = |entry: &Entry<'_>| match entry {
-        Entry::Program { .. } => false,
-        Entry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
-        Entry::Argument(_) => true,
+    let counts = |entry: &SubtaskArgEntry<'_>| match entry {
+        SubtaskArgEntry::Program { .. } => false,
+        SubtaskArgEntry::Variable(variable) => !variable.starts_with(b"DC_HALO"),
+        SubtaskArgEntry::Argument(_) => true,
     };
-    let mut all: Vec<Vec<_>> =
-        subtasks.iter().map(|it| it.args.iter().map(Entry::from).filter(counts).collect()).collect();
+    let mut all: Vec<Vec<_>> = subtasks
+        .iter()
+        .map(|it| it.args.iter().map(SubtaskArgEntry::from).filter(counts).collect())
+        .collect();
     all.dedup();
     all
 }
 
-fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {
-    let Work::Domain { file, selection, .. } = &typed.work else { return None };
+fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
+    let SubtaskSource::Domain { file, selection, .. } = &typed.work else { return None };
     let path = cwd.join(file);
     let named = |path: &Path, selection: &str| match selection {
         "" => quoted(path),
@@ -116,9 +122,9 @@ fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Differenc
     };
     let given = named(&path, &selection.to_string());
     let Some(stored) = &record.domain else { return Some(("another domain", "none".to_owned(), given)) };
-    let mesh = is_mesh(stored).then(|| file::origin(&stored.file.path));
-    let is_copy =
-        stored.file.path.ends_with(layout::DOMAIN) && stored.file.path.with_file_name(layout::JOB).exists();
+    let mesh = is_mesh(stored).then(|| file::mesh_origin(&stored.file.path));
+    let is_copy = stored.file.path.ends_with(layout::DOMAIN_FILE)
+        && stored.file.path.with_file_name(layout::JOB_FILE).exists();
     let (old_path, old_selection) = match &mesh {
         Some(Some(origin)) => (Some(&origin.path), &origin.selection),
         // A mesh from a pipe.
@@ -126,20 +132,20 @@ fn of_domain(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Differenc
         None => ((!is_copy).then_some(&stored.file.path), &stored.selection),
     };
     // The stored selection names the variable that dcrun has found by itself.
-    let is_selected = |old: Selection| {
-        old == Selection {
+    let is_selected = |old: DomainSelection| {
+        old == DomainSelection {
             variable: selection.variable.clone().or(old.variable.clone()),
             ..selection.clone()
         }
     };
     let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
-        && Selection::parse(old_selection).is_ok_and(is_selected);
+        && DomainSelection::parse(old_selection).is_ok_and(is_selected);
     (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
 }
 
 /// The items themselves are compared with the log as they are read.
-fn of_items(record: &JobRecord, typed: &NewJob) -> Option<Difference> {
-    let words = |items: &Option<Items>| {
+fn items_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let words = |items: &Option<ItemOptions>| {
         let Some(items) = items else { return "none".to_owned() };
         let path = |path: &Option<PathBuf>| path.as_ref().map_or("-".to_owned(), quoted);
         let frames = if items.is_framed { " --frames" } else { "" };
@@ -150,7 +156,7 @@ fn of_items(record: &JobRecord, typed: &NewJob) -> Option<Difference> {
     (stored != given).then_some(("other items", stored, given))
 }
 
-fn of_merges(record: &JobRecord, typed: &NewJob, cwd: &Path) -> Option<Difference> {
+fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {
     let target = |merge: &MergeTarget| match merge.kind {
         kind if kind.is_command() => merge.path.clone(),
         _ => cwd.join(&merge.path),
@@ -174,6 +180,6 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     one == other || real(one).is_some_and(|one| Some(one) == real(other))
 }
 
-fn line(words: &[&[u8]]) -> String {
+fn quoted_line(words: &[&[u8]]) -> String {
     words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
 }

@@ -1,6 +1,6 @@
 //! Errors in a syntactically valid command line. Each message is one line and says what to do.
 
-use dc_domain::SelectionError;
+use dc_domain::DomainSelectionError;
 use std::path::PathBuf;
 use thiserror::Error;
 
@@ -30,11 +30,11 @@ pub enum RequestError {
     #[error(
         "{option} holds for the whole job, not for one program: give it before the first; after `:` there are -n, -c and --domain"
     )]
-    OfWholeJob { option: String },
+    JobWideOption { option: String },
     #[error(
         "{option} and several programs (`:`) exclude each other: each rank has one subtask, whose cost comes from --domain or --weights"
     )]
-    WithParts { option: &'static str },
+    WithSeveralPrograms { option: &'static str },
     #[error("-n 0 asks for no ranks at all; give 1 or more")]
     ZeroRanks,
     /// `-n` with an invalid range.
@@ -45,20 +45,20 @@ pub enum RequestError {
     #[error("--split 0 asks for no blocks at all; give 1 or more, or auto")]
     ZeroBlocks,
     /// A malformed `--split WxH`.
-    #[error("--split {}: tiles are WxH, columns and rows, each from 1 to {}", given.escape_debug(), dc_domain::SIDE_MAX)]
-    NotTiles { given: String },
+    #[error("--split {}: tiles are WxH, columns and rows, each from 1 to {}", given.escape_debug(), dc_domain::GRID_SIDE_MAX)]
+    InvalidTiles { given: String },
     /// `--domain mask:` without a file.
     #[error("--domain {prefix} names no file; give {prefix}FILE")]
     NoDomainFile { prefix: &'static str },
     /// An invalid variable or condition after the domain's file name.
-    #[error("--domain {}: {why}", dc_sys::files::shown(given))]
-    Selection { given: PathBuf, why: SelectionError },
+    #[error("--domain {}: {why}", dc_sys::files::escaped(given))]
+    Selection { given: PathBuf, why: DomainSelectionError },
     /// A value that is not a number in the valid range.
     #[error("{option} {}: not a whole number from 1 to {max}", given.escape_debug())]
-    NotCount { option: &'static str, given: String, max: u32 },
+    InvalidCount { option: &'static str, given: String, max: u32 },
     /// `--restarts` is not a number.
     #[error("--restarts {}: not a whole number from 0 to {max}", given.escape_debug())]
-    NotRestarts { given: String, max: u32 },
+    InvalidRestarts { given: String, max: u32 },
     /// An invalid `--bind`.
     #[error("--bind {}: {why}", given.escape_debug())]
     Bind {
@@ -75,18 +75,10 @@ pub enum RequestError {
     },
     /// An invalid amount of memory.
     #[error("{option} {}: {why}", given.escape_debug())]
-    Memory {
-        option: &'static str,
-        given: String,
-        why: String,
-    },
+    Memory { option: &'static str, given: String, why: String },
     /// An invalid time.
     #[error("{option} {}: {why}", given.escape_debug())]
-    Time {
-        option: &'static str,
-        given: String,
-        why: String,
-    },
+    Time { option: &'static str, given: String, why: String },
     /// An invalid `--mpi`.
     #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, none or list", given.escape_debug())]
     Mpi { given: String },
@@ -112,13 +104,13 @@ pub enum RequestError {
     #[error("--partial is for --merge; leave it out, or say what to merge into")]
     PartialWithoutMerge,
     #[error("{0}")]
-    Ticket(String),
+    Scheduling(String),
     #[error("--continue needs dcrun to keep running: leave out --detach")]
     ContinueDetached,
     #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
     InputIsList,
     /// Two merges into one file.
-    #[error("--merge is given twice with the file {}", dc_sys::files::shown(file))]
+    #[error("--merge is given twice with the file {}", dc_sys::files::escaped(file))]
     MergeTwice { file: std::path::PathBuf },
     /// A grid merge without `--domain`, which defines the grid's shape.
     #[error("--merge grid: needs --domain, whose shape the grid has")]
@@ -137,11 +129,7 @@ pub enum RequestError {
     Name { given: String },
     /// An invalid file name pattern.
     #[error("{option} {}: {why}", given.escape_debug())]
-    Pattern {
-        option: &'static str,
-        given: String,
-        why: dc_model::pattern::PatternError,
-    },
+    Pattern { option: &'static str, given: String, why: dc_model::pattern::FilePatternError },
     /// `-i` with the number of a rank that does not exist.
     #[error("-i {}: there is no such rank; for a file of that name give ./{}", given.escape_debug(), given.escape_debug())]
     InputRank { given: String },
@@ -149,10 +137,10 @@ pub enum RequestError {
     #[error(
         "--result stdout and -o exclude each other: standard output goes to one place; -e takes standard error"
     )]
-    ResultIsNoFile,
+    ResultWithOutputFile,
     /// `--result stdout`, which yields bytes, together with a grid merge, which needs numbers.
     #[error("--result stdout gives bytes, and --merge grid: needs numbers; give --merge concat:FILE")]
-    ResultIsNoGrid,
+    ResultWithGridMerge,
     /// An option that cannot be changed at a resume.
     #[error("{option} cannot be given with --resume: the job goes on as it was started")]
     FixedAtStart { option: &'static str },
@@ -182,10 +170,10 @@ pub enum RequestError {
     },
     /// `-K` with a value other than 0 or 1.
     #[error("-K{}: give -K1 (the others are stopped, which is the default) or -K0 (they go on)", given.escape_debug())]
-    Kill { given: String },
+    InvalidKillValue { given: String },
     /// `-K 1` with a space, which srun does not read as `-K1` either.
     #[error("-K {word}: write -K{word} without a space, or {word} is taken as the kernel")]
-    KillApart {
+    KillValueSeparated {
         /// The argument that looks like the value of `-K`.
         word: String,
     },
@@ -213,16 +201,12 @@ pub enum RequestError {
     Nodes { given: String },
     /// An invalid list of hosts, or of other jobs.
     #[error("{option} {}: {why}", given.escape_debug())]
-    Hosts {
-        option: &'static str,
-        given: String,
-        why: String,
-    },
+    Hosts { option: &'static str, given: String, why: String },
     #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
     ExportForExclude { given: String },
     /// `--attach` with neither a job id nor a uuid.
     #[error("--attach {}: give a job's number, as dcqueue shows it, or its uuid", given.escape_debug())]
-    WhichJob { given: String },
+    InvalidJobId { given: String },
     #[error(
         "{option} has no meaning with --attach: the job goes on as it was submitted; give --json, -l, -q or -v only"
     )]
@@ -241,7 +225,7 @@ pub enum RequestError {
     #[error(
         "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not fit on one node; leave one of the two out"
     )]
-    PerNode {
+    TooManyRanksForNode {
         /// The value of `--ntasks-per-node`.
         per_node: u32,
         ranks: u32,

@@ -1,62 +1,64 @@
 //! Options about failures: what is retried, what stops the other ranks, which signal precedes the time limit.
 
 use super::RequestError;
-use crate::run::cli::Cli;
-use dc_model::RestartOn;
-use dc_model::job::{Growth, Warning};
+use crate::run::cli::DcrunArgs;
+use dc_model::RestartCauseSet;
+use dc_model::job::{RetryGrowth, TimeLimitWarning};
 use std::ffi::OsStr;
 use std::time::Duration;
 
 /// Default time between the warning and the time limit, as in Slurm.
-const WARNING_BEFORE: Duration = Duration::from_secs(60);
+const DEFAULT_WARNING_LEAD: Duration = Duration::from_secs(60);
 /// Upper limit for the time between the warning and the time limit, in seconds, as in Slurm.
 pub const WARNING_S_MAX: u64 = 65_535;
 pub const SIGNAL_MAX: u8 = 64;
 
-pub fn restart_on(given: Option<&str>) -> Result<RestartOn, RequestError> {
-    let Some(given) = given else { return Ok(RestartOn::default()) };
-    RestartOn::parse(given)
+pub fn restart_on(given: Option<&str>) -> Result<RestartCauseSet, RequestError> {
+    let Some(given) = given else { return Ok(RestartCauseSet::default()) };
+    RestartCauseSet::parse(given)
         .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
 }
 
 /// Parses `--retry-mem` and `--retry-time`.
-pub fn growth(cli: &Cli) -> Result<Growth, RequestError> {
+pub fn growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
     let factor = |option, given: &Option<String>, default| {
         let Some(given) = given.clone() else { return Ok(default) };
         let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
-        Growth::is_factor(permille).then_some(permille).ok_or(RequestError::Factor { option, given })
+        RetryGrowth::is_valid_factor(permille)
+            .then_some(permille)
+            .ok_or(RequestError::Factor { option, given })
     };
-    let growth = Growth {
-        mem_permille: factor("--retry-mem", &cli.retry_mem, Growth::default().mem_permille)?,
-        time_permille: factor("--retry-time", &cli.retry_time, Growth::default().time_permille)?,
+    let growth = RetryGrowth {
+        mem_permille: factor("--retry-mem", &cli.retry_mem, RetryGrowth::default().mem_permille)?,
+        time_permille: factor("--retry-time", &cli.retry_time, RetryGrowth::default().time_permille)?,
     };
     // A subtask list may give the memory amounts.
-    if growth.of_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
+    if growth.grows_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
         return Err(RequestError::RetryWithoutMemory);
     }
     Ok(growth)
 }
 
 /// Whether other subtasks continue after one fails permanently: `--keep-going`, `--partial`, or srun's `-K0`.
-pub fn keep_going(cli: &Cli) -> Result<bool, RequestError> {
+pub fn keep_going(cli: &DcrunArgs) -> Result<bool, RequestError> {
     let keep_going = cli.keep_going || cli.partial;
     let given = cli.kill_on_bad_exit.as_ref();
     // `-K 1 kernel` runs a kernel named 1: srun reads it so as well, and it is a common mistake.
     let first = cli.kernel.first().and_then(|word| word.to_str());
     if let (Some(None), Some(word @ ("0" | "1"))) = (given, first) {
-        return Err(RequestError::KillApart { word: word.to_owned() });
+        return Err(RequestError::KillValueSeparated { word: word.to_owned() });
     }
     match given.map(|value| value.as_deref().unwrap_or("1")) {
         None => Ok(keep_going),
         Some("0") => Ok(true),
         Some("1") if keep_going => Err(RequestError::KillAndKeepGoing),
         Some("1") => Ok(false),
-        Some(other) => Err(RequestError::Kill { given: other.to_owned() }),
+        Some(other) => Err(RequestError::InvalidKillValue { given: other.to_owned() }),
     }
 }
 
 /// Parses `--signal`: `[B:]SIG[@SECONDS]`.
-pub fn warning(given: &str) -> Result<Warning, RequestError> {
+pub fn warning(given: &str) -> Result<TimeLimitWarning, RequestError> {
     let bad = || RequestError::Signal { given: given.to_owned() };
     let (leaders_only, rest) = match given.strip_prefix("B:") {
         Some(rest) => (true, rest),
@@ -64,18 +66,18 @@ pub fn warning(given: &str) -> Result<Warning, RequestError> {
     };
     let (name, seconds) = rest.split_once('@').map_or((rest, None), |(name, s)| (name, Some(s)));
     let before = match seconds {
-        None => WARNING_BEFORE,
-        Some(text) => match super::digits(text) {
+        None => DEFAULT_WARNING_LEAD,
+        Some(text) => match super::parse_digits(text) {
             Some(seconds) if seconds <= WARNING_S_MAX => Duration::from_secs(seconds),
             _ => return Err(bad()),
         },
     };
-    let signal = dc_client::signal::parse(name).ok_or_else(bad)?;
-    Ok(Warning { signal, leaders_only, before_ms: before.as_millis() as u64 })
+    let signal = dc_client::signal::parse_signal(name).ok_or_else(bad)?;
+    Ok(TimeLimitWarning { signal, leaders_only, before_ms: before.as_millis() as u64 })
 }
 
 /// A warning needs a time limit, and must come after the start.
-pub fn check_warning(warning: Option<Warning>, limit: Option<Duration>) -> Result<(), RequestError> {
+pub fn check_warning(warning: Option<TimeLimitWarning>, limit: Option<Duration>) -> Result<(), RequestError> {
     let Some(warning) = warning else { return Ok(()) };
     let before = Duration::from_millis(warning.before_ms);
     match limit {
@@ -87,7 +89,7 @@ pub fn check_warning(warning: Option<Warning>, limit: Option<Duration>) -> Resul
 
 pub fn check_exit_error(given: Option<&OsStr>) -> Result<(), RequestError> {
     match given {
-        Some(given) if crate::error::exit_error(given).is_none() => {
+        Some(given) if crate::error::parse_exit_error(given).is_none() => {
             Err(RequestError::ExitError { given: given.to_string_lossy().into_owned() })
         }
         _ => Ok(()),
@@ -97,10 +99,10 @@ pub fn check_exit_error(given: Option<&OsStr>) -> Result<(), RequestError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_model::Cause;
+    use dc_model::RestartCause;
 
     #[test]
-    fn signals_are_read_as_people_write_them() {
+    fn signal_option_accepts_names_and_numbers() {
         for (text, signal, leaders_only, before_ms) in [
             ("USR1@60", 10, false, 60_000),
             ("SIGUSR1", 10, false, 60_000),
@@ -109,7 +111,7 @@ mod tests {
             ("B:TERM@65535", 15, true, 65_535_000),
             ("34@1", 34, false, 1000),
         ] {
-            let wanted = Warning { signal, leaders_only, before_ms };
+            let wanted = TimeLimitWarning { signal, leaders_only, before_ms };
             assert_eq!(warning(text), Ok(wanted), "{text}");
         }
         for text in ["", "@60", "USR3@60", "0@1", "65@1", "USR1@", "USR1@1m", "USR1@65536", "R:USR1", "B:"] {
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_comes_between_start_and_limit() {
+    fn warning_signal_must_fall_between_start_and_limit() {
         let warning = warning("USR1@60").unwrap();
         let limit = |s| Some(Duration::from_secs(s));
         assert_eq!(check_warning(Some(warning), limit(61)), Ok(()));
@@ -128,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_tried_again() {
-        assert!(restart_on(None).unwrap().has(Cause::Signal));
-        assert!(!restart_on(Some("exit")).unwrap().has(Cause::Signal));
+    fn restart_on_selects_retry_causes() {
+        assert!(restart_on(None).unwrap().contains(RestartCause::Signal));
+        assert!(!restart_on(Some("exit")).unwrap().contains(RestartCause::Signal));
         assert!(restart_on(Some("oom")).is_err());
     }
 }

@@ -1,10 +1,10 @@
 //! Options that a resume, a report or `--attach` refuses.
 
 use super::RequestError;
-use crate::run::cli::Cli;
+use crate::run::cli::DcrunArgs;
 
 /// Rejects options about running a job, which have no meaning for `--report` or `--list`.
-pub(super) fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
+pub(super) fn check_report(cli: &DcrunArgs, what: &'static str) -> Result<(), RequestError> {
     let others = [
         ("--list", cli.list && cli.report.is_some()),
         ("--spool", cli.spool.is_some()),
@@ -13,38 +13,38 @@ pub(super) fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestE
         ("--partial", cli.partial),
         ("-l", cli.label),
     ];
-    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
+    match run_only_options(cli).chain(others).chain(start_only_options(cli)).find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::MeaninglessWithReport { option, what }),
         None => Ok(()),
     }
 }
 
 /// Refuses options about how a job runs: that was decided by the dcrun that submitted it.
-pub(super) fn check_attach(cli: &Cli) -> Result<(), RequestError> {
+pub(super) fn check_attach(cli: &DcrunArgs) -> Result<(), RequestError> {
     let others =
         [("--report", cli.report.is_some()), ("--local", cli.local), ("--signal", cli.signal.is_some())];
-    match of_a_run(cli).chain(others).chain(fixed(cli)).find(|(_, given)| *given) {
+    match run_only_options(cli).chain(others).chain(start_only_options(cli)).find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::MeaninglessWithAttach { option }),
         None => Ok(()),
     }
 }
 
 /// Refuses options that were fixed when the job was started.
-pub(super) fn check_resume(cli: &Cli) -> Result<(), RequestError> {
+pub(super) fn check_resume(cli: &DcrunArgs) -> Result<(), RequestError> {
     if !cli.kernel.is_empty() {
         return Err(RequestError::KernelWithResume);
     }
     if cli.plan.is_some() {
         return Err(RequestError::PlanWithResume);
     }
-    match fixed(cli).find(|(_, given)| *given) {
+    match start_only_options(cli).find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::FixedAtStart { option }),
         None => Ok(()),
     }
 }
 
 /// Options valid only while dcrun runs the job, each with whether it is set.
-fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
+fn run_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'static str, bool)> {
     [
         ("KERNEL", !cli.kernel.is_empty()),
         ("--resume", cli.resume.is_some()),
@@ -64,7 +64,7 @@ fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
 }
 
 /// Options that are fixed at a job's start, each with whether it is set.
-pub(super) fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
+pub(super) fn start_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'static str, bool)> {
     [
         ("-n", cli.ntasks.is_some()),
         ("-c", cli.cores.is_some()),

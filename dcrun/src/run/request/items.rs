@@ -1,16 +1,19 @@
 //! Validates `--items`, `--frames` and `--unordered`.
 
-use super::{RequestError, View};
-use crate::run::cli::Cli;
-use dc_model::job::{InputFrom, Items, JobOptions, MergeKind};
+use super::{RequestError, RunOptions};
+use crate::run::cli::DcrunArgs;
+use dc_model::job::{ItemOptions, JobOptions, MergeKind, StdinOption};
 use std::path::{Path, PathBuf};
 
-const DEATHS: u32 = 3;
+const DEFAULT_DEATHS_MAX: u32 = 3;
 /// A worker's death costs its rank no attempt. These restarts are for supervisors that are killed with their workers.
 const RANK_RESTARTS: u32 = 1000;
 
 /// Parses the item options. The ranks are never MPI ranks, whatever the worker is.
-pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestError> {
+pub(super) fn parse_items_options(
+    cli: &mut DcrunArgs,
+    run_options: &RunOptions,
+) -> Result<Option<ItemOptions>, RequestError> {
     let Some(input) = cli.items.take() else { return Ok(None) };
     let refused = [
         (
@@ -35,7 +38,7 @@ pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestErr
     cli.mpi = Some("none".to_owned());
     let deaths_max = match cli.restarts.take() {
         Some(given) => super::job::restarts(Some(&given))? + 1,
-        None => DEATHS,
+        None => DEFAULT_DEATHS_MAX,
     };
     let output = match &super::merges(cli)?[..] {
         [] => None,
@@ -43,20 +46,20 @@ pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestErr
         _ => return Err(RequestError::NotWithItems { option: "this --merge", why: "give one concat:FILE" }),
     };
     cli.merge.clear();
-    Ok(Some(Items {
+    Ok(Some(ItemOptions {
         input: (input != Path::new("-")).then(|| absolute(&input)),
         output: output.filter(|path| path != Path::new("/dev/stdout")),
         is_framed: cli.frames,
         is_unordered: cli.unordered,
-        is_logged: cli.spool.is_some() || view.continues,
+        is_logged: cli.spool.is_some() || run_options.continues,
         deaths_max,
     }))
 }
 
-pub(super) fn apply(items: Option<Items>, options: &mut JobOptions) {
+pub(super) fn apply_items_options(items: Option<ItemOptions>, options: &mut JobOptions) {
     if items.is_some() {
         (options.items, options.node.has_items) = (items, true);
-        (options.streams.stdin, options.failure.restarts) = (InputFrom::Nowhere, RANK_RESTARTS);
+        (options.streams.stdin, options.failure.restarts) = (StdinOption::Nowhere, RANK_RESTARTS);
     }
 }
 

@@ -1,20 +1,20 @@
 //! A new job, as its command line describes it.
 
-use super::work::{Work, columns, domain, split};
+use super::work::{SubtaskSource, columns, parse_domain_arg, split};
 use super::{
-    Memory, Nodes, Part, RESTARTS_MAX, RequestError, Task, View, check_merges, cost, count, digits, failure,
-    items, merges, nodes, placement, streams,
+    ClusterOptions, DcrunTask, MpmdProgram, RESTARTS_MAX, RequestError, RunOptions, SubtaskMemory,
+    check_merges, cost, failure, items, merges, nodes, parse_count, parse_digits, placement, streams,
 };
-use crate::run::cli::Cli;
-use dc_domain::Halo;
+use crate::run::cli::DcrunArgs;
+use dc_domain::HaloSpec;
 use dc_model::job::{FailurePolicy, JobOptions};
-use dc_model::{MpiFamily, RestartOn};
+use dc_model::{MpiFamily, RestartCauseSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// How a kernel that may be an MPI program is launched.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum Mpi {
+pub enum MpiLaunchMode {
     #[default]
     Auto,
     /// dc launches the ranks itself.
@@ -26,14 +26,14 @@ pub enum Mpi {
 
 /// A new job as the command line requests it.
 #[derive(Clone, PartialEq, Debug)]
-pub struct NewJob {
+pub struct NewJobRequest {
     /// The kernel and its arguments; empty only for a plan.
     pub kernel: Vec<OsString>,
     /// Whether the kernel's arguments include `:` with no `--` before the kernel. As in mpirun, `:` then starts another
     /// program.
     pub has_colon: bool,
     /// The other programs of an MPI job.
-    pub parts: Vec<Part>,
+    pub other_programs: Vec<MpmdProgram>,
     /// `-c auto`, for the first program.
     pub auto_cores: bool,
     /// Ranks; `None`: as many as the work and the cores make useful.
@@ -41,80 +41,85 @@ pub struct NewJob {
     /// The job record's options that the command line determines: without ranks, with files as typed.
     pub options: JobOptions,
     /// Where the subtasks come from.
-    pub work: Work,
-    pub cutting: cost::Cutting,
-    pub halo: Option<Halo>,
+    pub work: SubtaskSource,
+    pub split_options: cost::SplitOptions,
+    pub halo: Option<HaloSpec>,
     /// The job's name, when the user gives one.
     pub name: Option<String>,
     /// The ranks' directory, when it is not dcrun's.
     pub chdir: Option<PathBuf>,
     /// Default memory, for subtasks that do not specify their own.
-    pub memory: Memory,
+    pub memory: SubtaskMemory,
     /// How an MPI kernel is launched.
-    pub mpi: Mpi,
+    pub mpi: MpiLaunchMode,
     /// Whether an option asks for restarts.
     pub wants_restarts: bool,
     /// Options for a cluster.
-    pub nodes: Nodes,
+    pub nodes: ClusterOptions,
 }
 
-fn mpi(given: Option<&str>) -> Result<Mpi, RequestError> {
+fn mpi(given: Option<&str>) -> Result<MpiLaunchMode, RequestError> {
     match given {
-        None | Some("auto") => Ok(Mpi::Auto),
-        Some("exec") => Ok(Mpi::Exec(None)),
-        Some("none") => Ok(Mpi::None),
-        Some("native") => Ok(Mpi::Native),
+        None | Some("auto") => Ok(MpiLaunchMode::Auto),
+        Some("exec") => Ok(MpiLaunchMode::Exec(None)),
+        Some("none") => Ok(MpiLaunchMode::None),
+        Some("native") => Ok(MpiLaunchMode::Native),
         Some(given) => {
-            let family = given
-                .strip_prefix("exec:")
-                .and_then(|word| MpiFamily::WITH_LAUNCHER.into_iter().find(|family| family.word() == word));
+            let family = given.strip_prefix("exec:").and_then(|word| {
+                MpiFamily::WITH_LAUNCHER.into_iter().find(|family| family.keyword() == word)
+            });
             let family = family.ok_or_else(|| RequestError::Mpi { given: given.to_owned() })?;
-            Ok(Mpi::Exec(Some(family)))
+            Ok(MpiLaunchMode::Exec(Some(family)))
         }
     }
 }
 
 /// The command prefix that runs each line of `--commands`.
-const SHELL: [&str; 2] = ["/bin/sh", "-c"];
+const SHELL_PREFIX: [&str; 2] = ["/bin/sh", "-c"];
 
-pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
+pub(super) fn parse_new_job_task(
+    mut cli: DcrunArgs,
+    run_options: &RunOptions,
+) -> Result<DcrunTask, RequestError> {
     if cli.commands.is_some() {
         if !cli.kernel.is_empty() {
             return Err(RequestError::KernelWithCommands);
         }
-        cli.kernel = SHELL.map(OsString::from).to_vec();
+        cli.kernel = SHELL_PREFIX.map(OsString::from).to_vec();
     }
-    let pieces = crate::run::map::expand(&mut cli)?;
+    let pieces = crate::run::map::expand_map_options(&mut cli)?;
     let columns = cli.columns.as_deref().map(columns).transpose()?.unwrap_or_default();
     if cli.mpi.as_deref() == Some("list") {
-        return Ok(Task::MpiList { kernel: cli.kernel.into_iter().next() });
+        return Ok(DcrunTask::MpiList { kernel: cli.kernel.into_iter().next() });
     }
     if cli.kernel.is_empty() && cli.plan.is_none() {
         return Err(RequestError::NoKernel);
     }
-    let items = items::of(&mut cli, view)?;
+    let items = items::parse_items_options(&mut cli, run_options)?;
     let (ranks_min, ranks) = ranks(cli.ntasks.as_deref())?;
     let (cores, auto_cores) = cores(cli.cores.as_deref())?;
     let merges = merges(&cli)?;
-    let streams = streams::streams(&cli, &merges)?;
+    let streams = streams::parse_stream_options(&cli, &merges)?;
     let keep_going = failure::keep_going(&cli)?;
     let growth = failure::growth(&cli)?;
     let nodes = nodes::nodes(&cli)?;
-    let cutting = cost::cutting(&mut cli)?;
+    let split_options = cost::parse_split_options(&mut cli)?;
     let work = match (cli.domain, cli.subtasks) {
-        _ if cli.commands.is_some() => Work::Commands { file: cli.commands.unwrap_or_default() },
+        _ if cli.commands.is_some() => SubtaskSource::Commands { file: cli.commands.unwrap_or_default() },
         (Some(given), _) => {
-            let (meaning, file, selection) = domain(given)?;
-            Work::Domain { file, meaning, selection, split: split(cli.split.as_deref())? }
+            let (meaning, file, selection) = parse_domain_arg(given)?;
+            SubtaskSource::Domain { file, meaning, selection, split: split(cli.split.as_deref())? }
         }
-        (None, Some(file)) => Work::List { file, columns },
-        (None, None) => pieces.or(cli.weights.map(|file| Work::Weights { file })).unwrap_or(Work::Plain),
+        (None, Some(file)) => SubtaskSource::List { file, columns },
+        (None, None) => {
+            pieces.or(cli.weights.map(|file| SubtaskSource::Weights { file })).unwrap_or(SubtaskSource::Plain)
+        }
     };
-    check_merges(&merges, matches!(work, Work::Domain { .. }), cli.fill.is_some())?;
+    check_merges(&merges, matches!(work, SubtaskSource::Domain { .. }), cli.fill.is_some())?;
     if cli.partial && merges.is_empty() {
         return Err(RequestError::PartialWithoutMerge);
     }
-    if let Some(name) = cli.job_name.as_ref().filter(|name| !dc_lists::is_name(name.as_bytes())) {
+    if let Some(name) = cli.job_name.as_ref().filter(|name| !dc_lists::is_valid_name(name.as_bytes())) {
         return Err(RequestError::Name { given: name.clone() });
     }
     let (bind, bind_verbose) = placement::bind(cli.bind.as_deref())?;
@@ -125,7 +130,7 @@ pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> 
         bind_verbose,
         distribution: placement::distribution(cli.distribution.as_deref())?,
         oversubscribe: cli.oversubscribe,
-        resources: dc_model::Counts::of_options(cli.gpus.as_deref(), cli.gres.as_deref())
+        resources: dc_model::GresCounts::from_options(cli.gpus.as_deref(), cli.gres.as_deref())
             .map_err(RequestError::Resources)?,
         merges,
         streams,
@@ -138,53 +143,53 @@ pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> 
         },
         ..JobOptions::default()
     };
-    items::apply(items, &mut options);
+    items::apply_items_options(items, &mut options);
     options.node.compat_env = cli.compat_env;
-    options.node.mpi_time = cli.cost.mpi_time || cutting.is_learned || view.save_cost.is_some();
-    view.apply(&mut options);
+    options.node.mpi_time = cli.cost.mpi_time || split_options.is_learned || run_options.save_cost.is_some();
+    run_options.apply(&mut options);
     let has_option =
         [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());
-    let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartOn::NONE;
-    let job = NewJob {
-        wants_restarts: has_option && allows_restarts || options.failure.growth.of_memory(),
+    let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartCauseSet::NONE;
+    let job = NewJobRequest {
+        wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
         nodes,
-        parts: Vec::new(),
+        other_programs: Vec::new(),
         auto_cores,
         has_colon: !cli.after_dashes && cli.kernel.iter().any(|arg| arg == ":"),
         kernel: cli.kernel,
         ranks,
         options,
         work,
-        cutting,
-        halo: cli.halo.map(|width| Halo { width, periodic: cli.periodic.unwrap_or_default() }),
+        split_options,
+        halo: cli.halo.map(|width| HaloSpec { width, periodic: cli.periodic.unwrap_or_default() }),
         name: cli.job_name,
         chdir: cli.chdir,
-        memory: placement::memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
+        memory: placement::parse_memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
         mpi: mpi(cli.mpi.as_deref())?,
     };
     let Some(format) = cli.plan else {
-        return Ok(Task::Run { job, spool: cli.spool });
+        return Ok(DcrunTask::Run { job, spool: cli.spool });
     };
-    if format.is_some() && view.json.is_some() {
+    if format.is_some() && run_options.json.is_some() {
         return Err(RequestError::JsonWithFormat);
     }
     match [("--spool", cli.spool.is_some()), ("--keep", cli.keep)].into_iter().find(|(_, given)| *given) {
         Some((option, _)) => Err(RequestError::MeaninglessWithPlan { option }),
-        None => Ok(Task::Plan { job, format }),
+        None => Ok(DcrunTask::Plan { job, format }),
     }
 }
 
 /// Parses `-c`: the cores, and whether `auto` may add more by cost.
 pub(super) fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
     let is_auto = given == Some("auto");
-    Ok((count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
+    Ok((parse_count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
 }
 
 /// Parses `-n`: the minimum number of ranks, if a range is given, and the maximum.
 fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
     match given.filter(|given| given.trim_start_matches('-').contains('-')) {
-        None => Ok((None, count("-n", given, RequestError::ZeroRanks)?)),
-        Some(given) => match nodes::least_and_most(given) {
+        None => Ok((None, parse_count("-n", given, RequestError::ZeroRanks)?)),
+        Some(given) => match nodes::parse_min_max(given) {
             Some((min, max)) => Ok((Some(min), Some(max))),
             None => Err(RequestError::RankRange { given: given.to_owned() }),
         },
@@ -193,8 +198,8 @@ fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError
 
 pub(super) fn restarts(given: Option<&str>) -> Result<u32, RequestError> {
     let Some(given) = given else { return Ok(FailurePolicy::default().restarts) };
-    match digits(given) {
+    match parse_digits(given) {
         Some(n) if n <= u64::from(RESTARTS_MAX) => Ok(n as u32),
-        _ => Err(RequestError::NotRestarts { given: given.to_owned(), max: RESTARTS_MAX }),
+        _ => Err(RequestError::InvalidRestarts { given: given.to_owned(), max: RESTARTS_MAX }),
     }
 }

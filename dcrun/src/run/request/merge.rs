@@ -7,17 +7,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// Extensions of array formats that dc cannot write. Any other name but .nc, .raw and .pgm means numpy's format.
-const OTHER_FORMATS: [&str; 32] = [
+const UNSUPPORTED_ARRAY_EXTENSIONS: [&str; 32] = [
     "asc", "bmp", "cdf", "csv", "fits", "geotiff", "gif", "grb", "grb2", "grib", "grib2", "gz", "h5", "hdf",
     "hdf5", "jpeg", "jpg", "json", "mat", "nc", "nc4", "npz", "parquet", "pbm", "png", "pnm", "ppm", "tif",
     "tiff", "tsv", "txt", "zarr",
 ];
 
 /// Extensions of binary table formats, which dc cannot write.
-const OTHER_TABLES: [&str; 7] = ["feather", "gz", "json", "ods", "parquet", "xls", "xlsx"];
+const UNSUPPORTED_TABLE_EXTENSIONS: [&str; 7] = ["feather", "gz", "json", "ods", "parquet", "xls", "xlsx"];
 
 /// Reads one value of `--merge`, with the file as it was typed. The format follows from the file's name.
-pub(super) fn of(given: &OsStr) -> Result<MergeTarget, RequestError> {
+pub(super) fn parse_merge_target(given: &OsStr) -> Result<MergeTarget, RequestError> {
     let bad = || RequestError::MergeKind { given: given.to_string_lossy().into_owned() };
     let mut parts = given.as_bytes().splitn(2, |b| *b == b':');
     let (Some(kind), Some(target)) = (parts.next(), parts.next()) else { return Err(bad()) };
@@ -44,13 +44,17 @@ pub(super) fn of(given: &OsStr) -> Result<MergeTarget, RequestError> {
     };
     let ending = ending.as_deref().unwrap_or_default();
     let other = match kind {
-        MergeKind::Grid if OTHER_FORMATS.contains(&ending) => {
+        MergeKind::Grid if UNSUPPORTED_ARRAY_EXTENSIONS.contains(&ending) => {
             Some(("a grid", ".npy (numpy), .nc (NetCDF), .raw or .pgm"))
         }
-        kind if kind.is_reduction() && (ending == "pgm" || OTHER_FORMATS.contains(&ending)) => {
+        kind if kind.is_reduction()
+            && (ending == "pgm" || UNSUPPORTED_ARRAY_EXTENSIONS.contains(&ending)) =>
+        {
             Some(("an array", ".npy (numpy) or .raw"))
         }
-        MergeKind::Table if OTHER_TABLES.contains(&ending) => Some(("a table", ".csv or .tsv")),
+        MergeKind::Table if UNSUPPORTED_TABLE_EXTENSIONS.contains(&ending) => {
+            Some(("a table", ".csv or .tsv"))
+        }
         _ => None,
     };
     if let Some((what, formats)) = other {
@@ -75,7 +79,7 @@ fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     };
     let (file, names) =
         (Path::new(OsStr::from_bytes(&bytes[..at + 3])), String::from_utf8_lossy(&bytes[at + 4..]));
-    match dc_merge::NetCdf::names(&names) {
+    match dc_merge::NetCdfOutput::names(&names) {
         Some(_) => Ok((file, Some(names.into_owned()))),
         None if names.split('[').next().is_some_and(|name| name.contains(['.', '/'])) => Ok((path, None)),
         None => Err(names.into_owned()),

@@ -16,19 +16,19 @@ mod work;
 
 pub use error::RequestError;
 pub use failure::{check_warning, warning};
-pub use job::{Mpi, NewJob};
+pub use job::{MpiLaunchMode, NewJobRequest};
 pub use merge::check_merges;
-pub use nodes::{Nodes, Sched, on_one_machine};
-pub use parts::{Part, split as split_parts};
-pub use placement::Memory;
-pub use view::{GRACE_S_MAX, Verbosity, View, grace_of, view};
-pub use work::{Split, Work};
+pub use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};
+pub use parts::{MpmdProgram, split_parts};
+pub use placement::SubtaskMemory;
+pub use view::{GRACE_S_MAX, RunOptions, Verbosity, parse_grace, parse_run_options};
+pub use work::{DomainSplit, SubtaskSource};
 
-use super::cli::{Cli, PlanFormat};
-use dc_model::cluster::client::WhichJob;
+use super::cli::{DcrunArgs, PlanFormat};
+use dc_model::cluster::client::JobRef;
 use dc_model::job::MergeTarget;
 use fixed::{check_report, check_resume};
-use job::new_task;
+use job::parse_new_job_task;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 
@@ -38,25 +38,25 @@ pub const COUNT_MAX: u32 = 1 << 24;
 pub const RESTARTS_MAX: u32 = 1_000_000;
 
 #[derive(Clone, PartialEq, Debug)]
-pub struct Request {
+pub struct DcrunRequest {
     /// Options for this run, which may change at each resume.
-    pub view: View,
+    pub run_options: RunOptions,
     /// Which scheduler to use, if any.
-    pub sched: Sched,
-    pub task: Task,
+    pub sched: SchedulerChoice,
+    pub task: DcrunTask,
 }
 
 /// The task that the command line asks for.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Task {
+pub enum DcrunTask {
     /// Show what would be run.
     Plan {
-        job: NewJob,
+        job: NewJobRequest,
         /// The export format, if the plan is for another program.
         format: Option<PlanFormat>,
     },
     Run {
-        job: NewJob,
+        job: NewJobRequest,
         /// The job's directory, if the user names one.
         spool: Option<PathBuf>,
     },
@@ -73,7 +73,7 @@ pub enum Task {
         kernel: Option<OsString>,
     },
     /// Follow a job that a scheduler has.
-    Attach(WhichJob),
+    Attach(JobRef),
     /// Resume an ended cluster job by its id.
     ResumeJob { id: u64, force: bool, merges: Vec<MergeTarget>, detach: bool },
     /// Resume a job from its directory.
@@ -85,96 +85,107 @@ pub enum Task {
         /// New merge targets, if any are given.
         merges: Vec<MergeTarget>,
         /// Options for a cluster (`--continue`).
-        nodes: Nodes,
+        nodes: ClusterOptions,
         /// The job that `--continue` would have started.
-        typed: Option<Box<NewJob>>,
+        typed: Option<Box<NewJobRequest>>,
     },
 }
 
-impl Request {
+impl DcrunRequest {
     /// Checks a command line. `grace` is the value of `DC_GRACE`, `exit_error` that of `DC_EXIT_ERROR`.
-    pub fn check(
-        mut cli: Cli,
+    pub fn from_args(
+        mut cli: DcrunArgs,
         grace: Option<&OsStr>,
         exit_error: Option<&OsStr>,
     ) -> Result<Self, RequestError> {
         failure::check_exit_error(exit_error)?;
-        let mut view = view(&cli, grace)?;
-        let sched = nodes::sched(&cli)?;
+        let mut run_options = parse_run_options(&cli, grace)?;
+        let sched = nodes::parse_scheduler_choice(&cli)?;
         if let Some(dir) = cli.continue_in.take() {
-            view.continues = true;
-            if has_job(&dir) {
+            run_options.continues = true;
+            if has_job_record(&dir) {
                 // All other options were fixed when the job was started.
                 let (nodes, force) = (nodes::nodes(&cli)?, cli.force);
                 let typed = match (cli.kernel.is_empty() && cli.commands.is_none()) || force {
                     true => None,
-                    false => match new_task(cli, &view)? {
-                        Task::Run { job, .. } | Task::Plan { job, .. } => Some(Box::new(job)),
+                    false => match parse_new_job_task(cli, &run_options)? {
+                        DcrunTask::Run { job, .. } | DcrunTask::Plan { job, .. } => Some(Box::new(job)),
                         _ => None,
                     },
                 };
-                let task = Task::Resume { spool: Some(dir), force, merges: Vec::new(), nodes, typed };
-                return Ok(Self { view, sched, task });
+                let task = DcrunTask::Resume { spool: Some(dir), force, merges: Vec::new(), nodes, typed };
+                return Ok(Self { run_options, sched, task });
             }
             cli.spool = Some(dir);
         }
-        let absent =
-            cli.resume.iter().flatten().find(|given| !has_job(given) && cli.report.is_none() && !cli.list);
+        let absent = cli
+            .resume
+            .iter()
+            .flatten()
+            .find(|given| !has_job_record(given) && cli.report.is_none() && !cli.list);
         // The scheduler of a host file is new, and knows no job by its number.
         let may_be_number = cli.attach.is_none() && cli.hosts.hostfile.is_none();
-        if let Some(id) = absent.and_then(|given| digits(given.to_str()?)).filter(|_| may_be_number) {
+        if let Some(id) = absent.and_then(|given| parse_digits(given.to_str()?)).filter(|_| may_be_number) {
             let detach = std::mem::take(&mut cli.detach);
             check_resume(&cli)?;
-            let task = Task::ResumeJob { id, force: cli.force, merges: merges(&cli)?, detach };
-            return Ok(Self { view, sched, task });
+            let task = DcrunTask::ResumeJob { id, force: cli.force, merges: merges(&cli)?, detach };
+            return Ok(Self { run_options, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {
                 fixed::check_attach(&cli)?;
-                Task::Attach(nodes::which(cli.attach.as_deref().unwrap_or_default())?)
+                DcrunTask::Attach(nodes::parse_job_selector(cli.attach.as_deref().unwrap_or_default())?)
             }
             (Some(spool), _) => {
                 check_report(&cli, "--report")?;
-                Task::Report { spool: spool.clone() }
+                DcrunTask::Report { spool: spool.clone() }
             }
             _ if cli.list => {
                 check_report(&cli, "--list")?;
-                Task::List
+                DcrunTask::List
             }
             (None, Some(spool)) => {
                 check_resume(&cli)?;
                 let (spool, force, merges) = (spool.clone(), cli.force, merges(&cli)?);
-                Task::Resume { spool, force, merges, nodes: Nodes::default(), typed: None }
+                DcrunTask::Resume { spool, force, merges, nodes: ClusterOptions::default(), typed: None }
             }
             (None, None) => {
-                check_warning(view.warning, view.time_limit)?;
-                new_task(cli, &view)?
+                check_warning(run_options.warning, run_options.time_limit)?;
+                parse_new_job_task(cli, &run_options)?
             }
         };
-        Ok(Self { view, sched, task })
+        Ok(Self { run_options, sched, task })
     }
 }
 
 /// Whether a directory has a job's record. A dcrun that was killed before it had made the job leaves none.
-fn has_job(dir: &Path) -> bool {
-    dir.join(dc_spool::layout::JOB).exists()
+fn has_job_record(dir: &Path) -> bool {
+    dir.join(dc_spool::layout::JOB_FILE).exists()
 }
 
-fn merges(cli: &Cli) -> Result<Vec<MergeTarget>, RequestError> {
-    cli.merge.iter().map(|given| merge::of(given)).chain(cli.map_options.merge().transpose()).collect()
+fn merges(cli: &DcrunArgs) -> Result<Vec<MergeTarget>, RequestError> {
+    cli.merge
+        .iter()
+        .map(|given| merge::parse_merge_target(given))
+        .chain(cli.map_options.reduce_target().transpose())
+        .collect()
 }
 
-fn digits(given: &str) -> Option<u64> {
+fn parse_digits(given: &str) -> Option<u64> {
     let plain = !given.is_empty() && given.bytes().all(|b| b.is_ascii_digit());
     plain.then(|| given.parse().unwrap_or(u64::MAX))
 }
 
-fn count(option: &'static str, given: Option<&str>, zero: RequestError) -> Result<Option<u32>, RequestError> {
+fn parse_count(
+    option: &'static str,
+    given: Option<&str>,
+    zero: RequestError,
+) -> Result<Option<u32>, RequestError> {
     let Some(given) = given else { return Ok(None) };
-    match digits(given) {
+    match parse_digits(given) {
         Some(0) => Err(zero),
         Some(n) if n <= u64::from(COUNT_MAX) => Ok(Some(n as u32)),
-        _ => Err(RequestError::NotCount { option, given: given.to_owned(), max: COUNT_MAX }),
+        _ => Err(RequestError::InvalidCount { option, given: given.to_owned(), max: COUNT_MAX }),
     }
 }
 

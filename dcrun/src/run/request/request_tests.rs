@@ -1,40 +1,40 @@
 //! Tests of how command lines are validated into requests.
 
-use super::view::grace_of;
+use super::view::parse_grace;
 use super::*;
 use clap::Parser;
-use dc_domain::{Meaning, Selection};
+use dc_domain::{CellInterpretation, DomainSelection};
 use dc_model::job::MergeKind;
-use dc_model::{Bind, Distribution};
+use dc_model::{CpuBind, RankDistribution};
 use std::time::Duration;
 
-fn check(line: &str) -> Result<Request, RequestError> {
+fn check(line: &str) -> Result<DcrunRequest, RequestError> {
     let words = std::iter::once("dcrun").chain(line.split_whitespace());
-    Request::check(Cli::try_parse_from(words).unwrap(), None, None)
+    DcrunRequest::from_args(DcrunArgs::try_parse_from(words).unwrap(), None, None)
 }
 
-fn job(line: &str) -> NewJob {
+fn job(line: &str) -> NewJobRequest {
     match check(line).unwrap().task {
-        Task::Run { job, .. } | Task::Plan { job, .. } => job,
+        DcrunTask::Run { job, .. } | DcrunTask::Plan { job, .. } => job,
         other => panic!("no job: {other:?}"),
     }
 }
 
 #[test]
-fn what_is_not_said_has_its_default() {
+fn omitted_options_have_defaults() {
     let job = job("ls -l");
     assert_eq!((job.ranks, job.options.cores, job.options.failure.restarts), (None, 1, 3));
     assert_eq!(job.kernel, ["ls", "-l"]);
-    assert_eq!(job.work, Work::Plain);
-    let view = check("ls").unwrap().view;
-    assert_eq!(view.verbosity, Verbosity::Normal);
-    assert_eq!(view.grace(), Duration::from_secs(30));
-    assert_eq!(view.time_limit, None);
-    assert_eq!(check("-t 0 ls").unwrap().view.time_limit, None, "as in Slurm");
+    assert_eq!(job.work, SubtaskSource::Plain);
+    let run_options = check("ls").unwrap().run_options;
+    assert_eq!(run_options.verbosity, Verbosity::Normal);
+    assert_eq!(run_options.grace(), Duration::from_secs(30));
+    assert_eq!(run_options.time_limit, None);
+    assert_eq!(check("-t 0 ls").unwrap().run_options.time_limit, None, "as in Slurm");
 }
 
 #[test]
-fn counts_are_whole_and_positive() {
+fn counts_must_be_positive_integers() {
     assert_eq!(job("-n 7 -c 2 --restarts 0 k").ranks, Some(7));
     let elastic = job("-n 32-64 k");
     assert_eq!((elastic.options.ranks_min, elastic.ranks), (Some(32), Some(64)));
@@ -45,19 +45,26 @@ fn counts_are_whole_and_positive() {
     assert_eq!(check("-c 0 k"), Err(RequestError::ZeroCores));
     assert_eq!(check("--domain d --split 0 k"), Err(RequestError::ZeroBlocks));
     for bad in ["-n x k", "-n -1 k", "-n 1.5 k", "-n 99999999999999999999999 k", "-n +1 k", "-c 16777217 k"] {
-        assert!(matches!(check(bad), Err(RequestError::NotCount { .. })), "{bad}");
+        assert!(matches!(check(bad), Err(RequestError::InvalidCount { .. })), "{bad}");
     }
-    assert!(matches!(check("--restarts -1 k"), Err(RequestError::NotRestarts { .. })));
+    assert!(matches!(check("--restarts -1 k"), Err(RequestError::InvalidRestarts { .. })));
 }
 
 #[test]
-fn work_and_merge() {
-    let domain =
-        |meaning, split| Work::Domain { file: "d".into(), meaning, selection: Selection::default(), split };
-    assert_eq!(job("--domain d --split 9 k").work, domain(Meaning::AsFound, Split::Blocks(9)));
-    assert_eq!(job("--domain mask:d --split auto k").work, domain(Meaning::Mask, Split::Auto));
-    let tiles = Split::Tiles { width: 30, height: 20 };
-    assert_eq!(job("--domain weights:d --split 30x20 k").work, domain(Meaning::Weights, tiles));
+fn domain_split_and_merge_options_are_parsed() {
+    let domain = |meaning, split| SubtaskSource::Domain {
+        file: "d".into(),
+        meaning,
+        selection: DomainSelection::default(),
+        split,
+    };
+    assert_eq!(job("--domain d --split 9 k").work, domain(CellInterpretation::Auto, DomainSplit::Blocks(9)));
+    assert_eq!(
+        job("--domain mask:d --split auto k").work,
+        domain(CellInterpretation::Mask, DomainSplit::Auto)
+    );
+    let tiles = DomainSplit::Tiles { width: 30, height: 20 };
+    assert_eq!(job("--domain weights:d --split 30x20 k").work, domain(CellInterpretation::Weights, tiles));
     for bad in ["0x5", "5x0", "5x", "x5", "5x5x5", "5x-1", "5X5", "2147483648x1"] {
         let bad = format!("--domain d --split {bad} k");
         assert!(check(&bad).is_err(), "{bad}");
@@ -108,19 +115,19 @@ fn a_plan_needs_no_kernel_and_a_run_does() {
 }
 
 #[test]
-fn a_resume_takes_only_what_may_change() {
+fn resume_rejects_options_fixed_at_start() {
     let request = check("--resume d -t 5 -q -l --json --fill 0 --force --keep").unwrap();
     assert_eq!(
         request.task,
-        Task::Resume {
+        DcrunTask::Resume {
             spool: Some("d".into()),
             force: true,
             merges: vec![],
-            nodes: Nodes::default(),
+            nodes: ClusterOptions::default(),
             typed: None
         }
     );
-    assert_eq!(request.view.time_limit, Some(Duration::from_secs(300)));
+    assert_eq!(request.run_options.time_limit, Some(Duration::from_secs(300)));
     assert_eq!(check("--resume d k"), Err(RequestError::KernelWithResume));
     assert_eq!(check("--resume d --plan"), Err(RequestError::PlanWithResume));
     assert_eq!(check("--resume d -n 4"), Err(RequestError::FixedAtStart { option: "-n" }));
@@ -128,10 +135,10 @@ fn a_resume_takes_only_what_may_change() {
 }
 
 #[test]
-fn a_report_runs_nothing() {
-    assert_eq!(check("--report d --json -v").unwrap().task, Task::Report { spool: Some("d".into()) });
-    assert_eq!(check("--report --json").unwrap().task, Task::Report { spool: None });
-    assert_eq!(check("--list -v").unwrap().task, Task::List);
+fn report_rejects_run_options() {
+    assert_eq!(check("--report d --json -v").unwrap().task, DcrunTask::Report { spool: Some("d".into()) });
+    assert_eq!(check("--report --json").unwrap().task, DcrunTask::Report { spool: None });
+    assert_eq!(check("--list -v").unwrap().task, DcrunTask::List);
     let meaningless = |option| Err(RequestError::MeaninglessWithReport { option, what: "--report" });
     assert_eq!(check("--report d k"), meaningless("KERNEL"));
     assert_eq!(check("--report d --resume d"), meaningless("--resume"));
@@ -140,28 +147,37 @@ fn a_report_runs_nothing() {
 }
 
 #[test]
-fn placement_is_said_as_in_slurm() {
+fn placement_options_follow_slurm_syntax() {
     use dc_model::CpuSet;
     let plain = job("k");
     assert_eq!((plain.options.bind, plain.options.bind_verbose), (None, false));
-    assert_eq!((plain.options.distribution, plain.memory), (Distribution::Cost, Memory::Each(0)));
+    assert_eq!(
+        (plain.options.distribution, plain.memory),
+        (RankDistribution::Cost, SubtaskMemory::PerSubtask(0))
+    );
     let said = job("--cpu-bind=verbose,map_cpu:2,0 -m block:cyclic --mem 4G k");
     let entries = vec![CpuSet::from_iter([2]), CpuSet::from_iter([0])];
-    assert_eq!((said.options.bind, said.options.bind_verbose), (Some(Bind::Fixed(entries)), true));
-    assert_eq!((said.options.distribution, said.memory), (Distribution::Cyclic, Memory::Each(4 << 30)));
-    assert_eq!(job("--mem-per-cpu 512 k").memory.of(3), Some(1536 << 20));
-    assert_eq!(job("--mem-per-cpu 8388608T k").memory.of(3), None);
-    let told = |line: &str| check(line).unwrap_err().to_string();
-    assert!(told("--bind cpu k").starts_with("--bind cpu: give core, numa"));
-    assert!(told("-m plane=4 k").contains("--bind map_cpu"));
-    assert_eq!(told("--mem -1 k"), "--mem -1: wanted a whole number of megabytes, or one with K, M, G or T");
+    assert_eq!((said.options.bind, said.options.bind_verbose), (Some(CpuBind::Fixed(entries)), true));
+    assert_eq!(
+        (said.options.distribution, said.memory),
+        (RankDistribution::Cyclic, SubtaskMemory::PerSubtask(4 << 30))
+    );
+    assert_eq!(job("--mem-per-cpu 512 k").memory.bytes_for(3), Some(1536 << 20));
+    assert_eq!(job("--mem-per-cpu 8388608T k").memory.bytes_for(3), None);
+    let error_text = |line: &str| check(line).unwrap_err().to_string();
+    assert!(error_text("--bind cpu k").starts_with("--bind cpu: give core, numa"));
+    assert!(error_text("-m plane=4 k").contains("--bind map_cpu"));
+    assert_eq!(
+        error_text("--mem -1 k"),
+        "--mem -1: wanted a whole number of megabytes, or one with K, M, G or T"
+    );
     for (option, line) in [("-m", "-m block"), ("--mem", "--mem 1G"), ("--mem-per-cpu", "--mem-per-cpu 1G")] {
         assert_eq!(check(&format!("--resume d {line}")), Err(RequestError::FixedAtStart { option }));
     }
 }
 
 #[test]
-fn names_can_be_directories() {
+fn job_name_must_be_valid_directory_name() {
     assert_eq!(job("-J a.b k").name.as_deref(), Some("a.b"));
     for bad in ["-J a/b k", "-J .. k", "-J ä k"] {
         assert!(matches!(check(bad), Err(RequestError::Name { .. })), "{bad}");
@@ -169,8 +185,8 @@ fn names_can_be_directories() {
 }
 
 #[test]
-fn grace_is_in_seconds() {
-    let grace = |text: &str| grace_of(OsStr::new(text));
+fn grace_period_is_parsed_as_seconds() {
+    let grace = |text: &str| parse_grace(OsStr::new(text));
     assert_eq!(grace("0.5"), Ok(Duration::from_millis(500)));
     assert_eq!(grace("0"), Ok(Duration::ZERO));
     for bad in ["", "x", "-1", "inf", "NaN", "86401"] {
@@ -179,7 +195,7 @@ fn grace_is_in_seconds() {
 }
 
 #[test]
-fn what_srun_says_of_failures() {
+fn srun_failure_options_are_parsed() {
     assert!(
         !job("-K ls").options.failure.keep_going
             && !job("-K=1 ls").options.failure.keep_going
@@ -191,8 +207,8 @@ fn what_srun_says_of_failures() {
     );
     assert_eq!(job("--max-restarts 7 ls").options.failure.restarts, 7);
     for (line, wanted) in [
-        ("-K 1 ls", RequestError::KillApart { word: "1".to_owned() }),
-        ("-K=2 ls", RequestError::Kill { given: "2".to_owned() }),
+        ("-K 1 ls", RequestError::KillValueSeparated { word: "1".to_owned() }),
+        ("-K=2 ls", RequestError::InvalidKillValue { given: "2".to_owned() }),
         ("-K --keep-going ls", RequestError::KillAndKeepGoing),
         ("--signal USR1 ls", RequestError::SignalWithoutLimit),
         ("--signal USR1@60 -t 1 ls", RequestError::SignalBeforeStart { seconds: 60 }),

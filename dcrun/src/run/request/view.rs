@@ -1,21 +1,21 @@
 //! The options of one run of dcrun, which can be changed at each resume.
 
 use super::{RequestError, failure};
-use crate::run::cli::Cli;
-use dc_model::cluster::{PolicyTexts, PolicyWants, Ticket};
-use dc_model::job::{JobOptions, Warning};
+use crate::run::cli::DcrunArgs;
+use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
+use dc_model::job::{JobOptions, TimeLimitWarning};
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Default time between the stop signal and SIGKILL; `DC_GRACE` overrides it.
-const GRACE: Duration = Duration::from_secs(30);
+const DEFAULT_GRACE: Duration = Duration::from_secs(30);
 /// The longest `DC_GRACE`, in seconds.
 pub const GRACE_S_MAX: u64 = 86_400;
 
 /// Options for one run of dcrun, which may change at each resume.
 #[derive(Clone, PartialEq, Debug)]
-pub struct View {
+pub struct RunOptions {
     /// Whether each output line is prefixed with its rank.
     pub label: bool,
     /// Output is passed on as it is read.
@@ -25,15 +25,15 @@ pub struct View {
     pub json: Option<Option<PathBuf>>,
     pub web: bool,
     /// Queue and account in a cluster.
-    pub ticket: Ticket,
-    pub policy: Option<std::sync::Arc<PolicyWants>>,
+    pub scheduling: SchedulingInfo,
+    pub policy: Option<std::sync::Arc<PolicyRequest>>,
     pub time_limit: Option<Duration>,
     /// The user wants no time limit: the one given at the job's start is dropped.
     pub lifts_time_limit: bool,
     /// Time limit of each attempt, in seconds; 0 means unlimited.
     pub subtask_time_s: Option<u32>,
     /// The signal that ranks get before the time limit.
-    pub warning: Option<Warning>,
+    pub warning: Option<TimeLimitWarning>,
     /// Time from the signal to SIGKILL, if `DC_GRACE` sets it.
     pub grace: Option<Duration>,
     /// Whether the job's files stay after a success.
@@ -55,7 +55,7 @@ pub struct View {
     /// The file that the measured cost is written to.
     pub save_cost: Option<PathBuf>,
     /// Set if the job is a step of srun.
-    pub step: Option<crate::run::ui::reporter::StepView>,
+    pub step: Option<crate::run::ui::reporter::SrunStepOptions>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -66,11 +66,11 @@ pub enum Verbosity {
     Verbose,
 }
 
-impl View {
+impl RunOptions {
     /// Time from the signal to SIGKILL.
     #[must_use]
     pub fn grace(&self) -> Duration {
-        self.grace.unwrap_or(GRACE)
+        self.grace.unwrap_or(DEFAULT_GRACE)
     }
 
     /// Inherits the settings from the job's start that this run does not override.
@@ -98,34 +98,34 @@ impl View {
     }
 }
 
-pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
+pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOptions, RequestError> {
     let verbosity = match (cli.quiet, cli.verbose) {
         (true, _) => Verbosity::Quiet,
         (_, true) => Verbosity::Verbose,
         _ => Verbosity::Normal,
     };
     if let Some(fill) = &cli.fill {
-        let is_number = fill.parse::<dc_merge::Fill>().is_ok();
+        let is_number = fill.parse::<dc_merge::FillValue>().is_ok();
         is_number.then_some(()).ok_or_else(|| RequestError::Fill { given: fill.clone() })?;
     }
-    let time_limit = cli.time.as_deref().map(|given| limit_of("-t", given)).transpose()?;
+    let time_limit = cli.time.as_deref().map(|given| parse_time_limit("-t", given)).transpose()?;
     let [queue, account, constraint, qos, reservation, licenses] =
         [&cli.queue, &cli.account, &cli.constraint, &cli.qos, &cli.reservation, &cli.licenses]
             .map(Option::as_deref);
-    let texts = PolicyTexts { queue, account, constraint, qos, reservation, licenses };
-    let (ticket, policy) = texts.read().map_err(RequestError::Ticket)?;
-    Ok(View {
+    let texts = PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses };
+    let (scheduling, policy) = texts.parse().map_err(RequestError::Scheduling)?;
+    Ok(RunOptions {
         label: cli.label,
         unbuffered: cli.unbuffered,
         verbosity,
         json: cli.json.clone(),
         web: cli.web,
-        ticket,
+        scheduling,
         policy,
         lifts_time_limit: time_limit == Some(None),
         time_limit: time_limit.flatten(),
-        subtask_time_s: subtask_time(cli.subtask_time.as_deref())?,
-        grace: grace.map(grace_of).transpose()?,
+        subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
+        grace: grace.map(parse_grace).transpose()?,
         warning: cli.signal.as_deref().map(failure::warning).transpose()?,
         keep: cli.keep,
         fill: cli.fill.clone(),
@@ -140,7 +140,7 @@ pub fn view(cli: &Cli, grace: Option<&OsStr>) -> Result<View, RequestError> {
     })
 }
 
-pub fn grace_of(given: &OsStr) -> Result<Duration, RequestError> {
+pub fn parse_grace(given: &OsStr) -> Result<Duration, RequestError> {
     let bad = || RequestError::Grace { given: given.to_string_lossy().into_owned() };
     let seconds: f64 = given.to_str().and_then(|text| text.parse().ok()).ok_or_else(bad)?;
     if !(0.0..=GRACE_S_MAX as f64).contains(&seconds) {
@@ -150,7 +150,7 @@ pub fn grace_of(given: &OsStr) -> Result<Duration, RequestError> {
 }
 
 /// Parses a time limit. Returns `None` for 0 and for Slurm's words for unlimited.
-fn limit_of(option: &'static str, given: &str) -> Result<Option<Duration>, RequestError> {
+fn parse_time_limit(option: &'static str, given: &str) -> Result<Option<Duration>, RequestError> {
     if ["unlimited", "infinite", "-1"].contains(&given.to_ascii_lowercase().as_str()) {
         return Ok(None);
     }
@@ -163,8 +163,8 @@ fn limit_of(option: &'static str, given: &str) -> Result<Option<Duration>, Reque
 }
 
 /// The value of `--subtask-time`, in seconds.
-fn subtask_time(given: Option<&str>) -> Result<Option<u32>, RequestError> {
-    let limit = given.map(|given| limit_of("--subtask-time", given)).transpose()?;
+fn parse_subtask_time(given: Option<&str>) -> Result<Option<u32>, RequestError> {
+    let limit = given.map(|given| parse_time_limit("--subtask-time", given)).transpose()?;
     Ok(limit.map(|limit| u32::try_from(limit.unwrap_or_default().as_secs()).unwrap_or(u32::MAX)))
 }
 

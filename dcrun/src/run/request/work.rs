@@ -1,23 +1,23 @@
 //! The source of a job's subtasks: `--domain`, `--split` and `--columns`.
 
-use super::{RequestError, count, digits};
-use dc_domain::{Meaning, SIDE_MAX, Selection, file};
+use super::{RequestError, parse_count, parse_digits};
+use dc_domain::{CellInterpretation, DomainSelection, GRID_SIDE_MAX, file};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// Where the subtasks come from.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Work {
+pub enum SubtaskSource {
     /// One subtask per rank, all of equal cost.
     Plain,
     Domain {
         file: PathBuf,
         /// Whether the file's values are a mask or weights.
-        meaning: Meaning,
+        meaning: CellInterpretation,
         /// The part of the file that is the domain.
-        selection: Selection,
-        split: Split,
+        selection: DomainSelection,
+        split: DomainSplit,
     },
     List {
         file: PathBuf,
@@ -32,7 +32,7 @@ pub enum Work {
     Weights { file: PathBuf },
 }
 
-impl Work {
+impl SubtaskSource {
     /// Whether subtasks may cost differently.
     #[must_use]
     pub fn has_costs(&self) -> bool {
@@ -42,7 +42,7 @@ impl Work {
 
 /// Into how many blocks a domain is cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Split {
+pub enum DomainSplit {
     /// As many as there are ranks, if those are given, else as many as balance needs.
     Default,
     Auto,
@@ -65,34 +65,37 @@ pub(super) fn columns(given: &str) -> Result<Vec<(String, String)>, RequestError
 }
 
 /// Parses `--domain`: `[mask:|weights:]FILE[:SELECTION]`.
-pub(super) fn domain(given: PathBuf) -> Result<(Meaning, PathBuf, Selection), RequestError> {
+pub(super) fn parse_domain_arg(
+    given: PathBuf,
+) -> Result<(CellInterpretation, PathBuf, DomainSelection), RequestError> {
     let bytes = given.as_os_str().as_bytes();
-    let prefixed = [("mask:", Meaning::Mask), ("weights:", Meaning::Weights)]
+    let prefixed = [("mask:", CellInterpretation::Mask), ("weights:", CellInterpretation::Weights)]
         .into_iter()
         .find_map(|(prefix, meaning)| Some((prefix, meaning, bytes.strip_prefix(prefix.as_bytes())?)));
     let (meaning, file) = match prefixed {
         Some((prefix, _, [])) => return Err(RequestError::NoDomainFile { prefix }),
         Some((_, meaning, file)) => (meaning, file),
-        None => (Meaning::AsFound, bytes),
+        None => (CellInterpretation::Auto, bytes),
     };
-    let (file, selection) = file::split(Path::new(OsStr::from_bytes(file)))
+    let (file, selection) = file::split_path_and_selection(Path::new(OsStr::from_bytes(file)))
         .map_err(|why| RequestError::Selection { given: given.clone(), why })?;
     Ok((meaning, file, selection))
 }
 
-pub(super) fn split(given: Option<&str>) -> Result<Split, RequestError> {
+pub(super) fn split(given: Option<&str>) -> Result<DomainSplit, RequestError> {
     match given {
-        None => Ok(Split::Default),
-        Some("auto") => Ok(Split::Auto),
-        Some(given) if given.contains('x') => tiles(given),
-        given => Ok(count("--split", given, RequestError::ZeroBlocks)?.map_or(Split::Default, Split::Blocks)),
+        None => Ok(DomainSplit::Default),
+        Some("auto") => Ok(DomainSplit::Auto),
+        Some(given) if given.contains('x') => parse_tiles(given),
+        given => Ok(parse_count("--split", given, RequestError::ZeroBlocks)?
+            .map_or(DomainSplit::Default, DomainSplit::Blocks)),
     }
 }
 
-fn tiles(given: &str) -> Result<Split, RequestError> {
-    let side = |text: &str| digits(text).filter(|n| (1..=u64::from(SIDE_MAX)).contains(n));
+fn parse_tiles(given: &str) -> Result<DomainSplit, RequestError> {
+    let side = |text: &str| parse_digits(text).filter(|n| (1..=u64::from(GRID_SIDE_MAX)).contains(n));
     let sides = given.split_once('x').and_then(|(width, height)| Some((side(width)?, side(height)?)));
-    let (width, height) = sides.ok_or_else(|| RequestError::NotTiles { given: given.to_owned() })?;
+    let (width, height) = sides.ok_or_else(|| RequestError::InvalidTiles { given: given.to_owned() })?;
     // At most SIDE_MAX.
-    Ok(Split::Tiles { width: width as u32, height: height as u32 })
+    Ok(DomainSplit::Tiles { width: width as u32, height: height as u32 })
 }

@@ -1,15 +1,15 @@
 //! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/formats/json-events.md.
 
-use dc_model::{Block, CpuSet, Outcome, Restart};
+use dc_model::{CpuSet, GridBlock, Outcome, Restart};
 use serde::Serialize;
 
 /// The schema version, written as `v` in every event.
-pub const VERSION: u8 = 1;
+pub const EVENT_SCHEMA_VERSION: u8 = 1;
 
 /// A JSON event, without the version and timestamp that all events share.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-pub enum Event<'a> {
+pub enum JsonEvent<'a> {
     /// Summary of the job's plan, before it runs.
     Plan {
         name: &'a str,
@@ -29,7 +29,7 @@ pub enum Event<'a> {
         /// A number of blocks with a shorter predicted run time.
         better_split: Option<u32>,
         /// Prediction from earlier runs, if there were any.
-        predicted: Option<Predicted>,
+        predicted: Option<PredictionJson>,
     },
     /// The machine that a plan was made for, and the load on its cores.
     Machine {
@@ -81,7 +81,7 @@ pub enum Event<'a> {
         /// The CPUs that the attempt is bound to; empty if unbound.
         cpus: Vec<u32>,
         /// The checkpoint that the attempt resumes from.
-        from: Option<Checkpoint>,
+        from: Option<CheckpointJson>,
         /// The attempt's node, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<&'a str>,
@@ -113,7 +113,7 @@ pub enum Event<'a> {
         /// Whether the OOM killer ended the attempt.
         out_of_memory: bool,
         /// The attempt's newest checkpoint.
-        checkpoint: Option<Checkpoint>,
+        checkpoint: Option<CheckpointJson>,
         /// Whether the subtask is tried again.
         retry: bool,
         /// The attempt's node, in a cluster.
@@ -125,7 +125,7 @@ pub enum Event<'a> {
         subtask: u32,
         attempt: u32,
         /// The checkpoint to resume from.
-        from: Option<Checkpoint>,
+        from: Option<CheckpointJson>,
     },
     /// The job's progress.
     Progress {
@@ -240,9 +240,9 @@ pub enum Event<'a> {
         /// Attempts that were started again after a failure.
         restarts: u64,
         /// How requests for memory and time have changed.
-        resized: Option<dc_client::report::Resized>,
+        resized: Option<dc_client::report::RequestResizeSummary>,
         /// The subtask that took longest.
-        slowest: Option<SlowestObject>,
+        slowest: Option<SlowestSubtaskJson>,
     },
     /// A split by the measured times would be faster.
     Learned {
@@ -324,7 +324,7 @@ pub struct MachineMemory {
 
 /// The prediction from earlier runs of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub struct Predicted {
+pub struct PredictionJson {
     /// Time to the end, in ns.
     pub makespan_ns: u64,
     /// Time of all cores together, in ns.
@@ -338,7 +338,7 @@ pub struct Predicted {
 
 /// The subtask that took longest.
 #[derive(Clone, PartialEq, Debug, Serialize)]
-pub struct SlowestObject {
+pub struct SlowestSubtaskJson {
     pub subtask: u32,
     /// The subtask's name, or else its number.
     pub name: Option<String>,
@@ -353,39 +353,40 @@ pub struct SlowestObject {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-pub struct Checkpoint {
+pub struct CheckpointJson {
     /// The attempt that wrote the checkpoint.
     pub attempt: u32,
     pub step: u64,
 }
 
-impl From<Restart> for Checkpoint {
+impl From<Restart> for CheckpointJson {
     fn from(from: Restart) -> Self {
         Self { attempt: from.attempt.0, step: from.step }
     }
 }
 
 #[derive(Serialize)]
-struct Object<'a> {
+struct EventEnvelope<'a> {
     v: u8,
     #[serde(flatten)]
-    event: &'a Event<'a>,
+    event: &'a JsonEvent<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     t_ns: Option<u64>,
 }
 
 /// Encodes an event as one JSON line. `t_ns` is the time since the start of the run; plans have none.
 #[must_use]
-pub fn line(event: &Event<'_>, t_ns: Option<u64>) -> Vec<u8> {
+pub fn json_line(event: &JsonEvent<'_>, t_ns: Option<u64>) -> Vec<u8> {
     // Serializing plain structs into memory cannot fail.
-    let mut line = serde_json::to_vec(&Object { v: VERSION, event, t_ns }).unwrap_or_default();
-    line.push(b'\n');
-    line
+    let mut json_line =
+        serde_json::to_vec(&EventEnvelope { v: EVENT_SCHEMA_VERSION, event, t_ns }).unwrap_or_default();
+    json_line.push(b'\n');
+    json_line
 }
 
 /// Converts a block to `[x0, y0, x1, y1]`.
 #[must_use]
-pub fn block(block: Block) -> [u32; 4] {
+pub fn block(block: GridBlock) -> [u32; 4] {
     [block.x0, block.y0, block.x1, block.y1]
 }
 

@@ -6,17 +6,17 @@ use dc_model::slurm;
 use std::collections::BTreeMap;
 
 /// Slurm abbreviates a task list with a stride (`1-99:2`) only above this many tasks.
-const LISTED_MAX: u32 = 10;
+const UNABBREVIATED_TASKS_MAX: u32 = 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Id {
+pub struct SlurmJobSpec {
     pub job: u64,
     pub tasks: Option<Array>,
     /// The step's label, after the dot.
     pub step: Option<String>,
 }
 
-impl Id {
+impl SlurmJobSpec {
     pub fn parse(word: &str) -> Option<Self> {
         let (rest, step) =
             word.split_once('.').map_or((word, None), |(rest, step)| (rest, Some(step.to_owned())));
@@ -28,8 +28,8 @@ impl Id {
                 (job.parse().ok()?, Some(Array::parse(tasks).ok()?))
             }
             None => {
-                let (job, task) = slurm::job_and_task(rest.parse().ok()?);
-                (job, task.and_then(|task| Array::of(vec![task]).ok()))
+                let (job, task) = slurm::split_job_id(rest.parse().ok()?);
+                (job, task.and_then(|task| Array::from_indices(vec![task]).ok()))
             }
         };
         Some(Self { job, tasks, step })
@@ -38,21 +38,21 @@ impl Id {
 
 /// A filter of job ids, grouped by job. An empty filter accepts all jobs.
 #[derive(Default, Debug)]
-pub struct Ids(BTreeMap<u64, Vec<Id>>);
+pub struct SlurmJobIdFilter(BTreeMap<u64, Vec<SlurmJobSpec>>);
 
-impl Ids {
+impl SlurmJobIdFilter {
     /// Parses lists of ids. The error is the first invalid word.
     pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
         let mut ids = Self::default();
-        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::items) {
-            let id = Id::parse(word).ok_or(word)?;
+        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_list) {
+            let id = SlurmJobSpec::parse(word).ok_or(word)?;
             ids.0.entry(id.job).or_default().push(id);
         }
         Ok(ids)
     }
 
     /// Splits the filter into the ids of jobs and tasks, and the ids of steps.
-    pub fn split(&self) -> [Self; 2] {
+    pub fn split_off_steps(&self) -> [Self; 2] {
         let mut both = [Self::default(), Self::default()];
         for id in self.all() {
             both[usize::from(id.step.is_some())].0.entry(id.job).or_default().push(id.clone());
@@ -62,7 +62,12 @@ impl Ids {
 
     /// Widens the filter to the whole jobs that its ids belong to.
     pub fn whole_jobs(&self) -> Self {
-        Self(self.0.keys().map(|job| (*job, vec![Id { job: *job, tasks: None, step: None }])).collect())
+        Self(
+            self.0
+                .keys()
+                .map(|job| (*job, vec![SlurmJobSpec { job: *job, tasks: None, step: None }]))
+                .collect(),
+        )
     }
 
     pub fn is_empty(&self) -> bool {
@@ -70,20 +75,20 @@ impl Ids {
     }
 
     /// Whether the filter selects only some tasks of this job.
-    pub fn names_tasks(&self, job: u64) -> bool {
-        self.narrow(job, None).is_none()
+    pub fn selects_only_some_tasks(&self, job: u64) -> bool {
+        self.accepted_tasks(job, None).is_none()
     }
 
-    pub fn jobs(&self) -> Vec<u64> {
+    pub fn job_ids(&self) -> Vec<u64> {
         self.0.keys().copied().collect()
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Id> {
+    pub fn all(&self) -> impl Iterator<Item = &SlurmJobSpec> {
         self.0.values().flatten()
     }
 
     /// Returns the accepted subset of a job's tasks, or `None` if nothing of the job is accepted.
-    pub fn narrow(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
+    pub fn accepted_tasks(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
         let Some(ids) = self.0.get(&job) else { return self.0.is_empty().then_some(tasks) };
         let Some(named) = ids.iter().map(|id| id.tasks.as_ref()).collect::<Option<Vec<_>>>() else {
             return Some(tasks);
@@ -93,12 +98,13 @@ impl Ids {
             let (few, many) = if named.count() < tasks.count() { (named, &tasks) } else { (&tasks, named) };
             common.extend(few.indices().filter(|index| many.subtask(*index).is_some()));
         }
-        Array::of(common).ok().map(Some)
+        Array::from_indices(common).ok().map(Some)
     }
 
-    pub fn has_step(&self, job: u64, task: Option<u32>, step: &str) -> bool {
-        let has_task =
-            |id: &Id| id.tasks.as_ref().is_none_or(|all| task.is_some_and(|it| all.subtask(it).is_some()));
+    pub fn accepts_step(&self, job: u64, task: Option<u32>, step: &str) -> bool {
+        let has_task = |id: &SlurmJobSpec| {
+            id.tasks.as_ref().is_none_or(|all| task.is_some_and(|it| all.subtask(it).is_some()))
+        };
         let ids = self.0.get(&job).into_iter().flatten();
         self.0.is_empty()
             || ids.filter(|id| has_task(id)).any(|id| id.step.as_deref().is_none_or(|it| it == step))
@@ -106,16 +112,16 @@ impl Ids {
 }
 
 /// Returns the task index if the set has exactly one.
-pub fn single(tasks: Option<&Array>) -> Option<u32> {
+pub fn single_task_index(tasks: Option<&Array>) -> Option<u32> {
     tasks.filter(|tasks| tasks.count() == 1)?.indices().next()
 }
 
 /// Formats tasks as `3,5,7-9`. Only a long list with a constant stride is written as `1-99:2`.
-pub fn task_list(tasks: &Array) -> String {
-    if tasks.step() > 1 && tasks.count() > LISTED_MAX {
+pub fn format_task_list(tasks: &Array) -> String {
+    if tasks.step() > 1 && tasks.count() > UNABBREVIATED_TASKS_MAX {
         return tasks.items().map(|(_, text)| text).collect();
     }
-    crate::commands::cancel::ranges(tasks.indices().map(u64::from))
+    crate::commands::cancel::number_ranges(tasks.indices().map(u64::from))
 }
 
 #[cfg(test)]
@@ -123,18 +129,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_select_tasks() {
+    fn job_id_filter_selects_tasks_and_steps() {
         let given = [format!("5,7_[1-3,9%2] 7_20,{},9.batch", slurm::job_id(8, Some(4)))];
-        let ids = Ids::parse(&given).unwrap();
-        let narrow = |job, tasks| Some(task_list(&ids.narrow(job, Array::parse(tasks).ok())??));
+        let ids = SlurmJobIdFilter::parse(&given).unwrap();
+        let narrow =
+            |job, tasks| Some(format_task_list(&ids.accepted_tasks(job, Array::parse(tasks).ok())??));
         assert_eq!(narrow(5, "1-9:2").unwrap(), "1,3,5,7,9");
         assert_eq!(narrow(5, "1-99:2").unwrap(), "1-99:2");
         assert_eq!(narrow(7, "2-30").unwrap(), "2-3,9,20");
         assert_eq!(narrow(8, "2-30").unwrap(), "4");
-        assert_eq!((narrow(7, "4"), narrow(6, "4"), ids.narrow(7, None)), (None, None, None));
-        assert!(ids.has_step(9, None, "batch") && !ids.has_step(9, None, "0") && ids.has_step(5, None, "0"));
+        assert_eq!((narrow(7, "4"), narrow(6, "4"), ids.accepted_tasks(7, None)), (None, None, None));
+        assert!(
+            ids.accepts_step(9, None, "batch")
+                && !ids.accepts_step(9, None, "0")
+                && ids.accepts_step(5, None, "0")
+        );
         for bad in ["x", "1_", "_1", "1_[2-1]", "-1", "1+0"] {
-            assert_eq!(Id::parse(bad), None, "{bad}");
+            assert_eq!(SlurmJobSpec::parse(bad), None, "{bad}");
         }
     }
 }

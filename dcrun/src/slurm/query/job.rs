@@ -1,56 +1,59 @@
 //! Jobs as Slurm lists them: one row per job, one per started array task, and one for an array's waiting tasks.
 
-use super::ids::{self, Ids};
-use super::state::{PENDING, State};
-use super::values::{self, Unit};
-use dc_cli::Failed;
-use dc_client::Connection;
-use dc_model::cluster::books::{Entry, NOT_ENDED, Query, VALUES_MAX};
-use dc_model::cluster::detail::{Detail, Files, NEVER_SATISFIED, Run, Selection, Setup};
-use dc_model::cluster::{Hold, NodeWants};
+use super::ids::{self, SlurmJobIdFilter};
+use super::state::{PENDING, SlurmJobState};
+use super::values::{self, SlurmSizeUnit};
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::books::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED};
+use dc_model::cluster::detail::{
+    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED,
+};
+use dc_model::cluster::{Hold, NodeRequest};
 use dc_model::job::Array;
-use dc_model::pattern::{Names, Pattern};
+use dc_model::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, SubtaskId, slurm};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 #[derive(Clone)]
-pub struct Job {
-    pub detail: Rc<Detail>,
-    pub run: Run,
-    pub state: State,
-    pub setup: Rc<Setup>,
-    pub unit: Unit,
+pub struct SlurmJobRow {
+    pub detail: Rc<JobDetail>,
+    pub run: JobRunDetail,
+    pub state: SlurmJobState,
+    pub setup: Rc<ClusterInfo>,
+    pub unit: SlurmSizeUnit,
     /// The filter selected individual tasks of this job.
-    is_narrowed: bool,
+    is_task_selection: bool,
 }
 
 /// Fetches the selected jobs, without steps.
 pub fn list(
-    connection: &mut Connection,
-    setup: Setup,
-    selection: Selection,
-    ids: &Ids,
-) -> Result<Vec<Job>, Failed> {
-    let has_ended_jobs = selection.ended;
-    let mut details = connection.details(Selection { ids: ids.jobs(), ..selection })?;
+    connection: &mut SchedulerConnection,
+    setup: ClusterInfo,
+    selection: JobDetailFilter,
+    ids: &SlurmJobIdFilter,
+) -> Result<Vec<SlurmJobRow>, CliError> {
+    let has_ended_jobs = selection.include_ended;
+    let mut details = connection.job_details(JobDetailFilter { ids: ids.job_ids(), ..selection })?;
     if has_ended_jobs {
-        add_ends(connection, &mut details)?;
+        add_ended_from_accounting(connection, &mut details)?;
     }
     let (setup, mut jobs) = (Rc::new(setup), Vec::with_capacity(details.len()));
     for mut detail in details {
         let runs = std::mem::take(&mut detail.runs);
         let detail = Rc::new(detail);
         for mut run in runs {
-            let Some(tasks) = ids.narrow(detail.id, run.tasks.take()) else { continue };
-            let (state, run) = (State::of(&run.state, &run.cause), Run { tasks, ..run });
-            jobs.push(Job {
+            let Some(tasks) = ids.accepted_tasks(detail.id, run.tasks.take()) else { continue };
+            let (state, run) =
+                (SlurmJobState::from_dc_state(&run.state, &run.cause), JobRunDetail { tasks, ..run });
+            jobs.push(SlurmJobRow {
                 detail: detail.clone(),
                 run,
                 state,
                 setup: setup.clone(),
-                unit: Unit::Fitting,
-                is_narrowed: ids.names_tasks(detail.id),
+                unit: SlurmSizeUnit::LargestExact,
+                is_task_selection: ids.selects_only_some_tasks(detail.id),
             });
         }
     }
@@ -58,57 +61,70 @@ pub fn list(
 }
 
 /// Like [`list`], but omits jobs and tasks that ended longer ago than Slurm's MinJobAge.
-pub fn list_recent(
-    connection: &mut Connection,
-    setup: Setup,
-    selection: Selection,
-    ids: &Ids,
-) -> Result<Vec<Job>, Failed> {
+pub fn fetch_recent_jobs(
+    connection: &mut SchedulerConnection,
+    setup: ClusterInfo,
+    selection: JobDetailFilter,
+    ids: &SlurmJobIdFilter,
+) -> Result<Vec<SlurmJobRow>, CliError> {
     let now_ms = if setup.now_ms > 0 { setup.now_ms } else { jiff::Timestamp::now().as_millisecond() as u64 };
-    let oldest_ms = now_ms.saturating_sub(setup.keep_ms);
+    let oldest_ms = now_ms.saturating_sub(setup.min_job_age_ms);
     let mut jobs = list(connection, setup, selection, ids)?;
     jobs.retain(|job| !job.state.has_ended() || job.run.ended_ms == 0 || job.run.ended_ms >= oldest_ms);
     Ok(jobs)
 }
 
 /// Whether Slurm would still know one of these jobs, or any task of one of these arrays.
-pub fn is_known(connection: &mut Connection, setup: Setup, ids: &Ids) -> Result<bool, Failed> {
-    let rows = connection.jobs(ids.jobs(), true, &())?;
+pub fn is_any_job_known(
+    connection: &mut SchedulerConnection,
+    setup: ClusterInfo,
+    ids: &SlurmJobIdFilter,
+) -> Result<bool, CliError> {
+    let rows = connection.list_jobs(ids.job_ids(), true, &())?;
     if rows.is_empty() || rows.iter().any(|row| row.status.is_none()) {
         return Ok(!rows.is_empty());
     }
-    let selection = Selection { ended: true, ..Selection::default() };
-    Ok(!list_recent(connection, setup, selection, &ids.whole_jobs())?.is_empty())
+    let selection = JobDetailFilter { include_ended: true, ..JobDetailFilter::default() };
+    Ok(!fetch_recent_jobs(connection, setup, selection, &ids.whole_jobs())?.is_empty())
 }
 
 /// Fetches the accounting entries of any number of jobs, in several queries if needed.
-pub fn entries(connection: &mut Connection, query: &Query) -> Result<Vec<Entry>, Failed> {
+pub fn fetch_accounting_entries(
+    connection: &mut SchedulerConnection,
+    query: &AccountingQuery,
+) -> Result<Vec<AccountingEntry>, CliError> {
     if query.ids.is_empty() {
-        return Ok(connection.entries(query.clone())?);
+        return Ok(connection.accounting_entries(query.clone())?);
     }
     let mut all = Vec::new();
-    for ids in query.ids.chunks(VALUES_MAX) {
-        all.extend(connection.entries(Query { ids: ids.to_vec(), ..query.clone() })?);
+    for ids in query.ids.chunks(FILTER_VALUES_MAX) {
+        all.extend(connection.accounting_entries(AccountingQuery { ids: ids.to_vec(), ..query.clone() })?);
     }
     Ok(all)
 }
 
 /// Adds the nodes of ended jobs, and the ended tasks of arrays, from the accounting database.
-fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), Failed> {
-    let has_ends = |job: &&mut Detail| job.is_array || job.runs.iter().any(|run| run.ended_ms > 0);
+fn add_ended_from_accounting(
+    connection: &mut SchedulerConnection,
+    details: &mut [JobDetail],
+) -> Result<(), CliError> {
+    let has_ends = |job: &&mut JobDetail| job.is_array || job.runs.iter().any(|run| run.ended_ms > 0);
     let mut jobs: BTreeMap<_, _> = details.iter_mut().filter(has_ends).map(|job| (job.id, job)).collect();
     if jobs.is_empty() {
         return Ok(());
     }
     let ids = jobs.keys().copied().collect();
-    let query = Query { ids, without_steps: true, until_ms: NOT_ENDED, ..Query::default() };
+    let query =
+        AccountingQuery { ids, without_steps: true, until_ms: NOT_ENDED, ..AccountingQuery::default() };
     // A task that changed its state between the two answers is listed in the earlier state.
     let open: BTreeMap<u64, BTreeSet<u32>> = jobs
         .iter()
         .map(|(id, job)| (*id, job.runs.iter().flat_map(|run| &run.tasks).flat_map(Array::indices).collect()))
         .collect();
-    for entry in entries(connection, &query)? {
-        let Some(job) = jobs.get_mut(&entry.id).filter(|_| State::of(&entry.state, "").has_ended()) else {
+    for entry in fetch_accounting_entries(connection, &query)? {
+        let Some(job) =
+            jobs.get_mut(&entry.id).filter(|_| SlurmJobState::from_dc_state(&entry.state, "").has_ended())
+        else {
             continue;
         };
         let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
@@ -116,9 +132,10 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
             run.signal = entry.signal as u8;
             (run.nodes, run.cores) = (nodes, run.cores.max(entry.cores as u32));
         } else if let Ok(tasks) = Array::parse(&entry.tasks)
-            && let Ok(tasks) = Array::of(tasks.indices().filter(|it| !open[&entry.id].contains(it)).collect())
+            && let Ok(tasks) =
+                Array::from_indices(tasks.indices().filter(|it| !open[&entry.id].contains(it)).collect())
         {
-            job.runs.push(Run {
+            job.runs.push(JobRunDetail {
                 tasks: Some(tasks),
                 status: entry.status as u8,
                 signal: entry.signal as u8,
@@ -129,7 +146,7 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
                 elapsed_ms: entry.elapsed_ms,
                 restarts: entry.restarts as u32,
                 state: entry.state,
-                ..Run::default()
+                ..JobRunDetail::default()
             });
         }
     }
@@ -137,8 +154,8 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
 }
 
 /// A job step: a job that runs in a script's allocation.
-pub struct Step {
-    pub detail: Detail,
+pub struct SlurmStepRow {
+    pub detail: JobDetail,
     pub job: u64,
     pub task: Option<u32>,
     /// The step's label, which follows the dot in its id.
@@ -151,95 +168,105 @@ pub fn step_label(number: Option<u32>, id: u64) -> String {
 }
 
 /// Fetches the unfinished steps of these jobs, or of all jobs if `ids` is empty.
-pub fn steps(connection: &mut Connection, ids: Vec<u64>) -> Result<Vec<Step>, Failed> {
-    let all = connection.details(Selection { ids, steps: true, ..Selection::default() })?;
+pub fn steps(connection: &mut SchedulerConnection, ids: Vec<u64>) -> Result<Vec<SlurmStepRow>, CliError> {
+    let all =
+        connection.job_details(JobDetailFilter { ids, include_steps: true, ..JobDetailFilter::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
-        let number = detail.wants.step.as_ref().map(|step| step.number);
-        let (task, label) = (detail.wants.parent_task(), step_label(number, detail.id));
-        Some(Step { job: detail.wants.allocation?, task, label, detail })
+        let number = detail.resource_request.step.as_ref().map(|step| step.number);
+        let (task, label) = (detail.resource_request.parent_task(), step_label(number, detail.id));
+        Some(SlurmStepRow { job: detail.resource_request.allocation?, task, label, detail })
     });
     Ok(steps.collect())
 }
 
-pub fn node_wants(job: &Detail) -> &NodeWants {
-    job.wants.holds.as_ref().map_or(&job.wants.nodes, |holds| &holds.nodes)
+pub fn node_request(job: &JobDetail) -> &NodeRequest {
+    job.resource_request.own_allocation.as_ref().map_or(&job.resource_request.nodes, |holds| &holds.nodes)
 }
 
 /// Returns the number of nodes that a job, or each task of an array, requests.
-pub fn nodes_asked(job: &Detail) -> u32 {
-    let lanes = if job.is_array { job.wants.policy().lanes_or(job.ranks) } else { 1 };
-    (node_wants(job).nodes_min / lanes).max(1)
+pub fn requested_node_count(job: &JobDetail) -> u32 {
+    let lanes = if job.is_array { job.resource_request.policy().lanes_or(job.ranks) } else { 1 };
+    (node_request(job).nodes_min / lanes).max(1)
 }
 
 /// Returns the path of one of a job's standard streams. Placeholders whose values are not known yet stay in it.
-pub fn file(job: &Detail, task: Option<u32>, node: &str, pattern: fn(&Files) -> &String) -> String {
+pub fn stream_path(
+    job: &JobDetail,
+    task: Option<u32>,
+    node: &str,
+    pattern: fn(&JobRecordDetail) -> &String,
+) -> String {
     let Some(files) = &job.files else { return String::new() };
-    let Ok(parsed) = Pattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
-    let names = Names {
+    let Ok(parsed) = FilePattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
+    let names = PatternValues {
         task,
         job: job.id,
         name: job.name.clone().into(),
-        user: values::owner(job.uid).name.into(),
-        host: values::or(node, "%N").into(),
-        ..Names::default()
+        user: values::look_up_user(job.uid).name.into(),
+        host: values::text_or(node, "%N").into(),
+        ..PatternValues::default()
     };
-    let filled = parsed.fill(&names, Rank(0), SubtaskId(task.unwrap_or(0))).ok();
+    let filled = parsed.expand(&names, Rank(0), SubtaskId(task.unwrap_or(0))).ok();
     let filled = filled.filter(|_| task.is_some() || !job.is_array);
-    let name =
-        filled.map_or_else(|| parsed.of_job(job.id), |name| String::from_utf8_lossy(&name).into_owned());
+    let name = filled
+        .map_or_else(|| parsed.display_for_job(job.id), |name| String::from_utf8_lossy(&name).into_owned());
     std::path::Path::new(&files.cwd).join(name).to_string_lossy().into_owned()
 }
 
-impl Job {
+impl SlurmJobRow {
     /// Expands the row into one row per array task.
-    pub fn unfold(mut self) -> Vec<Self> {
+    pub fn expand_tasks(mut self) -> Vec<Self> {
         let Some(tasks) = self.run.tasks.take() else { return vec![self] };
         let task = |index| Self {
-            run: Run { tasks: Array::of(vec![index]).ok(), ..self.run.clone() },
+            run: JobRunDetail { tasks: Array::from_indices(vec![index]).ok(), ..self.run.clone() },
             ..self.clone()
         };
         tasks.indices().map(task).collect()
     }
 
-    pub fn task(&self) -> Option<u32> {
-        ids::single(self.run.tasks.as_ref())
+    pub fn single_task_index(&self) -> Option<u32> {
+        ids::single_task_index(self.run.tasks.as_ref())
     }
 
     pub fn raw_id(&self) -> u64 {
-        slurm::job_id(self.detail.id, self.task())
+        slurm::job_id(self.detail.id, self.single_task_index())
     }
 
     /// The maximum number of concurrent array tasks, if that is fewer than all.
-    pub fn throttle(&self) -> Option<u32> {
+    pub fn array_throttle(&self) -> Option<u32> {
         Some(self.detail.ranks)
-            .filter(|ranks| self.detail.is_array && *ranks < self.detail.wants.ticket.subtasks)
+            .filter(|ranks| self.detail.is_array && *ranks < self.detail.resource_request.scheduling.subtasks)
     }
 
     /// Formats the row's array tasks, such as `3` or `3-9%2`.
-    pub fn tasks(&self) -> Option<String> {
-        let list = ids::task_list(self.run.tasks.as_ref()?);
-        let limit = self.throttle().filter(|_| self.task().is_none() && !self.is_narrowed);
+    pub fn format_tasks(&self) -> Option<String> {
+        let list = ids::format_task_list(self.run.tasks.as_ref()?);
+        let limit =
+            self.array_throttle().filter(|_| self.single_task_index().is_none() && !self.is_task_selection);
         Some(limit.map_or_else(|| list.clone(), |limit| format!("{list}%{limit}")))
     }
 
     /// Formats the job id, such as `12`, `12_3` or `12_[3-9%2]`.
-    pub fn id(&self) -> String {
-        match self.tasks() {
+    pub fn display_id(&self) -> String {
+        match self.format_tasks() {
             None => self.detail.id.to_string(),
-            Some(task) if self.task().is_some() => format!("{}_{task}", self.detail.id),
+            Some(task) if self.single_task_index().is_some() => format!("{}_{task}", self.detail.id),
             Some(tasks) => format!("{}_[{tasks}]", self.detail.id),
         }
     }
 
     pub fn partition(&self) -> &str {
-        super::partition(&self.detail.wants.ticket.queue)
+        super::partition_name(&self.detail.resource_request.scheduling.queue)
     }
 
     /// The job's partitions, comma-separated. Only a pending job can have several.
     pub fn partitions(&self) -> String {
-        let all =
-            if self.state == PENDING { self.detail.wants.policy().queues.join(",") } else { String::new() };
-        values::or(&all, self.partition())
+        let all = if self.state == PENDING {
+            self.detail.resource_request.policy().queues.join(",")
+        } else {
+            String::new()
+        };
+        values::text_or(&all, self.partition())
     }
 
     pub fn reason(&self) -> &str {
@@ -247,7 +274,7 @@ impl Job {
     }
 
     pub fn priority(&self) -> u64 {
-        if self.state == PENDING && self.detail.wants.waits.held != Hold::No {
+        if self.state == PENDING && self.detail.resource_request.waits.held != Hold::No {
             0
         } else {
             self.detail.priority.max(1)
@@ -255,23 +282,28 @@ impl Job {
     }
 
     pub fn node_list(&self) -> String {
-        values::hosts(self.run.nodes.iter().map(String::as_str))
+        values::format_host_list(self.run.nodes.iter().map(String::as_str))
     }
 
     pub fn node_count(&self) -> u32 {
         let has = if self.detail.is_array { 0 } else { self.run.nodes.len() as u32 };
-        if has > 0 { has } else { nodes_asked(&self.detail) }
+        if has > 0 { has } else { requested_node_count(&self.detail) }
     }
 
     /// The job's number of tasks, and the cores per task.
     pub fn task_counts(&self) -> Option<(u32, u32)> {
         let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
-        let usual = if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
-        Some((if tasks == 0 { usual } else { tasks }, cores.max(1)))
+        let default_tasks =
+            if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
+        Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
     }
 
     pub fn first_node(&self) -> &str {
-        self.run.nodes.iter().min_by_key(|name| dc_model::hostlist::order(name)).map_or("", String::as_str)
+        self.run
+            .nodes
+            .iter()
+            .min_by_key(|name| dc_model::hostlist::natural_sort_key(name))
+            .map_or("", String::as_str)
     }
 
     /// When the job started or may start; 0 if unknown.
@@ -299,32 +331,39 @@ impl Job {
         if is_blocked { 0 } else { self.detail.submitted_ms.max(self.detail.begin_ms) }
     }
 
-    pub fn left_ms(&self) -> u64 {
+    pub fn time_left_ms(&self) -> u64 {
         self.detail.limit_ms.saturating_sub(self.run.elapsed_ms / 1000 * 1000)
     }
 
     pub fn dependency(&self) -> String {
-        let waits = &self.detail.wants.waits;
+        let waits = &self.detail.resource_request.waits;
         let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
-        let outlook = if self.reason() == NEVER_SATISFIED { "(failed)" } else { "(unfulfilled)" };
+        let state_suffix = if self.reason() == NEVER_SATISFIED { "(failed)" } else { "(unfulfilled)" };
         let all = waits.after.iter().map(ToString::to_string).chain(singleton);
-        values::or(
-            &all.map(|item| item + outlook).collect::<Vec<_>>().join(if waits.is_any { "?" } else { "," }),
-            values::NULL,
+        values::text_or(
+            &all.map(|item| item + state_suffix).collect::<Vec<_>>().join(if waits.is_any {
+                "?"
+            } else {
+                ","
+            }),
+            values::NULL_TEXT,
         )
     }
 
     pub fn memory(&self) -> String {
-        values::size(self.detail.wants.ticket.mem_bytes, 'M', self.unit)
+        values::format_size(self.detail.resource_request.scheduling.mem_bytes, 'M', self.unit)
     }
 
     pub fn tres(&self) -> String {
         let nodes = u64::from(self.node_count());
-        let mem_bytes = self.detail.wants.ticket.mem_bytes.saturating_mul(nodes);
-        values::tres(self.run.cores.into(), mem_bytes, nodes, &self.detail.resources, self.unit)
+        let mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes);
+        values::format_tres(self.run.cores.into(), mem_bytes, nodes, &self.detail.resources, self.unit)
     }
 
-    pub fn file(&self, pattern: fn(&Files) -> &String) -> String {
-        values::or(&file(&self.detail, self.task(), self.first_node(), pattern), values::NULL)
+    pub fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
+        values::text_or(
+            &stream_path(&self.detail, self.single_task_index(), self.first_node(), pattern),
+            values::NULL_TEXT,
+        )
     }
 }

@@ -19,99 +19,102 @@ mod table;
 mod values;
 
 use super::outage::{self, SchedulerOutage};
-use crate::commands::{Said, SchedArgs};
+use crate::commands::{CommandPrinter, SchedulerArgs};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_client::Connection;
-use dc_model::cluster::detail::Setup;
-use dc_model::shown::{plain, shown};
-use dc_model::slurm::ONLY_PARTITION;
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::detail::ClusterInfo;
+use dc_model::shown::{escape_controls, escaped};
+use dc_model::slurm::DEFAULT_PARTITION;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Slurm's exit status for any error.
-const ERROR: u8 = 1;
+const SLURM_EXIT_ERROR: u8 = 1;
 
 pub fn sacct() -> ExitCode {
-    run("sacct", sacct::run)
+    run_query_command("sacct", sacct::run)
 }
 
 pub fn sacctmgr() -> ExitCode {
-    run("sacctmgr", sacctmgr::run)
+    run_query_command("sacctmgr", sacctmgr::run)
 }
 
 pub fn scancel() -> ExitCode {
-    run("scancel", scancel::run)
+    run_query_command("scancel", scancel::run)
 }
 
 pub fn scontrol() -> ExitCode {
-    run("scontrol", scontrol::run)
+    run_query_command("scontrol", scontrol::run)
 }
 
 pub fn sinfo() -> ExitCode {
-    run("sinfo", sinfo::run)
+    run_query_command("sinfo", sinfo::run)
 }
 
 pub fn squeue() -> ExitCode {
-    run("squeue", squeue::run)
+    run_query_command("squeue", squeue::run)
 }
 
 pub fn sshare() -> ExitCode {
-    run("sshare", sshare::run)
+    run_query_command("sshare", sshare::run)
 }
 
-fn run<C: Parser>(name: &'static str, work: fn(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
-    let cli = match dc_cli::parse(name, std::env::args_os()) {
+fn run_query_command<C: Parser>(
+    name: &'static str,
+    work: fn(C, &mut CommandPrinter<'_>) -> Result<u8, CliError>,
+) -> ExitCode {
+    let cli = match dc_cli::parse_args(name, std::env::args_os()) {
         Ok(cli) => cli,
         Err(status) if status == ExitCode::SUCCESS => return status,
-        Err(_) => return ExitCode::from(ERROR),
+        Err(_) => return ExitCode::from(SLURM_EXIT_ERROR),
     };
     let mut out = BufWriter::with_capacity(64 << 10, io::stdout());
-    let ended = work(cli, &mut Said { name, out: &mut out }).map_err(|failed| match failed {
-        Failed::Own(error) => Failed::Status(ERROR, format!("error: {error}")),
+    let ended = work(cli, &mut CommandPrinter { name, out: &mut out }).map_err(|failed| match failed {
+        CliError::Other(error) => CliError::WithStatus(SLURM_EXIT_ERROR, format!("error: {error}")),
         failed => failed,
     });
-    dc_cli::end(name, &mut out, ended)
+    dc_cli::finish_command(name, &mut out, ended)
 }
 
 /// Prints one of Slurm's error messages that lack the command's name.
-pub(super) fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> {
-    said.out.flush()?;
-    let _ = writeln!(io::stderr(), "{}", plain(text));
-    Ok(ERROR)
+pub(super) fn print_unprefixed_error(printer: &mut CommandPrinter<'_>, text: &str) -> Result<u8, CliError> {
+    printer.out.flush()?;
+    let _ = writeln!(io::stderr(), "{}", escape_controls(text));
+    Ok(SLURM_EXIT_ERROR)
 }
 
 /// If `ended` is an outage, prints the lines that `words` returns, and returns its status. Other results pass through.
-fn in_outage(
-    ended: Result<u8, Failed>,
-    said: &mut Said<'_>,
+fn report_outage(
+    ended: Result<u8, CliError>,
+    printer: &mut CommandPrinter<'_>,
     words: impl FnOnce(SchedulerOutage) -> (String, u8),
-) -> Result<u8, Failed> {
-    let Some(outage) = ended.as_ref().err().and_then(SchedulerOutage::of) else { return ended };
+) -> Result<u8, CliError> {
+    let Some(outage) = ended.as_ref().err().and_then(SchedulerOutage::from_error) else { return ended };
     let (lines, status) = words(outage);
-    lines.lines().try_for_each(|line| bare_error(said, line).map(drop))?;
-    outage.caution().iter().try_for_each(|caution| said.complain(caution))?;
+    lines.lines().try_for_each(|line| print_unprefixed_error(printer, line).map(drop))?;
+    outage.unknown_outcome_warning().iter().try_for_each(|caution| printer.print_error(caution))?;
     Ok(status)
 }
 
 /// Makes Slurm's usual outage message: the library call that failed, and why.
-fn failed_call(call: &str) -> impl FnOnce(SchedulerOutage) -> (String, u8) {
-    move |outage| (format!("{call}: {outage}"), ERROR)
+fn failed_call_message(call: &str) -> impl FnOnce(SchedulerOutage) -> (String, u8) {
+    move |outage| (format!("{call}: {outage}"), SLURM_EXIT_ERROR)
 }
 
 // The options that all these commands have; a doc comment would replace their descriptions.
 #[derive(clap::Args, Debug)]
 #[command(
     display_name = "slurm",
-    version = super::VERSION.trim_start_matches("slurm "),
+    version = super::SLURM_VERSION.trim_start_matches("slurm "),
     after_help = "See dc-squeue(1).",
     infer_long_args = true,
     args_override_self = true,
     disable_help_flag = true,
     disable_version_flag = true
 )]
-struct Common {
+struct SlurmQueryArgs {
     /// This cluster's name, or all
     #[arg(short = 'M', long, alias = "cluster", value_name = "NAMES")]
     clusters: Option<String>,
@@ -124,70 +127,78 @@ struct Common {
     #[arg(long, alias = "usage", action = clap::ArgAction::Help)]
     help: Option<bool>,
     #[command(flatten)]
-    sched: SchedArgs,
+    sched: SchedulerArgs,
 }
 
-impl Common {
-    fn dial(&self) -> Result<(Connection, Setup), Failed> {
-        self.dial_within(Some(outage::WAIT))
+impl SlurmQueryArgs {
+    fn connect(&self) -> Result<(SchedulerConnection, ClusterInfo), CliError> {
+        self.connect_within(Some(outage::OUTAGE_TIMEOUT))
     }
 
     /// Returns Slurm's message for an unreachable accounting daemon. In dc, the scheduler does the accounting.
-    fn books_outage(&self, name: &str) -> String {
-        let place = self.sched.target().map_or_else(|_| "localhost".to_owned(), |target| target.shown());
+    fn accounting_outage_message(&self, name: &str) -> String {
+        let place =
+            self.sched.target().map_or_else(|_| "localhost".to_owned(), |target| target.display_address());
         format!(
             "{name}: error: slurm_persist_conn_open_without_init: failed to open persistent connection to \
              host:{place}: Connection refused\n{name}: error: Sending PersistInit msg: Connection refused"
         )
     }
 
-    fn dial_within(&self, outage_wait: Option<Duration>) -> Result<(Connection, Setup), Failed> {
-        let mut connection = SchedArgs { outage_wait, ..self.sched.clone() }.dial()?;
-        let setup = connection.setup(nix::unistd::getuid().as_raw())?;
-        match items(self.clusters.as_deref()).find(|name| !["all", "-1", &setup.name].contains(name)) {
-            Some(name) => {
-                Err(Failed::own(format!("No cluster '{}' known: this is {}", shown(name), setup.name)))
-            }
+    fn connect_within(
+        &self,
+        outage_wait: Option<Duration>,
+    ) -> Result<(SchedulerConnection, ClusterInfo), CliError> {
+        let mut connection = SchedulerArgs { outage_wait, ..self.sched.clone() }.connect()?;
+        let setup = connection.cluster_setup(nix::unistd::getuid().as_raw())?;
+        match comma_list_items(self.clusters.as_deref())
+            .find(|name| !["all", "-1", &setup.name].contains(name))
+        {
+            Some(name) => Err(CliError::message(format!(
+                "No cluster '{}' known: this is {}",
+                escaped(name),
+                setup.name
+            ))),
             None => Ok((connection, setup)),
         }
     }
 }
 
 /// Splits a comma-separated list into trimmed, non-empty items.
-fn items(list: Option<&str>) -> impl Iterator<Item = &str> {
+fn comma_list_items(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
 /// Whether a comma-separated filter contains a value. An absent filter accepts everything.
-fn accepts(filter: Option<&str>, value: &str) -> bool {
-    filter.is_none() || items(filter).any(|word| word == value)
+fn filter_accepts(filter: Option<&str>, value: &str) -> bool {
+    filter.is_none() || comma_list_items(filter).any(|word| word == value)
 }
 
 /// Fills an unset option from its environment variable.
-fn default_from(option: &mut Option<String>, variable: &str) {
+fn default_from_env(option: &mut Option<String>, variable: &str) {
     if option.is_none() {
         *option = std::env::var(variable).ok().filter(|value| !value.is_empty());
     }
 }
 
-fn partition(queue: &str) -> &str {
-    if queue.is_empty() { ONLY_PARTITION } else { queue }
+fn partition_name(queue: &str) -> &str {
+    if queue.is_empty() { DEFAULT_PARTITION } else { queue }
 }
 
 /// Runs `show` once, or every `seconds` seconds. An outage is reported as a failure of `call`, and does not end the
 /// repetition.
-fn repeat(
+fn show_once_or_repeat(
     seconds: Option<u32>,
     call: &str,
-    said: &mut Said<'_>,
-    mut show: impl FnMut(&mut Said<'_>) -> Result<u8, Failed>,
-) -> Result<u8, Failed> {
+    printer: &mut CommandPrinter<'_>,
+    mut show: impl FnMut(&mut CommandPrinter<'_>) -> Result<u8, CliError>,
+) -> Result<u8, CliError> {
     loop {
-        let shown = show(said);
+        let shown = show(printer);
         let is_outage = shown.is_err();
-        let status = in_outage(shown, said, failed_call(call))?;
+        let status = report_outage(shown, printer, failed_call_message(call))?;
         let Some(seconds) = seconds.filter(|_| status == 0 || is_outage) else { return Ok(status) };
-        said.text("\n")?;
+        printer.print_raw("\n")?;
         std::thread::sleep(Duration::from_secs(seconds.max(1).into()));
     }
 }

@@ -1,18 +1,18 @@
 //! The fields of sinfo, in the order of `%all`. A row is a group of nodes of one partition.
 
-use super::format::{Field, field};
-use super::values::{NULL, hosts, or, span};
-use dc_cli::Failed;
-use dc_client::Connection;
-use dc_model::Counts;
-use dc_model::cluster::detail::Setup;
+use super::format::{SlurmFormatField, field};
+use super::values::{NULL_TEXT, format_host_list, format_short_duration, text_or};
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::GresCounts;
+use dc_model::cluster::detail::ClusterInfo;
 use dc_model::cluster::{NodeRow, NodeState, QueueRow};
-use dc_model::hostlist::order;
+use dc_model::hostlist::natural_sort_key;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Nodes that differ in one of these fields get separate lines.
-pub const SPLITTING: &[&str] = &[
+pub const GROUPING_FIELDS: &[&str] = &[
     "Available",
     "DefaultTime",
     "Features",
@@ -31,48 +31,51 @@ pub const SPLITTING: &[&str] = &[
     "Time",
 ];
 /// Fields that separate nodes only with `--exact`. Otherwise a line shows their range.
-pub const RANGED: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
+pub const EXACT_GROUPING_FIELDS: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
 
-pub struct Node {
+pub struct SinfoNode {
     pub row: NodeRow,
     pub features: String,
 }
 
 #[derive(Clone)]
-pub struct Group {
+pub struct SinfoNodeGroup {
     pub queue: Rc<QueueRow>,
     /// The queue's position in dc.toml.
     pub position: usize,
-    pub setup: Rc<Setup>,
-    pub nodes: Vec<Rc<Node>>,
+    pub setup: Rc<ClusterInfo>,
+    pub nodes: Vec<Rc<SinfoNode>>,
 }
 
 /// Fetches each partition with its nodes, and the list of all nodes.
-pub fn partitions(connection: &mut Connection, setup: Setup) -> Result<(Vec<Group>, Vec<Rc<Node>>), Failed> {
+pub fn fetch_partitions(
+    connection: &mut SchedulerConnection,
+    setup: ClusterInfo,
+) -> Result<(Vec<SinfoNodeGroup>, Vec<Rc<SinfoNode>>), CliError> {
     let mut rows = connection.all_nodes(&())?;
-    rows.sort_by(|a, b| order(&a.name).cmp(&order(&b.name)));
-    let site = connection.site()?;
-    let node = |row: NodeRow| Rc::new(Node { features: site.features_of(&row.name).join(","), row });
+    rows.sort_by(|a, b| natural_sort_key(&a.name).cmp(&natural_sort_key(&b.name)));
+    let site = connection.site_policy()?;
+    let node = |row: NodeRow| Rc::new(SinfoNode { features: site.features_of(&row.name).join(","), row });
     let nodes: Vec<_> = rows.into_iter().map(node).collect();
-    let places: BTreeMap<&str, usize> =
+    let index_by_name: BTreeMap<&str, usize> =
         nodes.iter().zip(0..).map(|(node, at)| (&*node.row.name, at)).collect();
-    let (setup, queues) = (Rc::new(setup), connection.standing()?.0);
+    let (setup, queues) = (Rc::new(setup), connection.queues_and_shares()?.0);
     let group = |(position, queue): (usize, QueueRow)| {
         let mut own: Vec<usize> =
-            queue.nodes.iter().filter_map(|name| places.get(&**name).copied()).collect();
+            queue.nodes.iter().filter_map(|name| index_by_name.get(&**name).copied()).collect();
         // The nodes of providers belong to the queues that have all nodes.
-        if own.len() == nodes.iter().filter(|node| !node.row.state.is_future()).count() {
+        if own.len() == nodes.iter().filter(|node| !node.row.state.is_placeholder()).count() {
             own = (0..nodes.len()).collect();
         }
         own.sort_unstable();
         let nodes = own.into_iter().map(|at| nodes[at].clone()).collect();
-        Group { queue: Rc::new(queue), position, setup: setup.clone(), nodes }
+        SinfoNodeGroup { queue: Rc::new(queue), position, setup: setup.clone(), nodes }
     };
     Ok((queues.into_iter().enumerate().map(group).collect(), nodes))
 }
 
 /// Slurm's node states as short and long names, in the order of sinfo's lines.
-pub const STATES: [(&str, &str); 6] = [
+pub const SLURM_NODE_STATES: [(&str, &str); 6] = [
     ("down", "down"),
     ("drng", "draining"),
     ("drain", "drained"),
@@ -81,9 +84,9 @@ pub const STATES: [(&str, &str); 6] = [
     ("idle", "idle"),
 ];
 
-impl Node {
+impl SinfoNode {
     /// The node's Slurm state, ignoring a drain.
-    pub fn base(&self) -> &'static str {
+    pub fn base_state(&self) -> &'static str {
         match self.row.cores_used {
             _ if self.row.state == NodeState::Lost => "down",
             0 => "idle",
@@ -93,17 +96,17 @@ impl Node {
     }
 
     /// The index of the node's state in [`SLURM_NODE_STATES`].
-    pub fn state(&self) -> usize {
+    pub fn state_index(&self) -> usize {
         let long = match self.row.state {
             NodeState::Draining => "draining",
             NodeState::Drained => "drained",
-            _ => self.base(),
+            _ => self.base_state(),
         };
-        STATES.iter().position(|state| state.1 == long).unwrap_or(0)
+        SLURM_NODE_STATES.iter().position(|state| state.1 == long).unwrap_or(0)
     }
 
     /// The suffix of the node's state, such as `*`, and the name of that flag.
-    pub fn flag(&self) -> (&'static str, Option<&'static str>) {
+    pub fn state_flag(&self) -> (&'static str, Option<&'static str>) {
         match self.row.state {
             NodeState::Up => ("", None),
             NodeState::Draining | NodeState::Drained => ("", Some("drain")),
@@ -115,7 +118,7 @@ impl Node {
 
     /// Formats the state with its flag, such as `mixed+drain`.
     pub fn complete_state(&self) -> String {
-        self.flag().1.iter().fold(self.base().to_owned(), |base, flag| format!("{base}+{flag}"))
+        self.state_flag().1.iter().fold(self.base_state().to_owned(), |base, flag| format!("{base}+{flag}"))
     }
 
     pub fn is_out_of_service(&self) -> bool {
@@ -123,11 +126,11 @@ impl Node {
     }
 
     pub fn reason(&self) -> String {
-        or(&self.row.reason, if self.row.state == NodeState::Lost { "Not responding" } else { "none" })
+        text_or(&self.row.reason, if self.row.state == NodeState::Lost { "Not responding" } else { "none" })
     }
 
     pub fn address(&self) -> String {
-        or(
+        text_or(
             self.row.address.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']'])),
             &self.row.name,
         )
@@ -136,21 +139,24 @@ impl Node {
     pub fn gres_used(&self) -> String {
         let used = |name| self.row.resources_used.iter().find(|it| it.0 == name).map_or(0, |it| it.1);
         let all = self.row.resources.iter().map(|(name, _)| format!("{name}:{}", used(name)));
-        or(&all.collect::<Vec<_>>().join(","), NULL)
+        text_or(&all.collect::<Vec<_>>().join(","), NULL_TEXT)
     }
 }
 
-pub fn gres(counts: &Counts) -> String {
-    or(&counts.iter().map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(","), NULL)
+pub fn format_gres(counts: &GresCounts) -> String {
+    text_or(
+        &counts.iter().map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(","),
+        NULL_TEXT,
+    )
 }
 
-pub fn load(centi: u64) -> String {
+pub fn format_load(centi: u64) -> String {
     format!("{}.{:02}", centi / 100, centi % 100)
 }
 
-impl Group {
-    pub fn name(&self) -> &str {
-        super::partition(&self.queue.name)
+impl SinfoNodeGroup {
+    pub fn partition_name(&self) -> &str {
+        super::partition_name(&self.queue.name)
     }
 
     pub fn is_default(&self) -> bool {
@@ -158,31 +164,31 @@ impl Group {
     }
 
     pub fn node_list(&self) -> String {
-        hosts(self.nodes.iter().map(|node| &*node.row.name))
+        format_host_list(self.nodes.iter().map(|node| &*node.row.name))
     }
 
     /// Formats a value that all nodes of the group share.
-    fn shared(&self, text: fn(&Node) -> String) -> String {
+    fn common_value(&self, text: fn(&SinfoNode) -> String) -> String {
         self.nodes.first().map_or_else(|| "n/a".to_owned(), |node| text(node))
     }
 
-    pub fn bounds(&self, value: fn(&NodeRow) -> u64) -> (u64, u64) {
+    pub fn min_and_max(&self, value: fn(&NodeRow) -> u64) -> (u64, u64) {
         let values = || self.nodes.iter().map(|node| value(&node.row));
         (values().min().unwrap_or(0), values().max().unwrap_or(0))
     }
 
     /// Formats the group's minimum: `4`, or `4+` if some nodes have more.
-    fn least(&self, value: fn(&NodeRow) -> u64) -> String {
-        let (min, max) = self.bounds(value);
+    fn format_minimum(&self, value: fn(&NodeRow) -> u64) -> String {
+        let (min, max) = self.min_and_max(value);
         format!("{min}{}", if min < max { "+" } else { "" })
     }
 
     fn cores(&self) -> String {
-        self.least(|row| row.cores.into())
+        self.format_minimum(|row| row.cores.into())
     }
 
     /// Returns the allocated, idle, other and total counts, of cores or of nodes.
-    fn counts(&self, of_cores: bool) -> [String; 4] {
+    fn counts_by_state(&self, of_cores: bool) -> [String; 4] {
         let mut counts = [0u64; 4];
         for node in &self.nodes {
             let NodeRow { cores, cores_used, .. } = node.row;
@@ -195,58 +201,66 @@ impl Group {
     }
 }
 
-fn loads(group: &Group) -> String {
-    let (min, max) = group.bounds(|row| row.load_centi.into());
-    if min == max { load(min) } else { format!("{}-{}", load(min), load(max)) }
+fn format_load_range(group: &SinfoNodeGroup) -> String {
+    let (min, max) = group.min_and_max(|row| row.load_centi.into());
+    if min == max { format_load(min) } else { format!("{}-{}", format_load(min), format_load(max)) }
 }
 
-fn features(group: &Group) -> String {
-    group.shared(|node| or(&node.features, NULL))
+fn features(group: &SinfoNodeGroup) -> String {
+    group.common_value(|node| text_or(&node.features, NULL_TEXT))
 }
 
-pub const FIELDS: &[Field<Group>] = &[
+pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('a', "Available", "AVAIL", |it| if it.queue.opens_ms == 0 { "up" } else { "down" }.to_owned()),
     field('b', "features_act", "ACTIVE_FEATURES", features),
-    field('c', "CPUs", "CPUS", Group::cores),
+    field('c', "CPUs", "CPUS", SinfoNodeGroup::cores),
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
     field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
     field('f', "Features", "AVAIL_FEATURES", features),
     field('g', "Groups", "GROUPS", |_| "all".to_owned()),
     field('h', "OverSubscribe", "OVERSUBSCRIBE", |_| "NO".to_owned()),
-    field('l', "Time", "TIMELIMIT", |it| it.queue.time_max_ms.map_or("infinite".to_owned(), span)),
-    field('m', "Memory", "MEMORY", |it| it.least(|row| row.memory_bytes >> 20)),
-    field('n', "NodeHost", "HOSTNAMES", |it| it.shared(|node| node.row.name.clone())),
-    field('o', "NodeAddr", "NODE_ADDR", |it| it.shared(Node::address)),
+    field('l', "Time", "TIMELIMIT", |it| {
+        it.queue.time_max_ms.map_or("infinite".to_owned(), format_short_duration)
+    }),
+    field('m', "Memory", "MEMORY", |it| it.format_minimum(|row| row.memory_bytes >> 20)),
+    field('n', "NodeHost", "HOSTNAMES", |it| it.common_value(|node| node.row.name.clone())),
+    field('o', "NodeAddr", "NODE_ADDR", |it| it.common_value(SinfoNode::address)),
     field('p', "PriorityTier", "PRIO_TIER", |_| "1".to_owned()),
     field('r', "Root", "ROOT", |_| "no".to_owned()),
     field('s', "Size", "JOB_SIZE", |_| "1-infinite".to_owned()),
     field('t', "StateCompact", "STATE", |it| {
-        it.shared(|node| [STATES[node.state()].0, node.flag().0].concat())
+        it.common_value(|node| [SLURM_NODE_STATES[node.state_index()].0, node.state_flag().0].concat())
     }),
     field('u', "User", "USER", |_| "Unknown".to_owned()),
     field('w', "Weight", "WEIGHT", |_| "1".to_owned()),
     field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:1", it.cores())),
-    field('A', "NodeAI", "NODES(A/I)", |it| it.counts(false)[..2].join("/")),
+    field('A', "NodeAI", "NODES(A/I)", |it| it.counts_by_state(false)[..2].join("/")),
     field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
-    field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts(true).join("/")),
+    field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts_by_state(true).join("/")),
     field('D', "Nodes", "NODES", |it| it.nodes.len().to_string()),
-    field('E', "Reason", "REASON", |it| it.shared(Node::reason)),
-    field('F', "NodeAIOT", "NODES(A/I/O/T)", |it| it.counts(false).join("/")),
-    field('G', "Gres", "GRES", |it| it.shared(|node| gres(&node.row.resources))),
+    field('E', "Reason", "REASON", |it| it.common_value(SinfoNode::reason)),
+    field('F', "NodeAIOT", "NODES(A/I/O/T)", |it| it.counts_by_state(false).join("/")),
+    field('G', "Gres", "GRES", |it| it.common_value(|node| format_gres(&node.row.resources))),
     field('H', "TimeStamp", "TIMESTAMP", |_| "Unknown".to_owned()),
     field('I', "PriorityJobFactor", "PRIO_JOB_FACTOR", |it| it.queue.priority.to_string()),
-    field('L', "DefaultTime", "DEFAULTTIME", |it| it.queue.time_default_ms.map_or("n/a".to_owned(), span)),
-    field('N', "NodeList", "NODELIST", Group::node_list),
-    field('O', "CPUsLoad", "CPU_LOAD", loads),
-    field('P', "Partition", "PARTITION", |it| [it.name(), if it.is_default() { "*" } else { "" }].concat()),
-    field('R', "PartitionName", "PARTITION", |it| it.name().to_owned()),
+    field('L', "DefaultTime", "DEFAULTTIME", |it| {
+        it.queue.time_default_ms.map_or("n/a".to_owned(), format_short_duration)
+    }),
+    field('N', "NodeList", "NODELIST", SinfoNodeGroup::node_list),
+    field('O', "CPUsLoad", "CPU_LOAD", format_load_range),
+    field('P', "Partition", "PARTITION", |it| {
+        [it.partition_name(), if it.is_default() { "*" } else { "" }].concat()
+    }),
+    field('R', "PartitionName", "PARTITION", |it| it.partition_name().to_owned()),
     field('S', "AllocNodes", "ALLOCNODES", |_| "all".to_owned()),
-    field('T', "StateLong", "STATE", |it| it.shared(|node| [STATES[node.state()].1, node.flag().0].concat())),
+    field('T', "StateLong", "STATE", |it| {
+        it.common_value(|node| [SLURM_NODE_STATES[node.state_index()].1, node.state_flag().0].concat())
+    }),
     field('U', "UserLong", "USER", |_| "Unknown".to_owned()),
     field('V', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
     field('X', "Sockets", "SOCKETS", |_| "1".to_owned()),
-    field('Y', "Cores", "CORES", Group::cores),
+    field('Y', "Cores", "CORES", SinfoNodeGroup::cores),
     field('Z', "Threads", "THREADS", |_| "1".to_owned()),
-    field(' ', "GresUsed", "GRES_USED", |it| it.shared(Node::gres_used)),
-    field(' ', "StateComplete", "STATECOMPLETE", |it| it.shared(Node::complete_state)),
+    field(' ', "GresUsed", "GRES_USED", |it| it.common_value(SinfoNode::gres_used)),
+    field(' ', "StateComplete", "STATECOMPLETE", |it| it.common_value(SinfoNode::complete_state)),
 ];

@@ -1,35 +1,37 @@
 //! `sacct`: lists jobs from the accounting database, plus the pending jobs that it lacks.
 
-use super::ids::Ids;
-use super::job::{self, Job};
-use super::sacct_fields::{FIELDS, OF_FILES, OF_SCHEDULER, Row};
-use super::state::{COMPLETING, PENDING, RUNNING, State};
-use super::table::{Style, Table};
-use super::values::{self, Unit};
-use super::{Common, ERROR, accepts, in_outage, items, partition};
-use crate::commands::{Said, acct, filter};
+use super::ids::SlurmJobIdFilter;
+use super::job::{self, SlurmJobRow};
+use super::sacct_fields::{FIELDS_NEEDING_FILES, FIELDS_NEEDING_SCHEDULER, SACCT_FIELDS, SacctRow};
+use super::state::{COMPLETING, PENDING, RUNNING, SlurmJobState};
+use super::table::{SlurmTable, SlurmTableStyle};
+use super::values::{self, SlurmSizeUnit};
+use super::{
+    SLURM_EXIT_ERROR, SlurmQueryArgs, comma_list_items, filter_accepts, partition_name, report_outage,
+};
+use crate::commands::{CommandPrinter, acct, filter};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_client::Connection;
-use dc_model::cluster::PolicyWants;
-use dc_model::cluster::books::{Entry, NOT_ENDED, Query};
-use dc_model::cluster::detail::Selection;
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::PolicyRequest;
+use dc_model::cluster::books::{AccountingEntry, AccountingQuery, NOT_ENDED};
+use dc_model::cluster::detail::JobDetailFilter;
 use dc_model::job::Array;
-use dc_model::shown::shown;
+use dc_model::shown::escaped;
 use jiff::Zoned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
-const BRIEF: &str = "JobID,State,ExitCode";
-const LONG: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,\
+const DEFAULT_FIELDS: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+const BRIEF_FIELDS: &str = "JobID,State,ExitCode";
+const LONG_FIELDS: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,\
                     ReqTRES,AllocTRES";
 /// The value of the accounting field `kernel` for a batch script.
-const SCRIPT: &str = "(script)";
+const SCRIPT_KERNEL: &str = "(script)";
 
 #[derive(Parser, Debug)]
 #[command(name = "sacct", about = "Lists past and present jobs of a dc cluster, as Slurm's sacct does")]
-pub struct Cli {
+pub struct SacctCli {
     /// Jobs of these accounts
     #[arg(short = 'A', long, value_name = "ACCOUNTS")]
     accounts: Option<String>,
@@ -93,150 +95,163 @@ pub struct Cli {
     #[arg(short = 'W', long, value_name = "KEYS")]
     wckeys: Option<String>,
     #[command(flatten)]
-    style: Style,
+    style: SlurmTableStyle,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let listed = list(&cli, said);
-    in_outage(listed, said, |_| {
+pub fn run(cli: SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let listed = list_jobs(&cli, printer);
+    report_outage(listed, printer, |_| {
         let last = "sacct: error: Problem talking to the database: Connection refused";
-        (format!("{}\n{last}", cli.common.books_outage("sacct")), ERROR)
+        (format!("{}\n{last}", cli.common.accounting_outage_message("sacct")), SLURM_EXIT_ERROR)
     })
 }
 
-fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     if cli.helpformat {
-        for names in FIELDS.chunks(4) {
-            said.line(&names.iter().map(|field| format!("{:20}", field.name)).collect::<String>())?;
+        for names in SACCT_FIELDS.chunks(4) {
+            printer
+                .print_line(&names.iter().map(|field| format!("{:20}", field.name)).collect::<String>())?;
         }
         return Ok(0);
     }
-    let table = Table::parse(&cli.fields(), FIELDS)?;
-    let ids = Ids::parse(&cli.jobs)
-        .map_err(|word| Failed::own(format!("Bad job/step specified: {}", shown(word))))?;
-    if !cli.jobs.is_empty() && ids.jobs().is_empty() {
-        return Err(Failed::own("-j wants numbers of jobs"));
+    let table = SlurmTable::parse(&cli.field_list(), SACCT_FIELDS)?;
+    let ids = SlurmJobIdFilter::parse(&cli.jobs)
+        .map_err(|word| CliError::message(format!("Bad job/step specified: {}", escaped(word))))?;
+    if !cli.jobs.is_empty() && ids.job_ids().is_empty() {
+        return Err(CliError::message("-j wants numbers of jobs"));
     }
-    let states = cli.state.as_deref().map(State::list).transpose();
-    let states =
-        states.map_err(|word| Failed::own(format!("Invalid job state specified: {}", shown(word))))?;
-    let nodes = filter::hosts(&cli.nodelist)?;
-    let window = cli.window(&Zoned::now())?;
+    let states = cli.state.as_deref().map(SlurmJobState::parse_filter).transpose();
+    let states = states
+        .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
+    let nodes = filter::expand_hosts(&cli.nodelist)?;
+    let window = cli.time_window(&Zoned::now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
-    let uids = if cli.allusers { None } else { filter::users(cli.user.as_deref(), is_own)? };
-    let selection = Selection {
+    let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
+    let selection = JobDetailFilter {
         uids: uids.into_iter().flatten().collect(),
-        names: items(cli.name.as_deref()).map(str::to_owned).collect(),
-        files: table.has(OF_FILES),
-        ..Selection::default()
+        names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
+        include_files: table.has_any_field(FIELDS_NEEDING_FILES),
+        ..JobDetailFilter::default()
     };
-    let (mut connection, setup) = cli.common.dial()?;
+    let (mut connection, setup) = cli.common.connect()?;
     let cluster: Rc<str> = setup.name.as_str().into();
     // Query the scheduler before the accounting database, so that a job that starts in between is in one of the
     // answers.
     let open = job::list(&mut connection, setup.clone(), selection.clone(), &ids)?;
-    let mut entries = booked(&mut connection, &selection, &ids, window)?;
-    add_missing(&mut entries, &open);
-    let mut known: BTreeMap<u64, Rc<Job>> =
+    let mut entries = accounted_jobs(&mut connection, &selection, &ids, window)?;
+    add_unstarted_jobs(&mut entries, &open);
+    let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
-    if table.has(OF_SCHEDULER) || selection.files {
-        let ended = job::list(&mut connection, setup, Selection { ended: true, ..selection }, &ids)?;
+    if table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
+        let ended =
+            job::list(&mut connection, setup, JobDetailFilter { include_ended: true, ..selection }, &ids)?;
         ended.into_iter().for_each(|job| _ = known.entry(job.detail.id).or_insert_with(|| Rc::new(job)));
     }
     let unit = match cli.units.as_deref().and_then(|given| given.chars().next()) {
-        Some(letter) => Unit::Fixed(letter.to_ascii_uppercase()),
-        None if cli.noconvert => Unit::Kept,
-        None => Unit::Fitting,
+        Some(letter) => SlurmSizeUnit::Fixed(letter.to_ascii_uppercase()),
+        None if cli.noconvert => SlurmSizeUnit::Native,
+        None => SlurmSizeUnit::LargestExact,
     };
     let mut rows = Vec::new();
     for mut entry in entries {
-        let Some(tasks) = ids.narrow(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
+        let Some(tasks) = ids.accepted_tasks(entry.id, Array::parse(&entry.tasks).ok()) else { continue };
         let (id, job) = (entry.id, known.get(&entry.id).cloned());
-        let state = Some(State::of(&entry.state, &entry.cause))
+        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
             .filter(|state| *state != COMPLETING)
             .unwrap_or(RUNNING);
         if let Some(job) = job.as_ref().filter(|_| state == PENDING) {
-            entry = Entry { tasks: entry.tasks, restarts: entry.restarts, ..entry_of(job) };
+            entry = AccountingEntry { tasks: entry.tasks, restarts: entry.restarts, ..entry_from_job(job) };
         }
-        if states.as_ref().is_none_or(|states| states.iter().any(|it| was_in(*it, &entry, state, window)))
+        if states
+            .as_ref()
+            .is_none_or(|states| states.iter().any(|it| was_in_state(*it, &entry, state, window)))
             && entry.submitted_ms < window.1
             && entry.ended_ms >= window.0
             && (nodes.is_empty() || entry.nodelist.split(',').any(|node| nodes.iter().any(|it| it == node)))
-            && accepts(cli.qos.as_deref(), &values::or(&entry.qos, PolicyWants::DEFAULT_QOS))
-            && accepts(cli.wckeys.as_deref(), &entry.wckey)
-            && accepts(cli.accounts.as_deref(), &entry.account)
-            && partition(&entry.queue).split(',').any(|queue| accepts(cli.partition.as_deref(), queue))
+            && filter_accepts(cli.qos.as_deref(), &values::text_or(&entry.qos, PolicyRequest::DEFAULT_QOS))
+            && filter_accepts(cli.wckeys.as_deref(), &entry.wckey)
+            && filter_accepts(cli.accounts.as_deref(), &entry.account)
+            && partition_name(&entry.queue)
+                .split(',')
+                .any(|queue| filter_accepts(cli.partition.as_deref(), queue))
         {
-            let row = Row { entry, id, tasks, step: None, state, job, cluster: cluster.clone(), unit };
+            let row = SacctRow { entry, id, tasks, step: None, state, job, cluster: cluster.clone(), unit };
             match &row.tasks {
-                Some(tasks) if cli.array || ids.names_tasks(id) => rows
-                    .extend(tasks.indices().map(|it| Row { tasks: Array::of(vec![it]).ok(), ..row.clone() })),
+                Some(tasks) if cli.array || ids.selects_only_some_tasks(id) => rows.extend(
+                    tasks
+                        .indices()
+                        .map(|it| SacctRow { tasks: Array::from_indices(vec![it]).ok(), ..row.clone() }),
+                ),
                 _ => rows.push(row),
             }
         }
     }
-    rows.sort_by_key(|row| (row.id, row.task().is_none(), row.task()));
-    let needs_steps = !cli.allocations || table.has(&["TotalCPU"]);
-    let mut steps = if needs_steps { steps_of(&mut connection, &rows)? } else { BTreeMap::new() };
-    let is_shown = |row: &Row| match &row.step {
-        Some(step) => !cli.allocations && ids.has_step(row.id, row.task(), step),
-        None => row.tasks.is_some() && row.task().is_none() || ids.has_step(row.id, row.task(), ""),
+    rows.sort_by_key(|row| (row.id, row.single_task_index().is_none(), row.single_task_index()));
+    let needs_steps = !cli.allocations || table.has_any_field(&["TotalCPU"]);
+    let mut steps = if needs_steps { fetch_step_entries(&mut connection, &rows)? } else { BTreeMap::new() };
+    let is_shown = |row: &SacctRow| match &row.step {
+        Some(step) => !cli.allocations && ids.accepts_step(row.id, row.single_task_index(), step),
+        None => {
+            row.tasks.is_some() && row.single_task_index().is_none()
+                || ids.accepts_step(row.id, row.single_task_index(), "")
+        }
     };
     let rows = rows.into_iter().flat_map(|row| {
-        let steps = steps.remove(&(row.id, row.task())).unwrap_or_default();
-        with_steps(row, steps)
+        let steps = steps.remove(&(row.id, row.single_task_index())).unwrap_or_default();
+        expand_with_steps(row, steps)
     });
-    table.draw(said.out, &cli.style, rows.filter(is_shown))?;
+    table.write_rows(printer.out, &cli.style, rows.filter(is_shown))?;
     Ok(0)
 }
 
 /// Fetches the accounting entries of jobs and tasks, without steps and array totals.
-fn booked(
-    connection: &mut Connection,
-    selection: &Selection,
-    ids: &Ids,
+fn accounted_jobs(
+    connection: &mut SchedulerConnection,
+    selection: &JobDetailFilter,
+    ids: &SlurmJobIdFilter,
     window: (u64, u64),
-) -> Result<Vec<Entry>, Failed> {
-    let query = Query {
-        ids: ids.jobs(),
+) -> Result<Vec<AccountingEntry>, CliError> {
+    let query = AccountingQuery {
+        ids: ids.job_ids(),
         uids: selection.uids.iter().copied().map(u64::from).collect(),
         names: selection.names.clone(),
         without_steps: true,
-        from: [window.0, 0, 0],
+        start_key: [window.0, 0, 0],
         until_ms: window.1,
-        ..Query::default()
+        ..AccountingQuery::default()
     };
-    let mut entries = job::entries(connection, &query)?;
+    let mut entries = job::fetch_accounting_entries(connection, &query)?;
     let arrays: BTreeSet<u64> = entries.iter().filter(|it| it.position > 0).map(|it| it.id).collect();
     entries.retain(|it| {
-        it.position > 0 || !arrays.contains(&it.id) && (it.kernel != SCRIPT || it.subtasks <= 1)
+        it.position > 0 || !arrays.contains(&it.id) && (it.kernel != SCRIPT_KERNEL || it.subtasks <= 1)
     });
     Ok(entries)
 }
 
 /// Adds entries for the jobs that have not started, which the accounting database lacks.
-fn add_missing(entries: &mut Vec<Entry>, open: &[Job]) {
-    let booked: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
-    entries.extend(open.iter().filter(|job| !booked.contains(&job.detail.id)).map(entry_of));
+fn add_unstarted_jobs(entries: &mut Vec<AccountingEntry>, open: &[SlurmJobRow]) {
+    let accounted_jobs: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
+    entries.extend(open.iter().filter(|job| !accounted_jobs.contains(&job.detail.id)).map(entry_from_job));
 }
 
-fn entry_of(job: &Job) -> Entry {
-    let (detail, ticket) = (&job.detail, &job.detail.wants.ticket);
-    let (policy, notes) = (detail.wants.policy(), *detail.wants.notes.clone().unwrap_or_default());
-    Entry {
+fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
+    let (detail, scheduling) = (&job.detail, &job.detail.resource_request.scheduling);
+    let (policy, notes) =
+        (detail.resource_request.policy(), *detail.resource_request.annotations.clone().unwrap_or_default());
+    AccountingEntry {
         id: detail.id,
         uid: detail.uid.into(),
         submitted_ms: detail.submitted_ms,
         ended_ms: NOT_ENDED,
         limit_ms: detail.limit_ms,
         cores: job.run.cores.into(),
-        asked_bytes: ticket.mem_bytes,
+        asked_bytes: scheduling.mem_bytes,
         name: detail.name.clone(),
-        user: values::owner(detail.uid).name,
-        account: ticket.account.clone(),
-        queue: ticket.queue.clone(),
+        user: values::look_up_user(detail.uid).name,
+        account: scheduling.account.clone(),
+        queue: scheduling.queue.clone(),
         qos: policy.qos.clone(),
         reservation: policy.reservation.clone(),
         licenses: policy.licenses.to_string(),
@@ -244,27 +259,30 @@ fn entry_of(job: &Job) -> Entry {
         comment: notes.comment,
         wckey: notes.wckey,
         state: job.run.state.clone(),
-        tasks: job.run.tasks.as_ref().map(super::ids::task_list).unwrap_or_default(),
-        ..Entry::default()
+        tasks: job.run.tasks.as_ref().map(super::ids::format_task_list).unwrap_or_default(),
+        ..AccountingEntry::default()
     }
 }
 
-type Steps = BTreeMap<(u64, Option<u32>), Vec<Entry>>;
+type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
 
 /// Fetches the steps of each job or task, in order.
-fn steps_of(connection: &mut Connection, rows: &[Row]) -> Result<Steps, Failed> {
-    let scripts = rows.iter().filter(|row| row.entry.kernel == SCRIPT && row.entry.started_ms > 0);
+fn fetch_step_entries(
+    connection: &mut SchedulerConnection,
+    rows: &[SacctRow],
+) -> Result<StepEntriesByTask, CliError> {
+    let scripts = rows.iter().filter(|row| row.entry.kernel == SCRIPT_KERNEL && row.entry.started_ms > 0);
     let ids: BTreeSet<u64> = scripts.map(|row| row.id).collect();
-    let mut steps = Steps::new();
+    let mut steps = StepEntriesByTask::new();
     if !ids.is_empty() {
         // Position 0 leaves out the tasks of arrays.
-        let query = Query {
+        let query = AccountingQuery {
             ids: ids.into_iter().collect(),
             positions: vec![0],
             until_ms: NOT_ENDED,
-            ..Query::default()
+            ..AccountingQuery::default()
         };
-        let mut all = job::entries(connection, &query)?;
+        let mut all = job::fetch_accounting_entries(connection, &query)?;
         all.sort_by_key(|entry| entry.id);
         for entry in all.into_iter().filter(|entry| entry.parent > 0) {
             let task = entry.step.split_once('.').and_then(|(task, _)| task.parse().ok());
@@ -275,28 +293,29 @@ fn steps_of(connection: &mut Connection, rows: &[Row]) -> Result<Steps, Failed> 
 }
 
 /// Returns a job's row, followed by the rows of its script and its steps.
-fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
+fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
     if job.entry.started_ms == 0 {
         return vec![job];
     }
-    let step = |name: String, entry: Entry| {
-        let state =
-            Some(State::of(&entry.state, &entry.cause)).filter(|state| state.has_ended()).unwrap_or(RUNNING);
-        Row { step: Some(name), state, entry, ..job.clone() }
+    let step = |name: String, entry: AccountingEntry| {
+        let state = Some(SlurmJobState::from_dc_state(&entry.state, &entry.cause))
+            .filter(|state| state.has_ended())
+            .unwrap_or(RUNNING);
+        SacctRow { step: Some(name), state, entry, ..job.clone() }
     };
     let own = job.entry.clone();
-    let mut rows = vec![match own.kernel == SCRIPT {
+    let mut rows = vec![match own.kernel == SCRIPT_KERNEL {
         true => {
             let nodelist = own.nodelist.split(',').next().unwrap_or_default().to_owned();
             let cores = own.cores / own.nodes.max(1);
             step(
                 "batch".to_owned(),
-                Entry { name: "batch".to_owned(), nodes: 1, subtasks: 1, cores, nodelist, ..own },
+                AccountingEntry { name: "batch".to_owned(), nodes: 1, subtasks: 1, cores, nodelist, ..own },
             )
         }
         false => step("0".to_owned(), own),
     }];
-    let label = |entry: &Entry| {
+    let label = |entry: &AccountingEntry| {
         job::step_label(entry.step.rsplit('.').next().and_then(|it| it.parse().ok()), entry.id)
     };
     rows.extend(steps.into_iter().map(|entry| step(label(&entry), entry)));
@@ -306,7 +325,12 @@ fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
 }
 
 /// Whether a job that is in the state `now` was in the state `wanted` at some time of the window.
-fn was_in(wanted: State, entry: &Entry, now: State, (from, until): (u64, u64)) -> bool {
+fn was_in_state(
+    wanted: SlurmJobState,
+    entry: &AccountingEntry,
+    now: SlurmJobState,
+    (from, until): (u64, u64),
+) -> bool {
     match wanted {
         PENDING => {
             now == PENDING
@@ -318,21 +342,28 @@ fn was_in(wanted: State, entry: &Entry, now: State, (from, until): (u64, u64)) -
     }
 }
 
-impl Cli {
-    fn fields(&self) -> String {
-        let preset = [(self.brief, BRIEF), (self.long, LONG)].into_iter().filter(|it| it.0).map(|it| it.1);
+impl SacctCli {
+    fn field_list(&self) -> String {
+        let preset = [(self.brief, BRIEF_FIELDS), (self.long, LONG_FIELDS)]
+            .into_iter()
+            .filter(|it| it.0)
+            .map(|it| it.1);
         let given: Vec<&str> = preset.chain(self.format.iter().map(String::as_str)).collect();
-        let usual =
-            || std::env::var("SACCT_FORMAT").ok().filter(|it| !it.is_empty()).unwrap_or(USUAL.to_owned());
-        if given.is_empty() { usual() } else { given.join(",") }
+        let default_fields = || {
+            std::env::var("SACCT_FORMAT")
+                .ok()
+                .filter(|it| !it.is_empty())
+                .unwrap_or(DEFAULT_FIELDS.to_owned())
+        };
+        if given.is_empty() { default_fields() } else { given.join(",") }
     }
 
     /// Returns the start and end of the time window, in ms. Slurm's defaults depend on `-j` and `-s`.
-    fn window(&self, now: &Zoned) -> Result<(u64, u64), Failed> {
+    fn time_window(&self, now: &Zoned) -> Result<(u64, u64), CliError> {
         let ms = |given: &str| {
-            let at = time(given, now)
-                .ok_or_else(|| Failed::own(format!("Invalid time specification: {}", shown(given))));
-            Ok::<u64, Failed>(at?.as_millisecond().try_into().unwrap_or(0))
+            let at = parse_slurm_time(given, now)
+                .ok_or_else(|| CliError::message(format!("Invalid time specification: {}", escaped(given))));
+            Ok::<u64, CliError>(at?.as_millisecond().try_into().unwrap_or(0))
         };
         let from = match self.starttime.as_deref() {
             Some(given) => ms(given)?,
@@ -346,14 +377,14 @@ impl Cli {
                 Some(given) => ms(given)? + 1000,
             };
         if until <= from {
-            return Err(Failed::own("Start time requested is after end time: give -S too"));
+            return Err(CliError::message("Start time requested is after end time: give -S too"));
         }
         Ok((from, until))
     }
 }
 
 /// Parses dcacct's time formats, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
-fn time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
+fn parse_slurm_time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
     let (day, clock) = given
         .rsplit_once('-')
         .filter(|(_, clock)| clock.contains(':') && !clock.contains('T'))
@@ -366,7 +397,7 @@ fn time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
         }
         _ => day.to_owned(),
     };
-    acct::time(&format!("{day}T{clock}"), now).or_else(|| acct::time(given, now))
+    acct::parse_query_time(&format!("{day}T{clock}"), now).or_else(|| acct::parse_query_time(given, now))
 }
 
 #[cfg(test)]
@@ -374,7 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slurms_forms_of_dates() {
+    fn sacct_accepts_slurm_date_formats() {
         let now = "2026-10-24T15:30:00[UTC]".parse().unwrap();
         for (given, wanted) in [
             ("0305", "2026-03-05T00:00Z"),
@@ -386,8 +417,8 @@ mod tests {
             ("08:00", "2026-10-24T08:00Z"),
             ("now-2days", "2026-10-22T15:30Z"),
         ] {
-            assert_eq!(time(given, &now), Some(wanted.parse().unwrap()), "{given}");
+            assert_eq!(parse_slurm_time(given, &now), Some(wanted.parse().unwrap()), "{given}");
         }
-        assert_eq!(time("1345", &now), None);
+        assert_eq!(parse_slurm_time("1345", &now), None);
     }
 }

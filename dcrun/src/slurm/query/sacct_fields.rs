@@ -1,77 +1,90 @@
 //! The fields of sacct. An ambiguous abbreviation means the first field that matches.
 
 use super::ids;
-use super::job::{self, Job};
-use super::state::{CANCELLED, State, TIMEOUT};
-use super::table::{Field, field};
-use super::values::{self, NULL, Unit, date, full_span, limit, owner, size};
-use dc_model::cluster::PolicyWants;
-use dc_model::cluster::books::{Entry, NOT_ENDED};
-use dc_model::cluster::detail::Files;
+use super::job::{self, SlurmJobRow};
+use super::state::{CANCELLED, SlurmJobState, TIMEOUT};
+use super::table::{SlurmTableField, field};
+use super::values::{
+    self, NULL_TEXT, SlurmSizeUnit, format_date, format_full_duration, format_size, format_time_limit,
+    look_up_user,
+};
+use dc_model::cluster::PolicyRequest;
+use dc_model::cluster::books::{AccountingEntry, NOT_ENDED};
+use dc_model::cluster::detail::JobRecordDetail;
 use dc_model::job::Array;
-use dc_model::{Counts, slurm};
+use dc_model::{GresCounts, slurm};
 use std::rc::Rc;
 
 /// Fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a job.
-pub const OF_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
-pub const OF_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
+pub const FIELDS_NEEDING_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
+pub const FIELDS_NEEDING_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
 
 #[derive(Clone)]
-pub struct Row {
-    pub entry: Entry,
+pub struct SacctRow {
+    pub entry: AccountingEntry,
     /// The job that the row belongs to, and its tasks.
     pub id: u64,
     pub tasks: Option<Array>,
     /// The step's label: `batch` or a number. `None` in the row of the job itself.
     pub step: Option<String>,
-    pub state: State,
-    pub job: Option<Rc<Job>>,
+    pub state: SlurmJobState,
+    pub job: Option<Rc<SlurmJobRow>>,
     pub cluster: Rc<str>,
-    pub unit: Unit,
+    pub unit: SlurmSizeUnit,
 }
 
-impl Row {
-    pub fn task(&self) -> Option<u32> {
-        ids::single(self.tasks.as_ref())
+impl SacctRow {
+    pub fn single_task_index(&self) -> Option<u32> {
+        ids::single_task_index(self.tasks.as_ref())
     }
 
-    fn with_step(&self, id: String) -> String {
+    fn append_step_label(&self, id: String) -> String {
         self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
     }
 
     fn id(&self) -> String {
-        self.with_step(match (&self.tasks, self.task()) {
+        self.append_step_label(match (&self.tasks, self.single_task_index()) {
             (None, _) => self.id.to_string(),
             (_, Some(task)) => format!("{}_{task}", self.id),
-            (Some(tasks), None) => format!("{}_[{}]", self.id, ids::task_list(tasks)),
+            (Some(tasks), None) => format!("{}_[{}]", self.id, ids::format_task_list(tasks)),
         })
     }
 
     /// Formats a value that is shown for jobs and left empty for steps.
-    fn of_job(&self, text: impl ToString) -> String {
+    fn only_for_job(&self, text: impl ToString) -> String {
         if self.step.is_none() { text.to_string() } else { String::new() }
     }
 
-    fn of_step(&self, text: impl ToString) -> String {
+    fn only_for_step(&self, text: impl ToString) -> String {
         if self.step.is_some() { text.to_string() } else { String::new() }
     }
 
     /// Formats the squeue field with this letter.
-    fn listed(&self, letter: char) -> String {
-        self.of_job(
-            self.job.as_ref().map(|job| job.text(letter)).filter(|text| text != NULL).unwrap_or_default(),
+    fn squeue_field(&self, letter: char) -> String {
+        self.only_for_job(
+            self.job
+                .as_ref()
+                .map(|job| job.field_text(letter))
+                .filter(|text| text != NULL_TEXT)
+                .unwrap_or_default(),
         )
     }
 
-    fn file(&self, pattern: fn(&Files) -> &String) -> String {
+    fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
         let node = self.entry.nodelist.split(',').next().unwrap_or_default();
-        let name = self.job.as_ref().map(|job| job::file(&job.detail, self.task(), node, pattern));
-        self.of_job(name.unwrap_or_default())
+        let name = self
+            .job
+            .as_ref()
+            .map(|job| job::stream_path(&job.detail, self.single_task_index(), node, pattern));
+        self.only_for_job(name.unwrap_or_default())
     }
 
-    fn nodes(&self) -> u64 {
-        let asked =
-            self.job.as_ref().filter(|_| self.step.is_none()).map(|job| job::nodes_asked(&job.detail));
+    fn node_count(&self) -> u64 {
+        let asked = self
+            .job
+            .as_ref()
+            .filter(|_| self.step.is_none())
+            .map(|job| job::requested_node_count(&job.detail));
         self.entry.nodes.max(asked.unwrap_or(1).into())
     }
 
@@ -79,31 +92,42 @@ impl Row {
         self.entry.cores.to_string()
     }
 
-    fn cores_asked(&self) -> u64 {
+    fn requested_cores(&self) -> u64 {
         let listed = self.job.as_ref().filter(|_| self.entry.cores == 0).map(|job| job.run.cores.into());
         listed.unwrap_or(self.entry.cores).max(1)
     }
 
     fn mem_bytes(&self) -> u64 {
-        self.entry.asked_bytes.saturating_mul(self.nodes())
+        self.entry.asked_bytes.saturating_mul(self.node_count())
     }
 
     fn tres(&self) -> String {
         let resources = self.job.as_ref().map(|job| job.detail.resources.clone());
-        let booked = || {
-            Counts::parse(&format!("gpu:{}", self.entry.gpus / self.nodes())).filter(|_| self.entry.gpus > 0)
+        let accounted = || {
+            GresCounts::parse(&format!("gpu:{}", self.entry.gpus / self.node_count()))
+                .filter(|_| self.entry.gpus > 0)
         };
-        let resources = resources.filter(|_| self.step.is_none()).or_else(booked).unwrap_or_default();
-        values::tres(self.cores_asked(), self.mem_bytes(), self.nodes(), &resources, self.unit)
+        let resources = resources.filter(|_| self.step.is_none()).or_else(accounted).unwrap_or_default();
+        values::format_tres(
+            self.requested_cores(),
+            self.mem_bytes(),
+            self.node_count(),
+            &resources,
+            self.unit,
+        )
     }
 
-    fn peak(&self) -> String {
+    fn max_rss(&self) -> String {
         let is_known = self.entry.ended_ms != NOT_ENDED;
-        if is_known { self.of_step(size(self.entry.peak_bytes, 'K', self.unit)) } else { String::new() }
+        if is_known {
+            self.only_for_step(format_size(self.entry.peak_bytes, 'K', self.unit))
+        } else {
+            String::new()
+        }
     }
 
     fn waited_ms(&self) -> u64 {
-        let Entry { submitted_ms, started_ms, ended_ms, .. } = self.entry;
+        let AccountingEntry { submitted_ms, started_ms, ended_ms, .. } = self.entry;
         let now = jiff::Timestamp::now().as_millisecond() as u64;
         if started_ms > 0 { started_ms } else { ended_ms.min(now) }.saturating_sub(submitted_ms)
     }
@@ -114,14 +138,14 @@ impl Row {
     }
 }
 
-fn cpu_time(ms: u64) -> String {
+fn format_cpu_time(ms: u64) -> String {
     match ms {
         1..3_600_000 => format!("{:02}:{:02}.{:03}", ms / 60_000, ms / 1000 % 60, ms % 1000),
-        _ => full_span(ms),
+        _ => format_full_duration(ms),
     }
 }
 
-fn exit_code(row: &Row) -> String {
+fn exit_code(row: &SacctRow) -> String {
     if row.is_stopped_step() {
         "0:15".to_owned()
     } else {
@@ -129,90 +153,98 @@ fn exit_code(row: &Row) -> String {
     }
 }
 
-fn node_list(row: &Row) -> String {
-    values::or(&values::hosts(row.entry.nodelist.split_terminator(',')), "None assigned")
+fn node_list(row: &SacctRow) -> String {
+    values::text_or(&values::format_host_list(row.entry.nodelist.split_terminator(',')), "None assigned")
 }
 
 /// The empty value of a field that dc does not measure.
-fn blank(_: &Row) -> String {
+fn not_measured(_: &SacctRow) -> String {
     String::new()
 }
 
-pub const FIELDS: &[Field<Row>] = &[
+pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Account", 10, |it| it.entry.account.clone()),
-    field("AdminComment", 15, blank),
-    field("AllocCPUS", 10, Row::cores),
+    field("AdminComment", 15, not_measured),
+    field("AllocCPUS", 10, SacctRow::cores),
     field("AllocNodes", 10, |it| it.entry.nodes.to_string()),
     field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.tres() } else { String::new() }),
-    field("AveCPU", 10, |it| it.of_step(full_span(it.entry.cpu_ms / it.entry.subtasks.max(1)))),
-    field("AveDiskRead", 14, blank),
-    field("AveDiskWrite", 14, blank),
-    field("AvePages", 10, blank),
-    field("AveRSS", 10, blank),
-    field("AveVMSize", 10, blank),
+    field("AveCPU", 10, |it| {
+        it.only_for_step(format_full_duration(it.entry.cpu_ms / it.entry.subtasks.max(1)))
+    }),
+    field("AveDiskRead", 14, not_measured),
+    field("AveDiskWrite", 14, not_measured),
+    field("AvePages", 10, not_measured),
+    field("AveRSS", 10, not_measured),
+    field("AveVMSize", 10, not_measured),
     field("Cluster", 10, |it| it.cluster.to_string()),
-    field("Comment", 14, |it| it.of_job(&it.entry.comment)),
-    field("Constraints", 19, |it| it.of_job(&it.entry.features)),
-    field("ConsumedEnergy", 14, blank),
-    field("CPUTime", 10, |it| full_span(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
+    field("Comment", 14, |it| it.only_for_job(&it.entry.comment)),
+    field("Constraints", 19, |it| it.only_for_job(&it.entry.features)),
+    field("ConsumedEnergy", 14, not_measured),
+    field("CPUTime", 10, |it| format_full_duration(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
     field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cores).to_string()),
-    field("DerivedExitCode", 15, blank),
-    field("Elapsed", 10, |it| full_span(it.entry.elapsed_ms)),
+    field("DerivedExitCode", 15, not_measured),
+    field("Elapsed", 10, |it| format_full_duration(it.entry.elapsed_ms)),
     field("ElapsedRaw", 10, |it| (it.entry.elapsed_ms / 1000).to_string()),
     field("Eligible", 19, |it| {
-        date(it.job.as_ref().map_or(it.entry.submitted_ms, |job| job.eligible_ms()), "Unknown")
+        format_date(it.job.as_ref().map_or(it.entry.submitted_ms, |job| job.eligible_ms()), "Unknown")
     }),
-    field("End", 19, |it| date(it.entry.ended_ms, "Unknown")),
+    field("End", 19, |it| format_date(it.entry.ended_ms, "Unknown")),
     field("ExitCode", 8, exit_code),
-    field("GID", 6, |it| it.of_job(owner(it.entry.uid as u32).gid)),
-    field("Group", 9, |it| it.of_job(owner(it.entry.uid as u32).group)),
-    field("JobID", -12, Row::id),
-    field("JobIDRaw", -12, |it| it.with_step(slurm::job_id(it.id, it.task()).to_string())),
+    field("GID", 6, |it| it.only_for_job(look_up_user(it.entry.uid as u32).gid)),
+    field("Group", 9, |it| it.only_for_job(look_up_user(it.entry.uid as u32).group)),
+    field("JobID", -12, SacctRow::id),
+    field("JobIDRaw", -12, |it| {
+        it.append_step_label(slurm::job_id(it.id, it.single_task_index()).to_string())
+    }),
     field("JobName", 10, |it| it.entry.name.clone()),
-    field("Licenses", 10, |it| it.of_job(&it.entry.licenses)),
-    field("MaxDiskRead", 12, blank),
-    field("MaxDiskWrite", 12, blank),
-    field("MaxPages", 8, blank),
-    field("MaxRSS", 10, Row::peak),
-    field("MaxRSSNode", 10, blank),
-    field("MaxRSSTask", 10, blank),
-    field("MaxVMSize", 10, blank),
-    field("NCPUS", 10, Row::cores),
-    field("NNodes", 8, |it| it.nodes().to_string()),
+    field("Licenses", 10, |it| it.only_for_job(&it.entry.licenses)),
+    field("MaxDiskRead", 12, not_measured),
+    field("MaxDiskWrite", 12, not_measured),
+    field("MaxPages", 8, not_measured),
+    field("MaxRSS", 10, SacctRow::max_rss),
+    field("MaxRSSNode", 10, not_measured),
+    field("MaxRSSTask", 10, not_measured),
+    field("MaxVMSize", 10, not_measured),
+    field("NCPUS", 10, SacctRow::cores),
+    field("NNodes", 8, |it| it.node_count().to_string()),
     field("NodeList", 15, node_list),
-    field("NTasks", 8, |it| it.of_step(it.entry.subtasks)),
-    field("Partition", 10, |it| it.of_job(super::partition(&it.entry.queue))),
-    field("Planned", 10, |it| it.of_job(full_span(it.waited_ms()))),
-    field("Priority", 10, |it| it.listed('Q')),
-    field("QOS", 10, |it| it.of_job(values::or(&it.entry.qos, PolicyWants::DEFAULT_QOS))),
+    field("NTasks", 8, |it| it.only_for_step(it.entry.subtasks)),
+    field("Partition", 10, |it| it.only_for_job(super::partition_name(&it.entry.queue))),
+    field("Planned", 10, |it| it.only_for_job(format_full_duration(it.waited_ms()))),
+    field("Priority", 10, |it| it.squeue_field('Q')),
+    field("QOS", 10, |it| it.only_for_job(values::text_or(&it.entry.qos, PolicyRequest::DEFAULT_QOS))),
     field("Reason", 22, |it| {
-        it.of_job(
+        it.only_for_job(
             it.job
                 .as_ref()
                 .filter(|_| !it.state.has_ended())
-                .map_or(values::or(&it.entry.cause, "None"), |job| job.reason().to_owned()),
+                .map_or(values::text_or(&it.entry.cause, "None"), |job| job.reason().to_owned()),
         )
     }),
-    field("ReqCPUS", 8, |it| it.cores_asked().to_string()),
-    field("ReqMem", 10, |it| it.of_job(size(it.mem_bytes(), 'M', it.unit))),
-    field("ReqNodes", 8, |it| it.nodes().to_string()),
-    field("ReqTRES", 10, |it| it.of_job(it.tres())),
-    field("Reservation", 20, |it| it.of_job(&it.entry.reservation)),
-    field("Reserved", 10, |it| it.of_job(full_span(it.waited_ms()))),
-    field("Restarts", 8, |it| it.of_job(it.entry.restarts)),
-    field("Start", 19, |it| date(it.entry.started_ms, if it.state.has_ended() { "None" } else { "Unknown" })),
-    field("State", 10, |it| if it.is_stopped_step() { CANCELLED } else { it.state }.long.to_owned()),
-    field("StdErr", 20, |it| it.file(|files| &files.stderr)),
-    field("StdIn", 20, |it| it.file(|files| &files.stdin)),
-    field("StdOut", 20, |it| it.file(|files| &files.stdout)),
-    field("Submit", 19, |it| date(it.entry.submitted_ms, "Unknown")),
-    field("SystemCPU", 10, blank),
-    field("Timelimit", 10, |it| it.of_job(limit(it.entry.limit_ms, full_span))),
-    field("TimelimitRaw", 10, |it| it.of_job(limit(it.entry.limit_ms, |ms| ms.div_ceil(60_000).to_string()))),
-    field("TotalCPU", 10, |it| cpu_time(it.entry.cpu_ms)),
-    field("UID", 6, |it| it.of_job(it.entry.uid)),
-    field("User", 9, |it| it.of_job(&it.entry.user)),
-    field("UserCPU", 10, blank),
-    field("WCKey", 10, |it| it.of_job(&it.entry.wckey)),
-    field("WorkDir", 20, |it| it.listed('Z')),
+    field("ReqCPUS", 8, |it| it.requested_cores().to_string()),
+    field("ReqMem", 10, |it| it.only_for_job(format_size(it.mem_bytes(), 'M', it.unit))),
+    field("ReqNodes", 8, |it| it.node_count().to_string()),
+    field("ReqTRES", 10, |it| it.only_for_job(it.tres())),
+    field("Reservation", 20, |it| it.only_for_job(&it.entry.reservation)),
+    field("Reserved", 10, |it| it.only_for_job(format_full_duration(it.waited_ms()))),
+    field("Restarts", 8, |it| it.only_for_job(it.entry.restarts)),
+    field("Start", 19, |it| {
+        format_date(it.entry.started_ms, if it.state.has_ended() { "None" } else { "Unknown" })
+    }),
+    field("State", 10, |it| if it.is_stopped_step() { CANCELLED } else { it.state }.long_name.to_owned()),
+    field("StdErr", 20, |it| it.stream_path(|files| &files.stderr)),
+    field("StdIn", 20, |it| it.stream_path(|files| &files.stdin)),
+    field("StdOut", 20, |it| it.stream_path(|files| &files.stdout)),
+    field("Submit", 19, |it| format_date(it.entry.submitted_ms, "Unknown")),
+    field("SystemCPU", 10, not_measured),
+    field("Timelimit", 10, |it| it.only_for_job(format_time_limit(it.entry.limit_ms, format_full_duration))),
+    field("TimelimitRaw", 10, |it| {
+        it.only_for_job(format_time_limit(it.entry.limit_ms, |ms| ms.div_ceil(60_000).to_string()))
+    }),
+    field("TotalCPU", 10, |it| format_cpu_time(it.entry.cpu_ms)),
+    field("UID", 6, |it| it.only_for_job(it.entry.uid)),
+    field("User", 9, |it| it.only_for_job(&it.entry.user)),
+    field("UserCPU", 10, not_measured),
+    field("WCKey", 10, |it| it.only_for_job(&it.entry.wckey)),
+    field("WorkDir", 20, |it| it.squeue_field('Z')),
 ];

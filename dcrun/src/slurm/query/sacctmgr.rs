@@ -1,16 +1,16 @@
 //! `sacctmgr list`: shows a user's accounts, the QOS and the cluster. Read-only, because accounts are defined in
 //! dc.toml.
 
-use super::table::{Field, Style, Table, field};
-use super::{Common, ERROR, accepts, in_outage, values};
-use crate::commands::{Said, filter};
+use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
+use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, filter_accepts, report_outage, values};
+use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_model::shown::shown;
+use dc_cli::CliError;
+use dc_model::shown::escaped;
 
 #[derive(Parser, Debug)]
 #[command(name = "sacctmgr", about = "Lists accounts of a dc cluster, as Slurm's sacctmgr does")]
-pub struct Cli {
+pub struct SacctmgrCli {
     /// list user|association|account|qos|cluster [NAME] [user=USERS] [account=ACCOUNTS] [withassoc] [format=FIELDS]
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
@@ -20,13 +20,13 @@ pub struct Cli {
     #[arg(short, long, alias = "readonly", short_alias = 'r', hide = true)]
     immediate: bool,
     #[command(flatten)]
-    style: Style,
+    style: SlurmTableStyle,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
 #[derive(Clone, Default)]
-struct Row {
+struct SacctmgrRow {
     cluster: String,
     account: String,
     user: String,
@@ -34,7 +34,7 @@ struct Row {
     qos: String,
 }
 
-const FIELDS: &[Field<Row>] = &[
+const SACCTMGR_FIELDS: &[SlurmTableField<SacctmgrRow>] = &[
     field("Account", 10, |it| it.account.clone()),
     field("Cluster", 10, |it| it.cluster.clone()),
     field("Def Acct", 10, |it| it.default_account.clone()),
@@ -44,12 +44,12 @@ const FIELDS: &[Field<Row>] = &[
     field("User", 10, |it| it.user.clone()),
 ];
 
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let listed = list(&cli, said);
-    in_outage(listed, said, |_| (cli.common.books_outage("sacctmgr"), ERROR))
+pub fn run(cli: SacctmgrCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let listed = list_entities(&cli, printer);
+    report_outage(listed, printer, |_| (cli.common.accounting_outage_message("sacctmgr"), SLURM_EXIT_ERROR))
 }
 
-fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+fn list_entities(cli: &SacctmgrCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let abbreviates = |word: &str, known: &str| word.len() >= 3 && known.starts_with(&word.to_lowercase());
     let entity = match &cli.words[..] {
         [verb, entity, ..] if abbreviates(verb, "list") || abbreviates(verb, "show") => {
@@ -60,7 +60,7 @@ fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         _ => None,
     };
     let only = "only list user, association, account, qos and cluster work: accounts are set in dc.toml";
-    let entity = entity.ok_or_else(|| Failed::own(only))?;
+    let entity = entity.ok_or_else(|| CliError::message(only))?;
     let (mut format, mut users, mut names, mut clusters) = (None, None, None, None);
     let mut with_accounts = cli.associations || entity != "users";
     for word in cli.words[2..].iter().filter(|word| !word.eq_ignore_ascii_case("where")) {
@@ -77,10 +77,10 @@ fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
                 clusters = Some(value)
             }
             _ if abbreviates(key, "names") || abbreviates(key, "accounts") => names = Some(value),
-            _ => return Err(Failed::own(format!("Unknown condition: {}", shown(word)))),
+            _ => return Err(CliError::message(format!("Unknown condition: {}", escaped(word)))),
         }
     }
-    let usual = match entity {
+    let default_format = match entity {
         "users" if with_accounts => "User,Def,Cluster,Account,Partition,QOS",
         "users" => "User,Def",
         "associations" => "Cluster,Account,User,Partition,QOS",
@@ -88,42 +88,45 @@ fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         "qos" => "Name",
         _ => "Cluster",
     };
-    let table = Table::parse(format.as_deref().unwrap_or(usual), FIELDS)?;
-    let (mut connection, setup) = cli.common.dial()?;
-    let mut all_qos: Vec<String> = connection.site()?.qos.into_iter().map(|it| it.name).collect();
+    let table = SlurmTable::parse(format.as_deref().unwrap_or(default_format), SACCTMGR_FIELDS)?;
+    let (mut connection, setup) = cli.common.connect()?;
+    let mut all_qos: Vec<String> = connection.site_policy()?.qos.into_iter().map(|it| it.name).collect();
     if all_qos.is_empty() {
-        all_qos.push(dc_model::cluster::PolicyWants::DEFAULT_QOS.to_owned());
+        all_qos.push(dc_model::cluster::PolicyRequest::DEFAULT_QOS.to_owned());
     }
-    let blank = Row { cluster: setup.name.clone(), qos: all_qos.join(","), ..Row::default() };
+    let blank = SacctmgrRow { cluster: setup.name.clone(), qos: all_qos.join(","), ..SacctmgrRow::default() };
     let mut rows = Vec::new();
     match entity {
-        _ if !accepts(clusters, &setup.name) => {}
+        _ if !filter_accepts(clusters, &setup.name) => {}
         "clusters" => rows.push(blank),
         "qos" => rows.extend(
-            all_qos.into_iter().filter(|it| accepts(names, it)).map(|qos| Row { qos, ..blank.clone() }),
+            all_qos
+                .into_iter()
+                .filter(|it| filter_accepts(names, it))
+                .map(|qos| SacctmgrRow { qos, ..blank.clone() }),
         ),
         "accounts" if users.is_none() => {
             let accounts = connection
-                .standing()?
+                .queues_and_shares()?
                 .1
                 .into_iter()
-                .filter(|it| it.user.is_none() && accepts(names, &it.account));
-            rows.extend(accounts.map(|it| Row { account: it.account, ..blank.clone() }));
+                .filter(|it| it.user.is_none() && filter_accepts(names, &it.account));
+            rows.extend(accounts.map(|it| SacctmgrRow { account: it.account, ..blank.clone() }));
         }
         _ => {
-            for uid in filter::users(users, users.is_none())?.unwrap_or_default() {
-                let accounts = connection.setup(uid)?.accounts;
+            for uid in filter::parse_users(users, users.is_none())?.unwrap_or_default() {
+                let accounts = connection.cluster_setup(uid)?.accounts;
                 let default_account = accounts.first().cloned().unwrap_or_default();
-                let user = Row { user: values::owner(uid).name, default_account, ..blank.clone() };
-                let own = accounts.into_iter().filter(|it| accepts(names, it)).take(if with_accounts {
-                    usize::MAX
-                } else {
-                    1
-                });
-                rows.extend(own.map(|account| Row { account, ..user.clone() }));
+                let user =
+                    SacctmgrRow { user: values::look_up_user(uid).name, default_account, ..blank.clone() };
+                let own = accounts
+                    .into_iter()
+                    .filter(|it| filter_accepts(names, it))
+                    .take(if with_accounts { usize::MAX } else { 1 });
+                rows.extend(own.map(|account| SacctmgrRow { account, ..user.clone() }));
             }
         }
     }
-    table.draw(said.out, &cli.style, rows)?;
+    table.write_rows(printer.out, &cli.style, rows)?;
     Ok(0)
 }

@@ -1,25 +1,28 @@
 //! `scontrol`: shows and changes jobs and nodes.
 
-use super::ids::{Id, Ids};
-use super::job::{self, Job};
+use super::ids::{SlurmJobIdFilter, SlurmJobSpec};
+use super::job::{self, SlurmJobRow};
 use super::state::PENDING;
-use super::{Common, ERROR, bare_error, failed_call, in_outage, node_fields, show, values};
-use crate::commands::{Said, change, filter};
-use crate::slurm::outage::{LONG_WAIT, WAIT};
+use super::{
+    SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, node_fields, print_unprefixed_error,
+    report_outage, show, values,
+};
+use crate::commands::{CommandPrinter, change, filter};
+use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_client::{ClusterError, Connection};
-use dc_model::cluster::detail::Selection;
+use dc_cli::CliError;
+use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::cluster::detail::JobDetailFilter;
 use dc_model::cluster::{Change, FromClient, Hold};
 use dc_model::job::Array;
-use dc_model::shown::shown;
+use dc_model::shown::escaped;
 use dc_model::{hostlist, timespec};
 
-const INVALID: &str = "Invalid job id specified";
+const INVALID_JOB_ID_MESSAGE: &str = "Invalid job id specified";
 /// Slurm's message for any job change that its controller has not answered.
-const UNEXPECTED: &str = "Unexpected message received";
+const UNANSWERED_CHANGE_MESSAGE: &str = "Unexpected message received";
 /// The subcommands, in the order in which abbreviations are tried.
-const COMMANDS: &[&str] = &[
+const SCONTROL_COMMANDS: &[&str] = &[
     "show",
     "hold",
     "uhold",
@@ -32,7 +35,7 @@ const COMMANDS: &[&str] = &[
     "create",
     "delete",
 ];
-const ENTITIES: &[&str] = &[
+const SHOW_ENTITIES: &[&str] = &[
     "config",
     "hostnames",
     "hostlist",
@@ -53,7 +56,7 @@ const ENTITIES: &[&str] = &[
     name = "scontrol",
     about = "Shows and changes jobs and nodes of a dc cluster, as Slurm's scontrol does"
 )]
-pub struct Cli {
+pub struct ScontrolCli {
     /// show hostnames|hostlist|job|node|partition|reservation|licenses|config, hold, release, requeue, update, ping
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
@@ -67,11 +70,11 @@ pub struct Cli {
     #[arg(short = 'Q', long, hide = true)]
     quiet: bool,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
 /// Returns the keyword that a word abbreviates.
-fn keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
+fn expand_keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
     let word = word.to_lowercase();
     known
         .iter()
@@ -79,60 +82,61 @@ fn keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
         .find(|it| word.len() >= 3 && it.starts_with(&word) || *it == word || word == "sh" && *it == "show")
 }
 
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+pub fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let Some((command, rest)) = cli.words.split_first() else { return Ok(0) };
     let held = |held| Change { held: Some(held), ..Change::default() };
-    let change = |said: &mut Said<'_>, more: &str, change: Change| {
-        let ended = cli.change(rest, said, |_| Ok(change.clone()));
-        in_outage(ended, said, |_| (unchanged(rest, more), ERROR))
+    let change = |printer: &mut CommandPrinter<'_>, more: &str, change: Change| {
+        let ended = cli.change_jobs(rest, printer, |_| Ok(change.clone()));
+        report_outage(ended, printer, |_| (outage_lines(rest, more), SLURM_EXIT_ERROR))
     };
-    let suspend_error = format!("slurm_suspend error: {UNEXPECTED}\n");
-    match keyword(command, COMMANDS) {
-        Some("show") => cli.show(rest, said),
-        Some("hold" | "uhold") => change(said, &suspend_error, held(Hold::ByUser)),
-        Some("release") => change(said, &suspend_error, held(Hold::No)),
-        Some("requeue") => change(said, "", Change { requeue: true, ..Change::default() }),
-        Some("requeuehold") => change(said, "", Change { requeue: true, ..held(Hold::ByUser) }),
-        Some("update") => cli.update(rest, said),
-        Some("ping") => cli.ping(said),
+    let suspend_error = format!("slurm_suspend error: {UNANSWERED_CHANGE_MESSAGE}\n");
+    match expand_keyword(command, SCONTROL_COMMANDS) {
+        Some("show") => cli.show(rest, printer),
+        Some("hold" | "uhold") => change(printer, &suspend_error, held(Hold::ByUser)),
+        Some("release") => change(printer, &suspend_error, held(Hold::No)),
+        Some("requeue") => change(printer, "", Change { requeue: true, ..Change::default() }),
+        Some("requeuehold") => change(printer, "", Change { requeue: true, ..held(Hold::ByUser) }),
+        Some("update") => cli.update(rest, printer),
+        Some("ping") => cli.ping(printer),
         Some("reconfigure") => {
-            cli.order(said, "slurm_reconfigure error", |request| FromClient::Reload { request })
+            cli.send_request(printer, "slurm_reconfigure error", |request| FromClient::Reload { request })
         }
-        Some(_) => {
-            Err(Failed::own("partitions and reservations are set in dc.toml: edit it, and run dcctl reload"))
-        }
-        None => bare_error(said, &format!("invalid keyword: {command}")),
+        Some(_) => Err(CliError::message(
+            "partitions and reservations are set in dc.toml: edit it, and run dcctl reload",
+        )),
+        None => print_unprefixed_error(printer, &format!("invalid keyword: {command}")),
     }
 }
 
 /// Formats Slurm's lines for jobs that an outage left unchanged. `more` follows each line.
-fn unchanged(words: &[String], more: &str) -> String {
-    let jobs = words.iter().flat_map(|list| filter::items(list));
+fn outage_lines(words: &[String], more: &str) -> String {
+    let jobs = words.iter().flat_map(|list| filter::split_list(list));
     let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
-    jobs.map(|job| format!("{UNEXPECTED} for job {}\n{more}", shown(job))).collect()
+    jobs.map(|job| format!("{UNANSWERED_CHANGE_MESSAGE} for job {}\n{more}", escaped(job))).collect()
 }
 
 /// Runs `show hostnames`, `hostlist` or `hostlistsorted`, which need no scheduler.
-fn show_hosts(entity: &str, given: Option<String>, said: &mut Said<'_>) -> Result<u8, Failed> {
+fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let own = || ["SLURM_JOB_NODELIST", "SLURM_NODELIST"].iter().find_map(|name| std::env::var(name).ok());
     let mut list = given.or_else(|| own().filter(|_| entity == "hostnames")).unwrap_or_default();
     if entity != "hostnames" && list.starts_with('/') {
-        list =
-            std::fs::read_to_string(&list).map_err(|why| Failed::own(format!("{}: {why}", shown(&list))))?;
+        list = std::fs::read_to_string(&list)
+            .map_err(|why| CliError::message(format!("{}: {why}", escaped(&list))))?;
     }
-    let lists: Vec<String> = list.split_whitespace().flat_map(filter::items).map(str::to_owned).collect();
-    let names = filter::hosts(&lists)?;
+    let lists: Vec<String> =
+        list.split_whitespace().flat_map(filter::split_list).map(str::to_owned).collect();
+    let names = filter::expand_hosts(&lists)?;
     match entity {
-        _ if names.is_empty() => return Err(Failed::own("host list is empty")),
-        "hostnames" => names.iter().try_for_each(|name| said.line(name))?,
-        "hostlist" => said.line(&hostlist::compress(&names))?,
-        _ => said.line(&values::hosts(names.iter().map(String::as_str)))?,
+        _ if names.is_empty() => return Err(CliError::message("host list is empty")),
+        "hostnames" => names.iter().try_for_each(|name| printer.print_line(name))?,
+        "hostlist" => printer.print_line(&hostlist::compress(&names))?,
+        _ => printer.print_line(&values::format_host_list(names.iter().map(String::as_str)))?,
     }
     Ok(0)
 }
 
 /// Resolves a relative time limit (`+TIME` or `-TIME`) to `MINUTES:SECONDS`.
-fn changed_limit(job: &Job, value: &str) -> Result<String, String> {
+fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, String> {
     let Some(span) = value.strip_prefix(['+', '-']) else { return Ok(value.to_owned()) };
     let ms = timespec::parse(span).map_err(|error| error.to_string())?.map_or(0, |span| span.ms);
     let old = job.detail.limit_ms;
@@ -143,32 +147,33 @@ fn changed_limit(job: &Job, value: &str) -> Result<String, String> {
     }
 }
 
-impl Cli {
+impl ScontrolCli {
     /// Sends one request. `call` is Slurm's name for it in an outage message.
-    fn order(
+    fn send_request(
         &self,
-        said: &mut Said<'_>,
+        printer: &mut CommandPrinter<'_>,
         call: &str,
         request: impl FnOnce(u64) -> FromClient,
-    ) -> Result<u8, Failed> {
-        let sent = self.common.dial().and_then(|(mut connection, _)| Ok(connection.order(request)?));
-        in_outage(sent.map(|_| 0), said, failed_call(call))
+    ) -> Result<u8, CliError> {
+        let sent =
+            self.common.connect().and_then(|(mut connection, _)| Ok(connection.request_text(request)?));
+        report_outage(sent.map(|_| 0), printer, failed_call_message(call))
     }
 
-    fn show(&self, words: &[String], said: &mut Said<'_>) -> Result<u8, Failed> {
+    fn show(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let Some((first, rest)) = words.split_first() else {
-            return bare_error(said, "too few arguments for keyword:show");
+            return print_unprefixed_error(printer, "too few arguments for keyword:show");
         };
         let (word, named) = first.split_once('=').map_or((&**first, None), |(word, name)| (word, Some(name)));
-        let Some(entity) = keyword(word, ENTITIES) else {
-            return bare_error(said, &format!("invalid entity:{word} for keyword:show"));
+        let Some(entity) = expand_keyword(word, SHOW_ENTITIES) else {
+            return print_unprefixed_error(printer, &format!("invalid entity:{word} for keyword:show"));
         };
         if rest.len() + usize::from(named.is_some()) > 1 {
-            return bare_error(said, "too many arguments for keyword:show");
+            return print_unprefixed_error(printer, "too many arguments for keyword:show");
         }
         let named = named.map(str::to_owned).or_else(|| rest.first().cloned());
         if entity.starts_with("host") {
-            return show_hosts(entity, named, said);
+            return show_hosts(entity, named, printer);
         }
         let call = match entity {
             "config" => "slurm_load_ctl_conf error",
@@ -178,121 +183,146 @@ impl Cli {
             "licenses" => "slurm_load_license error",
             _ => "slurm_load_reservations error",
         };
-        let shown = self.show_entity(entity, named, said);
-        in_outage(shown, said, failed_call(call))
+        let shown = self.show_entity(entity, named, printer);
+        report_outage(shown, printer, failed_call_message(call))
     }
 
-    fn show_entity(&self, entity: &str, named: Option<String>, said: &mut Said<'_>) -> Result<u8, Failed> {
-        let wait = if entity.starts_with("job") && named.is_some() { LONG_WAIT } else { WAIT };
-        let (mut connection, setup) = self.common.dial_within(Some(wait))?;
+    fn show_entity(
+        &self,
+        entity: &str,
+        named: Option<String>,
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
+        let wait =
+            if entity.starts_with("job") && named.is_some() { LONG_OUTAGE_TIMEOUT } else { OUTAGE_TIMEOUT };
+        let (mut connection, setup) = self.common.connect_within(Some(wait))?;
         let is_named = |name: &str| named.as_deref().is_none_or(|named| named == name);
         let (records, none): (Vec<_>, _) = match entity {
             "config" => {
-                said.line(&format!("Configuration data as of {}", jiff::Zoned::now().strftime("%FT%T")))?;
-                show::config(&setup)
+                printer.print_line(&format!(
+                    "Configuration data as of {}",
+                    jiff::Zoned::now().strftime("%FT%T")
+                ))?;
+                show::config_settings(&setup)
                     .iter()
-                    .try_for_each(|(key, value)| said.line(&format!("{key:<23} = {value}")))?;
-                said.line("")?;
-                return self.ping(said);
+                    .try_for_each(|(key, value)| printer.print_line(&format!("{key:<23} = {value}")))?;
+                printer.print_line("")?;
+                return self.ping(printer);
             }
             "jobs" | "jobid" => {
-                let ids = Ids::parse(&named)
-                    .map_err(|word| Failed::own(format!("Invalid job id: {}", shown(word))))?;
-                let selection = Selection { ended: true, files: true, ..Selection::default() };
-                let mut jobs = job::list_recent(&mut connection, setup.clone(), selection, &ids)?;
-                jobs.sort_by_key(|job| (job.detail.id, job.task()));
+                let ids = SlurmJobIdFilter::parse(&named)
+                    .map_err(|word| CliError::message(format!("Invalid job id: {}", escaped(word))))?;
+                let selection = JobDetailFilter {
+                    include_ended: true,
+                    include_files: true,
+                    ..JobDetailFilter::default()
+                };
+                let mut jobs = job::fetch_recent_jobs(&mut connection, setup.clone(), selection, &ids)?;
+                jobs.sort_by_key(|job| (job.detail.id, job.single_task_index()));
                 if let Some(name) = named.as_ref().filter(|_| jobs.is_empty()) {
-                    let is_task = ids.jobs().into_iter().any(|id| ids.names_tasks(id));
-                    if is_task && job::is_known(&mut connection, setup, &ids)? {
-                        return said.line(&format!("Job {name} not found")).map(|()| ERROR);
+                    let is_task = ids.job_ids().into_iter().any(|id| ids.selects_only_some_tasks(id));
+                    if is_task && job::is_any_job_known(&mut connection, setup, &ids)? {
+                        return printer
+                            .print_line(&format!("Job {name} not found"))
+                            .map(|()| SLURM_EXIT_ERROR);
                     }
-                    return bare_error(said, &format!("slurm_load_jobs error: {INVALID}"));
+                    return print_unprefixed_error(
+                        printer,
+                        &format!("slurm_load_jobs error: {INVALID_JOB_ID_MESSAGE}"),
+                    );
                 }
                 (jobs.iter().map(show::job).collect(), "No jobs in the system")
             }
             "nodes" | "nodename" => {
-                let (partitions, mut nodes) = node_fields::partitions(&mut connection, setup)?;
-                let names = filter::hosts(&named)?;
+                let (partitions, mut nodes) = node_fields::fetch_partitions(&mut connection, setup)?;
+                let names = filter::expand_hosts(&named)?;
                 if let Some(name) = names.iter().find(|name| nodes.iter().all(|node| node.row.name != **name))
                 {
-                    return said.line(&format!("Node {name} not found")).map(|()| ERROR);
+                    return printer.print_line(&format!("Node {name} not found")).map(|()| SLURM_EXIT_ERROR);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
                 (nodes.iter().map(|node| show::node(node, &partitions)).collect(), "No nodes in the system")
             }
             "partitions" | "partitionname" => {
-                let mut partitions = node_fields::partitions(&mut connection, setup)?.0;
-                partitions.retain(|it| is_named(it.name()));
-                (partitions.iter().map(show::partition).collect(), "No partitions in the system")
+                let mut partitions = node_fields::fetch_partitions(&mut connection, setup)?.0;
+                partitions.retain(|it| is_named(it.partition_name()));
+                (partitions.iter().map(show::partition_record).collect(), "No partitions in the system")
             }
             "licenses" => {
-                let all = connection.site()?.licenses.into_iter().filter(|it| is_named(&it.name));
-                (all.map(|it| show::license(&it)).collect(), "No licenses configured in Slurm.")
+                let all = connection.site_policy()?.licenses.into_iter().filter(|it| is_named(&it.name));
+                (all.map(|it| show::license_record(&it)).collect(), "No licenses configured in Slurm.")
             }
             _ => {
-                let all = connection.site()?.reservations.into_iter().filter(|it| is_named(&it.name));
-                (all.map(|it| show::reservation(&it)).collect(), show::NO_RESERVATIONS)
+                let all = connection.site_policy()?.reservations.into_iter().filter(|it| is_named(&it.name));
+                (all.map(|it| show::reservation_record(&it)).collect(), show::NO_RESERVATIONS_MESSAGE)
             }
         };
         match named.filter(|_| records.is_empty()) {
             Some(name) => {
                 let kind =
                     ["Partition", "License", "Reservation"].into_iter().find(|it| entity[1..3] == it[1..3]);
-                said.line(&format!("{} {name} not found", kind.unwrap_or_default())).map(|()| ERROR)
+                printer
+                    .print_line(&format!("{} {name} not found", kind.unwrap_or_default()))
+                    .map(|()| SLURM_EXIT_ERROR)
             }
-            None if records.is_empty() => said.line(none).map(|()| 0),
+            None if records.is_empty() => printer.print_line(none).map(|()| 0),
             None => records
                 .into_iter()
-                .try_for_each(|record| show::print(said, record, self.oneliner))
+                .try_for_each(|record| show::print_record(printer, record, self.oneliner))
                 .map(|()| 0),
         }
     }
 
-    fn ping(&self, said: &mut Said<'_>) -> Result<u8, Failed> {
-        let answer = self.common.dial_within(None);
+    fn ping(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+        let answer = self.common.connect_within(None);
         let place = self.common.sched.target().map(|target| match &answer {
-            Ok((leader, _)) if target.has_several() => leader.place().to_owned(),
-            _ => target.shown(),
+            Ok((leader, _)) if target.has_failover() => leader.place().to_owned(),
+            _ => target.display_address(),
         });
         let state = if answer.is_ok() { "UP" } else { "DOWN" };
-        said.line(&format!("Slurmctld(primary) at {} is {state}", place.as_deref().unwrap_or("localhost")))?;
+        printer.print_line(&format!(
+            "Slurmctld(primary) at {} is {state}",
+            place.as_deref().unwrap_or("localhost")
+        ))?;
         answer.map(|_| 0)
     }
 
     /// Changes the jobs that are selected by id or by `name=NAME`.
-    fn change(
+    fn change_jobs(
         &self,
         words: &[String],
-        said: &mut Said<'_>,
-        change_of: impl Fn(&Job) -> Result<Change, String>,
-    ) -> Result<u8, Failed> {
+        printer: &mut CommandPrinter<'_>,
+        change_of: impl Fn(&SlurmJobRow) -> Result<Change, String>,
+    ) -> Result<u8, CliError> {
         if words.iter().all(|word| word.is_empty()) {
-            return bare_error(said, "too few arguments: name a job");
+            return print_unprefixed_error(printer, "too few arguments: name a job");
         }
-        let (mut connection, setup) = self.common.dial()?;
-        crate::signals::outlive_own_stop();
+        let (mut connection, setup) = self.common.connect()?;
+        crate::signals::block_sigterm_inside_job();
         let mut status = 0;
-        for word in words.iter().flat_map(|list| filter::items(list)) {
+        for word in words.iter().flat_map(|list| filter::split_list(list)) {
             let (key, value) = word.split_once('=').unwrap_or(("job", word));
-            let (mut selection, mut ids) = (Selection::default(), Ok(Ids::default()));
+            let (mut selection, mut ids) = (JobDetailFilter::default(), Ok(SlurmJobIdFilter::default()));
             let value = value.to_owned();
             match key.to_lowercase().as_str() {
                 "name" | "jobname" => selection.names.push(value.clone()),
-                "job" | "jobid" if Id::parse(&value).is_some_and(|id| id.step.is_none()) => {
-                    ids = Ids::parse([&value])
+                "job" | "jobid" if SlurmJobSpec::parse(&value).is_some_and(|id| id.step.is_none()) => {
+                    ids = SlurmJobIdFilter::parse([&value])
                 }
                 _ => ids = Err(word),
             }
             let errors = match ids {
-                Err(_) => vec![INVALID.to_owned()],
+                Err(_) => vec![INVALID_JOB_ID_MESSAGE.to_owned()],
                 Ok(ids) => {
                     let jobs = job::list(&mut connection, setup.clone(), selection, &ids)?;
                     match jobs.is_empty() {
-                        false => apply(&mut connection, &jobs, &ids, &change_of)?,
-                        true if !ids.is_empty() && job::is_known(&mut connection, setup.clone(), &ids)? => {
+                        false => apply_change(&mut connection, &jobs, &ids, &change_of)?,
+                        true if !ids.is_empty()
+                            && job::is_any_job_known(&mut connection, setup.clone(), &ids)? =>
+                        {
                             vec!["Job has already finished".to_owned()]
                         }
-                        true => vec![INVALID.to_owned()],
+                        true => vec![INVALID_JOB_ID_MESSAGE.to_owned()],
                     }
                 }
             };
@@ -304,18 +334,19 @@ impl Cli {
                 } else {
                     format!("scontrol: error: {why}")
                 };
-                status = bare_error(said, &line)?;
+                status = print_unprefixed_error(printer, &line)?;
             }
         }
         Ok(status)
     }
 
-    fn update(&self, words: &[String], said: &mut Said<'_>) -> Result<u8, Failed> {
+    fn update(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let (mut settings, mut words) = (Vec::new(), words.iter());
         while let Some(word) = words.next() {
             // `update job 12 …` is read as `job=12`.
             let pair = word.split_once('=').or_else(|| Some((word.as_str(), words.next()?.as_str())));
-            let (key, value) = pair.ok_or_else(|| Failed::own(format!("Invalid input: {}", shown(word))))?;
+            let (key, value) =
+                pair.ok_or_else(|| CliError::message(format!("Invalid input: {}", escaped(word))))?;
             settings.push(match key.strip_suffix(['+', '-']) {
                 Some(bare) => (bare.to_lowercase(), format!("{}{value}", &key[bare.len()..])),
                 None => (key.to_lowercase(), value.to_owned()),
@@ -329,20 +360,20 @@ impl Cli {
             let drain = match (state.as_str(), &reason) {
                 ("drain", Some(_)) if settings.is_empty() => true,
                 ("drain", None) => {
-                    return bare_error(
-                        said,
+                    return print_unprefixed_error(
+                        printer,
                         "You must specify a reason when DOWNING or DRAINING a node. Request denied",
                     );
                 }
                 ("resume" | "undrain" | "idle", _) if settings.is_empty() => false,
                 _ => {
-                    return Err(Failed::own(
+                    return Err(CliError::message(
                         "a node takes only State=DRAIN with Reason=TEXT, or State=RESUME",
                     ));
                 }
             };
-            let (nodes, reason) = (filter::hosts([&nodes])?, reason.unwrap_or_default());
-            return self.order(said, "slurm_update error", |request| FromClient::Drain {
+            let (nodes, reason) = (filter::expand_hosts([&nodes])?, reason.unwrap_or_default());
+            return self.send_request(printer, "slurm_update error", |request| FromClient::Drain {
                 request,
                 nodes,
                 drain,
@@ -350,50 +381,56 @@ impl Cli {
             });
         }
         let Some(jobs) = take(&["jobid", "job"]) else {
-            return Err(Failed::own("update wants JobId=ID or NodeName=NODES; all else is set in dc.toml"));
+            return Err(CliError::message(
+                "update wants JobId=ID or NodeName=NODES; all else is set in dc.toml",
+            ));
         };
         if settings.is_empty() {
-            return bare_error(said, "No changes specified");
+            return print_unprefixed_error(printer, "No changes specified");
         }
         let jobs = [jobs];
-        let ended = self.change(&jobs, said, |job| {
+        let ended = self.change_jobs(&jobs, printer, |job| {
             settings.iter().try_fold(Change::default(), |change, (key, value)| {
-                let value = if key == "timelimit" { changed_limit(job, value)? } else { value.clone() };
+                let value =
+                    if key == "timelimit" { resolve_relative_limit(job, value)? } else { value.clone() };
                 let value = if key == "dependency" && value == "0" { "" } else { &value };
-                change::read(change, &format!("{key}={value}"))
+                change::parse_setting(change, &format!("{key}={value}"))
             })
         });
-        in_outage(ended, said, |_| (unchanged(&jobs, ""), ERROR))
+        report_outage(ended, printer, |_| (outage_lines(&jobs, ""), SLURM_EXIT_ERROR))
     }
 }
 
 /// Changes the jobs that one argument selects. Returns the reasons why some were not changed.
-fn apply(
-    connection: &mut Connection,
-    jobs: &[Job],
-    ids: &Ids,
-    change_of: impl Fn(&Job) -> Result<Change, String>,
-) -> Result<Vec<String>, Failed> {
+fn apply_change(
+    connection: &mut SchedulerConnection,
+    jobs: &[SlurmJobRow],
+    ids: &SlurmJobIdFilter,
+    change_of: impl Fn(&SlurmJobRow) -> Result<Change, String>,
+) -> Result<Vec<String>, CliError> {
     let mut errors = Vec::new();
     for rows in jobs.chunk_by(|a, b| a.detail.id == b.detail.id) {
         let (job, id) = (&rows[0], rows[0].detail.id);
         let change = match change_of(job) {
-            Ok(change) if change.held == Some(Hold::No) && job.detail.wants.waits.held == Hold::No => {
+            Ok(change)
+                if change.held == Some(Hold::No) && job.detail.resource_request.waits.held == Hold::No =>
+            {
                 continue;
             }
             Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
                 Err("Job is pending execution".to_owned())
             }
-            Ok(change) if ids.names_tasks(id) => {
+            Ok(change) if ids.selects_only_some_tasks(id) => {
                 let tasks = rows.iter().flat_map(|row| &row.run.tasks).flat_map(Array::indices);
-                Ok(Change { tasks: Array::of(tasks.collect()).ok(), ..change })
+                Ok(Change { tasks: Array::from_indices(tasks.collect()).ok(), ..change })
             }
             change => change,
         };
         let sent = change.map(|mut change| {
-            change.begin_ns =
-                change.begin_ns.map(|ns| crate::commands::begin::for_version(ns, connection.version()));
-            connection.order(|request| FromClient::Change {
+            change.begin_ns = change
+                .begin_ns
+                .map(|ns| crate::commands::begin::encode_for_version(ns, connection.version()));
+            connection.request_text(|request| FromClient::Change {
                 request,
                 jobs: vec![id],
                 change: Box::new(change),

@@ -1,58 +1,71 @@
 //! The records of `scontrol show`: lines of `Key=Value`.
 
-use super::format::harmless;
-use super::job::Job;
+use super::format::escape_for_terminal;
+use super::job::SlurmJobRow;
 use super::job_fields::is_script;
-use super::node_fields::{Group, Node, gres, load};
-use super::values::{self, NULL, Unit, date, full_span, limit, or, owner};
-use crate::commands::Said;
-use dc_cli::Failed;
-use dc_model::Counts;
-use dc_model::cluster::detail::Setup;
+use super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres, format_load};
+use super::values::{
+    self, NULL_TEXT, SlurmSizeUnit, format_date, format_full_duration, format_time_limit, look_up_user,
+    text_or,
+};
+use crate::commands::CommandPrinter;
+use dc_cli::CliError;
+use dc_model::GresCounts;
+use dc_model::cluster::detail::ClusterInfo;
 use dc_model::cluster::{LicenseRow, ReservationRow};
 
-pub const NO_RESERVATIONS: &str = "No reservations in the system";
+pub const NO_RESERVATIONS_MESSAGE: &str = "No reservations in the system";
 
 /// The lines of one `scontrol show` record.
-pub type Record = Vec<String>;
+pub type ScontrolRecord = Vec<String>;
 
-pub fn print(said: &mut Said<'_>, record: Record, in_one_line: bool) -> Result<(), Failed> {
-    let lines: Vec<String> = record.into_iter().map(harmless).collect();
+pub fn print_record(
+    printer: &mut CommandPrinter<'_>,
+    record: ScontrolRecord,
+    in_one_line: bool,
+) -> Result<(), CliError> {
+    let lines: Vec<String> = record.into_iter().map(escape_for_terminal).collect();
     let (between, end) = if in_one_line { (" ", "\n") } else { ("\n   ", "\n\n") };
-    Ok(write!(said.out, "{}{end}", lines.join(between))?)
+    Ok(write!(printer.out, "{}{end}", lines.join(between))?)
 }
 
-pub fn job(job: &Job) -> Record {
-    let (detail, run, user) = (&job.detail, &job.run, owner(job.detail.uid));
-    let text = |letter| job.text(letter);
-    let when = |ms| date(ms, "Unknown");
-    let throttle = job.throttle().map(|limit| format!("ArrayTaskThrottle={limit} ")).unwrap_or_default();
-    let array = job.tasks().map(|tasks| format!("ArrayJobId={} ArrayTaskId={tasks} {throttle}", detail.id));
+pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
+    let (detail, run, user) = (&job.detail, &job.run, look_up_user(job.detail.uid));
+    let text = |letter| job.field_text(letter);
+    let when = |ms| format_date(ms, "Unknown");
+    let throttle =
+        job.array_throttle().map(|limit| format!("ArrayTaskThrottle={limit} ")).unwrap_or_default();
+    let array =
+        job.format_tasks().map(|tasks| format!("ArrayJobId={} ArrayTaskId={tasks} {throttle}", detail.id));
     let optional = |key: &str, value: String| {
-        (![NULL, "n/a", "N/A"].contains(&&*value)).then(|| format!("{key}={value}"))
+        (![NULL_TEXT, "n/a", "N/A"].contains(&&*value)).then(|| format!("{key}={value}"))
     };
     let tasks = job.task_counts().map(|(tasks, cores)| format!(" NumTasks={tasks} CPUs/Task={cores}"));
     let mut lines = vec![
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
         format!("Priority={} Nice=0 Account={} QOS={}", job.priority(), text('a'), text('q')),
-        format!("JobState={} Reason={} Dependency={}", job.state.long, job.reason(), job.dependency()),
+        format!("JobState={} Reason={} Dependency={}", job.state.long_name, job.reason(), job.dependency()),
         format!(
             "Requeue={} Restarts={} BatchFlag={} Reboot=0 ExitCode={}",
-            u8::from(!detail.wants.no_requeue),
+            u8::from(!detail.resource_request.no_requeue),
             run.restarts,
             u8::from(is_script(job)),
             job.state.exit_code(run.status, run.signal)
         ),
         format!(
             "RunTime={} TimeLimit={} TimeMin=N/A",
-            full_span(run.elapsed_ms),
-            limit(detail.limit_ms, full_span)
+            format_full_duration(run.elapsed_ms),
+            format_time_limit(detail.limit_ms, format_full_duration)
         ),
         format!("SubmitTime={} EligibleTime={}", when(detail.submitted_ms), when(job.eligible_ms())),
         format!("StartTime={} EndTime={} Deadline=N/A", when(job.start_ms()), when(job.end_ms())),
         format!("Partition={}", text('P')),
-        format!("ReqNodeList={} ExcNodeList={}", or(&text('n'), NULL), or(&text('x'), NULL)),
+        format!(
+            "ReqNodeList={} ExcNodeList={}",
+            text_or(&text('n'), NULL_TEXT),
+            text_or(&text('x'), NULL_TEXT)
+        ),
         format!("NodeList={}", job.node_list()),
     ];
     lines.extend(optional("BatchHost", text('B')));
@@ -70,19 +83,19 @@ pub fn job(job: &Job) -> Record {
     ]);
     lines.extend(optional("Comment", text('k')));
     lines.extend([
-        format!("StdErr={}", job.file(|files| &files.stderr)),
-        format!("StdIn={}", job.file(|files| &files.stdin)),
-        format!("StdOut={}", job.file(|files| &files.stdout)),
+        format!("StdErr={}", job.stream_path(|files| &files.stderr)),
+        format!("StdIn={}", job.stream_path(|files| &files.stdin)),
+        format!("StdOut={}", job.stream_path(|files| &files.stdout)),
     ]);
     lines.extend(optional("TresPerNode", text('b')));
     lines
 }
 
 /// Formats the devices of some nodes as a TRES suffix, such as `,gres/gpu=4,gres/gpu:a100=4`.
-fn devices<'a>(all: impl Iterator<Item = &'a Counts>) -> String {
+fn format_device_tres<'a>(all: impl Iterator<Item = &'a GresCounts>) -> String {
     let mut sums = std::collections::BTreeMap::<&str, u64>::new();
-    for (name, count) in all.flat_map(Counts::iter) {
-        let kind = dc_model::resources::split(name).0;
+    for (name, count) in all.flat_map(GresCounts::iter) {
+        let kind = dc_model::resources::split_gres_name(name).0;
         for key in std::iter::once(kind).chain((kind != name).then_some(name)) {
             *sums.entry(key).or_default() += u64::from(count);
         }
@@ -90,45 +103,55 @@ fn devices<'a>(all: impl Iterator<Item = &'a Counts>) -> String {
     sums.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect()
 }
 
-pub fn node(node: &Node, partitions: &[Group]) -> Record {
-    let (row, features) = (&node.row, or(&node.features, NULL));
+pub fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
+    let (row, features) = (&node.row, text_or(&node.features, NULL_TEXT));
     let (name, cores) = (&row.name, row.cores);
     let own = partitions.iter().filter(|it| it.nodes.iter().any(|other| other.row.name == *name));
-    let memory = values::size(row.memory_bytes >> 20 << 20, 'M', Unit::Fitting);
-    let used = format!("cpu={}{}", row.cores_used, devices([&row.resources_used].into_iter()));
+    let memory = values::format_size(row.memory_bytes >> 20 << 20, 'M', SlurmSizeUnit::LargestExact);
+    let used = format!("cpu={}{}", row.cores_used, format_device_tres([&row.resources_used].into_iter()));
     let mut lines = vec![
         format!("NodeName={name} CoresPerSocket={cores}"),
         format!(
             "CPUAlloc={} CPUEfctv={cores} CPUTot={cores} CPULoad={}",
             row.cores_used,
-            load(row.load_centi.into())
+            format_load(row.load_centi.into())
         ),
         format!("AvailableFeatures={features}"),
         format!("ActiveFeatures={features}"),
-        format!("Gres={}", gres(&row.resources)),
+        format!("Gres={}", format_gres(&row.resources)),
         format!("NodeAddr={} NodeHostName={name}", node.address()),
         format!("RealMemory={} Sockets=1 Boards=1", row.memory_bytes >> 20),
         format!("State={} ThreadsPerCore=1 TmpDisk=0 Weight=1", node.complete_state().to_uppercase()),
-        format!("Partitions={}", own.map(Group::name).collect::<Vec<_>>().join(",")),
-        format!("CfgTRES=cpu={cores},mem={memory},billing={cores}{}", devices([&row.resources].into_iter())),
+        format!("Partitions={}", own.map(SinfoNodeGroup::partition_name).collect::<Vec<_>>().join(",")),
+        format!(
+            "CfgTRES=cpu={cores},mem={memory},billing={cores}{}",
+            format_device_tres([&row.resources].into_iter())
+        ),
         format!("AllocTRES={}", if row.cores_used == 0 { "" } else { &used }),
     ];
     lines.extend(node.is_out_of_service().then(|| format!("Reason={}", node.reason())));
     lines
 }
 
-pub fn partition(it: &Group) -> Record {
+pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
     let (queue, rows) = (&it.queue, || it.nodes.iter().map(|node| &node.row));
     let (cores, count): (u64, _) = (rows().map(|row| u64::from(row.cores)).sum(), it.nodes.len());
-    let memory = values::size(rows().map(|row| row.memory_bytes >> 20 << 20).sum(), 'M', Unit::Fitting);
-    let max = limit(queue.time_max_ms.unwrap_or(0), full_span);
+    let memory = values::format_size(
+        rows().map(|row| row.memory_bytes >> 20 << 20).sum(),
+        'M',
+        SlurmSizeUnit::LargestExact,
+    );
+    let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_full_duration);
     vec![
-        format!("PartitionName={}", it.name()),
+        format!("PartitionName={}", it.partition_name()),
         "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL".to_owned(),
         format!("AllocNodes=ALL Default={} QoS=N/A", if it.is_default() { "YES" } else { "NO" }),
-        format!("DefaultTime={} Hidden=NO", queue.time_default_ms.map_or("NONE".to_owned(), full_span)),
+        format!(
+            "DefaultTime={} Hidden=NO",
+            queue.time_default_ms.map_or("NONE".to_owned(), format_full_duration)
+        ),
         format!("MaxNodes=UNLIMITED MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
-        format!("Nodes={}", or(&it.node_list(), NULL)),
+        format!("Nodes={}", text_or(&it.node_list(), NULL_TEXT)),
         format!("PriorityJobFactor={} RootOnly=NO ReqResv=NO OverSubscribe=NO", queue.priority),
         format!(
             "State={} TotalCPUs={cores} TotalNodes={count}",
@@ -137,24 +160,24 @@ pub fn partition(it: &Group) -> Record {
         "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
         format!(
             "TRES=cpu={cores},mem={memory},node={count},billing={cores}{}",
-            devices(rows().map(|row| &row.resources))
+            format_device_tres(rows().map(|row| &row.resources))
         ),
     ]
 }
 
-pub fn config(setup: &Setup) -> Vec<(&'static str, String)> {
+pub fn config_settings(setup: &ClusterInfo) -> Vec<(&'static str, String)> {
     vec![
         ("ClusterName", setup.name.clone()),
         ("MaxArraySize", setup.tasks_max.to_string()),
         ("MaxJobCount", setup.jobs_max.to_string()),
-        ("MinJobAge", format!("{} sec", setup.keep_ms / 1000)),
+        ("MinJobAge", format!("{} sec", setup.min_job_age_ms / 1000)),
         ("SchedulerType", "sched/backfill".to_owned()),
         ("SelectType", "select/cons_tres".to_owned()),
         ("SlurmdTimeout", format!("{} sec", setup.lease_ms / 1000)),
     ]
 }
 
-pub fn license(it: &LicenseRow) -> Record {
+pub fn license_record(it: &LicenseRow) -> ScontrolRecord {
     let LicenseRow { name, total, used } = it;
     let free = total.saturating_sub(*used);
     vec![
@@ -168,16 +191,17 @@ fn reservation_values(it: &ReservationRow) -> [String; 5] {
     let is_active = (it.from_ms..it.until_ms).contains(&(jiff::Timestamp::now().as_millisecond() as u64));
     [
         if is_active { "ACTIVE" } else { "INACTIVE" }.to_owned(),
-        date(it.from_ms, "Unknown"),
-        date(it.until_ms, "Unknown"),
-        full_span(it.until_ms.saturating_sub(it.from_ms)),
-        values::hosts(it.nodes.iter().map(String::as_str)),
+        format_date(it.from_ms, "Unknown"),
+        format_date(it.until_ms, "Unknown"),
+        format_full_duration(it.until_ms.saturating_sub(it.from_ms)),
+        values::format_host_list(it.nodes.iter().map(String::as_str)),
     ]
 }
 
-pub fn reservation(it: &ReservationRow) -> Record {
+pub fn reservation_record(it: &ReservationRow) -> ScontrolRecord {
     let [state, start, end, duration, nodes] = reservation_values(it);
-    let (users, accounts) = (or(&it.users.join(","), NULL), or(&it.accounts.join(","), NULL));
+    let (users, accounts) =
+        (text_or(&it.users.join(","), NULL_TEXT), text_or(&it.accounts.join(","), NULL_TEXT));
     vec![
         format!("ReservationName={} StartTime={start} EndTime={end} Duration={duration}", it.name),
         format!("Nodes={nodes} NodeCnt={} Flags=SPEC_NODES", it.nodes.len()),
@@ -186,20 +210,22 @@ pub fn reservation(it: &ReservationRow) -> Record {
 }
 
 /// Prints the reservations as `sinfo -T` does.
-pub fn reservation_table(
+pub fn print_reservation_table(
     all: &[ReservationRow],
     has_header: bool,
-    said: &mut Said<'_>,
-) -> Result<u8, Failed> {
+    printer: &mut CommandPrinter<'_>,
+) -> Result<u8, CliError> {
     if all.is_empty() {
-        return said.line(NO_RESERVATIONS).map(|()| 0);
+        return printer.print_line(NO_RESERVATIONS_MESSAGE).map(|()| 0);
     }
     let width = all.iter().map(|it| it.name.len()).fold(9, usize::max);
     let header =
         ("RESV_NAME", ["STATE", "START_TIME", "END_TIME", "DURATION", "NODELIST"].map(str::to_owned));
     let rows = all.iter().map(|it| (it.name.as_str(), reservation_values(it)));
     for (name, [state, start, end, duration, nodes]) in has_header.then_some(header).into_iter().chain(rows) {
-        said.line(&format!("{name:width$}  {state:>8}  {start:>19}  {end:>19}  {duration:>11}  {nodes}"))?;
+        printer.print_line(&format!(
+            "{name:width$}  {state:>8}  {start:>19}  {end:>19}  {duration:>11}  {nodes}"
+        ))?;
     }
     Ok(0)
 }

@@ -1,16 +1,20 @@
 //! `sinfo`: lists partitions and their nodes.
 
-use super::format::{Format, Sort};
-use super::node_fields::{self, FIELDS, Group, Node, RANGED, SPLITTING, STATES};
-use super::{Common, accepts, default_from, items, repeat, show, values};
-use crate::commands::{Said, filter};
+use super::format::{SlurmOutputFormat, SlurmSortKeys};
+use super::node_fields::{
+    self, EXACT_GROUPING_FIELDS, GROUPING_FIELDS, SINFO_FIELDS, SLURM_NODE_STATES, SinfoNode, SinfoNodeGroup,
+};
+use super::{
+    SlurmQueryArgs, comma_list_items, default_from_env, filter_accepts, show, show_once_or_repeat, values,
+};
+use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_model::shown::shown;
+use dc_cli::CliError;
+use dc_model::shown::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// State names that filters accept besides [`SLURM_NODE_STATES`].
-const OTHER_STATES: &[&str] = &[
+const EXTRA_FILTER_STATES: &[&str] = &[
     "cloud",
     "comp",
     "completing",
@@ -32,7 +36,7 @@ const OTHER_STATES: &[&str] = &[
 
 #[derive(Parser, Debug)]
 #[command(name = "sinfo", about = "Lists the partitions and nodes of a dc cluster, as Slurm's sinfo does")]
-pub struct Cli {
+pub struct SinfoCli {
     /// All partitions; dc hides none
     #[arg(short, long, alias = "hide")]
     all: bool,
@@ -87,35 +91,37 @@ pub struct Cli {
     #[arg(short, long)]
     summarize: bool,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
-pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
+pub fn run(mut cli: SinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     if cli.fields.is_none() && !(cli.long || cli.summarize || cli.list_reasons) {
-        default_from(&mut cli.format, "SINFO_FORMAT");
+        default_from_env(&mut cli.format, "SINFO_FORMAT");
     }
-    default_from(&mut cli.partition, "SINFO_PARTITION");
-    default_from(&mut cli.sort, "SINFO_SORT");
+    default_from_env(&mut cli.partition, "SINFO_PARTITION");
+    default_from_env(&mut cli.sort, "SINFO_SORT");
     cli.states = cli.states.map(|states| states.to_lowercase()).filter(|states| states != "all");
-    let is_known =
-        |word: &&str| OTHER_STATES.contains(word) || STATES.iter().any(|it| [it.0, it.1].contains(word));
-    if let Some(word) = items(cli.states.as_deref()).find(|word| !is_known(word)) {
-        return Err(Failed::own(format!("Bad state string: \"{}\"", shown(word))));
+    let is_known = |word: &&str| {
+        EXTRA_FILTER_STATES.contains(word) || SLURM_NODE_STATES.iter().any(|it| [it.0, it.1].contains(word))
+    };
+    if let Some(word) = comma_list_items(cli.states.as_deref()).find(|word| !is_known(word)) {
+        return Err(CliError::message(format!("Bad state string: \"{}\"", escaped(word))));
     }
     let call = if cli.reservation { "slurm_load_reservations" } else { "slurm_load_partitions" };
-    repeat(cli.iterate, call, said, |said| cli.show(said))
+    show_once_or_repeat(cli.iterate, call, printer, |printer| cli.show(printer))
 }
 
-fn is_in(node: &Node, state: &str) -> bool {
-    let (short, long) = STATES[node.state()];
-    let base = STATES.iter().find(|it| it.1 == node.base()).map_or("", |it| it.0);
-    let flag = node.flag().1.map_or("", |flag| if flag == "not_responding" { "no_respond" } else { flag });
-    [short, long, base, node.base(), flag].contains(&state)
-        || node.base() == "mixed" && state.starts_with("alloc")
+fn is_in_state(node: &SinfoNode, state: &str) -> bool {
+    let (short, long) = SLURM_NODE_STATES[node.state_index()];
+    let base = SLURM_NODE_STATES.iter().find(|it| it.1 == node.base_state()).map_or("", |it| it.0);
+    let flag =
+        node.state_flag().1.map_or("", |flag| if flag == "not_responding" { "no_respond" } else { flag });
+    [short, long, base, node.base_state(), flag].contains(&state)
+        || node.base_state() == "mixed" && state.starts_with("alloc")
 }
 
-impl Cli {
-    fn usual_format(&self) -> &'static str {
+impl SinfoCli {
+    fn default_format(&self) -> &'static str {
         match (self.summarize, self.each_node, self.list_reasons, self.long) {
             (true, ..) => "%#P %.5a %.10l %.16F %N",
             (_, true, _, false) => "%#N %.6D %.#P %6t",
@@ -127,80 +133,102 @@ impl Cli {
         }
     }
 
-    fn show(&self, said: &mut Said<'_>) -> Result<u8, Failed> {
-        let (mut connection, setup) = self.common.dial()?;
+    fn show(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+        let (mut connection, setup) = self.common.connect()?;
         if self.reservation {
-            return show::reservation_table(&connection.site()?.reservations, !self.noheader, said);
+            return show::print_reservation_table(
+                &connection.site_policy()?.reservations,
+                !self.noheader,
+                printer,
+            );
         }
-        let (mut partitions, nodes) = node_fields::partitions(&mut connection, setup)?;
+        let (mut partitions, nodes) = node_fields::fetch_partitions(&mut connection, setup)?;
         // A # stands for the width of the longest name.
         let node_width = nodes.iter().map(|node| node.row.name.len()).fold(9, usize::max);
-        let queue_width = partitions.iter().map(|it| it.name().len() + 1).fold(9, usize::max);
+        let queue_width = partitions.iter().map(|it| it.partition_name().len() + 1).fold(9, usize::max);
         let format = match (&self.format, &self.fields) {
-            (None, Some(given)) => Format::long(given, FIELDS, "node")?,
+            (None, Some(given)) => SlurmOutputFormat::parse_names(given, SINFO_FIELDS, "node")?,
             (given, _) => {
-                let given = given.as_deref().unwrap_or(self.usual_format());
+                let given = given.as_deref().unwrap_or(self.default_format());
                 let given =
                     given.replace("#N", &format!("{node_width}N")).replace("#P", &format!("{queue_width}P"));
-                Format::short(&given.replace("#R", &format!("{queue_width}R")), FIELDS, "node")?
+                SlurmOutputFormat::parse_letters(
+                    &given.replace("#R", &format!("{queue_width}R")),
+                    SINFO_FIELDS,
+                    "node",
+                )?
             }
         };
-        let usual_sort = if self.each_node {
+        let default_sort = if self.each_node {
             "N"
         } else if self.list_reasons {
             "E"
         } else {
             "#P,-t"
         };
-        let sort = self.sort.as_deref().unwrap_or(usual_sort);
-        let (in_file_order, sort) = (sort.contains("#P"), Sort::parse(&sort.replace('#', ""), FIELDS)?);
-        let named: BTreeSet<String> = filter::hosts(&self.nodes)?.into_iter().collect();
-        partitions.retain(|it| accepts(self.partition.as_deref(), it.name()));
+        let sort = self.sort.as_deref().unwrap_or(default_sort);
+        let (in_file_order, sort) =
+            (sort.contains("#P"), SlurmSortKeys::parse(&sort.replace('#', ""), SINFO_FIELDS)?);
+        let named: BTreeSet<String> = filter::expand_hosts(&self.nodes)?.into_iter().collect();
+        partitions.retain(|it| filter_accepts(self.partition.as_deref(), it.partition_name()));
         for partition in &mut partitions {
             partition.nodes.retain(|node| {
-                let is_silent = node.flag().0 == "*";
+                let is_silent = node.state_flag().0 == "*";
                 (self.nodes.is_none() || named.contains(&node.row.name))
                     && (self.states.is_none()
-                        || items(self.states.as_deref()).any(|state| is_in(node, state)))
+                        || comma_list_items(self.states.as_deref()).any(|state| is_in_state(node, state)))
                     && (!self.list_reasons || node.is_out_of_service())
                     && (if is_silent { !self.responding } else { !self.dead })
             });
         }
-        let groups = sort.apply(self.groups(partitions, &format), |letter, group| match letter {
+        let groups = sort.sort_rows(self.group_nodes(partitions, &format), |letter, group| match letter {
             'P' if in_file_order => Some(group.position as u64),
-            't' | 'T' => Some(group.nodes.first().map_or(0, |node| (STATES.len() - node.state()) as u64)),
+            't' | 'T' => Some(
+                group.nodes.first().map_or(0, |node| (SLURM_NODE_STATES.len() - node.state_index()) as u64),
+            ),
             'l' => Some(group.queue.time_max_ms.unwrap_or(u64::MAX)),
             _ => None,
         });
         if !self.noheader {
             if self.long || self.iterate.is_some() {
-                said.line(&values::heading())?;
+                printer.print_line(&values::timestamp_heading())?;
             }
             if self.common.clusters.is_some() {
-                said.line(&format!("CLUSTER: {}", groups.first().map_or("", |group| &group.setup.name)))?;
+                printer.print_line(&format!(
+                    "CLUSTER: {}",
+                    groups.first().map_or("", |group| &group.setup.name)
+                ))?;
             }
-            format.header(said.out)?;
+            format.write_header(printer.out)?;
         }
-        groups.iter().try_for_each(|group| format.row(said.out, group))?;
+        groups.iter().try_for_each(|group| format.write_row(printer.out, group))?;
         Ok(0)
     }
 
     /// Groups the nodes whose lines would be identical.
-    fn groups(&self, partitions: Vec<Group>, format: &Format<Group>) -> Vec<Group> {
-        let splits = |name| SPLITTING.contains(&name) || self.exact && RANGED.contains(&name);
+    fn group_nodes(
+        &self,
+        partitions: Vec<SinfoNodeGroup>,
+        format: &SlurmOutputFormat<SinfoNodeGroup>,
+    ) -> Vec<SinfoNodeGroup> {
+        let splits =
+            |name| GROUPING_FIELDS.contains(&name) || self.exact && EXACT_GROUPING_FIELDS.contains(&name);
         let keys: Vec<_> =
             format.columns.iter().map(|it| it.field).filter(|field| splits(field.name)).collect();
-        let (mut groups, mut places, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let (mut groups, mut index_by_key, mut seen) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         for mut partition in partitions {
             let nodes = std::mem::take(&mut partition.nodes);
-            if nodes.is_empty() && !self.each_node && format.has(&["Partition", "PartitionName"]) {
+            if nodes.is_empty() && !self.each_node && format.has_any_field(&["Partition", "PartitionName"]) {
                 groups.push(partition.clone());
             }
             for node in nodes {
-                let alone = Group { nodes: vec![node.clone()], ..partition.clone() };
-                let key: Vec<String> = keys.iter().map(|field| (field.text)(&alone)).collect();
-                let at =
-                    if self.each_node { groups.len() } else { *places.entry(key).or_insert(groups.len()) };
+                let alone = SinfoNodeGroup { nodes: vec![node.clone()], ..partition.clone() };
+                let key: Vec<String> = keys.iter().map(|field| (field.format_value)(&alone)).collect();
+                let at = if self.each_node {
+                    groups.len()
+                } else {
+                    *index_by_key.entry(key).or_insert(groups.len())
+                };
                 let is_new = seen.insert((at, node.row.name.clone()));
                 match groups.get_mut(at) {
                     Some(group) => group.nodes.extend(is_new.then_some(node)),

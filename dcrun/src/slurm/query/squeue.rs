@@ -1,29 +1,32 @@
 //! `squeue`: lists jobs and steps.
 
-use super::format::{Field, Format, Sort, field};
-use super::ids::Ids;
-use super::job::{self, Job, Step};
-use super::job_fields::{self, FIELDS, OF_FILES};
-use super::state::{PENDING, State};
-use super::values::{self, Unit};
-use super::{Common, accepts, bare_error, default_from, items, partition, repeat};
-use crate::commands::{Said, filter};
-use crate::slurm::outage::{LONG_WAIT, WAIT};
+use super::format::{SlurmFormatField, SlurmOutputFormat, SlurmSortKeys, field};
+use super::ids::SlurmJobIdFilter;
+use super::job::{self, SlurmJobRow, SlurmStepRow};
+use super::job_fields::{self, FIELDS_NEEDING_FILES, SQUEUE_FIELDS};
+use super::state::{PENDING, SlurmJobState};
+use super::values::{self, SlurmSizeUnit};
+use super::{
+    SlurmQueryArgs, comma_list_items, default_from_env, filter_accepts, partition_name,
+    print_unprefixed_error, show_once_or_repeat,
+};
+use crate::commands::{CommandPrinter, filter};
+use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
-use dc_cli::Failed;
-use dc_client::Connection;
-use dc_model::cluster::detail::{Run, Selection};
-use dc_model::shown::shown;
+use dc_cli::CliError;
+use dc_client::SchedulerConnection;
+use dc_model::cluster::detail::{JobDetailFilter, JobRunDetail};
+use dc_model::shown::escaped;
 use std::cmp::Reverse;
 
-const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
-const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
-const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
-const STEPS: &str = "%.15i %.8j %.9P %.8u %.9M %N";
+const DEFAULT_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const LONG_FORMAT: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+const START_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R";
+const STEPS_FORMAT: &str = "%.15i %.8j %.9P %.8u %.9M %N";
 
 #[derive(Parser, Debug)]
 #[command(name = "squeue", about = "Lists the jobs of a dc cluster, as Slurm's squeue does")]
-pub struct Cli {
+pub struct SqueueCli {
     /// Jobs of these accounts
     #[arg(short = 'A', long, alias = "accounts", value_name = "ACCOUNTS")]
     account: Option<String>,
@@ -91,182 +94,211 @@ pub struct Cli {
     #[arg(short, long, alias = "users", value_name = "USERS")]
     user: Option<String>,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
-pub fn run(mut cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    cli.read_variables();
-    let ids = Ids::parse(cli.jobs.iter().chain(&cli.steps));
-    let ids = ids.map_err(|word| Failed::own(format!("Invalid job id: {}", shown(word))))?;
-    let uids = filter::users(cli.user.as_deref(), cli.me)
-        .map_err(|why| Failed::own(format!("Invalid user: {why}")))?;
+pub fn run(mut cli: SqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    cli.apply_env_defaults();
+    let ids = SlurmJobIdFilter::parse(cli.jobs.iter().chain(&cli.steps));
+    let ids = ids.map_err(|word| CliError::message(format!("Invalid job id: {}", escaped(word))))?;
+    let uids = filter::parse_users(cli.user.as_deref(), cli.me)
+        .map_err(|why| CliError::message(format!("Invalid user: {why}")))?;
     let uids: Vec<u32> = uids.into_iter().flatten().collect();
     let call = match (&cli.nodelist, &cli.steps) {
         (Some(_), _) => "slurm_load_node error",
         (None, Some(_)) => "slurm_get_job_steps error",
         (None, None) => "slurm_load_jobs error",
     };
-    repeat(cli.iterate, call, said, |said| match cli.steps {
-        Some(_) => cli.show_steps(&ids, &uids, said),
-        None => cli.show_jobs(&ids, &uids, said),
+    show_once_or_repeat(cli.iterate, call, printer, |printer| match cli.steps {
+        Some(_) => cli.show_steps(&ids, &uids, printer),
+        None => cli.show_jobs(&ids, &uids, printer),
     })
 }
 
-impl Cli {
-    fn read_variables(&mut self) {
+impl SqueueCli {
+    fn apply_env_defaults(&mut self) {
         if self.format.is_none() && self.fields.is_none() && !self.long && !self.start && self.steps.is_none()
         {
-            default_from(&mut self.format, "SQUEUE_FORMAT");
-            default_from(&mut self.fields, "SQUEUE_FORMAT2");
+            default_from_env(&mut self.format, "SQUEUE_FORMAT");
+            default_from_env(&mut self.fields, "SQUEUE_FORMAT2");
         }
-        default_from(&mut self.account, "SQUEUE_ACCOUNT");
-        default_from(&mut self.licenses, "SQUEUE_LICENSES");
-        default_from(&mut self.name, "SQUEUE_NAMES");
-        default_from(&mut self.partition, "SQUEUE_PARTITION");
-        default_from(&mut self.qos, "SQUEUE_QOS");
-        default_from(&mut self.sort, "SQUEUE_SORT");
-        default_from(&mut self.states, "SQUEUE_STATES");
+        default_from_env(&mut self.account, "SQUEUE_ACCOUNT");
+        default_from_env(&mut self.licenses, "SQUEUE_LICENSES");
+        default_from_env(&mut self.name, "SQUEUE_NAMES");
+        default_from_env(&mut self.partition, "SQUEUE_PARTITION");
+        default_from_env(&mut self.qos, "SQUEUE_QOS");
+        default_from_env(&mut self.sort, "SQUEUE_SORT");
+        default_from_env(&mut self.states, "SQUEUE_STATES");
         if !self.me {
-            default_from(&mut self.user, "SQUEUE_USERS");
+            default_from_env(&mut self.user, "SQUEUE_USERS");
         }
         self.array |= std::env::var_os("SQUEUE_ARRAY").is_some();
     }
 
-    fn format<R>(&self, usual: &str, fields: &'static [Field<R>], what: &str) -> Result<Format<R>, Failed> {
+    fn format<R>(
+        &self,
+        default_format: &str,
+        fields: &'static [SlurmFormatField<R>],
+        what: &str,
+    ) -> Result<SlurmOutputFormat<R>, CliError> {
         match (&self.format, &self.fields) {
-            (None, Some(given)) => Format::long(given, fields, what),
-            (given, _) => Format::short(given.as_deref().unwrap_or(usual), fields, what),
+            (None, Some(given)) => SlurmOutputFormat::parse_names(given, fields, what),
+            (given, _) => {
+                SlurmOutputFormat::parse_letters(given.as_deref().unwrap_or(default_format), fields, what)
+            }
         }
     }
 
-    fn draw<R>(
+    fn print_rows<R>(
         &self,
-        format: &Format<R>,
+        format: &SlurmOutputFormat<R>,
         rows: &[R],
         cluster: &str,
-        said: &mut Said<'_>,
-    ) -> Result<u8, Failed> {
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
         if !self.noheader {
             if self.long || self.iterate.is_some() {
-                said.line(&values::heading())?;
+                printer.print_line(&values::timestamp_heading())?;
             }
             if self.common.clusters.is_some() {
-                said.line(&format!("CLUSTER: {cluster}"))?;
+                printer.print_line(&format!("CLUSTER: {cluster}"))?;
             }
-            format.header(said.out)?;
+            format.write_header(printer.out)?;
         }
-        rows.iter().try_for_each(|row| format.row(said.out, row))?;
+        rows.iter().try_for_each(|row| format.write_row(printer.out, row))?;
         Ok(0)
     }
 
     /// Expands the nodes of `-w`, and checks that they exist.
-    fn nodes(&self, connection: &mut Connection) -> Result<Vec<String>, Failed> {
-        let nodes = filter::hosts(&self.nodelist)?;
+    fn selected_nodes(&self, connection: &mut SchedulerConnection) -> Result<Vec<String>, CliError> {
+        let nodes = filter::expand_hosts(&self.nodelist)?;
         let all = if nodes.is_empty() { Vec::new() } else { connection.all_nodes(&())? };
         match nodes.iter().find(|name| all.iter().all(|node| node.name != **name)) {
-            Some(name) => Err(Failed::own(format!("Invalid node name {}", shown(name)))),
+            Some(name) => Err(CliError::message(format!("Invalid node name {}", escaped(name)))),
             None => Ok(nodes),
         }
     }
 
-    fn show_jobs(&self, ids: &Ids, uids: &[u32], said: &mut Said<'_>) -> Result<u8, Failed> {
-        let usual = if self.start {
-            START
+    fn show_jobs(
+        &self,
+        ids: &SlurmJobIdFilter,
+        uids: &[u32],
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
+        let default_format = if self.start {
+            START_FORMAT
         } else if self.long {
-            LONG
+            LONG_FORMAT
         } else {
-            USUAL
+            DEFAULT_FORMAT
         };
-        let format = self.format(usual, FIELDS, "job")?;
+        let format = self.format(default_format, SQUEUE_FIELDS, "job")?;
         let sort = self.sort.as_deref().or(self.start.then_some("S"));
-        let sort = sort.map(|given| Sort::parse(given, FIELDS)).transpose()?;
-        let states =
-            self.states.as_deref().or(self.start.then_some(PENDING.short)).map(State::list).transpose();
-        let states =
-            states.map_err(|word| Failed::own(format!("Invalid job state specified: {}", shown(word))))?;
+        let sort = sort.map(|given| SlurmSortKeys::parse(given, SQUEUE_FIELDS)).transpose()?;
+        let states = self
+            .states
+            .as_deref()
+            .or(self.start.then_some(PENDING.short_name))
+            .map(SlurmJobState::parse_filter)
+            .transpose();
+        let states = states
+            .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
         let is_single = ids.all().count() == 1;
         let (mut connection, setup) =
-            self.common.dial_within(Some(if is_single { LONG_WAIT } else { WAIT }))?;
-        let nodes = self.nodes(&mut connection)?;
-        let selection = Selection {
+            self.common.connect_within(Some(if is_single { LONG_OUTAGE_TIMEOUT } else { OUTAGE_TIMEOUT }))?;
+        let nodes = self.selected_nodes(&mut connection)?;
+        let selection = JobDetailFilter {
             uids: uids.to_vec(),
-            names: items(self.name.as_deref()).map(str::to_owned).collect(),
-            ended: states.iter().flatten().any(|state| state.has_ended()),
-            files: format.has(OF_FILES),
-            ..Selection::default()
+            names: comma_list_items(self.name.as_deref()).map(str::to_owned).collect(),
+            include_ended: states.iter().flatten().any(|state| state.has_ended()),
+            include_files: format.has_any_field(FIELDS_NEEDING_FILES),
+            ..JobDetailFilter::default()
         };
         let cluster = setup.name.clone();
-        let mut jobs = job::list_recent(&mut connection, setup.clone(), selection, ids)?;
-        if jobs.is_empty() && is_single && !job::is_known(&mut connection, setup, ids)? {
-            return bare_error(said, "slurm_load_jobs error: Invalid job id specified");
+        let mut jobs = job::fetch_recent_jobs(&mut connection, setup.clone(), selection, ids)?;
+        if jobs.is_empty() && is_single && !job::is_any_job_known(&mut connection, setup, ids)? {
+            return print_unprefixed_error(printer, "slurm_load_jobs error: Invalid job id specified");
         }
         jobs.retain(|job| {
             states.as_ref().map_or(!job.state.has_ended(), |states| states.contains(&job.state))
                 && (nodes.is_empty() || job.run.nodes.iter().any(|node| nodes.contains(node)))
-                && job.passes(self.account.as_deref(), 'a')
-                && job.passes(self.partition.as_deref(), 'P')
-                && job.passes(self.qos.as_deref(), 'q')
-                && job.passes(self.reservation.as_deref(), 'v')
-                && job.passes(self.licenses.as_deref(), 'W')
+                && job.matches_filter(self.account.as_deref(), 'a')
+                && job.matches_filter(self.partition.as_deref(), 'P')
+                && job.matches_filter(self.qos.as_deref(), 'q')
+                && job.matches_filter(self.reservation.as_deref(), 'v')
+                && job.matches_filter(self.licenses.as_deref(), 'W')
         });
         if self.array {
-            jobs = jobs.into_iter().flat_map(Job::unfold).collect();
+            jobs = jobs.into_iter().flat_map(SlurmJobRow::expand_tasks).collect();
         }
         if self.noconvert {
-            jobs.iter_mut().for_each(|job| job.unit = Unit::Kept);
+            jobs.iter_mut().for_each(|job| job.unit = SlurmSizeUnit::Native);
         }
-        jobs.sort_by_key(|job| (job.detail.id, job.task()));
+        jobs.sort_by_key(|job| (job.detail.id, job.single_task_index()));
         match sort {
-            Some(sort) => jobs = sort.apply(jobs, job_fields::number),
-            None => jobs.sort_by(|a, b| usual_order(a).cmp(&usual_order(b))),
+            Some(sort) => jobs = sort.sort_rows(jobs, job_fields::numeric_sort_key),
+            None => jobs.sort_by(|a, b| default_sort_key(a).cmp(&default_sort_key(b))),
         }
-        self.draw(&format, &jobs, &cluster, said)
+        self.print_rows(&format, &jobs, &cluster, printer)
     }
 
-    fn show_steps(&self, ids: &Ids, uids: &[u32], said: &mut Said<'_>) -> Result<u8, Failed> {
+    fn show_steps(
+        &self,
+        ids: &SlurmJobIdFilter,
+        uids: &[u32],
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
         if [&self.states, &self.qos, &self.reservation, &self.licenses].iter().any(|it| it.is_some()) {
-            return Err(Failed::own("steps cannot be selected by state, QOS, reservation or licenses"));
+            return Err(CliError::message("steps cannot be selected by state, QOS, reservation or licenses"));
         }
-        let format = self.format(STEPS, STEP_FIELDS, "job step")?;
-        let sort = Sort::parse(self.sort.as_deref().unwrap_or("P,i"), STEP_FIELDS)?;
-        let (mut connection, setup) = self.common.dial_within(Some(LONG_WAIT))?;
-        let nodes = self.nodes(&mut connection)?;
-        let mut steps = job::steps(&mut connection, ids.jobs())?;
+        let format = self.format(STEPS_FORMAT, STEP_FIELDS, "job step")?;
+        let sort = SlurmSortKeys::parse(self.sort.as_deref().unwrap_or("P,i"), STEP_FIELDS)?;
+        let (mut connection, setup) = self.common.connect_within(Some(LONG_OUTAGE_TIMEOUT))?;
+        let nodes = self.selected_nodes(&mut connection)?;
+        let mut steps = job::steps(&mut connection, ids.job_ids())?;
         steps.retain(|step| {
-            let ticket = &step.detail.wants.ticket;
-            ids.has_step(step.job, step.task, &step.label)
+            let scheduling = &step.detail.resource_request.scheduling;
+            ids.accepts_step(step.job, step.task, &step.label)
                 && (uids.is_empty() || uids.contains(&step.detail.uid))
-                && (nodes.is_empty() || run_of(step).nodes.iter().any(|node| nodes.contains(node)))
-                && accepts(self.name.as_deref(), &step.detail.name)
-                && accepts(self.account.as_deref(), &ticket.account)
-                && partition(&ticket.queue).split(',').any(|queue| accepts(self.partition.as_deref(), queue))
+                && (nodes.is_empty() || first_run(step).nodes.iter().any(|node| nodes.contains(node)))
+                && filter_accepts(self.name.as_deref(), &step.detail.name)
+                && filter_accepts(self.account.as_deref(), &scheduling.account)
+                && partition_name(&scheduling.queue)
+                    .split(',')
+                    .any(|queue| filter_accepts(self.partition.as_deref(), queue))
         });
-        let steps = sort.apply(steps, |letter, step| (letter == 'M').then(|| run_of(step).elapsed_ms));
-        self.draw(&format, &steps, &setup.name, said)
+        let steps = sort.sort_rows(steps, |letter, step| (letter == 'M').then(|| first_run(step).elapsed_ms));
+        self.print_rows(&format, &steps, &setup.name, printer)
     }
 }
 
-fn usual_order(job: &Job) -> (&str, &str, Reverse<u64>) {
-    (job.partition(), job.state.short, Reverse(job.priority()))
+fn default_sort_key(job: &SlurmJobRow) -> (&str, &str, Reverse<u64>) {
+    (job.partition(), job.state.short_name, Reverse(job.priority()))
 }
 
-fn run_of(step: &Step) -> Run {
+fn first_run(step: &SlurmStepRow) -> JobRunDetail {
     step.detail.runs.first().cloned().unwrap_or_default()
 }
 
-fn step_id(step: &Step) -> String {
+fn step_id(step: &SlurmStepRow) -> String {
     format!("{}{}.{}", step.job, step.task.map(|task| format!("_{task}")).unwrap_or_default(), step.label)
 }
 
-const STEP_FIELDS: &[Field<Step>] = &[
+const STEP_FIELDS: &[SlurmFormatField<SlurmStepRow>] = &[
     field('A', "NumTasks", "TASKS", |it| it.detail.ranks.to_string()),
     field('i', "StepID", "STEPID", step_id),
     field('j', "StepName", "NAME", |it| it.detail.name.clone()),
-    field('l', "TimeLimit", "LIMIT", |it| values::limit(it.detail.limit_ms, values::span)),
-    field('M', "TimeUsed", "TIME", |it| values::span(run_of(it).elapsed_ms)),
-    field('N', "Nodes", "NODELIST", |it| values::hosts(run_of(it).nodes.iter().map(String::as_str))),
-    field('P', "Partition", "PARTITION", |it| partition(&it.detail.wants.ticket.queue).to_owned()),
-    field('S', "StartTime", "START_TIME", |it| values::date(run_of(it).started_ms, "N/A")),
-    field('u', "UserName", "USER", |it| values::owner(it.detail.uid).name),
+    field('l', "TimeLimit", "LIMIT", |it| {
+        values::format_time_limit(it.detail.limit_ms, values::format_short_duration)
+    }),
+    field('M', "TimeUsed", "TIME", |it| values::format_short_duration(first_run(it).elapsed_ms)),
+    field('N', "Nodes", "NODELIST", |it| {
+        values::format_host_list(first_run(it).nodes.iter().map(String::as_str))
+    }),
+    field('P', "Partition", "PARTITION", |it| {
+        partition_name(&it.detail.resource_request.scheduling.queue).to_owned()
+    }),
+    field('S', "StartTime", "START_TIME", |it| values::format_date(first_run(it).started_ms, "N/A")),
+    field('u', "UserName", "USER", |it| values::look_up_user(it.detail.uid).name),
     field('U', "UserID", "UID", |it| it.detail.uid.to_string()),
 ];

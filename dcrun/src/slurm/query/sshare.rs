@@ -1,18 +1,18 @@
 //! `sshare`: lists the shares and recent usage of accounts and their users.
 
-use super::table::{Field, Style, Table, field};
-use super::{Common, accepts, in_outage, values};
-use crate::commands::{Said, filter};
+use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
+use super::{SlurmQueryArgs, filter_accepts, report_outage, values};
+use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
-use dc_cli::Failed;
+use dc_cli::CliError;
 use dc_model::cluster::ShareRow;
 
 /// sshare's exit status when the controller does not answer.
-const NO_SHARES: u8 = 255;
+const EXIT_NO_SHARES: u8 = 255;
 
 #[derive(Parser, Debug)]
 #[command(name = "sshare", about = "Lists the shares of a dc cluster, as Slurm's sshare does")]
-pub struct Cli {
+pub struct SshareCli {
     /// These accounts
     #[arg(short = 'A', long, value_name = "ACCOUNTS")]
     accounts: Option<String>,
@@ -29,14 +29,14 @@ pub struct Cli {
     #[arg(short = 'U', long = "Users")]
     only_users: bool,
     #[command(flatten)]
-    style: Style,
+    style: SlurmTableStyle,
     #[command(flatten)]
-    common: Common,
+    common: SlurmQueryArgs,
 }
 
-const FIELDS: &[Field<ShareRow>] = &[
+const SSHARE_FIELDS: &[SlurmTableField<ShareRow>] = &[
     field("Account", -20, |it| it.account.clone()),
-    field("User", 10, |it| it.user.map(|(uid, _)| values::owner(uid).name).unwrap_or_default()),
+    field("User", 10, |it| it.user.map(|(uid, _)| values::look_up_user(uid).name).unwrap_or_default()),
     field("RawShares", 10, |it| it.shares.to_string()),
     field("RawUsage", 11, |it| (it.recent_ms / 1000).to_string()),
     field("FairShare", 10, |it| {
@@ -44,21 +44,23 @@ const FIELDS: &[Field<ShareRow>] = &[
     }),
 ];
 
-pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let listed = list(&cli, said);
-    in_outage(listed, said, |outage| (format!("Couldn't get shares from controller: {outage}"), NO_SHARES))
+pub fn run(cli: SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let listed = list_shares(&cli, printer);
+    report_outage(listed, printer, |outage| {
+        (format!("Couldn't get shares from controller: {outage}"), EXIT_NO_SHARES)
+    })
 }
 
-fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
-    let table = Table::parse(&cli.format, FIELDS)?;
-    let uids = filter::users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
-    let mut rows = cli.common.dial()?.0.standing()?.1;
+fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    let table = SlurmTable::parse(&cli.format, SSHARE_FIELDS)?;
+    let uids = filter::parse_users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
+    let mut rows = cli.common.connect()?.0.queues_and_shares()?.1;
     rows.retain(|row| {
-        accepts(cli.accounts.as_deref(), &row.account)
+        filter_accepts(cli.accounts.as_deref(), &row.account)
             && row
                 .user
                 .map_or(!cli.only_users, |(uid, _)| uids.as_ref().is_none_or(|uids| uids.contains(&uid)))
     });
-    table.draw(said.out, &cli.style, rows)?;
+    table.write_rows(printer.out, &cli.style, rows)?;
     Ok(0)
 }

@@ -1,39 +1,40 @@
 //! Slurm's job states and reasons.
 
-use super::items;
+use super::comma_list_items;
 use dc_model::cluster::detail::NEVER_SATISFIED;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct State {
-    pub long: &'static str,
-    pub short: &'static str,
+pub struct SlurmJobState {
+    pub long_name: &'static str,
+    pub short_name: &'static str,
     /// The names of dc's job states that map to this Slurm state.
-    words: &'static [&'static str],
+    dc_states: &'static [&'static str],
     /// The reason that Slurm reports for a job that ended in this state; `None` if the state is not final.
-    end: Option<&'static str>,
+    end_reason: Option<&'static str>,
 }
 
 const fn state(
-    long: &'static str,
-    short: &'static str,
-    words: &'static [&'static str],
-    end: Option<&'static str>,
-) -> State {
-    State { long, short, words, end }
+    long_name: &'static str,
+    short_name: &'static str,
+    dc_states: &'static [&'static str],
+    end_reason: Option<&'static str>,
+) -> SlurmJobState {
+    SlurmJobState { long_name, short_name, dc_states, end_reason }
 }
 
-pub const PENDING: State = state("PENDING", "PD", &["waiting"], None);
-pub const RUNNING: State = state("RUNNING", "R", &["running", "merging"], None);
-pub const STOPPED: State = state("STOPPED", "ST", &["suspended"], None);
-pub const COMPLETING: State = state("COMPLETING", "CG", &["stopping"], None);
-pub const CANCELLED: State = state("CANCELLED", "CA", &["cancelled"], Some("None"));
-pub const COMPLETED: State = state("COMPLETED", "CD", &["completed"], Some("None"));
-pub const FAILED: State = state("FAILED", "F", &["failed"], Some("NonZeroExitCode"));
-pub const TIMEOUT: State = state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
-pub const OUT_OF_MEMORY: State = state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
+pub const PENDING: SlurmJobState = state("PENDING", "PD", &["waiting"], None);
+pub const RUNNING: SlurmJobState = state("RUNNING", "R", &["running", "merging"], None);
+pub const STOPPED: SlurmJobState = state("STOPPED", "ST", &["suspended"], None);
+pub const COMPLETING: SlurmJobState = state("COMPLETING", "CG", &["stopping"], None);
+pub const CANCELLED: SlurmJobState = state("CANCELLED", "CA", &["cancelled"], Some("None"));
+pub const COMPLETED: SlurmJobState = state("COMPLETED", "CD", &["completed"], Some("None"));
+pub const FAILED: SlurmJobState = state("FAILED", "F", &["failed"], Some("NonZeroExitCode"));
+pub const TIMEOUT: SlurmJobState = state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
+pub const OUT_OF_MEMORY: SlurmJobState =
+    state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
 
 /// All Slurm job states. Filters also accept those that no dc job can have.
-const ALL: &[State] = &[
+const ALL_JOB_STATES: &[SlurmJobState] = &[
     PENDING,
     RUNNING,
     STOPPED,
@@ -60,33 +61,35 @@ const ALL: &[State] = &[
     state("SUSPENDED", "S", &[], None),
 ];
 
-impl State {
+impl SlurmJobState {
     /// Maps the name of a dc job state, and the cause of the job's end, to a Slurm state.
-    pub fn of(word: &str, cause: &str) -> Self {
+    pub fn from_dc_state(word: &str, cause: &str) -> Self {
         if word == "failed" && cause == NEVER_SATISFIED {
             return CANCELLED;
         }
-        ALL.iter().copied().find(|state| state.words.contains(&word)).unwrap_or(FAILED)
+        ALL_JOB_STATES.iter().copied().find(|state| state.dc_states.contains(&word)).unwrap_or(FAILED)
     }
 
     /// Parses a comma-separated state filter. The error is the unknown word.
-    pub fn list(given: &str) -> Result<Vec<Self>, &str> {
-        if items(Some(given)).any(|word| word.eq_ignore_ascii_case("all")) {
-            return Ok(ALL.to_vec());
+    pub fn parse_filter(given: &str) -> Result<Vec<Self>, &str> {
+        if comma_list_items(Some(given)).any(|word| word.eq_ignore_ascii_case("all")) {
+            return Ok(ALL_JOB_STATES.to_vec());
         }
         let is = |state: &Self, word: &str| {
-            [state.long, state.short].iter().any(|it| it.eq_ignore_ascii_case(word))
+            [state.long_name, state.short_name].iter().any(|it| it.eq_ignore_ascii_case(word))
         };
-        items(Some(given)).map(|word| ALL.iter().copied().find(|state| is(state, word)).ok_or(word)).collect()
+        comma_list_items(Some(given))
+            .map(|word| ALL_JOB_STATES.iter().copied().find(|state| is(state, word)).ok_or(word))
+            .collect()
     }
 
     pub fn has_ended(self) -> bool {
-        self.end.is_some()
+        self.end_reason.is_some()
     }
 
     /// Returns the job's reason as a single word, since tools split lines at spaces.
     pub fn reason(self, cause: &str) -> &str {
-        if cause.is_empty() { self.end.unwrap_or("None") } else { cause }
+        if cause.is_empty() { self.end_reason.unwrap_or("None") } else { cause }
     }
 
     /// Formats the exit code as `STATUS:SIGNAL`.

@@ -1,23 +1,23 @@
 //! The table format of sacct, sacctmgr and sshare: `--format=Name%20`, a line of dashes, and the parsable forms.
 
-use super::format::harmless;
-use dc_cli::Failed;
-use dc_model::shown::shown;
+use super::format::escape_for_terminal;
+use dc_cli::CliError;
+use dc_model::shown::escaped;
 use std::io::{self, Write};
 
-pub struct Field<R> {
+pub struct SlurmTableField<R> {
     pub name: &'static str,
     /// The default column width. A negative width aligns left.
     pub width: i16,
-    pub text: fn(&R) -> String,
+    pub format_value: fn(&R) -> String,
 }
 
-pub const fn field<R>(name: &'static str, width: i16, text: fn(&R) -> String) -> Field<R> {
-    Field { name, width, text }
+pub const fn field<R>(name: &'static str, width: i16, format_value: fn(&R) -> String) -> SlurmTableField<R> {
+    SlurmTableField { name, width, format_value }
 }
 
 #[derive(clap::Args, Debug)]
-pub struct Style {
+pub struct SlurmTableStyle {
     /// No header
     #[arg(short, long)]
     noheader: bool,
@@ -32,47 +32,48 @@ pub struct Style {
     delimiter: String,
 }
 
-pub struct Table<R: 'static>(Vec<(&'static Field<R>, i16)>);
+pub struct SlurmTable<R: 'static>(Vec<(&'static SlurmTableField<R>, i16)>);
 
-impl<R> Table<R> {
+impl<R> SlurmTable<R> {
     /// Parses a `--format` list. Field names are case-insensitive and may be abbreviated.
-    pub fn parse(given: &str, fields: &'static [Field<R>]) -> Result<Self, Failed> {
+    pub fn parse(given: &str, fields: &'static [SlurmTableField<R>]) -> Result<Self, CliError> {
         if given.eq_ignore_ascii_case("all") {
             return Ok(Self(fields.iter().map(|field| (field, field.width)).collect()));
         }
         let column = |item: &str| {
             let (name, width) =
                 item.split_once('%').map_or((item, None), |(name, width)| (name, Some(width)));
-            let begins = |field: &&Field<R>| {
+            let has_prefix = |field: &&SlurmTableField<R>| {
                 field.name.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name))
             };
-            let field = fields.iter().filter(begins).min_by_key(|field| field.name.len() != name.len())?;
+            let field =
+                fields.iter().filter(has_prefix).min_by_key(|field| field.name.len() != name.len())?;
             Some((field, width.map_or(Some(field.width), |width| width.parse().ok())?))
         };
         let items = given.split([',', ' ']).filter(|item| !item.is_empty());
-        let invalid = |item| Failed::own(format!("Invalid field requested: \"{}\"", shown(item)));
+        let invalid = |item| CliError::message(format!("Invalid field requested: \"{}\"", escaped(item)));
         items.map(|item| column(item).ok_or_else(|| invalid(item))).collect::<Result<_, _>>().map(Self)
     }
 
-    pub fn has(&self, names: &[&str]) -> bool {
+    pub fn has_any_field(&self, names: &[&str]) -> bool {
         self.0.iter().any(|(field, _)| names.contains(&field.name))
     }
 
-    pub fn draw(
+    pub fn write_rows(
         &self,
         out: &mut dyn Write,
-        style: &Style,
+        style: &SlurmTableStyle,
         rows: impl IntoIterator<Item = R>,
     ) -> io::Result<()> {
         if !style.noheader {
-            self.line(out, style, |field, width| field.name.chars().take(width).collect())?;
+            self.write_line(out, style, |field, width| field.name.chars().take(width).collect())?;
             if !(style.parsable || style.parsable2) {
-                self.line(out, style, |_, width| "-".repeat(width))?;
+                self.write_line(out, style, |_, width| "-".repeat(width))?;
             }
         }
         for row in rows {
-            self.line(out, style, |field, width| {
-                let text = harmless((field.text)(&row));
+            self.write_line(out, style, |field, width| {
+                let text = escape_for_terminal((field.format_value)(&row));
                 if text.chars().count() > width {
                     text.chars().take(width - 1).chain(['+']).collect()
                 } else {
@@ -83,11 +84,11 @@ impl<R> Table<R> {
         Ok(())
     }
 
-    fn line(
+    fn write_line(
         &self,
         out: &mut dyn Write,
-        style: &Style,
-        text: impl Fn(&Field<R>, usize) -> String,
+        style: &SlurmTableStyle,
+        text: impl Fn(&SlurmTableField<R>, usize) -> String,
     ) -> io::Result<()> {
         if style.parsable || style.parsable2 {
             let escaped = style.delimiter.escape_unicode().to_string();

@@ -1,22 +1,27 @@
 //! Slurm's meaning of `--export`: without ALL, a script starts from a login environment.
 
-use crate::commands::batch::KEPT;
+use crate::commands::batch::ALWAYS_EXPORTED;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Stdio};
 
-type Vars = BTreeMap<OsString, OsString>;
+type ExportedVariables = BTreeMap<OsString, OsString>;
 
 /// Builds the script's environment from this process's, according to `--export`.
-pub fn environment(given: Option<&str>, own: Vec<(OsString, OsString)>) -> Vec<(OsString, OsString)> {
+pub fn exported_environment(
+    given: Option<&str>,
+    own: Vec<(OsString, OsString)>,
+) -> Vec<(OsString, OsString)> {
     let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case("all")) else { return own };
-    let (items, own) = (items(given), Vars::from_iter(own));
+    let (items, own) = (items(given), ExportedVariables::from_iter(own));
     let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
     let mut vars = own.clone();
     if !has("all") {
-        vars.retain(|name, _| name.as_bytes().starts_with(b"SLURM_") || KEPT.iter().any(|kept| name == kept));
-        let login = if has("nil") { Vars::new() } else { of_login(&own) };
+        vars.retain(|name, _| {
+            name.as_bytes().starts_with(b"SLURM_") || ALWAYS_EXPORTED.iter().any(|retained| name == retained)
+        });
+        let login = if has("nil") { ExportedVariables::new() } else { login_shell_variables(&own) };
         vars.extend(login);
     }
     for item in &items {
@@ -42,22 +47,23 @@ pub fn items(list: &str) -> Vec<&str> {
 }
 
 /// Returns the variables of the user's login shell on this host, or none if the shell fails.
-fn of_login(own: &Vars) -> Vars {
-    const MARK: &[u8] = b"login";
+fn login_shell_variables(own: &ExportedVariables) -> ExportedVariables {
+    const ENV_START_MARKER: &[u8] = b"login";
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();
     let shell = user.map_or("/bin/sh".into(), |user| user.shell);
-    let kept = own.iter().filter(|(name, _)| ["HOME", "USER", "LOGNAME"].iter().any(|kept| name == kept));
+    let retained =
+        own.iter().filter(|(name, _)| ["HOME", "USER", "LOGNAME"].iter().any(|retained| name == retained));
     let mut command = Command::new(&shell);
     std::os::unix::process::CommandExt::arg0(&mut command, "-sh");
-    command.env_clear().envs(kept).env("SHELL", &shell).env("PATH", "/usr/local/bin:/usr/bin:/bin");
+    command.env_clear().envs(retained).env("SHELL", &shell).env("PATH", "/usr/local/bin:/usr/bin:/bin");
     let printed = command.stdin(Stdio::null()).args(["-c", r"printf '\0login\0'; env -0"]).output();
     let printed = printed.map(|done| done.stdout).unwrap_or_default();
-    let entries = printed.split(|byte| *byte == 0).skip_while(|entry| *entry != MARK);
+    let entries = printed.split(|byte| *byte == 0).skip_while(|entry| *entry != ENV_START_MARKER);
     let split = |entry: &[u8]| {
         let (name, value) = entry.split_at(entry.iter().position(|byte| *byte == b'=')?);
         Some((OsStr::from_bytes(name).to_owned(), OsStr::from_bytes(&value[1..]).to_owned()))
     };
-    let mut vars: Vars = entries.filter_map(split).collect();
+    let mut vars: ExportedVariables = entries.filter_map(split).collect();
     let dcrun = std::env::current_exe().unwrap_or_default();
     if let (Some(path), Some(dir)) = (vars.get_mut(OsStr::new("PATH")), dcrun.parent()) {
         path.extend([":".as_ref(), dir.as_os_str()]);
@@ -70,10 +76,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn named_variables_are_passed_or_set() {
+    fn export_passes_or_sets_named_variables() {
         let exported = |given: &str| {
             let own = ["A", "B", "SLURM_X"].map(|name| (name.into(), "old".into()));
-            let mut vars = environment(Some(given), own.into());
+            let mut vars = exported_environment(Some(given), own.into());
             vars.retain(|(name, _)| name != "SLURM_EXPORT_ENV");
             vars.iter()
                 .map(|(name, value)| format!("{}={} ", name.display(), value.display()))

@@ -1,19 +1,19 @@
 //! Translates the option values that mean something different to sbatch than to dcbatch.
 
-use super::wrong_option;
-use crate::commands::batch::options::Options;
+use super::bad_option_error;
+use crate::commands::batch::options::BatchOptions;
 use crate::commands::filter;
-use dc_cli::Failed;
-use dc_model::pattern::WIDTH_MAX;
+use dc_cli::CliError;
+use dc_model::pattern::PAD_WIDTH_MAX;
 use std::collections::BTreeSet;
 
 /// The value that Slurm substitutes for `%a` outside an array.
-const NO_INDEX: u32 = u32::MAX - 1;
+const NO_ARRAY_INDEX: u32 = u32::MAX - 1;
 
 /// Rewrites sbatch's option values for dcbatch. May return a warning.
-pub fn apply(options: &mut Options, script: &str) -> Result<Option<String>, Failed> {
+pub fn translate_options(options: &mut BatchOptions, script: &str) -> Result<Option<String>, CliError> {
     options.is_slurm = true;
-    let Options { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
+    let BatchOptions { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
     let of_policy = [&mut policy.constraint, &mut policy.qos, &mut policy.reservation, &mut policy.licenses];
     for given in [queue, account, dependency, array, gres, nodelist, exclude].into_iter().chain(of_policy) {
         given.take_if(|text| text.is_empty());
@@ -21,7 +21,7 @@ pub fn apply(options: &mut Options, script: &str) -> Result<Option<String>, Fail
     options.dependency.take_if(|given| given == "0");
     options.time.take_if(|given| ["-1", "infinite", "unlimited"].contains(&&*given.to_lowercase()));
     if options.time.as_deref().is_some_and(|given| dc_model::timespec::parse(given).is_err()) {
-        return Err(wrong_option("Invalid --time specification"));
+        return Err(bad_option_error("Invalid --time specification"));
     }
     let is_array = options.array.is_some();
     options
@@ -29,14 +29,14 @@ pub fn apply(options: &mut Options, script: &str) -> Result<Option<String>, Fail
         .get_or_insert_with(|| if is_array { "slurm-%A_%a.out" } else { "slurm-%j.out" }.to_owned());
     let name = options.job_name.as_deref().unwrap_or(script);
     for given in [&mut options.output, &mut options.error, &mut options.input].into_iter().flatten() {
-        *given = pattern(given, name, is_array);
+        *given = translate_file_pattern(given, name, is_array);
     }
     nodes(options)
 }
 
 /// Adjusts `-N` to Slurm's rules: `-w` requests all its nodes, and every node needs a task.
-fn nodes(options: &mut Options) -> Result<Option<String>, Failed> {
-    let named = BTreeSet::from_iter(filter::hosts(&options.nodelist)?).len();
+fn nodes(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
+    let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len();
     if named > 0 {
         options.nodes.get_or_insert(named.to_string());
     }
@@ -44,7 +44,7 @@ fn nodes(options: &mut Options) -> Result<Option<String>, Failed> {
     let (min, max) = given.split_once('-').unwrap_or((given, given));
     let (Ok(min), Ok(max)) = (min.parse::<usize>(), max.parse::<usize>()) else { return Ok(None) };
     if named > 0 && min > named {
-        return Err(Failed::own(format!("-N {min}: dc adds no nodes to those of -w; name all {min}")));
+        return Err(CliError::message(format!("-N {min}: dc adds no nodes to those of -w; name all {min}")));
     }
     let least = min.max(named.min(max));
     let tasks = options.ntasks.as_ref().and_then(|given| given.parse::<usize>().ok());
@@ -59,7 +59,7 @@ fn nodes(options: &mut Options) -> Result<Option<String>, Failed> {
 }
 
 /// Translates a Slurm file name pattern for a script into dc's syntax.
-fn pattern(given: &str, name: &str, is_array: bool) -> String {
+fn translate_file_pattern(given: &str, name: &str, is_array: bool) -> String {
     let literal = |text: &str| text.replace('%', "%%");
     if given.eq_ignore_ascii_case("none") {
         return "/dev/null".to_owned();
@@ -70,11 +70,11 @@ fn pattern(given: &str, name: &str, is_array: bool) -> String {
     let (mut out, mut rest) = (String::new(), given);
     while let Some((text, after)) = rest.split_once('%') {
         let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
-        let width = digits.parse().map_or(0, |width: usize| width.min(WIDTH_MAX));
+        let width = digits.parse().map_or(0, |width: usize| width.min(PAD_WIDTH_MAX));
         let filled = match after.chars().next() {
             Some('%') => Some("%%".to_owned()),
             Some('j' | 'J') => Some(format!("%{digits}{}", if is_array { 'i' } else { 'j' })),
-            Some('a') if !is_array => Some(NO_INDEX.to_string()),
+            Some('a') if !is_array => Some(NO_ARRAY_INDEX.to_string()),
             Some('t' | 'n') => Some(format!("{:0width$}", 0)),
             Some('s') => Some("batch".to_owned()),
             // dc's own `%x` does not turn slashes in a job name into directories.
@@ -93,19 +93,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_names_are_slurms() {
+    fn slurm_file_patterns_are_translated() {
         let all = "%j.%J.%A.%a.%s.%2t.%n.%q.%T.%N.%4j.%x.%%j.%é%";
-        assert_eq!(pattern(all, "a", false), "%j.%j.%A.4294967294.batch.00.0.%%q.%%T.%N.%4j.%x.%%j.%%é%%");
-        assert_eq!(pattern("%x/%J-%A_%3a", "a/5%", true), "a/5%%/%i-%A_%3a");
-        assert_eq!([pattern("r\\%j", "a", false), pattern("none", "a", false)], ["r%%j", "/dev/null"]);
+        assert_eq!(
+            translate_file_pattern(all, "a", false),
+            "%j.%j.%A.4294967294.batch.00.0.%%q.%%T.%N.%4j.%x.%%j.%%é%%"
+        );
+        assert_eq!(translate_file_pattern("%x/%J-%A_%3a", "a/5%", true), "a/5%%/%i-%A_%3a");
+        assert_eq!(
+            [translate_file_pattern("r\\%j", "a", false), translate_file_pattern("none", "a", false)],
+            ["r%%j", "/dev/null"]
+        );
     }
 
     #[test]
-    fn named_nodes_are_all_held() {
+    fn nodelist_requests_all_its_nodes() {
         let nodes = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let mut options = crate::commands::batch::options::parse(&words).unwrap();
-            apply(&mut options, "job").ok().and(options.nodes)
+            translate_options(&mut options, "job").ok().and(options.nodes)
         };
         let lines = ["-w a,b,a", "-w n[1-3] -N 1-4", "-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
         assert_eq!(lines.map(|line| nodes(line).unwrap()), ["2", "3-4", "1", "2", "1"]);

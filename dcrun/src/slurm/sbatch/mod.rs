@@ -5,127 +5,138 @@ pub(super) mod meaning;
 pub(super) mod others;
 pub(super) mod variables;
 
-use super::VERSION;
+use super::SLURM_VERSION;
 use super::outage::{self, SchedulerOutage};
-use crate::commands::batch::script::{Mark, Script};
-use crate::commands::batch::{Cli, options, script};
-use crate::commands::{Said, batch};
+use crate::commands::batch::script::{BatchScript, DirectivePrefix};
+use crate::commands::batch::{DcbatchCli, options, script};
+use crate::commands::{CommandPrinter, batch};
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
-use dc_cli::Failed;
-use dc_sys::files::shown;
+use dc_cli::CliError;
+use dc_sys::files::escaped;
 use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-const NAME: &str = "sbatch";
+const COMMAND_NAME: &str = "sbatch";
 /// Slurm's exit status for an option that it cannot parse. Its other errors exit with 1.
-const WRONG_OPTION: u8 = 255;
+const EXIT_BAD_OPTION: u8 = 255;
 
 pub fn main() -> ExitCode {
     let mut out = io::stdout();
-    let ended = run(&mut Said { name: NAME, out: &mut out }).map_err(|failed| match failed {
-        Failed::Own(_) => error(format!("Batch job submission failed: {}", outage::reason(&failed))),
-        other => other,
-    });
-    dc_cli::end(NAME, &mut out, ended)
+    let ended =
+        run(&mut CommandPrinter { name: COMMAND_NAME, out: &mut out }).map_err(|failed| match failed {
+            CliError::Other(_) => {
+                error(format!("Batch job submission failed: {}", outage::failure_message(&failed)))
+            }
+            other => other,
+        });
+    dc_cli::finish_command(COMMAND_NAME, &mut out, ended)
 }
 
-pub(super) fn error(text: impl AsRef<str>) -> Failed {
-    Failed::Status(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
+pub(super) fn error(text: impl AsRef<str>) -> CliError {
+    CliError::WithStatus(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
 }
 
-pub(super) fn wrong_option(text: impl std::fmt::Display) -> Failed {
-    Failed::Status(WRONG_OPTION, format!("error: {text}"))
+pub(super) fn bad_option_error(text: impl std::fmt::Display) -> CliError {
+    CliError::WithStatus(EXIT_BAD_OPTION, format!("error: {text}"))
 }
 
 fn command() -> Command {
-    with_others(Cli::command().name(NAME))
+    with_slurm_only_options(DcbatchCli::command().name(COMMAND_NAME))
 }
 
 /// Adds the sbatch options that dcbatch lacks.
-pub(super) fn with_others(command: Command) -> Command {
+pub(super) fn with_slurm_only_options(command: Command) -> Command {
     // As with getopt, the word after an option is its value, even if it starts with a hyphen.
     let any_value = |arg: clap::Arg| {
         let has_value = !arg.is_positional() && arg.get_action().takes_values();
         if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
     };
-    command.disable_version_flag(true).mut_args(any_value).args(others::args())
+    command.disable_version_flag(true).mut_args(any_value).args(others::clap_args())
 }
 
 fn parse(
     command: &mut Command,
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, clap::Error> {
-    command.try_get_matches_from_mut(std::iter::once(NAME.into()).chain(words))
+    command.try_get_matches_from_mut(std::iter::once(COMMAND_NAME.into()).chain(words))
 }
 
-fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
+fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let command = &mut command();
     let typed: Vec<OsString> = std::env::args_os().skip(1).collect();
     let first = match parse(command, typed.clone()) {
-        Err(help) if !help.use_stderr() => return said.text(&help.render().to_string()).map(|()| 0),
-        parsed => parsed.map_err(|error| wrong_option(options::one_line(&error)))?,
+        Err(help) if !help.use_stderr() => return output.print_raw(&help.render().to_string()).map(|()| 0),
+        parsed => parsed.map_err(|error| bad_option_error(options::clap_error_line(&error)))?,
     };
     if first.contains_id("version") || first.contains_id("usage") {
-        let text =
-            if first.contains_id("usage") { command.render_usage().to_string() } else { VERSION.into() };
-        return said.line(&text).map(|()| 0);
+        let text = if first.contains_id("usage") {
+            command.render_usage().to_string()
+        } else {
+            SLURM_VERSION.into()
+        };
+        return output.print_line(&text).map(|()| 0);
     }
-    let script = read_script(&Cli::from_arg_matches(&first)?)?;
-    let header = header(command, &script)?;
-    let words = header.iter().map(Into::into).chain(variables::words(std::env::var_os)).chain(typed);
-    let matches = parse(command, words).map_err(|error| wrong_option(options::one_line(&error)))?;
-    let mut cli = Cli::from_arg_matches(&matches)?;
-    let mut warnings = others::check(&matches, &mut cli.options)?;
+    let script = read_script(&DcbatchCli::from_arg_matches(&first)?)?;
+    let header = directive_words(command, &script)?;
+    let words = header.iter().map(Into::into).chain(variables::option_words(std::env::var_os)).chain(typed);
+    let matches =
+        parse(command, words).map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
+    let mut cli = DcbatchCli::from_arg_matches(&matches)?;
+    let mut warnings = others::check_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
-        warnings.extend(other_systems(&script, header.is_empty())?);
+        warnings.extend(check_foreign_directives(&script, header.is_empty())?);
     }
-    warnings.extend(meaning::apply(&mut cli.options, &script.name)?);
-    cli.sched.outage_wait = Some(if cli.test_only { outage::LONG_WAIT } else { outage::WAIT });
+    warnings.extend(meaning::translate_options(&mut cli.options, &script.name)?);
+    cli.sched.outage_wait =
+        Some(if cli.test_only { outage::LONG_OUTAGE_TIMEOUT } else { outage::OUTAGE_TIMEOUT });
     let cluster = cluster(&matches, &cli)?;
-    let vars = export::environment(cli.options.export.take().as_deref(), batch::login_environment());
-    let submitted = batch::submit(&cli, &script, vars);
-    if let Some(outage) = submitted.as_ref().err().and_then(SchedulerOutage::of).filter(|_| cli.test_only) {
-        return super::query::bare_error(said, &format!("allocation failure: {outage}"));
+    let vars = export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
+    let submitted = batch::submit_script(&cli, &script, vars);
+    if let Some(outage) =
+        submitted.as_ref().err().and_then(SchedulerOutage::from_error).filter(|_| cli.test_only)
+    {
+        return super::query::print_unprefixed_error(output, &format!("allocation failure: {outage}"));
     }
     let submitted = submitted?;
     match submitted.id {
         Some(_) if matches.contains_id("quiet") => {}
         Some(id) if cli.parsable => {
-            said.line(&cluster.map_or(id.to_string(), |name| format!("{id};{name}")))?
+            output.print_line(&cluster.map_or(id.to_string(), |name| format!("{id};{name}")))?
         }
         Some(id) => {
             let on = cluster.map(|name| format!(" on cluster {name}")).unwrap_or_default();
-            said.line(&format!("Submitted batch job {id}{on}"))?;
+            output.print_line(&format!("Submitted batch job {id}{on}"))?;
         }
-        None => said.complain(&submitted.shown)?,
+        None => output.print_error(&submitted.summary)?,
     }
     // Flush the job number before the warnings: some tools read only the first line of both streams combined.
-    said.out.flush()?;
+    output.out.flush()?;
     warnings
         .iter()
         .chain(&submitted.warnings)
-        .try_for_each(|text| said.complain(&format!("Warning: {text}")))?;
+        .try_for_each(|text| output.print_error(&format!("Warning: {text}")))?;
     match submitted.id.filter(|_| cli.wait) {
         Some(id) => {
             let retrying = "error: Currently unable to load job state information, retrying";
-            let tell = || dc_cli::say(NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
-            Ok(batch::until_ended(submitted.target, id, tell)
+            let warn_outage =
+                || dc_cli::print_error_line(COMMAND_NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
+            Ok(batch::wait_until_ended(submitted.target, id, warn_outage)
                 .map_err(|why| error(why.to_string()))?
-                .own_status)
+                .script_status)
         }
         None => Ok(0),
     }
 }
 
-fn read_script(cli: &Cli) -> Result<Script, Failed> {
+fn read_script(cli: &DcbatchCli) -> Result<BatchScript, CliError> {
     if let Some(command) = &cli.wrap {
-        return Ok(Script::wrap(command));
+        return Ok(BatchScript::from_wrap_command(command));
     }
-    let file = cli.script.first().map(find);
+    let file = cli.script.first().map(resolve_script_path);
     let text = script::read(file.as_deref()).map_err(|failed| match cli.script.first() {
-        Some(given) => error(format!("Unable to open file {}", shown(given))),
+        Some(given) => error(format!("Unable to open file {}", escaped(given))),
         None => error(failed.to_string()),
     })?;
     if text.trim_ascii().is_empty() {
@@ -137,12 +148,12 @@ fn read_script(cli: &Cli) -> Result<Script, Failed> {
              line must start with #! followed by the path to an interpreter.\nFor instance: #!/bin/sh",
         ));
     }
-    let script = Script::of_file(file.as_deref(), text).map_err(|why| error(why.to_string()))?;
-    Ok(if file.is_some() { script } else { Script { name: NAME.to_owned(), ..script } })
+    let script = BatchScript::from_file(file.as_deref(), text).map_err(|why| error(why.to_string()))?;
+    Ok(if file.is_some() { script } else { BatchScript { name: COMMAND_NAME.to_owned(), ..script } })
 }
 
 /// Resolves a script's path. A name without a directory is also searched in PATH.
-fn find(given: &OsString) -> PathBuf {
+fn resolve_script_path(given: &OsString) -> PathBuf {
     let here = PathBuf::from(given);
     let path = std::env::var_os("PATH").filter(|_| !here.exists() && here.components().count() == 1);
     let mut elsewhere = path.iter().flat_map(std::env::split_paths).map(|dir| dir.join(&here));
@@ -150,21 +161,22 @@ fn find(given: &OsString) -> PathBuf {
 }
 
 /// Returns the words of the script's directive lines.
-fn header(command: &mut Command, script: &Script) -> Result<Vec<String>, Failed> {
-    let checked = script.header(true, |_: Mark, words| {
+fn directive_words(command: &mut Command, script: &BatchScript) -> Result<Vec<String>, CliError> {
+    let checked = script.directive_words(true, |_: DirectivePrefix, words| {
         let matches =
-            parse(command, words.iter().map(Into::into)).map_err(|error| options::one_line(&error))?;
+            parse(command, words.iter().map(Into::into)).map_err(|error| options::clap_error_line(&error))?;
         match matches.get_raw("script").and_then(|mut words| words.next()) {
-            Some(word) => Err(format!("Invalid directive found in batch script: {}", shown(word))),
+            Some(word) => Err(format!("Invalid directive found in batch script: {}", escaped(word))),
             None => Ok(words),
         }
     });
-    checked.map_err(wrong_option)
+    checked.map_err(bad_option_error)
 }
 
 /// Rejects or warns about PBS and LSF directives, which Slurm obeys but dc does not.
-fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Failed> {
-    let has = |mark: &&str| script.comments(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
+fn check_foreign_directives(script: &BatchScript, is_alone: bool) -> Result<Option<String>, CliError> {
+    let has =
+        |mark: &&str| script.leading_comment_lines(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
     match ["#PBS ", "#BSUB "].into_iter().find(has) {
         Some(mark) if is_alone => {
             Err(error(format!("{mark}lines are not read: write #SBATCH lines, or give --ignore-pbs")))
@@ -174,15 +186,15 @@ fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Fail
 }
 
 /// Checks `--clusters`, and returns the cluster's name if that option was given.
-fn cluster(matches: &ArgMatches, cli: &Cli) -> Result<Option<String>, Failed> {
+fn cluster(matches: &ArgMatches, cli: &DcbatchCli) -> Result<Option<String>, CliError> {
     let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
         return Ok(None);
     };
-    let own = cli.sched.dial()?.setup(nix::unistd::getuid().as_raw())?.name;
+    let own = cli.sched.connect()?.cluster_setup(nix::unistd::getuid().as_raw())?.name;
     if given.split(',').any(|name| name == own || name == "all") {
         return Ok(Some(own));
     }
-    let given = shown(given);
+    let given = escaped(given);
     Err(error(format!(
         "'{given}' is an invalid entry for --clusters: this is cluster {own}; DC_SCHED names another"
     )))
@@ -192,18 +204,18 @@ fn cluster(matches: &ArgMatches, cli: &Cli) -> Result<Option<String>, Failed> {
 mod tests {
     use super::*;
 
-    fn options(text: &str) -> Result<options::Options, String> {
+    fn options(text: &str) -> Result<options::BatchOptions, String> {
         let command = &mut command();
-        let script = Script::of("job".to_owned(), format!("#!/bin/sh\n{text}").into()).unwrap();
-        let words = header(command, &script).map_err(|failed| failed.to_string())?;
+        let script = BatchScript::parse("job".to_owned(), format!("#!/bin/sh\n{text}").into()).unwrap();
+        let words = directive_words(command, &script).map_err(|failed| failed.to_string())?;
         let matches = parse(command, words.into_iter().map(Into::into)).unwrap();
-        let mut options = Cli::from_arg_matches(&matches).unwrap().options;
-        others::check(&matches, &mut options).map_err(|failed| failed.to_string())?;
+        let mut options = DcbatchCli::from_arg_matches(&matches).unwrap().options;
+        others::check_options(&matches, &mut options).map_err(|failed| failed.to_string())?;
         Ok(options)
     }
 
     #[test]
-    fn headers_are_read_as_slurm_does() {
+    fn sbatch_directives_parse_as_in_slurm() {
         let text = "  # indented\n#SBATCH --out o --depend=afterok:1 -t -1#never\n  #SBATCH -n 9\n#SBATCH--tasks 2\n\
                     #SBATCH --exclusive=user --nice -J 'a #b' --parsable -k\ntrue\n#SBATCH -c 2\n";
         let it = options(text).unwrap();
@@ -222,8 +234,8 @@ mod tests {
             ("--mail-type=x", "--mail-type"),
             ("--container /c", "--container is not supported"),
         ] {
-            let said = options(&format!("#SBATCH {line}\n")).unwrap_err();
-            assert!(said.contains(why), "{line}: {said}");
+            let output = options(&format!("#SBATCH {line}\n")).unwrap_err();
+            assert!(output.contains(why), "{line}: {output}");
         }
     }
 }

@@ -1,71 +1,71 @@
 //! The sbatch options that dcbatch lacks, and how each is handled.
 
 use super::error;
-use crate::commands::batch::options::Options;
+use crate::commands::batch::options::BatchOptions;
 use clap::{Arg, ArgAction, ArgMatches};
-use dc_cli::Failed;
-use dc_sys::files::shown;
+use dc_cli::CliError;
+use dc_sys::files::escaped;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Takes {
-    Nothing,
+enum OptionArity {
+    NoValue,
     Value,
     /// An optional value, accepted only after `=`.
     Optional,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum SbatchOptionSupport {
     /// sbatch implements the option. Holds its help text.
-    Obeyed(&'static str),
+    Implemented(&'static str),
     /// The option only permits something, or asks for what dc does anyway.
-    Met,
+    AlreadySatisfied,
     /// The option would only affect the job's speed, placement or priority. It is ignored with a warning.
-    Unused,
+    Ignored,
     /// The option would change the job's result, so it is an error.
     Refused,
 }
 
-use {Fate::*, Takes::*};
+use {OptionArity::*, SbatchOptionSupport::*};
 
-const OPTIONS: &[(&str, Option<char>, Takes, Fate)] = &[
-    ("clusters", Some('M'), Value, Obeyed("The cluster's name, or all")),
-    ("ignore-pbs", None, Nothing, Obeyed("Accept a script with #PBS or #BSUB lines")),
-    ("nodefile", Some('F'), Value, Obeyed("A file with the nodes for -w")),
-    ("quiet", Some('Q'), Nothing, Obeyed("Do not print the job's number")),
-    ("usage", None, Nothing, Obeyed("Print the usage")),
-    ("version", Some('V'), Nothing, Obeyed("Print version")),
-    ("acctg-freq", None, Value, Met),
-    ("delay-boot", None, Value, Met),
-    ("get-user-env", None, Optional, Met),
-    ("gres-flags", None, Value, Met),
-    ("oversubscribe", Some('s'), Nothing, Met),
-    ("prefer", None, Value, Met),
-    ("time-min", None, Value, Met),
-    ("use-min-nodes", None, Nothing, Met),
-    ("verbose", Some('v'), Nothing, Met),
-    ("wait-all-nodes", None, Value, Met),
-    ("cluster-constraint", None, Value, Unused),
-    ("contiguous", None, Nothing, Unused),
-    ("core-spec", Some('S'), Value, Unused),
-    ("cores-per-socket", None, Value, Unused),
-    ("cpu-freq", None, Value, Unused),
-    ("extra-node-info", Some('B'), Value, Unused),
-    ("gpu-freq", None, Value, Unused),
-    ("mcs-label", None, Value, Unused),
-    ("mem-bind", None, Value, Unused),
-    ("network", None, Value, Unused),
-    ("nice", None, Optional, Unused),
-    ("ntasks-per-socket", None, Value, Unused),
-    ("power", None, Value, Unused),
-    ("priority", None, Value, Unused),
-    ("profile", None, Value, Unused),
-    ("propagate", None, Optional, Unused),
-    ("sockets-per-node", None, Value, Unused),
-    ("spread-job", None, Nothing, Unused),
-    ("switches", None, Value, Unused),
-    ("thread-spec", None, Value, Unused),
-    ("tmp", None, Value, Unused),
+const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSupport)] = &[
+    ("clusters", Some('M'), Value, Implemented("The cluster's name, or all")),
+    ("ignore-pbs", None, NoValue, Implemented("Accept a script with #PBS or #BSUB lines")),
+    ("nodefile", Some('F'), Value, Implemented("A file with the nodes for -w")),
+    ("quiet", Some('Q'), NoValue, Implemented("Do not print the job's number")),
+    ("usage", None, NoValue, Implemented("Print the usage")),
+    ("version", Some('V'), NoValue, Implemented("Print version")),
+    ("acctg-freq", None, Value, AlreadySatisfied),
+    ("delay-boot", None, Value, AlreadySatisfied),
+    ("get-user-env", None, Optional, AlreadySatisfied),
+    ("gres-flags", None, Value, AlreadySatisfied),
+    ("oversubscribe", Some('s'), NoValue, AlreadySatisfied),
+    ("prefer", None, Value, AlreadySatisfied),
+    ("time-min", None, Value, AlreadySatisfied),
+    ("use-min-nodes", None, NoValue, AlreadySatisfied),
+    ("verbose", Some('v'), NoValue, AlreadySatisfied),
+    ("wait-all-nodes", None, Value, AlreadySatisfied),
+    ("cluster-constraint", None, Value, Ignored),
+    ("contiguous", None, NoValue, Ignored),
+    ("core-spec", Some('S'), Value, Ignored),
+    ("cores-per-socket", None, Value, Ignored),
+    ("cpu-freq", None, Value, Ignored),
+    ("extra-node-info", Some('B'), Value, Ignored),
+    ("gpu-freq", None, Value, Ignored),
+    ("mcs-label", None, Value, Ignored),
+    ("mem-bind", None, Value, Ignored),
+    ("network", None, Value, Ignored),
+    ("nice", None, Optional, Ignored),
+    ("ntasks-per-socket", None, Value, Ignored),
+    ("power", None, Value, Ignored),
+    ("priority", None, Value, Ignored),
+    ("profile", None, Value, Ignored),
+    ("propagate", None, Optional, Ignored),
+    ("sockets-per-node", None, Value, Ignored),
+    ("spread-job", None, NoValue, Ignored),
+    ("switches", None, Value, Ignored),
+    ("thread-spec", None, Value, Ignored),
+    ("tmp", None, Value, Ignored),
     ("batch", None, Value, Refused),
     ("bb", None, Value, Refused),
     ("bbf", None, Value, Refused),
@@ -75,17 +75,17 @@ const OPTIONS: &[(&str, Option<char>, Takes, Fate)] = &[
     ("gid", None, Value, Refused),
     ("gpus-per-socket", None, Value, Refused),
     ("mincpus", None, Value, Refused),
-    ("overcommit", Some('O'), Nothing, Refused),
-    ("reboot", None, Nothing, Refused),
+    ("overcommit", Some('O'), NoValue, Refused),
+    ("reboot", None, NoValue, Refused),
     ("uid", None, Value, Refused),
 ];
 
-pub fn args() -> impl Iterator<Item = Arg> {
-    OPTIONS.iter().map(|&(name, letter, takes, fate)| {
+pub fn clap_args() -> impl Iterator<Item = Arg> {
+    SLURM_ONLY_OPTIONS.iter().map(|&(name, letter, arity, support)| {
         let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set);
-        let arg = if let Obeyed(help) = fate { arg.help(help) } else { arg.hide(true) };
-        match takes {
-            Nothing => arg.num_args(0).default_missing_value(""),
+        let arg = if let Implemented(help) = support { arg.help(help) } else { arg.hide(true) };
+        match arity {
+            NoValue => arg.num_args(0).default_missing_value(""),
             Value => arg.allow_hyphen_values(true),
             Optional => arg.num_args(0..=1).require_equals(true).default_missing_value(""),
         }
@@ -93,9 +93,11 @@ pub fn args() -> impl Iterator<Item = Arg> {
 }
 
 /// Reads `--nodefile` and rejects unsupported options. Returns a warning for options without effect.
-pub fn check(matches: &ArgMatches, options: &mut Options) -> Result<Vec<String>, Failed> {
-    let given = |wanted: Fate| {
-        let named = OPTIONS.iter().filter(|(name, .., fate)| *fate == wanted && matches.contains_id(name));
+pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
+    let given = |wanted: SbatchOptionSupport| {
+        let named = SLURM_ONLY_OPTIONS
+            .iter()
+            .filter(|(name, .., support)| *support == wanted && matches.contains_id(name));
         named.map(|(name, ..)| format!("--{name}")).collect::<Vec<_>>()
     };
     if let Some(option) = given(Refused).first() {
@@ -105,11 +107,11 @@ pub fn check(matches: &ArgMatches, options: &mut Options) -> Result<Vec<String>,
     for (list, file) in lists.into_iter().zip([matches.get_one::<String>("nodefile"), None]) {
         if let Some(file) = file.or(list.as_ref().filter(|given| given.contains('/'))) {
             let text =
-                std::fs::read_to_string(file).map_err(|why| error(format!("{}: {why}", shown(file))))?;
+                std::fs::read_to_string(file).map_err(|why| error(format!("{}: {why}", escaped(file))))?;
             let names = text.lines().flat_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
             *list = Some(names.collect::<Vec<_>>().join(","));
         }
     }
-    let unused = Some(given(Unused)).filter(|unused| !unused.is_empty());
+    let unused = Some(given(Ignored)).filter(|unused| !unused.is_empty());
     Ok(unused.map(|unused| format!("without effect in dc: {}", unused.join(", "))).into_iter().collect())
 }

@@ -3,13 +3,13 @@
 use std::ffi::OsString;
 
 /// Options whose variable is `SBATCH_` and their name in capitals.
-const REGULAR: &str = "account acctg-freq batch clusters constraint container core-spec cpus-per-gpu distribution \
+const VALUE_OPTIONS: &str = "account acctg-freq batch clusters constraint container core-spec cpus-per-gpu distribution \
     error export gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input job-name mem-bind \
     mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
     threads-per-core wckey";
 /// Options without a value whose variable is `SBATCH_` and their name in capitals.
-const FLAGS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";
-const IRREGULAR: [(&str, &str); 5] = [
+const FLAG_OPTIONS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";
+const IRREGULAR_VARIABLES: [(&str, &str); 5] = [
     ("SLURM_CLUSTERS", "clusters"),
     ("SLURM_HINT", "hint"),
     ("SBATCH_ARRAY_INX", "array"),
@@ -18,26 +18,26 @@ const IRREGULAR: [(&str, &str); 5] = [
 ];
 
 /// Converts the variables that are set into command-line words.
-pub fn words(var: impl Fn(String) -> Option<OsString>) -> Vec<OsString> {
+pub fn option_words(var: impl Fn(String) -> Option<OsString>) -> Vec<OsString> {
     let named =
         |option: &'static str| (format!("SBATCH_{}", option.to_uppercase().replace('-', "_")), option);
-    let mut words = Vec::new();
-    let irregular = IRREGULAR.map(|(name, option)| (name.to_owned(), option));
-    for (name, option) in irregular.into_iter().chain(REGULAR.split_whitespace().map(named)) {
+    let mut option_words = Vec::new();
+    let irregular = IRREGULAR_VARIABLES.map(|(name, option)| (name.to_owned(), option));
+    for (name, option) in irregular.into_iter().chain(VALUE_OPTIONS.split_whitespace().map(named)) {
         if let Some(value) = var(name).filter(|value| !value.is_empty()) {
-            words.extend([format!("--{option}").into(), value]);
+            option_words.extend([format!("--{option}").into(), value]);
         }
     }
     let is_on = |value: &str| {
         ["", "yes", "user", "exclusive"].contains(&&*value.to_lowercase())
             || value.parse().is_ok_and(|it: i64| it != 0)
     };
-    for (name, option) in FLAGS.split_whitespace().map(named) {
-        words.extend(
+    for (name, option) in FLAG_OPTIONS.split_whitespace().map(named) {
+        option_words.extend(
             var(name).filter(|value| value.to_str().is_some_and(is_on)).map(|_| format!("--{option}").into()),
         );
     }
-    words
+    option_words
 }
 
 #[cfg(test)]
@@ -45,22 +45,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_become_options() {
+    fn sbatch_variables_become_options() {
         let set = [
             ("SBATCH_TIMELIMIT", "5"),
             ("SBATCH_JOB_NAME", "a b"),
             ("SBATCH_WAIT", ""),
             ("SBATCH_REQUEUE", "0"),
         ];
-        let found = words(|name| set.iter().find(|var| var.0 == name).map(|var| var.1.into()));
+        let found = option_words(|name| set.iter().find(|var| var.0 == name).map(|var| var.1.into()));
         assert_eq!(found, ["--time", "5", "--job-name", "a b", "--wait"]);
     }
 
     #[test]
-    fn each_variable_has_its_option() {
+    fn every_sbatch_variable_maps_to_an_option() {
         let command = super::super::command();
-        let named = REGULAR.split_whitespace().chain(FLAGS.split_whitespace());
-        for option in named.chain(IRREGULAR.map(|(_, option)| option)) {
+        let named = VALUE_OPTIONS.split_whitespace().chain(FLAG_OPTIONS.split_whitespace());
+        for option in named.chain(IRREGULAR_VARIABLES.map(|(_, option)| option)) {
             let is_it = |arg: &clap::Arg| {
                 arg.get_long()
                     .into_iter()

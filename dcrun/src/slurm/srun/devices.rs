@@ -1,25 +1,25 @@
 //! Computes a step's GPUs, other devices and memory from its options and its job, without I/O.
 
-use super::job::Job;
-use super::options::Cli;
-use super::plan::Plan;
+use super::job::EnclosingJob;
+use super::options::SrunCli;
+use super::plan::SrunStepPlan;
 use crate::commands::batch::layout::{bytes, resources};
-use dc_model::Counts;
-use dc_model::cluster::StepWants;
+use dc_model::GresCounts;
+use dc_model::cluster::StepRequest;
 use dc_model::resources::GPU;
 
 /// The maximum number of GPU masks per node. The masks repeat for further tasks.
-const TASKS_BOUND_MAX: u32 = 4096;
+const GPU_MASKS_MAX: u32 = 4096;
 
 /// Derives `-n` from `--ntasks-per-gpu` and `-c` from `--cpus-per-gpu`, unless they are already set.
-pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
+pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(), String> {
     let options = &cli.options;
     if options.ntasks_per_gpu.or(options.cpus_per_gpu).is_none() {
         return Ok(());
     }
-    let gpus = |cli: &Cli| {
-        let plan = Plan::of(&Cli { overcommit: true, ..cli.clone() }, job)?;
-        let on_node = resources(&cli.options, plan.nodes.nodes_min, plan.most_on_a_node())?.get(GPU);
+    let gpus = |cli: &SrunCli| {
+        let plan = SrunStepPlan::new(&SrunCli { overcommit: true, ..cli.clone() }, job)?;
+        let on_node = resources(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU);
         Ok::<_, String>((on_node, plan))
     };
     if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
@@ -32,43 +32,49 @@ pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
         let (on_node, plan) = gpus(cli)?;
         let on_node = on_node.or(job.gpus_on_node).ok_or("--cpus-per-gpu needs GPUs")?;
         cli.options.cpus_per_task =
-            Some(on_node.saturating_mul(each).div_ceil(plan.most_on_a_node()).to_string());
+            Some(on_node.saturating_mul(each).div_ceil(plan.max_tasks_per_node()).to_string());
     }
     Ok(())
 }
 
 /// Adds devices and memory to a step's request. Returns the devices that each task has to itself. The error is a
 /// one-line message.
-pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Result<Counts, String> {
-    let (mut options, tasks) = (cli.options.clone(), plan.most_on_a_node());
+pub fn fill_step_request(
+    cli: &SrunCli,
+    job: &EnclosingJob,
+    plan: &SrunStepPlan,
+    step_request: &mut StepRequest,
+) -> Result<GresCounts, String> {
+    let (mut options, tasks) = (cli.options.clone(), plan.max_tasks_per_node());
     let names_gpus = [&options.gres, &options.gpus, &options.gpus_per_node].into_iter().any(Option::is_some);
     if !names_gpus && !cli.external_launcher {
         options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
     }
     let all = resources(&options, plan.nodes.nodes_min, tasks)?;
     let gpus = if names_gpus || options.gpus_per_task.is_some() { all.get(GPU) } else { job.gpus_on_node };
-    wants.mem_bytes = memory(cli, job, u64::from(tasks) * u64::from(plan.cores), gpus.unwrap_or(0))?;
+    step_request.mem_bytes =
+        memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
     let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));
     let per_task = options.gpus_per_task.as_ref().and_then(|given| given.rsplit(':').next());
     let binding = match options.gpu_bind.clone().or(by_count) {
         _ if cli.external_launcher => None,
         // The scheduler picks each task's cores near its own GPUs.
         None if !names_gpus && per_task.is_some() => {
-            return Counts::of_options(options.gpus_per_task.as_deref(), None);
+            return GresCounts::from_options(options.gpus_per_task.as_deref(), None);
         }
         given => given.or(per_task.map(|count| format!("per_task:{count}"))),
     };
-    wants.resources = (names_gpus || per_task.is_some()).then_some(all);
+    step_request.resources = (names_gpus || per_task.is_some()).then_some(all);
     if let Some((given, gpus)) = binding.zip(gpus) {
         let wrong =
             || format!("--gpu-bind {}: not a binding of {tasks} tasks to {gpus} GPUs", given.escape_debug());
-        wants.gpu_masks = masks(&given, tasks.min(TASKS_BOUND_MAX), gpus).ok_or_else(wrong)?;
+        step_request.gpu_masks = gpu_bind_masks(&given, tasks.min(GPU_MASKS_MAX), gpus).ok_or_else(wrong)?;
     }
-    Ok(Counts::NONE)
+    Ok(GresCounts::NONE)
 }
 
 /// Returns the step's memory limit per node; 0 means the job's limit.
-fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
+fn memory_limit(cli: &SrunCli, job: &EnclosingJob, cores: u64, gpus: u32) -> Result<u64, String> {
     let options = &cli.options;
     let times = |each: Option<u64>, count: u64| each.map(|each| each.saturating_mul(count));
     let asked = bytes("--mem", options.mem.as_deref())?
@@ -82,14 +88,14 @@ fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
 }
 
 /// Returns a GPU bit mask for each task of a node, according to `--gpu-bind`.
-fn masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
+fn gpu_bind_masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
     let given = given.strip_prefix("verbose").map_or(given, |rest| rest.trim_start_matches(','));
     let (kind, list) = given.split_once(':').unwrap_or((given, ""));
     let bits = |first: u32, count: u32| {
         (first..first.checked_add(count)?).try_fold(0, |all, bit| Some(all | 1u64.checked_shl(bit)?))
     };
     let number = |text: &str, radix| u64::from_str_radix(text.trim_start_matches("0x"), radix).ok();
-    let each = || list.parse::<u32>().ok().filter(|each| (1..=TASKS_BOUND_MAX).contains(each));
+    let each = || list.parse::<u32>().ok().filter(|each| (1..=GPU_MASKS_MAX).contains(each));
     let listed = |mask: &dyn Fn(&str) -> Option<u64>| {
         let run = |item: &str| {
             let (item, times) = item.split_once('*').unwrap_or((item, "1"));
@@ -105,7 +111,7 @@ fn masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
                 .collect(),
         )
     };
-    let masks: Option<Vec<u64>> = match kind {
+    let gpu_bind_masks: Option<Vec<u64>> = match kind {
         "" | "none" => Some(Vec::new()),
         "closest" => (0..tasks).map(|task| bits(task * gpus / tasks, (gpus / tasks).max(1))).collect(),
         "single" => (0..tasks).map(|task| bits(task / each()? % gpus, 1)).collect(),
@@ -116,7 +122,9 @@ fn masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
         "mask_gpu" => listed(&|item| number(item, 16)),
         _ => None,
     };
-    masks.filter(|masks| masks.iter().all(|mask| *mask != 0 && mask.checked_shr(gpus).unwrap_or(0) == 0))
+    gpu_bind_masks.filter(|gpu_bind_masks| {
+        gpu_bind_masks.iter().all(|mask| *mask != 0 && mask.checked_shr(gpus).unwrap_or(0) == 0)
+    })
 }
 
 #[cfg(test)]
@@ -126,22 +134,22 @@ mod tests {
 
     /// Formats each task's own GPU count, the shared GPU count, and the masks.
     fn asked(line: &str, gpus_per_task: Option<&str>) -> Result<String, String> {
-        let job = Job {
+        let job = EnclosingJob {
             gpus_on_node: Some(4),
             gpus_per_task: gpus_per_task.map(Into::into),
             mem_bytes: Some(1 << 30),
             ..job()
         };
-        let (cli, mut wants) = (cli(line), StepWants::default());
-        let own = request(&cli, &job, &Plan::of(&cli, &job)?, &mut wants)?;
-        let shared = wants.resources.map(|all| all.get(GPU).unwrap_or(0));
-        Ok(format!("{:?} {shared:?} {:?}", own.get(GPU), wants.gpu_masks))
+        let (cli, mut step_request) = (cli(line), StepRequest::default());
+        let own = fill_step_request(&cli, &job, &SrunStepPlan::new(&cli, &job)?, &mut step_request)?;
+        let shared = step_request.resources.map(|all| all.get(GPU).unwrap_or(0));
+        Ok(format!("{:?} {shared:?} {:?}", own.get(GPU), step_request.gpu_masks))
     }
 
     #[test]
-    fn tasks_and_cores_follow_the_gpus() {
+    fn step_tasks_and_cores_scale_with_gpus() {
         let mut cli = cli("-N1 --gres gpu:2 --ntasks-per-gpu 1 --cpus-per-gpu 2");
-        count_by_gpus(&mut cli, &job()).unwrap();
+        apply_per_gpu_counts(&mut cli, &job()).unwrap();
         assert_eq!([cli.options.ntasks.unwrap(), cli.options.cpus_per_task.unwrap()], ["2", "2"]);
     }
 

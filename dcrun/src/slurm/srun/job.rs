@@ -1,20 +1,20 @@
 //! The job that a step runs in, as its environment variables describe it. A script may have changed them.
 
-use crate::run::prepare::Surroundings;
+use crate::run::prepare::ProcessEnv;
 use dc_model::cluster::NodeRow;
 use dc_model::{hostlist, slurm};
 
 const NODES_MAX: usize = 1 << 16;
 /// The variables that list the job's nodes and their cores.
-pub const NEEDED: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
+pub const REQUIRED_VARIABLES: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
 #[derive(Clone, Default, Debug)]
-pub struct Job {
+pub struct EnclosingJob {
     /// The job's nodes, each with the number of cores that the job holds there.
     pub nodes: Vec<(String, u32)>,
     /// The total number of cores that the job requested.
     pub cores: u64,
-    pub nodes_count: Option<u32>,
+    pub node_count: Option<u32>,
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
     pub cpus_per_task: Option<u32>,
@@ -23,12 +23,12 @@ pub struct Job {
     pub mem_bytes: Option<u64>,
 }
 
-impl Job {
+impl EnclosingJob {
     /// Reads the job from the environment. The error is a one-line message.
-    pub fn read(at: &Surroundings, rows: &[NodeRow]) -> Result<Self, String> {
-        let text = |name: &str| at.var(name).and_then(|it| it.to_str());
+    pub fn from_env(process_env: &ProcessEnv, rows: &[NodeRow]) -> Result<Self, String> {
+        let text = |name: &str| process_env.var(name).and_then(|it| it.to_str());
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
-        let [names, cpus] = NEEDED.map(text);
+        let [names, cpus] = REQUIRED_VARIABLES.map(text);
         let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
         let cpus = cpus.and_then(|list| slurm::parse_counts(list, NODES_MAX));
         let (mut names, mut cpus) =
@@ -36,7 +36,7 @@ impl Job {
         // A job holds whole nodes, or equally many cores on each.
         let most = cpus.iter().copied().max().unwrap_or(1);
         let sizes: std::collections::BTreeMap<_, _> = rows.iter().map(|row| (&row.name, row.cores)).collect();
-        if text(slurm::NO_KILL).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
+        if text(slurm::NO_KILL_VARIABLE).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
             // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
             (names, cpus) = names.into_iter().zip(cpus).filter(|(name, _)| sizes.contains_key(name)).unzip();
         }
@@ -47,7 +47,7 @@ impl Job {
         Ok(Self {
             nodes: names.iter().map(|name| (name.clone(), held(name))).collect(),
             cores: cpus.iter().copied().map(u64::from).sum(),
-            nodes_count: number("SLURM_JOB_NUM_NODES"),
+            node_count: number("SLURM_JOB_NUM_NODES"),
             tasks: number("SLURM_NTASKS").or(number("SLURM_NPROCS")),
             tasks_per_node: number("SLURM_NTASKS_PER_NODE"),
             cpus_per_task: number("SLURM_CPUS_PER_TASK"),

@@ -1,16 +1,16 @@
 //! srun's command line: the options of a job, those of a step, and the variables that stand for some of them.
 
 use super::super::command_line;
-use crate::commands::batch::options::Options;
+use crate::commands::batch::options::BatchOptions;
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser};
-use dc_cli::Failed;
+use dc_cli::CliError;
 use std::ffi::OsString;
 
 #[derive(Parser, Clone, Default, Debug)]
 #[command(name = "srun", about = "Runs tasks in a job, or in a new one", after_help = "See dc-srun(1).")]
-pub struct Cli {
+pub struct SrunCli {
     #[command(flatten)]
-    pub options: Options,
+    pub options: BatchOptions,
     /// Run in this job of yours
     #[arg(long, value_name = "JOB")]
     pub jobid: Option<String>,
@@ -74,14 +74,14 @@ pub struct Cli {
 }
 
 /// Options that only tune Slurm's internals and are ignored: name, letter, and whether they take a value.
-const WITHOUT_EFFECT: [(&str, Option<char>, bool); 5] = [
+const IGNORED_OPTIONS: [(&str, Option<char>, bool); 5] = [
     ("disable-status", Some('X'), false),
     ("msg-timeout", None, true),
     ("quit-on-interrupt", None, false),
     ("slurmd-debug", None, true),
     ("threads", Some('T'), true),
 ];
-const REFUSED: [&str; 9] = [
+const UNSUPPORTED_OPTIONS: [&str; 9] = [
     "bcast",
     "compress",
     "epilog",
@@ -94,7 +94,7 @@ const REFUSED: [&str; 9] = [
 ];
 
 /// Variables that set an option's value. Those for the job's tasks and nodes are read in `job.rs`.
-const VARIABLES: [(&str, &str); 13] = [
+const OPTION_VARIABLES: [(&str, &str); 13] = [
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
     ("SLURM_EXPORT_ENV", "export"),
@@ -110,7 +110,7 @@ const VARIABLES: [(&str, &str); 13] = [
     ("SRUN_EXPORT_ENV", "export"),
 ];
 /// Variables that apply only when srun creates a new job.
-const OF_NEW_JOB: [(&str, &str); 8] = [
+const NEW_JOB_VARIABLES: [(&str, &str); 8] = [
     ("SLURM_ACCOUNT", "account"),
     ("SLURM_CONSTRAINT", "constraint"),
     ("SLURM_NNODES", "nodes"),
@@ -120,7 +120,7 @@ const OF_NEW_JOB: [(&str, &str); 8] = [
     ("SLURM_RESERVATION", "reservation"),
     ("SLURM_TIMELIMIT", "time"),
 ];
-const FLAGS: [(&str, &str); 6] = [
+const FLAG_VARIABLES: [(&str, &str); 6] = [
     ("SLURM_EXACT", "exact"),
     ("SLURM_LABELIO", "label"),
     ("SLURM_NO_KILL", "no-kill"),
@@ -131,29 +131,30 @@ const FLAGS: [(&str, &str); 6] = [
 
 /// Parses the variables and then the command line. Returns the options and warnings, or `None` after printing help or
 /// the version.
-pub fn read(
+pub fn parse_srun_options(
     typed: impl IntoIterator<Item = OsString>,
     var: impl Fn(&str) -> Option<String>,
-) -> Result<Option<(Cli, Vec<String>)>, Failed> {
-    let of_job = OF_NEW_JOB.iter().filter(|_| var("SLURM_JOB_ID").is_none());
-    let values = VARIABLES.iter().chain(of_job);
+) -> Result<Option<(SrunCli, Vec<String>)>, CliError> {
+    let of_job = NEW_JOB_VARIABLES.iter().filter(|_| var("SLURM_JOB_ID").is_none());
+    let values = OPTION_VARIABLES.iter().chain(of_job);
     let values = values
         .filter_map(|(name, option)| Some(format!("--{option}={}", var(name).filter(|it| !it.is_empty())?)));
-    let flags = FLAGS.iter().filter(|(name, _)| var(name).is_some_and(|value| value != "0"));
+    let flags = FLAG_VARIABLES.iter().filter(|(name, _)| var(name).is_some_and(|value| value != "0"));
     let words = values.chain(flags.map(|(_, option)| format!("--{option}"))).map(OsString::from).chain(typed);
     let hidden = |name: &'static str| Arg::new(name).long(name).hide(true);
-    let command = Cli::command()
-        .args(WITHOUT_EFFECT.map(|(name, letter, has_value)| {
+    let command = SrunCli::command()
+        .args(IGNORED_OPTIONS.map(|(name, letter, has_value)| {
             hidden(name).short(letter).action(if has_value { ArgAction::Set } else { ArgAction::SetTrue })
         }))
-        .args(REFUSED.map(|name| hidden(name).num_args(0..=1).require_equals(true)));
-    let Some(mut matches) = command_line::parse(command, words)? else { return Ok(None) };
-    if let Some(option) = REFUSED.iter().find(|name| matches.contains_id(name)) {
-        return Err(command_line::unsupported(&format!("--{option}")));
+        .args(UNSUPPORTED_OPTIONS.map(|name| hidden(name).num_args(0..=1).require_equals(true)));
+    let Some(mut matches) = command_line::parse_command_line(command, words)? else { return Ok(None) };
+    if let Some(option) = UNSUPPORTED_OPTIONS.iter().find(|name| matches.contains_id(name)) {
+        return Err(command_line::unsupported_error(&format!("--{option}")));
     }
     let overcommit = matches.remove_one::<String>("overcommit").is_some();
-    let mut cli = Cli { overcommit, quiet: matches.contains_id("quiet"), ..Cli::from_arg_matches(&matches)? };
-    let warnings = command_line::check(&matches, &mut cli.options)?;
+    let mut cli =
+        SrunCli { overcommit, quiet: matches.contains_id("quiet"), ..SrunCli::from_arg_matches(&matches)? };
+    let warnings = command_line::check_options(&matches, &mut cli.options)?;
     if cli.zero {
         cli.kill_on_bad_exit = Some(0);
     }

@@ -1,39 +1,39 @@
 //! Computes a step's tasks, nodes and cores from its options and its job, without I/O.
 
-use super::job::Job;
-use super::options::Cli;
+use super::job::EnclosingJob;
+use super::options::SrunCli;
 use crate::commands::batch::layout::{count, range};
 use crate::commands::filter;
-use dc_model::cluster::NodeWants;
-use dc_model::{Bind, Distribution, bind, slurm};
+use dc_model::cluster::NodeRequest;
+use dc_model::{CpuBind, RankDistribution, bind, slurm};
 
-const TOO_MANY: &str = "More processors requested than permitted";
-const NOT_THERE: &str = "Requested node configuration is not available";
+const TOO_MANY_CPUS_MESSAGE: &str = "More processors requested than permitted";
+const NODES_UNAVAILABLE_MESSAGE: &str = "Requested node configuration is not available";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct SrunStepPlan {
     pub tasks: u32,
     /// The number of cores per task.
-    pub cores: u32,
-    pub nodes: NodeWants,
+    pub cores_per_task: u32,
+    pub nodes: NodeRequest,
     /// The plane size of the task distribution, as in `StepRequest`.
     pub plane: u32,
     /// How tasks are distributed over the NUMA domains of a node.
-    pub distribution: Distribution,
+    pub distribution: RankDistribution,
     pub shares_cores: bool,
     pub warning: Option<String>,
 }
 
-impl Plan {
+impl SrunStepPlan {
     /// Computes the step's plan. The error is a one-line message.
-    pub fn of(cli: &Cli, job: &Job) -> Result<Self, String> {
+    pub fn new(cli: &SrunCli, job: &EnclosingJob) -> Result<Self, String> {
         let options = &cli.options;
-        let (tasks, asked_nodes, warning) = counts(cli, job)?;
+        let (tasks, asked_nodes, warning) = task_and_node_counts(cli, job)?;
         let (plane, distribution) = distribution(options.distribution.as_deref().unwrap_or("block"))?;
-        let runs = slurm::runs(tasks, asked_nodes, plane);
-        let each = slurm::tasks_of_nodes(&runs);
+        let runs = slurm::task_runs(tasks, asked_nodes, plane);
+        let each = slurm::tasks_per_node(&runs);
         let (nodes, most) = (each.len() as u32, each.iter().copied().max().unwrap_or(1));
-        let only = candidates(cli, job, nodes as usize)?;
+        let only = candidate_nodes(cli, job, nodes as usize)?;
         let held = only.iter().map(|(_, cores)| *cores);
         let (smallest, largest) = (held.clone().min().unwrap_or(1), held.max().unwrap_or(1));
         let fits = |cores: u32| {
@@ -44,7 +44,7 @@ impl Plan {
         let least = asked.or(job.cpus_per_task.filter(|cores| fits(*cores))).unwrap_or(1);
         let shares_cores = !fits(least);
         if shares_cores && (!cli.overcommit || least > largest) {
-            return Err(TOO_MANY.to_owned());
+            return Err(TOO_MANY_CPUS_MESSAGE.to_owned());
         }
         if shares_cores && runs.len() > each.len() {
             return Err("--overcommit needs a block distribution".to_owned());
@@ -53,8 +53,8 @@ impl Plan {
         let only = only.into_iter().map(|(name, _)| name.clone()).collect();
         Ok(Self {
             tasks,
-            cores: if is_exact { least } else { least.max(smallest / most) },
-            nodes: NodeWants { nodes_min: nodes, only, ..NodeWants::default() },
+            cores_per_task: if is_exact { least } else { least.max(smallest / most) },
+            nodes: NodeRequest { nodes_min: nodes, only, ..NodeRequest::default() },
             plane,
             distribution,
             shares_cores,
@@ -63,28 +63,28 @@ impl Plan {
     }
 
     /// Returns the number of tasks on each node.
-    pub fn tasks_of_nodes(&self) -> Vec<u32> {
-        slurm::tasks_of_nodes(&slurm::runs(self.tasks, self.nodes.nodes_min, self.plane))
+    pub fn tasks_per_node(&self) -> Vec<u32> {
+        slurm::tasks_per_node(&slurm::task_runs(self.tasks, self.nodes.nodes_min, self.plane))
     }
 
-    pub fn most_on_a_node(&self) -> u32 {
-        self.tasks_of_nodes().into_iter().max().unwrap_or(1)
+    pub fn max_tasks_per_node(&self) -> u32 {
+        self.tasks_per_node().into_iter().max().unwrap_or(1)
     }
 
     /// Parses `--cpu-bind`. Slurm's CPUs are cores here, and its lists restart on each node.
-    pub fn binding(&self, given: Option<&str>) -> Result<bind::Binding, String> {
-        let Some(given) = given else { return Ok(bind::Binding::default()) };
+    pub fn binding(&self, given: Option<&str>) -> Result<bind::CpuBindOption, String> {
+        let Some(given) = given else { return Ok(bind::CpuBindOption::default()) };
         let known = given.replace("rank_ldom", "ldoms").replace("rank", "cores");
         let mut binding =
             bind::parse(&known).map_err(|why| format!("--cpu-bind {}: {why}", given.escape_debug()))?;
         binding.bind = match binding.bind {
-            Bind::Thread => Bind::Core,
-            Bind::Fixed(_) if self.plane > 0 && self.nodes.nodes_min > 1 => {
+            CpuBind::Thread => CpuBind::Core,
+            CpuBind::Fixed(_) if self.plane > 0 && self.nodes.nodes_min > 1 => {
                 return Err("a list of --cpu-bind needs a block distribution".to_owned());
             }
-            Bind::Fixed(list) => {
+            CpuBind::Fixed(list) => {
                 let of_node = |tasks: u32| list.iter().cycle().take(tasks as usize).cloned();
-                Bind::Fixed(self.tasks_of_nodes().into_iter().flat_map(of_node).collect())
+                CpuBind::Fixed(self.tasks_per_node().into_iter().flat_map(of_node).collect())
             }
             other => other,
         };
@@ -92,16 +92,16 @@ impl Plan {
     }
 }
 
-fn named(list: &Option<String>) -> Result<Vec<String>, String> {
-    filter::hosts(list).map_err(|why| why.to_string())
+fn expand_host_option(list: &Option<String>) -> Result<Vec<String>, String> {
+    filter::expand_hosts(list).map_err(|why| why.to_string())
 }
 
 /// Returns the step's task count, its node count, and possibly a warning.
-fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
+fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, Option<String>), String> {
     let options = &cli.options;
     let tasks = count("-n", options.ntasks.as_deref())?;
     let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
-    let excluded = named(&options.exclude)?;
+    let excluded = expand_host_option(&options.exclude)?;
     let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|(name, _)| !excluded.contains(name));
     let left = left.count() as u32;
     let asked = options.nodes.as_deref().map(range).transpose()?;
@@ -111,17 +111,15 @@ fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
     let (min, nodes) = match (asked, tasks.zip(per_node)) {
         (Some((min, max)), _) => (min, max.min(left).max(min)),
         (None, Some((tasks, each))) => (tasks.div_ceil(each), tasks.div_ceil(each)),
-        (None, None) => {
-            (job.nodes_count.unwrap_or(left).min(left), job.nodes_count.unwrap_or(left).min(left))
-        }
+        (None, None) => (job.node_count.unwrap_or(left).min(left), job.node_count.unwrap_or(left).min(left)),
     };
     if nodes == 0 {
-        return Err(NOT_THERE.to_owned());
+        return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
     let on_all = |each: Option<u32>| each.map(|each| each.saturating_mul(nodes));
     let tasks = tasks.or(on_all(per_node)).or(job.tasks).or(on_all(job.tasks_per_node)).unwrap_or(nodes);
     if on_all(per_node).is_some_and(|most| tasks > most) || tasks > crate::run::request::COUNT_MAX {
-        return Err(TOO_MANY.to_owned());
+        return Err(TOO_MANY_CPUS_MESSAGE.to_owned());
     }
     let warning = || format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}");
     Ok((tasks, nodes.min(tasks), (tasks < min).then(warning)))
@@ -129,12 +127,17 @@ fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
 
 /// Returns the nodes from which the scheduler picks `count`, in the job's order. The nodes of `-w` are all used, unless
 /// there are more than `count`.
-fn candidates<'a>(cli: &Cli, job: &'a Job, count: usize) -> Result<Vec<&'a (String, u32)>, String> {
-    let (wanted, excluded) = (named(&cli.options.nodelist)?, named(&cli.options.exclude)?);
+fn candidate_nodes<'a>(
+    cli: &SrunCli,
+    job: &'a EnclosingJob,
+    count: usize,
+) -> Result<Vec<&'a (String, u32)>, String> {
+    let (wanted, excluded) =
+        (expand_host_option(&cli.options.nodelist)?, expand_host_option(&cli.options.exclude)?);
     let mut nodes: Vec<_> = job.nodes.iter().skip(cli.relative.unwrap_or(0)).collect();
     nodes.retain(|(name, _)| !excluded.contains(name));
     if nodes.len() < count || wanted.iter().any(|name| nodes.iter().all(|node| node.0 != *name)) {
-        return Err(NOT_THERE.to_owned());
+        return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
     if !wanted.is_empty() || cli.relative.is_some() {
         let mut others = count.saturating_sub(nodes.iter().filter(|(name, _)| wanted.contains(name)).count());
@@ -146,7 +149,7 @@ fn candidates<'a>(cli: &Cli, job: &'a Job, count: usize) -> Result<Vec<&'a (Stri
 }
 
 /// Parses `-m` into the plane size and the distribution within a node.
-fn distribution(given: &str) -> Result<(u32, Distribution), String> {
+fn distribution(given: &str) -> Result<(u32, RankDistribution), String> {
     let wrong =
         || format!("-m {}: wanted block, cyclic or plane=SIZE, then :block or :cyclic", given.escape_debug());
     let lower = given.to_ascii_lowercase();
@@ -157,8 +160,8 @@ fn distribution(given: &str) -> Result<(u32, Distribution), String> {
         other => other.strip_prefix("plane=").and_then(|size| size.parse().ok()).ok_or_else(wrong)?,
     };
     let within = match levels.next().unwrap_or("*") {
-        "block" | "*" => Distribution::Block,
-        "cyclic" | "fcyclic" => Distribution::Cyclic,
+        "block" | "*" => RankDistribution::Block,
+        "cyclic" | "fcyclic" => RankDistribution::Cyclic,
         _ => return Err(wrong()),
     };
     levels
@@ -171,35 +174,38 @@ fn distribution(given: &str) -> Result<(u32, Distribution), String> {
 pub(super) mod tests {
     use super::*;
 
-    pub fn cli(line: &str) -> Cli {
-        super::super::options::read(line.split_whitespace().map(Into::into), |_| None).unwrap().unwrap().0
+    pub fn cli(line: &str) -> SrunCli {
+        super::super::options::parse_srun_options(line.split_whitespace().map(Into::into), |_| None)
+            .unwrap()
+            .unwrap()
+            .0
     }
 
     /// Returns a job of three nodes, each with two tasks of two cores.
-    pub fn job() -> Job {
+    pub fn job() -> EnclosingJob {
         let nodes = ["a", "b", "c"].map(|name| (name.to_owned(), 4)).into();
-        Job {
+        EnclosingJob {
             nodes,
             cores: 12,
             tasks: Some(6),
             tasks_per_node: Some(2),
             cpus_per_task: Some(2),
-            ..Job::default()
+            ..EnclosingJob::default()
         }
     }
 
     fn plan(line: &str) -> Result<String, String> {
-        let plan = Plan::of(&cli(line), &job())?;
+        let plan = SrunStepPlan::new(&cli(line), &job())?;
         Ok(format!(
             "{} x{} of {}",
-            slurm::counts(plan.tasks_of_nodes()),
-            plan.cores,
+            slurm::format_counts(plan.tasks_per_node()),
+            plan.cores_per_task,
             plan.nodes.only.concat()
         ))
     }
 
     #[test]
-    fn a_step_inherits_what_it_does_not_name() {
+    fn step_inherits_unset_options_from_job() {
         for (line, wanted) in [
             ("", "2(x3) x2 of abc"),
             ("-n1", "1 x4 of abc"),
@@ -224,16 +230,16 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_the_job_has_no_room_for_is_refused() {
+    fn step_larger_than_its_job_is_rejected() {
         for (line, why) in [
-            ("-n13", TOO_MANY),
-            ("-N1", TOO_MANY),
-            ("-c3", TOO_MANY),
-            ("-N1 -n3 --ntasks-per-node 2", TOO_MANY),
+            ("-n13", TOO_MANY_CPUS_MESSAGE),
+            ("-N1", TOO_MANY_CPUS_MESSAGE),
+            ("-c3", TOO_MANY_CPUS_MESSAGE),
+            ("-N1 -n3 --ntasks-per-node 2", TOO_MANY_CPUS_MESSAGE),
             ("-N4", "Only allocated 3 nodes asked for 4"),
-            ("-w d", NOT_THERE),
-            ("-r3", NOT_THERE),
-            ("-N3 -x a", NOT_THERE),
+            ("-w d", NODES_UNAVAILABLE_MESSAGE),
+            ("-r3", NODES_UNAVAILABLE_MESSAGE),
+            ("-N3 -x a", NODES_UNAVAILABLE_MESSAGE),
             ("-m arbitrary", "-m arbitrary"),
             ("-n0", "-n 0"),
         ] {
@@ -242,12 +248,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn options_are_read_as_slurm_does() {
+    fn srun_options_parse_as_in_slurm() {
         let kills =
             ["x", "-K x", "-K0 x", "-K1 x", "--kill-on-bad=0 x"].map(|line| cli(line).kill_on_bad_exit);
         assert_eq!(kills, [None, Some(1), Some(0), Some(1), Some(0)]);
         assert_eq!(cli("-ul --cpu_bind=q prog -l -n 2").command, ["prog", "-l", "-n", "2"]);
-        let masks = Plan::of(&cli("-n5"), &job()).unwrap().binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
+        let masks =
+            SrunStepPlan::new(&cli("-n5"), &job()).unwrap().binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
         assert_eq!(masks, bind::parse("map_cpu:3,1,3,1,3").unwrap().bind);
     }
 }

@@ -11,11 +11,11 @@ pub fn script(file: &str, tasks: u32) -> Result<String, String> {
     {
         let wrong = || format!("wanted tasks from 0 to {} and a program: {}", tasks - 1, line.escape_debug());
         let (list, command) = line.split_once(char::is_whitespace).ok_or_else(wrong)?;
-        let named = if list == "*" { Array::of((0..tasks).collect()) } else { Array::parse(list) };
+        let named = if list == "*" { Array::from_indices((0..tasks).collect()) } else { Array::parse(list) };
         for (offset, task) in named.map_err(|_| wrong())?.indices().enumerate() {
             if !std::mem::replace(is_given.get_mut(task as usize).ok_or_else(wrong)?, true) {
                 let command = command.replace("%t", &task.to_string()).replace("%o", &offset.to_string());
-                script += &format!("{task}) exec {} \"$@\";;\n", words(&command).join(" "));
+                script += &format!("{task}) exec {} \"$@\";;\n", quoted_words(&command).join(" "));
             }
         }
     }
@@ -26,7 +26,7 @@ pub fn script(file: &str, tasks: u32) -> Result<String, String> {
 }
 
 /// Splits at spaces outside of single quotes, and quotes each word for a shell.
-fn words(command: &str) -> Vec<String> {
+fn quoted_words(command: &str) -> Vec<String> {
     let mut is_quoted = false;
     let separates = |c: char| {
         is_quoted ^= c == '\'';
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_task_gets_the_first_line_that_names_it() {
+    fn multi_prog_uses_first_matching_line_per_task() {
         let wanted = "case $SLURM_PROCID in\n1) exec 'a' '1/0' '$x y' \"$@\";;\n0) exec 'b' \"$@\";;\nesac";
         assert_eq!(script("# c\n1 a %t/%o '$x y'\n* b\n", 2).as_deref(), Ok(wanted));
         assert!(script("0 a", 2).unwrap_err().ends_with("task 1") && script("0-2 a", 2).is_err());

@@ -1,27 +1,27 @@
 //! Builds the job of an srun step from srun's options.
 
-use super::super::command_line::unsupported;
+use super::super::command_line::unsupported_error;
 use super::super::sbatch::error;
-use super::job::Job;
-use super::options::Cli;
-use super::plan::Plan;
+use super::job::EnclosingJob;
+use super::options::SrunCli;
+use super::plan::SrunStepPlan;
 use super::{devices, programs};
-use crate::commands::batch::KEPT;
-use crate::run::prepare::cluster::ClusterJob;
-use crate::run::prepare::step::NewStep;
-use crate::run::prepare::{Surroundings, step};
+use crate::commands::batch::ALWAYS_EXPORTED;
+use crate::run::prepare::cluster::PreparedClusterJob;
+use crate::run::prepare::step::SrunStepRequest;
+use crate::run::prepare::{ProcessEnv, step};
 use crate::run::pty;
-use crate::run::request::{Verbosity, View};
-use crate::run::ui::reporter::{OnFailure, StepView};
+use crate::run::request::{RunOptions, Verbosity};
+use crate::run::ui::reporter::{SrunStepOptions, TaskFailurePolicy};
 use crate::words;
-use dc_cli::Failed;
-use dc_client::environment::strip;
-use dc_model::Bind;
-use dc_model::cluster::{NodeRow, StepWants};
-use dc_model::job::{FailurePolicy, InputFrom, JobOptions, NodeMpi, OutputTo, StreamOptions};
-use dc_model::pattern::Pattern;
-use dc_model::slurm::{counts, job_and_task};
-use dc_sys::files::shown;
+use dc_cli::CliError;
+use dc_client::environment::strip_outer_rank_variables;
+use dc_model::CpuBind;
+use dc_model::cluster::{NodeRow, StepRequest};
+use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
+use dc_model::pattern::FilePattern;
+use dc_model::slurm::{format_counts, split_job_id};
+use dc_sys::files::escaped;
 use nix::unistd::{getpgrp, tcgetpgrp};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -35,50 +35,54 @@ const SECOND_NS: u64 = 1_000_000_000;
 const MPI_DAEMONS: [&str; 5] = ["orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy"];
 
 /// Builds a step of the job with this `SLURM_JOB_ID`.
-pub fn make(
-    mut cli: Cli,
+pub fn build_step_job(
+    mut cli: SrunCli,
     id: u64,
     rows: &[NodeRow],
-    view: &mut View,
-    at: &Surroundings,
-) -> Result<ClusterJob, Failed> {
+    run_options: &mut RunOptions,
+    process_env: &ProcessEnv,
+) -> Result<PreparedClusterJob, CliError> {
     let program = Path::new(&cli.command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned();
     cli.external_launcher |= MPI_DAEMONS.contains(&&*program);
     if cli.external_launcher {
         (cli.whole, cli.overlap, cli.label, cli.cpu_bind) = (true, true, false, None);
     }
-    let job = Job::read(at, rows).map_err(Failed::own)?;
-    devices::count_by_gpus(&mut cli, &job).map_err(Failed::own)?;
-    let plan = Plan::of(&cli, &job)
-        .map_err(|why| if why.starts_with("Only") { error(why) } else { Failed::own(why) })?;
-    plan.warning.iter().filter(|_| !cli.quiet).for_each(|text| words::say(&format!("Warning: {text}")));
-    let mut wants = StepWants {
-        task: job_and_task(id).1,
+    let job = EnclosingJob::from_env(process_env, rows).map_err(CliError::message)?;
+    devices::apply_per_gpu_counts(&mut cli, &job).map_err(CliError::message)?;
+    let plan = SrunStepPlan::new(&cli, &job)
+        .map_err(|why| if why.starts_with("Only") { error(why) } else { CliError::message(why) })?;
+    plan.warning
+        .iter()
+        .filter(|_| !cli.quiet)
+        .for_each(|text| words::print_message(&format!("Warning: {text}")));
+    let mut step_request = StepRequest {
+        task: split_job_id(id).1,
         overlaps: cli.overlap,
         plane: plan.plane,
-        ..StepWants::default()
+        ..StepRequest::default()
     };
-    let resources = devices::request(&cli, &job, &plan, &mut wants).map_err(Failed::own)?;
+    let resources =
+        devices::fill_step_request(&cli, &job, &plan, &mut step_request).map_err(CliError::message)?;
     let binding = plan.binding(cli.cpu_bind.as_deref()).map_err(error)?;
-    let is_fixed = matches!(binding.bind, Bind::Fixed(_));
+    let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
     let mut options = JobOptions {
         is_step: true,
         ranks: plan.tasks,
-        cores: if is_fixed { 1 } else { plan.cores },
+        cores: if is_fixed { 1 } else { plan.cores_per_task },
         resources,
         bind: Some(binding.bind),
         bind_verbose: binding.verbose,
         distribution: plan.distribution,
         oversubscribe: plan.shares_cores || is_fixed,
-        streams: streams(&cli, id, at)?,
+        streams: stream_options(&cli, id, process_env)?,
         failure: FailurePolicy { restarts: 0, ..FailurePolicy::default() },
         ..JobOptions::default()
     };
     let has_pmi = !cli.external_launcher && cli.mpi.as_deref() != Some("none");
-    options.node.mpi = if has_pmi { NodeMpi::Step } else { NodeMpi::StepWithoutPmi };
+    options.node.mpi = if has_pmi { NodeMpiHint::Step } else { NodeMpiHint::StepWithoutPmi };
     (options.node.open_mode, options.node.one_thread) =
-        (cli.options.open_mode, cli.options.wants_one_thread());
-    let cwd = at
+        (cli.options.open_mode, cli.options.uses_one_thread_per_core());
+    let cwd = process_env
         .cwd
         .join(cli.options.chdir.as_deref().unwrap_or_default())
         .components()
@@ -87,101 +91,112 @@ pub fn make(
     if cli.multi_prog {
         let text = std::fs::read_to_string(&argv[0]).map_err(|why| why.to_string());
         let script = text.and_then(|text| programs::script(&text, plan.tasks));
-        let script = script.map_err(|why| error(format!("{}: {why}", shown(&argv[0]))))?;
+        let script = script.map_err(|why| error(format!("{}: {why}", escaped(&argv[0]))))?;
         argv.splice(..1, ["/bin/sh", "-c", &script, "srun"].map(OsString::from));
     }
     if cli.pty && io::stdin().is_terminal() {
-        argv[0] = step::program(&argv[0], &cwd, at).into();
-        pty::wrap(&mut argv, "[ $SLURM_PROCID = 0 ] || exec \"$@\" >/dev/null 2>&1; ")?;
-        (options.streams.stdin, view.unbuffered, view.label) = (InputFrom::Own(0), true, false);
+        argv[0] = step::find_task_program(&argv[0], &cwd, process_env).into();
+        pty::wrap_in_pty(&mut argv, "[ $SLURM_PROCID = 0 ] || exec \"$@\" >/dev/null 2>&1; ")?;
+        (options.streams.stdin, run_options.unbuffered, run_options.label) =
+            (StdinOption::Own(0), true, false);
     } else if cli.pty {
-        words::say("error: Not using a pseudo-terminal, disregarding --pty option");
+        words::print_message("error: Not using a pseudo-terminal, disregarding --pty option");
     }
-    view.apply(&mut options);
-    view.verbosity = Verbosity::Quiet;
-    view.step = Some(StepView {
-        wants: wants.into(),
-        job: id,
+    run_options.apply(&mut options);
+    run_options.verbosity = Verbosity::Quiet;
+    run_options.step = Some(SrunStepOptions {
+        request: step_request.into(),
+        job_id: id,
         on_failure: if cli.kill_on_bad_exit.unwrap_or(0) > 0 {
-            OnFailure::Terminate
+            TaskFailurePolicy::Terminate
         } else {
-            OnFailure::GoOn
+            TaskFailurePolicy::Continue
         },
         wait_ns: cli.wait.filter(|seconds| *seconds > 0).map(|seconds| u64::from(seconds) * SECOND_NS),
-        patience_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
+        immediate_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
         is_quiet: cli.quiet,
         no_kill: cli.options.no_kill == Some(true),
     });
-    let vars = variables(&cli, &plan, &cwd, rows, at);
+    let vars = task_environment(&cli, &plan, &cwd, rows, process_env);
     let name = cli.options.job_name.unwrap_or(program);
-    Ok(step::new(NewStep { name, argv, cwd, vars, options, nodes: plan.nodes }, view, at)?)
+    Ok(step::prepare_step(
+        SrunStepRequest { name, argv, cwd, vars, options, nodes: plan.nodes },
+        run_options,
+        process_env,
+    )?)
 }
 
-fn streams(cli: &Cli, id: u64, at: &Surroundings) -> Result<StreamOptions, Failed> {
-    let (options, (job, task)) = (&cli.options, job_and_task(id));
-    let of_job = at.var("SLURM_JOB_NAME").unwrap_or_default().to_string_lossy();
+fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<StreamOptions, CliError> {
+    let (options, (job, task)) = (&cli.options, split_job_id(id));
+    let of_job = process_env.var("SLURM_JOB_NAME").unwrap_or_default().to_string_lossy();
     let name = options.job_name.as_deref().unwrap_or(&of_job);
     let file = |option: &str, given: &str| {
         // As in Slurm, a backslash turns the placeholders off.
         let text =
             if given.contains('\\') { given.replace('\\', "").replace('%', "%%") } else { given.to_owned() };
-        let pattern = Pattern::parse(text.as_bytes())
-            .map_err(|why| error(format!("{option} {}: {why}", shown(given))))?;
-        Ok::<_, Failed>(pattern.in_script(job, task, name))
+        let pattern = FilePattern::parse(text.as_bytes())
+            .map_err(|why| error(format!("{option} {}: {why}", escaped(given))))?;
+        Ok::<_, CliError>(pattern.for_script_step(job, task, name))
     };
     let output = |option: &str, given: &str| match given {
         "all" | "-" => Ok(None),
-        "none" | "/dev/null" => Ok(Some(OutputTo::Nowhere)),
-        _ if given.parse::<u32>().is_ok() => Err(unsupported(&format!("{option} with the number of a task"))),
-        _ => file(option, given).map(|pattern| Some(OutputTo::File(pattern))),
+        "none" | "/dev/null" => Ok(Some(OutputTarget::Nowhere)),
+        _ if given.parse::<u32>().is_ok() => {
+            Err(unsupported_error(&format!("{option} with the number of a task")))
+        }
+        _ => file(option, given).map(|pattern| Some(OutputTarget::File(pattern))),
     };
     let stdout = output("-o", options.output.as_deref().unwrap_or("all"))?;
     let stderr = options.error.as_deref().map_or(Ok(stdout.clone()), |given| output("-e", given))?;
     // Reading its terminal would stop a background process.
     let is_background = || tcgetpgrp(io::stdin()).is_ok_and(|group| group != getpgrp());
     let stdin = match options.input.as_deref().unwrap_or("all") {
-        "none" | "/dev/null" => InputFrom::Nowhere,
-        "all" | "-" if is_background() => InputFrom::Nowhere,
-        "all" | "-" => InputFrom::OwnForAll,
-        given => given.parse().map(InputFrom::Own).or_else(|_| file("-i", given).map(InputFrom::File))?,
+        "none" | "/dev/null" => StdinOption::Nowhere,
+        "all" | "-" if is_background() => StdinOption::Nowhere,
+        "all" | "-" => StdinOption::OwnForAll,
+        given => given.parse().map(StdinOption::Own).or_else(|_| file("-i", given).map(StdinOption::File))?,
     };
     Ok(StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() })
 }
 
 /// Builds the tasks' environment. The scheduler adds the variables that depend on their nodes.
-fn variables(
-    cli: &Cli,
-    plan: &Plan,
+fn task_environment(
+    cli: &SrunCli,
+    plan: &SrunStepPlan,
     cwd: &Path,
     rows: &[NodeRow],
-    at: &Surroundings,
+    process_env: &ProcessEnv,
 ) -> Vec<(OsString, OsString)> {
-    let mut vars: BTreeMap<OsString, OsString> = strip(at.vars.iter().cloned()).vars.into_iter().collect();
+    let mut vars: BTreeMap<OsString, OsString> =
+        strip_outer_rank_variables(process_env.vars.iter().cloned()).vars.into_iter().collect();
     let items = super::super::sbatch::export::items(cli.options.export.as_deref().unwrap_or("ALL"));
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
         let is_jobs = |name: &OsString| {
             [&b"SLURM"[..], b"DC_", b"TMPDIR"].iter().any(|it| name.as_bytes().starts_with(it))
         };
-        vars.retain(|name, _| is_jobs(name) || KEPT.iter().chain(&items).any(|kept| name == kept));
+        vars.retain(|name, _| {
+            is_jobs(name) || ALWAYS_EXPORTED.iter().chain(&items).any(|preserved| name == preserved)
+        });
     }
     vars.extend(
         items.iter().filter_map(|item| item.split_once('=')).map(|(name, value)| (name.into(), value.into())),
     );
     vars.remove(std::ffi::OsStr::new("SLURM_GPUS_ON_NODE"));
-    let (options, each) = (&cli.options, counts(plan.tasks_of_nodes()));
+    let (options, each) = (&cli.options, format_counts(plan.tasks_per_node()));
     let (tasks, nodes) = (plan.tasks.to_string(), plan.nodes.nodes_min.to_string());
-    let or_kept = |name: &'static str, own: &String| {
-        let kept = at.var(name).filter(|_| cli.preserve_env).map(|it| it.to_string_lossy().into_owned());
-        (name, Some(kept.unwrap_or_else(|| own.clone())))
+    let preserved_or = |name: &'static str, own: &String| {
+        let preserved =
+            process_env.var(name).filter(|_| cli.preserve_env).map(|it| it.to_string_lossy().into_owned());
+        (name, Some(preserved.unwrap_or_else(|| own.clone())))
     };
-    let here = at.var("SLURMD_NODENAME").and_then(|name| rows.iter().find(|row| *row.name == *name));
+    let here = process_env.var("SLURMD_NODENAME").and_then(|name| rows.iter().find(|row| *row.name == *name));
     let address =
         here.and_then(|row| row.address.parse::<std::net::SocketAddr>().ok()).map(|it| it.ip().to_string());
     let set = [
-        or_kept("SLURM_NTASKS", &tasks),
-        or_kept("SLURM_NPROCS", &tasks),
-        or_kept("SLURM_NNODES", &nodes),
-        or_kept("SLURM_TASKS_PER_NODE", &each),
+        preserved_or("SLURM_NTASKS", &tasks),
+        preserved_or("SLURM_NPROCS", &tasks),
+        preserved_or("SLURM_NNODES", &nodes),
+        preserved_or("SLURM_TASKS_PER_NODE", &each),
         ("SLURM_STEP_NUM_TASKS", Some(tasks)),
         ("SLURM_STEP_NUM_NODES", Some(nodes)),
         ("SLURM_STEP_TASKS_PER_NODE", Some(each)),

@@ -1,66 +1,71 @@
 //! Places one job on the free cores that it may take. The job gets the cores that it can use and leaves the rest to the
 //! next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
 
-use super::amount::Amount;
-use super::holding::gpus_among;
-use super::keep::Whole;
-use super::parts::Part;
-use super::room::Offer;
-use super::{Action, Cluster, JobId, NodeId};
-use crate::job::{Appetite, Event as JobEvent, Spread};
-use crate::seats::PartSpec;
-use dc_model::cluster::NodeWants;
-use dc_model::{Distribution, Tick};
+use super::amount::ResourceAmount;
+use super::holding::count_gpus;
+use super::keep::WholeJobRequest;
+use super::parts::NodeShare;
+use super::room::NodeOfferMode;
+use super::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{CoreDemand, GangShape, JobEvent};
+use crate::seats::NodeShareSpec;
+use dc_model::cluster::NodeRequest;
+use dc_model::{RankDistribution, Tick};
 
 /// Result of offering free cores to a pending job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Served {
+pub(super) enum PlacementResult {
     /// The job got cores, or needs none.
-    Some,
+    Placed,
     /// The job can use none of the free cores.
-    Nothing,
+    NoFit,
     /// The job needs more at once than is free. Backfill may reserve nodes for it.
-    Waits,
+    NeedsReservation,
 }
 
 impl Cluster {
     /// Whether the job's or allocation's constraints allow this node, and the node can run it. An allocation
     /// holds each node only once.
-    pub(super) fn is_asked_for(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {
-        let Some(seen) = self.durable.nodes.get(&node) else { return false };
+    pub(super) fn is_node_eligible(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
+        let Some(node_record) = self.durable.nodes.get(&node) else { return false };
         let holds = |id: &JobId| {
-            self.durable.allocations.get(id).is_some_and(|allocation| allocation.holds.contains_key(&node))
+            self.durable
+                .allocations
+                .get(id)
+                .is_some_and(|allocation| allocation.cpus_by_node.contains_key(&node))
         };
-        let is_open = if self.is_inside(id) { self.lanes_allow(id, node) } else { !holds(&id) };
+        let is_open =
+            if self.is_inside_allocation(id) { self.is_allowed_by_lanes(id, node) } else { !holds(&id) };
         if !is_open {
             return false;
         }
-        wants.allows(&seen.name)
-            && self.is_in_queue(id, node)
-            && !self.cannot_run(node, id)
-            && self.outlasts(node, id)
-            && self.is_equipped(id, node)
+        request.allows(&node_record.name)
+            && self.is_node_in_job_queue(id, node)
+            && !self.has_node_refused(node, id)
+            && self.does_node_outlast_job(node, id)
+            && self.has_requested_gres(id, node)
             && self.meets_constraint(id, node)
             && self.is_within_gpu_limit(id, node)
     }
 
-    pub(super) fn may_use(&self, id: JobId, wants: &NodeWants, node: NodeId) -> bool {
-        if !self.is_asked_for(id, wants, node) || self.is_inside(id) {
+    pub(super) fn can_use_node(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
+        if !self.is_node_eligible(id, request, node) || self.is_inside_allocation(id) {
             // Inside its allocation neither exclusivity nor reservations matter.
-            return self.is_asked_for(id, wants, node);
+            return self.is_node_eligible(id, request, node);
         }
-        let is_shared = !wants.exclusive
+        let is_shared = !request.exclusive
             || self.nodes.get(&node).is_some_and(|node| node.jobs.iter().all(|other| *other == id));
         // An exclusive job shares its node with no other.
         let alone =
             self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
-        let is_kept = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
-        let gets_all = || self.pool(id, node).is_some_and(|pool| pool.free() == self.free_for(id, node));
-        is_shared && !is_kept && (!wants.exclusive || gets_all())
+        let is_taken_exclusively = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
+        let gets_all =
+            || self.pool(id, node).is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node));
+        is_shared && !is_taken_exclusively && (!request.exclusive || gets_all())
     }
 
     /// Whether the node's current dcd has reported that it cannot run this job.
-    pub(super) fn cannot_run(&self, node: NodeId, id: JobId) -> bool {
+    pub(super) fn has_node_refused(&self, node: NodeId, id: JobId) -> bool {
         let refused = self.jobs.get(&id).and_then(|live| live.faults().refused_by.get(&node));
         refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
     }
@@ -68,191 +73,229 @@ impl Cluster {
     /// How many nodes a job has to get at once. Independent subtasks need those of `-N` only for their first start, and
     /// no more than their script has left.
     pub(super) fn nodes_needed(&self, id: JobId) -> u32 {
-        let Some(kept) = self.durable.jobs.get(&id).filter(|kept| kept.wants.nodes.nodes_min > 1) else {
+        let Some(entry) =
+            self.durable.jobs.get(&id).filter(|entry| entry.resource_request.nodes.nodes_min > 1)
+        else {
             return 1;
         };
-        let (live, asked) = (self.jobs.get(&id), kept.wants.nodes.nodes_min);
+        let (live, asked) = (self.jobs.get(&id), entry.resource_request.nodes.nodes_min);
         if live.and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang()) {
             return asked;
         }
-        if kept.began.is_some() || live.is_some_and(|live| !live.parts.is_empty()) {
+        if entry.started_at.is_some() || live.is_some_and(|live| !live.node_shares.is_empty()) {
             return 1;
         }
-        let script = kept.wants.allocation.and_then(|id| self.durable.allocations.get(&id));
+        let script = entry.resource_request.allocation.and_then(|id| self.durable.allocations.get(&id));
         script.filter(|held| held.has_lost_node).map_or(asked, |held| {
-            asked.min(held.holds.keys().filter(|node| self.lanes_allow(id, **node)).count().max(1) as u32)
+            asked.min(
+                held.cpus_by_node.keys().filter(|node| self.is_allowed_by_lanes(id, **node)).count().max(1)
+                    as u32,
+            )
         })
     }
 
     pub(super) fn is_exclusive(&self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.nodes.exclusive)
+        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.nodes.exclusive)
     }
 
-    pub(super) fn serve(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
-        let policy = self.durable.jobs.get(&id).and_then(|kept| kept.wants.policy.clone());
-        if policy.is_some() || !self.order.policy.reserved.is_empty() {
-            self.close_gate_without_room(policy.as_deref());
+    pub(super) fn schedule_job(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        let policy = self.durable.jobs.get(&id).and_then(|entry| entry.resource_request.policy.clone());
+        if policy.is_some() || !self.queue_index.policy.operator_reservations.is_empty() {
+            self.block_if_no_free_core(policy.as_deref());
         }
         if policy.is_none() {
-            return self.place(now, id, looks, out);
+            return self.place_job(now, id, scan_budget, out);
         }
-        let (gate, was_undecided) = (self.order.gate, self.is_undecided(id));
-        let mut choices = self.choices(id).into_iter();
-        let served = loop {
-            self.order.choice = choices.next().map(|choice| (id, choice));
-            let served = self.place(now, id, looks, out);
-            if served == Served::Some || choices.len() == 0 {
-                break served;
+        let (eligibility, was_undecided) = (self.queue_index.eligibility, self.is_queue_undecided(id));
+        let mut choices = self.constraint_choices(id).into_iter();
+        let result = loop {
+            self.queue_index.constraint_choice = choices.next().map(|choice| (id, choice));
+            let result = self.place_job(now, id, scan_budget, out);
+            if result == PlacementResult::Placed || choices.len() == 0 {
+                break result;
             }
         };
-        self.order.choice = None;
-        let Some(gate) = gate else { return served };
-        if was_undecided && !self.is_undecided(id) {
-            self.decide_queue(now, &gate, out);
+        self.queue_index.constraint_choice = None;
+        let Some(eligibility) = eligibility else { return result };
+        if was_undecided && !self.is_queue_undecided(id) {
+            self.record_chosen_queue(now, &eligibility, out);
         }
-        if served == Served::Some {
+        if result == PlacementResult::Placed {
             // Nodes and licenses may have been reserved for another of the job's queues or constraint choices.
-            self.order.reservations.retain(|it| it.by != id);
-            self.drop_claims(id);
+            self.queue_index.backfill_reservations.retain(|it| it.job != id);
+            self.drop_license_claims(id);
         } else {
-            self.keep_licenses(&gate);
+            self.reserve_licenses(&eligibility);
         }
-        served
+        result
     }
 
-    fn place(&mut self, now: Tick, id: JobId, looks: &mut u32, out: &mut Vec<Action>) -> Served {
+    fn place_job(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
         if self.durable.allocations.contains_key(&id) {
-            if !self.is_moving_placeholder(id) && !self.serve_allocation(now, id, looks, out) {
-                return Served::Waits;
+            if !self.is_moving_placeholder(id) && !self.place_allocation(now, id, scan_budget, out) {
+                return PlacementResult::NeedsReservation;
             }
             // A script runs on the cores of its allocation, whose eligibility was already checked.
-            self.order.gate = None;
+            self.queue_index.eligibility = None;
             if !self.jobs.contains_key(&id) {
-                return Served::Some;
+                return PlacementResult::Placed;
             }
         }
-        self.wake(now, id, out);
-        let Some(kept) = self.durable.jobs.get(&id) else { return Served::Nothing };
-        let wants = kept.wants.nodes.clone();
-        let Some(live) = self.jobs.get(&id) else { return Served::Nothing };
-        let Some(job) = &live.job else { return Served::Nothing };
-        let appetite = job.appetite();
-        if appetite.cores == 0 {
-            return Served::Some;
+        self.ensure_decoded(now, id, out);
+        let Some(entry) = self.durable.jobs.get(&id) else { return PlacementResult::NoFit };
+        let request = entry.resource_request.nodes.clone();
+        let Some(live) = self.jobs.get(&id) else { return PlacementResult::NoFit };
+        let Some(job) = &live.job else { return PlacementResult::NoFit };
+        let demand = job.core_demand();
+        if demand.cores == 0 {
+            return PlacementResult::Placed;
         }
-        let (spec, is_new) = (job.spec(), live.parts.is_empty());
+        let (spec, is_new) = (job.spec(), live.node_shares.is_empty());
         if spec.options.is_step {
-            return self.serve_step(now, id, out);
+            return self.place_step(now, id, out);
         }
         if spec.is_gang() {
-            return self.serve_gang(now, id, &wants, appetite, looks, out);
+            return self.place_gang(now, id, &request, demand, scan_budget, out);
         }
-        let appetite = Appetite { piece_mem_bytes: live.mem_bytes_max, ..appetite };
-        let spreads = wants.nodes_min > 1 || spec.options.distribution == Distribution::Cyclic;
-        let offer = if spreads || wants.nodes_max > 0 { Offer::All } else { Offer::Enough };
-        let mut nodes = self.offered(id, &wants, appetite, offer, looks);
-        let cores = if wants.exclusive { 1 } else { appetite.piece };
-        let nodes_min = if wants.nodes_min > 1 { self.nodes_needed(id) as usize } else { 1 };
-        let whole = Whole { nodes: nodes_min, cores, ranks: Spread::default(), is_alone: wants.exclusive };
+        let demand = CoreDemand { piece_mem_bytes: live.mem_bytes_max, ..demand };
+        let spreads = request.nodes_min > 1 || spec.options.distribution == RankDistribution::Cyclic;
+        let offer = if spreads || request.nodes_max > 0 { NodeOfferMode::All } else { NodeOfferMode::Enough };
+        let mut nodes = self.offered_nodes(id, &request, demand, offer, scan_budget);
+        let cores_per_node = if request.exclusive { 1 } else { demand.piece };
+        let nodes_min = if request.nodes_min > 1 { self.nodes_needed(id) as usize } else { 1 };
+        let needed = WholeJobRequest {
+            nodes_min: nodes_min,
+            cores_per_node,
+            ranks: GangShape::default(),
+            is_exclusive: request.exclusive,
+        };
         // A job that needs only one core has the first that becomes free, without a reservation.
-        let is_overdue = self.order.gate.is_some_and(|gate| gate.rank.is_overdue());
-        let needs_more = appetite.piece > 1 || appetite.piece_mem_bytes > 0 || self.counting(id).is_some();
-        if nodes.is_empty() && is_new && (wants.exclusive || needs_more || is_overdue) {
-            self.keep_nodes(id, &wants, whole);
-            return Served::Waits;
+        let is_overdue =
+            self.queue_index.eligibility.is_some_and(|eligibility| eligibility.priority_key.is_overdue());
+        let needs_more = demand.piece > 1 || demand.piece_mem_bytes > 0 || self.job_with_gres(id).is_some();
+        if nodes.is_empty() && is_new && (request.exclusive || needs_more || is_overdue) {
+            self.reserve_for_backfill(id, &request, needed);
+            return PlacementResult::NeedsReservation;
         }
-        if wants.nodes_max > 0 {
+        if request.nodes_max > 0 {
             // At most `nodes_max` nodes, preferring those where the job already has cores.
-            let has = |node: &NodeId| live.parts.cores_on(*node) > 0;
+            let has = |node: &NodeId| live.node_shares.cores_on(*node) > 0;
             nodes.sort_by_key(|node| !has(node));
-            let more = wants.nodes_max.saturating_sub(live.parts.nodes()) as usize;
+            let more = request.nodes_max.saturating_sub(live.node_shares.node_count()) as usize;
             let known = nodes.iter().filter(|node| has(node)).count();
             nodes.truncate(known + more);
         }
-        if is_new && wants.nodes_min > 0 && nodes.len() < nodes_min {
-            self.keep_nodes(id, &wants, whole);
-            return Served::Waits;
+        if is_new && request.nodes_min > 0 && nodes.len() < nodes_min {
+            self.reserve_for_backfill(id, &request, needed);
+            return PlacementResult::NeedsReservation;
         }
         if nodes.is_empty() {
-            return Served::Nothing;
+            return PlacementResult::NoFit;
         }
-        let mut left = appetite.cores.min(self.order.gate.map_or(u64::MAX, |gate| gate.cores_left));
-        let piece = u64::from(appetite.piece.max(1));
-        if let Some(gate) = self.order.gate.filter(|gate| gate.runs_left < u64::MAX && self.runs_by_task(id))
+        let mut left = demand
+            .cores
+            .min(self.queue_index.eligibility.map_or(u64::MAX, |eligibility| eligibility.cores_left));
+        let piece = u64::from(demand.piece.max(1));
+        if let Some(eligibility) = self
+            .queue_index
+            .eligibility
+            .filter(|eligibility| eligibility.runs_left < u64::MAX && self.is_scheduled_per_task(id))
         {
-            left = left.min(gate.runs_left.saturating_mul(piece));
+            left = left.min(eligibility.runs_left.saturating_mul(piece));
         }
         for (at, node) in nodes.iter().enumerate() {
-            let is_spent = || !self.may_use(id, &wants, *node) || self.room(id, &wants, *node, appetite) == 0;
-            if left == 0 || (wants.exclusive && is_spent()) {
+            let is_spent = || {
+                !self.can_use_node(id, &request, *node)
+                    || self.available_cores(id, &request, *node, demand) == 0
+            };
+            if left == 0 || (request.exclusive && is_spent()) {
                 break;
             }
             let share = match spreads {
                 true => left.div_ceil((nodes.len() - at) as u64).next_multiple_of(piece),
                 false => left,
             };
-            let most = u32::try_from(share.min(left)).unwrap_or(u32::MAX - appetite.piece);
-            let given = self.give(now, id, *node, most, &wants, appetite, out);
+            let most = u32::try_from(share.min(left)).unwrap_or(u32::MAX - demand.piece);
+            let given = self.assign_cores(now, id, *node, most, &request, demand, out);
             left = left.saturating_sub(u64::from(given));
         }
-        Served::Some
+        PlacementResult::Placed
     }
 
     /// How many cores of a node a job could have now.
-    pub(super) fn room(&self, id: JobId, wants: &NodeWants, node: NodeId, appetite: Appetite) -> u32 {
+    pub(super) fn available_cores(
+        &self,
+        id: JobId,
+        request: &NodeRequest,
+        node: NodeId,
+        demand: CoreDemand,
+    ) -> u32 {
         let (Some(live), Some(cores)) = (self.jobs.get(&id), self.pool(id, node)) else { return 0 };
-        let piece = appetite.piece.max(1);
-        let mut slots = self.free_for(id, node) / piece;
-        if wants.ranks_per_node > 0 {
-            slots = slots.min(wants.ranks_per_node.saturating_sub(live.parts.cores_on(node) / piece));
+        let piece = demand.piece.max(1);
+        let mut slots = self.free_cores_for(id, node) / piece;
+        if request.ranks_per_node > 0 {
+            slots = slots.min(request.ranks_per_node.saturating_sub(live.node_shares.cores_on(node) / piece));
         }
-        if let Some(fitting) = cores.memory_free_bytes().checked_div(appetite.piece_mem_bytes) {
+        if let Some(fitting) = cores.memory_free_bytes().checked_div(demand.piece_mem_bytes) {
             slots = slots.min(u32::try_from(fitting).unwrap_or(u32::MAX));
         }
-        let ranks = self.ranks_of_piece(id, appetite);
-        slots = slots.min(self.ranks_equipped(id, cores) / ranks);
-        slots = slots.min(self.ranks_spared(id, node, appetite.piece_mem_bytes, ranks));
+        let ranks = self.ranks_per_piece(id, demand);
+        slots = slots.min(self.ranks_fitting_free_gres(id, cores) / ranks);
+        slots = slots.min(self.ranks_fitting_spare(id, node, demand.piece_mem_bytes, ranks));
         slots.saturating_mul(piece)
     }
 
     /// Gives a job at most `cores_max` cores of a node; returns how many it got.
     #[expect(clippy::too_many_arguments, reason = "all of it is one decision")]
-    pub(super) fn give(
+    pub(super) fn assign_cores(
         &mut self,
         now: Tick,
         id: JobId,
         node: NodeId,
         cores_max: u32,
-        wants: &NodeWants,
-        appetite: Appetite,
-        out: &mut Vec<Action>,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        out: &mut Vec<ClusterAction>,
     ) -> u32 {
-        let room =
-            self.room(id, wants, node, appetite).min(cores_max.next_multiple_of(appetite.piece.max(1)));
-        if self.counting(id).is_some() && !wants.exclusive {
-            self.give_pieces(now, id, node, room, appetite, out);
-            return room;
+        let available = self
+            .available_cores(id, request, node, demand)
+            .min(cores_max.next_multiple_of(demand.piece.max(1)));
+        if self.job_with_gres(id).is_some() && !request.exclusive {
+            self.assign_gres_shares(now, id, node, available, demand, out);
+            return available;
         }
         let Some(pool) = self.pool(id, node) else { return 0 };
-        let count = if wants.exclusive { pool.free() } else { room };
-        let slots = u64::from(room / appetite.piece.max(1));
-        let mem_bytes_max = appetite.piece_mem_bytes;
-        let memory_bytes = if wants.exclusive && mem_bytes_max > 0 {
+        let count = if request.exclusive { pool.free_count() } else { available };
+        let slots = u64::from(available / demand.piece.max(1));
+        let mem_bytes_max = demand.piece_mem_bytes;
+        let memory_bytes = if request.exclusive && mem_bytes_max > 0 {
             pool.memory_free_bytes()
         } else {
             slots.saturating_mul(mem_bytes_max).min(pool.memory_free_bytes())
         };
-        let cores = self.pick_part(id, node, count, slots as u32 * self.ranks_of_piece(id, appetite));
+        let cores = self.pick_share_cores(id, node, count, slots as u32 * self.ranks_per_piece(id, demand));
         if cores.is_empty() {
             return 0;
         }
-        self.join(now, id, node, &cores, memory_bytes, |_| Vec::new(), out);
-        if wants.exclusive { room.max(1) } else { cores.len() as u32 }
+        self.add_node_share(now, id, node, &cores, memory_bytes, |_| Vec::new(), out);
+        if request.exclusive { available.max(1) } else { cores.len() as u32 }
     }
 
     /// Assigns these cores of a node to a job. `more` returns further events that the job handles in the same step.
     #[expect(clippy::too_many_arguments, reason = "all of it is one decision")]
-    pub(super) fn join(
+    pub(super) fn add_node_share(
         &mut self,
         now: Tick,
         id: JobId,
@@ -260,17 +303,17 @@ impl Cluster {
         cores: &[u32],
         memory_bytes: u64,
         more: impl FnOnce(u32) -> Vec<JobEvent>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) {
-        let Some((number, mut events)) = self.take_part(now, id, node_id, cores, memory_bytes) else {
+        let Some((number, mut events)) = self.take_node_share(now, id, node_id, cores, memory_bytes) else {
             return;
         };
         events.extend(more(number));
-        self.step_job_all(now, id, events, out);
+        self.step_job_with_events(now, id, events, out);
     }
 
     /// Takes cores of a node for a job. Returns the node share's number and the events for the job.
-    pub(super) fn take_part(
+    pub(super) fn take_node_share(
         &mut self,
         now: Tick,
         id: JobId,
@@ -279,16 +322,20 @@ impl Cluster {
         memory_bytes: u64,
     ) -> Option<(u32, Vec<JobEvent>)> {
         let pool = self.pool_mut(id, node_id)?;
-        let topology = pool.part(cores)?;
+        let topology = pool.sub_topology(cores)?;
         pool.take(cores, memory_bytes);
-        let devices = pool.stock.tied_to(cores);
-        self.note_taken(node_id, &Amount::of(cores.len() as u32, memory_bytes, &devices));
+        let devices = pool.device_pool.devices_of_cores(cores);
+        self.track_taken_resources(
+            node_id,
+            &ResourceAmount::from_devices(cores.len() as u32, memory_bytes, &devices),
+        );
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
-        let ranks_per_node = self.durable.jobs.get(&id).map_or(0, |kept| kept.wants.nodes.ranks_per_node);
+        let ranks_per_node =
+            self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.nodes.ranks_per_node);
         node.jobs.insert(id);
-        let number = live.parts.join(Part::new(node_id, cores, memory_bytes, gpus_among(&devices)));
-        let spec = PartSpec {
-            part: number,
+        let number = live.node_shares.add(NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices)));
+        let spec = NodeShareSpec {
+            node_share: number,
             node: node_id,
             topology,
             memory_max_bytes: (memory_bytes > 0).then_some(memory_bytes),
@@ -296,21 +343,22 @@ impl Cluster {
             speed_permille: node.speed(),
             ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),
         };
-        live.began.get_or_insert(now);
-        let mut events = vec![JobEvent::PartJoined(Box::new(spec))];
-        if live.parts.cores() > live.cores_told {
-            live.cores_told = live.parts.cores();
-            let nodes = live.parts.nodes();
+        live.first_cores_at.get_or_insert(now);
+        let mut events = vec![JobEvent::NodeShareJoined(Box::new(spec))];
+        if live.node_shares.cores() > live.peak_cores {
+            live.peak_cores = live.node_shares.cores();
+            let nodes = live.node_shares.node_count();
             let host = match self.durable.nodes.get(&node_id) {
-                Some(seen) if nodes == 1 => seen.name.clone(),
+                Some(node_record) if nodes == 1 => node_record.name.clone(),
                 _ => format!("{nodes} nodes"),
             };
-            let (cores, usable) = (live.cores_told, live.cores_told);
-            events.push(JobEvent::Node { host, cores, usable, predicted_ns: None });
+            let (cores, usable) = (live.peak_cores, live.peak_cores);
+            events.push(JobEvent::HostInfo { host, cores, usable, predicted_ns: None });
         }
-        self.note_room(node_id);
-        let window = self.jobs.get_mut(&id).and_then(|live| live.window.on_slots(live.parts.cores()));
-        events.extend(window.map(|grants| JobEvent::Window { grants }));
+        self.update_free_node(node_id);
+        let window =
+            self.jobs.get_mut(&id).and_then(|live| live.grant_window.set_slots(live.node_shares.cores()));
+        events.extend(window.map(|grants| JobEvent::GrantWindow { grants }));
         Some((number, events))
     }
 }

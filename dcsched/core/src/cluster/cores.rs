@@ -1,25 +1,25 @@
 //! The cores and memory of a node or an allocation, and which of them are free.
 
-use super::stock::Stock;
-use dc_model::{CpuSet, Device, Topology};
+use super::stock::DevicePool;
+use dc_model::{CpuSet, GresDevice, Topology};
 use std::sync::Arc;
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct Cores {
+pub(super) struct NodeCorePool {
     topology: Option<Arc<Topology>>,
     is_free: Vec<bool>,
-    free: u32,
-    domains: Vec<u32>,
+    free_count: u32,
+    domain_of_core: Vec<u32>,
     /// Number of free cores in each NUMA domain.
-    free_of_domains: Vec<u32>,
+    free_per_domain: Vec<u32>,
     memory_bytes: u64,
     memory_free_bytes: u64,
     /// The cores of a pool made by [`NodeCorePool::carve`]; empty for a node's own pool.
-    carved: Vec<u32>,
-    pub stock: Stock,
+    carved_cores: Vec<u32>,
+    pub device_pool: DevicePool,
 }
 
-impl Cores {
+impl NodeCorePool {
     /// Sets the topology that the node reports. If the cores have changed, all become free: jobs have lost theirs.
     pub fn set_topology(&mut self, topology: &Topology, memory_max_bytes: u64) {
         let all: u64 = topology.numa.iter().fold(0, |sum, numa| sum.saturating_add(numa.memory_bytes));
@@ -30,11 +30,11 @@ impl Cores {
             self.memory_free_bytes = memory_bytes.saturating_sub(used);
         } else {
             self.is_free = vec![true; topology.cores.len()];
-            self.free = topology.cores.len() as u32;
-            self.domains = topology.cores.iter().map(|core| core.numa).collect();
-            let domains = self.domains.iter().max().map_or(0, |last| *last as usize + 1);
-            self.free_of_domains = vec![0; domains];
-            self.domains.iter().for_each(|domain| self.free_of_domains[*domain as usize] += 1);
+            self.free_count = topology.cores.len() as u32;
+            self.domain_of_core = topology.cores.iter().map(|core| core.numa).collect();
+            let domains = self.domain_of_core.iter().max().map_or(0, |last| *last as usize + 1);
+            self.free_per_domain = vec![0; domains];
+            self.domain_of_core.iter().for_each(|domain| self.free_per_domain[*domain as usize] += 1);
             self.memory_free_bytes = memory_bytes;
         }
         self.memory_bytes = memory_bytes;
@@ -42,25 +42,25 @@ impl Cores {
     }
 
     /// Whether the node still has the same cores.
-    pub fn is_same(&self, topology: &Topology) -> bool {
+    pub fn has_same_cores(&self, topology: &Topology) -> bool {
         self.topology.as_ref().is_none_or(|known| known.cores == topology.cores)
     }
 
-    pub fn all(&self) -> u32 {
+    pub fn core_count(&self) -> u32 {
         self.is_free.len() as u32
     }
 
     /// The number of cores of a pool made by [`NodeCorePool::carve`].
-    pub fn all_carved(&self) -> u32 {
-        self.carved.len() as u32
+    pub fn carved_count(&self) -> u32 {
+        self.carved_cores.len() as u32
     }
 
-    pub fn carved(&self) -> &[u32] {
-        &self.carved
+    pub fn carved_cores(&self) -> &[u32] {
+        &self.carved_cores
     }
 
-    pub fn free(&self) -> u32 {
-        self.free
+    pub fn free_count(&self) -> u32 {
+        self.free_count
     }
 
     pub fn memory_bytes(&self) -> u64 {
@@ -76,7 +76,7 @@ impl Cores {
     }
 
     /// The topology reduced to these cores.
-    pub fn part(&self, cores: &[u32]) -> Option<Topology> {
+    pub fn sub_topology(&self, cores: &[u32]) -> Option<Topology> {
         let topology = self.topology.as_ref()?;
         let of = |core: &u32| topology.cores.get(*core as usize).cloned();
         // The host name is not needed, and only these cores are copied.
@@ -85,15 +85,15 @@ impl Cores {
     }
 
     /// The cores that have one of these CPUs.
-    pub fn with_cpus(&self, cpus: &CpuSet) -> Vec<u32> {
+    pub fn cores_with_cpus(&self, cpus: &CpuSet) -> Vec<u32> {
         let Some(topology) = &self.topology else { return Vec::new() };
-        let has = |core: &CpuSet| !core.and(cpus).is_empty();
+        let has = |core: &CpuSet| !core.intersection(cpus).is_empty();
         (0..).zip(&topology.cores).filter(|(_, core)| has(&core.cpus)).map(|(index, _)| index).collect()
     }
 
     /// The OS's number of a core's NUMA node.
-    pub fn numa_of(&self, core: u32) -> Option<u32> {
-        Some(self.topology.as_ref()?.numa.get(*self.domains.get(core as usize)? as usize)?.os_index)
+    pub fn numa_node_of(&self, core: u32) -> Option<u32> {
+        Some(self.topology.as_ref()?.numa.get(*self.domain_of_core.get(core as usize)? as usize)?.os_index)
     }
 
     /// A copy of the pool with this much memory, all of it free.
@@ -102,17 +102,17 @@ impl Cores {
     }
 
     /// The CPUs of these cores.
-    pub fn cpus(&self, cores: &[u32]) -> CpuSet {
+    pub fn cpus_of(&self, cores: &[u32]) -> CpuSet {
         let all = self.topology.as_ref().map_or(&[][..], |topology| &topology.cores);
         cores
             .iter()
             .filter_map(|core| all.get(*core as usize))
-            .fold(CpuSet::new(), |set, core| set.or(&core.cpus))
+            .fold(CpuSet::new(), |set, core| set.union(&core.cpus))
     }
 
     /// The memory that [`NodeCorePool::carve`] would give to this many cores.
     pub fn memory_share(&self, cores: u32) -> u64 {
-        let share = super::history::scaled(self.memory_bytes, cores.into(), self.all().into());
+        let share = super::history::mul_div(self.memory_bytes, cores.into(), self.core_count().into());
         share.min(self.memory_free_bytes)
     }
 
@@ -122,40 +122,41 @@ impl Cores {
         self.take(cores, memory_bytes);
         let mut carved = Self {
             is_free: vec![false; self.is_free.len()],
-            free: 0,
-            free_of_domains: vec![0; self.free_of_domains.len()],
+            free_count: 0,
+            free_per_domain: vec![0; self.free_per_domain.len()],
             memory_bytes,
             memory_free_bytes: 0,
-            carved: cores.to_vec(),
-            stock: Stock::new(self.stock.tied_to(cores)),
+            carved_cores: cores.to_vec(),
+            device_pool: DevicePool::new(self.device_pool.devices_of_cores(cores)),
             ..self.clone()
         };
-        carved.give_back(cores, memory_bytes);
+        carved.release(cores, memory_bytes);
         carved
     }
 
     /// A pool of one core that stays available in this pool: the last free core, else the last of all.
-    pub fn one_shared(&self) -> Option<Self> {
+    pub fn shared_single_core_pool(&self) -> Option<Self> {
         let free = self.is_free.iter().rposition(|is_free| *is_free).map(|core| core as u32);
-        let core = free.or(self.carved.last().copied()).or(self.all().checked_sub(1))?;
-        let mut all = Self { stock: Stock::default(), ..self.with_memory(self.memory_bytes) };
+        let core = free.or(self.carved_cores.last().copied()).or(self.core_count().checked_sub(1))?;
+        let mut all = Self { device_pool: DevicePool::default(), ..self.with_memory(self.memory_bytes) };
         if free.is_none() {
-            all.give_back(&[core], 0);
+            all.release(&[core], 0);
         }
         Some(all.carve(&[core]))
     }
 
     /// A pool of the cores with these CPUs, or of all cores if `cpus` is empty. The cores stay available in this pool.
-    pub fn shared(&self, cpus: &CpuSet, devices: &[Device]) -> Self {
+    pub fn shared_pool(&self, cpus: &CpuSet, devices: &[GresDevice]) -> Self {
         let mut all = Self::default();
         self.topology.iter().for_each(|topology| all.set_topology(topology, self.memory_bytes));
-        let cores = if cpus.is_empty() { all.pick(all.free) } else { all.with_cpus(cpus) };
-        Self { stock: Stock::new(devices.to_vec()), ..all.carve(&cores) }
+        let cores =
+            if cpus.is_empty() { all.pick_free_cores(all.free_count) } else { all.cores_with_cpus(cpus) };
+        Self { device_pool: DevicePool::new(devices.to_vec()), ..all.carve(&cores) }
     }
 
     /// Takes back a pool made by [`NodeCorePool::carve`]. All its cores become free: jobs that had some have lost them.
-    pub fn join_again(&mut self, carved: &Self) {
-        self.give_back(&carved.carved, carved.memory_bytes);
+    pub fn merge_carved(&mut self, carved: &Self) {
+        self.release(&carved.carved_cores, carved.memory_bytes);
     }
 
     pub fn are_free(&self, cores: &[u32]) -> bool {
@@ -164,22 +165,26 @@ impl Cores {
 
     /// Picks `count` free cores close together: in the NUMA domain with the fewest free cores that has enough, else in
     /// the domains with the most.
-    pub fn pick(&self, count: u32) -> Vec<u32> {
-        let enough = (0..).zip(&self.free_of_domains).filter(|(_, free)| **free >= count);
+    pub fn pick_free_cores(&self, count: u32) -> Vec<u32> {
+        let enough = (0..).zip(&self.free_per_domain).filter(|(_, free)| **free >= count);
         let mut picked: Vec<u32> = match enough.min_by_key(|(_, free)| **free) {
-            Some((domain, _)) => self.free_in(domain).take(count as usize).collect(),
+            Some((domain, _)) => self.free_cores_in_domain(domain).take(count as usize).collect(),
             None => {
-                let mut domains: Vec<u32> = (0..self.free_of_domains.len() as u32).collect();
-                domains.sort_by_key(|domain| std::cmp::Reverse(self.free_of_domains[*domain as usize]));
-                domains.into_iter().flat_map(|domain| self.free_in(domain)).take(count as usize).collect()
+                let mut domains: Vec<u32> = (0..self.free_per_domain.len() as u32).collect();
+                domains.sort_by_key(|domain| std::cmp::Reverse(self.free_per_domain[*domain as usize]));
+                domains
+                    .into_iter()
+                    .flat_map(|domain| self.free_cores_in_domain(domain))
+                    .take(count as usize)
+                    .collect()
             }
         };
         picked.sort_unstable();
         picked
     }
 
-    fn free_in(&self, domain: u32) -> impl Iterator<Item = u32> {
-        let cores = (0..).zip(self.domains.iter().zip(&self.is_free));
+    fn free_cores_in_domain(&self, domain: u32) -> impl Iterator<Item = u32> {
+        let cores = (0..).zip(self.domain_of_core.iter().zip(&self.is_free));
         cores.filter(move |(_, (of, is_free))| **is_free && **of == domain).map(|(index, _)| index)
     }
 
@@ -188,21 +193,21 @@ impl Cores {
             let is_free = &mut self.is_free[*core as usize];
             assert!(*is_free, "core {core} is given twice");
             *is_free = false;
-            self.free_of_domains[self.domains[*core as usize] as usize] -= 1;
+            self.free_per_domain[self.domain_of_core[*core as usize] as usize] -= 1;
         }
-        self.free -= cores.len() as u32;
+        self.free_count -= cores.len() as u32;
         self.memory_free_bytes = self.memory_free_bytes.saturating_sub(memory_bytes);
     }
 
-    pub fn give_back(&mut self, cores: &[u32], memory_bytes: u64) {
+    pub fn release(&mut self, cores: &[u32], memory_bytes: u64) {
         for core in cores {
             let is_free = &mut self.is_free[*core as usize];
             assert!(!*is_free, "core {core} is given back twice");
             *is_free = true;
-            self.free_of_domains[self.domains[*core as usize] as usize] += 1;
+            self.free_per_domain[self.domain_of_core[*core as usize] as usize] += 1;
         }
-        self.free += cores.len() as u32;
-        self.stock.on_given_back(cores);
+        self.free_count += cores.len() as u32;
+        self.device_pool.on_cores_released(cores);
         self.memory_free_bytes = (self.memory_free_bytes.saturating_add(memory_bytes)).min(self.memory_bytes);
     }
 }

@@ -1,9 +1,9 @@
 //! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time counts
 //! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
 
-use super::limits::Load;
-use super::outage::DEFERRAL_NS;
-use super::{Action, Cluster, JobId, NodeId};
+use super::limits::JobLoad;
+use super::outage::TIME_LIMIT_DEFERRAL_NS;
+use super::{Cluster, ClusterAction, JobId, NodeId};
 use crate::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
@@ -11,26 +11,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A shorter stall is just the usual time between two attempts.
-const STANDSTILL_NS_MIN: u64 = 1_000_000_000;
+const STALL_NS_MIN: u64 = 1_000_000_000;
 /// Number of time credits that are remembered for a job. Each is at most one outage of a node.
-const CREDITS_MAX: usize = 8;
+const TIME_CREDITS_MAX: usize = 8;
 
 /// A period in which no attempt of a job is known to have run.
 #[derive(Clone, Copy, Debug)]
-struct JobStandstill {
+struct JobStall {
     since: Tick,
     /// Time of the first launch after the stall.
     until: Option<Tick>,
     /// Sequence number of the job's last decision before the stall.
     seq: u64,
     /// The load that the job was charged for during the stall.
-    load: Load,
+    load: JobLoad,
 }
 
 /// Stall and time credits of a job that has lost a node or its scheduler.
 #[derive(Default, Debug)]
 struct FaultedJob {
-    standstill: Option<JobStandstill>,
+    stall: Option<JobStall>,
     /// The latest periods that were taken off the job's run time.
     credits: Vec<Range<Tick>>,
 }
@@ -38,40 +38,40 @@ struct FaultedJob {
 #[derive(Default, Debug)]
 pub(super) struct JobDowntimes {
     /// The last time at which the previous scheduler is known to have run.
-    pub last_run: Option<Tick>,
+    pub previous_scheduler_seen: Option<Tick>,
     /// Pauses that nodes reported while the outage's length was still an estimate.
     pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
     jobs: BTreeMap<JobId, FaultedJob>,
     /// Faulted jobs whose state has changed in this step.
-    touched: BTreeSet<JobId>,
+    changed: BTreeSet<JobId>,
     /// When stalls are next checked.
-    pub due: Option<Tick>,
+    pub next_check: Option<Tick>,
 }
 
 impl JobDowntimes {
-    pub fn touch(&mut self, id: JobId) {
+    pub fn mark_changed(&mut self, id: JobId) {
         if self.jobs.contains_key(&id) {
-            self.touched.insert(id);
+            self.changed.insert(id);
         }
     }
 
     /// Whether a job has a stall that may still be credited.
-    pub fn has_standstill(&self, id: JobId) -> bool {
-        self.jobs.get(&id).is_some_and(|hit| hit.standstill.is_some())
+    pub fn has_stall(&self, id: JobId) -> bool {
+        self.jobs.get(&id).is_some_and(|faulted| faulted.stall.is_some())
     }
 
-    fn standstill(&mut self, id: JobId) -> Option<&mut JobStandstill> {
-        self.jobs.get_mut(&id)?.standstill.as_mut()
+    fn stall(&mut self, id: JobId) -> Option<&mut JobStall> {
+        self.jobs.get_mut(&id)?.stall.as_mut()
     }
 
     pub fn on_launch(&mut self, now: Tick, id: JobId) {
-        self.standstill(id).map(|it| it.until.get_or_insert(now));
+        self.stall(id).map(|it| it.until.get_or_insert(now));
     }
 
     /// Ends a job's stall without credit: a node reported an attempt that survived its absence. A starter reports
     /// pauses itself.
-    pub fn on_survivor(&mut self, id: JobId) {
-        self.jobs.entry(id).and_modify(|hit| hit.standstill = None);
+    pub fn on_attempt_survived(&mut self, id: JobId) {
+        self.jobs.entry(id).and_modify(|faulted| faulted.stall = None);
     }
 
     pub fn on_credit(&mut self, id: JobId, time: Range<Tick>) {
@@ -80,20 +80,20 @@ impl JobDowntimes {
             Some(last) => last.end = time.end,
             None => credits.push(time),
         }
-        credits.drain(..credits.len().saturating_sub(CREDITS_MAX));
-        self.touched.insert(id);
+        credits.drain(..credits.len().saturating_sub(TIME_CREDITS_MAX));
+        self.changed.insert(id);
     }
 
     fn credited_ns(&self, id: JobId, since: Tick) -> u64 {
-        let credits = self.jobs.get(&id).into_iter().flat_map(|hit| &hit.credits);
+        let credits = self.jobs.get(&id).into_iter().flat_map(|faulted| &faulted.credits);
         credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
     }
 
     /// Shifts the stored times after a correction of the time axis.
-    pub fn correct(&mut self, correct: impl Fn(Tick) -> Tick) {
-        self.last_run = self.last_run.map(&correct);
-        for standstill in self.jobs.values_mut().filter_map(|hit| hit.standstill.as_mut()) {
-            standstill.since = correct(standstill.since);
+    pub fn correct_times(&mut self, correct: impl Fn(Tick) -> Tick) {
+        self.previous_scheduler_seen = self.previous_scheduler_seen.map(&correct);
+        for stall in self.jobs.values_mut().filter_map(|faulted| faulted.stall.as_mut()) {
+            stall.since = correct(stall.since);
         }
     }
 }
@@ -101,51 +101,55 @@ impl JobDowntimes {
 impl Cluster {
     /// When a node was last known to work. After a restart that is the previous scheduler's last sign of life.
     pub(super) fn last_contact(&self, now: Tick, node: NodeId) -> Tick {
-        let heard = self.nodes.get(&node).map(|live| live.heard).filter(|heard| *heard > 0);
-        heard.or(self.downtime.last_run).unwrap_or(now)
+        let heard = self.nodes.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
+        heard.or(self.downtime.previous_scheduler_seen).unwrap_or(now)
     }
 
     /// Whether a job's run time may be standing still. No time limit warning is sent then.
     #[must_use]
-    pub fn may_stand_still(&self, now: Tick, id: JobId) -> bool {
-        let opened = self.jobs.get(&id).map(|live| &live.opened).filter(|opened| !opened.is_empty());
-        self.downtime.has_standstill(id)
-            || opened.is_some_and(|opened| opened.iter().all(|node| self.is_silent(now, *node)))
+    pub fn may_be_stalled(&self, now: Tick, id: JobId) -> bool {
+        let opened = self.jobs.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
+        self.downtime.has_stall(id)
+            || opened.is_some_and(|opened| opened.iter().all(|node| self.is_node_silent(now, *node)))
     }
 
     /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
-    pub(super) fn suspect_standstill(&mut self, id: JobId, since: Tick, load: Load) {
+    pub(super) fn suspect_stall(&mut self, id: JobId, since: Tick, load: JobLoad) {
         let Some(seq) = self.job(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
         else {
             return;
         };
-        let hit = self.downtime.jobs.entry(id).or_default();
-        let standstill = hit.standstill.get_or_insert(JobStandstill { since, until: None, seq, load });
-        standstill.since = standstill.since.max(since);
-        self.downtime.touched.insert(id);
+        let faulted = self.downtime.jobs.entry(id).or_default();
+        let stall = faulted.stall.get_or_insert(JobStall { since, until: None, seq, load });
+        stall.since = stall.since.max(since);
+        self.downtime.changed.insert(id);
     }
 
     /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
-    pub(super) fn on_node_back(&mut self, now: Tick, node: NodeId, since: Tick) {
+    pub(super) fn on_node_reconnected(&mut self, now: Tick, node: NodeId, since: Tick) {
         for id in self.nodes.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
-            let is_away = |other: NodeId| other == node || self.is_silent(now, other);
-            if self.jobs.get(&id).is_some_and(|live| live.parts.iter().all(|(_, part)| is_away(part.node))) {
-                self.suspect_standstill(id, since, self.charged_load(id));
+            let is_away = |other: NodeId| other == node || self.is_node_silent(now, other);
+            if self
+                .jobs
+                .get(&id)
+                .is_some_and(|live| live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)))
+            {
+                self.suspect_stall(id, since, self.charged_load(id));
             }
         }
     }
 
     /// Returns when an attempt whose end is reported last ran. Only an end that dc did not cause has an age.
-    pub(super) fn note_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
-        let Some(kept) = self.durable.jobs.get(&id) else { return now };
-        let began = kept.began.unwrap_or(now);
+    pub(super) fn record_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
+        let Some(entry) = self.durable.jobs.get(&id) else { return now };
+        let started_at = entry.started_at.unwrap_or(now);
         // The age of an end that a node has saved depends on its time of day, which may have been changed.
-        let earliest = kept.wants.ticket.submitted.saturating_add(ran_ns).min(now);
+        let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
         let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
-        let Some(standstill) = self.downtime.standstill(id) else { return reported };
-        let end = age_ns.map_or(began.saturating_add(ran_ns), |_| reported).max(standstill.since).min(now);
-        if standstill.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
-            standstill.since = standstill.since.max(end);
+        let Some(stall) = self.downtime.stall(id) else { return reported };
+        let end = age_ns.map_or(started_at.saturating_add(ran_ns), |_| reported).max(stall.since).min(now);
+        if stall.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
+            stall.since = stall.since.max(end);
         }
         end
     }
@@ -157,48 +161,48 @@ impl Cluster {
         id: JobId,
         node: NodeId,
         since: Tick,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) {
-        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
-        let (Some(job), Some(began), None) = (&live.job, kept.began, &kept.over) else { return };
-        let has_cores = live.parts.cores_on(node) > 0;
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
+        let (Some(job), Some(started_at), None) = (&live.job, entry.started_at, &entry.end) else { return };
+        let has_cores = live.node_shares.cores_on(node) > 0;
         let running = if has_cores {
-            job.launched_in(|part| live.parts.node_of(part) == Some(node))
+            job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
         } else {
             Vec::new()
         };
-        let unknown = job.unknown_on(node).into_iter().map(|(subtask, _)| subtask);
+        let unknown = job.unreported_on(node).into_iter().map(|(subtask, _)| subtask);
         let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
         // The steps of an interactive job run on without its placeholder.
         subtasks.retain(|_| !self.can_move_placeholder(id));
-        let holds = self.holds(id).filter(|holds| holds.contains_key(&node));
+        let holds = self.allocation_cpus(id).filter(|holds| holds.contains_key(&node));
         if subtasks.is_empty() && holds.is_none() {
             return;
         }
-        let nodes = holds.map_or(live.parts.nodes(), |holds| holds.len() as u32).max(1);
-        let held = self.held(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
-        let cores = u64::from(held.unwrap_or(live.parts.cores_on(node)));
+        let nodes = holds.map_or(live.node_shares.node_count(), |holds| holds.len() as u32).max(1);
+        let held = self.allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
+        let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
         let load = self.charged_load(id);
         let share =
-            Load { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
-        let still_since =
+            JobLoad { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
+        let stalled_from =
             self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
         // Pauses have shifted the job's start time, and are subtracted below.
-        let since = if kept.incidents().paused_until == 0 { since.max(began) } else { since };
-        if let Some(standstill) = self.downtime.standstill(id) {
-            standstill.since = standstill.since.max(since);
+        let since = if entry.incidents().paused_until == 0 { since.max(started_at) } else { since };
+        if let Some(stall) = self.downtime.stall(id) {
+            stall.since = stall.since.max(since);
         }
-        if let Some(still_since) = still_since {
-            if self.downtime.standstill(id).is_some_and(|it| it.until.is_some()) {
-                self.end_standstill(now, id, out);
+        if let Some(stalled_from) = stalled_from {
+            if self.downtime.stall(id).is_some_and(|it| it.until.is_some()) {
+                self.end_stall(now, id, out);
             }
-            self.credit(now, id, still_since..now, load, out);
+            self.credit_time(now, id, stalled_from..now, load, out);
         }
         self.downtime.jobs.entry(id).or_default();
         let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
         if ns > 0 {
             self.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
-            self.refund(id, share, now.saturating_sub(ns)..now, out);
+            self.refund_usage(id, share, now.saturating_sub(ns)..now, out);
         }
     }
 
@@ -206,12 +210,12 @@ impl Cluster {
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
-        let there =
-            job.launched_in(|part| live.parts.node_of(part) == Some(node)).len() + job.unknown_on(node).len();
+        let there = job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
+            + job.unreported_on(node).len();
         match there {
             0 => None,
             // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
-            _ if job.spec().is_gang() && !self.durable.jobs.get(&id)?.wants.no_kill => Some(since),
+            _ if job.spec().is_gang() && !self.durable.jobs.get(&id)?.resource_request.no_kill => Some(since),
             _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
         }
     }
@@ -231,78 +235,79 @@ impl Cluster {
         id: JobId,
         node: NodeId,
         since: Tick,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) {
         let has_unknown =
-            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unknown_on(node).is_empty());
-        if has_unknown || self.jobs.get(&id).is_some_and(|live| live.parts.cores_on(node) > 0) {
+            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unreported_on(node).is_empty());
+        if has_unknown || self.jobs.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
             self.credit_downtime(now, id, node, since, out);
         }
     }
 
     /// Credits a job's stall, which ends at `end` unless a launch has ended it.
-    pub(super) fn end_standstill(&mut self, end: Tick, id: JobId, out: &mut Vec<Action>) {
-        let Some(standstill) = self.downtime.jobs.get_mut(&id).and_then(|hit| hit.standstill.take()) else {
+    pub(super) fn end_stall(&mut self, end: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(stall) = self.downtime.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
             return;
         };
-        let time = standstill.since..standstill.until.unwrap_or(end);
-        let Some(view) = self.job(id).filter(|_| time.end.saturating_sub(time.start) >= STANDSTILL_NS_MIN)
-        else {
+        let time = stall.since..stall.until.unwrap_or(end);
+        let Some(view) = self.job(id).filter(|_| time.end.saturating_sub(time.start) >= STALL_NS_MIN) else {
             return;
         };
         // Only a gather's time limit ends its wait for a lost node.
-        let is_gather = view.wants().allocation.is_some_and(|of| self.gathers.contains_key(&of));
+        let is_gather = view.resource_request().allocation.is_some_and(|of| self.gathers.contains_key(&of));
         let has_survivor =
-            view.job().is_some_and(|job| job.all_running().iter().any(|it| it.number <= standstill.seq));
+            view.job().is_some_and(|job| job.all_running().iter().any(|it| it.launch_seq <= stall.seq));
         if !is_gather && !has_survivor {
-            self.credit(self.order.now, id, time, standstill.load, out);
+            self.credit_time(self.queue_index.now, id, time, stall.load, out);
         }
     }
 
     /// Starts and ends the stalls of jobs that were hit by faults.
-    pub(super) fn settle_standstills(&mut self, now: Tick, out: &mut Vec<Action>) {
-        if self.downtime.due.take_if(|due| *due <= now).is_some() {
-            let JobDowntimes { jobs, touched, .. } = &mut self.downtime;
-            touched.extend(jobs.iter().filter(|(_, hit)| hit.standstill.is_some()).map(|(id, _)| *id));
+    pub(super) fn update_stalls(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        if self.downtime.next_check.take_if(|due| *due <= now).is_some() {
+            let JobDowntimes { jobs, changed, .. } = &mut self.downtime;
+            changed.extend(jobs.iter().filter(|(_, faulted)| faulted.stall.is_some()).map(|(id, _)| *id));
         }
-        if self.downtime.touched.is_empty() {
+        if self.downtime.changed.is_empty() {
             return;
         }
-        for id in std::mem::take(&mut self.downtime.touched) {
-            self.settle_standstill(now, id, out);
-            if self.downtime.has_standstill(id) {
+        for id in std::mem::take(&mut self.downtime.changed) {
+            self.update_stall(now, id, out);
+            if self.downtime.has_stall(id) {
                 self.downtime
-                    .due
-                    .get_or_insert(now.saturating_add(DEFERRAL_NS.max(self.config.lease_ns / 12)));
+                    .next_check
+                    .get_or_insert(now.saturating_add(TIME_LIMIT_DEFERRAL_NS.max(self.config.lease_ns / 12)));
             }
         }
-        self.downtime.touched.clear();
+        self.downtime.changed.clear();
     }
 
-    fn settle_standstill(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
-        let view = self.job(id).filter(|view| view.first_launch().is_some() && view.ended().is_none());
+    fn update_stall(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let view = self.job(id).filter(|view| view.first_launch().is_some() && view.ended_at().is_none());
         let Some((view, job)) = view.and_then(|view| Some((view, view.job()?))) else {
             self.downtime.jobs.remove(&id);
             return;
         };
         let is_idle = job.is_idle();
         // An idle script is about to be requeued, and a merge is not a stall.
-        let waits =
-            is_idle && view.phase() == JobPhase::Running && view.wants().holds.is_none() && !job.is_paused();
-        match self.downtime.standstill(id).copied() {
+        let waits = is_idle
+            && view.phase() == JobPhase::Running
+            && view.resource_request().own_allocation.is_none()
+            && !job.is_paused();
+        match self.downtime.stall(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
-            Some(JobStandstill { until: None, since, load, .. })
+            Some(JobStall { until: None, since, load, .. })
                 if waits
                     && load.cores == 0
-                    && (now.saturating_sub(since) < self.config.lease_ns || !self.has_space) => {}
-            Some(_) if is_idle => self.end_standstill(now, id, out),
-            Some(_) if self.awaits_nodes(now, id) => {}
-            Some(JobStandstill { until: None, .. }) => self.downtime.on_survivor(id),
-            Some(_) => self.end_standstill(now, id, out),
+                    && (now.saturating_sub(since) < self.config.lease_ns || !self.has_disk_space) => {}
+            Some(_) if is_idle => self.end_stall(now, id, out),
+            Some(_) if self.is_awaiting_node_reports(now, id) => {}
+            Some(JobStall { until: None, .. }) => self.downtime.on_attempt_survived(id),
+            Some(_) => self.end_stall(now, id, out),
         }
-        if waits && !self.downtime.has_standstill(id) {
-            self.suspect_standstill(id, now, Load::default());
+        if waits && !self.downtime.has_stall(id) {
+            self.suspect_stall(id, now, JobLoad::default());
         }
     }
 }

@@ -2,59 +2,59 @@
 
 use super::{JobId, NodeId};
 use crate::job::{Job, JobSpec};
-use crate::place::Placement;
-use dc_model::cluster::node::{Held, Incarnation};
-use dc_model::cluster::{AllocationWants, Change, ClusterRecord, Wants};
+use crate::place::RankPlacement;
+use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
+use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, ResourceRequest};
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Rank, Restart, StopReason, SubtaskId, Topology};
 use std::sync::Arc;
 
 /// The daemon's number for a client's request, repeated in the answer.
-pub type Request = u64;
+pub type ClientRequestId = u64;
 
 /// What a node reports when it registers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Registration {
+pub struct NodeRegistration {
     pub name: String,
     /// Identifies this run of the node's dcd.
-    pub incarnation: Incarnation,
+    pub incarnation: NodeIncarnation,
     /// Time since the node's boot, in ns.
-    pub up_ns: u64,
+    pub uptime_ns: u64,
     pub topology: Topology,
     /// Configured speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
     /// The most memory that all ranks together may have, in bytes; 0 means all memory of the node's NUMA domains.
     pub memory_max_bytes: u64,
-    pub devices: Vec<dc_model::Device>,
+    pub devices: Vec<dc_model::GresDevice>,
 }
 
 /// A job as it is submitted.
 #[derive(Clone, Debug)]
-pub struct Submission {
+pub struct JobSubmission {
     /// Identifies the job in all its files.
     pub uuid: JobUuid,
     pub key: [u8; 16],
     pub uid: u32,
-    pub wants: Box<Wants>,
+    pub resource_request: Box<ResourceRequest>,
     /// The encoded job record, as stored in the spool.
     pub record: Arc<[u8]>,
-    pub told: Told,
+    pub decoded: DecodedSubmission,
 }
 
 /// The decoded spec of a submitted job, made from its record without a topology.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum DecodedSubmission {
     /// A small job, whose state machine is created when its turn is near.
     Small(Box<JobSpec>),
     /// A large job with its state machine. Creating that is slow, so it is done where it blocks nothing else.
     Large(Box<Job>),
 }
 
-impl Told {
+impl DecodedSubmission {
     /// Slow for a job with many subtasks.
     #[must_use]
-    pub fn of(spec: JobSpec) -> Self {
-        if is_large(spec.needs.len()) {
+    pub fn from_spec(spec: JobSpec) -> Self {
+        if is_large_job(spec.needs.len()) {
             Self::Large(Box::new(Job::new(spec)))
         } else {
             Self::Small(Box::new(spec))
@@ -72,24 +72,24 @@ impl Told {
 
 /// Whether a job with this many subtasks is a [`DecodedSubmission::Large`].
 #[must_use]
-pub fn is_large(subtasks: usize) -> bool {
-    const SUBTASKS_MAX: usize = 10_000;
-    subtasks > SUBTASKS_MAX
+pub fn is_large_job(subtasks: usize) -> bool {
+    const SMALL_JOB_SUBTASKS_MAX: usize = 10_000;
+    subtasks > SMALL_JOB_SUBTASKS_MAX
 }
 
 /// A client's request for an allocation.
 #[derive(Clone, Debug)]
-pub struct AllocationRequest {
+pub struct AllocationSubmission {
     /// Idempotency key: a repeated request with the same key gets the same allocation.
     pub key: [u8; 16],
     pub uid: u32,
-    pub wants: Arc<AllocationWants>,
+    pub request: Arc<AllocationRequest>,
 }
 
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum ClusterEvent {
     /// The scheduler starts after replay. Comes once, before other events.
-    Begin,
+    Start,
     /// Precedes [`ClusterEvent::Start`]: the previous scheduler is known to have run until `last`.
     Resumed {
         last: dc_model::Tick,
@@ -102,41 +102,41 @@ pub enum Event {
         at: dc_model::Tick,
     },
     /// The time returned by [`super::Cluster::next_deadline`] has come.
-    Due,
+    Deadline,
     /// The scheduler's process has not run for a large part of a lease, so silence says nothing about the nodes.
     Stalled,
     /// Sets the site's scheduling policy and calendar. May come before [`ClusterEvent::Start`].
-    Policy(Box<(super::Policy, super::Calendar)>),
+    Policy(Box<(super::SchedulingPolicy, super::SiteCalendar)>),
     /// All journal records up to this sequence number are durable.
     Durable {
         seq: u64,
     },
     /// The disk has become full, or has space again. A full disk only takes job ends and cancels.
-    Space {
-        there_is: bool,
+    DiskSpace {
+        has_space: bool,
     },
     /// A node registered. Ignored if [`super::Cluster::duplicate_node`] rejects it.
-    Registered(Box<Registration>),
+    Registered(Box<NodeRegistration>),
     /// A registering node lists its attempts of one job.
-    Held {
+    AttemptsListed {
         node: NodeId,
         job: JobUuid,
         starter: u64,
-        held: Vec<Held>,
+        held: Vec<HeldAttempt>,
     },
     /// A registering node has listed all its attempts.
-    Settled {
+    ListingComplete {
         node: NodeId,
     },
-    Heard {
+    Heartbeat {
         node: NodeId,
         number: u64,
     },
     /// A node's connection is lost.
-    Gone {
+    NodeDisconnected {
         node: NodeId,
     },
-    Report {
+    StarterReport {
         node: NodeId,
         job: JobUuid,
         starter: u64,
@@ -157,27 +157,27 @@ pub enum Event {
         job: JobUuid,
     },
     /// A node cannot run a job.
-    CannotOpen {
+    NodeRefusedJob {
         node: NodeId,
         job: JobUuid,
         why: String,
     },
     /// A job is submitted, possibly again because its client missed the answer.
     Submit {
-        request: Request,
-        job: Box<Submission>,
+        request: ClientRequestId,
+        job: Box<JobSubmission>,
     },
     /// An allocation is requested, possibly again because its client missed the answer.
     Allocate {
-        request: Request,
-        allocation: Box<AllocationRequest>,
+        request: ClientRequestId,
+        allocation: Box<AllocationSubmission>,
     },
     /// An allocation is released, and its jobs are stopped.
-    Free {
+    FreeAllocation {
         allocation: JobId,
     },
     /// The number of clients subscribed to a job has changed.
-    Followers {
+    SubscriberCount {
         job: JobId,
         count: u32,
     },
@@ -207,12 +207,12 @@ pub enum Event {
     /// Counts of checkpoints that ranks have written, for the choice of preemption victims.
     Checkpoints {
         job: JobId,
-        said: Vec<dc_model::cluster::RankProgress>,
+        progress: Vec<dc_model::cluster::RankProgress>,
         /// The kernel asks whether checkpoints are due.
-        is_asking: bool,
+        polls_for_checkpoints: bool,
     },
     /// The journal's times are CLOCK_BOOTTIME of this boot plus an offset.
-    Axis {
+    TimeAxis {
         boot: [u8; 16],
         offset_ns: u64,
     },
@@ -244,17 +244,17 @@ pub enum Event {
         reason: String,
     },
     /// Remove a node for good. Ignored unless the node is lost.
-    Forget {
+    ForgetNode {
         node: NodeId,
     },
 }
 
 /// What the cluster's state machine asks the daemon to do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Action {
+pub enum ClusterAction {
     /// The end of a script that an earlier event has reported. Its records follow.
     DeferredEnd {
-        usage: dc_model::wire::Usage,
+        usage: dc_model::wire::AttemptUsage,
         outcome: dc_model::Outcome,
         ran_ns: u64,
     },
@@ -270,14 +270,14 @@ pub enum Action {
     Sync,
     /// A submission is durable, and can be acknowledged to its client.
     Accepted {
-        request: Request,
+        request: ClientRequestId,
         job: JobId,
         /// The job's UUID; for a repeated key, that of the existing job.
         uuid: JobUuid,
     },
     /// A job or an allocation is refused.
     Refused {
-        request: Request,
+        request: ClientRequestId,
         /// Exit status for a client that made only this request.
         status: u8,
         /// The error message, in one line: what is wrong, and what to do.
@@ -285,18 +285,18 @@ pub enum Action {
     },
     /// A requested allocation is durable. It may still have to wait for its cores.
     Allocated {
-        request: Request,
+        request: ClientRequestId,
         allocation: JobId,
     },
     /// An allocation has all its cores.
-    Granted {
+    AllocationGranted {
         allocation: JobId,
     },
     AllocationEnded {
         allocation: JobId,
     },
     /// Send a registered node its number.
-    Welcome {
+    WelcomeNode {
         name: String,
         node: NodeId,
     },
@@ -306,12 +306,12 @@ pub enum Action {
         node: NodeId,
     },
     /// Renew a node's lease, counted from when the node sent this heartbeat.
-    Lease {
+    RenewLease {
         node: NodeId,
         number: u64,
     },
     /// Make sure that a node has a starter for a job.
-    Open {
+    OpenStarter {
         node: NodeId,
         job: JobId,
     },
@@ -321,7 +321,7 @@ pub enum Action {
         subtask: SubtaskId,
         attempt: Attempt,
         rank: Rank,
-        placement: Placement,
+        placement: RankPlacement,
         /// Restart only from checkpoints older than this.
         before: Option<Restart>,
         /// The new attempt takes over the rank slot and cores of this attempt, once that has ended.
@@ -334,7 +334,7 @@ pub enum Action {
         /// The attempt number of all the gang's subtasks.
         attempt: Attempt,
         /// The gang's ranks on this node, in rank order.
-        members: Vec<crate::job::Member>,
+        members: Vec<crate::job::GangMember>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
         /// Restart only from sets of checkpoints older than this.
@@ -349,14 +349,14 @@ pub enum Action {
         signal: u8,
     },
     /// There is no further subtask for the process of this attempt.
-    Dismiss {
+    DismissWorker {
         node: NodeId,
         job: JobUuid,
         subtask: SubtaskId,
         attempt: Attempt,
     },
     /// Ask an attempt for a checkpoint, which is waited for at most this long.
-    Save {
+    RequestCheckpoint {
         node: NodeId,
         job: JobUuid,
         subtask: SubtaskId,
@@ -371,7 +371,7 @@ pub enum Action {
         seq: u64,
     },
     /// Nothing more is launched on a node for a job: end its starter there.
-    Close {
+    CloseStarter {
         node: NodeId,
         job: JobUuid,
         remove: bool,

@@ -2,127 +2,143 @@
 //! jobs before it. The placement code sees all these rules through [`Cluster::free_cores_for`] and
 //! [`Cluster::ranks_fitting_spare`].
 
-use super::amount::Amount;
-use super::limits::Held;
-use super::order::Line;
-use super::policy::Among;
-use super::predict::Length;
-use super::priority::Rank;
+use super::amount::ResourceAmount;
+use super::limits::LimitedResource;
+use super::order::Subqueue;
+use super::policy::AllowList;
+use super::predict::DurationEstimate;
+use super::priority::PriorityKey;
 use super::{Cluster, JobId, NodeId};
-use dc_model::{Counts, Tick};
+use dc_model::{GresCounts, Tick};
 use std::collections::BTreeSet;
 
 /// What the rules allow the job that a scheduling pass is placing.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Gate {
-    pub rank: Rank,
+pub(super) struct JobEligibility {
+    pub priority_key: PriorityKey,
     pub uid: u32,
     pub queue: usize,
     /// The operator's reservation that the job names.
     pub reservation: Option<usize>,
     /// Whether the job may take cores now. If not, backfill can still reserve nodes for it.
-    pub is_open: bool,
+    pub can_start_now: bool,
     /// Cores that the job's limits still allow.
     pub cores_left: u64,
     pub gpus_left: u64,
     pub runs_left: u64,
     /// How long the job would hold the cores that it gets.
-    pub length: Length,
+    pub duration: DurationEstimate,
 }
 
-impl Gate {
+impl JobEligibility {
     /// The duration that must fit before a maintenance.
-    pub fn bound_ns(&self) -> Option<u64> {
-        self.length.limit.or(self.length.predicted)
+    pub fn duration_bound_ns(&self) -> Option<u64> {
+        self.duration.limit_ns.or(self.duration.predicted_ns)
     }
 }
 
 /// Whether a rule blocks one job, or its whole subqueue.
-pub(super) enum Barred {
+pub(super) enum BlockedScope {
     Job,
-    Line,
+    Subqueue,
 }
 
 impl Cluster {
     /// The fewest cores that a job can take now.
-    pub(super) fn least_cores(&self, id: JobId) -> u64 {
-        let kept = self.durable.jobs.get(&id);
+    pub(super) fn min_cores_to_start(&self, id: JobId) -> u64 {
+        let entry = self.durable.jobs.get(&id);
         if let Some(held) = self.durable.allocations.get(&id) {
-            let whole_node =
-                kept.map_or(1, |kept| kept.wants.ticket.cores / held.wants.nodes.nodes_min.max(1));
-            let each = if held.wants.cores == 0 { whole_node } else { held.wants.cores };
-            return held.missing() as u64 * u64::from(each);
+            let whole_node = entry.map_or(1, |entry| {
+                entry.resource_request.scheduling.cores / held.request.nodes.nodes_min.max(1)
+            });
+            let each = if held.request.cores == 0 { whole_node } else { held.request.cores };
+            return held.missing_node_count() as u64 * u64::from(each);
         }
         let Some(live) = self.jobs.get(&id) else { return 1 };
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
-            return live.appetite().cores;
+            return live.core_demand().cores;
         }
-        u64::from(live.appetite().piece.max(1)) * u64::from(self.nodes_needed(id))
+        u64::from(live.core_demand().piece.max(1)) * u64::from(self.nodes_needed(id))
     }
 
     /// Applies the rules that do not depend on the node. `awaited`: limits at which an earlier job of this pass waits;
     /// later jobs must not use up the cores that it needs.
-    pub(super) fn gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<Gate, Barred> {
-        let (order, line) = (&self.order, &self.order.lines[rank.line]);
-        let is_open = order.calendar.opens(line.queue, order.now) == order.now;
-        let reservation = line.class.reservation;
+    pub(super) fn check_eligibility(
+        &mut self,
+        priority_key: PriorityKey,
+        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+    ) -> Result<JobEligibility, BlockedScope> {
+        let (order, subqueue) = (&self.queue_index, &self.queue_index.subqueues[priority_key.subqueue]);
+        let can_start_now = order.calendar.queue_opens_at(subqueue.queue, order.now) == order.now;
+        let reservation = subqueue.class.reservation;
         // An overdue job of a closed queue gets no cores, but a reservation for the next window.
-        if !(is_open || rank.is_overdue())
-            || order.budget_met(line).is_some()
-            || reservation.is_some_and(|at| !order.calendar.window(at).contains(&order.now))
+        if !(can_start_now || priority_key.is_overdue())
+            || order.exhausted_budget_text(subqueue).is_some()
+            || reservation.is_some_and(|at| !order.calendar.reservation_window(at).contains(&order.now))
         {
-            return Err(Barred::Line);
+            return Err(BlockedScope::Subqueue);
         }
-        let length = self.length_in(rank.id, line).ok_or(Barred::Job)?;
+        let duration = self.duration_in_subqueue(priority_key.id, subqueue).ok_or(BlockedScope::Job)?;
         let mut left = [u64::MAX; 3];
-        for (at, kind) in line.tallies.iter().flat_map(|at| Held::ALL.map(|kind| (*at, kind))) {
-            let Some((max, used)) = order.tallies[at].limit(kind) else { continue };
-            let (least, left) = (self.least(rank.id, kind), &mut left[kind as usize]);
+        for (at, kind) in
+            subqueue.limit_counters.iter().flat_map(|at| LimitedResource::ALL.map(|kind| (*at, kind)))
+        {
+            let Some((max, used)) = order.limit_counters[at].limit_and_usage(kind) else { continue };
+            let (least, left) = (self.min_to_start(priority_key.id, kind), &mut left[kind as usize]);
             if least > max {
-                return Err(Barred::Job);
+                return Err(BlockedScope::Job);
             }
             *left = max.saturating_sub(used).min(*left);
             if least > *left || least > 0 && awaited.contains(&(at, kind)) {
                 awaited.insert((at, kind));
                 // Later jobs of the subqueue may need no GPUs.
-                return Err(if kind == Held::Gpus { Barred::Job } else { Barred::Line });
+                return Err(if kind == LimitedResource::Gpus {
+                    BlockedScope::Job
+                } else {
+                    BlockedScope::Subqueue
+                });
             }
         }
-        let ([cores_left, gpus_left, runs_left], uid) = (left, order.payers[line.payer].uid);
-        let gate = Gate {
-            rank,
+        let ([cores_left, gpus_left, runs_left], uid) = (left, order.associations[subqueue.association].uid);
+        let eligibility = JobEligibility {
+            priority_key,
             uid,
-            queue: line.queue,
+            queue: subqueue.queue,
             reservation,
-            is_open,
+            can_start_now,
             cores_left,
             gpus_left,
             runs_left,
-            length,
+            duration,
         };
-        Ok(Gate { runs_left: runs_left.min(self.gate_licenses(&gate)?), ..gate })
+        Ok(JobEligibility {
+            runs_left: runs_left.min(self.runs_allowed_by_licenses(&eligibility)?),
+            ..eligibility
+        })
     }
 
     /// [`Cluster::holding_duration`] in the queue of a subqueue. `None` if the job has started in another of its queues
     /// during this pass, or its time limit is too long for this one.
-    fn length_in(&self, id: JobId, line: &Line) -> Option<Length> {
-        let (mut length, policy) = (self.holding_length(id), &self.order.policy);
-        let Some(wants) = self.durable.jobs.get(&id).map(|kept| &kept.wants) else { return Some(length) };
-        if wants.policy().queues.is_empty() {
+    fn duration_in_subqueue(&self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
+        let (mut length, policy) = (self.holding_duration(id), &self.queue_index.policy);
+        let Some(request) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else {
+            return Some(length);
+        };
+        if request.policy().queues.is_empty() {
             return Some(length);
         }
-        if !self.is_undecided(id) {
-            return line.hungry.contains(&id).then_some(length);
+        if !self.is_queue_undecided(id) {
+            return subqueue.pending.contains(&id).then_some(length);
         }
-        if wants.policy().has_default_time {
-            let default_ns = policy.default_time_ns(line.queue, line.class.qos);
-            length.limit = default_ns.into_iter().chain(self.reservation_left_ns(id)).min();
+        if request.policy().has_default_time {
+            let default_ns = policy.default_time_ns(subqueue.queue, subqueue.class.qos);
+            length.limit_ns = default_ns.into_iter().chain(self.reservation_left_ns(id)).min();
         } else {
-            let of_task = self.subtask_length(id).limit.filter(|_| self.is_array(id));
-            let limit_ns = of_task.or(super::predict::time_limit_ns(wants));
+            let of_task = self.subtask_duration(id).limit_ns.filter(|_| self.is_array(id));
+            let limit_ns = of_task.or(super::predict::time_limit_ns(request));
             // The limit of an undecoded array was checked at its submission.
             if limit_ns.is_some() || self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
-                policy.check_time(line.queue, line.class.qos, limit_ns).ok()?;
+                policy.check_time(subqueue.queue, subqueue.class.qos, limit_ns).ok()?;
             }
         }
         Some(length)
@@ -130,168 +146,219 @@ impl Cluster {
 
     /// The time until the end of the reservation that a job names.
     fn reservation_left_ns(&self, id: JobId) -> Option<u64> {
-        self.order.policy.reserved.first()?;
-        let window = self.order.calendar.window(self.order.line_of(id)?.class.reservation?);
-        Some(window.end.saturating_sub(self.order.now))
+        self.queue_index.policy.operator_reservations.first()?;
+        let window = self
+            .queue_index
+            .calendar
+            .reservation_window(self.queue_index.subqueue_of(id)?.class.reservation?);
+        Some(window.end.saturating_sub(self.queue_index.now))
     }
 
     /// How long a job would hold cores that it gets now.
-    pub(super) fn holding_length(&self, id: JobId) -> Length {
-        let length = self.own_length(id);
-        Length { limit: length.limit.into_iter().chain(self.reservation_left_ns(id)).min(), ..length }
+    pub(super) fn holding_duration(&self, id: JobId) -> DurationEstimate {
+        let length = self.remaining_duration(id);
+        DurationEstimate {
+            limit_ns: length.limit_ns.into_iter().chain(self.reservation_left_ns(id)).min(),
+            ..length
+        }
     }
 
-    fn own_length(&self, id: JobId) -> Length {
-        if self.is_yielding(id) {
-            return self.subtask_length(id);
+    fn remaining_duration(&self, id: JobId) -> DurationEstimate {
+        if self.can_yield_cores(id) {
+            return self.subtask_duration(id);
         }
-        let wanted = self.durable.jobs.get(&id).map_or(0, |kept| u64::from(kept.wants.ticket.cores));
-        let mut cores = self.jobs.get(&id).map_or(0, |live| u64::from(live.parts.cores()));
-        let (least, mut rooms) = (self.least_cores(id), self.rooms.iter());
+        let wanted =
+            self.durable.jobs.get(&id).map_or(0, |entry| u64::from(entry.resource_request.scheduling.cores));
+        let mut cores = self.jobs.get(&id).map_or(0, |live| u64::from(live.node_shares.cores()));
+        let (least, mut free_nodes) = (self.min_cores_to_start(id), self.free_nodes.iter());
         while cores.max(least) < wanted
-            && let Some((free, ..)) = rooms.next()
+            && let Some((free, ..)) = free_nodes.next()
         {
             cores += u64::from(free.0);
         }
-        let (whole, began, now) = (self.length(id, cores.max(least)), self.began(id), self.order.now);
-        Length {
-            predicted: whole.predicted.map(|_| whole.end(began, now) - now),
-            limit: whole.limit.map(|ns| began.saturating_add(ns).saturating_sub(now)),
+        let (whole, started_at, now) =
+            (self.job_duration(id, cores.max(least)), self.time_limit_start(id), self.queue_index.now);
+        DurationEstimate {
+            predicted_ns: whole.predicted_ns.map(|_| whole.expected_end(started_at, now) - now),
+            limit_ns: whole.limit_ns.map(|ns| started_at.saturating_add(ns).saturating_sub(now)),
         }
     }
 
-    fn is_among(&self, nodes: &Among<String>, node: NodeId) -> bool {
-        *nodes == Among::All || self.durable.nodes.get(&node).is_some_and(|seen| nodes.has(&seen.name))
+    fn is_node_selected(&self, nodes: &AllowList<String>, node: NodeId) -> bool {
+        *nodes == AllowList::All
+            || self.durable.nodes.get(&node).is_some_and(|node_record| nodes.contains(&node_record.name))
     }
 
-    pub(super) fn queue_has(&self, queue: usize, node: NodeId) -> bool {
-        self.is_among(&self.order.policy.queues[queue].nodes, node)
+    pub(super) fn queue_has_node(&self, queue: usize, node: NodeId) -> bool {
+        self.is_node_selected(&self.queue_index.policy.queues[queue].nodes, node)
     }
 
     /// Sizes of the nodes that providers can add to a queue. Such nodes belong to the queues that have all nodes.
-    pub(super) fn sizes_on_demand(&self, queue: usize) -> &[(u32, u64)] {
-        if self.order.policy.queues[queue].nodes == Among::All { &self.on_demand.sizes } else { &[] }
+    pub(super) fn on_demand_node_sizes(&self, queue: usize) -> &[(u32, u64)] {
+        if self.queue_index.policy.queues[queue].nodes == AllowList::All {
+            &self.on_demand.sizes
+        } else {
+            &[]
+        }
     }
 
     /// Whether the rules would let a job use a node that a provider adds.
     pub(super) fn may_use_new_node(&self, id: JobId) -> bool {
-        let policy = &self.order.policy;
-        let has_all = |line: &Line| policy.queues[line.queue].nodes == Among::All;
-        (self.order.line_of(id).is_none() || self.order.lines_of(id).any(has_all))
-            && self.durable.jobs.get(&id).is_none_or(|kept| policy.allows_new_nodes(kept.wants.policy()))
-            && self.rule_met(id).is_none()
+        let policy = &self.queue_index.policy;
+        let has_all = |subqueue: &Subqueue| policy.queues[subqueue.queue].nodes == AllowList::All;
+        (self.queue_index.subqueue_of(id).is_none() || self.queue_index.subqueues_of(id).any(has_all))
+            && self
+                .durable
+                .jobs
+                .get(&id)
+                .is_none_or(|entry| policy.allows_new_nodes(entry.resource_request.policy()))
+            && self.blocking_rule_text(id).is_none()
     }
 
     /// Whether a node is in the queue and the reservation of a subqueue.
-    pub(super) fn line_has(&self, line: &Line, node: NodeId) -> bool {
-        self.queue_has(line.queue, node)
-            && line
-                .class
-                .reservation
-                .is_none_or(|at| self.is_among(&self.order.policy.reserved[at].nodes, node))
+    pub(super) fn subqueue_has_node(&self, subqueue: &Subqueue, node: NodeId) -> bool {
+        self.queue_has_node(subqueue.queue, node)
+            && subqueue.class.reservation.is_none_or(|at| {
+                self.is_node_selected(&self.queue_index.policy.operator_reservations[at].nodes, node)
+            })
     }
 
     /// Whether a job's queue and reservation allow a node. An allocation keeps its nodes when they leave the queue.
-    pub(super) fn is_in_queue(&self, id: JobId, node: NodeId) -> bool {
-        let is_allowed = match self.order.gate.filter(|gate| gate.rank.id == id) {
-            Some(gate) => self.line_has(&self.order.lines[gate.rank.line], node),
-            None => self.order.lines_of(id).map(|line| self.line_has(line, node)).max().unwrap_or(true),
-        };
-        is_allowed || self.is_inside(id)
+    pub(super) fn is_node_in_job_queue(&self, id: JobId, node: NodeId) -> bool {
+        let is_allowed =
+            match self.queue_index.eligibility.filter(|eligibility| eligibility.priority_key.id == id) {
+                Some(eligibility) => self
+                    .subqueue_has_node(&self.queue_index.subqueues[eligibility.priority_key.subqueue], node),
+                None => self
+                    .queue_index
+                    .subqueues_of(id)
+                    .map(|subqueue| self.subqueue_has_node(subqueue, node))
+                    .max()
+                    .unwrap_or(true),
+            };
+        is_allowed || self.is_inside_allocation(id)
     }
 
     pub(super) fn is_reserved_now(&self, node: NodeId) -> bool {
-        let mut all = self.order.calendar.maintenance.iter();
+        let mut all = self.queue_index.calendar.maintenance.iter();
         all.any(|it| {
-            it.reservation.is_some() && it.during.contains(&self.order.now) && self.is_among(&it.nodes, node)
+            it.reservation.is_some()
+                && it.during.contains(&self.queue_index.now)
+                && self.is_node_selected(&it.nodes, node)
         })
     }
 
     /// The end of the last maintenance that keeps a job from starting on a node at this time.
-    pub(super) fn barred_until(&self, gate: &Gate, node: NodeId, start: Tick) -> Option<Tick> {
-        let all = self.order.calendar.maintenance.iter();
-        let barring = all.filter(|it| {
-            it.bars((gate.uid, gate.reservation), start, gate.bound_ns()) && self.is_among(&it.nodes, node)
+    pub(super) fn maintenance_blocks_until(
+        &self,
+        eligibility: &JobEligibility,
+        node: NodeId,
+        start: Tick,
+    ) -> Option<Tick> {
+        let all = self.queue_index.calendar.maintenance.iter();
+        let blocking = all.filter(|it| {
+            it.blocks_start(
+                (eligibility.uid, eligibility.reservation),
+                start,
+                eligibility.duration_bound_ns(),
+            ) && self.is_node_selected(&it.nodes, node)
         });
-        barring.map(|it| it.during.end).max()
+        blocking.map(|it| it.during.end).max()
     }
 
     /// The free cores of a node that the job being scheduled may take.
-    pub(super) fn free_for(&self, id: JobId, node: NodeId) -> u32 {
-        let Some(gate) = &self.order.gate else { return self.pool(id, node).map_or(0, |pool| pool.free()) };
-        if !gate.is_open || self.barred_until(gate, node, self.order.now).is_some() {
+    pub(super) fn free_cores_for(&self, id: JobId, node: NodeId) -> u32 {
+        let Some(eligibility) = &self.queue_index.eligibility else {
+            return self.pool(id, node).map_or(0, |pool| pool.free_count());
+        };
+        if !eligibility.can_start_now
+            || self.maintenance_blocks_until(eligibility, node, self.queue_index.now).is_some()
+        {
             return 0;
         }
-        let free = self.nodes.get(&node).map_or(0, |node| node.cores.free());
-        let free = self.unclaimed(id, node).map_or(free, |left| left.cores);
-        let spare = self.spares(node).fold(free, |least, spare| least.min(spare.cores));
-        u64::from(spare).min(gate.cores_left) as u32
+        let free = self.nodes.get(&node).map_or(0, |node| node.cores.free_count());
+        let free = self.unclaimed_amount(id, node).map_or(free, |left| left.cores);
+        let spare = self.spare_amounts(node).fold(free, |least, spare| least.min(spare.cores));
+        u64::from(spare).min(eligibility.cores_left) as u32
     }
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
-    fn spares(&self, node: NodeId) -> impl Iterator<Item = &Amount> {
-        let order = &self.order;
-        let delayed = order
-            .reservations
-            .iter()
-            .filter(|it| order.gate.as_ref().is_some_and(|gate| it.binds(order.now, gate)));
+    fn spare_amounts(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
+        let order = &self.queue_index;
+        let delayed = order.backfill_reservations.iter().filter(|it| {
+            order.eligibility.as_ref().is_some_and(|eligibility| it.applies_to(order.now, eligibility))
+        });
         delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
     }
 
     /// An amount of this much memory, and of a job's devices for this many ranks.
-    pub(super) fn need(&self, id: JobId, mem_bytes: u64, ranks: u32) -> Amount {
-        let mut need = Amount::new(0, 0, self.request(id).unwrap_or(&Counts::NONE)).for_ranks(ranks, 0);
+    pub(super) fn needed_amount(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
+        let mut need =
+            ResourceAmount::new(0, 0, self.gres_request(id).unwrap_or(&GresCounts::NONE)).for_ranks(ranks, 0);
         need.mem_bytes = mem_bytes;
         need
     }
 
     /// How many times [`Cluster::needed_amount`] fits beside a node's backfill reservations and within the GPU limits.
-    pub(super) fn ranks_spared(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
-        let unclaimed = self.order.gate.and_then(|_| self.unclaimed(id, node));
-        self.spares(node)
+    pub(super) fn ranks_fitting_spare(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
+        let unclaimed = self.queue_index.eligibility.and_then(|_| self.unclaimed_amount(id, node));
+        self.spare_amounts(node)
             .chain(&unclaimed)
-            .map(|spare| self.need(id, mem_bytes, ranks).times_surely_in(spare))
-            .fold(self.times_within_gpu_limit(id, ranks), u32::min)
+            .map(|spare| self.needed_amount(id, mem_bytes, ranks).guaranteed_fit_count(spare))
+            .fold(self.fit_count_in_gpu_limit(id, ranks), u32::min)
     }
 
     /// Counts resources that the job being scheduled has taken.
-    pub(super) fn note_taken(&mut self, node: NodeId, taken: &Amount) {
+    pub(super) fn track_taken_resources(&mut self, node: NodeId, taken: &ResourceAmount) {
         self.override_claims(node);
-        let Some(gate) = &mut self.order.gate else { return };
-        gate.cores_left = gate.cores_left.saturating_sub(taken.cores.into());
-        if gate.gpus_left < u64::MAX {
-            gate.gpus_left = gate.gpus_left.saturating_sub(taken.gpus());
+        let Some(eligibility) = &mut self.queue_index.eligibility else { return };
+        eligibility.cores_left = eligibility.cores_left.saturating_sub(taken.cores.into());
+        if eligibility.gpus_left < u64::MAX {
+            eligibility.gpus_left = eligibility.gpus_left.saturating_sub(taken.gpus());
         }
-        let delayed = self.order.reservations.iter_mut().filter(|it| it.binds(self.order.now, gate));
-        for seat in delayed.filter_map(|it| it.nodes.get_mut(&node)) {
-            seat.spare.subtract(taken);
+        let delayed = self
+            .queue_index
+            .backfill_reservations
+            .iter_mut()
+            .filter(|it| it.applies_to(self.queue_index.now, eligibility));
+        for slot in delayed.filter_map(|it| it.nodes.get_mut(&node)) {
+            slot.spare.subtract(taken);
         }
     }
 
     /// Whether the cores of a subtask that has ended go back to the cluster, for the next pass to assign.
-    pub(super) fn must_yield(&self, id: JobId, node: NodeId) -> bool {
-        (self.job_before(id).is_some() || self.is_ruled_out(id, node)) && self.is_yielding(id)
+    pub(super) fn must_yield_cores(&self, id: JobId, node: NodeId) -> bool {
+        (self.job_ahead_of(id).is_some() || self.is_forbidden_by_policy(id, node)) && self.can_yield_cores(id)
     }
 
     /// Whether the site's rules would refuse a job the cores that it has on a node.
-    pub(super) fn is_ruled_out(&self, id: JobId, node: NodeId) -> bool {
-        let (order, Some(line)) = (&self.order, self.order.line_of(id)) else { return false };
-        order.calendar.opens(line.queue, order.now) > order.now
-            || order.budget_met(line).is_some()
-            || line.tallies.iter().any(|at| order.tallies[*at].is_exceeded())
-            || line.class.licenses.iter().any(|license| self.is_overdrawn(*license))
-            || !self.line_has(line, node)
+    pub(super) fn is_forbidden_by_policy(&self, id: JobId, node: NodeId) -> bool {
+        let (order, Some(subqueue)) = (&self.queue_index, self.queue_index.subqueue_of(id)) else {
+            return false;
+        };
+        order.calendar.queue_opens_at(subqueue.queue, order.now) > order.now
+            || order.exhausted_budget_text(subqueue).is_some()
+            || subqueue.limit_counters.iter().any(|at| order.limit_counters[*at].is_exceeded())
+            || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
+            || !self.subqueue_has_node(subqueue, node)
             || !self.meets_constraint(id, node)
-            || self.maintenance_before(id, node).is_some()
+            || self.blocking_maintenance(id, node).is_some()
     }
 
     /// The maintenance or reservation that keeps a job from starting on a node now.
-    pub(super) fn maintenance_before(&self, id: JobId, node: NodeId) -> Option<&super::Maintenance> {
-        let mut there =
-            self.order.calendar.maintenance.iter().filter(|it| self.is_among(&it.nodes, node)).peekable();
+    pub(super) fn blocking_maintenance(&self, id: JobId, node: NodeId) -> Option<&super::MaintenanceWindow> {
+        let mut there = self
+            .queue_index
+            .calendar
+            .maintenance
+            .iter()
+            .filter(|it| self.is_node_selected(&it.nodes, node))
+            .peekable();
         there.peek()?;
-        let (uid, length) = (self.durable.jobs.get(&id)?.uid, self.holding_length(id));
-        let named = self.order.line_of(id).and_then(|line| line.class.reservation);
-        there.find(|it| it.bars((uid, named), self.order.now, length.limit.or(length.predicted)))
+        let (uid, length) = (self.durable.jobs.get(&id)?.uid, self.holding_duration(id));
+        let named = self.queue_index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
+        there.find(|it| {
+            it.blocks_start((uid, named), self.queue_index.now, length.limit_ns.or(length.predicted_ns))
+        })
     }
 }

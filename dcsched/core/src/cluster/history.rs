@@ -1,29 +1,29 @@
 //! The durable inputs of priorities: usage of each user in each account, and the last run times of each kernel.
 
-use dc_model::cluster::Consumed;
+use dc_model::cluster::AccountUsage;
 use dc_model::layout;
-use dc_model::stored::Stored;
+use dc_model::stored::StoredFormat;
 use std::collections::BTreeMap;
 
 /// The most kernels that are remembered; the least recently timed one is dropped first.
-const KERNELS_MAX: usize = 100_000;
+const TIMED_KERNELS_MAX: usize = 100_000;
 
 /// Cells per core, and their run time in ns.
-type Run = (u64, u64);
+type KernelTiming = (u64, u64);
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct History {
+pub(super) struct UsageHistory {
     /// Usage by account and user.
-    pub consumed: BTreeMap<(String, u32), Consumed>,
+    pub consumed: BTreeMap<(String, u32), AccountUsage>,
     /// GPU-milliseconds by account and user, where not zero. Stored at the end of a snapshot.
     pub gpu_ms: BTreeMap<(String, u32), u64>,
     /// For each kernel, its key in `by_age` and its last two runs.
-    runs: BTreeMap<u64, (u64, [Run; 2])>,
+    runs: BTreeMap<u64, (u64, [KernelTiming; 2])>,
     by_age: BTreeMap<u64, u64>,
 }
 
-impl History {
-    pub fn on_timed(&mut self, kernel: u64, run: Run) {
+impl UsageHistory {
+    pub fn record_timing(&mut self, kernel: u64, run: KernelTiming) {
         let age = self.by_age.last_key_value().map_or(0, |(age, _)| age + 1);
         let old = self.runs.get(&kernel).copied();
         if let Some((age, _)) = old {
@@ -31,7 +31,7 @@ impl History {
         }
         self.runs.insert(kernel, (age, [old.map_or(run, |(_, runs)| runs[1]), run]));
         self.by_age.insert(age, kernel);
-        if self.runs.len() > KERNELS_MAX
+        if self.runs.len() > TIMED_KERNELS_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
         {
             self.runs.remove(&oldest);
@@ -40,7 +40,7 @@ impl History {
 
     /// The time of this many cells per core, at the mean rate of the kernel's last two runs.
     pub fn predict_ns(&self, kernel: u64, cells: u64) -> Option<u64> {
-        let [a, b] = self.runs.get(&kernel)?.1.map(|(of, ns)| scaled(ns, cells, of));
+        let [a, b] = self.runs.get(&kernel)?.1.map(|(of, ns)| mul_div(ns, cells, of));
         Some(a.midpoint(b))
     }
 
@@ -52,26 +52,26 @@ impl History {
 }
 
 // Kernels are stored oldest first, each with its two runs.
-layout!(Stored: History, 8,
+layout!(StoredFormat: UsageHistory, 8,
 |history, w| {
-    Stored::put(&history.consumed, w);
+    StoredFormat::put(&history.consumed, w);
     w.u32(history.runs.len() as u32);
     for kernel in history.by_age.values() {
         let [a, b] = history.runs[kernel].1;
-        Stored::put(&(*kernel, a, b), w);
+        StoredFormat::put(&(*kernel, a, b), w);
     }
 },
 |r| {
-    let mut history = History { consumed: Stored::get(r)?, ..History::default() };
+    let mut history = UsageHistory { consumed: StoredFormat::get(r)?, ..UsageHistory::default() };
     for _ in 0..r.count(40)? {
-        let (kernel, a, b) = Stored::get(r)?;
-        history.on_timed(kernel, a);
-        history.on_timed(kernel, b);
+        let (kernel, a, b) = StoredFormat::get(r)?;
+        history.record_timing(kernel, a);
+        history.record_timing(kernel, b);
     }
     Ok(history)
 });
 
 /// `value` × `times` / `per`, without overflow.
-pub(super) fn scaled(value: u64, times: u64, per: u64) -> u64 {
+pub(super) fn mul_div(value: u64, times: u64, per: u64) -> u64 {
     u64::try_from(u128::from(value) * u128::from(times) / u128::from(per.max(1))).unwrap_or(u64::MAX)
 }

@@ -1,32 +1,32 @@
 //! The durable facts about a job that was paused, interrupted, preempted or restored. Most jobs have none.
 
 use super::preemptor::PreemptorState;
-use super::stopped::StopNotes;
+use super::stopped::AttemptStopNotes;
 use super::{JobId, NodeId};
-use dc_model::codec::{Absent, DecodeError, ZeroIsNone};
-use dc_model::stored::Stored;
+use dc_model::codec::{DecodeError, NotEncoded, ZeroIsNone};
+use dc_model::stored::StoredFormat;
 use dc_model::{Attempt, SubtaskId, Tick, layout, layouts};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct Incidents {
+pub(super) struct JobIncidents {
     /// Pauses up to this time are credited.
     pub paused_until: Tick,
     /// Lower attempt numbers may have been used before a restore.
     pub attempt_min: u32,
     /// A step of this run of the script has ended out of memory.
     pub has_step_out_of_memory: bool,
-    pub interruptions: BTreeMap<SubtaskId, Interruption>,
-    pub preemptions: Preemptions,
+    pub interruptions: BTreeMap<SubtaskId, ScriptInterruption>,
+    pub preemptions: PreemptionHistory,
     /// The attempts of a script whose srun steps have lost a node, with that node; each until its rerun.
     pub lost_steps: BTreeMap<SubtaskId, (Attempt, NodeId)>,
-    pub stops: StopNotes,
+    pub stops: AttemptStopNotes,
     pub preemptor: PreemptorState,
 }
 
 /// How often a job or its subtasks were preempted, and at what cost.
 #[derive(Clone, Default, Debug)]
-pub struct Preemptions {
+pub struct PreemptionHistory {
     pub count: u64,
     /// The job that caused the latest preemption; `at` is its time.
     pub by: JobId,
@@ -51,7 +51,7 @@ struct LatestPreemption {
     is_final: bool,
 }
 
-impl Preemptions {
+impl PreemptionHistory {
     pub(super) const NONE: Self =
         Self { count: 0, by: 0, at: 0, lost_ms: 0, subtasks: BTreeMap::new(), latest: BTreeMap::new() };
 
@@ -75,16 +75,16 @@ impl Preemptions {
     }
 
     /// Whether this attempt, or this run of the whole job, was preempted.
-    pub(super) fn awaits_end(&self, of: Option<(SubtaskId, Attempt)>) -> bool {
+    pub(super) fn is_preemption_open(&self, of: Option<(SubtaskId, Attempt)>) -> bool {
         let (subtask, attempt) = of.unzip();
         self.latest.get(&subtask).is_some_and(|it| !it.is_final && it.attempt == attempt)
     }
 
-    pub(super) fn on_run_over(&mut self) {
+    pub(super) fn on_run_ended(&mut self) {
         self.latest.entry(None).and_modify(|it| it.is_final = true);
     }
 
-    pub(super) fn take_back(&mut self, subtask: Option<SubtaskId>) {
+    pub(super) fn undo_latest(&mut self, subtask: Option<SubtaskId>) {
         let Some(latest) = self.latest.get_mut(&subtask) else { return };
         (latest.when, latest.is_final) = (latest.earlier, true);
         (self.count, self.lost_ms) =
@@ -100,17 +100,17 @@ impl Preemptions {
 
 /// The latest lost run of a script, or of a task of an array.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Interruption {
+pub struct ScriptInterruption {
     pub node: NodeId,
     /// The lost attempt, until another one is launched.
     pub attempt: Option<Attempt>,
     pub reruns: u32,
 }
 
-layouts! { Stored;
-    struct Preemptions { count, by, at, lost_ms, subtasks, latest: Absent }
-    struct LatestPreemption { when, earlier, lost_ms, attempt: ZeroIsNone<Stored>, is_final }
-    struct Interruption { node, attempt: ZeroIsNone<Stored>, reruns }
+layouts! { StoredFormat;
+    struct PreemptionHistory { count, by, at, lost_ms, subtasks, latest: NotEncoded }
+    struct LatestPreemption { when, earlier, lost_ms, attempt: ZeroIsNone<StoredFormat>, is_final }
+    struct ScriptInterruption { node, attempt: ZeroIsNone<StoredFormat>, reruns }
 }
 
 /// Flags that say what follows the interruptions, in this order.
@@ -118,43 +118,43 @@ const HAS_PREEMPTIONS: u8 = 1 << 1;
 const HAS_LOST_STEPS: u8 = 1 << 2;
 const HAS_STOPS: u8 = 1 << 3;
 
-layout!(Stored: Incidents, 17,
+layout!(StoredFormat: JobIncidents, 17,
 |it, w| {
     let has_stops =
-        !it.preemptions.latest.is_empty() || it.stops != StopNotes::NONE || it.preemptor != PreemptorState::Unused;
+        !it.preemptions.latest.is_empty() || it.stops != AttemptStopNotes::NONE || it.preemptor != PreemptorState::Unused;
     let mut flags = u8::from(it.has_step_out_of_memory);
     flags |= if it.preemptions.count > 0 { HAS_PREEMPTIONS } else { 0 };
     flags |= if it.lost_steps.is_empty() { 0 } else { HAS_LOST_STEPS };
     flags |= if has_stops { HAS_STOPS } else { 0 };
-    Stored::put(&(it.paused_until, it.attempt_min, flags), w);
-    Stored::put(&it.interruptions, w);
+    StoredFormat::put(&(it.paused_until, it.attempt_min, flags), w);
+    StoredFormat::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
-        Stored::put(&it.preemptions, w);
+        StoredFormat::put(&it.preemptions, w);
     }
     if !it.lost_steps.is_empty() {
-        Stored::put(&it.lost_steps, w);
+        StoredFormat::put(&it.lost_steps, w);
     }
     if has_stops {
-        Stored::put(&it.preemptions.latest, w);
-        Stored::put(&it.stops, w);
-        Stored::put(&it.preemptor, w);
+        StoredFormat::put(&it.preemptions.latest, w);
+        StoredFormat::put(&it.stops, w);
+        StoredFormat::put(&it.preemptor, w);
     }
 },
 |r| {
-    let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = Stored::get(r)?;
+    let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = StoredFormat::get(r)?;
     if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS) != 0 {
-        return Err(DecodeError::Impossible("incidents of a job"));
+        return Err(DecodeError::Invalid("incidents of a job"));
     }
     let has_step_out_of_memory = flags & 1 != 0;
-    let mut it = Incidents { paused_until, attempt_min, has_step_out_of_memory, interruptions, ..Incidents::default() };
+    let mut it = JobIncidents { paused_until, attempt_min, has_step_out_of_memory, interruptions, ..JobIncidents::default() };
     if flags & HAS_PREEMPTIONS != 0 {
-        it.preemptions = Stored::get(r)?;
+        it.preemptions = StoredFormat::get(r)?;
     }
     if flags & HAS_LOST_STEPS != 0 {
-        it.lost_steps = Stored::get(r)?;
+        it.lost_steps = StoredFormat::get(r)?;
     }
     if flags & HAS_STOPS != 0 {
-        (it.preemptions.latest, it.stops, it.preemptor) = Stored::get(r)?;
+        (it.preemptions.latest, it.stops, it.preemptor) = StoredFormat::get(r)?;
     }
     Ok(it)
 });

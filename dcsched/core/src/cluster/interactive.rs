@@ -3,35 +3,37 @@
 
 use super::{Cluster, JobId};
 use dc_model::SubtaskId;
-use dc_model::cluster::Wants;
+use dc_model::cluster::ResourceRequest;
 
 /// Whether a request is an interactive job's. Batch scripts are always detached.
-pub(super) fn is_interactive(wants: &Wants) -> bool {
-    !wants.detached && wants.no_requeue && wants.holds.is_some()
+pub(super) fn is_interactive(request: &ResourceRequest) -> bool {
+    !request.detached && request.no_requeue && request.own_allocation.is_some()
 }
 
 impl Cluster {
     /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.
-    pub(super) fn lacks_command(&self, id: JobId) -> bool {
-        self.job(id).is_some_and(|view| is_interactive(view.wants()) && view.followers() == 0)
+    pub(super) fn is_client_absent(&self, id: JobId) -> bool {
+        self.job(id)
+            .is_some_and(|view| is_interactive(view.resource_request()) && view.subscriber_count() == 0)
     }
 
     /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
     /// late.
-    pub(super) fn has_lost_command(&self, id: JobId) -> bool {
-        self.lacks_command(id) && self.jobs.get(&id).is_some_and(|live| live.was_followed)
+    pub(super) fn has_lost_client(&self, id: JobId) -> bool {
+        self.is_client_absent(id) && self.jobs.get(&id).is_some_and(|live| live.had_subscriber)
     }
 
     /// Whether an interactive job with `--no-kill` holds a node that can run its placeholder.
     pub(super) fn can_move_placeholder(&self, id: JobId) -> bool {
-        let is_left = |node: &_| self.is_in_service(*node) && !self.cannot_run(*node, id);
-        self.has_movable_placeholder(id) && self.holds(id).is_some_and(|holds| holds.keys().any(is_left))
+        let is_left = |node: &_| self.is_in_service(*node) && !self.has_node_refused(*node, id);
+        self.has_movable_placeholder(id)
+            && self.allocation_cpus(id).is_some_and(|holds| holds.keys().any(is_left))
     }
 
     /// Whether the placeholder of an interactive job with `--no-kill` was lost, and is not launched again yet.
     pub(super) fn has_lost_placeholder(&self, id: JobId) -> bool {
         let interruption = || self.job(id)?.interruption(SubtaskId(0))?.attempt;
-        self.has_movable_placeholder(id) && interruption().is_some() && !self.is_leaving(id)
+        self.has_movable_placeholder(id) && interruption().is_some() && !self.is_being_stopped(id)
     }
 
     /// Whether a lost placeholder is about to be launched on another of the job's nodes. The job's steps run on.
@@ -45,6 +47,9 @@ impl Cluster {
     }
 
     fn has_movable_placeholder(&self, id: JobId) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.no_kill && is_interactive(&kept.wants))
+        self.durable
+            .jobs
+            .get(&id)
+            .is_some_and(|entry| entry.resource_request.no_kill && is_interactive(&entry.resource_request))
     }
 }

@@ -1,122 +1,122 @@
 //! Tests of salloc and srun jobs that lose their client or a node.
 
-use super::{FIRST, SECOND, World, script};
-use crate::cluster::{Event, JobId};
-use dc_model::cluster::Wants;
-use dc_model::{EndState, Outcome};
+use super::{FIRST_SUBTASK, SECOND, TestCluster, script_request};
+use crate::cluster::{ClusterEvent, JobId};
+use dc_model::cluster::ResourceRequest;
+use dc_model::{JobEndState, Outcome};
 
-impl World {
-    fn salloc(&mut self, wants: Wants) -> JobId {
-        let job = self.batch(1, 1, Wants { detached: false, no_requeue: true, ..wants });
-        self.followed_by(job, 1);
+impl TestCluster {
+    fn salloc(&mut self, request: ResourceRequest) -> JobId {
+        let job = self.submit_batch(1, 1, ResourceRequest { detached: false, no_requeue: true, ..request });
+        self.set_subscribers(job, 1);
         job
     }
 
-    fn followed_by(&mut self, job: JobId, count: u32) {
-        self.step(Event::Followers { job, count });
+    fn set_subscribers(&mut self, job: JobId, count: u32) {
+        self.step(ClusterEvent::SubscriberCount { job, count });
         self.sync();
     }
 }
 
 #[test]
-fn a_job_ends_when_its_command_stays_away() {
-    let mut world = World::of_nodes(1);
-    let job = world.salloc(script(1));
-    world.followed_by(job, 0);
-    world.pass(20, &[1]);
-    world.followed_by(job, 1);
-    world.followed_by(job, 0);
-    world.pass(59, &[1]);
+fn interactive_job_ends_when_client_stays_away() {
+    let mut world = TestCluster::with_nodes(1);
+    let job = world.salloc(script_request(1));
+    world.set_subscribers(job, 0);
+    world.advance_seconds(20, &[1]);
+    world.set_subscribers(job, 1);
+    world.set_subscribers(job, 0);
+    world.advance_seconds(59, &[1]);
     assert!(!world.has_stopped());
-    world.pass(1, &[1]);
-    assert_eq!(world.signals(job), [15]);
-    world.obeys_stop(job, 0);
-    assert_eq!((world.end_state(job), world.held_nodes(job)), (Some(EndState::Cancelled), vec![]));
+    world.advance_seconds(1, &[1]);
+    assert_eq!(world.ordered_signals(job), [15]);
+    world.end_by_ordered_stop(job, 0);
+    assert_eq!((world.end_state(job), world.held_nodes(job)), (Some(JobEndState::Cancelled), vec![]));
 }
 
 #[test]
-fn a_job_without_its_command_does_not_start() {
-    let mut world = World::of_nodes(1);
-    let first = world.batch(1, 1, script(1));
-    let (killed, later) = (world.salloc(script(1)), world.batch(1, 1, script(1)));
-    world.followed_by(killed, 0);
-    world.succeeds(first);
-    world.succeeds(later);
-    world.pass(59, &[1]);
+fn interactive_job_without_client_does_not_start() {
+    let mut world = TestCluster::with_nodes(1);
+    let first = world.submit_batch(1, 1, script_request(1));
+    let (killed, later) = (world.salloc(script_request(1)), world.submit_batch(1, 1, script_request(1)));
+    world.set_subscribers(killed, 0);
+    world.run_to_success(first);
+    world.run_to_success(later);
+    world.advance_seconds(59, &[1]);
     assert_eq!((world.end_state(killed), world.held_nodes(killed)), (None, vec![]));
-    world.pass(1, &[1]);
-    assert_eq!(world.end_state(killed), Some(EndState::Cancelled));
+    world.advance_seconds(1, &[1]);
+    assert_eq!(world.end_state(killed), Some(JobEndState::Cancelled));
 }
 
 #[test]
-fn a_waiting_job_keeps_its_place_for_its_command_after_a_restart() {
+fn pending_interactive_job_keeps_its_place_after_restart() {
     for comes_back in [true, false] {
-        let mut world = World::new();
-        let (job, later) = (world.salloc(script(1)), world.batch(1, 1, script(1)));
-        let mut world = World::after(world.records, 500 * SECOND);
-        world.node("n1", 1);
-        world.pass(5, &[1]);
+        let mut world = TestCluster::new();
+        let (job, later) = (world.salloc(script_request(1)), world.submit_batch(1, 1, script_request(1)));
+        let mut world = TestCluster::from_journal(world.records, 500 * SECOND);
+        world.add_node("n1", 1);
+        world.advance_seconds(5, &[1]);
         assert!(world.launched.is_empty());
         if comes_back {
-            world.followed_by(job, 1);
+            world.set_subscribers(job, 1);
         }
-        world.pass(60, &[1]);
-        let (runs, state) = if comes_back { (job, None) } else { (later, Some(EndState::Cancelled)) };
+        world.advance_seconds(60, &[1]);
+        let (runs, state) = if comes_back { (job, None) } else { (later, Some(JobEndState::Cancelled)) };
         assert_eq!((world.nodes_of(runs), world.end_state(job)), (vec![1], state));
     }
 }
 
 #[test]
-fn the_time_limit_outlasts_an_equal_deadline_for_the_command() {
-    let mut world = World::of_nodes(1);
-    let job = world.salloc(script(1));
-    world.pass(40, &[1]);
-    world.followed_by(job, 0);
-    world.followed_by(job, 1);
-    world.pass(60, &[1]);
-    world.obeys_stop(job, 0);
-    assert_eq!(world.end_state(job), Some(EndState::Timeout));
+fn time_limit_survives_removal_of_equal_client_deadline() {
+    let mut world = TestCluster::with_nodes(1);
+    let job = world.salloc(script_request(1));
+    world.advance_seconds(40, &[1]);
+    world.set_subscribers(job, 0);
+    world.set_subscribers(job, 1);
+    world.advance_seconds(60, &[1]);
+    world.end_by_ordered_stop(job, 0);
+    assert_eq!(world.end_state(job), Some(JobEndState::Timeout));
 }
 
 #[test]
-fn with_no_kill_a_job_goes_on_with_the_nodes_that_are_left() {
-    let mut wants = Wants { no_kill: true, ..script(3) };
-    std::sync::Arc::make_mut(wants.holds.as_mut().unwrap()).time_limit_ns = None;
-    let mut world = World::of_nodes(3);
-    let job = world.salloc(wants);
+fn no_kill_job_continues_on_remaining_nodes() {
+    let mut request = ResourceRequest { no_kill: true, ..script_request(3) };
+    std::sync::Arc::make_mut(request.own_allocation.as_mut().unwrap()).time_limit_ns = None;
+    let mut world = TestCluster::with_nodes(3);
+    let job = world.salloc(request);
     let step = world.srun(job, None, &[1, 2, 3]);
     let mut left = vec![1, 2, 3];
     while left.len() > 1 {
-        left.retain(|node| *node != world.launched[&(job, FIRST)].0);
-        world.pass(80, &left);
+        left.retain(|node| *node != world.launched[&(job, FIRST_SUBTASK)].0);
+        world.advance_seconds(80, &left);
         assert_eq!((world.held_nodes(job), world.has_stopped()), (left.clone(), false));
-        assert!(left.contains(&world.launched[&(job, FIRST)].0));
+        assert!(left.contains(&world.launched[&(job, FIRST_SUBTASK)].0));
     }
-    world.ends(step, left[0] - 1, Outcome::Exited(0));
+    world.end_attempt(step, left[0] - 1, Outcome::Exited(0));
     let next = world.srun(job, None, &left);
-    world.ends(next, 0, Outcome::Exited(0));
-    world.succeeds(job);
-    assert_eq!([next, job].map(|id| world.end_state(id)), [Some(EndState::Completed); 2]);
+    world.end_attempt(next, 0, Outcome::Exited(0));
+    world.run_to_success(job);
+    assert_eq!([next, job].map(|id| world.end_state(id)), [Some(JobEndState::Completed); 2]);
 }
 
 #[test]
-fn the_clock_of_a_job_with_no_kill_runs_on_without_its_first_node() {
-    let mut world = World::of_nodes(2);
-    let job = world.salloc(Wants { no_kill: true, ..script(2) });
-    world.pass(99, &[2]);
+fn no_kill_time_limit_keeps_counting_after_first_node_loss() {
+    let mut world = TestCluster::with_nodes(2);
+    let job = world.salloc(ResourceRequest { no_kill: true, ..script_request(2) });
+    world.advance_seconds(99, &[2]);
     assert!(!world.has_stopped());
-    world.pass(2, &[2]);
-    world.obeys_stop(job, 0);
-    assert_eq!(world.end_state(job), Some(EndState::Timeout));
+    world.advance_seconds(2, &[2]);
+    world.end_by_ordered_stop(job, 0);
+    assert_eq!(world.end_state(job), Some(JobEndState::Timeout));
 }
 
 #[test]
-fn a_job_fails_with_its_first_node_without_no_kill_and_with_its_last_one_in_any_case() {
+fn job_fails_with_first_node_or_under_no_kill_with_last_node() {
     for (no_kill, heard) in [(false, &[2, 3][..]), (true, &[3])] {
-        let mut world = World::of_nodes(3);
-        let job = world.salloc(Wants { no_kill, ..script(2) });
-        world.pass(80, heard);
-        assert!(world.end_state(job).is_some_and(|state| state != EndState::Completed), "{no_kill}");
+        let mut world = TestCluster::with_nodes(3);
+        let job = world.salloc(ResourceRequest { no_kill, ..script_request(2) });
+        world.advance_seconds(80, heard);
+        assert!(world.end_state(job).is_some_and(|state| state != JobEndState::Completed), "{no_kill}");
         assert_eq!(world.held_nodes(job), []);
     }
 }

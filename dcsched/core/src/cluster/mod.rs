@@ -83,37 +83,42 @@ mod waiting;
 #[cfg(test)]
 mod tests;
 
-pub use asleep::SpecOf;
-pub use change::Rename;
-pub use durable::ReplayError;
-pub use ended::ShortOf;
-pub use event::{Action, AllocationRequest, Event, Registration, Request, Submission, Told, is_large};
-pub use features::Features;
+pub use asleep::DecodeSpecFn;
+pub use change::RenameJobFn;
+pub use durable::ClusterReplayError;
+pub use ended::ShortenRecordFn;
+pub use event::{
+    AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
+    NodeRegistration, is_large_job,
+};
+pub use features::NodeFeatures;
 pub use gang_plan::plan_gang;
-pub use incidents::{Interruption, Preemptions};
-pub use licenses::License;
-pub use policy::{Account, Among, Calendar, Limits, Maintenance, Policy, Queue};
-pub use qos::Qos;
-pub use reserved::Reserved;
-pub use standing::Barrier;
-pub use twin::Twin;
+pub use incidents::{PreemptionHistory, ScriptInterruption};
+pub use licenses::SiteLicense;
+pub use policy::{
+    AccountPolicy, AllowList, JobLimits, MaintenanceWindow, QueuePolicy, SchedulingPolicy, SiteCalendar,
+};
+pub use qos::QosPolicy;
+pub use reserved::OperatorReservation;
+pub use standing::PendingReason;
+pub use twin::DuplicateNode;
 pub use view::{JobView, NodeView};
-pub use waiting::NEVER_MET;
-pub use waiting::NameOf;
+pub use waiting::JobNameFn;
+pub use waiting::UNMET_DEPENDENCY_PREFIX;
 
 use crate::job::JobSpec;
 use allocation::LiveAllocation;
 use dc_model::Tick;
-use dc_model::cluster::{ClusterRecord, Wants};
-use durable::Durable;
+use dc_model::cluster::{ClusterRecord, ResourceRequest};
+use durable::DurableClusterState;
 use job::LiveJob;
-use lease::Leases;
+use lease::NodeLeases;
 use node::LiveNode;
-use order::{Hungry, Order};
-use report::Acks;
-use room::Room;
+use order::{PendingJobSet, QueueIndex};
+use report::PendingReportAcks;
+use room::FreeNodeKey;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use waiting::Waiting;
+use waiting::DependencyTracker;
 
 /// A job's number, as users see it and the journal stores it. Never reused.
 pub type JobId = u64;
@@ -122,14 +127,14 @@ pub type JobId = u64;
 pub type NodeId = u32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Config {
+pub struct ClusterConfig {
     /// Length of a lease: how long a node may run without contact, in ns.
     pub lease_ns: u64,
-    pub terms: dc_model::lease::LeaseTerms,
+    pub lease_terms: dc_model::lease::LeaseTerms,
     /// How much slower a node's clock may run than the scheduler's, in thousandths.
     pub drift_permille: u32,
     /// Extra time after a lease and its drift before a lost node's work is reassigned, in ns.
-    pub margin_ns: u64,
+    pub lease_margin_ns: u64,
     /// After this silence in ns, or a lease if that is shorter, a node may be down, and its jobs' time limits are
     /// deferred.
     pub silence_ns: u64,
@@ -138,33 +143,33 @@ pub struct Config {
     /// How long a job that is not detached waits for its client to reconnect, in ns.
     pub client_lost_ns: u64,
     /// Maximum number of ended jobs that are remembered.
-    pub ended_max: usize,
+    pub ended_jobs_max: usize,
     /// Maximum memory for ended jobs, in bytes.
     pub ended_bytes_max: u64,
     /// How long an ended job is remembered, in ns.
-    pub ended_ns: u64,
+    pub ended_retention_ns: u64,
     /// Maximum number of unfinished jobs.
     pub jobs_max: usize,
     /// Number of pending jobs that are decoded before there are cores for them.
-    pub begun_ahead: usize,
+    pub decode_ahead_jobs: usize,
 }
 
-impl Default for Config {
+impl Default for ClusterConfig {
     fn default() -> Self {
         const SECOND: u64 = 1_000_000_000;
         Self {
             lease_ns: 60 * SECOND,
-            terms: Default::default(),
+            lease_terms: Default::default(),
             drift_permille: 1,
-            margin_ns: 2 * SECOND,
+            lease_margin_ns: 2 * SECOND,
             silence_ns: u64::MAX,
             is_suspendable: false,
             client_lost_ns: 60 * SECOND,
-            ended_max: 10_000,
+            ended_jobs_max: 10_000,
             ended_bytes_max: 64 << 20,
-            ended_ns: 3600 * SECOND,
+            ended_retention_ns: 3600 * SECOND,
             jobs_max: 1_000_000,
-            begun_ahead: 64,
+            decode_ahead_jobs: 64,
         }
     }
 }
@@ -172,117 +177,117 @@ impl Default for Config {
 /// The scheduler's state machine for all jobs and nodes.
 #[derive(Debug)]
 pub struct Cluster {
-    config: Config,
-    durable: Durable,
+    config: ClusterConfig,
+    durable: DurableClusterState,
     /// Sequence number of the last journal record.
     seq: u64,
     durable_seq: u64,
-    sync_asked_seq: u64,
+    sync_requested_seq: u64,
     /// A record that is not yet durable, and since when. Measures the duration of a sync.
-    syncing: Option<(u64, Tick)>,
+    sync_in_flight: Option<(u64, Tick)>,
     /// Duration of the last sync, in ns.
-    sync_ns: u64,
+    last_sync_ns: u64,
     /// False while the disk is so full that only job ends and cancels are journalled.
-    has_space: bool,
-    has_begun: bool,
+    has_disk_space: bool,
+    has_started: bool,
     /// Boxed, because rising keys leave the nodes of a map half empty.
     jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
     /// Gather jobs, keyed by the job whose results they collect.
-    gathers: BTreeMap<JobId, gather::Gather>,
-    steps: step::Steps,
-    deferred_ends: step_failure::DeferredEnds,
+    gathers: BTreeMap<JobId, gather::GatherJob>,
+    steps: step::StepTracker,
+    deferred_ends: step_failure::DeferredScriptEnds,
     /// Allocation requests that are answered once their record is durable.
-    allocated: Vec<(u64, Request, JobId)>,
-    order: Order,
+    unsynced_allocations: Vec<(u64, ClientRequestId, JobId)>,
+    queue_index: QueueIndex,
     /// Usable nodes with at least one free core.
-    rooms: BTreeSet<Room>,
-    leases: Leases,
+    free_nodes: BTreeSet<FreeNodeKey>,
+    leases: NodeLeases,
     downtime: downtime::JobDowntimes,
-    on_demand: on_demand::OnDemand,
-    acks: Acks,
-    hungry: Hungry,
+    on_demand: on_demand::OnDemandNodes,
+    acks: PendingReportAcks,
+    pending_jobs: PendingJobSet,
     /// Pending jobs still stored as their submitted bytes.
-    asleep: BTreeSet<JobId>,
-    waiting: Waiting,
-    paired: paired::Paired,
-    preemption: preempt::Preemption,
-    spec_of: Option<SpecOf>,
-    short_of: Option<ShortOf>,
+    undecoded_jobs: BTreeSet<JobId>,
+    dependencies: DependencyTracker,
+    aftercorr: paired::AftercorrTracker,
+    preemption: preempt::PreemptionState,
+    decode_spec: Option<DecodeSpecFn>,
+    shorten_record: Option<ShortenRecordFn>,
     /// Free capacity or demand changed since the last scheduling pass.
-    is_dirty: bool,
+    needs_pass: bool,
     /// Nodes that may still run what was launched before the restart.
-    expected: BTreeSet<NodeId>,
+    unreported_nodes: BTreeSet<NodeId>,
     /// Jobs with attempts that are unaccounted for since the restart.
-    uncertain: BTreeSet<JobId>,
+    unreconciled_jobs: BTreeSet<JobId>,
     /// Scripts that may have to move to other nodes.
-    unsettled_scripts: BTreeSet<JobId>,
+    scripts_to_check: BTreeSet<JobId>,
     /// Set while an end report is handled: the latest end among the attempts of that job.
     reported_end: Option<Tick>,
     /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
-    due_jobs: BTreeSet<(Tick, JobId)>,
-    ended: BTreeSet<(Tick, JobId)>,
+    job_deadlines: BTreeSet<(Tick, JobId)>,
+    ended_jobs: BTreeSet<(Tick, JobId)>,
     /// Memory used by ended jobs, in bytes.
     ended_bytes: u64,
     /// Accepted submissions that are answered once their record is durable.
-    submitted: VecDeque<(u64, Request, JobId)>,
+    unsynced_submissions: VecDeque<(u64, ClientRequestId, JobId)>,
     /// Job decisions that are not yet durable: journal sequence number, job, and sequence number within the job.
-    pending: VecDeque<(u64, JobId, u64)>,
+    unsynced_decisions: VecDeque<(u64, JobId, u64)>,
     /// `NodeUp` records that are not yet durable.
-    up_pending: VecDeque<(u64, NodeId)>,
-    scratch: Vec<crate::job::Action>,
+    unsynced_node_ups: VecDeque<(u64, NodeId)>,
+    scratch_actions: Vec<crate::job::JobAction>,
 }
 
 impl Cluster {
     #[must_use]
-    pub fn new(config: Config) -> Self {
-        Self::with(config, Durable::default())
+    pub fn new(config: ClusterConfig) -> Self {
+        Self::from_durable(config, DurableClusterState::default())
     }
 
-    fn with(config: Config, durable: Durable) -> Self {
+    fn from_durable(config: ClusterConfig, durable: DurableClusterState) -> Self {
         Self {
             config,
             durable,
             seq: 0,
             durable_seq: 0,
-            sync_asked_seq: 0,
-            syncing: None,
-            sync_ns: 0,
-            has_space: true,
-            has_begun: false,
+            sync_requested_seq: 0,
+            sync_in_flight: None,
+            last_sync_ns: 0,
+            has_disk_space: true,
+            has_started: false,
             jobs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
             gathers: BTreeMap::new(),
-            steps: step::Steps::default(),
+            steps: step::StepTracker::default(),
             deferred_ends: Default::default(),
-            allocated: Vec::new(),
-            order: Order::default(),
-            rooms: BTreeSet::new(),
-            leases: Leases::default(),
+            unsynced_allocations: Vec::new(),
+            queue_index: QueueIndex::default(),
+            free_nodes: BTreeSet::new(),
+            leases: NodeLeases::default(),
             downtime: downtime::JobDowntimes::default(),
-            on_demand: on_demand::OnDemand::default(),
-            acks: Acks::default(),
-            hungry: Hungry::default(),
-            asleep: BTreeSet::new(),
-            waiting: Waiting::default(),
-            paired: paired::Paired::default(),
-            preemption: preempt::Preemption::default(),
-            spec_of: None,
-            short_of: None,
-            is_dirty: false,
-            expected: BTreeSet::new(),
-            uncertain: BTreeSet::new(),
-            unsettled_scripts: BTreeSet::new(),
+            on_demand: on_demand::OnDemandNodes::default(),
+            acks: PendingReportAcks::default(),
+            pending_jobs: PendingJobSet::default(),
+            undecoded_jobs: BTreeSet::new(),
+            dependencies: DependencyTracker::default(),
+            aftercorr: paired::AftercorrTracker::default(),
+            preemption: preempt::PreemptionState::default(),
+            decode_spec: None,
+            shorten_record: None,
+            needs_pass: false,
+            unreported_nodes: BTreeSet::new(),
+            unreconciled_jobs: BTreeSet::new(),
+            scripts_to_check: BTreeSet::new(),
             reported_end: None,
-            due_jobs: BTreeSet::new(),
-            ended: BTreeSet::new(),
+            job_deadlines: BTreeSet::new(),
+            ended_jobs: BTreeSet::new(),
             ended_bytes: 0,
-            submitted: VecDeque::new(),
-            pending: VecDeque::new(),
-            up_pending: VecDeque::new(),
-            scratch: Vec::new(),
+            unsynced_submissions: VecDeque::new(),
+            unsynced_decisions: VecDeque::new(),
+            unsynced_node_ups: VecDeque::new(),
+            scratch_actions: Vec::new(),
         }
     }
 
@@ -293,177 +298,197 @@ impl Cluster {
     pub fn replay(
         &mut self,
         record: &ClusterRecord,
-        spec: impl FnOnce(&Wants, &[u8]) -> Option<JobSpec>,
-    ) -> Result<(), ReplayError> {
-        self.durable.update(record, spec)
+        spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
+    ) -> Result<(), ClusterReplayError> {
+        self.durable.apply_record(record, spec)
     }
 
     /// Sets the sequence number of the journal's last record. All records up to that one are durable.
     pub fn set_last_seq(&mut self, seq: u64) {
-        (self.seq, self.durable_seq, self.sync_asked_seq) = (seq, seq, seq);
+        (self.seq, self.durable_seq, self.sync_requested_seq) = (seq, seq, seq);
     }
 
     /// Applies new timeouts and limits. A changed lease applies to a node once it registers again; until then the node
     /// uses the lease last sent to it.
-    pub fn set_config(&mut self, config: Config) {
+    pub fn set_config(&mut self, config: ClusterConfig) {
         self.config = config;
     }
 
     /// Handles one event and appends the resulting actions to `out`, in order. `now` must never decrease.
-    pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Action>) {
-        self.leases.outlast_suspension(now, &self.config);
-        self.advance(now, out);
-        let is_contact = matches!(event, Event::Begin | Event::Registered(_) | Event::Heard { .. });
-        if is_contact && self.is_isolated(now) {
+    pub fn step(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
+        self.leases.renew_after_suspension(now, &self.config);
+        self.advance_clock(now, out);
+        let is_contact = matches!(
+            event,
+            ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
+        );
+        if is_contact && self.is_scheduler_isolated(now) {
             self.on_outage_over(now);
         }
-        let changes_nodes = matches!(event, Event::Begin | Event::Registered(_) | Event::Forget { .. });
+        let changes_nodes = matches!(
+            event,
+            ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::ForgetNode { .. }
+        );
         match event {
-            Event::Begin => self.on_begin(now, out),
-            Event::Due => {}
-            Event::Resumed { last, is_guessed } => self.on_resumed(now, last, is_guessed, out),
-            Event::Booted { node, at } => self.on_booted(node, at, out),
-            Event::Stalled => self.on_outage_over(now),
-            Event::Policy(rules) => self.on_policy(rules.0, rules.1, out),
-            Event::Durable { seq } => self.on_durable(now, seq, out),
-            Event::Space { there_is } => self.on_space(there_is),
-            Event::Registered(registration) => self.on_registered(now, *registration, out),
-            Event::Held { node, job, starter, held } => self.on_held(now, node, job, starter, held, out),
-            Event::Settled { node } => self.on_settled(now, node, out),
-            Event::Heard { node, number } => self.on_heard(now, node, number, out),
-            Event::Gone { node } => self.on_gone(now, node, out),
-            Event::Report { node, job, starter, seq, report } => {
+            ClusterEvent::Start => self.on_start(now, out),
+            ClusterEvent::Deadline => {}
+            ClusterEvent::Resumed { last, is_guessed } => self.on_resumed(now, last, is_guessed, out),
+            ClusterEvent::Booted { node, at } => self.on_booted(node, at, out),
+            ClusterEvent::Stalled => self.on_outage_over(now),
+            ClusterEvent::Policy(rules) => self.on_policy(rules.0, rules.1, out),
+            ClusterEvent::Durable { seq } => self.on_durable(now, seq, out),
+            ClusterEvent::DiskSpace { has_space } => self.on_disk_space(has_space),
+            ClusterEvent::Registered(registration) => self.on_registered(now, *registration, out),
+            ClusterEvent::AttemptsListed { node, job, starter, held } => {
+                self.on_attempts_listed(now, node, job, starter, held, out)
+            }
+            ClusterEvent::ListingComplete { node } => self.on_listing_complete(now, node, out),
+            ClusterEvent::Heartbeat { node, number } => self.on_heartbeat(now, node, number, out),
+            ClusterEvent::NodeDisconnected { node } => self.on_node_disconnected(now, node, out),
+            ClusterEvent::StarterReport { node, job, starter, seq, report } => {
                 self.on_report(now, node, job, (starter, seq), *report, out);
             }
-            Event::StarterClosed { node, job, asked } => {
+            ClusterEvent::StarterClosed { node, job, asked } => {
                 self.on_starter_closed(now, node, job, asked, out);
             }
-            Event::UnusedDirectory { node, job } => self.on_unused_directory(node, job, out),
-            Event::CannotOpen { node, job, why } => self.on_cannot_open(now, node, job, why, out),
-            Event::Submit { request, job } => self.on_submit(now, request, *job, out),
-            Event::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
-            Event::Free { allocation } => self.on_free(now, allocation, allocation::STOPPED, out),
-            Event::Followers { job, count } => {
+            ClusterEvent::UnusedDirectory { node, job } => self.on_unused_directory(node, job, out),
+            ClusterEvent::NodeRefusedJob { node, job, why } => {
+                self.on_node_refused_job(now, node, job, why, out)
+            }
+            ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),
+            ClusterEvent::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
+            ClusterEvent::FreeAllocation { allocation } => {
+                self.free_allocation(now, allocation, allocation::STOPPED_BY_SIGTERM, out)
+            }
+            ClusterEvent::SubscriberCount { job, count } => {
                 if count > 0 {
-                    self.note_step_followed(job, out);
+                    self.on_step_subscribed(job, out);
                 }
-                self.on_followers(now, job, count);
+                self.on_subscriber_count(now, job, count);
                 self.abandon_merge(now, job, out);
             }
-            Event::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
-            Event::Cancel { jobs } => self.on_cancel(now, jobs, out),
-            Event::CancelTasks { job, subtasks } => self.cancel_tasks(now, job, subtasks, out),
-            Event::StopKnown { job, subtask } => self.note_stop_known(job, subtask, out),
-            Event::Change { job, change } => self.on_change(now, job, change, out),
-            Event::Checkpoints { job, said, is_asking } => {
-                self.note_use_of_dc(now, job, &said, out);
-                self.on_checkpoints(now, job, &said, is_asking);
+            ClusterEvent::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
+            ClusterEvent::Cancel { jobs } => self.on_cancel(now, jobs, out),
+            ClusterEvent::CancelTasks { job, subtasks } => self.cancel_tasks(now, job, subtasks, out),
+            ClusterEvent::StopKnown { job, subtask } => self.record_stop_known(job, subtask, out),
+            ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
+            ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
+                self.record_kernel_uses_dc(now, job, &progress, out);
+                self.on_checkpoints(now, job, &progress, polls_for_checkpoints);
             }
-            Event::Axis { boot, offset_ns } => {
+            ClusterEvent::TimeAxis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
                     self.commit(ClusterRecord::Axis { boot, offset_ns }, out);
                 }
             }
-            Event::Horizon { job, left_ns } => {
-                self.step_job(now, job, crate::job::Event::Horizon { left_ns }, out);
+            ClusterEvent::Horizon { job, left_ns } => {
+                self.step_job(now, job, crate::job::JobEvent::Horizon { left_ns }, out);
             }
-            Event::ResultsRefused { job, subtasks } => {
-                self.step_job(now, job, crate::job::Event::ResultsRefused { subtasks }, out);
+            ClusterEvent::ResultsRefused { job, subtasks } => {
+                self.step_job(now, job, crate::job::JobEvent::ResultsRefused { subtasks }, out);
             }
-            Event::ResultsLost { job, subtasks } => {
-                self.step_job(now, job, crate::job::Event::ResultsLost { subtasks }, out);
+            ClusterEvent::ResultsLost { job, subtasks } => {
+                self.step_job(now, job, crate::job::JobEvent::ResultsLost { subtasks }, out);
             }
-            Event::MergeEnded { job, status } => {
-                self.step_job(now, job, crate::job::Event::MergeEnded { status }, out);
+            ClusterEvent::MergeEnded { job, status } => {
+                self.step_job(now, job, crate::job::JobEvent::MergeEnded { status }, out);
             }
-            Event::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
-            Event::Forget { node } => self.on_forget(node, out),
+            ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
+            ClusterEvent::ForgetNode { node } => self.on_forget_node(node, out),
         }
         if is_contact {
             self.leases.on_contact(now);
         }
         if changes_nodes {
-            self.order.extents.take();
+            self.queue_index.queue_sizes.take();
         }
-        if self.has_begun {
-            self.on_due(now, out);
-            self.want_deferred_ends(now, out);
-            self.maybe_accept_guess(now, out);
-            self.settle_standstills(now, out);
-            self.end_reservations(now, out);
+        if self.has_started {
+            self.on_deadlines(now, out);
+            self.process_deferred_ends(now, out);
+            self.maybe_accept_outage_estimate(now, out);
+            self.update_stalls(now, out);
+            self.stop_jobs_of_ended_reservations(now, out);
             // Dependent jobs must see how a job ended before that job is forgotten.
-            self.want_paired(now, out);
-            self.want_waiting(now, out);
-            self.want_moves(now, out);
-            self.forget_ended(now, out);
-            self.want_cores(now, out);
-            self.want_sync(out);
+            self.resolve_aftercorr(now, out);
+            self.resolve_dependencies(now, out);
+            self.move_scripts_off_bad_nodes(now, out);
+            self.expire_ended_jobs(now, out);
+            self.run_scheduling_pass(now, out);
+            self.request_sync_if_awaited(out);
         }
         if self.seq > self.durable_seq {
-            self.syncing.get_or_insert((self.seq, now));
+            self.sync_in_flight.get_or_insert((self.seq, now));
         }
     }
 
     /// When the next [`ClusterEvent::Deadline`] is needed, if no other event comes first.
     #[must_use]
-    pub fn due(&self) -> Option<Tick> {
-        let ended = self.ended.first().map(|(since, _)| since.saturating_add(self.config.ended_ns));
-        let [ended, begin] = [ended, self.waiting.due()].map(|due| due.filter(|_| !self.is_time_guessed()));
-        [self.leases.due(), self.due_jobs.first().map(|(due, _)| *due), self.order.due(), ended, begin]
-            .into_iter()
-            .chain([self.preemption.due(), self.downtime.due])
-            .flatten()
-            .chain(self.next_reservation_end().map(|(end, _)| end))
-            .min()
+    pub fn next_deadline(&self) -> Option<Tick> {
+        let ended =
+            self.ended_jobs.first().map(|(since, _)| since.saturating_add(self.config.ended_retention_ns));
+        let [ended, begin] =
+            [ended, self.dependencies.next_start_time()].map(|due| due.filter(|_| !self.is_time_guessed()));
+        [
+            self.leases.next_expiry(),
+            self.job_deadlines.first().map(|(due, _)| *due),
+            self.queue_index.next_deadline(),
+            ended,
+            begin,
+        ]
+        .into_iter()
+        .chain([self.preemption.next_deadline(), self.downtime.next_check])
+        .flatten()
+        .chain(self.next_reservation_end().map(|(end, _)| end))
+        .min()
     }
 
-    fn on_due(&mut self, now: Tick, out: &mut Vec<Action>) {
-        while let Some(node) = self.leases.take_due(now) {
-            if self.are_nodes_reprieved(now) {
+    fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        while let Some(node) = self.leases.pop_expired(now) {
+            if self.should_extend_expired_leases(now) {
                 self.leases.grant(now, node, self.config.lease_ns, &self.config);
             } else {
                 self.on_lease_ended(now, node, out);
             }
         }
-        while let Some((due, job)) = self.due_jobs.first().copied() {
+        while let Some((due, job)) = self.job_deadlines.first().copied() {
             if due > now {
                 break;
             }
-            self.due_jobs.remove(&(due, job));
+            self.job_deadlines.remove(&(due, job));
             if self.durable.allocations.contains_key(&job) {
-                self.on_allocation_due(now, job, out);
-                self.on_command_due(now, job, out);
+                self.on_allocation_deadline(now, job, out);
+                self.on_orphan_deadline(now, job, out);
             } else {
-                self.on_job_due(now, job, out);
+                self.on_job_deadline(now, job, out);
             }
         }
     }
 
     /// Applies a record to the durable state and appends it to the journal.
-    fn commit(&mut self, record: ClusterRecord, out: &mut Vec<Action>) {
-        let updated = self.durable.update(&record, |_, _| None);
+    fn commit(&mut self, record: ClusterRecord, out: &mut Vec<ClusterAction>) {
+        let updated = self.durable.apply_record(&record, |_, _| None);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
         self.append(record, 0, out);
     }
 
     /// Appends an already applied record to the journal.
-    fn append(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<Action>) {
+    fn append(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<ClusterAction>) {
         self.seq += 1;
-        out.push(Action::Append { seq: self.seq, job_seq, record });
+        out.push(ClusterAction::Append { seq: self.seq, job_seq, record });
     }
 
-    fn want_sync(&mut self, out: &mut Vec<Action>) {
-        let waits = self.submitted.back().is_some_and(|(seq, ..)| *seq > self.sync_asked_seq)
-            || self.acks.last_seq().is_some_and(|seq| seq > self.sync_asked_seq);
+    fn request_sync_if_awaited(&mut self, out: &mut Vec<ClusterAction>) {
+        let waits = self.unsynced_submissions.back().is_some_and(|(seq, ..)| *seq > self.sync_requested_seq)
+            || self.acks.last_seq().is_some_and(|seq| seq > self.sync_requested_seq);
         if waits {
-            self.ask_sync(out);
+            self.request_sync(out);
         }
     }
 
-    fn ask_sync(&mut self, out: &mut Vec<Action>) {
-        if self.sync_asked_seq < self.seq {
-            self.sync_asked_seq = self.seq;
-            out.push(Action::Sync);
+    fn request_sync(&mut self, out: &mut Vec<ClusterAction>) {
+        if self.sync_requested_seq < self.seq {
+            self.sync_requested_seq = self.seq;
+            out.push(ClusterAction::Sync);
         }
     }
 }

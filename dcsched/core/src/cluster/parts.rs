@@ -6,72 +6,72 @@ use std::collections::BTreeMap;
 
 /// Cores that one job has on one node.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct NodeShare {
     pub node: NodeId,
     /// The node's core index for each of the share's core indices; `None` once released.
     cores: Vec<Option<u32>>,
     /// Number of cores that are not released.
-    pub left: u32,
+    pub core_count: u32,
     /// Time of the last launch in this share.
-    pub launched: Option<Tick>,
+    pub last_launch: Option<Tick>,
     pub memory_bytes: u64,
     gpus: u64,
 }
 
-impl Part {
+impl NodeShare {
     pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64, gpus: u64) -> Self {
-        let (left, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
-        Self { node, cores, left, launched: None, memory_bytes, gpus }
+        let (core_count, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
+        Self { node, cores, core_count, last_launch: None, memory_bytes, gpus }
     }
 
     /// Converts a core index of the share to the node's core index.
-    pub fn core(&self, index: u32) -> Option<u32> {
+    pub fn node_core_index(&self, index: u32) -> Option<u32> {
         *self.cores.get(index as usize)?
     }
 
-    pub fn has(&self) -> Vec<u32> {
+    pub fn held_cores(&self) -> Vec<u32> {
         self.cores.iter().flatten().copied().collect()
     }
 }
 
 /// The cores and memory that were released from a node share.
 #[derive(Debug)]
-pub(super) struct Released {
+pub(super) struct ReleasedCores {
     pub node: NodeId,
     pub cores: Vec<u32>,
     /// The share's memory once none of its cores is left, else 0.
     pub memory_bytes: u64,
     /// The job has no core of that node any more.
-    pub has_left: bool,
+    pub has_left_node: bool,
 }
 
 /// All node shares of a job.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Parts {
+pub(super) struct JobNodeShares {
     /// The shares, by their number within the job.
-    all: BTreeMap<u32, Part>,
-    next: u32,
+    by_number: BTreeMap<u32, NodeShare>,
+    next_number: u32,
     /// Number of the job's cores on each node.
-    by_node: BTreeMap<NodeId, u32>,
+    cores_by_node: BTreeMap<NodeId, u32>,
     cores: u32,
     gpus: u64,
 }
 
-impl Parts {
+impl JobNodeShares {
     pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+        self.by_number.is_empty()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (u32, &Part)> {
-        self.all.iter().map(|(number, part)| (*number, part))
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &NodeShare)> {
+        self.by_number.iter().map(|(number, node_share)| (*number, node_share))
     }
 
     pub fn on_launch(&mut self, number: u32, now: Tick) {
-        self.all.entry(number).and_modify(|part| part.launched = Some(now));
+        self.by_number.entry(number).and_modify(|node_share| node_share.last_launch = Some(now));
     }
 
     pub fn node_of(&self, number: u32) -> Option<NodeId> {
-        self.all.get(&number).map(|part| part.node)
+        self.by_number.get(&number).map(|node_share| node_share.node)
     }
 
     pub fn cores(&self) -> u32 {
@@ -83,65 +83,75 @@ impl Parts {
     }
 
     pub fn cores_on(&self, node: NodeId) -> u32 {
-        self.by_node.get(&node).copied().unwrap_or(0)
+        self.cores_by_node.get(&node).copied().unwrap_or(0)
     }
 
     /// Number of nodes on which the job has cores.
-    pub fn nodes(&self) -> u32 {
-        self.by_node.len() as u32
+    pub fn node_count(&self) -> u32 {
+        self.cores_by_node.len() as u32
     }
 
     /// Adds a node share and returns its number.
-    pub fn join(&mut self, part: Part) -> u32 {
-        let number = self.next;
-        self.next += 1;
-        self.cores += part.left;
-        self.gpus += part.gpus;
-        *self.by_node.entry(part.node).or_insert(0) += part.left;
-        self.all.insert(number, part);
+    pub fn add(&mut self, node_share: NodeShare) -> u32 {
+        let number = self.next_number;
+        self.next_number += 1;
+        self.cores += node_share.core_count;
+        self.gpus += node_share.gpus;
+        *self.cores_by_node.entry(node_share.node).or_insert(0) += node_share.core_count;
+        self.by_number.insert(number, node_share);
         number
     }
 
     /// Releases these cores of a node share, given by the share's indices.
-    pub fn release(&mut self, number: u32, released: &[u32]) -> Option<Released> {
-        let part = self.all.get_mut(&number)?;
-        let taken = released.iter().filter_map(|core| part.cores.get_mut(*core as usize)?.take());
+    pub fn release(&mut self, number: u32, released: &[u32]) -> Option<ReleasedCores> {
+        let node_share = self.by_number.get_mut(&number)?;
+        let taken = released.iter().filter_map(|core| node_share.cores.get_mut(*core as usize)?.take());
         let cores: Vec<u32> = taken.collect();
-        part.left -= cores.len() as u32;
-        let (node, memory_bytes) = (part.node, if part.left == 0 { part.memory_bytes } else { 0 });
-        if part.left == 0 {
-            self.gpus -= part.gpus;
-            self.all.remove(&number);
+        node_share.core_count -= cores.len() as u32;
+        let (node, memory_bytes) =
+            (node_share.node, if node_share.core_count == 0 { node_share.memory_bytes } else { 0 });
+        if node_share.core_count == 0 {
+            self.gpus -= node_share.gpus;
+            self.by_number.remove(&number);
         }
-        self.uncount(node, cores.len() as u32);
-        Some(Released { node, cores, memory_bytes, has_left: !self.by_node.contains_key(&node) })
+        self.subtract_cores(node, cores.len() as u32);
+        Some(ReleasedCores {
+            node,
+            cores,
+            memory_bytes,
+            has_left_node: !self.cores_by_node.contains_key(&node),
+        })
     }
 
     /// Removes and returns all shares on a node.
-    pub fn lose(&mut self, node: NodeId) -> Vec<(u32, Part)> {
-        if !self.by_node.contains_key(&node) {
+    pub fn remove_on_node(&mut self, node: NodeId) -> Vec<(u32, NodeShare)> {
+        if !self.cores_by_node.contains_key(&node) {
             return Vec::new();
         }
-        let there = self.all.iter().filter(|(_, part)| part.node == node).map(|(number, _)| *number);
+        let there = self
+            .by_number
+            .iter()
+            .filter(|(_, node_share)| node_share.node == node)
+            .map(|(number, _)| *number);
         let there: Vec<u32> = there.collect();
-        let lost = there.into_iter().filter_map(|number| Some((number, self.all.remove(&number)?)));
-        let lost: Vec<(u32, Part)> = lost.collect();
-        lost.iter().for_each(|(_, part)| self.uncount(node, part.left));
-        self.gpus -= lost.iter().map(|(_, part)| part.gpus).sum::<u64>();
+        let lost = there.into_iter().filter_map(|number| Some((number, self.by_number.remove(&number)?)));
+        let lost: Vec<(u32, NodeShare)> = lost.collect();
+        lost.iter().for_each(|(_, node_share)| self.subtract_cores(node, node_share.core_count));
+        self.gpus -= lost.iter().map(|(_, node_share)| node_share.gpus).sum::<u64>();
         lost
     }
 
-    pub fn take_all(&mut self) -> Vec<Part> {
-        (self.cores, self.gpus, self.by_node) = (0, 0, BTreeMap::new());
-        std::mem::take(&mut self.all).into_values().collect()
+    pub fn take_all(&mut self) -> Vec<NodeShare> {
+        (self.cores, self.gpus, self.cores_by_node) = (0, 0, BTreeMap::new());
+        std::mem::take(&mut self.by_number).into_values().collect()
     }
 
-    fn uncount(&mut self, node: NodeId, cores: u32) {
+    fn subtract_cores(&mut self, node: NodeId, cores: u32) {
         self.cores -= cores;
-        if let Some(there) = self.by_node.get_mut(&node) {
+        if let Some(there) = self.cores_by_node.get_mut(&node) {
             *there -= cores;
             if *there == 0 {
-                self.by_node.remove(&node);
+                self.cores_by_node.remove(&node);
             }
         }
     }

@@ -1,187 +1,213 @@
 //! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
 //! for as long as a core is free or could be freed by preemption.
 
-use super::allocate::Served;
-use super::gate::Barred;
-use super::limits::Held;
-use super::order::PASSED_OVER_MAX;
+use super::allocate::PlacementResult;
+use super::gate::BlockedScope;
+use super::limits::LimitedResource;
+use super::order::SKIPPED_JOBS_MAX;
 use super::preemptor::PreemptionScope;
-use super::priority::{Rank, Walk};
-use super::{Action, Cluster, JobId};
+use super::priority::{PriorityKey, PriorityWalk};
+use super::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
 /// Maximum number of nodes examined in one pass, with the same effect as [`SKIPPED_JOBS_MAX`].
-const LOOKS_MAX: u32 = 50_000;
+const NODE_SCANS_MAX: u32 = 50_000;
 /// A pass stops preempting after this many failed victim searches, or after examining [`EXAMINED_WORK_MAX`] items of
 /// running work.
-const VAIN_SEARCHES_MAX: usize = 16;
-const EXAMINED_MAX: usize = 100_000;
+const FAILED_SEARCHES_MAX: usize = 16;
+const EXAMINED_WORK_MAX: usize = 100_000;
 /// The next victim search waits [`SEARCH_DELAY_NS`] per this many examined items. That bounds the share of the
 /// scheduler's time that searches take.
-const SEARCH_ITEMS: usize = 256;
-const SEARCH_NS: u64 = 10_000_000;
+const SEARCH_DELAY_ITEMS: usize = 256;
+const SEARCH_DELAY_NS: u64 = 10_000_000;
 
 /// State of the search for preemption victims within one pass.
 #[derive(Default)]
-struct Search {
+struct VictimSearch {
     /// The queues whose jobs may preempt now.
     queues: BTreeSet<usize>,
-    vain: usize,
+    failed_searches: usize,
     examined: usize,
 }
 
 impl Cluster {
     /// Gives free cores to the jobs that can use them, if capacity or demand has changed.
-    pub(super) fn want_cores(&mut self, now: Tick, out: &mut Vec<Action>) {
-        self.settle(out);
-        self.refresh();
-        self.want_victims(now, out);
+    pub(super) fn run_scheduling_pass(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.update_queue_index(out);
+        self.refresh_priorities();
+        self.advance_victims(now, out);
         // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
-            if !self.is_dirty || !self.has_space {
+            if !self.needs_pass || !self.has_disk_space {
                 return;
             }
-            self.begin_ahead(now, out);
-            self.settle(out);
-            self.is_dirty = false;
-            self.serve_inside(now, out);
-            self.serve_lines(now, out);
-            self.want_victims(now, out);
+            self.decode_jobs_ahead(now, out);
+            self.update_queue_index(out);
+            self.needs_pass = false;
+            self.schedule_in_allocations(now, out);
+            self.schedule_subqueues(now, out);
+            self.advance_victims(now, out);
         }
     }
 
-    fn serve_inside(&mut self, now: Tick, out: &mut Vec<Action>) {
-        let (mut from, mut passed_over, mut looks) = ((0, 0), 0, u32::MAX);
-        while let Some((allocation, id)) = self.order.inside.range(from..).next().copied() {
+    fn schedule_in_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let (mut from, mut skipped, mut scan_budget) = ((0, 0), 0, u32::MAX);
+        while let Some((allocation, id)) =
+            self.queue_index.pending_in_allocations.range(from..).next().copied()
+        {
             if allocation != from.0 {
-                passed_over = 0;
+                skipped = 0;
             }
-            self.open_pools(id);
-            let has_room =
-                self.pools(id, allocation).is_some_and(|pools| pools.values().any(|it| it.free() > 0));
+            self.create_step_pools(id);
+            let has_room = self
+                .allocation_pools(id, allocation)
+                .is_some_and(|pools| pools.values().any(|it| it.free_count() > 0));
             // A step may have no pools because its nodes are lost, and then has to fail.
-            let is_served = has_room || self.pools_key(id).is_some();
-            if is_served && self.serve(now, id, &mut looks, out) != Served::Some {
-                passed_over += 1;
+            let is_served = has_room || self.step_pools_key(id).is_some();
+            if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
+                skipped += 1;
             }
             // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
             let has_others = id == allocation || self.has_steps_with_pools(allocation);
-            let goes_on = (has_room || has_others) && passed_over <= PASSED_OVER_MAX;
-            from = (allocation, if goes_on { id + 1 } else { JobId::MAX });
+            let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
+            from = (allocation, if continues { id + 1 } else { JobId::MAX });
         }
-        self.settle(out);
+        self.update_queue_index(out);
     }
 
-    fn serve_lines(&mut self, now: Tick, out: &mut Vec<Action>) {
-        self.order.reserved_before = std::mem::take(&mut self.order.reservations);
-        self.order.licensing.claims.clear();
-        self.order.crowded.clear();
-        let (mut walk, mut awaited) = (Walk::default(), BTreeSet::new());
-        let (mut passed_over, mut looks) = (0, LOOKS_MAX);
-        let proving = std::mem::take(&mut self.preemption.proving);
-        self.serve_claims(now, out);
-        self.serve_replacements(now, out);
-        let mut search = self.begin_search(now);
-        while (!self.rooms.is_empty() || !search.queues.is_empty())
-            && let Some(rank) = walk.next(self)
+    fn schedule_subqueues(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.queue_index.previous_backfill = std::mem::take(&mut self.queue_index.backfill_reservations);
+        self.queue_index.license_usage.claims.clear();
+        self.queue_index.exhausted_node_sets.clear();
+        let (mut walk, mut awaited) = (PriorityWalk::default(), BTreeSet::new());
+        let (mut skipped, mut scan_budget) = (0, NODE_SCANS_MAX);
+        let proving = std::mem::take(&mut self.preemption.queues_awaiting_proof);
+        self.schedule_preemptors(now, out);
+        self.schedule_replacement_nodes(now, out);
+        let mut search = self.start_victim_search(now);
+        while (!self.free_nodes.is_empty() || !search.queues.is_empty())
+            && let Some(priority_key) = walk.next(self)
         {
-            let may_preempt = search.queues.contains(&self.order.lines[rank.line].queue);
-            if self.rooms.is_empty() && !may_preempt {
+            let may_preempt =
+                search.queues.contains(&self.queue_index.subqueues[priority_key.subqueue].queue);
+            if self.free_nodes.is_empty() && !may_preempt {
                 continue;
             }
-            if self.preemption.claim_of(rank.id).is_some() {
-                walk.follow(self, rank);
+            if self.preemption.claim_of(priority_key.id).is_some() {
+                walk.continue_subqueue(self, priority_key);
                 continue;
             }
-            if !self.lacks_nodes(rank.id) {
-                self.wake(now, rank.id, out);
+            if !self.is_waiting_for_nodes(priority_key.id) {
+                self.ensure_decoded(now, priority_key.id, out);
             }
-            let mut is_served = match self.serve_ranked(now, rank, &mut awaited, &mut looks, out) {
-                Err(Barred::Line) => continue,
-                Err(Barred::Job) => false,
-                Ok(served) => served == Served::Some,
-            };
-            if may_preempt && self.still_waits(rank) {
-                is_served |= self.search_for(now, rank, &mut search, out);
+            let mut is_served =
+                match self.schedule_if_eligible(now, priority_key, &mut awaited, &mut scan_budget, out) {
+                    Err(BlockedScope::Subqueue) => continue,
+                    Err(BlockedScope::Job) => false,
+                    Ok(served) => served == PlacementResult::Placed,
+                };
+            if may_preempt && self.is_still_pending(priority_key) {
+                is_served |= self.search_victims(now, priority_key, &mut search, out);
             }
-            passed_over += usize::from(!is_served);
-            if is_served || (passed_over <= PASSED_OVER_MAX && looks > 0) {
-                walk.follow(self, rank);
+            skipped += usize::from(!is_served);
+            if is_served || (skipped <= SKIPPED_JOBS_MAX && scan_budget > 0) {
+                walk.continue_subqueue(self, priority_key);
             }
         }
         // Victims may have waited for these jobs.
-        self.is_dirty |= !proving.is_subset(&self.preemption.proving);
-        self.settle(out);
+        self.needs_pass |= !proving.is_subset(&self.preemption.queues_awaiting_proof);
+        self.update_queue_index(out);
     }
 
-    fn serve_ranked(
+    fn schedule_if_eligible(
         &mut self,
         now: Tick,
-        rank: Rank,
-        awaited: &mut BTreeSet<(usize, Held)>,
-        looks: &mut u32,
-        out: &mut Vec<Action>,
-    ) -> Result<Served, Barred> {
-        self.fit_lanes(now, rank.id, looks, out);
-        self.open_gate(rank, awaited)?;
-        let served = self.serve(now, rank.id, looks, out);
-        self.order.gate = None;
-        self.settle(out);
+        priority_key: PriorityKey,
+        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> Result<PlacementResult, BlockedScope> {
+        self.adjust_array_lanes(now, priority_key.id, scan_budget, out);
+        self.set_eligibility(priority_key, awaited)?;
+        let served = self.schedule_job(now, priority_key.id, scan_budget, out);
+        self.queue_index.eligibility = None;
+        self.update_queue_index(out);
         Ok(served)
     }
 
     /// Checks a job's eligibility and makes it the job being scheduled. Other jobs' preemption claims count against
     /// shared limits.
-    fn open_gate(&mut self, rank: Rank, awaited: &mut BTreeSet<(usize, Held)>) -> Result<(), Barred> {
-        let mut gate = self.gate(rank, awaited)?;
-        let (lines, claims) = (&self.order.lines, &self.preemption.claims);
-        let before = &claims[..claims.iter().position(|it| it.rank.id == rank.id).unwrap_or(claims.len())];
-        let left = [&mut gate.cores_left, &mut gate.gpus_left, &mut gate.runs_left];
-        for (kind, left) in Held::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
-            for at in &lines[rank.line].tallies {
-                let Some((max, used)) = self.order.tallies[*at].limit(kind) else { continue };
-                let sharing = before.iter().filter(|claim| lines[claim.rank.line].tallies.contains(at));
-                *left =
-                    max.saturating_sub(used + sharing.map(|claim| claim.count(kind)).sum::<u64>()).min(*left);
-                if *left < self.least(rank.id, kind) {
-                    return Err(Barred::Job);
+    fn set_eligibility(
+        &mut self,
+        priority_key: PriorityKey,
+        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+    ) -> Result<(), BlockedScope> {
+        let mut eligibility = self.check_eligibility(priority_key, awaited)?;
+        let (subqueues, claims) = (&self.queue_index.subqueues, &self.preemption.claims);
+        let before = &claims
+            [..claims.iter().position(|it| it.priority_key.id == priority_key.id).unwrap_or(claims.len())];
+        let left = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
+        for (kind, left) in LimitedResource::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
+            for at in &subqueues[priority_key.subqueue].limit_counters {
+                let Some((max, used)) = self.queue_index.limit_counters[*at].limit_and_usage(kind) else {
+                    continue;
+                };
+                let sharing = before
+                    .iter()
+                    .filter(|claim| subqueues[claim.priority_key.subqueue].limit_counters.contains(at));
+                *left = max
+                    .saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>())
+                    .min(*left);
+                if *left < self.min_to_start(priority_key.id, kind) {
+                    return Err(BlockedScope::Job);
                 }
             }
         }
-        self.order.gate = Some(gate);
+        self.queue_index.eligibility = Some(eligibility);
         Ok(())
     }
 
     /// Schedules the jobs that have preempted before all others. Preempted MPI jobs that can continue with fewer ranks
     /// come next, and so keep the rest of their cores.
-    fn serve_claims(&mut self, now: Tick, out: &mut Vec<Action>) {
-        let claims: Vec<Rank> = self.preemption.claims.iter().map(|claim| claim.rank).collect();
-        let shrunk = std::mem::take(&mut self.preemption.shrunk);
-        for rank in
-            claims.into_iter().chain(shrunk.into_iter().filter_map(|id| self.rank(id))).collect::<Vec<_>>()
+    fn schedule_preemptors(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let claims: Vec<PriorityKey> =
+            self.preemption.claims.iter().map(|claim| claim.priority_key).collect();
+        let shrunk = std::mem::take(&mut self.preemption.shrunk_gangs);
+        for priority_key in claims
+            .into_iter()
+            .chain(shrunk.into_iter().filter_map(|id| self.priority_key(id)))
+            .collect::<Vec<_>>()
         {
-            let had = self.cores_on_seats(rank.id);
-            let mut may_start = self.still_waits(rank)
-                && self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out).is_ok();
+            let had = self.cores_on_claimed_nodes(priority_key.id);
+            let mut may_start = self.is_still_pending(priority_key)
+                && self
+                    .schedule_if_eligible(
+                        now,
+                        priority_key,
+                        &mut BTreeSet::new(),
+                        &mut { NODE_SCANS_MAX },
+                        out,
+                    )
+                    .is_ok();
             // The job may have reached a limit with the cores that it just got.
-            may_start = may_start && self.open_gate(rank, &mut BTreeSet::new()).is_ok();
-            self.order.gate = None;
-            self.reduce_claim(rank.id, &had);
-            self.order.reservations.retain(|it| it.by != rank.id);
-            let claim = self.preemption.claim_of(rank.id);
-            let is_unmet = claim.is_some_and(|claim| !claim.seats.is_empty());
-            let is_pending = claim.is_some_and(|claim| self.is_pending(claim));
-            let goes_on = may_start && self.still_waits(rank);
-            if goes_on && is_pending {
-                self.claim_licenses(rank.id, 0);
+            may_start = may_start && self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok();
+            self.queue_index.eligibility = None;
+            self.reduce_claim(priority_key.id, &had);
+            self.queue_index.backfill_reservations.retain(|it| it.job != priority_key.id);
+            let claim = self.preemption.claim_of(priority_key.id);
+            let is_unmet = claim.is_some_and(|claim| !claim.claimed.is_empty());
+            let is_pending = claim.is_some_and(|claim| self.is_claim_pending(claim));
+            let continues = may_start && self.is_still_pending(priority_key);
+            if continues && is_pending {
+                self.claim_licenses(priority_key.id, 0);
             } else {
-                self.preemption.claims.retain(|claim| claim.rank.id != rank.id);
+                self.preemption.claims.retain(|claim| claim.priority_key.id != priority_key.id);
                 // Victims that are still checkpointing are spared.
-                self.is_dirty |= is_pending;
+                self.needs_pass |= is_pending;
                 // The job's victims have stopped in vain if another job reserves their nodes first.
-                if goes_on && is_unmet {
-                    self.search_for(now, rank, &mut Search::default(), out);
+                if continues && is_unmet {
+                    self.search_victims(now, priority_key, &mut VictimSearch::default(), out);
                 }
             }
         }
@@ -189,46 +215,65 @@ impl Cluster {
 
     /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
     /// for the end of the script, whose step waits for the node.
-    fn serve_replacements(&mut self, now: Tick, out: &mut Vec<Action>) {
-        for id in self.order.short_allocations.iter().copied().collect::<Vec<_>>() {
-            if !self.needs_replacement(id) {
-                self.order.short_allocations.remove(&id);
-            } else if let Some(rank) = self.rank(id).filter(|rank| self.still_waits(*rank)) {
-                _ = self.serve_ranked(now, rank, &mut BTreeSet::new(), &mut { LOOKS_MAX }, out);
+    fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        for id in self.queue_index.incomplete_allocations.iter().copied().collect::<Vec<_>>() {
+            if !self.needs_replacement_node(id) {
+                self.queue_index.incomplete_allocations.remove(&id);
+            } else if let Some(priority_key) =
+                self.priority_key(id).filter(|priority_key| self.is_still_pending(*priority_key))
+            {
+                _ = self.schedule_if_eligible(
+                    now,
+                    priority_key,
+                    &mut BTreeSet::new(),
+                    &mut { NODE_SCANS_MAX },
+                    out,
+                );
                 // The script makes backfill reservations only in its regular turn.
-                self.order.reservations.retain(|it| it.by != id);
+                self.queue_index.backfill_reservations.retain(|it| it.job != id);
             }
         }
     }
 
-    fn begin_search(&mut self, now: Tick) -> Search {
+    fn start_victim_search(&mut self, now: Tick) -> VictimSearch {
         // After a restart it is unknown which cores are in use until all nodes have reported.
-        if !self.preemption.is_on() || !self.expected.is_empty() {
-            return Search::default();
+        if !self.preemption.is_enabled() || !self.unreported_nodes.is_empty() {
+            return VictimSearch::default();
         }
-        let waiting: BTreeSet<_> =
-            self.order.heads.iter().map(|head| self.order.lines[head.line].queue).collect();
+        let waiting: BTreeSet<_> = self
+            .queue_index
+            .heads
+            .iter()
+            .map(|head| self.queue_index.subqueues[head.subqueue].queue)
+            .collect();
         let mut queues: BTreeSet<_> =
             waiting.into_iter().filter(|queue| self.could_preempt(*queue)).collect();
         if !queues.is_empty() && now < self.preemption.next_search {
-            self.preemption.wake_at(self.preemption.next_search);
+            self.preemption.schedule_pass_at(self.preemption.next_search);
             queues.clear();
         }
-        Search { queues, ..Search::default() }
+        VictimSearch { queues, ..VictimSearch::default() }
     }
 
     /// Searches preemption victims for a job. Returns whether the job got a claim.
-    fn search_for(&mut self, now: Tick, rank: Rank, search: &mut Search, out: &mut Vec<Action>) -> bool {
-        let scope = self.preemption_scope(rank.id);
-        if scope == PreemptionScope::Nothing || self.lacks_command(rank.id) {
+    fn search_victims(
+        &mut self,
+        now: Tick,
+        priority_key: PriorityKey,
+        search: &mut VictimSearch,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let scope = self.preemption_scope(priority_key.id);
+        if scope == PreemptionScope::Nothing || self.is_client_absent(priority_key.id) {
             return false;
         }
-        let has_claim = self.open_gate(rank, &mut BTreeSet::new()).is_ok()
-            && self.preempt_for(rank, scope, &mut search.examined, out);
-        self.order.gate = None;
-        search.vain += usize::from(!has_claim);
-        self.preemption.next_search = now.saturating_add((search.examined / SEARCH_ITEMS) as u64 * SEARCH_NS);
-        if search.vain >= VAIN_SEARCHES_MAX || search.examined >= EXAMINED_MAX {
+        let has_claim = self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok()
+            && self.preempt_for(priority_key, scope, &mut search.examined, out);
+        self.queue_index.eligibility = None;
+        search.failed_searches += usize::from(!has_claim);
+        self.preemption.next_search =
+            now.saturating_add((search.examined / SEARCH_DELAY_ITEMS) as u64 * SEARCH_DELAY_NS);
+        if search.failed_searches >= FAILED_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
             search.queues.clear();
         }
         has_claim

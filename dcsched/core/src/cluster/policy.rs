@@ -1,7 +1,7 @@
 //! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
 //! sees only numbers and points on its own time axis.
 
-use super::{Features, License, Qos, Reserved};
+use super::{NodeFeatures, OperatorReservation, QosPolicy, SiteLicense};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -10,19 +10,19 @@ pub(super) const SECOND_NS: u64 = 1_000_000_000;
 pub(super) const DAY_NS: u64 = 86_400 * SECOND_NS;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Policy {
+pub struct SchedulingPolicy {
     /// The site's queues. Never empty: a site without queues has one without a name.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueuePolicy>,
     /// The site's accounts. The first is the root, without a name. Parents come before their children.
-    pub accounts: Vec<Account>,
-    pub qos: Vec<Qos>,
-    pub licenses: Vec<License>,
+    pub accounts: Vec<AccountPolicy>,
+    pub qos: Vec<QosPolicy>,
+    pub licenses: Vec<SiteLicense>,
     /// The reservations of operators. The calendar has their times.
-    pub reserved: Vec<Reserved>,
-    pub features: Features,
+    pub operator_reservations: Vec<OperatorReservation>,
+    pub features: NodeFeatures,
     /// The cores that a GPU counts as in fair share.
-    pub gpu_cores: u64,
-    pub user: Limits,
+    pub cores_per_gpu: u64,
+    pub user_limits: JobLimits,
     pub age_weight: u64,
     pub size_weight: u64,
     pub share_weight: u64,
@@ -32,29 +32,29 @@ pub struct Policy {
     pub overdue_ns: u64,
     pub half_life_ns: u64,
     /// Maximum number of backfill reservations in a queue.
-    pub reservations: usize,
+    pub backfill_depth: usize,
     /// Interval at which the usage of running jobs is journalled and waiting jobs are examined again.
     pub tick_ns: u64,
 }
 
-impl Default for Policy {
+impl Default for SchedulingPolicy {
     fn default() -> Self {
         Self {
-            queues: vec![Queue::default()],
-            accounts: vec![Account::default()],
+            queues: vec![QueuePolicy::default()],
+            accounts: vec![AccountPolicy::default()],
             qos: Vec::new(),
             licenses: Vec::new(),
-            reserved: Vec::new(),
-            features: Features::default(),
-            gpu_cores: 8,
-            user: Limits::default(),
+            operator_reservations: Vec::new(),
+            features: NodeFeatures::default(),
+            cores_per_gpu: 8,
+            user_limits: JobLimits::default(),
             age_weight: 20_000,
             size_weight: 15_000,
             share_weight: 10_000,
             age_max_ns: 7 * DAY_NS,
             overdue_ns: 4 * DAY_NS,
             half_life_ns: 7 * DAY_NS,
-            reservations: 2,
+            backfill_depth: 2,
             tick_ns: 60 * SECOND_NS,
         }
     }
@@ -62,41 +62,41 @@ impl Default for Policy {
 
 /// Equality for names that are often empty: glibc's memcmp with AVX-512 is slow on the dangling pointer of an
 /// empty string.
-fn is_same(a: &str, b: &str) -> bool {
+fn names_equal(a: &str, b: &str) -> bool {
     a.bytes().eq(b.bytes())
 }
 
-impl Policy {
-    pub(super) fn queue(&self, name: &str) -> Option<usize> {
-        self.queues.iter().position(|queue| is_same(&queue.name, name))
+impl SchedulingPolicy {
+    pub(super) fn find_queue(&self, name: &str) -> Option<usize> {
+        self.queues.iter().position(|queue| names_equal(&queue.name, name))
     }
 
-    pub(super) fn account(&self, name: &str) -> Option<usize> {
-        self.accounts.iter().position(|account| is_same(&account.name, name))
+    pub(super) fn find_account(&self, name: &str) -> Option<usize> {
+        self.accounts.iter().position(|account| names_equal(&account.name, name))
     }
 
     /// Whether lists of users and accounts both admit a user in an account.
     pub(super) fn admits(
         &self,
-        users: &Among<u32>,
-        accounts: &Among<String>,
+        users: &AllowList<u32>,
+        accounts: &AllowList<String>,
         uid: u32,
         account: usize,
     ) -> bool {
-        users.has(&uid)
-            && (*accounts == Among::All
-                || self.lineage(account).any(|it| accounts.has(&self.accounts[it].name)))
+        users.contains(&uid)
+            && (*accounts == AllowList::All
+                || self.account_ancestry(account).any(|it| accounts.contains(&self.accounts[it].name)))
     }
 
     /// An account and its ancestors, without the root.
-    pub(super) fn lineage(&self, account: usize) -> impl Iterator<Item = usize> + '_ {
+    pub(super) fn account_ancestry(&self, account: usize) -> impl Iterator<Item = usize> + '_ {
         std::iter::successors(Some(account), |at| Some(self.accounts[*at].parent)).take_while(|at| *at > 0)
     }
 }
 
 /// Upper bounds for jobs that have not ended; `None`: no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Limits {
+pub struct JobLimits {
     pub jobs: Option<u64>,
     pub subtasks: Option<u64>,
     /// Total size of job records.
@@ -109,14 +109,14 @@ pub struct Limits {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub enum Among<T> {
+pub enum AllowList<T> {
     #[default]
     All,
     Only(BTreeSet<T>),
 }
 
-impl<T: Ord> Among<T> {
-    pub fn has(&self, item: &T) -> bool {
+impl<T: Ord> AllowList<T> {
+    pub fn contains(&self, item: &T) -> bool {
         match self {
             Self::All => true,
             Self::Only(items) => items.contains(item),
@@ -130,12 +130,12 @@ impl<T: Ord> Among<T> {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Queue {
+pub struct QueuePolicy {
     pub name: String,
-    pub nodes: Among<String>,
-    pub users: Among<u32>,
+    pub nodes: AllowList<String>,
+    pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
-    pub accounts: Among<String>,
+    pub accounts: AllowList<String>,
     pub priority: u64,
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
@@ -145,71 +145,71 @@ pub struct Queue {
     pub preempt_grace_ns: u64,
     /// How long the queue's jobs run before they may be preempted.
     pub preempt_after_ns: u64,
-    pub per_user: Limits,
-    pub per_account: Limits,
+    pub per_user: JobLimits,
+    pub per_account: JobLimits,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Account {
+pub struct AccountPolicy {
     pub name: String,
     /// Index in [`SchedulingPolicy::accounts`].
     pub parent: usize,
-    pub users: Among<u32>,
+    pub users: AllowList<u32>,
     pub shares: u64,
     /// Budget in core-hours. Like the limits, it covers the account and its descendants together.
     pub budget: Option<u64>,
-    pub limits: Limits,
+    pub limits: JobLimits,
 }
 
 /// The rules that depend on the time of day. The daemon renews them before they run out.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Calendar {
+pub struct SiteCalendar {
     /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
-    pub open: Vec<Option<Vec<Range<Tick>>>>,
-    pub maintenance: Vec<Maintenance>,
+    pub open_windows: Vec<Option<Vec<Range<Tick>>>>,
+    pub maintenance: Vec<MaintenanceWindow>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Maintenance {
+pub struct MaintenanceWindow {
     pub name: String,
-    pub nodes: Among<String>,
+    pub nodes: AllowList<String>,
     pub during: Range<Tick>,
     /// Work of unknown length does not start within this time before the maintenance.
     pub notice_ns: u64,
-    pub users: Among<u32>,
+    pub exempt_users: AllowList<u32>,
     /// Index in [`SchedulingPolicy::operator_reservations`], if this window is a reservation. Jobs that name it are
     /// exempt.
     pub reservation: Option<usize>,
 }
 
-impl Maintenance {
+impl MaintenanceWindow {
     pub(super) fn title(&self) -> String {
         format!("{} {}", if self.reservation.is_some() { "reservation" } else { "maintenance" }, self.name)
     }
 
     /// Whether the window keeps a user, who names this reservation, from starting work of this length on its nodes.
-    pub(super) fn bars(
+    pub(super) fn blocks_start(
         &self,
         (uid, named): (u32, Option<usize>),
         start: Tick,
         length_ns: Option<u64>,
     ) -> bool {
         let end = start.saturating_add(length_ns.unwrap_or(self.notice_ns).max(1));
-        let is_exempt = self.users.has(&uid) || named.is_some() && named == self.reservation;
+        let is_exempt = self.exempt_users.contains(&uid) || named.is_some() && named == self.reservation;
         start < self.during.end && end > self.during.start && !is_exempt
     }
 }
 
-impl Calendar {
+impl SiteCalendar {
     /// The first time from `at` on at which a queue is open; `Tick::MAX` if none is known.
-    pub(super) fn opens(&self, queue: usize, at: Tick) -> Tick {
-        let Some(Some(windows)) = self.open.get(queue) else { return at };
+    pub(super) fn queue_opens_at(&self, queue: usize, at: Tick) -> Tick {
+        let Some(Some(windows)) = self.open_windows.get(queue) else { return at };
         windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
     }
 
     /// The next time at which a queue opens, a reservation starts, or a reservation or maintenance ends.
     pub(super) fn next_opening(&self, now: Tick) -> Option<Tick> {
-        let queues = self.open.iter().flatten().flatten().map(|window| window.start);
+        let queues = self.open_windows.iter().flatten().flatten().map(|window| window.start);
         let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));
         queues
             .chain(begins)

@@ -1,41 +1,41 @@
 //! Qualities of service: a priority and limits that a job chooses apart from its queue.
 
-use super::admit::refusal;
-use super::policy::{Among, Limits, Policy};
-use super::standing::shown;
-use dc_model::cluster::PolicyWants;
+use super::admit::no_access_message;
+use super::policy::{AllowList, JobLimits, SchedulingPolicy};
+use super::standing::display_duration;
+use dc_model::cluster::PolicyRequest;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Qos {
+pub struct QosPolicy {
     pub name: String,
-    pub users: Among<u32>,
+    pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
-    pub accounts: Among<String>,
-    pub queues: Among<String>,
+    pub accounts: AllowList<String>,
+    pub queues: AllowList<String>,
     pub priority: u64,
     pub time_max_ns: Option<u64>,
-    pub per_user: Limits,
+    pub per_user: JobLimits,
     /// Limits for all jobs of the QOS together.
-    pub limits: Limits,
+    pub limits: JobLimits,
 }
 
-impl Qos {
+impl QosPolicy {
     pub(super) fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
         match self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) {
             None => Ok(()),
             Some(max) => Err(format!(
                 "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
                 self.name,
-                shown(max)
+                display_duration(max)
             )),
         }
     }
 }
 
-impl Policy {
+impl SchedulingPolicy {
     /// The QOS of an admitted job.
-    pub(super) fn qos_of(&self, wants: &PolicyWants) -> Option<usize> {
-        self.qos.iter().position(|qos| qos.name == wants.qos_name())
+    pub(super) fn qos_of(&self, request: &PolicyRequest) -> Option<usize> {
+        self.qos.iter().position(|qos| qos.name == request.qos_name())
     }
 
     /// The QOS that a job names; without a name the default, or the first that is open to it if the default is
@@ -43,28 +43,28 @@ impl Policy {
     pub(super) fn choose_qos(
         &self,
         (uid, account, queue): (u32, usize, usize),
-        wants: &PolicyWants,
+        request: &PolicyRequest,
     ) -> Result<Option<usize>, String> {
-        let named = self.qos_of(wants);
-        if self.qos.is_empty() || named.is_none() && wants.qos_name() == PolicyWants::DEFAULT_QOS {
+        let named = self.qos_of(request);
+        if self.qos.is_empty() || named.is_none() && request.qos_name() == PolicyRequest::DEFAULT_QOS {
             return Ok(None);
         }
         let is_open = |at: &usize| self.admits(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
         let (queue, own) = (&self.queues[queue].name, (0..self.qos.len()).filter(is_open));
-        let is_valid = |at: &usize| self.qos[*at].queues.has(queue);
-        let fallback = || own.clone().find(is_valid).filter(|_| wants.qos.is_empty());
+        let is_valid = |at: &usize| self.qos[*at].queues.contains(queue);
+        let fallback = || own.clone().find(is_valid).filter(|_| request.qos.is_empty());
         if let Some(chosen) = named.filter(is_open).filter(is_valid).or_else(fallback) {
             return Ok(Some(chosen));
         }
-        let name = wants.qos_name();
+        let name = request.qos_name();
         Err(match named.filter(is_open) {
             Some(_) => format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"),
             None => {
                 let mut names: Vec<_> = own.map(|at| &*self.qos[at].name).collect();
                 names.extend(
-                    self.qos_of(&PolicyWants::default()).is_none().then_some(PolicyWants::DEFAULT_QOS),
+                    self.qos_of(&PolicyRequest::default()).is_none().then_some(PolicyRequest::DEFAULT_QOS),
                 );
-                refusal("--qos", name, ("QOS", "qos"), names)
+                no_access_message("--qos", name, ("QOS", "qos"), names)
             }
         })
     }

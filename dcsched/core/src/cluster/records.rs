@@ -1,36 +1,36 @@
 //! Job records, with their common bytes stored once. Most of a record is its environment and its script, which a user's
 //! jobs share except for a few variables. So a record is kept as its differences from an earlier one, its *base*.
 
-use dc_model::codec::{DecodeError, Reader, Writer};
-use dc_model::pieces::Pieces;
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::pieces::SegmentedBuffer;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Sizes of job records that are stored as a delta. Shorter records gain nothing; longer ones are lists of subtasks,
 /// and would take long to rebuild.
-const SHARED_BYTES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
+const DELTA_RECORD_SIZES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
 /// Maximum number of a user's base records that a new record is compared with.
 const BASES_MAX: usize = 16;
 /// This many equal bytes end a difference.
-const MATCH_BYTES: usize = 16;
+const DELTA_MATCH_BYTES: usize = 16;
 /// Maximum length of a single difference between a job record and its base.
-const GAP_BYTES_MAX: usize = 512;
+const DELTA_GAP_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
+pub(super) struct StoredJobRecord {
     base: Arc<[u8]>,
     /// Pairs of own bytes and a range of the base; empty: the record is the base.
     delta: Box<[u8]>,
 }
 
-impl Stored {
-    pub fn whole(base: Arc<[u8]>) -> Self {
+impl StoredJobRecord {
+    pub fn without_delta(base: Arc<[u8]>) -> Self {
         Self { base, delta: Box::default() }
     }
 
     fn for_each_piece(&self, mut take: impl FnMut(&[u8])) -> Result<(), DecodeError> {
-        let r = &mut Reader::new(&self.delta);
+        let r = &mut ByteReader::new(&self.delta);
         if self.delta.is_empty() {
             take(&self.base);
         }
@@ -57,27 +57,29 @@ impl Stored {
     }
 }
 
-const BAD_DELTA: DecodeError = DecodeError::Impossible("differences of a job record");
+const BAD_DELTA: DecodeError = DecodeError::Invalid("differences of a job record");
 
 /// The number of equal bytes at the start of both slices.
 fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let blocks = a.as_chunks::<MATCH_BYTES>().0.iter().zip(b.as_chunks::<MATCH_BYTES>().0);
-    let at = blocks.take_while(|(a, b)| a == b).count() * MATCH_BYTES;
+    let blocks = a.as_chunks::<DELTA_MATCH_BYTES>().0.iter().zip(b.as_chunks::<DELTA_MATCH_BYTES>().0);
+    let at = blocks.take_while(|(a, b)| a == b).count() * DELTA_MATCH_BYTES;
     at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
 }
 
 /// Encodes `record` as a delta from `base`. `None` if they differ in more than a quarter, or in a long stretch.
 fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
-    let (mut w, mut rest, mut at) = (Writer::new(), record, 0);
+    let (mut w, mut rest, mut at) = (ByteWriter::new(), record, 0);
     while !rest.is_empty() {
-        let found = rest.chunks(MATCH_BYTES).take(GAP_BYTES_MAX / MATCH_BYTES).enumerate().find_map(
-            |(count, wanted)| {
-                let wanted = wanted.first_chunk::<MATCH_BYTES>()?;
-                let mut near = base[at..].windows(MATCH_BYTES).take(GAP_BYTES_MAX);
-                Some((count * MATCH_BYTES, at + near.position(|it| it.first_chunk() == Some(wanted))?))
-            },
-        );
-        let (own, from) = found.or((rest.len() <= GAP_BYTES_MAX).then_some((rest.len(), at)))?;
+        let found = rest
+            .chunks(DELTA_MATCH_BYTES)
+            .take(DELTA_GAP_BYTES_MAX / DELTA_MATCH_BYTES)
+            .enumerate()
+            .find_map(|(count, wanted)| {
+                let wanted = wanted.first_chunk::<DELTA_MATCH_BYTES>()?;
+                let mut near = base[at..].windows(DELTA_MATCH_BYTES).take(DELTA_GAP_BYTES_MAX);
+                Some((count * DELTA_MATCH_BYTES, at + near.position(|it| it.first_chunk() == Some(wanted))?))
+            });
+        let (own, from) = found.or((rest.len() <= DELTA_GAP_BYTES_MAX).then_some((rest.len(), at)))?;
         let common = common_prefix(&rest[own..], &base[from..]);
         w.bytes(&rest[..own]);
         (rest, at) = (&rest[own + common..], from + common);
@@ -92,17 +94,19 @@ fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
 
 /// Each user's base records, the most recently used last.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Bases(BTreeMap<u32, Vec<Arc<[u8]>>>);
+pub(super) struct JobRecordBases(BTreeMap<u32, Vec<Arc<[u8]>>>);
 
-impl Bases {
-    pub fn store(&mut self, uid: u32, record: Arc<[u8]>) -> Stored {
-        if !SHARED_BYTES.contains(&record.len()) {
-            return Stored::whole(record);
+impl JobRecordBases {
+    pub fn store(&mut self, uid: u32, record: Arc<[u8]>) -> StoredJobRecord {
+        if !DELTA_RECORD_SIZES.contains(&record.len()) {
+            return StoredJobRecord::without_delta(record);
         }
         let bases = self.0.entry(uid).or_default();
         let found = (0..bases.len()).rev().find_map(|at| Some((at, delta(&bases[at], &record)?)));
-        let stored =
-            found.map_or(Stored::whole(record), |(at, delta)| Stored { base: bases.remove(at), delta });
+        let stored = found.map_or(StoredJobRecord::without_delta(record), |(at, delta)| StoredJobRecord {
+            base: bases.remove(at),
+            delta,
+        });
         bases.push(Arc::clone(&stored.base));
         bases.drain(..bases.len().saturating_sub(BASES_MAX));
         stored
@@ -116,9 +120,9 @@ impl Bases {
 
 /// Returns a function that writes job records into a snapshot. Bases are numbered in the order of their first use,
 /// which carries their bytes.
-pub(super) fn encoder() -> impl FnMut(&mut Pieces, &Stored) {
+pub(super) fn job_record_encoder() -> impl FnMut(&mut SegmentedBuffer, &StoredJobRecord) {
     let mut numbers = BTreeMap::new();
-    move |state, Stored { base, delta }| {
+    move |state, StoredJobRecord { base, delta }| {
         let count = numbers.len() as u32;
         let number = *numbers.entry(base.as_ptr()).or_insert(count);
         state.writer().u32(number);
@@ -130,15 +134,17 @@ pub(super) fn encoder() -> impl FnMut(&mut Pieces, &Stored) {
     }
 }
 
-pub(super) fn decoder() -> impl FnMut(&mut Reader<'_>) -> Result<Stored, DecodeError> {
+pub(super) fn job_record_decoder() -> impl FnMut(&mut ByteReader<'_>) -> Result<StoredJobRecord, DecodeError>
+{
     let mut bases: Vec<Arc<[u8]>> = Vec::new();
     move |r| {
         let number = r.u32()? as usize;
         if number == bases.len() {
             bases.push(r.bytes()?.into());
         }
-        let stored = Stored { base: bases.get(number).ok_or(BAD_DELTA)?.clone(), delta: r.bytes()?.into() };
-        if stored.delta.is_empty() || SHARED_BYTES.contains(&stored.len()) {
+        let stored =
+            StoredJobRecord { base: bases.get(number).ok_or(BAD_DELTA)?.clone(), delta: r.bytes()?.into() };
+        if stored.delta.is_empty() || DELTA_RECORD_SIZES.contains(&stored.len()) {
             Ok(stored)
         } else {
             Err(BAD_DELTA)
@@ -163,8 +169,8 @@ mod tests {
     }
 
     #[test]
-    fn a_common_prefix_ends_at_any_byte() {
-        let same = [7; 3 * MATCH_BYTES + 5];
+    fn common_prefix_length_is_exact_at_every_offset() {
+        let same = [7; 3 * DELTA_MATCH_BYTES + 5];
         for at in 0..same.len() {
             let mut other = same;
             other[at] = 0;
@@ -174,13 +180,13 @@ mod tests {
 
     #[test]
     fn similar_records_share_their_bytes_in_memory_and_in_a_snapshot() {
-        let (mut bases, mut state) = (Bases::default(), Pieces::new());
+        let (mut bases, mut state) = (JobRecordBases::default(), SegmentedBuffer::new());
         let stored: Vec<_> = (0..400).map(|job| bases.store(1, record(job))).collect();
-        let (mut encode, mut decode) = (encoder(), decoder());
+        let (mut encode, mut decode) = (job_record_encoder(), job_record_decoder());
         stored.iter().for_each(|record| encode(&mut state, record));
         assert!(state.len() < 400 * record(0).len() / 25, "{}", state.len());
         let bytes = state.to_vec();
-        let r = &mut Reader::new(&bytes);
+        let r = &mut ByteReader::new(&bytes);
         (0..400).for_each(|job| assert_eq!(*decode(r).unwrap().bytes(), *record(job)));
 
         assert!(bases.store(2, record(0)).delta.is_empty(), "users share nothing");

@@ -2,24 +2,24 @@
 //! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
 //! makes.
 
-use super::policy::{Among, Calendar, Policy};
-use super::{Action, Cluster, JobId};
-use dc_model::cluster::PolicyWants;
+use super::policy::{AllowList, SchedulingPolicy, SiteCalendar};
+use super::{Cluster, ClusterAction, JobId};
+use dc_model::cluster::PolicyRequest;
 use dc_model::{StopReason, Tick};
 use std::ops::Range;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Reserved {
+pub struct OperatorReservation {
     pub name: String,
-    pub nodes: Among<String>,
-    pub users: Among<u32>,
+    pub nodes: AllowList<String>,
+    pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
-    pub accounts: Among<String>,
+    pub accounts: AllowList<String>,
 }
 
-impl Policy {
-    pub(super) fn reservation_of(&self, wants: &PolicyWants) -> Option<usize> {
-        self.reserved.iter().position(|it| it.name == wants.reservation)
+impl SchedulingPolicy {
+    pub(super) fn reservation_of(&self, request: &PolicyRequest) -> Option<usize> {
+        self.operator_reservations.iter().position(|it| it.name == request.reservation)
     }
 
     /// Why a job may not use the reservation that it names.
@@ -27,10 +27,10 @@ impl Policy {
         &self,
         uid: u32,
         account: usize,
-        wants: &PolicyWants,
+        request: &PolicyRequest,
     ) -> Option<String> {
-        let name = Some(&wants.reservation).filter(|name| !name.is_empty())?;
-        let Some(it) = self.reservation_of(wants).map(|at| &self.reserved[at]) else {
+        let name = Some(&request.reservation).filter(|name| !name.is_empty())?;
+        let Some(it) = self.reservation_of(request).map(|at| &self.operator_reservations[at]) else {
             return Some(format!("reservation {name} is not in dc.toml"));
         };
         (!self.admits(&it.users, &it.accounts, uid, account))
@@ -38,9 +38,9 @@ impl Policy {
     }
 }
 
-impl Calendar {
+impl SiteCalendar {
     /// The time of a reservation; `0..0` if it is long over.
-    pub(super) fn window(&self, reservation: usize) -> Range<Tick> {
+    pub(super) fn reservation_window(&self, reservation: usize) -> Range<Tick> {
         let found = self.maintenance.iter().find(|it| it.reservation == Some(reservation));
         found.map_or(0..0, |it| it.during.clone())
     }
@@ -49,23 +49,30 @@ impl Calendar {
 impl Cluster {
     /// The reservation that ends first among those in which jobs run, and when.
     pub(super) fn next_reservation_end(&self) -> Option<(Tick, usize)> {
-        let running = &self.order.in_reservations;
+        let running = &self.queue_index.jobs_in_reservations;
         let first_from = |at: usize| running.range((at, 0)..).next().map(|it| it.0);
         std::iter::successors(first_from(0), |at| first_from(at + 1))
-            .map(|at| (self.order.calendar.window(at).end, at))
+            .map(|at| (self.queue_index.calendar.reservation_window(at).end, at))
             .min()
     }
 
     /// Stops the jobs of reservations that are over, as at a time limit.
-    pub(super) fn end_reservations(&mut self, now: Tick, out: &mut Vec<Action>) {
+    pub(super) fn stop_jobs_of_ended_reservations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((_, at)) = self.next_reservation_end().filter(|(end, _)| *end <= now) {
-            let why = format!("stopped at the end of reservation {}", self.order.policy.reserved[at].name);
-            let jobs: Vec<JobId> =
-                self.order.in_reservations.range((at, 0)..(at + 1, 0)).map(|(_, id)| *id).collect();
+            let why = format!(
+                "stopped at the end of reservation {}",
+                self.queue_index.policy.operator_reservations[at].name
+            );
+            let jobs: Vec<JobId> = self
+                .queue_index
+                .jobs_in_reservations
+                .range((at, 0)..(at + 1, 0))
+                .map(|(_, id)| *id)
+                .collect();
             for id in jobs {
-                self.order.in_reservations.remove(&(at, id));
+                self.queue_index.jobs_in_reservations.remove(&(at, id));
                 self.stop_job(now, id, StopReason::TimeLimit, why.clone(), out);
-                self.on_free(now, id, StopReason::TimeLimit, out);
+                self.free_allocation(now, id, StopReason::TimeLimit, out);
             }
         }
     }

@@ -2,74 +2,74 @@
 //! giving one core does not sort a thousand nodes.
 
 use super::{Cluster, JobId, NodeId};
-use crate::job::Appetite;
-use dc_model::cluster::NodeWants;
+use crate::job::CoreDemand;
+use dc_model::cluster::NodeRequest;
 use std::cmp::Reverse;
 
 /// Sort key of a node with free cores: most free cores first, then the fastest, then by node number.
-pub(super) type Room = (Reverse<u32>, Reverse<u32>, NodeId);
+pub(super) type FreeNodeKey = (Reverse<u32>, Reverse<u32>, NodeId);
 
 /// How many nodes a job is offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Offer {
+pub(super) enum NodeOfferMode {
     /// Enough nodes for the job's demand.
     Enough,
     /// All nodes that the job may use.
     All,
     /// The node with the fewest free cores that is large enough.
-    Tightest,
+    BestFit,
 }
 
 impl Cluster {
     /// Updates a node's entry among the free nodes, after its free cores may have changed.
-    pub(super) fn note_room(&mut self, id: NodeId) {
-        let is_usable = self.is_usable(id);
+    pub(super) fn update_free_node(&mut self, id: NodeId) {
+        let is_usable = self.is_node_usable(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let free = node.cores.free();
-        let room = (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.speed()), id));
+        let free = node.cores.free_count();
+        let key = (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.speed()), id));
         // A change of the measured speed alone takes effect with the next change of free cores.
-        if node.room.map(|(free, ..)| free) == room.map(|(free, ..)| free) {
+        if node.free_node_key.map(|(free, ..)| free) == key.map(|(free, ..)| free) {
             return;
         }
-        if let Some(old) = std::mem::replace(&mut node.room, room) {
-            self.rooms.remove(&old);
+        if let Some(old) = std::mem::replace(&mut node.free_node_key, key) {
+            self.free_nodes.remove(&old);
         }
-        self.rooms.extend(room);
+        self.free_nodes.extend(key);
     }
 
     /// Nodes that have cores for a job, in the order of [`FreeNodeKey`]. `scan_budget`: how many more nodes may be
     /// examined.
-    pub(super) fn offered(
+    pub(super) fn offered_nodes(
         &self,
         id: JobId,
-        wants: &NodeWants,
-        appetite: Appetite,
-        offer: Offer,
-        looks: &mut u32,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        offer: NodeOfferMode,
+        scan_budget: &mut u32,
     ) -> Vec<NodeId> {
-        if self.order.gate.is_some_and(|gate| !gate.is_open) {
+        if self.queue_index.eligibility.is_some_and(|eligibility| !eligibility.can_start_now) {
             return Vec::new();
         }
-        let piece = appetite.piece.max(1);
+        let piece = demand.piece.max(1);
         let mut fits = |node: NodeId| {
-            *looks = looks.saturating_sub(1);
-            self.free_for(id, node) >= piece
-                && self.may_use(id, wants, node)
-                && self.room(id, wants, node, appetite) > 0
+            *scan_budget = scan_budget.saturating_sub(1);
+            self.free_cores_for(id, node) >= piece
+                && self.can_use_node(id, request, node)
+                && self.available_cores(id, request, node, demand) > 0
         };
-        if offer == Offer::Tightest && self.allocation_of(id).is_none() {
-            return self.tightest(piece, fits);
+        if offer == NodeOfferMode::BestFit && self.allocation_of(id).is_none() {
+            return self.best_fit_node(piece, fits);
         }
-        let named = self.named(id, wants);
-        let all = self.rooms.iter().filter(|_| named.is_none());
+        let named = self.restricted_free_nodes(id, request);
+        let all = self.free_nodes.iter().filter(|_| named.is_none());
         let mut nodes = Vec::new();
         let mut cores: u64 = 0;
         for &(Reverse(free), _, node) in named.iter().flatten().chain(all) {
-            if free < piece || (offer == Offer::Enough && cores >= appetite.cores) {
+            if free < piece || (offer == NodeOfferMode::Enough && cores >= demand.cores) {
                 break;
             }
             if fits(node) {
-                cores += u64::from(self.room(id, wants, node, appetite));
+                cores += u64::from(self.available_cores(id, request, node, demand));
                 nodes.push(node);
             }
         }
@@ -78,40 +78,41 @@ impl Cluster {
 
     /// The free nodes among those that the job names or its allocation holds; `None` if the job has no such
     /// restriction.
-    fn named(&self, id: JobId, wants: &NodeWants) -> Option<Vec<Room>> {
+    fn restricted_free_nodes(&self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNodeKey>> {
         if let Some(allocation) = self.allocation_of(id) {
-            let cores = self.pools(id, allocation);
-            let room = |(node, cores): (&NodeId, &super::cores::Cores)| {
+            let cores = self.allocation_pools(id, allocation);
+            let key = |(node, cores): (&NodeId, &super::cores::NodeCorePool)| {
                 let speed = self.nodes.get(node).map_or(0, |node| node.speed());
-                (Reverse(cores.free()), Reverse(speed), *node)
+                (Reverse(cores.free_count()), Reverse(speed), *node)
             };
-            let mut rooms: Vec<_> = cores.into_iter().flatten().map(room).collect();
-            rooms.retain(|(free, _, node)| free.0 > 0 && self.is_usable_for(id, *node));
+            let mut free_nodes: Vec<_> = cores.into_iter().flatten().map(key).collect();
+            free_nodes.retain(|(free, _, node)| free.0 > 0 && self.is_node_usable_for(id, *node));
             if id != allocation {
-                rooms.sort_unstable();
+                free_nodes.sort_unstable();
             } else {
                 // A script runs on the first node of its list.
-                rooms.sort_by_key(|(.., node)| dc_model::hostlist::order(self.name_of(*node)));
+                free_nodes
+                    .sort_by_key(|(.., node)| dc_model::hostlist::natural_sort_key(self.node_name(*node)));
             }
-            return Some(rooms);
+            return Some(free_nodes);
         }
-        if wants.only.is_empty() {
+        if request.only.is_empty() {
             return None;
         }
-        let ids = wants.only.iter().filter_map(|name| self.durable.by_name.get(name));
-        let mut rooms: Vec<_> = ids.filter_map(|id| self.nodes.get(id)?.room).collect();
-        rooms.sort_unstable();
-        rooms.dedup();
-        Some(rooms)
+        let ids = request.only.iter().filter_map(|name| self.durable.node_by_name.get(name));
+        let mut free_nodes: Vec<_> = ids.filter_map(|id| self.nodes.get(id)?.free_node_key).collect();
+        free_nodes.sort_unstable();
+        free_nodes.dedup();
+        Some(free_nodes)
     }
 
-    fn tightest(&self, piece: u32, mut fits: impl FnMut(NodeId) -> bool) -> Vec<NodeId> {
-        let large = self.rooms.iter().rev().filter(|(Reverse(free), ..)| *free >= piece);
+    fn best_fit_node(&self, piece: u32, mut fits: impl FnMut(NodeId) -> bool) -> Vec<NodeId> {
+        let large = self.free_nodes.iter().rev().filter(|(Reverse(free), ..)| *free >= piece);
         let Some(least) = large.copied().find(|(_, _, node)| fits(*node)).map(|(free, ..)| free) else {
             return Vec::new();
         };
         // Among equally tight nodes the fastest, then the lowest number.
         let as_tight = (least, Reverse(u32::MAX), 0)..=(least, Reverse(0), NodeId::MAX);
-        self.rooms.range(as_tight).map(|(.., node)| *node).find(|node| fits(*node)).into_iter().collect()
+        self.free_nodes.range(as_tight).map(|(.., node)| *node).find(|node| fits(*node)).into_iter().collect()
     }
 }

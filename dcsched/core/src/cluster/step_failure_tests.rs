@@ -1,17 +1,28 @@
 //! Tests of scripts whose srun steps lose a node.
 
-use super::{SECOND, World, script, spec};
-use crate::cluster::{Action, Event, JobId, NodeId, Submission, Told};
-use dc_model::cluster::{Change, Hold, NodeWants, StepWants, Wants};
+use super::{SECOND, TestCluster, script_request, spec};
+use crate::cluster::{ClusterAction, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId};
+use dc_model::cluster::{Change, Hold, NodeRequest, ResourceRequest, StepRequest};
 use dc_model::job::Array;
-use dc_model::{Attempt, Distribution, EndState, JobUuid, MpiFamily, Outcome, StopReason};
+use dc_model::{Attempt, JobEndState, JobUuid, MpiFamily, Outcome, RankDistribution, StopReason};
 
-impl World {
-    fn submit_told(&mut self, record: &[u8], wants: Wants, told: Told) -> JobId {
+impl TestCluster {
+    fn submit_decoded(
+        &mut self,
+        record: &[u8],
+        request: ResourceRequest,
+        decoded: DecodedSubmission,
+    ) -> JobId {
         let key = [self.cluster.last_job() as u8 + 1; 16];
-        let job =
-            Submission { uuid: JobUuid(key), key, uid: 1, wants: wants.into(), record: record.into(), told };
-        self.step(Event::Submit { request: 1, job: Box::new(job) });
+        let job = JobSubmission {
+            uuid: JobUuid(key),
+            key,
+            uid: 1,
+            resource_request: request.into(),
+            record: record.into(),
+            decoded,
+        };
+        self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
         self.cluster.job_by_uuid(JobUuid(key)).unwrap()
     }
@@ -20,31 +31,31 @@ impl World {
     fn submit_step(
         &mut self,
         script: JobId,
-        step: StepWants,
+        step: StepRequest,
         tasks: usize,
         count: usize,
         nodes: &[NodeId],
     ) -> JobId {
         let record = vec![1; tasks];
-        let told = Told::of(spec(&record).with(|options| {
+        let decoded = DecodedSubmission::from_spec(spec(&record).with_options(|options| {
             (options.is_step, options.mpi, options.failure.keep_going) = (true, Some(MpiFamily::Pmi), true);
-            options.distribution = Distribution::Block;
+            options.distribution = RankDistribution::Block;
         }));
         let only = nodes.iter().map(|node| format!("n{node}")).collect();
-        let wants = Wants {
+        let request = ResourceRequest {
             allocation: Some(script),
             step: Some(step.into()),
-            nodes: NodeWants { nodes_min: count as u32, only, ..NodeWants::default() },
+            nodes: NodeRequest { nodes_min: count as u32, only, ..NodeRequest::default() },
             detached: true,
             no_kill: true,
-            ..Wants::default()
+            ..ResourceRequest::default()
         };
-        self.submit_told(&record, wants, told)
+        self.submit_decoded(&record, request, decoded)
     }
 
     /// Starts an srun of one task on each of these nodes.
     pub(super) fn srun(&mut self, script: JobId, task: Option<u32>, nodes: &[NodeId]) -> JobId {
-        let step = StepWants { task, ..StepWants::default() };
+        let step = StepRequest { task, ..StepRequest::default() };
         let step = self.submit_step(script, step, nodes.len(), nodes.len(), nodes);
         for running in self.cluster.job(step).unwrap().job().unwrap().all_running() {
             let launch = (running.placement.node, running.attempt, running.placement.cpus, running.rank);
@@ -55,14 +66,14 @@ impl World {
     }
 
     /// The different signals that were ordered for a job.
-    pub(super) fn signals(&self, id: JobId) -> Vec<u8> {
-        let signal = |action: &Action| match action {
-            Action::Stop { job, signal, .. } if *job == self.uuid(id) => Some(*signal),
+    pub(super) fn ordered_signals(&self, id: JobId) -> Vec<u8> {
+        let signal = |action: &ClusterAction| match action {
+            ClusterAction::Stop { job, signal, .. } if *job == self.uuid(id) => Some(*signal),
             _ => None,
         };
-        let mut signals: Vec<_> = self.seen.iter().filter_map(signal).collect();
-        signals.dedup();
-        signals
+        let mut ordered_signals: Vec<_> = self.actions.iter().filter_map(signal).collect();
+        ordered_signals.dedup();
+        ordered_signals
     }
 
     fn has_rerun(&self, job: JobId) -> bool {
@@ -71,143 +82,158 @@ impl World {
 }
 
 #[test]
-fn a_script_that_is_stopped_after_mpirun_has_lost_a_node_does_not_complete() {
-    let requeue = |job| Event::Change { job, change: Change { requeue: true, ..Change::default() }.into() };
-    let stops: [(&dyn Fn(JobId) -> Event, _); 3] = [
-        (&|job| Event::Cancel { jobs: vec![job] }, Some(EndState::Cancelled)),
-        (&|job| Event::Stop { job, reason: StopReason::TimeLimit }, Some(EndState::Timeout)),
+fn script_stopped_after_mpirun_lost_a_node_does_not_complete() {
+    let requeue =
+        |job| ClusterEvent::Change { job, change: Change { requeue: true, ..Change::default() }.into() };
+    let stops: [(&dyn Fn(JobId) -> ClusterEvent, _); 3] = [
+        (&|job| ClusterEvent::Cancel { jobs: vec![job] }, Some(JobEndState::Cancelled)),
+        (&|job| ClusterEvent::Stop { job, reason: StopReason::TimeLimit }, Some(JobEndState::Timeout)),
         // A preemption requeues too.
         (&requeue, None),
     ];
     for (stop, state) in stops {
         for is_lost in [true, false] {
-            let mut world = World::of_nodes(3);
-            let job = world.batch(1, 1, script(2));
+            let mut world = TestCluster::with_nodes(3);
+            let job = world.submit_batch(1, 1, script_request(2));
             let step = world.srun(job, None, &[1, 2]);
-            world.ends(job, 0, Outcome::Exited(0));
-            world.obeys_stop(step, 0);
+            world.end_attempt(job, 0, Outcome::Exited(0));
+            world.end_by_ordered_stop(step, 0);
             world.step(stop(job));
             if is_lost {
-                world.pass(80, &[1, 3]);
+                world.advance_seconds(80, &[1, 3]);
                 assert_eq!((world.end_state(job), world.has_rerun(job)), (state, state.is_none()));
             } else {
                 // The script has only left a step behind.
-                world.obeys_stop(step, 1);
-                assert_eq!(world.end_state(job), Some(EndState::Completed));
+                world.end_by_ordered_stop(step, 1);
+                assert_eq!(world.end_state(job), Some(JobEndState::Completed));
             }
         }
     }
 }
 
 #[test]
-fn tasks_that_are_left_get_sigterm_and_end_before_the_rerun() {
+fn surviving_step_tasks_get_sigterm_and_end_before_rerun() {
     for (tasks, lost, left) in [(1, 1, 2), (1, 2, 1), (2, 1, 2), (2, 2, 1)] {
-        let mut world = World::of_nodes(3);
-        let job = world.batch(1, tasks, script(2));
-        (0..tasks - 1).for_each(|task| world.ends(job, task, Outcome::Exited(0)));
+        let mut world = TestCluster::with_nodes(3);
+        let job = world.submit_batch(1, tasks, script_request(2));
+        (0..tasks - 1).for_each(|task| world.end_attempt(job, task, Outcome::Exited(0)));
         let step = world.srun(job, (tasks > 1).then_some(1), &[1, 2]);
-        world.pass(80, &[left, 3]);
+        world.advance_seconds(80, &[left, 3]);
         if lost == 2 {
-            world.obeys_stop(job, tasks - 1);
+            world.end_by_ordered_stop(job, tasks - 1);
         }
-        world.pass(5, &[left, 3]);
+        world.advance_seconds(5, &[left, 3]);
         let case = format!("{tasks} tasks, without node {lost}");
-        assert_eq!((world.signals(step), world.has_rerun(job)), (vec![15], false), "{case}");
+        assert_eq!((world.ordered_signals(step), world.has_rerun(job)), (vec![15], false), "{case}");
 
-        world.obeys_stop(step, left - 1);
+        world.end_by_ordered_stop(step, left - 1);
         world.wait(SECOND);
         assert!(world.has_rerun(job), "{case}");
     }
 }
 
 #[test]
-fn the_step_of_a_lost_task_neither_meets_nor_stops_its_rerun() {
+fn step_of_lost_task_neither_overlaps_nor_stops_the_rerun() {
     // Two tasks at a time, so the array as a whole is not requeued.
-    let mut world = World::of_nodes(5);
-    let told = Told::of(spec(&[1, 1]).with(|options| options.array = Array::of(vec![0, 1]).ok()));
-    let wants = Wants { nodes: NodeWants { ranks_per_node: 1, ..NodeWants::default() }, ..script(4) };
-    let job = world.submit_told(&[1, 1], wants, told);
+    let mut world = TestCluster::with_nodes(5);
+    let decoded = DecodedSubmission::from_spec(
+        spec(&[1, 1]).with_options(|options| options.array = Array::from_indices(vec![0, 1]).ok()),
+    );
+    let request = ResourceRequest {
+        nodes: NodeRequest { ranks_per_node: 1, ..NodeRequest::default() },
+        ..script_request(4)
+    };
+    let job = world.submit_decoded(&[1, 1], request, decoded);
     let step = world.srun(job, Some(0), &[1, 3]);
-    world.pass(80, &[2, 3, 4, 5]);
+    world.advance_seconds(80, &[2, 3, 4, 5]);
     let has_met = world.has_rerun(job);
-    world.obeys_stop(step, 1);
+    world.end_by_ordered_stop(step, 1);
     assert_eq!((has_met, world.has_rerun(job)), (false, true));
-    assert_eq!((world.signals(step), world.signals(job)), (vec![15], vec![]));
+    assert_eq!((world.ordered_signals(step), world.ordered_signals(job)), (vec![15], vec![]));
 }
 
 #[test]
-fn a_step_that_cannot_start_without_a_lost_node_does_not_wait_for_it() {
+fn step_that_needs_a_lost_node_fails_without_waiting() {
     // mpirun names only the other nodes. Two tasks do not fit on the node that is left.
     let steps: [(bool, usize, &[NodeId]); 4] =
         [(true, 1, &[2]), (false, 1, &[2]), (true, 2, &[1, 2]), (false, 2, &[1, 2])];
     for (overlaps, tasks, nodes) in steps {
         for (is_restarted, is_forgotten) in [(false, false), (true, false), (false, true)] {
-            let mut world = World::of_nodes(3);
-            let job = world.batch(1, 1, script(2));
-            world.pass(80, &[1, 3]);
+            let mut world = TestCluster::with_nodes(3);
+            let job = world.submit_batch(1, 1, script_request(2));
+            world.advance_seconds(80, &[1, 3]);
             assert_eq!(world.held_nodes(job), [1, 3]);
             if is_forgotten {
-                world.step(Event::Drain { node: 2, drain: true, reason: String::new() });
-                world.step(Event::Forget { node: 2 });
+                world.step(ClusterEvent::Drain { node: 2, drain: true, reason: String::new() });
+                world.step(ClusterEvent::ForgetNode { node: 2 });
                 assert_eq!(world.cluster.node_by_name("n2"), None);
             }
             if is_restarted {
                 let launched = world.launched;
-                world = World { launched, ..World::after(world.records, world.now).pausing() };
+                world = TestCluster {
+                    launched,
+                    ..TestCluster::from_journal(world.records, world.now).with_pausing_leases()
+                };
                 world.register("n1", 1, 1);
-                world.lists(job, false);
-                world.node("n3", 1);
+                world.list_attempt(job, false);
+                world.add_node("n3", 1);
             }
             let step =
-                world.submit_step(job, StepWants { overlaps, ..StepWants::default() }, tasks, 1, nodes);
-            let found = (world.end_state(step), world.signals(job));
-            assert_eq!(found, (Some(EndState::Failed), vec![15]), "{overlaps} {tasks} {nodes:?}");
+                world.submit_step(job, StepRequest { overlaps, ..StepRequest::default() }, tasks, 1, nodes);
+            let found = (world.end_state(step), world.ordered_signals(job));
+            assert_eq!(found, (Some(JobEndState::Failed), vec![15]), "{overlaps} {tasks} {nodes:?}");
         }
     }
 }
 
 #[test]
-fn a_job_that_waits_for_a_script_does_not_keep_its_replacement_from_it() {
-    let mut world = World::of_nodes(2);
+fn pending_job_does_not_block_a_scripts_replacement_node() {
+    let mut world = TestCluster::with_nodes(2);
     // Without time limits nothing is backfilled.
-    let mut wants = script(2);
-    wants.holds.iter_mut().for_each(|holds| std::sync::Arc::make_mut(holds).time_limit_ns = None);
-    let job = world.batch(1, 1, wants.clone());
-    let urgent = world.batch(2, 1, Wants { priority: u32::MAX, ..wants });
-    world.pass(80, &[1]);
+    let mut request = script_request(2);
+    request.own_allocation.iter_mut().for_each(|holds| std::sync::Arc::make_mut(holds).time_limit_ns = None);
+    let job = world.submit_batch(1, 1, request.clone());
+    let urgent = world.submit_batch(2, 1, ResourceRequest { priority: u32::MAX, ..request });
+    world.advance_seconds(80, &[1]);
     assert_eq!(world.held_nodes(job), [1]);
-    world.node("n2", 1);
+    world.add_node("n2", 1);
     assert_eq!((world.held_nodes(job), world.held_nodes(urgent)), (vec![1, 2], vec![]));
 }
 
 #[test]
 fn a_late_end_does_not_count_if_a_step_was_lost_with_the_script() {
-    for (has_step, state) in [(true, None), (false, Some(EndState::Completed))] {
-        let mut world = World::of_nodes(2);
-        let job = world.batch(1, 1, script(2));
+    for (has_step, state) in [(true, None), (false, Some(JobEndState::Completed))] {
+        let mut world = TestCluster::with_nodes(2);
+        let job = world.submit_batch(1, 1, script_request(2));
         if has_step {
             world.srun(job, None, &[1]);
         }
-        world.pass(80, &[2]);
+        world.advance_seconds(80, &[2]);
         world.register("n1", 1, 1);
-        world.lists(job, true);
-        world.succeeds(job);
+        world.list_attempt(job, true);
+        world.run_to_success(job);
         assert_eq!(world.end_state(job), state);
     }
 }
 
 #[test]
-fn a_job_of_a_script_s_last_run_is_refused_until_the_rerun() {
-    let mut world = World::of_nodes(1);
-    let job = world.batch(1, 1, script(1));
-    let is_accepted = |world: &mut World| {
+fn requeued_script_refuses_jobs_until_its_rerun() {
+    let mut world = TestCluster::with_nodes(1);
+    let job = world.submit_batch(1, 1, script_request(1));
+    let is_accepted = |world: &mut TestCluster| {
         let last = world.cluster.last_job();
-        world.batch(1, 1, Wants { allocation: Some(job), detached: true, ..Wants::default() }) > last
+        world.submit_batch(
+            1,
+            1,
+            ResourceRequest { allocation: Some(job), detached: true, ..ResourceRequest::default() },
+        ) > last
     };
-    let change =
-        |held, requeue| Event::Change { job, change: Change { requeue, held, ..Change::default() }.into() };
+    let change = |held, requeue| ClusterEvent::Change {
+        job,
+        change: Change { requeue, held, ..Change::default() }.into(),
+    };
     world.step(change(Some(Hold::ByUser), true));
-    world.obeys_stop(job, 0);
+    world.end_by_ordered_stop(job, 0);
     world.wait(SECOND);
     assert!(!is_accepted(&mut world));
     world.step(change(Some(Hold::No), false));

@@ -1,28 +1,28 @@
 //! The counted resources of a core pool. Devices are assigned together with cores, and become free when the last of
 //! those cores is released.
 
-use dc_model::Device;
+use dc_model::GresDevice;
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct Stock {
-    pub all: Vec<Device>,
-    pub free: Vec<Device>,
+pub(super) struct DevicePool {
+    pub all: Vec<GresDevice>,
+    pub free: Vec<GresDevice>,
     /// Groups of cores, each with the devices that are assigned with it.
-    ties: Vec<(Vec<u32>, Vec<Device>)>,
+    assignments: Vec<(Vec<u32>, Vec<GresDevice>)>,
 }
 
-impl Stock {
-    pub fn new(all: Vec<Device>) -> Self {
-        Self { free: all.clone(), all, ties: Vec::new() }
+impl DevicePool {
+    pub fn new(all: Vec<GresDevice>) -> Self {
+        Self { free: all.clone(), all, assignments: Vec::new() }
     }
 
     /// Replaces the device list with the one that the node has reported.
-    pub fn set_all(&mut self, all: &[Device]) {
+    pub fn set_devices(&mut self, all: &[GresDevice]) {
         self.all = all.to_vec();
-        self.count_free();
+        self.recompute_free();
     }
 
-    fn count_free(&mut self) {
+    fn recompute_free(&mut self) {
         // A device stays in use when its node reports another type for it.
         let mut used: Vec<_> = self.used().map(|device| (&device.kind, device.index)).collect();
         used.sort_unstable();
@@ -34,32 +34,36 @@ impl Stock {
             .collect();
     }
 
-    pub fn used(&self) -> impl Iterator<Item = &Device> {
-        self.ties.iter().flat_map(|(_, devices)| devices)
+    pub fn used(&self) -> impl Iterator<Item = &GresDevice> {
+        self.assignments.iter().flat_map(|(_, devices)| devices)
     }
 
     /// Takes these devices along with cores that are about to be taken.
-    pub fn tie(&mut self, cores: &[u32], mut devices: Vec<Device>) {
+    pub fn assign_with_cores(&mut self, cores: &[u32], mut devices: Vec<GresDevice>) {
         if !cores.is_empty() && !devices.is_empty() {
             devices.sort();
             devices.dedup();
-            self.ties.push((cores.to_vec(), devices));
-            self.count_free();
+            self.assignments.push((cores.to_vec(), devices));
+            self.recompute_free();
         }
     }
 
-    pub fn tied_to(&self, cores: &[u32]) -> Vec<Device> {
-        self.ties.iter().find(|(of, _)| of == cores).map(|(_, devices)| devices.clone()).unwrap_or_default()
+    pub fn devices_of_cores(&self, cores: &[u32]) -> Vec<GresDevice> {
+        self.assignments
+            .iter()
+            .find(|(of, _)| of == cores)
+            .map(|(_, devices)| devices.clone())
+            .unwrap_or_default()
     }
 
-    pub fn on_given_back(&mut self, cores: &[u32]) {
-        let before = self.ties.len();
-        self.ties.retain_mut(|(of, _)| {
+    pub fn on_cores_released(&mut self, cores: &[u32]) {
+        let before = self.assignments.len();
+        self.assignments.retain_mut(|(of, _)| {
             of.retain(|core| !cores.contains(core));
             !of.is_empty()
         });
-        if self.ties.len() < before {
-            self.count_free();
+        if self.assignments.len() < before {
+            self.recompute_free();
         }
     }
 }

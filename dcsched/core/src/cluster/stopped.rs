@@ -2,34 +2,34 @@
 //! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
-use super::{Action, Cluster, JobId};
-use crate::job::{Event as JobEvent, JobPhase, Phase};
+use super::{Cluster, ClusterAction, JobId};
+use crate::job::{JobEvent, JobPhase, SubtaskPhase};
 use dc_model::cluster::{ClusterRecord, StopNote};
-use dc_model::stored::Stored;
+use dc_model::stored::StoredFormat;
 use dc_model::{Attempt, SubtaskId, Tick, layouts};
 use std::collections::BTreeMap;
 
 /// Durable notes about a job's attempts that were ordered to stop. An entry is void once its attempt has ended.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(super) struct StopNotes {
+pub(super) struct AttemptStopNotes {
     known: BTreeMap<SubtaskId, Attempt>,
     cancelled: BTreeMap<SubtaskId, Attempt>,
 }
 
-layouts! { Stored; struct StopNotes { known, cancelled } }
+layouts! { StoredFormat; struct AttemptStopNotes { known, cancelled } }
 
-impl StopNotes {
+impl AttemptStopNotes {
     pub const NONE: Self = Self { known: BTreeMap::new(), cancelled: BTreeMap::new() };
 
-    pub fn on_known(&mut self, subtask: SubtaskId, attempt: Attempt) {
+    pub fn mark_stop_known(&mut self, subtask: SubtaskId, attempt: Attempt) {
         self.known.insert(subtask, attempt);
     }
 
-    pub fn on_cancelled(&mut self, subtask: SubtaskId, attempt: Attempt) {
+    pub fn mark_cancelled(&mut self, subtask: SubtaskId, attempt: Attempt) {
         self.cancelled.insert(subtask, attempt);
     }
 
-    pub fn is_known(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub fn is_stop_known(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.known.get(&subtask) == Some(&attempt)
     }
 
@@ -44,14 +44,19 @@ impl StopNotes {
 
 impl Cluster {
     /// Records that any later end of a script's running attempt counts as a stop. `only`: one task, or `None` for all.
-    pub(super) fn note_stop_known(&mut self, id: JobId, only: Option<SubtaskId>, out: &mut Vec<Action>) {
+    pub(super) fn record_stop_known(
+        &mut self,
+        id: JobId,
+        only: Option<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
         let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
         let Some(job) = view.job() else { return };
-        let entries = &job.durable().entries;
+        let entries = &job.durable().subtasks;
         let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
         let runs = |at: usize| {
             let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
-            let may_run = entry.phase == Phase::Computing || job.is_unknown(subtask, entry.attempt);
+            let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
             (may_run && !self.knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
         };
         for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
@@ -63,42 +68,57 @@ impl Cluster {
     }
 
     pub(super) fn knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
-        self.durable.jobs.get(&id).is_some_and(|kept| kept.incidents().stops.is_known(subtask, attempt))
+        self.durable
+            .jobs
+            .get(&id)
+            .is_some_and(|entry| entry.incidents().stops.is_stop_known(subtask, attempt))
     }
 
     /// The script that a job belongs to, or is, with the subtask of its task where that is known.
     #[must_use]
     pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
-        let wants = self.job(id)?.wants();
-        let task = wants.step.as_ref().map_or(wants.array_task.or(task), |step| step.task);
-        let script = self.job(wants.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
+        let request = self.job(id)?.resource_request();
+        let task = request.step.as_ref().map_or(request.array_task.or(task), |step| step.task);
+        let script = self.job(request.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
         let array = script.job()?.spec().options.array.as_ref();
         Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
     }
 
     /// Records that a step of this user was stopped or refused. If its script is being stopped, the script continues
     /// without the step's work, and may end before its own signal arrives.
-    pub(super) fn note_step_denied(&mut self, uid: u32, id: JobId, task: Option<u32>, out: &mut Vec<Action>) {
+    pub(super) fn record_step_denied(
+        &mut self,
+        uid: u32,
+        id: JobId,
+        task: Option<u32>,
+        out: &mut Vec<ClusterAction>,
+    ) {
         let Some((script, subtask)) = self.script_of(id, task) else { return };
-        if self.is_leaving(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
-            self.note_stop_known(script, subtask, out);
+        if self.is_being_stopped(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
+            self.record_stop_known(script, subtask, out);
         }
     }
 
     /// Call before a job is stopped. A step whose client is gone passes nothing on to its script.
-    pub(super) fn note_step_stopping(&mut self, id: JobId, out: &mut Vec<Action>) {
-        let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
-        let is_abandoned = view.followers() == 0 && self.jobs[&id].was_followed && !view.wants().detached;
+    pub(super) fn on_step_stopping(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
+            return;
+        };
+        let is_abandoned = view.subscriber_count() == 0
+            && self.jobs[&id].had_subscriber
+            && !view.resource_request().detached;
         if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
-            self.note_step_denied(view.uid(), id, None, out);
+            self.record_step_denied(view.uid(), id, None, out);
         }
     }
 
     /// Call when a client subscribes to a job: the client of an abandoned step may have come back.
-    pub(super) fn note_step_followed(&mut self, id: JobId, out: &mut Vec<Action>) {
-        let Some(view) = self.job(id).filter(|view| view.wants().allocation.is_some()) else { return };
+    pub(super) fn on_step_subscribed(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
+            return;
+        };
         if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
-            self.note_step_denied(view.uid(), id, None, out);
+            self.record_step_denied(view.uid(), id, None, out);
         }
     }
 
@@ -108,12 +128,12 @@ impl Cluster {
         now: Tick,
         id: JobId,
         subtasks: Vec<SubtaskId>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) {
         let view = self.job(id).filter(|view| view.phase() == JobPhase::Running);
         let note = |subtask: &SubtaskId| {
-            let entry = view?.job()?.durable().entries.get(subtask.index())?;
-            (entry.phase == Phase::Computing)
+            let entry = view?.job()?.durable().subtasks.get(subtask.index())?;
+            (entry.phase == SubtaskPhase::Computing)
                 .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
         };
         for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
@@ -124,13 +144,13 @@ impl Cluster {
 
     /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
     /// whole job.
-    pub(super) fn note_own_end(
+    pub(super) fn record_ended_before_preemption(
         &mut self,
         id: JobId,
         of: Option<(SubtaskId, Attempt)>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) {
-        if self.job(id).is_some_and(|view| view.preemptions().awaits_end(of)) {
+        if self.job(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
             let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
             self.commit(ClusterRecord::StopNoted { job: id, note }, out);
         }

@@ -1,11 +1,11 @@
 //! Moves a waiting job to another queue, account, QOS or reservation, with the checks of a submission there.
 
-use super::lanes::set_lanes;
-use super::limits::Load;
+use super::lanes::set_array_lanes;
+use super::limits::JobLoad;
 use super::predict::time_limit_ns;
-use super::several::edit;
-use super::{Action, Cluster, JobId, Submission, Told};
-use dc_model::cluster::{Change, PolicyChange, Ticket};
+use super::several::edit_policy_request;
+use super::{Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission};
+use dc_model::cluster::{Change, PolicyChange, SchedulingInfo};
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -16,54 +16,62 @@ impl Cluster {
             let Some(named) = &change.ticket else { return Ok(()) };
             let checked = self
                 .resubmission(*id, change, named)
-                .and_then(|job| self.check_arrival(*id, &job, &mut arrived));
+                .and_then(|job| self.check_destination_limits(*id, &job, &mut arrived));
             checked.map_err(|why| format!("job {id}: {why}"))
         })
     }
 
     /// Completes a change of queue or account for the journal, and takes the job out of its subqueue.
-    pub(super) fn transfer(
+    pub(super) fn transfer_job(
         &mut self,
         id: JobId,
         change: &mut Change,
-        out: &mut Vec<Action>,
+        out: &mut Vec<ClusterAction>,
     ) -> Result<(), String> {
-        let Some(old) = self.durable.jobs.get(&id).map(|kept| &kept.wants) else { return Ok(()) };
+        let Some(old) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else {
+            return Ok(());
+        };
         let had_policy = old.policy.is_some();
         let Some(named) = &change.ticket else {
             if change.time_limit_ns.is_some() && old.policy().has_default_time {
-                change.ticket = Some(old.ticket.clone());
+                change.ticket = Some(old.scheduling.clone());
                 change.policy =
                     Some(Box::new(PolicyChange { has_default_time: Some(false), ..Default::default() }));
             }
             return Ok(());
         };
-        let wants = self.resubmission(id, change, named)?.wants;
-        change.policy =
-            (had_policy || wants.policy.is_some()).then(|| Box::new(PolicyChange::to(wants.policy())));
-        change.time_limit_ns = Some(time_limit_ns(&wants).unwrap_or(0));
-        change.ticket = Some(wants.ticket);
-        self.leave_line(id, out);
+        let request = self.resubmission(id, change, named)?.resource_request;
+        change.policy = (had_policy || request.policy.is_some())
+            .then(|| Box::new(PolicyChange::replacing_all(request.policy())));
+        change.time_limit_ns = Some(time_limit_ns(&request).unwrap_or(0));
+        change.ticket = Some(request.scheduling);
+        self.remove_from_queue_index(id, out);
         Ok(())
     }
 
     /// The changed job, as its new queue admits it.
-    fn resubmission(&mut self, id: JobId, change: &Change, named: &Ticket) -> Result<Submission, String> {
-        let kept = self.durable.jobs.get(&id).ok_or("there is no such job")?;
+    fn resubmission(
+        &mut self,
+        id: JobId,
+        change: &Change,
+        named: &SchedulingInfo,
+    ) -> Result<JobSubmission, String> {
+        let entry = self.durable.jobs.get(&id).ok_or("there is no such job")?;
         if let Some(outer) = self.allocation_of(id).filter(|outer| *outer != id) {
             return Err(format!("it has the queue and account of its allocation {outer}"));
         }
-        let awake = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
-        let spec = awake
-            .or_else(|| self.spec_of?(&kept.wants, &kept.record.bytes()))
+        let decoded = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
+        let spec = decoded
+            .or_else(|| self.decode_spec?(&entry.resource_request, &entry.record.bytes()))
             .ok_or("its record cannot be read")?;
-        let (mut wants, old) = (kept.wants.clone(), &kept.wants.ticket);
-        change.apply(&mut wants);
+        let (mut resource_request, old) =
+            (entry.resource_request.clone(), &entry.resource_request.scheduling);
+        change.apply(&mut resource_request);
         let [queue, account] = [(&named.queue, &old.queue), (&named.account, &old.account)]
             .map(|(new, old)| if new.is_empty() { old } else { new }.clone());
-        wants.ticket = Ticket { queue, account, ..old.clone() };
-        let before = kept.wants.policy();
-        edit(&mut wants, |it| {
+        resource_request.scheduling = SchedulingInfo { queue, account, ..old.clone() };
+        let before = entry.resource_request.policy();
+        edit_policy_request(&mut resource_request, |it| {
             // Only the scheduler sets `has_default_time` and `array_lanes`.
             (it.has_default_time, it.array_lanes) = (false, before.array_lanes);
             let has_list = change.policy.as_ref().is_some_and(|policy| policy.queues.is_some());
@@ -71,50 +79,59 @@ impl Cluster {
                 it.queues.clear();
             }
         });
-        if !self.runs(id) {
+        if !self.is_job_running(id) {
             // The new queue has to admit all the lanes that the array may get back.
-            set_lanes(&mut wants, spec.options.ranks);
+            set_array_lanes(&mut resource_request, spec.options.ranks);
         }
         if before.has_default_time && change.time_limit_ns.is_none() {
-            Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut wants);
+            Change { time_limit_ns: Some(0), ..Change::default() }.apply(&mut resource_request);
         }
-        let (record, told) = (kept.record.bytes().into(), Told::Small(Box::new(spec)));
-        let mut job = Submission { uuid: kept.uuid, key: kept.key, uid: kept.uid, wants, record, told };
+        let (record, decoded_job) = (entry.record.bytes().into(), DecodedSubmission::Small(Box::new(spec)));
+        let mut job = JobSubmission {
+            uuid: entry.uuid,
+            key: entry.key,
+            uid: entry.uid,
+            resource_request,
+            record,
+            decoded: decoded_job,
+        };
         self.narrow_queues(&mut job, |cluster, job| cluster.readmit(job))?;
         self.readmit(&mut job).map(|()| job)
     }
 
-    fn readmit(&self, job: &mut Submission) -> Result<(), String> {
-        let (options, limit_ns) = (&job.told.spec().options, time_limit_ns(&job.wants));
-        let queue = self.enter_queue(job.uid, &mut job.wants, options)?;
-        if options.array.is_some() && time_limit_ns(&job.wants) != limit_ns {
+    fn readmit(&self, job: &mut JobSubmission) -> Result<(), String> {
+        let (options, limit_ns) = (&job.decoded.spec().options, time_limit_ns(&job.resource_request));
+        let queue = self.apply_queue_policy(job.uid, &mut job.resource_request, options)?;
+        if options.array.is_some() && time_limit_ns(&job.resource_request) != limit_ns {
             return Err(format!(
                 "its tasks have no time limit, and queue {} needs one: add time=TIME",
-                job.wants.ticket.queue
+                job.resource_request.scheduling.queue
             ));
         }
-        self.stamp(job, queue);
-        self.check_fits(job)
+        self.fill_job_size(job, queue);
+        self.check_job_fits(job)
     }
 
     /// Checks the limits that are new to a job. `arrived`: by limit counter, the load of the jobs before it in the same
     /// request.
-    fn check_arrival(
+    fn check_destination_limits(
         &mut self,
         id: JobId,
-        job: &Submission,
-        arrived: &mut BTreeMap<usize, Load>,
+        job: &JobSubmission,
+        arrived: &mut BTreeMap<usize, JobLoad>,
     ) -> Result<(), String> {
-        let load = Load::of(&job.wants, job.record.len());
-        let line = self.order.line(job.uid, &job.wants);
-        let line = &self.order.lines[line];
-        for at in
-            line.tallies.iter().filter(|at| self.order.lines_of(id).all(|old| !old.tallies.contains(at)))
+        let load = JobLoad::from_request(&job.resource_request, job.record.len());
+        let subqueue = self.queue_index.ensure_subqueue(job.uid, &job.resource_request);
+        let subqueue = &self.queue_index.subqueues[subqueue];
+        for at in subqueue
+            .limit_counters
+            .iter()
+            .filter(|at| self.queue_index.subqueues_of(id).all(|old| !old.limit_counters.contains(at)))
         {
             let before = arrived.entry(*at).or_default();
-            self.order.check_limits(&[*at], *before, self.load_at_start(job, line.queue))?;
-            before.replace(Load::default(), load);
+            self.queue_index.check_limits(&[*at], *before, self.load_at_start(job, subqueue.queue))?;
+            before.replace(JobLoad::default(), load);
         }
-        self.order.budget_met(line).map_or(Ok(()), Err)
+        self.queue_index.exhausted_budget_text(subqueue).map_or(Ok(()), Err)
     }
 }

@@ -3,54 +3,54 @@
 //! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md
 //! has the table.
 
-use super::{Action, Cluster, JobId};
-use crate::job::Phase;
+use super::{Cluster, ClusterAction, JobId};
+use crate::job::SubtaskPhase;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
 use dc_model::{StopReason, Tick, TimeSpec, exit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Reads a job's name from its record. Must be deterministic.
-pub type NameOf = fn(&[u8]) -> Option<String>;
+pub type JobNameFn = fn(&[u8]) -> Option<String>;
 
 /// Prefix of the end reason of a job whose dependency can never be met.
-pub const NEVER_MET: &str = "dependency ";
+pub const UNMET_DEPENDENCY_PREFIX: &str = "dependency ";
 const MINUTE_NS: u64 = 60_000_000_000;
 
-type Named = (u32, String, JobId);
+type SingletonKey = (u32, String, JobId);
 
 #[derive(Clone, Default, Debug)]
-pub(super) struct Waiting {
+pub(super) struct DependencyTracker {
     /// Held-back jobs to check again, because something has changed that they may wait for.
-    again: BTreeSet<JobId>,
+    to_check: BTreeSet<JobId>,
     /// For each job, the jobs that depend on it.
-    by_other: BTreeMap<JobId, BTreeSet<JobId>>,
+    dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     /// Dependencies on single array tasks: the array, the task's index, and the dependent job.
-    by_task: BTreeSet<(JobId, u32, JobId)>,
+    task_dependents: BTreeSet<(JobId, u32, JobId)>,
     /// When a job first saw that such a task had started. No record has that time, so a delay restarts with the
     /// scheduler.
-    task_begins: BTreeMap<(JobId, JobId, u32), Tick>,
+    task_start_times: BTreeMap<(JobId, JobId, u32), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
-    names: BTreeSet<Named>,
-    name_of: Option<NameOf>,
+    jobs_by_name: BTreeSet<SingletonKey>,
+    read_job_name: Option<JobNameFn>,
     /// The earliest start times of held-back jobs.
-    begins: BTreeSet<(Tick, JobId)>,
+    start_times: BTreeSet<(Tick, JobId)>,
     /// When the dependencies were last checked.
-    seen: Tick,
+    checked_at: Tick,
 }
 
-impl Waiting {
+impl DependencyTracker {
     /// The next start time of a held-back job.
-    pub fn due(&self) -> Option<Tick> {
-        self.begins.first().map(|(due, _)| *due)
+    pub fn next_start_time(&self) -> Option<Tick> {
+        self.start_times.first().map(|(due, _)| *due)
     }
 }
 
 /// Whether a dependency on another job is met.
-enum Outlook {
+enum DependencyStatus {
     Met,
     NotYet,
     /// The dependency will be met at this time.
-    At(Tick),
+    MetAt(Tick),
     /// The dependency can never be met, for this reason.
     Never(String),
 }
@@ -58,13 +58,13 @@ enum Outlook {
 impl Cluster {
     /// Enables `singleton` dependencies, which need jobs' names. Call before replay.
     #[must_use]
-    pub fn with_names(mut self, name_of: NameOf) -> Self {
-        self.waiting.name_of = Some(name_of);
+    pub fn with_name_reader(mut self, read_job_name: JobNameFn) -> Self {
+        self.dependencies.read_job_name = Some(read_job_name);
         self
     }
 
     /// Refuses a dependency on a job that never existed, whose end is forgotten, or that was submitted later.
-    pub(super) fn check_waits(&self, after: &[After], id: JobId) -> Result<(), String> {
+    pub(super) fn check_dependencies(&self, after: &[After], id: JobId) -> Result<(), String> {
         for after in after {
             let other = after.job;
             // A task that has its grant cannot be blocked.
@@ -79,8 +79,8 @@ impl Cluster {
             if other >= id {
                 return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
             }
-            if after.task.is_some_and(|index| self.lacks_task(other, index)) {
-                return Err(format!("{after}: there is no task {}", after.other()));
+            if after.task.is_some_and(|index| self.is_task_missing(other, index)) {
+                return Err(format!("{after}: there is no task {}", after.target_label()));
             }
             let is_any = matches!(after.when, When::After | When::AfterAny);
             if !is_any && !self.jobs.contains_key(&other) {
@@ -94,136 +94,144 @@ impl Cluster {
     }
 
     /// Whether a job is known, and has no task of this index.
-    fn lacks_task(&self, id: JobId, index: u32) -> bool {
-        let Some(kept) = self.durable.jobs.get(&id) else { return false };
+    fn is_task_missing(&self, id: JobId, index: u32) -> bool {
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
         let has = |spec: &crate::job::JobSpec| {
             spec.options.array.as_ref().is_some_and(|it| it.subtask(index).is_some())
         };
-        let awake = self.job(id).and_then(|view| view.job()).map(|job| has(job.spec()));
-        awake.or_else(|| Some(has(&self.spec_of?(&kept.wants, &kept.record.bytes())?))) == Some(false)
+        let decoded = self.job(id).and_then(|view| view.job()).map(|job| has(job.spec()));
+        decoded.or_else(|| Some(has(&self.decode_spec?(&entry.resource_request, &entry.record.bytes())?)))
+            == Some(false)
     }
 
     /// Tracks an unfinished job's dependencies, and keeps the job out of the queue if it waits for something. Returns
     /// whether it does.
-    pub(super) fn hold_back(&mut self, id: JobId) -> bool {
-        let named = self.user_and_name(id);
-        self.waiting.names.extend(named);
-        self.note_pairs(id);
-        let is_barred = self.lost_admission(id).is_some();
-        let (Some(kept), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
+    pub(super) fn hold_back_if_waiting(&mut self, id: JobId) -> bool {
+        let named = self.singleton_key(id);
+        self.dependencies.jobs_by_name.extend(named);
+        self.track_aftercorr(id);
+        let is_blocked = self.policy_hold_reason(id).is_some();
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
             return false;
         };
         // A job that was held back is released by `resolve_dependencies`.
-        let waits = &kept.wants.waits;
+        let waits = &entry.resource_request.waits;
         live.is_held_back |= waits.is_requeued
-            || is_barred
+            || is_blocked
             || waits.held != Hold::No
-            || !waits.is_empty() && kept.began.is_none();
+            || !waits.is_empty() && entry.started_at.is_none();
         if !live.is_held_back {
             return false;
         }
-        live.is_hungry = false;
-        for after in &kept.wants.waits.after {
-            self.waiting.by_other.entry(after.job).or_default().insert(id);
-            self.waiting.by_task.extend(after.task.map(|index| (after.job, index, id)));
+        live.needs_cores = false;
+        for after in &entry.resource_request.waits.after {
+            self.dependencies.dependents.entry(after.job).or_default().insert(id);
+            self.dependencies.task_dependents.extend(after.task.map(|index| (after.job, index, id)));
         }
-        self.waiting.begins.extend(kept.wants.waits.begin_ns.map(|due| (due, id)));
-        self.waiting.again.insert(id);
-        self.asleep.remove(&id);
-        self.hungry.remove(&id);
+        self.dependencies.start_times.extend(entry.resource_request.waits.begin_ns.map(|due| (due, id)));
+        self.dependencies.to_check.insert(id);
+        self.undecoded_jobs.remove(&id);
+        self.pending_jobs.remove(&id);
         true
     }
 
     /// Queues a check of a held-back job, because something has changed that it may wait for.
-    pub(super) fn look_again(&mut self, id: JobId) {
+    pub(super) fn recheck_held_job(&mut self, id: JobId) {
         if self.jobs.get(&id).is_some_and(|live| live.is_held_back) {
-            self.waiting.again.insert(id);
+            self.dependencies.to_check.insert(id);
         }
     }
 
     /// Removes a job from the index of names, before it is renamed or when it ends.
-    pub(super) fn forget_name(&mut self, id: JobId) {
-        if let Some(named) = self.user_and_name(id).filter(|named| self.waiting.names.remove(named)) {
+    pub(super) fn remove_from_name_index(&mut self, id: JobId) {
+        if let Some(named) =
+            self.singleton_key(id).filter(|named| self.dependencies.jobs_by_name.remove(named))
+        {
             // Only the first job of a name can have become free to start.
-            self.waiting.again.extend(self.first_like(&named));
+            self.dependencies.to_check.extend(self.first_job_with_name(&named));
         }
     }
 
     /// A job's user and name, unless it is in another job's allocation.
-    fn user_and_name(&self, id: JobId) -> Option<Named> {
-        let kept = self.durable.jobs.get(&id).filter(|kept| kept.wants.allocation.is_none())?;
-        Some((kept.uid, (self.waiting.name_of?)(&kept.record.bytes())?, id))
+    fn singleton_key(&self, id: JobId) -> Option<SingletonKey> {
+        let entry = self.durable.jobs.get(&id).filter(|entry| entry.resource_request.allocation.is_none())?;
+        Some((entry.uid, (self.dependencies.read_job_name?)(&entry.record.bytes())?, id))
     }
 
     /// Queues checks of the jobs that depend on a job that has started.
-    pub(super) fn note_other_begun(&mut self, id: JobId) {
-        let waiting = &mut self.waiting;
-        waiting.again.extend(waiting.by_other.get(&id).into_iter().flatten());
+    pub(super) fn notify_dependents_of_start(&mut self, id: JobId) {
+        let waiting = &mut self.dependencies;
+        waiting.to_check.extend(waiting.dependents.get(&id).into_iter().flatten());
     }
 
     /// Queues checks of the jobs that depend on an array task that has started or ended.
-    pub(super) fn note_other_task(&mut self, id: JobId, index: u32) {
-        let jobs = self.waiting.by_task.range((id, index, 0)..=(id, index, JobId::MAX));
-        self.waiting.again.extend(jobs.map(|(.., job)| *job));
+    pub(super) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
+        let jobs = self.dependencies.task_dependents.range((id, index, 0)..=(id, index, JobId::MAX));
+        self.dependencies.to_check.extend(jobs.map(|(.., job)| *job));
     }
 
     /// Queues checks of the jobs that depend on a job that has ended.
-    pub(super) fn note_other_ended(&mut self, id: JobId) {
-        let Waiting { by_task, task_begins, .. } = &mut self.waiting;
-        while let Some(key) = by_task.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
-            by_task.remove(&key);
+    pub(super) fn notify_dependents_of_end(&mut self, id: JobId) {
+        let DependencyTracker { task_dependents, task_start_times, .. } = &mut self.dependencies;
+        while let Some(key) = task_dependents.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
+            task_dependents.remove(&key);
         }
-        while let Some((&key, _)) = task_begins.range((id, 0, 0)..(id + 1, 0, 0)).next() {
-            task_begins.remove(&key);
+        while let Some((&key, _)) = task_start_times.range((id, 0, 0)..(id + 1, 0, 0)).next() {
+            task_start_times.remove(&key);
         }
-        self.waiting.again.extend(self.waiting.by_other.remove(&id).into_iter().flatten());
-        self.forget_name(id);
-        self.note_counterpart_ended(id);
+        self.dependencies.to_check.extend(self.dependencies.dependents.remove(&id).into_iter().flatten());
+        self.remove_from_name_index(id);
+        self.on_aftercorr_target_ended(id);
     }
 
-    fn first_like(&self, (uid, name, _): &Named) -> Option<JobId> {
-        let mut same = self.waiting.names.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
+    fn first_job_with_name(&self, (uid, name, _): &SingletonKey) -> Option<JobId> {
+        let mut same =
+            self.dependencies.jobs_by_name.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
         same.next().map(|(.., id)| *id)
     }
 
     /// Releases the jobs whose wait is over, and ends those whose dependencies can never be met.
-    pub(super) fn want_waiting(&mut self, now: Tick, out: &mut Vec<Action>) {
-        let seen = self.sure_time(now);
-        self.waiting.seen = seen;
-        while let Some((_, id)) = self.waiting.begins.first().copied().filter(|(due, _)| *due <= seen) {
-            self.waiting.begins.pop_first();
-            self.waiting.again.insert(id);
+    pub(super) fn resolve_dependencies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let checked_at = self.confirmed_time(now);
+        self.dependencies.checked_at = checked_at;
+        while let Some((_, id)) =
+            self.dependencies.start_times.first().copied().filter(|(due, _)| *due <= checked_at)
+        {
+            self.dependencies.start_times.pop_first();
+            self.dependencies.to_check.insert(id);
         }
-        while let Some(id) = self.waiting.again.pop_first() {
-            if !self.jobs.get(&id).is_some_and(|live| live.is_held_back && live.ended.is_none()) {
+        while let Some(id) = self.dependencies.to_check.pop_first() {
+            if !self.jobs.get(&id).is_some_and(|live| live.is_held_back && live.ended_at.is_none()) {
                 continue;
             }
-            if self.is_requeued(id) && !self.try_requeue(now, id, out) {
+            if self.is_being_requeued(id) && !self.try_requeue(now, id, out) {
                 continue;
             }
-            self.note_met(now, id, out);
-            let stays = self.durable.jobs.get(&id).is_some_and(|kept| kept.wants.waits.stays);
-            if let Some(why) = self.never_met(id).filter(|_| !stays) {
+            self.record_met_dependencies(now, id, out);
+            let stays = self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.stays);
+            if let Some(why) = self.unsatisfiable_dependency(id).filter(|_| !stays) {
                 self.stop_job(now, id, StopReason::Error, why, out);
-            } else if self.waits_for(id).is_none() {
-                self.let_go(now, id, out);
+            } else if self.held_back_text(id).is_none() {
+                self.release_held_job(now, id, out);
             }
         }
     }
 
     /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
-    fn note_met(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
-        let Some(waits) = self.durable.jobs.get(&id).map(|kept| kept.wants.waits.clone()) else { return };
-        let is_over = waits.is_any && waits.is_singleton && self.first_of_name(id).is_none();
+    fn record_met_dependencies(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(waits) = self.durable.jobs.get(&id).map(|entry| entry.resource_request.waits.clone()) else {
+            return;
+        };
+        let is_over = waits.is_any && waits.is_singleton && self.earlier_job_with_same_name(id).is_none();
         for after in waits.after {
-            match self.outlook(id, after) {
-                Outlook::At(due) if !is_over => {
-                    self.waiting.begins.insert((due, id));
+            match self.dependency_status(id, after) {
+                DependencyStatus::MetAt(due) if !is_over => {
+                    self.dependencies.start_times.insert((due, id));
                     if let Some(index) = after.task {
-                        self.waiting.task_begins.entry((id, after.job, index)).or_insert(now);
+                        self.dependencies.task_start_times.entry((id, after.job, index)).or_insert(now);
                     }
                 }
-                Outlook::NotYet | Outlook::Never(_) if !is_over => {}
+                DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
                 _ => {
                     self.commit(ClusterRecord::WaitOver { job: id, after }, out);
                     if waits.is_any {
@@ -235,10 +243,10 @@ impl Cluster {
     }
 
     /// Why the dependencies of a job can never be met.
-    pub(super) fn never_met(&self, id: JobId) -> Option<String> {
-        let waits = &self.durable.jobs.get(&id)?.wants.waits;
-        let mut reasons = waits.after.iter().map(|after| match self.outlook(id, *after) {
-            Outlook::Never(why) => Some(why),
+    pub(super) fn unsatisfiable_dependency(&self, id: JobId) -> Option<String> {
+        let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
+        let mut reasons = waits.after.iter().map(|after| match self.dependency_status(id, *after) {
+            DependencyStatus::Never(why) => Some(why),
             _ => None,
         });
         match waits.is_any {
@@ -248,25 +256,29 @@ impl Cluster {
         }
     }
 
-    fn outlook(&self, id: JobId, after: After) -> Outlook {
-        let (began, ended) = self.progress_of(id, after);
+    fn dependency_status(&self, id: JobId, after: After) -> DependencyStatus {
+        let (started_at, ended) = self.dependency_progress(id, after);
         match (after.when, ended) {
             (When::After, _) => {
-                match began.map(|at| at.saturating_add(u64::from(after.delay_min) * MINUTE_NS)) {
-                    Some(due) if after.delay_min > 0 && due > self.waiting.seen => Outlook::At(due),
-                    Some(_) => Outlook::Met,
-                    None => Outlook::NotYet,
+                match started_at.map(|at| at.saturating_add(u64::from(after.delay_min) * MINUTE_NS)) {
+                    Some(due) if after.delay_min > 0 && due > self.dependencies.checked_at => {
+                        DependencyStatus::MetAt(due)
+                    }
+                    Some(_) => DependencyStatus::Met,
+                    None => DependencyStatus::NotYet,
                 }
             }
-            (_, None) => Outlook::NotYet,
-            (When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(Some(exit::OK))) => Outlook::Met,
-            (When::AfterNotOk, Some(Some(status))) if status != exit::OK => Outlook::Met,
+            (_, None) => DependencyStatus::NotYet,
+            (When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(Some(exit::OK))) => {
+                DependencyStatus::Met
+            }
+            (When::AfterNotOk, Some(Some(status))) if status != exit::OK => DependencyStatus::Met,
             (_, Some(status)) => {
                 let how =
                     status.map_or("a status that is no longer kept".to_owned(), |it| format!("status {it}"));
-                Outlook::Never(format!(
-                    "{NEVER_MET}{after} cannot be met: job {} has ended with {how}",
-                    after.other()
+                DependencyStatus::Never(format!(
+                    "{UNMET_DEPENDENCY_PREFIX}{after} cannot be met: job {} has ended with {how}",
+                    after.target_label()
                 ))
             }
         }
@@ -274,43 +286,45 @@ impl Cluster {
 
     /// When the job or task that `id` waits for started, or ended without starting; and, once it has ended, its exit
     /// status if that is still known.
-    fn progress_of(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
+    fn dependency_progress(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
         let Some(view) = self.job(after.job) else { return (Some(0), Some(None)) };
-        let over = self.jobs.get(&after.job).and_then(|live| live.ended);
+        let over = self.jobs.get(&after.job).and_then(|live| live.ended_at);
         let ended = over.map(|_| view.status());
         let Some(index) = after.task else { return (view.first_launch().or(over), ended) };
-        let seen = self.waiting.task_begins.get(&(id, after.job, index)).copied();
-        let began = seen.or(over).or(Some(self.waiting.seen));
-        match self.other(after.job).task(index).map(|task| (task.phase, task.last)) {
-            Some((Phase::Computed | Phase::Merging | Phase::Completed, _)) => (began, Some(Some(exit::OK))),
-            Some((Phase::Failed, Some(last))) => (began, Some(Some(last.status()))),
-            Some((Phase::Computing, _)) => (began, ended),
-            _ => (seen.or(over), ended),
+        let checked_at = self.dependencies.task_start_times.get(&(id, after.job, index)).copied();
+        let started_at = checked_at.or(over).or(Some(self.dependencies.checked_at));
+        match self.aftercorr_target(after.job).task(index).map(|task| (task.phase, task.last_outcome)) {
+            Some((SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _)) => {
+                (started_at, Some(Some(exit::OK)))
+            }
+            Some((SubtaskPhase::Failed, Some(last))) => (started_at, Some(Some(last.exit_status()))),
+            Some((SubtaskPhase::Computing, _)) => (started_at, ended),
+            _ => (checked_at.or(over), ended),
         }
     }
 
     /// The earlier job of the same user and name that has not ended.
-    fn first_of_name(&self, id: JobId) -> Option<JobId> {
-        self.first_like(&self.user_and_name(id)?).filter(|first| *first < id)
+    fn earlier_job_with_same_name(&self, id: JobId) -> Option<JobId> {
+        self.first_job_with_name(&self.singleton_key(id)?).filter(|first| *first < id)
     }
 
     /// Puts a held-back job into the queue.
-    fn let_go(&mut self, now: Tick, id: JobId, out: &mut Vec<Action>) {
+    fn release_held_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_held_back = false;
         if live.job.is_none() {
-            self.fall_asleep(id);
+            self.enqueue_undecoded(id);
         } else {
-            self.apply_rules(now, id, out);
+            self.refresh_job_rules(now, id, out);
         }
-        if self.lacks_nodes(id) && self.runs(id) {
-            self.hungry.insert(id);
+        if self.is_waiting_for_nodes(id) && self.is_job_running(id) {
+            self.pending_jobs.insert(id);
         }
     }
 
     /// The first thing that a job waits for, in words.
-    pub(super) fn waits_for(&self, id: JobId) -> Option<String> {
-        let waits = &self.durable.jobs.get(&id)?.wants.waits;
+    pub(super) fn held_back_text(&self, id: JobId) -> Option<String> {
+        let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
         if waits.is_requeued {
             return Some("is being stopped and requeued".to_owned());
         }
@@ -319,24 +333,24 @@ impl Cluster {
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
             Hold::ByOperator => return Some("held by an operator".to_owned()),
         }
-        if let Some((why, keys)) = self.hold_by_rules(id) {
+        if let Some((why, keys)) = self.policy_hold(id) {
             return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
         }
-        if let Some(why) = waits.stays.then(|| self.never_met(id)).flatten() {
+        if let Some(why) = waits.stays.then(|| self.unsatisfiable_dependency(id)).flatten() {
             return Some(why);
         }
-        if let Some(after) = waits.after.iter().find(|after| !self.is_paired(id, after)) {
+        if let Some(after) = waits.after.iter().find(|after| !self.is_per_task_dependency(id, after)) {
             let others = match waits.after.len() - 1 {
                 0 => String::new(),
                 count if waits.is_any => format!(", or for one of {count} more"),
                 count => format!(", and for {count} more"),
             };
-            return Some(format!("waits for job {} ({after}){others}", after.other()));
+            return Some(format!("waits for job {} ({after}){others}", after.target_label()));
         }
-        if let Some(first) = waits.is_singleton.then(|| self.first_of_name(id)).flatten() {
+        if let Some(first) = waits.is_singleton.then(|| self.earlier_job_with_same_name(id)).flatten() {
             return Some(format!("waits for job {first}, which has the same name (singleton)"));
         }
-        let left_ns = waits.begin_ns?.checked_sub(self.waiting.seen).filter(|left| *left > 0)?;
+        let left_ns = waits.begin_ns?.checked_sub(self.dependencies.checked_at).filter(|left| *left > 0)?;
         let left = TimeSpec { ms: left_ns.div_ceil(1_000_000_000) * 1000 };
         Some(format!("waits for its start time (--begin), in {left}"))
     }

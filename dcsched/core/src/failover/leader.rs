@@ -1,23 +1,23 @@
 //! A leader's decisions: whether it may act, and whether to hand over because it cannot reach the nodes.
 
-use super::Timing;
+use super::FailoverTiming;
 use dc_model::Tick;
 
 /// After this many takeover times without contact to the nodes, isolated members may try again.
-const DEAF_RETRY: u64 = 200;
+const ISOLATION_RETRY_TAKEOVERS: u64 = 200;
 
 /// The leader's right to act. A standby takes over only a full takeover time after it saw the last commit, which is
 /// later than that commit was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lease {
-    timing: Timing,
+pub struct LeaderLease {
+    timing: FailoverTiming,
     /// When the last confirmed commit was first sent.
     sent: Tick,
 }
 
-impl Lease {
+impl LeaderLease {
     #[must_use]
-    pub fn new(timing: Timing, sent: Tick) -> Self {
+    pub fn new(timing: FailoverTiming, sent: Tick) -> Self {
         Self { timing, sent }
     }
 
@@ -27,22 +27,22 @@ impl Lease {
     }
 
     #[must_use]
-    pub fn holds(&self, now: Tick) -> bool {
+    pub fn is_valid(&self, now: Tick) -> bool {
         now.saturating_sub(self.sent) < self.timing.lease_ns()
     }
 
     /// When the next commit is due, even an empty one.
     #[must_use]
-    pub fn beat_due(&self) -> Tick {
-        self.sent.saturating_add(self.timing.beat_ns())
+    pub fn next_heartbeat(&self) -> Tick {
+        self.sent.saturating_add(self.timing.heartbeat_ns())
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum IsolationVerdict {
     Stay,
     /// Stay leader, and clear the list of isolated members.
-    Forgive,
+    ClearIsolated,
     /// Join the list of isolated members, and hand over to the named member.
     HandOver(String),
 }
@@ -50,36 +50,38 @@ pub enum Verdict {
 /// Detects a leader that reaches the log but not the nodes. The nodes may be dead instead, so each member tries leading
 /// once.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Hearing {
-    deaf_since: Option<Tick>,
+pub struct IsolationDetector {
+    isolated_since: Option<Tick>,
 }
 
-impl Hearing {
+impl IsolationDetector {
     /// Whether a node counts as silent. A node that has not registered with this leader gets more time.
     #[must_use]
-    pub fn is_silent(timing: Timing, silence_ns: u64, is_registered: bool) -> bool {
+    pub fn is_silent(timing: FailoverTiming, silence_ns: u64, is_registered: bool) -> bool {
         silence_ns > if is_registered { timing.lease_ns() } else { 2 * timing.takeover_ns }
     }
 
     /// Decides from the numbers of responsive and silent nodes. Called once per heartbeat.
-    pub fn on_count<'a>(
+    pub fn on_node_counts<'a>(
         &mut self,
         now: Tick,
-        timing: Timing,
+        timing: FailoverTiming,
         (heard, silent): (usize, usize),
-        deaf: &[String],
+        isolated: &[String],
         mut successors: impl Iterator<Item = &'a str>,
-    ) -> Verdict {
+    ) -> IsolationVerdict {
         if silent <= heard {
-            self.deaf_since = None;
-            return if heard > 0 { Verdict::Forgive } else { Verdict::Stay };
+            self.isolated_since = None;
+            return if heard > 0 { IsolationVerdict::ClearIsolated } else { IsolationVerdict::Stay };
         }
         // After a stall of the leader itself, the nodes' messages are read within this time.
-        let deaf_ns = now.saturating_sub(*self.deaf_since.get_or_insert(now));
-        match successors.find(|name| !deaf.iter().any(|it| it == name)) {
-            Some(name) if deaf_ns >= timing.beat_ns() => Verdict::HandOver(name.to_owned()),
-            None if deaf_ns / DEAF_RETRY >= timing.takeover_ns => Verdict::Forgive,
-            _ => Verdict::Stay,
+        let isolated_ns = now.saturating_sub(*self.isolated_since.get_or_insert(now));
+        match successors.find(|name| !isolated.iter().any(|it| it == name)) {
+            Some(name) if isolated_ns >= timing.heartbeat_ns() => IsolationVerdict::HandOver(name.to_owned()),
+            None if isolated_ns / ISOLATION_RETRY_TAKEOVERS >= timing.takeover_ns => {
+                IsolationVerdict::ClearIsolated
+            }
+            _ => IsolationVerdict::Stay,
         }
     }
 }

@@ -7,23 +7,23 @@ mod standby;
 #[cfg(test)]
 mod tests;
 
-pub use leader::{Hearing, Lease, Verdict};
-pub use retention::{Limits, Retention, retain};
-pub use standby::{Fault, Own, Standby, Step};
+pub use leader::{IsolationDetector, IsolationVerdict, LeaderLease};
+pub use retention::{LogRetentionLimits, LogRetentionPlan, plan_retention};
+pub use standby::{LocalJournalState, Standby, StandbyFault, StandbyStep};
 
 use dc_model::Tick;
-use dc_model::cluster::members::{HostFacts, Member};
+use dc_model::cluster::members::{FailoverMemberRow, HeadHostStatus};
 
 /// Fail-over intervals, all derived from the time after which a standby replaces a silent leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Timing {
+pub struct FailoverTiming {
     pub takeover_ns: u64,
 }
 
-impl Timing {
+impl FailoverTiming {
     /// The longest time between two commits of a leader, two reports of a member, and two heartbeats of a node.
     #[must_use]
-    pub fn beat_ns(self) -> u64 {
+    pub fn heartbeat_ns(self) -> u64 {
         self.takeover_ns / 6
     }
 
@@ -43,15 +43,15 @@ impl Timing {
 
 /// A position in the journal. Two journals are equal up to a position if the same process wrote its epoch in both.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub struct Position {
+pub struct JournalPosition {
     pub epoch: u32,
     pub record: u64,
 }
 
 /// A journal position, with the log's size and time at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Point {
-    pub at: Position,
+pub struct LogPoint {
+    pub position: JournalPosition,
     /// Total bytes ever appended to the log.
     pub bytes: u64,
     /// The time, on the scheduler's time axis.
@@ -59,7 +59,7 @@ pub struct Point {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Term {
+pub enum LeaderTerm {
     Held,
     /// The leader has stopped acting. The named member may take over at once; without a name, any member.
     Released {
@@ -71,81 +71,83 @@ pub enum Term {
 
 /// The shared value that every commit replaces: the current leader and the end of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Head {
+pub struct LogHead {
     pub cluster: [u8; 16],
     pub member: String,
     /// A random id of the leader's process. Together with `commits` it makes each value unique, so a member that reads
     /// back the value it tried to write knows that its commit was applied.
-    pub run: u64,
+    pub run_id: u64,
     pub commits: u64,
-    pub end: Point,
-    pub term: Term,
+    pub end: LogPoint,
+    pub term: LeaderTerm,
     /// The leader's own takeover time, in case a standby is configured with a shorter one.
     pub takeover_ns: u64,
     /// Members that resigned the leadership because they could not reach the nodes.
-    pub deaf: Vec<String>,
+    pub isolated_members: Vec<String>,
 }
 
-impl Head {
+impl LogHead {
     /// Returns the log head after a commit of this many records and bytes, which may be zero.
     #[must_use]
-    pub fn after(&self, records: u64, bytes: u64, tick: Tick) -> Self {
-        let at = Position { record: self.end.at.record + records, ..self.end.at };
-        let end = Point { at, bytes: self.end.bytes + bytes, tick: tick.max(self.end.tick) };
+    pub fn after_commit(&self, records: u64, bytes: u64, tick: Tick) -> Self {
+        let position = JournalPosition { record: self.end.position.record + records, ..self.end.position };
+        let end = LogPoint { position, bytes: self.end.bytes + bytes, tick: tick.max(self.end.tick) };
         Self { commits: self.commits + 1, end, ..self.clone() }
     }
 }
 
 /// The part of the journal in one commit. Its records all belong to the epoch of its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Span {
-    pub before: Position,
+pub struct CommitSpan {
+    pub before: JournalPosition,
     /// The [`LogHead::run_id`] that wrote the epoch of `before`; 0 at the start of the log.
-    pub before_run: u64,
-    pub end: Point,
-    pub run: u64,
+    pub before_run_id: u64,
+    pub end: LogPoint,
+    pub run_id: u64,
 }
 
-impl Span {
+impl CommitSpan {
     /// Describes the commit that replaces the head `old`, or with `None` starts a log after `before`.
     #[must_use]
-    pub fn of(old: Option<&Head>, before: Position, new: &Head) -> Self {
-        Self { before, before_run: old.map_or(0, |old| old.run), end: new.end, run: new.run }
+    pub fn new(old: Option<&LogHead>, before: JournalPosition, new: &LogHead) -> Self {
+        Self { before, before_run_id: old.map_or(0, |old| old.run_id), end: new.end, run_id: new.run_id }
     }
 }
 
 /// The status that a fail-over member publishes about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Report {
+pub struct FailoverMemberReport {
     pub member: String,
     /// The end of the member's journal on disk.
-    pub has: Point,
+    pub journal_end: LogPoint,
     /// The time in the newest log head that the member has read.
-    pub seen: Tick,
+    pub last_seen_tick: Tick,
     pub version: String,
     /// A digest of the settings that all members must share.
-    pub settings: u64,
-    pub host: HostFacts,
+    pub settings_digest: u64,
+    pub host: HeadHostStatus,
 }
 
 /// Returns the members' status rows for operators, sorted by name. All times are the leader's, so no clocks are
 /// compared.
 #[must_use]
-pub fn members(head: &Head, reports: &[Report]) -> Vec<Member> {
+pub fn member_statuses(head: &LogHead, reports: &[FailoverMemberReport]) -> Vec<FailoverMemberRow> {
     let ms_since = |tick: Tick| head.end.tick.saturating_sub(tick) / 1_000_000;
     let of_leader = reports.iter().find(|report| report.member == head.member);
-    let row = |report: &Report| {
-        let is_leader = report.member == head.member && head.term == Term::Held;
-        let (has, seen) = if is_leader { (head.end, head.end.tick) } else { (report.has, report.seen) };
-        Member {
+    let row = |report: &FailoverMemberReport| {
+        let is_leader = report.member == head.member && head.term == LeaderTerm::Held;
+        let (has, seen) =
+            if is_leader { (head.end, head.end.tick) } else { (report.journal_end, report.last_seen_tick) };
+        FailoverMemberRow {
             name: report.member.clone(),
             is_leader,
             is_lost: head.end.tick.saturating_sub(seen) > head.takeover_ns,
-            record: has.at.record,
-            behind: head.end.at.record.saturating_sub(has.at.record),
+            last_record: has.position.record,
+            records_behind: head.end.position.record.saturating_sub(has.position.record),
             lag_ms: ms_since(has.tick),
             version: report.version.clone(),
-            has_other_settings: of_leader.is_some_and(|leader| leader.settings != report.settings),
+            has_other_settings: of_leader
+                .is_some_and(|leader| leader.settings_digest != report.settings_digest),
             host: report.host,
         }
     };
@@ -156,16 +158,25 @@ pub fn members(head: &Head, reports: &[Report]) -> Vec<Member> {
 
 /// The standbys that could take over at once, the best first.
 #[must_use]
-pub fn successors(members: &[Member], timing: Timing) -> Vec<&Member> {
-    let is_ready = |it: &&Member| !it.is_leader && !it.is_lost && it.lag_ms <= timing.takeover_ns / 1_000_000;
-    let mut ready: Vec<_> = members.iter().filter(is_ready).collect();
+pub fn ready_successors(
+    member_statuses: &[FailoverMemberRow],
+    timing: FailoverTiming,
+) -> Vec<&FailoverMemberRow> {
+    let is_ready =
+        |it: &&FailoverMemberRow| !it.is_leader && !it.is_lost && it.lag_ms <= timing.takeover_ns / 1_000_000;
+    let mut ready: Vec<_> = member_statuses.iter().filter(is_ready).collect();
     ready.sort_by_key(|it| (it.has_other_settings, it.lag_ms));
     ready
 }
 
 /// Picks a successor with free disk space, for a leader whose disk is full.
 #[must_use]
-pub fn with_space(members: &[Member], timing: Timing) -> Option<&Member> {
+pub fn successor_with_disk_space(
+    member_statuses: &[FailoverMemberRow],
+    timing: FailoverTiming,
+) -> Option<&FailoverMemberRow> {
     const USED_PERCENT_MAX: u8 = 95;
-    successors(members, timing).into_iter().find(|it| (1..=USED_PERCENT_MAX).contains(&it.host.state_percent))
+    ready_successors(member_statuses, timing)
+        .into_iter()
+        .find(|it| (1..=USED_PERCENT_MAX).contains(&it.host.state_percent))
 }

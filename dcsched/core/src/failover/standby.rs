@@ -1,30 +1,30 @@
 //! A standby's decisions: read the log, wait, take over, or stop.
 
-use super::{Head, Point, Position, Span, Term, Timing};
+use super::{CommitSpan, FailoverTiming, JournalPosition, LeaderTerm, LogHead, LogPoint};
 use dc_model::Tick;
 
 /// The facts of a member's state directory that are compared with the log head.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Own {
+pub struct LocalJournalState {
     pub cluster: [u8; 16],
     /// The end of the member's journal.
-    pub at: Position,
+    pub position: JournalPosition,
     /// The [`LogHead::run_id`] that wrote the journal's last epoch; 0 if unknown, as in a backup.
-    pub run: u64,
+    pub run_id: u64,
     /// The member has followed or written the log, so other members may have records that it lacks.
     pub is_member: bool,
 }
 
-impl Own {
+impl LocalJournalState {
     /// Compares the run id too: after a rollback of the log, two leaders may have used the same epoch.
-    fn is_in(self, epoch: u32, run: u64) -> bool {
-        self.at.epoch == epoch && (self.run == run || self.run == 0 || run == 0)
+    fn is_in_epoch(self, epoch: u32, run_id: u64) -> bool {
+        self.position.epoch == epoch && (self.run_id == run_id || self.run_id == 0 || run_id == 0)
     }
 }
 
 /// Why a state directory cannot follow the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Fault {
+pub enum StandbyFault {
     /// The store has lost the log.
     NoLog,
     OtherCluster,
@@ -41,22 +41,22 @@ pub enum Fault {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum StandbyStep {
     /// Apply the next entries.
     Read,
     Wait,
     /// Replace the log head that was read, if any, by [`Standby::claim`].
     Claim,
-    Stop(Fault),
+    Stop(StandbyFault),
 }
 
 #[derive(Clone, Debug)]
 pub struct Standby {
     name: String,
-    run: u64,
-    timing: Timing,
+    run_id: u64,
+    timing: FailoverTiming,
     /// The newest log head, and when it was first seen.
-    seen: Option<(Head, Tick)>,
+    last_head: Option<(LogHead, Tick)>,
     /// The leader's count of commits when this member first saw it.
     first_commits: u64,
 }
@@ -64,83 +64,93 @@ pub struct Standby {
 impl Standby {
     /// `run_id` is a random number above 0.
     #[must_use]
-    pub fn new(name: String, run: u64, timing: Timing) -> Self {
-        Self { name, run, timing, seen: None, first_commits: 0 }
+    pub fn new(name: String, run_id: u64, timing: FailoverTiming) -> Self {
+        Self { name, run_id, timing, last_head: None, first_commits: 0 }
     }
 
     /// Decides the next step from the log head that was just read. `now` must be taken after the answer has arrived.
-    pub fn on_head(&mut self, now: Tick, head: Option<&Head>, own: Own) -> Step {
-        if self.seen.as_ref().map(|(seen, _)| seen) != head {
+    pub fn on_head(&mut self, now: Tick, head: Option<&LogHead>, own: LocalJournalState) -> StandbyStep {
+        if self.last_head.as_ref().map(|(seen, _)| seen) != head {
             if let Some(head) =
-                head.filter(|head| self.seen.as_ref().is_none_or(|(seen, _)| seen.run != head.run))
+                head.filter(|head| self.last_head.as_ref().is_none_or(|(seen, _)| seen.run_id != head.run_id))
             {
                 self.first_commits = head.commits;
             }
-            self.seen = head.map(|head| (head.clone(), now));
+            self.last_head = head.map(|head| (head.clone(), now));
         }
-        let Some((head, since)) = &self.seen else {
-            return if own.is_member { Step::Stop(Fault::NoLog) } else { Step::Claim };
+        let Some((head, since)) = &self.last_head else {
+            return if own.is_member { StandbyStep::Stop(StandbyFault::NoLog) } else { StandbyStep::Claim };
         };
         let is_ours = head.cluster == own.cluster;
         let has_waited = now.saturating_sub(*since) >= self.timing.takeover_ns.max(head.takeover_ns);
         match &head.term {
-            Term::Ended if own.is_member || (is_ours && own.at < head.end.at) => {
-                Step::Stop(Fault::Ended(head.member.clone()))
+            LeaderTerm::Ended if own.is_member || (is_ours && own.position < head.end.position) => {
+                StandbyStep::Stop(StandbyFault::Ended(head.member.clone()))
             }
-            Term::Ended => Step::Claim,
-            _ if !is_ours => Step::Stop(Fault::OtherCluster),
+            LeaderTerm::Ended => StandbyStep::Claim,
+            _ if !is_ours => StandbyStep::Stop(StandbyFault::OtherCluster),
             // One commit of this member's previous process may still have been under way.
             _ if head.member == self.name && head.commits > self.first_commits + 1 => {
-                Step::Stop(Fault::SameName)
+                StandbyStep::Stop(StandbyFault::SameName)
             }
-            _ if own.at.record > head.end.at.record || own.at > head.end.at => Step::Stop(Fault::Ahead),
-            _ if own.at.record < head.end.at.record => Step::Read,
-            _ if !own.is_in(head.end.at.epoch, head.run) => Step::Stop(Fault::Diverged),
-            Term::Released { to } if to.is_empty() || *to == self.name => Step::Claim,
-            _ if has_waited => Step::Claim,
-            _ => Step::Wait,
+            _ if own.position.record > head.end.position.record || own.position > head.end.position => {
+                StandbyStep::Stop(StandbyFault::Ahead)
+            }
+            _ if own.position.record < head.end.position.record => StandbyStep::Read,
+            _ if !own.is_in_epoch(head.end.position.epoch, head.run_id) => {
+                StandbyStep::Stop(StandbyFault::Diverged)
+            }
+            LeaderTerm::Released { to } if to.is_empty() || *to == self.name => StandbyStep::Claim,
+            _ if has_waited => StandbyStep::Claim,
+            _ => StandbyStep::Wait,
         }
     }
 
     /// Returns how many of an entry's leading records the local journal already has.
-    pub fn overlap(own: Own, entry: Span) -> Result<u64, Fault> {
-        let Some(overlap) = own.at.record.checked_sub(entry.before.record) else { return Err(Fault::Gap) };
-        let continues = match overlap {
-            0 => own.is_in(entry.before.epoch, entry.before_run),
-            _ => own.is_in(entry.end.at.epoch, entry.run) && own.at.record < entry.end.at.record,
+    pub fn overlap(own: LocalJournalState, entry: CommitSpan) -> Result<u64, StandbyFault> {
+        let Some(overlap) = own.position.record.checked_sub(entry.before.record) else {
+            return Err(StandbyFault::Gap);
         };
-        if continues { Ok(overlap) } else { Err(Fault::Diverged) }
+        let continues = match overlap {
+            0 => own.is_in_epoch(entry.before.epoch, entry.before_run_id),
+            _ => {
+                own.is_in_epoch(entry.end.position.epoch, entry.run_id)
+                    && own.position.record < entry.end.position.record
+            }
+        };
+        if continues { Ok(overlap) } else { Err(StandbyFault::Diverged) }
     }
 
     /// The head of the log that this standby follows; `None` if it would start a new log.
     #[must_use]
-    pub fn head(&self) -> Option<&Head> {
-        self.seen.as_ref().map(|(head, _)| head).filter(|head| head.term != Term::Ended)
+    pub fn head(&self) -> Option<&LogHead> {
+        self.last_head.as_ref().map(|(head, _)| head).filter(|head| head.term != LeaderTerm::Ended)
     }
 
     /// A lower bound for the current time on the scheduler's axis.
     #[must_use]
     pub fn tick_min(&self, now: Tick) -> Tick {
-        let of_head = |(head, since): &(Head, Tick)| head.end.tick.saturating_add(now.saturating_sub(*since));
-        self.seen.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
+        let of_head =
+            |(head, since): &(LogHead, Tick)| head.end.tick.saturating_add(now.saturating_sub(*since));
+        self.last_head.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
     }
 
     /// Builds the log head that makes this member the leader, including the record that opens its epoch. A new log
     /// starts at `first_epoch` or later. Returns `None` if the epochs are used up.
     #[must_use]
-    pub fn claim(&self, own: Own, first_epoch: u32, tick: Tick) -> Option<Head> {
+    pub fn claim(&self, own: LocalJournalState, first_epoch: u32, tick: Tick) -> Option<LogHead> {
         let old = self.head();
-        let epoch = own.at.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
-        let at = Position { epoch, record: own.at.record + 1 };
-        Some(Head {
+        let epoch = own.position.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
+        let position = JournalPosition { epoch, record: own.position.record + 1 };
+        Some(LogHead {
             cluster: own.cluster,
             member: self.name.clone(),
-            run: self.run,
+            run_id: self.run_id,
             commits: 0,
-            end: Point { at, bytes: old.map_or(0, |old| old.end.bytes), tick },
-            term: Term::Held,
+            end: LogPoint { position, bytes: old.map_or(0, |old| old.end.bytes), tick },
+            term: LeaderTerm::Held,
             takeover_ns: self.timing.takeover_ns,
-            deaf: old.map(|old| old.deaf.clone()).unwrap_or_default(),
+            isolated_members: old.map(|old| old.isolated_members.clone()).unwrap_or_default(),
         })
     }
 }

@@ -2,28 +2,28 @@
 
 use super::*;
 
-const S: u64 = 1_000_000_000;
-const TIMING: Timing = Timing { takeover_ns: 3 * S };
+const SECOND_NS: u64 = 1_000_000_000;
+const TIMING: FailoverTiming = FailoverTiming { takeover_ns: 3 * SECOND_NS };
 
-fn at(epoch: u32, record: u64) -> Position {
-    Position { epoch, record }
+fn at(epoch: u32, record: u64) -> JournalPosition {
+    JournalPosition { epoch, record }
 }
 
-fn head(term: Term) -> Head {
-    Head {
+fn head(term: LeaderTerm) -> LogHead {
+    LogHead {
         cluster: [1; 16],
         member: "a".into(),
-        run: 1,
+        run_id: 1,
         commits: 9,
-        end: Point { at: at(5, 100), bytes: 1000, tick: 50 * S },
+        end: LogPoint { position: at(5, 100), bytes: 1000, tick: 50 * SECOND_NS },
         term,
-        takeover_ns: 3 * S,
-        deaf: vec!["c".into()],
+        takeover_ns: 3 * SECOND_NS,
+        isolated_members: vec!["c".into()],
     }
 }
 
-fn own(at: Position, is_member: bool) -> Own {
-    Own { cluster: [1; 16], at, run: 1, is_member }
+fn own(position: JournalPosition, is_member: bool) -> LocalJournalState {
+    LocalJournalState { cluster: [1; 16], position, run_id: 1, is_member }
 }
 
 fn standby() -> Standby {
@@ -31,134 +31,145 @@ fn standby() -> Standby {
 }
 
 #[test]
-fn the_first_look_at_the_head() {
-    let released = |to: &str| Some(head(Term::Released { to: to.into() }));
-    let (held, ended) = (Some(head(Term::Held)), Some(head(Term::Ended)));
-    let foreign = |term| Some(Head { cluster: [2; 16], ..head(term) });
+fn standby_step_after_first_read_of_log_head() {
+    let released = |to: &str| Some(head(LeaderTerm::Released { to: to.into() }));
+    let (held, ended) = (Some(head(LeaderTerm::Held)), Some(head(LeaderTerm::Ended)));
+    let foreign = |term| Some(LogHead { cluster: [2; 16], ..head(term) });
     for (head, own, step) in [
-        (None, own(at(5, 100), false), Step::Claim),
-        (None, own(at(5, 100), true), Step::Stop(Fault::NoLog)),
-        (ended.clone(), own(at(5, 100), false), Step::Claim),
-        (ended.clone(), own(at(5, 99), false), Step::Stop(Fault::Ended("a".into()))),
-        (ended, own(at(5, 100), true), Step::Stop(Fault::Ended("a".into()))),
-        (foreign(Term::Ended), own(at(1, 1), false), Step::Claim),
-        (foreign(Term::Held), own(at(5, 100), false), Step::Stop(Fault::OtherCluster)),
-        (held.clone(), own(at(5, 101), true), Step::Stop(Fault::Ahead)),
-        (held.clone(), own(at(6, 90), false), Step::Stop(Fault::Ahead)),
-        (held.clone(), own(at(4, 100), true), Step::Stop(Fault::Diverged)),
-        (held.clone(), Own { run: 7, ..own(at(5, 100), true) }, Step::Stop(Fault::Diverged)),
-        (held.clone(), Own { run: 0, ..own(at(5, 100), true) }, Step::Wait),
-        (held.clone(), own(at(4, 90), true), Step::Read),
-        (held, own(at(5, 100), true), Step::Wait),
-        (released(""), own(at(5, 100), true), Step::Claim),
-        (released("b"), own(at(5, 100), true), Step::Claim),
-        (released("b"), own(at(5, 99), true), Step::Read),
-        (released("c"), own(at(5, 100), true), Step::Wait),
+        (None, own(at(5, 100), false), StandbyStep::Claim),
+        (None, own(at(5, 100), true), StandbyStep::Stop(StandbyFault::NoLog)),
+        (ended.clone(), own(at(5, 100), false), StandbyStep::Claim),
+        (ended.clone(), own(at(5, 99), false), StandbyStep::Stop(StandbyFault::Ended("a".into()))),
+        (ended, own(at(5, 100), true), StandbyStep::Stop(StandbyFault::Ended("a".into()))),
+        (foreign(LeaderTerm::Ended), own(at(1, 1), false), StandbyStep::Claim),
+        (foreign(LeaderTerm::Held), own(at(5, 100), false), StandbyStep::Stop(StandbyFault::OtherCluster)),
+        (held.clone(), own(at(5, 101), true), StandbyStep::Stop(StandbyFault::Ahead)),
+        (held.clone(), own(at(6, 90), false), StandbyStep::Stop(StandbyFault::Ahead)),
+        (held.clone(), own(at(4, 100), true), StandbyStep::Stop(StandbyFault::Diverged)),
+        (
+            held.clone(),
+            LocalJournalState { run_id: 7, ..own(at(5, 100), true) },
+            StandbyStep::Stop(StandbyFault::Diverged),
+        ),
+        (held.clone(), LocalJournalState { run_id: 0, ..own(at(5, 100), true) }, StandbyStep::Wait),
+        (held.clone(), own(at(4, 90), true), StandbyStep::Read),
+        (held, own(at(5, 100), true), StandbyStep::Wait),
+        (released(""), own(at(5, 100), true), StandbyStep::Claim),
+        (released("b"), own(at(5, 100), true), StandbyStep::Claim),
+        (released("b"), own(at(5, 99), true), StandbyStep::Read),
+        (released("c"), own(at(5, 100), true), StandbyStep::Wait),
     ] {
-        assert_eq!(standby().on_head(7 * S, head.as_ref(), own), step, "{head:?} {own:?}");
+        assert_eq!(standby().on_head(7 * SECOND_NS, head.as_ref(), own), step, "{head:?} {own:?}");
     }
 }
 
 #[test]
-fn a_head_must_stand_still_for_the_longer_takeover_time() {
+fn standby_waits_for_longer_of_both_takeover_times() {
     let (mut it, own) = (standby(), own(at(5, 100), true));
-    let first = head(Term::Held);
-    let slow = Head { takeover_ns: 5 * S, ..first.after(0, 0, 0) };
+    let first = head(LeaderTerm::Held);
+    let slow = LogHead { takeover_ns: 5 * SECOND_NS, ..first.after_commit(0, 0, 0) };
     for (now, head, step) in [
-        (S, &first, Step::Wait),
-        (4 * S - 1, &first, Step::Wait),
-        (4 * S, &first, Step::Claim),
-        (4 * S, &slow, Step::Wait),
-        (8 * S, &slow, Step::Wait),
-        (9 * S, &slow, Step::Claim),
+        (SECOND_NS, &first, StandbyStep::Wait),
+        (4 * SECOND_NS - 1, &first, StandbyStep::Wait),
+        (4 * SECOND_NS, &first, StandbyStep::Claim),
+        (4 * SECOND_NS, &slow, StandbyStep::Wait),
+        (8 * SECOND_NS, &slow, StandbyStep::Wait),
+        (9 * SECOND_NS, &slow, StandbyStep::Claim),
     ] {
         assert_eq!(it.on_head(now, Some(head), own), step, "{now}");
     }
-    assert_eq!(it.tick_min(9 * S), 55 * S);
-    let claim = it.claim(own, 1000, 56 * S).unwrap();
-    assert_eq!((claim.end.at, claim.end.bytes, claim.deaf), (at(6, 101), 1000, first.deaf));
-    assert_eq!(standby().claim(own, 1000, 0).unwrap().end.at, at(1000, 101));
-    assert_eq!(standby().claim(Own { at: at(u32::MAX, 1), ..own }, 0, 0), None);
+    assert_eq!(it.tick_min(9 * SECOND_NS), 55 * SECOND_NS);
+    let claim = it.claim(own, 1000, 56 * SECOND_NS).unwrap();
+    assert_eq!(
+        (claim.end.position, claim.end.bytes, claim.isolated_members),
+        (at(6, 101), 1000, first.isolated_members)
+    );
+    assert_eq!(standby().claim(own, 1000, 0).unwrap().end.position, at(1000, 101));
+    assert_eq!(standby().claim(LocalJournalState { position: at(u32::MAX, 1), ..own }, 0, 0), None);
 }
 
 #[test]
-fn a_leader_with_its_own_name_is_found_by_its_second_commit() {
+fn duplicate_member_name_is_detected_at_second_commit() {
     let (mut it, own) = (standby(), own(at(5, 100), true));
-    let mut head = Head { member: "b".into(), ..head(Term::Held) };
-    for step in [Step::Wait, Step::Wait, Step::Stop(Fault::SameName)] {
-        assert_eq!(it.on_head(S, Some(&head), own), step);
-        head = head.after(0, 0, 0);
+    let mut head = LogHead { member: "b".into(), ..head(LeaderTerm::Held) };
+    for step in [StandbyStep::Wait, StandbyStep::Wait, StandbyStep::Stop(StandbyFault::SameName)] {
+        assert_eq!(it.on_head(SECOND_NS, Some(&head), own), step);
+        head = head.after_commit(0, 0, 0);
     }
 }
 
 #[test]
-fn an_entry_must_continue_the_journal() {
-    let span =
-        |before, end| Span { before, before_run: 1, end: Point { at: end, ..Point::default() }, run: 1 };
+fn log_entry_must_continue_local_journal() {
+    let span = |before, end| CommitSpan {
+        before,
+        before_run_id: 1,
+        end: LogPoint { position: end, ..LogPoint::default() },
+        run_id: 1,
+    };
     let (inside, opening) = (span(at(5, 10), at(5, 20)), span(at(5, 20), at(6, 21)));
     for (position, entry, overlap) in [
         (at(5, 10), inside, Ok(0)),
         (at(5, 13), inside, Ok(3)),
         (at(5, 20), opening, Ok(0)),
-        (at(5, 13), Span { run: 7, ..inside }, Err(Fault::Diverged)),
-        (at(5, 20), Span { before_run: 7, ..opening }, Err(Fault::Diverged)),
-        (at(5, 20), Span { before_run: 0, ..opening }, Ok(0)),
-        (at(5, 9), inside, Err(Fault::Gap)),
-        (at(4, 13), inside, Err(Fault::Diverged)),
-        (at(4, 20), opening, Err(Fault::Diverged)),
-        (at(5, 20), inside, Err(Fault::Diverged)),
+        (at(5, 13), CommitSpan { run_id: 7, ..inside }, Err(StandbyFault::Diverged)),
+        (at(5, 20), CommitSpan { before_run_id: 7, ..opening }, Err(StandbyFault::Diverged)),
+        (at(5, 20), CommitSpan { before_run_id: 0, ..opening }, Ok(0)),
+        (at(5, 9), inside, Err(StandbyFault::Gap)),
+        (at(4, 13), inside, Err(StandbyFault::Diverged)),
+        (at(4, 20), opening, Err(StandbyFault::Diverged)),
+        (at(5, 20), inside, Err(StandbyFault::Diverged)),
     ] {
         assert_eq!(Standby::overlap(own(position, true), entry), overlap, "{position:?} {entry:?}");
     }
 }
 
 #[test]
-fn the_lease_counts_from_the_first_try() {
-    let mut lease = Lease::new(TIMING, 10 * S);
+fn leader_lease_counts_from_first_commit_try() {
+    let mut lease = LeaderLease::new(TIMING, 10 * SECOND_NS);
     assert_eq!(
-        (lease.holds(12 * S - 1), lease.holds(12 * S), lease.beat_due()),
-        (true, false, 10 * S + S / 2)
+        (lease.is_valid(12 * SECOND_NS - 1), lease.is_valid(12 * SECOND_NS), lease.next_heartbeat()),
+        (true, false, 10 * SECOND_NS + SECOND_NS / 2)
     );
-    lease.on_confirmed(11 * S);
-    assert_eq!((lease.holds(12 * S), lease.holds(13 * S)), (true, false));
+    lease.on_confirmed(11 * SECOND_NS);
+    assert_eq!((lease.is_valid(12 * SECOND_NS), lease.is_valid(13 * SECOND_NS)), (true, false));
 }
 
 #[test]
-fn each_deaf_member_tries_once() {
-    let mut hearing = Hearing::default();
-    let mut count = |now, counts, deaf: &[&str]| {
-        let deaf: Vec<String> = deaf.iter().map(|it| (*it).into()).collect();
-        hearing.on_count(now, TIMING, counts, &deaf, ["b", "c"].into_iter())
+fn each_isolated_member_leads_once() {
+    let mut detector = IsolationDetector::default();
+    let mut count = |now, counts, isolated: &[&str]| {
+        let isolated: Vec<String> = isolated.iter().map(|it| (*it).into()).collect();
+        detector.on_node_counts(now, TIMING, counts, &isolated, ["b", "c"].into_iter())
     };
-    assert_eq!(count(0, (0, 0), &["b"]), Verdict::Stay);
-    assert_eq!(count(0, (2, 2), &["b"]), Verdict::Forgive);
-    assert_eq!(count(S, (1, 2), &["b"]), Verdict::Stay);
-    assert_eq!(count(2 * S, (1, 2), &["b"]), Verdict::HandOver("c".into()));
-    assert_eq!(count(600 * S, (1, 2), &["b", "c"]), Verdict::Stay);
-    assert_eq!(count(601 * S, (1, 2), &["b", "c"]), Verdict::Forgive);
+    assert_eq!(count(0, (0, 0), &["b"]), IsolationVerdict::Stay);
+    assert_eq!(count(0, (2, 2), &["b"]), IsolationVerdict::ClearIsolated);
+    assert_eq!(count(SECOND_NS, (1, 2), &["b"]), IsolationVerdict::Stay);
+    assert_eq!(count(2 * SECOND_NS, (1, 2), &["b"]), IsolationVerdict::HandOver("c".into()));
+    assert_eq!(count(600 * SECOND_NS, (1, 2), &["b", "c"]), IsolationVerdict::Stay);
+    assert_eq!(count(601 * SECOND_NS, (1, 2), &["b", "c"]), IsolationVerdict::ClearIsolated);
 }
 
-fn report(member: &str, record: u64, tick_s: u64) -> Report {
-    let has = Point { at: at(5, record), bytes: 10 * record, tick: tick_s * S };
-    Report {
+fn report(member: &str, record: u64, tick_s: u64) -> FailoverMemberReport {
+    let journal_end = LogPoint { position: at(5, record), bytes: 10 * record, tick: tick_s * SECOND_NS };
+    FailoverMemberReport {
         member: member.into(),
-        has,
-        seen: has.tick,
+        journal_end,
+        last_seen_tick: journal_end.tick,
         version: String::new(),
-        settings: 0,
+        settings_digest: 0,
         host: Default::default(),
     }
 }
 
 #[test]
-fn the_log_is_kept_for_all_but_a_third_copy() {
-    let limits = Limits { step: 100, kept: 300, lag: 800 };
-    let steps = [report("", 30, 0).has, report("", 95, 0).has];
-    let retained = |records: &[u64], steps: &[Point]| {
+fn log_is_retained_for_lagging_standby_unless_another_is_current() {
+    let limits = LogRetentionLimits { step_bytes: 100, retained_bytes_min: 300, lag_bytes_max: 800 };
+    let steps = [report("", 30, 0).journal_end, report("", 95, 0).journal_end];
+    let retained = |records: &[u64], steps: &[LogPoint]| {
         let standbys = records.iter().zip(["b", "c"]).map(|(record, name)| report(name, *record, 0));
         let reports: Vec<_> = standbys.chain([report("a", 0, 0)]).collect();
-        let it = retain(limits, &head(Term::Held), &reports, steps);
-        (it.steps.len(), it.delete, it.blocked_by)
+        let it = plan_retention(limits, &head(LeaderTerm::Held), &reports, steps);
+        (it.steps.len(), it.delete_through, it.blocked_by)
     };
     assert_eq!(retained(&[], &[]), (1, None, None));
     assert_eq!(retained(&[], &steps), (1, Some(30), None));
@@ -170,15 +181,17 @@ fn the_log_is_kept_for_all_but_a_third_copy() {
 }
 
 #[test]
-fn members_are_judged_by_the_leaders_clock() {
-    let slow = Report { seen: 50 * S, ..report("d", 60, 30) };
-    let other = Report { settings: 7, ..report("b", 100, 50) };
-    let rows = members(
-        &head(Term::Held),
+fn member_lag_is_measured_by_leader_clock() {
+    let slow = FailoverMemberReport { last_seen_tick: 50 * SECOND_NS, ..report("d", 60, 30) };
+    let other = FailoverMemberReport { settings_digest: 7, ..report("b", 100, 50) };
+    let rows = member_statuses(
+        &head(LeaderTerm::Held),
         &[slow, report("e", 10, 1), report("c", 99, 49), other, report("a", 90, 45)],
     );
-    let shown: Vec<_> =
-        rows.iter().map(|it| (&*it.name, it.role(), it.behind, it.lag_ms, it.settings())).collect();
+    let shown: Vec<_> = rows
+        .iter()
+        .map(|it| (&*it.name, it.role(), it.records_behind, it.lag_ms, it.settings_label()))
+        .collect();
     let expected = [
         ("a", "leader", 0, 0, "same"),
         ("b", "standby", 0, 0, "differs"),
@@ -187,15 +200,16 @@ fn members_are_judged_by_the_leaders_clock() {
         ("e", "lost", 90, 49_000, "same"),
     ];
     assert_eq!(shown, expected);
-    assert_eq!(successors(&rows, TIMING).iter().map(|it| &*it.name).collect::<Vec<_>>(), ["c", "b"]);
+    assert_eq!(ready_successors(&rows, TIMING).iter().map(|it| &*it.name).collect::<Vec<_>>(), ["c", "b"]);
 }
 
 #[test]
-fn a_full_leader_goes_only_to_a_standby_that_is_known_to_have_space() {
+fn full_leader_hands_over_only_to_standby_with_space() {
     let next = |used: [u8; 2]| {
         let mut reports = [report("b", 100, 50), report("c", 100, 50)];
         reports.iter_mut().zip(used).for_each(|(report, used)| report.host.state_percent = used);
-        with_space(&members(&head(Term::Held), &reports), TIMING).map(|it| it.name.clone())
+        successor_with_disk_space(&member_statuses(&head(LeaderTerm::Held), &reports), TIMING)
+            .map(|it| it.name.clone())
     };
     assert_eq!([next([96, 95]), next([0, 100])], [Some("c".to_owned()), None]);
 }

@@ -1,18 +1,18 @@
 //! Chooses the blocks of the next run. Blocks that were measured are preferred, and then blocks near those: the
 //! field's errors count only where a cell changes its block.
 
-use super::weighted;
+use super::weighted_domain;
 use crate::cost::makespan;
-use crate::partition::{Piece, Splitter, nest};
+use crate::partition::{DomainBlock, DomainSplitter, sort_by_cut_order};
 use dc_domain::Domain;
-use dc_model::Block;
-use dc_model::cost::Measurements;
+use dc_model::GridBlock;
+use dc_model::cost::KernelMeasurements;
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 /// Constraints on a split, besides its number of blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct SplitConstraints {
     /// The number of blocks that run at a time.
     pub slots: u32,
     /// The largest area of a block, in cells.
@@ -20,53 +20,60 @@ pub struct Shape {
 }
 
 /// The last run's blocks are kept unless others are predicted to be faster by this, in thousandths.
-const SAME_PERMILLE: u128 = 1010;
+const KEEP_LAST_SPLIT_PERMILLE: u128 = 1010;
 /// The equal-cell split is kept unless another is predicted to be faster by this ratio, in thousandths.
-const KEPT_PERMILLE: u128 = 1030;
+const KEEP_PLAIN_SPLIT_PERMILLE: u128 = 1030;
 /// The last split with moved cuts is used unless a new split is predicted to be faster by this ratio, in thousandths.
-const MOVED_PERMILLE: u128 = 1050;
+const KEEP_ADJUSTED_SPLIT_PERMILLE: u128 = 1050;
 /// A last split that is slower than this ratio is not adjusted: its cuts would move too far and distort the blocks.
-const NEAR_PERMILLE: u128 = 1600;
+const ADJUSTABLE_SPLIT_PERMILLE: u128 = 1600;
 
 /// Returns as many blocks as `plain` has, of equal predicted time, in the order of their cuts. Returns `None` if
 /// `plain` is as good.
 #[must_use]
-pub fn cut(known: &Measurements, domain: &Domain, plain: &[Block], shape: Shape) -> Option<Vec<Block>> {
-    let weighted = weighted(domain, Some(known.field.as_ref()?))?;
-    let time = |blocks: &[Block]| {
+pub fn split_by_cost_field(
+    measurements: &KernelMeasurements,
+    domain: &Domain,
+    plain: &[GridBlock],
+    constraints: SplitConstraints,
+) -> Option<Vec<GridBlock>> {
+    let weighted = weighted_domain(domain, Some(measurements.cost_field.as_ref()?))?;
+    let time = |blocks: &[GridBlock]| {
         let mut costs: Vec<u64> = blocks.iter().map(|block| weighted.cost_in(*block)).collect();
         costs.sort_unstable_by_key(|cost| Reverse(*cost));
-        makespan(costs, shape.slots)
+        makespan(costs, constraints.slots)
     };
-    let ideal = u128::from(weighted.cost()) / (shape.slots as usize).min(plain.len()).max(1) as u128;
+    let ideal = u128::from(weighted.cost()) / (constraints.slots as usize).min(plain.len()).max(1) as u128;
     let plain_time = time(plain);
-    if plain_time * 1000 <= ideal * KEPT_PERMILLE {
+    if plain_time * 1000 <= ideal * KEEP_PLAIN_SPLIT_PERMILLE {
         return None;
     }
-    let splitter = Splitter::new(&weighted);
-    let of = |pieces: Vec<Piece>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
+    let splitter = DomainSplitter::new(&weighted);
+    let of = |pieces: Vec<DomainBlock>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
     // Lazy, because the search takes much longer than everything else here.
-    let fresh = LazyCell::new(|| splitter.split_bounded(plain.len() as u32, shape.area_max).ok().map(of));
-    let is_within = |blocks: &[Block], permille: u128| {
-        let fits = blocks.iter().all(|block| shape.area_max.is_none_or(|most| block.area() <= most));
+    let fresh =
+        LazyCell::new(|| splitter.split_bounded(plain.len() as u32, constraints.area_max).ok().map(of));
+    let is_within = |blocks: &[GridBlock], permille: u128| {
+        let fits = blocks.iter().all(|block| constraints.area_max.is_none_or(|most| block.area() <= most));
         let own = time(blocks) * 1000;
         let is_fast =
             || own <= ideal * permille || fresh.as_ref().is_none_or(|it| own <= time(it) * permille);
         fits && blocks.len() == plain.len() && is_fast()
     };
-    let last = last_split(known, domain).filter(|last| is_within(last, NEAR_PERMILLE));
-    let moved = last.as_ref().and_then(|last| splitter.adjust(last)).map(of);
-    let next = moved.filter(|moved| is_within(moved, MOVED_PERMILLE)).or_else(|| (*fresh).clone())?;
+    let last = last_split(measurements, domain).filter(|last| is_within(last, ADJUSTABLE_SPLIT_PERMILLE));
+    let moved = last.as_ref().and_then(|last| splitter.move_cuts(last)).map(of);
+    let next =
+        moved.filter(|moved| is_within(moved, KEEP_ADJUSTED_SPLIT_PERMILLE)).or_else(|| (*fresh).clone())?;
     let best = time(&next);
-    let next = last.filter(|last| time(last) * 1000 <= best * SAME_PERMILLE).unwrap_or(next);
-    (plain_time * 1000 > best * KEPT_PERMILLE).then_some(next)
+    let next = last.filter(|last| time(last) * 1000 <= best * KEEP_LAST_SPLIT_PERMILLE).unwrap_or(next);
+    (plain_time * 1000 > best * KEEP_PLAIN_SPLIT_PERMILLE).then_some(next)
 }
 
 /// The blocks of the last run in the order of their cuts, if it has a time for all of them.
-fn last_split(known: &Measurements, domain: &Domain) -> Option<Vec<Block>> {
+fn last_split(measurements: &KernelMeasurements, domain: &Domain) -> Option<Vec<GridBlock>> {
     let mut last: Vec<_> =
-        known.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
+        measurements.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
     let covered = last.iter().map(|block| domain.effective_in(*block)).sum::<u64>();
     // Blocks that have an order of cuts do not overlap.
-    (covered == domain.effective() && nest(&mut last)).then_some(last)
+    (covered == domain.effective_cells() && sort_by_cut_order(&mut last)).then_some(last)
 }

@@ -5,12 +5,12 @@
 //! gentle.
 
 /// A step changes no logarithm by more than this.
-const STEP_MAX: f64 = 0.7;
+const LOG_STEP_MAX: f64 = 0.7;
 /// Damps changes of the start-up cost, which has no neighbour to constrain it.
-const START_DAMPING: f64 = 10.0;
+const STARTUP_DAMPING: f64 = 10.0;
 
 /// The expected shape of a cost field, and the solver effort spent on it.
-pub(super) struct Prior {
+pub(super) struct CostFieldPrior {
     /// The weight of the smoothness penalty relative to the residuals of the times.
     pub stiffness: f64,
     /// A slope is steep from this change of the logarithm over the whole grid.
@@ -22,7 +22,7 @@ pub(super) struct Prior {
     pub steps: u32,
 }
 
-impl Prior {
+impl CostFieldPrior {
     /// The prior for a first, smooth solution.
     pub fn smooth(&self) -> Self {
         Self { power: 2.0, rounds: 4, ..*self }
@@ -30,31 +30,31 @@ impl Prior {
 }
 
 /// A measured time: the sum of some unknown costs, times a factor of its run.
-pub(super) struct Row {
+pub(super) struct TimingEquation {
     pub run: usize,
     /// Indices of unknowns, each with its coefficient. The last is the start-up cost.
     pub costs: Vec<(usize, f64)>,
     pub log_ns: f64,
 }
 
-pub(super) struct Problem {
+pub(super) struct CostFitProblem {
     pub columns: usize,
     /// The unknowns, as logarithms: the tiles' costs row by row, then a rank's start-up cost.
-    pub logs: Vec<f64>,
-    pub rows: Vec<Row>,
+    pub log_costs: Vec<f64>,
+    pub rows: Vec<TimingEquation>,
     pub runs: usize,
 }
 
 /// The smoothness weights between each tile and the next one in its row, and in its column.
-struct Ties {
+struct SmoothnessWeights {
     columns: usize,
     right: Vec<f64>,
     down: Vec<f64>,
 }
 
-impl Ties {
+impl SmoothnessWeights {
     /// Sets `out` to the gradient of the penalty at `values`.
-    fn pull(&self, values: &[f64], out: &mut [f64]) {
+    fn penalty_gradient(&self, values: &[f64], out: &mut [f64]) {
         out.fill(0.0);
         for (ties, step) in [(&self.right, 1), (&self.down, self.columns)] {
             for (i, tie) in ties.iter().enumerate() {
@@ -66,32 +66,32 @@ impl Ties {
     }
 }
 
-impl Problem {
+impl CostFitProblem {
     /// Improves `log_costs`. Returns the root mean square of the logarithms of measured over fitted times.
-    pub fn solve(&mut self, prior: &Prior, noise: f64) -> f64 {
+    pub fn solve(&mut self, prior: &CostFieldPrior, noise: f64) -> f64 {
         for _ in 0..prior.rounds {
-            let step = self.step(prior, noise);
+            let step = self.gauss_newton_step(prior, noise);
             // A common factor of all costs has no meaning.
             let mean = step.iter().sum::<f64>() / step.len() as f64;
-            for (log, step) in self.logs.iter_mut().zip(step) {
-                *log += (step - mean).clamp(-STEP_MAX, STEP_MAX);
+            for (log, step) in self.log_costs.iter_mut().zip(step) {
+                *log += (step - mean).clamp(-LOG_STEP_MAX, LOG_STEP_MAX);
             }
         }
-        let (_, misfits) = self.linearised();
-        (dot(&misfits, &misfits) / misfits.len().max(1) as f64).sqrt()
+        let (_, residuals) = self.linearised();
+        (dot(&residuals, &residuals) / residuals.len().max(1) as f64).sqrt()
     }
 
     /// For each equation: the share of each unknown in its time, and its residual.
     fn linearised(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
-        let costs: Vec<f64> = self.logs.iter().map(|log| log.exp()).collect();
-        let of_row = |row: &Row| {
+        let costs: Vec<f64> = self.log_costs.iter().map(|log| log.exp()).collect();
+        let of_row = |row: &TimingEquation| {
             let sum: f64 = row.costs.iter().map(|(at, count)| count * costs[*at]).sum();
             let shares = row.costs.iter().map(|(at, count)| (*at, count * costs[*at] / sum));
             (shares.collect::<Vec<_>>(), row.log_ns - sum.ln())
         };
-        let (shares, mut misfits): (_, Vec<f64>) = self.rows.iter().map(of_row).unzip();
-        self.centre(&mut misfits);
-        (shares, misfits)
+        let (shares, mut residuals): (_, Vec<f64>) = self.rows.iter().map(of_row).unzip();
+        self.centre(&mut residuals);
+        (shares, residuals)
     }
 
     /// Removes each run's mean: runs may differ by any factor.
@@ -103,8 +103,8 @@ impl Problem {
         self.rows.iter().zip(values).for_each(|(row, value)| *value -= sums[row.run].0 / sums[row.run].1);
     }
 
-    fn ties(&self, prior: &Prior, noise: f64) -> Ties {
-        let (columns, tiles, logs) = (self.columns, self.logs.len() - 1, &self.logs);
+    fn smoothness_weights(&self, prior: &CostFieldPrior, noise: f64) -> SmoothnessWeights {
+        let (columns, tiles, logs) = (self.columns, self.log_costs.len() - 1, &self.log_costs);
         let has_right = |i: usize| !(i + 1).is_multiple_of(columns);
         let squared =
             |i: usize, next: usize, is_there| if is_there { (logs[next] - logs[i]).powi(2) } else { 0.0 };
@@ -121,13 +121,13 @@ impl Problem {
         let all: Vec<f64> =
             slopes.iter().map(|it| full * (1.0 + it / steep).powf(prior.power / 2.0 - 1.0)).collect();
         let right = (0..tiles - 1).map(|i| if has_right(i) { all[i] } else { 0.0 }).collect();
-        Ties { columns, right, down: all[..tiles - columns].to_vec() }
+        SmoothnessWeights { columns, right, down: all[..tiles - columns].to_vec() }
     }
 
     /// The change of `log_costs` that approximately minimises the linearised problem.
-    fn step(&self, prior: &Prior, noise: f64) -> Vec<f64> {
-        let (ties, (shares, misfits)) = (self.ties(prior, noise), self.linearised());
-        let (count, damping) = (self.logs.len(), START_DAMPING * noise * noise);
+    fn gauss_newton_step(&self, prior: &CostFieldPrior, noise: f64) -> Vec<f64> {
+        let (ties, (shares, residuals)) = (self.smoothness_weights(prior, noise), self.linearised());
+        let (count, damping) = (self.log_costs.len(), STARTUP_DAMPING * noise * noise);
         let spread = |values: &[f64], out: &mut [f64]| {
             for (shares, value) in shares.iter().zip(values) {
                 shares.iter().for_each(|(at, share)| out[*at] += share * value);
@@ -143,9 +143,9 @@ impl Problem {
         diagonal[count - 1] += damping;
 
         let [mut rest, mut step, mut direction, mut effect] = [(); 4].map(|()| vec![0.0; count]);
-        ties.pull(&self.logs, &mut rest);
+        ties.penalty_gradient(&self.log_costs, &mut rest);
         rest.iter_mut().for_each(|rest| *rest = -*rest);
-        spread(&misfits, &mut rest);
+        spread(&residuals, &mut rest);
         let mut size_before = 1.0;
         for _ in 0..prior.steps {
             let scaled: Vec<f64> =
@@ -153,7 +153,7 @@ impl Problem {
             let size = dot(&rest, &scaled);
             direction.iter_mut().zip(scaled).for_each(|(old, new)| *old = new + size / size_before * *old);
             size_before = size;
-            ties.pull(&direction, &mut effect);
+            ties.penalty_gradient(&direction, &mut effect);
             effect[count - 1] += damping * direction[count - 1];
             let change =
                 |shares: &Vec<(usize, f64)>| shares.iter().map(|(at, share)| share * direction[*at]).sum();

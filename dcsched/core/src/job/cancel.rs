@@ -1,29 +1,29 @@
 //! Cancels single subtasks, such as array tasks. A waiting subtask fails at once. A running one is stopped, and fails
 //! when its attempt is abandoned. An attempt that ends before the signal keeps its own outcome.
 
-use super::event::Action;
+use super::event::JobAction;
 use super::on::SIGTERM;
-use super::{Job, JobPhase, Phase};
+use super::{Job, JobPhase, SubtaskPhase};
 use dc_model::{Outcome, Record, SubtaskId};
 
 impl Job {
-    pub(super) fn on_cancel(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
+    pub(super) fn on_cancel(&mut self, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {
         if self.durable.phase != JobPhase::Running || self.gang.is_some() {
             return;
         }
         for subtask in subtasks.iter().copied() {
-            match self.durable.entries.get(subtask.index()).map(|entry| entry.phase) {
-                Some(Phase::Computing) => {
+            match self.durable.subtasks.get(subtask.index()).map(|entry| entry.phase) {
+                Some(SubtaskPhase::Computing) => {
                     self.cancelled.insert(subtask);
                     // An attempt from before a restart is stopped when its node reports it.
                     if let Some(running) = self.live.running(subtask) {
-                        let (attempt, part) = (running.attempt, running.placement.part);
-                        out.push(Action::Stop { subtask, attempt, part, signal: SIGTERM });
+                        let (attempt, node_share) = (running.attempt, running.placement.node_share);
+                        out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
                     }
                 }
-                Some(Phase::Waiting | Phase::Granted) => {
+                Some(SubtaskPhase::Waiting | SubtaskPhase::Granted) => {
                     self.commit_cancelled(subtask, out);
-                    if self.live.unknown.contains(subtask) {
+                    if self.live.unreported.contains(subtask) {
                         // The unreported attempt is killed when its node reports it.
                         self.live.on_ended(subtask);
                     } else if !self.live.blocked.remove(&subtask) {
@@ -35,8 +35,8 @@ impl Job {
         }
     }
 
-    pub(super) fn commit_cancelled(&mut self, subtask: SubtaskId, out: &mut Vec<Action>) {
-        let attempt = self.durable.entries[subtask.index()].attempt;
+    pub(super) fn commit_cancelled(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) {
+        let attempt = self.durable.subtasks[subtask.index()].attempt;
         let (outcome, checkpoint) = (Outcome::CANCELLED, None);
         self.commit(
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced: false, retry: false },

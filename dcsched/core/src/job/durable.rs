@@ -1,8 +1,8 @@
 //! The job's durable state: what replaying the journal rebuilds, and nothing else.
 
-use super::entry::{Entry, Phase, Refused};
-use super::sizes::Sizes;
-use super::spec::{JobSpec, Need};
+use super::entry::{DurableSubtaskState, InvalidJobRecord, SubtaskPhase};
+use super::sizes::ResourceAdjustments;
+use super::spec::{JobSpec, SubtaskNeed};
 use dc_model::{Record, StopReason};
 use std::fmt::Write as _;
 
@@ -20,7 +20,7 @@ pub enum JobPhase {
 
 impl JobPhase {
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::New => "new",
             Self::Running => "running",
@@ -32,17 +32,17 @@ impl JobPhase {
     }
 
     /// The phase after a record about the whole job; records about one subtask leave the phase as it is.
-    pub fn after(self, record: &Record) -> Result<Self, Refused> {
+    pub fn after_record(self, record: &Record) -> Result<Self, InvalidJobRecord> {
         Ok(match (self, record) {
             (_, Record::Epoch { .. }) => Self::Running,
-            (Self::New | Self::Ended(_), _) => return Err(Refused),
+            (Self::New | Self::Ended(_), _) => return Err(InvalidJobRecord),
             (Self::Running | Self::Merging, Record::Stopping { reason }) => Self::Stopping(*reason),
             (Self::Running, Record::Merging) => Self::Merging,
             (Self::Running | Self::Merging, Record::ResultLost { .. }) => Self::Running,
             (Self::Merging, Record::Merged) => Self::Merged,
             (_, Record::Ended { status }) => Self::Ended(*status),
             (_, Record::Stopping { .. } | Record::Merging | Record::Merged | Record::ResultLost { .. }) => {
-                return Err(Refused);
+                return Err(InvalidJobRecord);
             }
             (phase, _) => phase,
         })
@@ -51,94 +51,99 @@ impl JobPhase {
 
 /// The durable state of a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Durable {
+pub struct DurableJobState {
     pub phase: JobPhase,
     /// The number of the current run: 1, 2 …
     pub epoch: u64,
     /// The number of the last record applied.
     pub seq: u64,
-    pub entries: Vec<Entry>,
+    pub subtasks: Vec<DurableSubtaskState>,
     /// The job's nodes, in the order of the first launch on each. A node's position is its index in the job and never
     /// changes. Empty on one machine.
     pub nodes: Vec<u32>,
     /// State shared by a gang's ranks: the failure count, and the checkpoint set they restarted from. The gang's phase
     /// is in `subtasks`.
-    pub gang: Option<Entry>,
-    pub sizes: Sizes,
+    pub gang: Option<DurableSubtaskState>,
+    pub sizes: ResourceAdjustments,
 }
 
-impl Durable {
+impl DurableJobState {
     #[must_use]
-    pub fn new(needs: &[Need]) -> Self {
+    pub fn new(needs: &[SubtaskNeed]) -> Self {
         Self {
             phase: JobPhase::New,
             epoch: 0,
             seq: 0,
-            entries: needs.iter().map(|need| Entry::new(need.cells)).collect(),
+            subtasks: needs.iter().map(|need| DurableSubtaskState::new(need.cells)).collect(),
             nodes: Vec::new(),
             gang: None,
-            sizes: Sizes::default(),
+            sizes: ResourceAdjustments::default(),
         }
     }
 
     /// Returns the job's state before its first record.
     #[must_use]
-    pub fn of(spec: &JobSpec) -> Self {
-        if let Some(before) = &spec.before {
+    pub fn from_spec(spec: &JobSpec) -> Self {
+        if let Some(before) = &spec.resume_state {
             return Self::clone(before);
         }
-        Self { gang: spec.is_gang().then(|| Entry::new(1)), ..Self::new(&spec.needs) }
+        Self { gang: spec.is_gang().then(|| DurableSubtaskState::new(1)), ..Self::new(&spec.needs) }
     }
 
     /// Applies one record.
     ///
     /// # Errors
     /// [`InvalidJobRecord`] if the record contradicts the state, which then stays unchanged.
-    pub fn update(&mut self, record: &Record) -> Result<(), Refused> {
-        let phase = self.phase.after(record)?;
+    pub fn update(&mut self, record: &Record) -> Result<(), InvalidJobRecord> {
+        let phase = self.phase.after_record(record)?;
         match (record.subtask(), record) {
             (Some(subtask), _) => {
-                self.entries.get_mut(subtask.index()).ok_or(Refused)?.update(record)?;
+                self.subtasks.get_mut(subtask.index()).ok_or(InvalidJobRecord)?.update(record)?;
                 if self.phase == JobPhase::Merging && phase == JobPhase::Running {
                     // The other subtasks' results are still in place.
-                    let merging = self.entries.iter_mut().filter(|entry| entry.phase == Phase::Merging);
-                    merging.for_each(|entry| entry.phase = Phase::Computed);
+                    let merging =
+                        self.subtasks.iter_mut().filter(|entry| entry.phase == SubtaskPhase::Merging);
+                    merging.for_each(|entry| entry.phase = SubtaskPhase::Computed);
                 }
             }
             (None, Record::Epoch { epoch }) => {
                 if *epoch <= self.epoch {
-                    return Err(Refused);
+                    return Err(InvalidJobRecord);
                 }
                 self.epoch = *epoch;
                 // Before the first epoch all subtasks wait, and none has failed.
-                let entries = if self.phase == JobPhase::New { &mut [][..] } else { &mut self.entries[..] };
+                let entries = if self.phase == JobPhase::New { &mut [][..] } else { &mut self.subtasks[..] };
                 for entry in entries {
                     entry.update(record)?;
                 }
                 if self.gang.is_some() {
-                    self.uncommit_parts();
+                    self.discard_partial_gang_success();
                 }
             }
             (None, Record::Merging) => {
-                if self.entries.iter().any(|e| !matches!(e.phase, Phase::Computed | Phase::Completed)) {
-                    return Err(Refused);
+                if self
+                    .subtasks
+                    .iter()
+                    .any(|e| !matches!(e.phase, SubtaskPhase::Computed | SubtaskPhase::Completed))
+                {
+                    return Err(InvalidJobRecord);
                 }
-                for entry in &mut self.entries {
+                for entry in &mut self.subtasks {
                     entry.update(record)?;
                 }
             }
             (None, Record::Merged) => {
-                for entry in &mut self.entries {
+                for entry in &mut self.subtasks {
                     entry.update(record)?;
                 }
             }
             (None, _) => {}
         }
         if let Record::Launched { node, .. } = record {
-            note_node(&mut self.nodes, *node);
+            add_node_once(&mut self.nodes, *node);
         }
         if let Some(shared) = &mut self.gang {
-            shared.share(record);
+            shared.update_gang_state(record);
         }
         self.sizes.update(record);
         self.phase = phase;
@@ -148,18 +153,18 @@ impl Durable {
 
     /// The index of a node within the job.
     #[must_use]
-    pub fn index_of(&self, node: u32) -> Option<u32> {
+    pub fn node_index(&self, node: u32) -> Option<u32> {
         self.nodes.iter().position(|known| *known == node).map(|index| index as u32)
     }
 
     /// Resets a partly recorded gang success. A gang commits as a whole: if one subtask's record is missing, the others
     /// do not count.
-    fn uncommit_parts(&mut self) {
-        if self.entries.iter().all(|e| matches!(e.phase, Phase::Computed | Phase::Completed)) {
+    fn discard_partial_gang_success(&mut self) {
+        if self.subtasks.iter().all(|e| matches!(e.phase, SubtaskPhase::Computed | SubtaskPhase::Completed)) {
             return;
         }
-        for entry in self.entries.iter_mut().filter(|entry| entry.phase == Phase::Computed) {
-            entry.phase = Phase::Waiting;
+        for entry in self.subtasks.iter_mut().filter(|entry| entry.phase == SubtaskPhase::Computed) {
+            entry.phase = SubtaskPhase::Waiting;
             entry.result = None;
         }
     }
@@ -171,13 +176,13 @@ impl Durable {
         if !self.nodes.is_empty() {
             let _ = writeln!(text, "nodes {:?}", self.nodes);
         }
-        for (id, entry) in self.entries.iter().enumerate() {
+        for (id, entry) in self.subtasks.iter().enumerate() {
             let _ = writeln!(text, "{id} {entry:?}");
         }
         if let Some(shared) = &self.gang {
             let _ = writeln!(text, "gang {shared:?}");
         }
-        if self.sizes != Sizes::default() {
+        if self.sizes != ResourceAdjustments::default() {
             let _ = writeln!(text, "{:?}", self.sizes);
         }
         text
@@ -185,7 +190,7 @@ impl Durable {
 }
 
 /// Appends a node unless it is in the list; 0 is no node.
-pub(super) fn note_node(nodes: &mut Vec<u32>, node: u32) {
+pub(super) fn add_node_once(nodes: &mut Vec<u32>, node: u32) {
     // Search from the end: usually it is the only node, or one of the last that joined.
     if node != 0 && !nodes.iter().rev().any(|known| *known == node) {
         nodes.push(node);

@@ -1,17 +1,17 @@
 //! Encodes a job's durable state: for snapshots, for subscribers that connect late, and for keeping ended jobs in
 //! memory. The encoding has its own version. A subtask that succeeded at its first attempt takes about five bytes.
 
-use super::durable::{Durable, JobPhase};
-use super::entry::Entry;
-use super::entry_bytes::{ENTRY_BYTES_MIN, get_entry, put_entry};
-use super::sizes::Sizes;
+use super::durable::{DurableJobState, JobPhase};
+use super::entry::DurableSubtaskState;
+use super::entry_bytes::{SUBTASK_STATE_BYTES_MIN, get_subtask_state, put_subtask_state};
+use super::sizes::ResourceAdjustments;
 use dc_model::StopReason;
-use dc_model::codec::{DecodeError, Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 
 const VERSION: u16 = 2;
 
-impl Durable {
-    pub fn encode(&self, w: &mut Writer) {
+impl DurableJobState {
+    pub fn encode(&self, w: &mut ByteWriter) {
         w.u16(VERSION);
         let (phase, value, signal) = match self.phase {
             JobPhase::New => (0, 0, 0),
@@ -31,14 +31,14 @@ impl Durable {
         [phase, value, signal].into_iter().for_each(|byte| w.u8(byte));
         w.u64(self.epoch);
         w.u64(self.seq);
-        let has_sizes = self.sizes != Sizes::default();
+        let has_sizes = self.sizes != ResourceAdjustments::default();
         w.u8(u8::from(self.gang.is_some()) | u8::from(has_sizes) << 1);
         if has_sizes {
             self.sizes.encode(w);
         }
-        self.gang.iter().for_each(|entry| put_entry(w, entry));
-        w.u32(self.entries.len() as u32);
-        self.entries.iter().for_each(|entry| put_entry(w, entry));
+        self.gang.iter().for_each(|entry| put_subtask_state(w, entry));
+        w.u32(self.subtasks.len() as u32);
+        self.subtasks.iter().for_each(|entry| put_subtask_state(w, entry));
         w.u32(self.nodes.len() as u32);
         self.nodes.iter().for_each(|node| w.u32(*node));
     }
@@ -47,7 +47,7 @@ impl Durable {
     ///
     /// # Errors
     /// When the bytes are invalid or of another version.
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         if r.u16()? != VERSION {
             return Err(DecodeError::Unknown("version of a job's state"));
         }
@@ -66,58 +66,59 @@ impl Durable {
             _ => return Err(DecodeError::Unknown("state of a job")),
         };
         let (epoch, seq) = (r.u64()?, r.u64()?);
-        let has = Some(r.u8()?).filter(|has| *has < 4).ok_or(DecodeError::Impossible("state of a job"))?;
-        let sizes = if has & 2 != 0 { Sizes::decode(r)? } else { Sizes::default() };
-        let gang = if has & 1 != 0 { Some(get_entry(r)?) } else { None };
-        let entries: Vec<Entry> =
-            (0..r.count(ENTRY_BYTES_MIN)?).map(|_| get_entry(r)).collect::<Result<_, _>>()?;
+        let has = Some(r.u8()?).filter(|has| *has < 4).ok_or(DecodeError::Invalid("state of a job"))?;
+        let sizes =
+            if has & 2 != 0 { ResourceAdjustments::decode(r)? } else { ResourceAdjustments::default() };
+        let gang = if has & 1 != 0 { Some(get_subtask_state(r)?) } else { None };
+        let subtasks: Vec<DurableSubtaskState> =
+            (0..r.count(SUBTASK_STATE_BYTES_MIN)?).map(|_| get_subtask_state(r)).collect::<Result<_, _>>()?;
         let nodes = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { phase, epoch, seq, entries, nodes, gang, sizes })
+        Ok(Self { phase, epoch, seq, subtasks, nodes, gang, sizes })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::entry::Phase;
+    use super::super::entry::SubtaskPhase;
     use super::*;
-    use crate::job::Need;
+    use crate::job::SubtaskNeed;
     use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, SubtaskId};
 
     /// An ended job whose first subtask succeeded and whose second never started.
-    fn state() -> Durable {
-        let last = Some(Outcome::Exited(0));
-        let done = Entry {
-            phase: Phase::Computed,
+    fn ended_job_state() -> DurableJobState {
+        let last_outcome = Some(Outcome::Exited(0));
+        let done = DurableSubtaskState {
+            phase: SubtaskPhase::Computed,
             attempt: Attempt(1),
             rank: Rank(2),
             node: 3,
-            last,
-            ..Entry::new(1)
+            last_outcome,
+            ..DurableSubtaskState::new(1)
         };
-        let entries = vec![done, Entry::new(1)];
-        Durable {
+        let subtasks = vec![done, DurableSubtaskState::new(1)];
+        DurableJobState {
             phase: JobPhase::Ended(7),
             epoch: 1,
             seq: 9,
-            entries,
+            subtasks,
             nodes: vec![3],
             gang: None,
-            sizes: Sizes::default(),
+            sizes: ResourceAdjustments::default(),
         }
     }
 
     #[test]
-    fn golden_bytes() {
-        let w = &mut Writer::new();
-        state().encode(w);
+    fn job_state_encoding_is_stable() {
+        let w = &mut ByteWriter::new();
+        ended_job_state().encode(w);
         let head = [2, 0, 5, 7, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0];
         assert_eq!(w.bytes, [&head[..], &[0x8b, 1, 2, 3, 0, 0], &[1, 0, 0, 0, 3, 0, 0, 0]].concat());
-        assert_eq!(Durable::decode(&mut Reader::new(&w.bytes)), Ok(state()));
+        assert_eq!(DurableJobState::decode(&mut ByteReader::new(&w.bytes)), Ok(ended_job_state()));
     }
 
     #[test]
-    fn nodes_keep_their_places() {
-        let mut durable = Durable::new(&[Need { cells: 1, cores: 1, mem_bytes: 0 }; 3]);
+    fn node_indices_follow_first_launch_order() {
+        let mut durable = DurableJobState::new(&[SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 3]);
         let mut update = |record: &Record| durable.update(record).unwrap();
         update(&Record::Epoch { epoch: 1 });
         for (subtask, attempt, node) in [(1, 1, 7), (0, 1, 4), (1, 2, 4), (2, 1, 9)] {
@@ -129,9 +130,9 @@ mod tests {
             update(&Record::Launched { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), node });
         }
         assert_eq!(durable.nodes, [7, 4, 9]);
-        assert_eq!((durable.index_of(4), durable.index_of(5)), (Some(1), None));
-        let w = &mut Writer::new();
+        assert_eq!((durable.node_index(4), durable.node_index(5)), (Some(1), None));
+        let w = &mut ByteWriter::new();
         durable.encode(w);
-        assert_eq!(Durable::decode(&mut Reader::new(&w.bytes)), Ok(durable));
+        assert_eq!(DurableJobState::decode(&mut ByteReader::new(&w.bytes)), Ok(durable));
     }
 }

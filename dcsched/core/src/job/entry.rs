@@ -3,7 +3,7 @@
 use dc_model::{Attempt, GiveUp, Outcome, Rank, Record, Restart, ResultMeta};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Phase {
+pub enum SubtaskPhase {
     Waiting,
     /// The grant of the subtask's next attempt is in the journal.
     Granted,
@@ -17,7 +17,7 @@ pub enum Phase {
     Failed,
 }
 
-impl Phase {
+impl SubtaskPhase {
     /// All phases, in the order of docs/design/job-states.md.
     pub const ALL: [Self; 7] = [
         Self::Waiting,
@@ -30,7 +30,7 @@ impl Phase {
     ];
 
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
             Self::Granted => "granted",
@@ -43,22 +43,22 @@ impl Phase {
     }
 
     #[must_use]
-    pub fn shown(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::Waiting | Self::Granted => "split",
-            other => other.word(),
+            other => other.name(),
         }
     }
 }
 
 /// Error: a journal record contradicts the job's state.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refused;
+pub struct InvalidJobRecord;
 
 /// One subtask's durable state. There may be millions of them: rarely used fields are boxed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    pub phase: Phase,
+pub struct DurableSubtaskState {
+    pub phase: SubtaskPhase,
     /// The latest attempt; 0 before the first grant.
     pub attempt: Attempt,
     /// The rank of the last attempt that was launched.
@@ -67,39 +67,39 @@ pub struct Entry {
     pub node: u32,
     pub failures: u32,
     /// How the last attempt ended, unless dc stopped or abandoned it. Cleared at the next launch.
-    pub last: Option<Outcome>,
+    pub last_outcome: Option<Outcome>,
     /// The result of the committed attempt.
     pub result: Option<Box<ResultMeta>>,
     /// The subtask's checkpoint history, once it has any.
-    pub checkpoints: Option<Box<Checkpoints>>,
+    pub checkpoints: Option<Box<CheckpointHistory>>,
 }
 
 /// A subtask's checkpoints as recorded in the journal.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Checkpoints {
+pub struct CheckpointHistory {
     /// The checkpoint that the running attempt restarted from.
-    pub from: Option<Restart>,
+    pub restarted_from: Option<Restart>,
     /// The newest checkpoint known to exist.
     pub newest: Option<Restart>,
     /// A checkpoint from which restarts failed, and how often in a row.
     pub suspect: Option<(Restart, u32)>,
     /// Restart only from checkpoints older than this.
-    pub before: Option<Restart>,
+    pub restart_before: Option<Restart>,
 }
 
 /// Failed restarts from one checkpoint before an older one is used.
 const SUSPECT_FAILURES_MAX: u32 = 2;
 
-impl Entry {
+impl DurableSubtaskState {
     #[must_use]
     pub fn new(cells: u64) -> Self {
         Self {
-            phase: if cells == 0 { Phase::Completed } else { Phase::Waiting },
+            phase: if cells == 0 { SubtaskPhase::Completed } else { SubtaskPhase::Waiting },
             attempt: Attempt(0),
             rank: Rank(0),
             node: 0,
             failures: 0,
-            last: None,
+            last_outcome: None,
             result: None,
             checkpoints: None,
         }
@@ -109,137 +109,149 @@ impl Entry {
     ///
     /// # Errors
     /// [`InvalidJobRecord`] if the record contradicts the state, which then stays unchanged.
-    pub fn update(&mut self, record: &Record) -> Result<(), Refused> {
+    pub fn update(&mut self, record: &Record) -> Result<(), InvalidJobRecord> {
         let is_current = |attempt: &Attempt| *attempt == self.attempt;
         self.phase = match (self.phase, record) {
-            (Phase::Waiting | Phase::Failed, Record::Epoch { .. }) => {
+            (SubtaskPhase::Waiting | SubtaskPhase::Failed, Record::Epoch { .. }) => {
                 self.failures = 0;
-                Phase::Waiting
+                SubtaskPhase::Waiting
             }
-            (Phase::Merging, Record::Epoch { .. }) => Phase::Computed,
+            (SubtaskPhase::Merging, Record::Epoch { .. }) => SubtaskPhase::Computed,
             (phase, Record::Epoch { .. }) => phase,
 
-            (Phase::Waiting, Record::Granted { attempt, .. }) if *attempt > self.attempt => {
+            (SubtaskPhase::Waiting, Record::Granted { attempt, .. }) if *attempt > self.attempt => {
                 self.attempt = *attempt;
-                Phase::Granted
+                SubtaskPhase::Granted
             }
             // In a cluster, an abandoned attempt may turn out to have ended.
-            (phase @ (Phase::Waiting | Phase::Granted), Record::Launched { attempt, rank, node, .. })
-                if phase == Phase::Granted && is_current(attempt)
-                    || *node != 0 && (Attempt(1)..=self.attempt).contains(attempt) =>
+            (
+                phase @ (SubtaskPhase::Waiting | SubtaskPhase::Granted),
+                Record::Launched { attempt, rank, node, .. },
+            ) if phase == SubtaskPhase::Granted && is_current(attempt)
+                || *node != 0 && (Attempt(1)..=self.attempt).contains(attempt) =>
             {
                 (self.attempt, self.rank, self.node) = (*attempt, *rank, *node);
-                self.last = None;
-                self.set_from(None);
-                Phase::Computing
+                self.last_outcome = None;
+                self.set_restarted_from(None);
+                SubtaskPhase::Computing
             }
-            (Phase::Computing, Record::Started { attempt, from, .. }) if is_current(attempt) => {
-                self.set_from(*from);
-                Phase::Computing
+            (SubtaskPhase::Computing, Record::Started { attempt, from, .. }) if is_current(attempt) => {
+                self.set_restarted_from(*from);
+                SubtaskPhase::Computing
             }
-            (Phase::Computing, Record::Measured { attempt, .. }) if is_current(attempt) => Phase::Computing,
-            (Phase::Computing, Record::Done { attempt, result, .. }) if is_current(attempt) => {
-                self.last = Some(Outcome::Exited(0));
+            (SubtaskPhase::Computing, Record::Measured { attempt, .. }) if is_current(attempt) => {
+                SubtaskPhase::Computing
+            }
+            (SubtaskPhase::Computing, Record::Done { attempt, result, .. }) if is_current(attempt) => {
+                self.last_outcome = Some(Outcome::Exited(0));
                 self.result = result.map(Box::new);
-                Phase::Computed
+                SubtaskPhase::Computed
             }
-            (Phase::Computing, Record::AttemptFailed { attempt, outcome, checkpoint, retry, .. })
+            (SubtaskPhase::Computing, Record::AttemptFailed { attempt, outcome, checkpoint, retry, .. })
                 if is_current(attempt) =>
             {
-                self.last = Some(*outcome);
+                self.last_outcome = Some(*outcome);
                 self.failures = self.failures.saturating_add(1);
-                self.note_failed_restart(*checkpoint);
-                if *retry { Phase::Waiting } else { Phase::Failed }
+                self.record_failed_restart(*checkpoint);
+                if *retry { SubtaskPhase::Waiting } else { SubtaskPhase::Failed }
             }
             (
-                Phase::Waiting | Phase::Granted,
+                SubtaskPhase::Waiting | SubtaskPhase::Granted,
                 Record::AttemptFailed { attempt, outcome: Outcome::CANCELLED, retry: false, .. },
             ) if is_current(attempt) => {
-                self.last = Some(Outcome::CANCELLED);
-                Phase::Failed
+                self.last_outcome = Some(Outcome::CANCELLED);
+                SubtaskPhase::Failed
             }
             // Whether the attempt was launched is unknown.
-            (Phase::Granted, Record::GivenUp { attempt, why: GiveUp::RunLost | GiveUp::NodeLost, .. })
+            (
+                SubtaskPhase::Granted,
+                Record::GivenUp { attempt, why: GiveUp::RunLost | GiveUp::NodeLost, .. },
+            ) if is_current(attempt) => SubtaskPhase::Waiting,
+            (SubtaskPhase::Computing, Record::GivenUp { attempt, .. }) if is_current(attempt) => {
+                SubtaskPhase::Waiting
+            }
+            (SubtaskPhase::Computed | SubtaskPhase::Merging, Record::ResultLost { attempt, .. })
                 if is_current(attempt) =>
             {
-                Phase::Waiting
-            }
-            (Phase::Computing, Record::GivenUp { attempt, .. }) if is_current(attempt) => Phase::Waiting,
-            (Phase::Computed | Phase::Merging, Record::ResultLost { attempt, .. }) if is_current(attempt) => {
                 self.result = None;
-                Phase::Waiting
+                SubtaskPhase::Waiting
             }
-            (Phase::Computed, Record::Merging) => Phase::Merging,
-            (Phase::Merging, Record::Merged) => Phase::Completed,
-            (Phase::Completed, Record::Merging | Record::Merged) => Phase::Completed,
-            _ => return Err(Refused),
+            (SubtaskPhase::Computed, Record::Merging) => SubtaskPhase::Merging,
+            (SubtaskPhase::Merging, Record::Merged) => SubtaskPhase::Completed,
+            (SubtaskPhase::Completed, Record::Merging | Record::Merged) => SubtaskPhase::Completed,
+            _ => return Err(InvalidJobRecord),
         };
         Ok(())
     }
 
     /// Applies a record about one subtask of a gang to the gang's shared state. The gang's phase is kept in its
     /// subtasks.
-    pub(super) fn share(&mut self, record: &Record) {
+    pub(super) fn update_gang_state(&mut self, record: &Record) {
         match record {
             Record::Epoch { .. } => self.failures = 0,
             Record::Launched { attempt, .. } => {
                 self.attempt = *attempt;
-                self.last = None;
-                self.set_from(None);
+                self.last_outcome = None;
+                self.set_restarted_from(None);
             }
-            Record::Started { from, .. } => self.set_from(*from),
+            Record::Started { from, .. } => self.set_restarted_from(*from),
             Record::AttemptFailed { outcome, checkpoint, .. } => {
-                self.last = Some(*outcome);
+                self.last_outcome = Some(*outcome);
                 self.failures = self.failures.saturating_add(1);
-                self.note_failed_restart(*checkpoint);
+                self.record_failed_restart(*checkpoint);
             }
             _ => {}
         }
     }
 
-    fn set_from(&mut self, from: Option<Restart>) {
+    fn set_restarted_from(&mut self, from: Option<Restart>) {
         if from.is_some() || self.checkpoints.is_some() {
-            self.checkpoints.get_or_insert_default().from = from;
+            self.checkpoints.get_or_insert_default().restarted_from = from;
         }
     }
 
     /// The checkpoint that the running attempt restarted from.
     #[must_use]
-    pub fn from(&self) -> Option<Restart> {
-        self.checkpoints.as_ref()?.from
+    pub fn restarted_from(&self) -> Option<Restart> {
+        self.checkpoints.as_ref()?.restarted_from
     }
 
     /// The newest checkpoint known to exist.
     #[must_use]
-    pub fn newest(&self) -> Option<Restart> {
+    pub fn newest_checkpoint(&self) -> Option<Restart> {
         self.checkpoints.as_ref()?.newest
     }
 
     /// Restart only from checkpoints older than this.
     #[must_use]
-    pub fn before(&self) -> Option<Restart> {
-        self.checkpoints.as_ref()?.before
+    pub fn restart_before(&self) -> Option<Restart> {
+        self.checkpoints.as_ref()?.restart_before
     }
 
     /// A new checkpoint clears all suspicion; a failure without one counts against the checkpoint restarted
     /// from.
-    fn note_failed_restart(&mut self, checkpoint: Option<Restart>) {
+    fn record_failed_restart(&mut self, checkpoint: Option<Restart>) {
         if checkpoint.is_none() && self.checkpoints.is_none() {
             return;
         }
         let known = self.checkpoints.get_or_insert_default();
         if checkpoint.is_some() {
-            **known = Checkpoints { from: known.from, newest: checkpoint, suspect: None, before: None };
+            **known = CheckpointHistory {
+                restarted_from: known.restarted_from,
+                newest: checkpoint,
+                suspect: None,
+                restart_before: None,
+            };
             return;
         }
-        let Some(from) = known.from else { return };
+        let Some(from) = known.restarted_from else { return };
         let failures = match known.suspect {
             Some((suspect, failures)) if suspect == from => failures + 1,
             _ => 1,
         };
         known.suspect = Some((from, failures));
         if failures >= SUSPECT_FAILURES_MAX {
-            known.before = Some(from);
+            known.restart_before = Some(from);
             known.suspect = None;
         }
     }
@@ -247,17 +259,17 @@ impl Entry {
     /// Whether the subtask still has to be computed.
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
-        !matches!(self.phase, Phase::Computed | Phase::Merging | Phase::Completed)
+        !matches!(self.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed)
     }
 
     /// The expected starting point of the next attempt, for failure messages.
     #[must_use]
-    pub fn next_start(&self) -> NextStart {
-        let Some(known) = &self.checkpoints else { return NextStart::Beginning };
-        match (known.newest.max(known.from), known.before) {
-            (Some(newest), Some(before)) if newest >= before => NextStart::OlderThan(before),
-            (Some(newest), _) => NextStart::From(newest),
-            (None, _) => NextStart::Beginning,
+    pub fn next_start(&self) -> NextRestartPoint {
+        let Some(known) = &self.checkpoints else { return NextRestartPoint::Beginning };
+        match (known.newest.max(known.restarted_from), known.restart_before) {
+            (Some(newest), Some(before)) if newest >= before => NextRestartPoint::OlderThan(before),
+            (Some(newest), _) => NextRestartPoint::From(newest),
+            (None, _) => NextRestartPoint::Beginning,
         }
     }
 }
@@ -265,7 +277,7 @@ impl Entry {
 /// The expected starting point of a subtask's next attempt. The starter makes the final choice from the checkpoints on
 /// disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NextStart {
+pub enum NextRestartPoint {
     /// No checkpoint is known.
     Beginning,
     From(Restart),
@@ -278,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_million_are_small() {
-        assert!(size_of::<Entry>() <= 48, "{} bytes", size_of::<Entry>());
+    fn subtask_state_fits_in_48_bytes() {
+        assert!(size_of::<DurableSubtaskState>() <= 48, "{} bytes", size_of::<DurableSubtaskState>());
     }
 }

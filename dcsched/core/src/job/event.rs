@@ -1,11 +1,11 @@
 //! The inputs (events) and outputs (actions) of a job's state machine.
 
-use crate::place::Placement;
-use crate::seats::PartSpec;
+use crate::place::RankPlacement;
+use crate::seats::NodeShareSpec;
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum JobEvent {
     /// Starts the run. Sent once, as the first event.
     Begin,
     /// The journal holds every record up to this number, durably.
@@ -14,7 +14,7 @@ pub enum Event {
         seq: u64,
     },
     /// How many grants to keep ahead of the launches; depends on the duration of a sync.
-    Window {
+    GrantWindow {
         grants: u32,
     },
     Started {
@@ -24,12 +24,12 @@ pub enum Event {
         from: Option<Restart>,
     },
     /// A rank's process has ended and its result is being written to disk. Its slot and cores are free.
-    Vacated {
+    SlotVacated {
         subtask: SubtaskId,
         attempt: Attempt,
     },
     /// A rank has finished its subtask, and its process waits in `dc_next` for another one.
-    Asks {
+    NextRequested {
         subtask: SubtaskId,
         attempt: Attempt,
     },
@@ -49,7 +49,7 @@ pub enum Event {
         result: Option<ResultMeta>,
     },
     /// The epoch's host and predicted duration, for the report. Optional; follows [`JobEvent::Begin`].
-    Node {
+    HostInfo {
         host: String,
         /// Cores that may be used.
         cores: u32,
@@ -65,7 +65,7 @@ pub enum Event {
         /// The attempt's run time, in ns.
         ran_ns: u64,
         /// The part of the run time that the newest checkpoint preserves, in ns.
-        kept_ns: u64,
+        checkpointed_ns: u64,
         /// The part of the run time that a gang's rank spent outside MPI, in ns; 0 if not measured.
         worked_ns: u64,
     },
@@ -80,7 +80,7 @@ pub enum Event {
         footprint: dc_model::wire::FileFootprint,
     },
     /// The peak memory of a successful attempt. Optional; precedes the attempt's `Ended` event.
-    Peak {
+    PeakMemory {
         subtask: SubtaskId,
         attempt: Attempt,
         bytes: u64,
@@ -92,7 +92,7 @@ pub enum Event {
     /// The starter died, and with it all its attempts.
     StarterLost,
     /// Cores on a node that the job may use from now on.
-    PartJoined(Box<PartSpec>),
+    NodeShareJoined(Box<NodeShareSpec>),
     /// Fails these subtasks as if by SIGTERM, whether they run or wait. The others continue.
     Cancel {
         subtasks: Vec<SubtaskId>,
@@ -109,7 +109,7 @@ pub enum Event {
     /// While a job is paused, its attempts are stopped, none is launched, and its cores are released.
     Paused(bool),
     /// A node is closed to new work, or reopened. Running attempts continue; free cores there are released.
-    Withdrawn {
+    NodeWithdrawn {
         /// The cluster's number of the node.
         node: u32,
         is_withdrawn: bool,
@@ -117,14 +117,14 @@ pub enum Event {
     /// Returns the free cores on this node to the cluster, and suspends prelaunching until `Yield(None)`.
     Yield(Option<u32>),
     /// A node share is lost. Its attempts are dead already, or will be before anything else is launched.
-    PartLost {
-        part: u32,
+    NodeShareLost {
+        node_share: u32,
         /// The reason recorded for abandoning the share's attempts.
         why: GiveUp,
     },
     /// A restarted scheduler recovers the job, whose attempts may still run. Sent once, first, in place of
     /// [`JobEvent::Begin`].
-    TakeUp,
+    Recover,
     /// A node reports that this attempt has been running since before the scheduler's restart. Its node share has
     /// joined.
     Adopted {
@@ -132,12 +132,12 @@ pub enum Event {
         attempt: Attempt,
         rank: Rank,
         /// The node share that the attempt runs in.
-        part: u32,
+        node_share: u32,
         /// The attempt's cores, as in [`RankPlacement::cores`].
         cores: Vec<u32>,
     },
     /// A node reports the end of an attempt that ran while the scheduler was down.
-    Ran {
+    RanWhileDown {
         subtask: SubtaskId,
         attempt: Attempt,
         rank: Rank,
@@ -157,7 +157,7 @@ pub enum Event {
         node: u32,
     },
     /// Every node has reported or is lost: attempts still unreported since [`JobEvent::Recover`] are not running.
-    GiveUpUnknown {
+    AbandonUnreported {
         /// Only attempts whose launch on this node is in the journal; `None`: all.
         node: Option<u32>,
     },
@@ -182,16 +182,16 @@ pub enum Event {
 
 /// One rank of a gang.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct GangMember {
     pub rank: Rank,
-    pub placement: Placement,
+    pub placement: RankPlacement,
     /// The rank's subtasks; at least one.
     pub subtasks: Vec<SubtaskId>,
 }
 
 /// An effect that the job's state machine asks its caller to perform. Actions must be performed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Action {
+pub enum JobAction {
     /// Append this record to the journal.
     Append {
         /// The record's sequence number, one more than the previous one.
@@ -204,7 +204,7 @@ pub enum Action {
         subtask: SubtaskId,
         attempt: Attempt,
         rank: Rank,
-        placement: Placement,
+        placement: RankPlacement,
         /// Restart only from checkpoints older than this.
         before: Option<Restart>,
         /// The predecessor whose slot and cores this attempt takes over when it ends.
@@ -215,7 +215,7 @@ pub enum Action {
         /// The attempt number shared by all subtasks of the gang.
         attempt: Attempt,
         /// The gang's ranks on this node, in rank order.
-        members: Vec<Member>,
+        members: Vec<GangMember>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
         /// Restart only from sets of checkpoints older than this.
@@ -226,19 +226,19 @@ pub enum Action {
         subtask: SubtaskId,
         attempt: Attempt,
         /// The attempt's node share; 0 on one machine.
-        part: u32,
+        node_share: u32,
         signal: u8,
     },
     /// The answer to [`JobEvent::NextRequested`] if no subtask follows.
-    Dismiss {
+    DismissWorker {
         subtask: SubtaskId,
         attempt: Attempt,
-        part: u32,
+        node_share: u32,
     },
     /// The job returns unused cores of a node share. A share without cores is dropped. Only if
     /// [`crate::job::JobSpec::releases_cores`] is set.
-    Released {
-        part: u32,
+    CoresReleased {
+        node_share: u32,
         /// Ascending indices into the cores of the node's topology.
         cores: Vec<u32>,
     },

@@ -1,23 +1,23 @@
 //! An ended job: its state machine is dropped, and its state is kept as the bytes that snapshots and subscribers get.
 
-use super::durable::{Durable, JobPhase};
-use dc_model::codec::{DecodeError, Reader, Writer};
+use super::durable::{DurableJobState, JobPhase};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use std::sync::Arc;
 
 /// The archived state of a job that has ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Past {
+pub struct ArchivedJobState {
     pub status: u8,
     pub seq: u64,
     bytes: Arc<[u8]>,
 }
 
-impl Past {
+impl ArchivedJobState {
     /// Archives a state; `None` if the job has not ended.
     #[must_use]
-    pub fn of(durable: &Durable) -> Option<Self> {
+    pub fn from_durable(durable: &DurableJobState) -> Option<Self> {
         let JobPhase::Ended(status) = durable.phase else { return None };
-        let w = &mut Writer::new();
+        let w = &mut ByteWriter::new();
         durable.encode(w);
         Some(Self { status, seq: durable.seq, bytes: std::mem::take(&mut w.bytes).into() })
     }
@@ -32,7 +32,7 @@ impl Past {
     ///
     /// # Errors
     /// Never, for bytes made by [`ArchivedJobState::from_durable`].
-    pub fn durable(&self) -> Result<Durable, DecodeError> {
-        Durable::decode(&mut Reader::new(&self.bytes))
+    pub fn decode(&self) -> Result<DurableJobState, DecodeError> {
+        DurableJobState::decode(&mut ByteReader::new(&self.bytes))
     }
 }

@@ -1,15 +1,20 @@
 //! Pausing a job, so that the cluster can put it back into its queue. Stopped attempts are not failures.
 
-use super::event::Action;
+use super::event::JobAction;
 use super::on::SIGTERM;
-use super::{Job, Running};
+use super::{Job, RunningAttempt};
 
 impl Job {
-    pub(super) fn on_paused(&mut self, is_paused: bool, out: &mut Vec<Action>) {
+    pub(super) fn on_paused(&mut self, is_paused: bool, out: &mut Vec<JobAction>) {
         self.is_paused = is_paused;
         if is_paused {
-            for Running { subtask, attempt, placement, .. } in self.live.all_running() {
-                out.push(Action::Stop { subtask, attempt, part: placement.part, signal: SIGTERM });
+            for RunningAttempt { subtask, attempt, placement, .. } in self.live.all_running() {
+                out.push(JobAction::Stop {
+                    subtask,
+                    attempt,
+                    node_share: placement.node_share,
+                    signal: SIGTERM,
+                });
             }
         }
     }

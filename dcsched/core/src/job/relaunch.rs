@@ -1,9 +1,9 @@
 //! Repeats the launch of a gang's ranks on a node that the first order never reached. The attempt stays the same, so
 //! the ranks on other nodes run on.
 
-use super::event::{Action, Member};
-use super::{Entry, Job, JobPhase, Phase, Running};
-use crate::place::Placement;
+use super::event::{GangMember, JobAction};
+use super::{DurableSubtaskState, Job, JobPhase, RunningAttempt, SubtaskPhase};
+use crate::place::RankPlacement;
 use dc_model::{GiveUp, Rank, Record, SubtaskId};
 
 impl Job {
@@ -11,73 +11,77 @@ impl Job {
     pub(crate) fn nodes_of_ranks(&self) -> Option<Vec<u32>> {
         let gang =
             self.gang.as_ref().filter(|_| self.durable.phase == JobPhase::Running && !self.is_paused)?;
-        gang.flight.as_ref().filter(|flight| !flight.is_stopped())?;
+        gang.current_attempt.as_ref().filter(|gang_attempt| !gang_attempt.is_stopping())?;
         let node = |subtasks: &Vec<SubtaskId>| {
-            let entry = &self.durable.entries[subtasks.first()?.index()];
-            (entry.phase == Phase::Computing).then_some(entry.node)
+            let entry = &self.durable.subtasks[subtasks.first()?.index()];
+            (entry.phase == SubtaskPhase::Computing).then_some(entry.node)
         };
-        gang.lists.iter().map(node).collect()
+        gang.subtasks_by_rank.iter().map(node).collect()
     }
 
-    pub(super) fn on_relaunch(&mut self, node: u32, out: &mut Vec<Action>) {
+    pub(super) fn on_relaunch(&mut self, node: u32, out: &mut Vec<JobAction>) {
         let Some(nodes) = self.nodes_of_ranks() else { return };
         let ranks = (0..).map(Rank).zip(&nodes).filter(|(_, of_rank)| **of_rank == node);
-        let members: Option<Vec<Member>> = ranks.map(|(rank, _)| self.member(rank, node)).collect();
+        let members: Option<Vec<GangMember>> =
+            ranks.map(|(rank, _)| self.member_on_node(rank, node)).collect();
         // Ranks that found no cores stay unreported, and are abandoned later.
         let Some(members) = members.filter(|members| !members.is_empty()) else { return };
-        let attempt = self.durable.entries[members[0].subtasks[0].index()].attempt;
-        for Member { rank, placement, subtasks } in &members {
+        let attempt = self.durable.subtasks[members[0].subtasks[0].index()].attempt;
+        for GangMember { rank, placement, subtasks } in &members {
             for subtask in subtasks.iter().copied() {
-                if self.live.unknown.remove(subtask).is_some() {
-                    let (rank, placement, number) = (*rank, placement.clone(), self.durable.seq);
-                    let (behind, follower) = (None, None);
-                    self.live.on_launched(Running {
+                if self.live.unreported.remove(subtask).is_some() {
+                    let (rank, placement, launch_seq) = (*rank, placement.clone(), self.durable.seq);
+                    let (predecessor, successor) = (None, None);
+                    self.live.on_launched(RunningAttempt {
                         subtask,
                         attempt,
                         rank,
                         placement,
-                        number,
-                        behind,
-                        follower,
+                        launch_seq,
+                        predecessor,
+                        successor,
                     });
                 }
             }
         }
-        let before = self.durable.gang.as_ref().and_then(Entry::before);
-        out.push(Action::LaunchGang { attempt, members, nodes, before });
+        let before = self.durable.gang.as_ref().and_then(DurableSubtaskState::restart_before);
+        out.push(JobAction::LaunchGang { attempt, members, nodes, before });
     }
 
     /// Returns a rank with its cores on `node`. After a scheduler restart the cores are allocated again.
-    fn member(&mut self, rank: Rank, node: u32) -> Option<Member> {
+    fn member_on_node(&mut self, rank: Rank, node: u32) -> Option<GangMember> {
         let (gang, at) = (self.gang.as_mut()?, rank.0 as usize);
-        let seat = &mut gang.flight.as_mut()?.seats[at];
-        if seat.is_none() {
-            let mut parts = gang.parts.iter_mut().filter(|(part, seats)| seats.node_of(**part) == Some(node));
-            *seat = parts.find_map(|(_, seats)| seats.try_rank(rank, gang.needs[at]));
+        let slot = &mut gang.current_attempt.as_mut()?.placements[at];
+        if slot.is_none() {
+            let mut node_shares = gang
+                .node_shares
+                .iter_mut()
+                .filter(|(node_share, slots)| slots.node_of(**node_share) == Some(node));
+            *slot = node_shares.find_map(|(_, slots)| slots.try_place_rank(rank, gang.rank_needs[at]));
         }
-        let subtasks = gang.lists[at].clone();
+        let subtasks = gang.subtasks_by_rank[at].clone();
         let time_s = self.durable.sizes.time_s(*subtasks.first()?);
-        Some(Member { rank, placement: Placement { time_s, ..seat.clone()? }, subtasks })
+        Some(GangMember { rank, placement: RankPlacement { time_s, ..slot.clone()? }, subtasks })
     }
 
     /// After a scheduler restart, requeues a step whose launch is not completely in the journal. A step's launch orders
     /// wait for the disk, so none of its tasks has started. Returns whether the step was requeued.
-    pub(super) fn requeue_unlaunched_step(&mut self, out: &mut Vec<Action>) -> bool {
-        let mut entries = self.durable.entries.iter();
+    pub(super) fn requeue_unlaunched_step(&mut self, out: &mut Vec<JobAction>) -> bool {
+        let mut entries = self.durable.subtasks.iter();
         let is_unsent = self.spec.options.is_step
-            && entries.clone().any(|entry| entry.phase == Phase::Granted)
+            && entries.clone().any(|entry| entry.phase == SubtaskPhase::Granted)
             // After a restore the journal may lack a launch that took place.
             && entries.all(|entry| entry.attempt.0 >= self.rules.attempt_min);
         if !is_unsent {
             return false;
         }
-        for subtask in (0..self.durable.entries.len() as u32).map(SubtaskId) {
-            let Entry { phase, attempt, .. } = self.durable.entries[subtask.index()];
-            if matches!(phase, Phase::Granted | Phase::Computing) {
+        for subtask in (0..self.durable.subtasks.len() as u32).map(SubtaskId) {
+            let DurableSubtaskState { phase, attempt, .. } = self.durable.subtasks[subtask.index()];
+            if matches!(phase, SubtaskPhase::Granted | SubtaskPhase::Computing) {
                 self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
             }
         }
-        self.level_gang(out);
+        self.align_gang_attempts(out);
         true
     }
 }

@@ -1,17 +1,17 @@
 //! Requeueing single subtasks, the tasks of an array: an attempt is stopped, and its subtask waits again.
 
-use super::event::Action;
+use super::event::JobAction;
 use super::on::SIGTERM;
 use super::{Job, JobPhase};
 use dc_model::{Attempt, SubtaskId};
 
 impl Job {
-    pub(super) fn on_requeue(&mut self, subtasks: &[SubtaskId], out: &mut Vec<Action>) {
+    pub(super) fn on_requeue(&mut self, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {
         for subtask in subtasks.iter().copied() {
             if let Some(running) = self.live.running(subtask).filter(|_| self.can_requeue(subtask)) {
-                let (attempt, part) = (running.attempt, running.placement.part);
+                let (attempt, node_share) = (running.attempt, running.placement.node_share);
                 self.requeued.insert(subtask, attempt);
-                out.push(Action::Stop { subtask, attempt, part, signal: SIGTERM });
+                out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
             }
         }
     }

@@ -2,8 +2,8 @@
 //! overwrite its files. Its job fails instead, unless the attempt is known to have written none. docs/design/job-states.md has
 //! the table.
 
-use super::on::{End, SIGTERM};
-use super::{Action, Job, JobPhase, Phase};
+use super::on::{JobAttemptEnd, SIGTERM};
+use super::{Job, JobAction, JobPhase, SubtaskPhase};
 use dc_model::wire::FileFootprint;
 use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, SubtaskId};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub(super) struct RerunEvidence {
     /// The last attempt of each subtask that wrote no files.
     without_files: BTreeMap<SubtaskId, Attempt>,
     /// The subtask that has failed because it was not run again.
-    refused: Option<SubtaskId>,
+    refused_subtask: Option<SubtaskId>,
 }
 
 impl Job {
@@ -25,33 +25,33 @@ impl Job {
     #[must_use]
     pub fn protects_files(&self) -> bool {
         let failure = &self.spec.options.failure;
-        (failure.protects_files || failure.protects_launched_mpi && self.evidence.has_launched_mpi)
-            && !self.evidence.uses_dc
+        (failure.protects_files || failure.protects_launched_mpi && self.rerun_evidence.has_launched_mpi)
+            && !self.rerun_evidence.uses_dc
             && self.durable.gang.as_ref().is_none_or(|shared| shared.checkpoints.is_none())
     }
 
     /// The subtask that was not run again, in order to protect its files.
     pub(crate) fn refused_rerun(&self) -> Option<SubtaskId> {
-        self.evidence.refused
+        self.rerun_evidence.refused_subtask
     }
 
     pub(super) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: FileFootprint) {
-        let is_news = self.protects_files() || footprint == FileFootprint::LaunchedMpi;
-        if !is_news || !self.is_heard(subtask, attempt) {
+        let is_relevant = self.protects_files() || footprint == FileFootprint::LaunchedMpi;
+        if !is_relevant || !self.accepts_reports_of(subtask, attempt) {
             return;
         }
         match footprint {
             FileFootprint::MayHaveWritten => {}
-            FileFootprint::NoFiles => drop(self.evidence.without_files.insert(subtask, attempt)),
+            FileFootprint::NoFiles => drop(self.rerun_evidence.without_files.insert(subtask, attempt)),
             // Outside a gang, the caller of dc is a script around the MPI program, so only a checkpoint counts.
-            FileFootprint::UsesDc => self.evidence.uses_dc |= self.spec.is_gang(),
-            FileFootprint::Checkpointed => self.evidence.uses_dc = true,
-            FileFootprint::LaunchedMpi => self.evidence.has_launched_mpi = true,
+            FileFootprint::UsesDc => self.rerun_evidence.uses_dc |= self.spec.is_gang(),
+            FileFootprint::Checkpointed => self.rerun_evidence.uses_dc = true,
+            FileFootprint::LaunchedMpi => self.rerun_evidence.has_launched_mpi = true,
         }
     }
 
     /// Derives the file footprint from an attempt's end. Works also with nodes of an earlier release.
-    pub(super) fn note_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &End) {
+    pub(super) fn infer_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &JobAttemptEnd) {
         if end.checkpoint.is_some() {
             self.on_footprint(subtask, attempt, FileFootprint::Checkpointed);
         } else if end.progress_cells > 0 {
@@ -63,18 +63,18 @@ impl Job {
 
     /// Decides whether a subtask whose attempt is over must not run again, nor its gang.
     pub(super) fn refuses_rerun(&mut self, subtask: SubtaskId) -> bool {
-        let attempt = self.durable.entries[subtask.index()].attempt;
+        let attempt = self.durable.subtasks[subtask.index()].attempt;
         let is_asked_for = self.is_requeued(subtask, attempt) && !self.rules.is_preempted;
         if !self.protects_files() || self.durable.phase != JobPhase::Running || is_asked_for {
             return false;
         }
         let may_have_written = |id: &SubtaskId| {
-            self.durable.entries[id.index()].phase == Phase::Computing
-                && self.evidence.without_files.get(id) != Some(&attempt)
+            self.durable.subtasks[id.index()].phase == SubtaskPhase::Computing
+                && self.rerun_evidence.without_files.get(id) != Some(&attempt)
         };
         let refuses = self.restarted_with(subtask).iter().any(may_have_written);
         if refuses {
-            self.evidence.refused.get_or_insert(subtask);
+            self.rerun_evidence.refused_subtask.get_or_insert(subtask);
         }
         refuses
     }
@@ -84,10 +84,10 @@ impl Job {
         &mut self,
         subtask: SubtaskId,
         why: GiveUp,
-        out: &mut Vec<Action>,
+        out: &mut Vec<JobAction>,
     ) -> bool {
-        let super::Entry { phase, attempt, .. } = self.durable.entries[subtask.index()];
-        if phase != Phase::Computing || !self.refuses_rerun(subtask) {
+        let super::DurableSubtaskState { phase, attempt, .. } = self.durable.subtasks[subtask.index()];
+        if phase != SubtaskPhase::Computing || !self.refuses_rerun(subtask) {
             return false;
         }
         let outcome = match why {
@@ -105,9 +105,9 @@ impl Job {
         &mut self,
         subtasks: impl IntoIterator<Item = SubtaskId>,
         why: GiveUp,
-        out: &mut Vec<Action>,
+        out: &mut Vec<JobAction>,
     ) -> Option<SubtaskId> {
-        let is_launched = |id: &SubtaskId| self.durable.entries[id.index()].phase == Phase::Computing;
+        let is_launched = |id: &SubtaskId| self.durable.subtasks[id.index()].phase == SubtaskPhase::Computing;
         let first = subtasks.into_iter().find(is_launched)?;
         self.fail_if_protected(first, why, out).then_some(first)
     }
@@ -115,10 +115,12 @@ impl Job {
     /// Whether a gang's end, partly lost in a crash, forbids a rerun: the remaining records show its final failure or
     /// the success of some ranks.
     pub(super) fn has_protected_end(&self) -> bool {
-        let has_ended = |entry: &super::Entry| matches!(entry.phase, Phase::Failed | Phase::Computed);
-        let entries = || self.durable.entries.iter();
+        let has_ended = |entry: &super::DurableSubtaskState| {
+            matches!(entry.phase, SubtaskPhase::Failed | SubtaskPhase::Computed)
+        };
+        let entries = || self.durable.subtasks.iter();
         self.protects_files() && entries().any(has_ended) && !self.is_all_computed()
-            || self.spec.options.is_step && entries().any(|entry| entry.phase == Phase::Failed)
+            || self.spec.options.is_step && entries().any(|entry| entry.phase == SubtaskPhase::Failed)
     }
 
     /// Fails a lost or stopped independent subtask if it must not run again. Returns whether it failed.
@@ -126,7 +128,7 @@ impl Job {
         &mut self,
         subtask: SubtaskId,
         why: GiveUp,
-        out: &mut Vec<Action>,
+        out: &mut Vec<JobAction>,
     ) -> bool {
         if !self.fail_if_protected(subtask, why, out) {
             return false;

@@ -1,14 +1,14 @@
 //! Tests of memory and time growth, with subtasks of known needs on a machine of 1000 MiB.
 
 use super::*;
-use crate::job::{Durable, Event, JobPhase, JobSpec, Need};
+use crate::job::{DurableJobState, JobEvent, JobPhase, JobSpec, SubtaskNeed};
 use dc_model::MpiFamily;
-use dc_model::codec::{Reader, Writer};
+use dc_model::codec::{ByteReader, ByteWriter};
 use std::collections::VecDeque;
 
 fn spec(subtasks: usize, mib: u64) -> JobSpec {
-    let spec = JobSpec::plain(vec![Need { cells: 1, cores: 1, mem_bytes: mib << 20 }; subtasks], 1);
-    JobSpec { memory_max_bytes: Some(1000 << 20), ..spec }.with(|options| {
+    let spec = JobSpec::plain(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: mib << 20 }; subtasks], 1);
+    JobSpec { memory_max_bytes: Some(1000 << 20), ..spec }.with_options(|options| {
         options.failure.growth.mem_permille = 2000;
         options.failure.subtask_time_s = Some(10);
         options.failure.restarts = 1;
@@ -16,22 +16,22 @@ fn spec(subtasks: usize, mib: u64) -> JobSpec {
 }
 
 /// Runs subtasks that use the given MiB and seconds. Returns the MiB and seconds of each launch, and the exit status.
-fn play(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
+fn run_job(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
     let (mut job, mut log, mut given) = (Job::new(spec.clone()), Vec::new(), Vec::new());
-    let mut events = VecDeque::from([Event::Begin]);
+    let mut events = VecDeque::from([JobEvent::Begin]);
     while let Some(event) = events.pop_front() {
         let (mut out, mut launches) = (Vec::new(), Vec::new());
         job.step(0, event, &mut out);
         for action in out {
             match action {
-                Action::Append { seq, record } => {
+                JobAction::Append { seq, record } => {
                     log.push(record);
-                    events.push_back(Event::Durable { seq });
+                    events.push_back(JobEvent::Durable { seq });
                 }
-                Action::Launch { subtask, attempt, placement, .. } => {
+                JobAction::Launch { subtask, attempt, placement, .. } => {
                     launches.push((subtask, attempt, placement))
                 }
-                Action::LaunchGang { attempt, members, .. } => {
+                JobAction::LaunchGang { attempt, members, .. } => {
                     launches.extend(members.into_iter().map(|it| (it.subtasks[0], attempt, it.placement)));
                 }
                 _ => {}
@@ -46,11 +46,11 @@ fn play(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
             } else if seconds > has.1 {
                 Outcome::NotLaunched { stage: LaunchStage::Time, errno: has.1 as i32 }
             } else {
-                events.push_back(Event::Peak { subtask, attempt, bytes: mib << 20 });
+                events.push_back(JobEvent::PeakMemory { subtask, attempt, bytes: mib << 20 });
                 Outcome::Exited(0)
             };
             let ran_ns = u64::from(seconds) * 1_000_000_000;
-            events.push_back(Event::Ended {
+            events.push_back(JobEvent::Ended {
                 subtask,
                 attempt,
                 outcome,
@@ -61,9 +61,9 @@ fn play(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
                 result: None,
             });
         }
-        let w = &mut Writer::new();
+        let w = &mut ByteWriter::new();
         job.durable().encode(w);
-        assert_eq!(Durable::decode(&mut Reader::new(&w.bytes)).as_ref(), Ok(job.durable()));
+        assert_eq!(DurableJobState::decode(&mut ByteReader::new(&w.bytes)).as_ref(), Ok(job.durable()));
         if job.durable().phase == JobPhase::Running {
             assert_eq!(Job::replay(spec.clone(), &log).unwrap().spec().needs, job.spec().needs);
         }
@@ -75,31 +75,31 @@ fn play(spec: JobSpec, takes: &[(u64, u32)]) -> (Vec<u64>, Vec<u32>, u8) {
 
 #[test]
 fn memory_grows_up_to_the_node_before_restarts_are_used() {
-    let (mib, _, status) = play(spec(1, 100), &[(2000, 1)]);
+    let (mib, _, status) = run_job(spec(1, 100), &[(2000, 1)]);
     assert_eq!((mib, status), (vec![100, 200, 400, 800, 1000, 1000], 253));
 }
 
 #[test]
-fn later_requests_follow_up_and_down() {
-    assert_eq!(play(spec(4, 100), &[(160, 1); 4]).0, [100, 100, 200, 200, 200, 200]);
+fn later_memory_requests_follow_observed_use() {
+    assert_eq!(run_job(spec(4, 100), &[(160, 1); 4]).0, [100, 100, 200, 200, 200, 200]);
     let takes = [(80, 1), (40, 1), (40, 1), (40, 1), (400, 1)];
-    assert_eq!(play(spec(5, 500), &takes).0, [500, 500, 500, 100, 100, 500]);
-    let fixed = spec(5, 500).with(|options| options.failure.growth.mem_permille = 1000);
-    assert_eq!(play(fixed, &takes).0, [500; 5]);
+    assert_eq!(run_job(spec(5, 500), &takes).0, [500, 500, 500, 100, 100, 500]);
+    let fixed = spec(5, 500).with_options(|options| options.failure.growth.mem_permille = 1000);
+    assert_eq!(run_job(fixed, &takes).0, [500; 5]);
 }
 
 #[test]
-fn time_grows_within_the_restarts() {
-    assert_eq!(play(spec(3, 100), &[(80, 14); 3]).1, [10, 10, 15, 18, 18]);
-    assert_eq!(play(spec(1, 100), &[(80, 99)]), (vec![100; 2], vec![10, 15], 124));
-    let fixed = spec(1, 100).with(|options| options.failure.growth.time_permille = 1000);
-    assert_eq!(play(fixed, &[(80, 14)]).1, [10, 10]);
+fn time_limit_grows_within_restart_budget() {
+    assert_eq!(run_job(spec(3, 100), &[(80, 14); 3]).1, [10, 10, 15, 18, 18]);
+    assert_eq!(run_job(spec(1, 100), &[(80, 99)]), (vec![100; 2], vec![10, 15], 124));
+    let fixed = spec(1, 100).with_options(|options| options.failure.growth.time_permille = 1000);
+    assert_eq!(run_job(fixed, &[(80, 14)]).1, [10, 10]);
 }
 
 #[test]
-fn the_ranks_of_a_gang_grow_together_and_still_fit() {
-    let gang = spec(2, 200).with(|options| (options.ranks, options.mpi) = (2, Some(MpiFamily::Pmi)));
-    let (mib, seconds, status) = play(gang, &[(450, 12), (10, 1)]);
+fn gang_ranks_grow_together_and_still_fit() {
+    let gang = spec(2, 200).with_options(|options| (options.ranks, options.mpi) = (2, Some(MpiFamily::Pmi)));
+    let (mib, seconds, status) = run_job(gang, &[(450, 12), (10, 1)]);
     assert_eq!(
         (mib, &seconds[6..], status),
         (vec![200, 200, 400, 400, 500, 500, 500, 500], &[15, 15][..], 0)

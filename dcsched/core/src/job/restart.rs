@@ -2,16 +2,17 @@
 //! in the source.
 
 use dc_model::job::FailurePolicy;
-use dc_model::{Cause, LaunchStage, Outcome, RestartOn};
+use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet};
 
 /// Whether a subtask is retried after a failed attempt. `failures` counts its failures in this run, including this one.
-pub(super) fn is_tried_again(
-    policy: &FailurePolicy,
+pub(super) fn should_retry(
+    restart_on_selects_retried_failures: &FailurePolicy,
     outcome: Outcome,
     advanced: bool,
     failures: u32,
 ) -> bool {
-    failures <= policy.restarts && is_worthwhile(outcome, advanced, policy.restart_on)
+    failures <= restart_on_selects_retried_failures.restarts
+        && is_retryable(outcome, advanced, restart_on_selects_retried_failures.restart_on)
 }
 
 /// Whether this kind of failure is retried, provided that restarts are left.
@@ -21,17 +22,19 @@ pub(super) fn is_tried_again(
 /// status comes from the kernel itself, and is retried only if the attempt got further than all before it or the user
 /// asks for it. A program that cannot be executed is never retried.
 #[must_use]
-pub fn is_worthwhile(outcome: Outcome, advanced: bool, restart_on: RestartOn) -> bool {
+pub fn is_retryable(outcome: Outcome, advanced: bool, restart_on: RestartCauseSet) -> bool {
     let cause = match outcome {
-        Outcome::Signalled(_) | Outcome::OutOfMemory => Cause::Signal,
-        Outcome::Exited(_) if outcome.signal().is_some() && restart_on.has(Cause::Signal) => Cause::Signal,
-        Outcome::Exited(_) => Cause::Exit,
-        Outcome::NotLaunched { .. } if outcome.own_status().is_some() => Cause::Exit,
-        Outcome::NotLaunched { stage: LaunchStage::Time, .. } => Cause::Signal,
+        Outcome::Signalled(_) | Outcome::OutOfMemory => RestartCause::Signal,
+        Outcome::Exited(_) if outcome.signal().is_some() && restart_on.contains(RestartCause::Signal) => {
+            RestartCause::Signal
+        }
+        Outcome::Exited(_) => RestartCause::Exit,
+        Outcome::NotLaunched { .. } if outcome.program_exit_status().is_some() => RestartCause::Exit,
+        Outcome::NotLaunched { stage: LaunchStage::Time, .. } => RestartCause::Signal,
         Outcome::NotLaunched { stage, .. } if !stage.may_pass() => return false,
-        Outcome::NotLaunched { .. } => Cause::Node,
+        Outcome::NotLaunched { .. } => RestartCause::Node,
     };
-    restart_on.has(cause) || (advanced && restart_on.has(Cause::Progress))
+    restart_on.contains(cause) || (advanced && restart_on.contains(RestartCause::Progress))
 }
 
 #[cfg(test)]
@@ -39,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policy() {
+    fn restart_on_selects_retried_failures() {
         let exec = Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 };
         let clone = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 11 };
         let full = Outcome::NotLaunched { stage: LaunchStage::Output, errno: 28 };
@@ -70,7 +73,7 @@ mod tests {
             (late, false, "node,exit", false),
             (full, true, "signal,node,progress,exit", false),
         ] {
-            let got = is_worthwhile(outcome, advanced, RestartOn::parse(restart_on).unwrap());
+            let got = is_retryable(outcome, advanced, RestartCauseSet::parse(restart_on).unwrap());
             assert_eq!(got, expected, "{outcome:?} advanced {advanced} --restart-on {restart_on}");
         }
     }

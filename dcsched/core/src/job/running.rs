@@ -1,129 +1,135 @@
 //! The table of running attempts, indexed by subtask, by node share, and by whether they can get a successor.
 
-use crate::place::Placement;
+use crate::place::RankPlacement;
 use dc_model::{Attempt, Rank, SubtaskId};
 use slotmap::SlotMap;
 use std::collections::{BTreeMap, BTreeSet};
 
 slotmap::new_key_type! {
-    pub struct RunningKey;
+    pub struct RunningAttemptKey;
 }
 
 /// An attempt that has a slot and cores.
 #[derive(Clone, Debug)]
-pub struct Running {
+pub struct RunningAttempt {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    pub placement: Placement,
-    pub number: u64,
+    pub placement: RankPlacement,
+    pub launch_seq: u64,
     /// The attempt whose slot and cores this prelaunched attempt takes over when it ends.
-    pub behind: Option<(SubtaskId, Attempt)>,
+    pub predecessor: Option<(SubtaskId, Attempt)>,
     /// The prelaunched subtask that takes over this attempt's slot and cores.
-    pub follower: Option<SubtaskId>,
+    pub successor: Option<SubtaskId>,
 }
 
-impl Running {
+impl RunningAttempt {
     /// The attempt's core count and memory. A successor must need the same.
-    pub(super) fn size(&self) -> Size {
+    pub(super) fn size(&self) -> AttemptSize {
         (self.placement.cores.len(), self.placement.mem_bytes())
     }
 
-    fn is_alone(&self) -> bool {
-        self.behind.is_none() && self.follower.is_none()
+    fn is_unchained(&self) -> bool {
+        self.predecessor.is_none() && self.successor.is_none()
     }
 }
 
-type Size = (usize, u64);
+type AttemptSize = (usize, u64);
 
 #[derive(Clone, Debug)]
-pub(super) struct Runs {
+pub(super) struct RunningAttempts {
     /// Boxed: a slot stays allocated after its attempt has ended, and thousands of jobs wait for their last
     /// attempts.
-    all: SlotMap<RunningKey, Box<Running>>,
-    of: Vec<Option<RunningKey>>,
+    all: SlotMap<RunningAttemptKey, Box<RunningAttempt>>,
+    key_by_subtask: Vec<Option<RunningAttemptKey>>,
     /// Index by node share. One set serves all shares, since most have only one core.
-    by_part: BTreeSet<(u32, SubtaskId)>,
+    by_node_share: BTreeSet<(u32, SubtaskId)>,
     /// Attempts with neither successor nor predecessor, in launch order.
-    alone: BTreeMap<Size, BTreeSet<(u64, SubtaskId)>>,
+    unchained: BTreeMap<AttemptSize, BTreeSet<(u64, SubtaskId)>>,
 }
 
-impl Runs {
+impl RunningAttempts {
     /// An empty table for this many subtasks.
     pub fn new(subtasks: usize) -> Self {
-        let (by_part, alone) = (BTreeSet::new(), BTreeMap::new());
-        Self { all: SlotMap::with_key(), of: vec![None; subtasks], by_part, alone }
+        let (by_node_share, unchained) = (BTreeSet::new(), BTreeMap::new());
+        Self { all: SlotMap::with_key(), key_by_subtask: vec![None; subtasks], by_node_share, unchained }
     }
 
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    pub fn get(&self, subtask: SubtaskId) -> Option<&Running> {
-        self.all.get((*self.of.get(subtask.index())?)?).map(|running| &**running)
+    pub fn get(&self, subtask: SubtaskId) -> Option<&RunningAttempt> {
+        self.all.get((*self.key_by_subtask.get(subtask.index())?)?).map(|running| &**running)
     }
 
     /// All running attempts, sorted by subtask.
-    pub fn all(&self) -> Vec<Running> {
+    pub fn all(&self) -> Vec<RunningAttempt> {
         // Sorted: the order of the map must not matter.
-        let mut all: Vec<Running> = self.all.values().map(|running| (**running).clone()).collect();
+        let mut all: Vec<RunningAttempt> = self.all.values().map(|running| (**running).clone()).collect();
         all.sort_unstable_by_key(|running| running.subtask);
         all
     }
 
     /// The subtasks that run in one node share, sorted.
-    pub fn of_part(&self, part: u32) -> Vec<SubtaskId> {
-        let there = (part, SubtaskId(0))..=(part, SubtaskId(u32::MAX));
-        self.by_part.range(there).map(|(_, subtask)| *subtask).collect()
+    pub fn in_node_share(&self, node_share: u32) -> Vec<SubtaskId> {
+        let there = (node_share, SubtaskId(0))..=(node_share, SubtaskId(u32::MAX));
+        self.by_node_share.range(there).map(|(_, subtask)| *subtask).collect()
     }
 
     /// At most `most` attempts with these cores and memory that have neither successor nor predecessor, in launch
     /// order.
-    pub fn alone(&self, cores: usize, mem_bytes: u64, most: usize) -> impl Iterator<Item = &Running> {
-        let launches = self.alone.get(&(cores, mem_bytes)).into_iter().flatten();
+    pub fn unchained(
+        &self,
+        cores: usize,
+        mem_bytes: u64,
+        most: usize,
+    ) -> impl Iterator<Item = &RunningAttempt> {
+        let launches = self.unchained.get(&(cores, mem_bytes)).into_iter().flatten();
         launches.take(most).filter_map(|(_, subtask)| self.get(*subtask))
     }
 
-    pub fn insert(&mut self, running: Running) {
-        let (subtask, part, behind) = (running.subtask, running.placement.part, running.behind);
-        let alone = (running.size(), running.number);
+    pub fn insert(&mut self, running: RunningAttempt) {
+        let (subtask, node_share, predecessor) =
+            (running.subtask, running.placement.node_share, running.predecessor);
+        let unchained = (running.size(), running.launch_seq);
         let key = self.all.insert(Box::new(running));
-        let before = self.of[subtask.index()].replace(key);
+        let before = self.key_by_subtask[subtask.index()].replace(key);
         assert!(before.is_none(), "subtask {subtask} is launched twice");
-        self.by_part.insert((part, subtask));
-        match behind {
-            None => self.set_alone(alone, subtask, true),
+        self.by_node_share.insert((node_share, subtask));
+        match predecessor {
+            None => self.set_unchained(unchained, subtask, true),
             Some((ahead, _)) => {
-                let is_there = self.change(ahead, |ahead| ahead.follower = Some(subtask));
+                let is_there = self.update_links(ahead, |ahead| ahead.successor = Some(subtask));
                 assert!(is_there, "a follower's forerunner runs");
             }
         }
     }
 
-    pub fn remove(&mut self, subtask: SubtaskId) -> Option<Running> {
-        let running = self.all.remove(self.of.get_mut(subtask.index())?.take()?)?;
-        self.by_part.remove(&(running.placement.part, subtask));
-        self.set_alone((running.size(), running.number), subtask, false);
+    pub fn remove(&mut self, subtask: SubtaskId) -> Option<RunningAttempt> {
+        let running = self.all.remove(self.key_by_subtask.get_mut(subtask.index())?.take()?)?;
+        self.by_node_share.remove(&(running.placement.node_share, subtask));
+        self.set_unchained((running.size(), running.launch_seq), subtask, false);
         Some(*running)
     }
 
     /// Changes an attempt's successor or predecessor. Returns `false` if the subtask is not running.
-    pub fn change(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut Running)) -> bool {
-        let key = self.of.get(subtask.index()).copied().flatten();
+    pub fn update_links(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut RunningAttempt)) -> bool {
+        let key = self.key_by_subtask.get(subtask.index()).copied().flatten();
         let Some(running) = key.and_then(|key| self.all.get_mut(key)) else { return false };
         change(running);
-        let (alone, is_alone) = ((running.size(), running.number), running.is_alone());
-        self.set_alone(alone, subtask, is_alone);
+        let (unchained, is_unchained) = ((running.size(), running.launch_seq), running.is_unchained());
+        self.set_unchained(unchained, subtask, is_unchained);
         true
     }
 
-    fn set_alone(&mut self, (size, number): (Size, u64), subtask: SubtaskId, is_alone: bool) {
-        if is_alone {
-            self.alone.entry(size).or_default().insert((number, subtask));
-        } else if let Some(launches) = self.alone.get_mut(&size) {
+    fn set_unchained(&mut self, (size, number): (AttemptSize, u64), subtask: SubtaskId, is_unchained: bool) {
+        if is_unchained {
+            self.unchained.entry(size).or_default().insert((number, subtask));
+        } else if let Some(launches) = self.unchained.get_mut(&size) {
             launches.remove(&(number, subtask));
             if launches.is_empty() {
-                self.alone.remove(&size);
+                self.unchained.remove(&size);
             }
         }
     }

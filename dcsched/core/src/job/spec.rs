@@ -1,16 +1,16 @@
 //! The fixed input of a job's state machine: costs, needs, ranks, policy and the node.
 
-use super::Durable;
+use super::DurableJobState;
 use crate::place::count_units;
-use dc_model::codec::{DecodeError, Reader};
+use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::{JobOptions, JobRecord};
-use dc_model::{Bind, Device, Subtask, Topology};
+use dc_model::{CpuBind, GresDevice, Subtask, Topology};
 use std::borrow::Cow;
 use std::sync::Arc;
 
 /// The cost, cores and memory of one subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Need {
+pub struct SubtaskNeed {
     /// Effective cells. A subtask with 0 cells is never launched.
     pub cells: u64,
     /// Cores; at least 1.
@@ -21,16 +21,16 @@ pub struct Need {
 
 /// The most of each resource that any subtask needs; not necessarily the same subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Most {
+pub struct MaxSubtaskNeed {
     /// Cores; at least 1.
     pub cores: u32,
     /// Memory, in bytes.
     pub mem_bytes: u64,
 }
 
-impl Most {
+impl MaxSubtaskNeed {
     #[must_use]
-    pub fn of(needs: &[Need]) -> Self {
+    pub fn from_needs(needs: &[SubtaskNeed]) -> Self {
         needs.iter().fold(Self { cores: 1, mem_bytes: 0 }, |most, need| Self {
             cores: most.cores.max(need.cores),
             mem_bytes: most.mem_bytes.max(need.mem_bytes),
@@ -41,9 +41,9 @@ impl Most {
 /// The input of the core's decisions: the job record's options and needs, and the machine.
 #[derive(Clone, Debug)]
 pub struct JobSpec {
-    pub needs: Vec<Need>,
+    pub needs: Vec<SubtaskNeed>,
     /// The memory that the user asked for, by subtask, if `needs` may differ from that; else empty.
-    pub asked_bytes: Vec<u64>,
+    pub requested_bytes: Vec<u64>,
     pub options: JobOptions,
     /// The local machine, as node share 0 on node 0. Has no cores if node shares join later.
     pub topology: Topology,
@@ -52,22 +52,22 @@ pub struct JobSpec {
     /// The most memory that all ranks together may have, in bytes, where that is less than the node's.
     pub memory_max_bytes: Option<u64>,
     /// The machine's counted resources.
-    pub devices: Vec<Device>,
+    pub devices: Vec<GresDevice>,
     /// How much other jobs of the host use each core of the node: cores with a higher value are avoided. By
     /// index; 0 where none is given.
-    pub crowd: Vec<u32>,
+    pub core_contention: Vec<u32>,
     /// Whether the job runs on a cluster, where node shares come and go and unused cores are released.
-    pub releases: bool,
+    pub releases_cores: bool,
     /// The state to resume from, if the job started outside this cluster ([`super::Job::hand_over`]).
-    pub before: Option<Arc<Durable>>,
+    pub resume_state: Option<Arc<DurableJobState>>,
 }
 
 impl JobSpec {
     /// Builds the spec of a job on these cores. Without cores, the job runs on a cluster. The caller adds memory limits
     /// and the load of other jobs.
     #[must_use]
-    pub fn of(record: &JobRecord, topology: Topology) -> Self {
-        let need = |subtask: &Subtask| Need {
+    pub fn from_record(record: &JobRecord, topology: Topology) -> Self {
+        let need = |subtask: &Subtask| SubtaskNeed {
             cells: subtask.cells,
             cores: subtask.cores,
             mem_bytes: subtask.mem_bytes,
@@ -75,35 +75,35 @@ impl JobSpec {
         let mut spec = Self {
             needs: record.subtasks.iter().map(need).collect(),
             options: record.options.clone(),
-            asked_bytes: Vec::new(),
+            requested_bytes: Vec::new(),
             ranks_per_core: 1,
             memory_max_bytes: None,
             devices: Vec::new(),
-            crowd: Vec::new(),
-            releases: topology.cores.is_empty(),
+            core_contention: Vec::new(),
+            releases_cores: topology.cores.is_empty(),
             topology,
-            before: None,
+            resume_state: None,
         };
         if spec.options.oversubscribe {
-            spec.ranks_per_core = spec.ranks_that_share();
+            spec.ranks_per_core = spec.required_ranks_per_core();
         }
         spec
     }
 
     /// A spec with default settings: one NUMA domain of two cores, core binding, and distribution by cost.
     #[must_use]
-    pub fn plain(needs: Vec<Need>, ranks: u32) -> Self {
+    pub fn plain(needs: Vec<SubtaskNeed>, ranks: u32) -> Self {
         Self {
             needs,
             options: JobOptions { ranks, ..JobOptions::default() },
             topology: Topology::uniform(2, 2, 2),
-            asked_bytes: Vec::new(),
+            requested_bytes: Vec::new(),
             ranks_per_core: 1,
             memory_max_bytes: None,
             devices: Vec::new(),
-            crowd: Vec::new(),
-            releases: false,
-            before: None,
+            core_contention: Vec::new(),
+            releases_cores: false,
+            resume_state: None,
         }
     }
 
@@ -111,24 +111,25 @@ impl JobSpec {
     ///
     /// # Errors
     /// When the bytes are invalid, or the state is another job's.
-    pub fn going_on(mut self, state: &[u8]) -> Result<Self, DecodeError> {
+    pub fn resuming_from(mut self, state: &[u8]) -> Result<Self, DecodeError> {
         if state.is_empty() {
             return Ok(self);
         }
-        let mut reader = Reader::new(state);
-        let before = Durable::decode(&mut reader)?;
-        reader.end()?;
-        let is_its = before.entries.len() == self.needs.len() && before.gang.is_some() == self.is_gang();
-        if !is_its || before.seq > 0 {
-            return Err(DecodeError::Impossible("state"));
+        let mut reader = ByteReader::new(state);
+        let before = DurableJobState::decode(&mut reader)?;
+        reader.expect_end()?;
+        let matches_job =
+            before.subtasks.len() == self.needs.len() && before.gang.is_some() == self.is_gang();
+        if !matches_job || before.seq > 0 {
+            return Err(DecodeError::Invalid("state"));
         }
-        self.before = Some(Arc::new(before));
+        self.resume_state = Some(Arc::new(before));
         Ok(self)
     }
 
     /// Returns the spec with changed options.
     #[must_use]
-    pub fn with(mut self, change: impl FnOnce(&mut JobOptions)) -> Self {
+    pub fn with_options(mut self, change: impl FnOnce(&mut JobOptions)) -> Self {
         change(&mut self.options);
         self
     }
@@ -142,12 +143,12 @@ impl JobSpec {
 
     /// A subtask's need for ordering and placing it: an expected time replaces its cells.
     #[must_use]
-    pub fn weighed(&self, subtask: usize) -> Need {
+    pub fn weighted_need(&self, subtask: usize) -> SubtaskNeed {
         let need = self.needs[subtask];
         match self.expected_ns(subtask).filter(|_| need.cells > 0) {
             // In microseconds and bounded, so that the sum over all subtasks fits.
             Some(ns) => {
-                Need { cells: (ns / 1000).saturating_mul(need.cores.into()).clamp(1, 1 << 39), ..need }
+                SubtaskNeed { cells: (ns / 1000).saturating_mul(need.cores.into()).clamp(1, 1 << 39), ..need }
             }
             None => need,
         }
@@ -155,17 +156,17 @@ impl JobSpec {
 
     /// [`Self::weighted_need`] of all subtasks.
     #[must_use]
-    pub fn all_weighed(&self) -> Cow<'_, [Need]> {
+    pub fn weighted_needs(&self) -> Cow<'_, [SubtaskNeed]> {
         match self.expected_ns(0) {
-            Some(_) => (0..self.needs.len()).map(|subtask| self.weighed(subtask)).collect(),
+            Some(_) => (0..self.needs.len()).map(|subtask| self.weighted_need(subtask)).collect(),
             None => Cow::Borrowed(&self.needs),
         }
     }
 
     /// The ranks' binding mode; cores by default.
     #[must_use]
-    pub fn bind(&self) -> &Bind {
-        self.options.bind.as_ref().unwrap_or(&Bind::Core)
+    pub fn bind(&self) -> &CpuBind {
+        self.options.bind.as_ref().unwrap_or(&CpuBind::Core)
     }
 
     /// Whether the job is a gang: an MPI job, whose ranks all run at once.
@@ -176,7 +177,7 @@ impl JobSpec {
 
     /// Whether the job is a gang that may span several nodes.
     #[must_use]
-    pub fn may_spread(&self) -> bool {
+    pub fn may_span_nodes(&self) -> bool {
         self.options.mpi.is_some_and(dc_model::MpiFamily::is_native)
     }
 
@@ -193,13 +194,13 @@ impl JobSpec {
     }
 
     /// How many ranks must share a core so that all run at once.
-    fn ranks_that_share(&self) -> u32 {
+    fn required_ranks_per_core(&self) -> u32 {
         let bind = self.bind();
-        if let Bind::Fixed(_) = bind {
+        if let CpuBind::Fixed(_) = bind {
             // Entries may overlap freely.
             return self.options.ranks;
         }
-        let cores_most = Most::of(&self.needs).cores;
+        let cores_most = MaxSubtaskNeed::from_needs(&self.needs).cores;
         let wanted = u64::from(self.options.ranks) * u64::from(cores_most);
         let cores = u64::from(count_units(&self.topology, bind).max(1));
         u32::try_from(wanted.div_ceil(cores)).unwrap_or(u32::MAX).max(1)
@@ -211,11 +212,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_share_cores_only_where_that_is_asked_for() {
-        let needs = vec![Need { cells: 1, cores: 1, mem_bytes: 0 }; 3];
+    fn ranks_share_cores_only_if_cores_are_too_few() {
+        let needs = vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 3];
         let shared = |cores| {
             let topology = Topology::uniform(cores, cores, cores);
-            JobSpec { topology, ..JobSpec::plain(needs.clone(), 5) }.ranks_that_share()
+            JobSpec { topology, ..JobSpec::plain(needs.clone(), 5) }.required_ranks_per_core()
         };
         assert_eq!((shared(2), shared(64)), (3, 1));
     }

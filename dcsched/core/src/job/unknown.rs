@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Attempts not reported since the scheduler's restart, indexed by subtask and by node.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Unknown {
+pub(super) struct UnreportedAttempts {
     /// The node that each attempt was launched on, if known, and the rank reserved for it.
     all: BTreeMap<SubtaskId, (Option<u32>, Option<Rank>)>,
     by_node: BTreeSet<(Option<u32>, SubtaskId)>,
 }
 
-impl Unknown {
+impl UnreportedAttempts {
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
     /// `node` is `None` if the attempt was granted and perhaps never launched. `rank_slot` is reserved for the attempt.
-    pub fn insert(&mut self, subtask: SubtaskId, node: Option<u32>, lane: Option<Rank>) {
+    pub fn insert(&mut self, subtask: SubtaskId, node: Option<u32>, rank_slot: Option<Rank>) {
         self.remove(subtask);
-        self.all.insert(subtask, (node, lane));
+        self.all.insert(subtask, (node, rank_slot));
         self.by_node.insert((node, subtask));
     }
 
@@ -39,13 +39,13 @@ impl Unknown {
 
     /// Removes a subtask. Returns the rank that was reserved for it.
     pub fn remove(&mut self, subtask: SubtaskId) -> Option<Option<Rank>> {
-        let (node, lane) = self.all.remove(&subtask)?;
+        let (node, rank_slot) = self.all.remove(&subtask)?;
         self.by_node.remove(&(node, subtask));
-        Some(lane)
+        Some(rank_slot)
     }
 
     /// Subtasks that were launched on a node; `None`: all.
-    pub fn of(&self, node: Option<u32>) -> Vec<SubtaskId> {
+    pub fn subtasks_on(&self, node: Option<u32>) -> Vec<SubtaskId> {
         match node {
             None => self.all.keys().copied().collect(),
             Some(_) => {

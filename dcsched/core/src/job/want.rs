@@ -2,39 +2,39 @@
 //! idempotent.
 
 use super::durable::JobPhase;
-use super::event::Action;
-use super::{Job, Phase, Running};
-use crate::place::Placement;
+use super::event::JobAction;
+use super::{Job, RunningAttempt, SubtaskPhase};
+use crate::place::RankPlacement;
 use dc_model::{Attempt, Rank, Record, StopReason, SubtaskId, exit};
 
 /// A subtask predicted to take longer than this is neither prelaunched nor gets a prelaunched successor.
-const FOLLOWED_NS_MAX: u64 = 3_000_000;
+const PRELAUNCH_NS_MAX: u64 = 3_000_000;
 
 impl Job {
     /// Appends all actions that the current state calls for.
-    pub(super) fn want(&mut self, out: &mut Vec<Action>) {
+    pub(super) fn propose_actions(&mut self, out: &mut Vec<JobAction>) {
         if self.durable.phase == JobPhase::Running && !self.is_paused {
             if self.rules.is_held {
                 // Only the merge may follow.
             } else if self.gang.is_some() {
-                self.want_gang(out);
+                self.grant_and_launch_gang(out);
             } else {
-                self.want_postponed();
-                self.want_grants(out);
-                self.want_launches(out);
-                self.want_followers(out);
-                self.want_stop_at_horizon(out);
+                self.postpone_long_subtasks();
+                self.grant_subtasks(out);
+                self.launch_ready_subtasks(out);
+                self.prelaunch_next_attempts(out);
+                self.stop_if_only_postponed_left(out);
             }
-            self.want_merge(out);
+            self.start_merge_if_due(out);
         }
-        self.want_answers(out);
-        self.want_end(out);
-        self.want_release(out);
-        self.want_sync(out);
+        self.answer_waiting_workers(out);
+        self.end_if_done(out);
+        self.release_unused_cores(out);
+        self.request_sync_if_needed(out);
     }
 
-    pub(super) fn want_grants(&mut self, out: &mut Vec<Action>) {
-        if !self.live.has_parts() {
+    pub(super) fn grant_subtasks(&mut self, out: &mut Vec<JobAction>) {
+        if !self.live.has_node_shares() {
             // Grant nothing yet: the job may wait long for cores.
             return;
         }
@@ -45,7 +45,7 @@ impl Job {
         }
     }
 
-    fn want_launches(&mut self, out: &mut Vec<Action>) {
+    fn launch_ready_subtasks(&mut self, out: &mut Vec<JobAction>) {
         while let Some((subtask, rank, placement)) = self.live.try_launch(&self.spec) {
             self.launch(subtask, rank, placement, None, out);
         }
@@ -55,18 +55,18 @@ impl Job {
     /// predecessor ends. The successor is bound to that slot, so both must be short: the job then ends at most one such
     /// subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do, since
     /// they are listed and accounted as running from their launch.
-    fn want_followers(&mut self, out: &mut Vec<Action>) {
-        while !self.yields && self.spec.options.array.is_none() {
-            let Self { live, spec, cost, durable, .. } = &mut *self;
+    fn prelaunch_next_attempts(&mut self, out: &mut Vec<JobAction>) {
+        while !self.is_yielding && self.spec.options.array.is_none() {
+            let Self { live, spec, cost_model, durable, .. } = &mut *self;
             let is_short = |subtask: SubtaskId| {
                 let need = spec.needs[subtask.index()];
-                let predicted_ns = cost.predict_ns(need.cells / u64::from(need.cores.max(1)));
-                durable.entries[subtask.index()].attempt == Attempt(1)
-                    && predicted_ns.is_some_and(|ns| ns <= FOLLOWED_NS_MAX)
+                let predicted_ns = cost_model.predict_ns(need.cells / u64::from(need.cores.max(1)));
+                durable.subtasks[subtask.index()].attempt == Attempt(1)
+                    && predicted_ns.is_some_and(|ns| ns <= PRELAUNCH_NS_MAX)
             };
-            let Some((subtask, ahead)) = live.try_follow(spec, is_short) else { return };
-            let after = (ahead.subtask, ahead.attempt);
-            self.launch(subtask, ahead.rank, ahead.placement, Some(after), out);
+            let Some((subtask, predecessor)) = live.try_find_predecessor(spec, is_short) else { return };
+            let after = (predecessor.subtask, predecessor.attempt);
+            self.launch(subtask, predecessor.rank, predecessor.placement, Some(after), out);
         }
     }
 
@@ -74,65 +74,65 @@ impl Job {
         &mut self,
         subtask: SubtaskId,
         rank: Rank,
-        placement: Placement,
+        placement: RankPlacement,
         after: Option<(SubtaskId, Attempt)>,
-        out: &mut Vec<Action>,
+        out: &mut Vec<JobAction>,
     ) {
-        let entry = &self.durable.entries[subtask.index()];
-        let (attempt, before) = (entry.attempt, entry.before());
-        let placement = Placement { time_s: self.durable.sizes.time_s(subtask), ..placement };
+        let entry = &self.durable.subtasks[subtask.index()];
+        let (attempt, before) = (entry.attempt, entry.restart_before());
+        let placement = RankPlacement { time_s: self.durable.sizes.time_s(subtask), ..placement };
         let cpus = placement.cpus.clone();
         let node = placement.node;
         self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
-        self.live.on_launched(Running {
+        self.live.on_launched(RunningAttempt {
             subtask,
             attempt,
             rank,
             placement: placement.clone(),
-            number: self.durable.seq,
-            behind: after,
-            follower: None,
+            launch_seq: self.durable.seq,
+            predecessor: after,
+            successor: None,
         });
-        out.push(Action::Launch { subtask, attempt, rank, placement, before, after });
+        out.push(JobAction::Launch { subtask, attempt, rank, placement, before, after });
     }
 
     /// The merge starts when every subtask is computed and all those records are on disk.
-    fn want_merge(&mut self, out: &mut Vec<Action>) {
+    fn start_merge_if_due(&mut self, out: &mut Vec<JobAction>) {
         let due = self.spec.has_merge()
             && self.is_all_computed()
             && self.live.durable_seq >= self.live.last_done_seq
-            && !self.live.merging;
+            && !self.live.is_merging;
         if due {
             self.commit(Record::Merging, out);
-            self.live.merging = true;
-            out.push(Action::Merge);
+            self.live.is_merging = true;
+            out.push(JobAction::Merge);
         }
     }
 
-    fn want_end(&mut self, out: &mut Vec<Action>) {
+    fn end_if_done(&mut self, out: &mut Vec<JobAction>) {
         if let Some((seq, status)) = self.live.ended {
-            if self.live.durable_seq >= seq && !self.finished {
-                self.finished = true;
-                out.push(Action::Finish { status });
+            if self.live.durable_seq >= seq && !self.is_finished {
+                self.is_finished = true;
+                out.push(JobAction::Finish { status });
             }
             return;
         }
-        if !self.live.is_idle() || self.live.merging {
+        if !self.live.is_idle() || self.live.is_merging {
             return;
         }
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
-            JobPhase::Running if self.live.is_drained() => self.status_of_subtasks(),
+            JobPhase::Running if self.live.has_no_waiting_subtasks() => self.status_of_subtasks(),
             // The script had already ended by itself, so the stop had no effect.
-            JobPhase::Stopping(_) if self.rules.is_script && self.unfinished == 0 => {
+            JobPhase::Stopping(_) if self.rules.is_script && self.unfinished_count == 0 => {
                 self.status_of_subtasks()
             }
             JobPhase::Stopping(reason) => {
-                self.stopped_for = Some(reason);
-                self.status_of(reason)
+                self.stop_reason = Some(reason);
+                self.status_for_stop_reason(reason)
             }
             JobPhase::Merged => exit::OK,
-            JobPhase::Merging => match self.live.merge_failed {
+            JobPhase::Merging => match self.live.merge_failure_status {
                 Some(status) => status,
                 None => return,
             },
@@ -143,24 +143,24 @@ impl Job {
     }
 
     /// Requests a sync only when something waits for it; else the journal groups records as it likes.
-    fn want_sync(&mut self, out: &mut Vec<Action>) {
-        let starves = match &self.gang {
-            Some(gang) => !gang.parts.is_empty() && self.live.is_held_up(),
-            None => self.live.starves(),
+    fn request_sync_if_needed(&mut self, out: &mut Vec<JobAction>) {
+        let needs_grant_sync = match &self.gang {
+            Some(gang) => !gang.node_shares.is_empty() && self.live.is_waiting_for_grant_sync(),
+            None => self.live.is_launch_waiting_for_sync(),
         };
-        let waits = starves
+        let waits = needs_grant_sync
             || self.live.ended.is_some_and(|(seq, _)| seq > self.live.durable_seq)
             || (self.spec.has_merge()
                 && self.is_all_computed()
                 && self.live.last_done_seq > self.live.durable_seq);
-        if waits && self.live.sync_asked_seq < self.durable.seq {
-            self.live.sync_asked_seq = self.durable.seq;
-            out.push(Action::Sync);
+        if waits && self.live.sync_requested_seq < self.durable.seq {
+            self.live.sync_requested_seq = self.durable.seq;
+            out.push(JobAction::Sync);
         }
     }
 
     pub(super) fn is_all_computed(&self) -> bool {
-        self.unfinished == 0 && self.failed == 0
+        self.unfinished_count == 0 && self.failed_count == 0
     }
 
     /// The highest exit status of the final attempts that ended by themselves.
@@ -168,8 +168,8 @@ impl Job {
         if self.is_all_computed() {
             return exit::OK;
         }
-        let statuses = self.durable.entries.iter().filter(|entry| entry.phase != Phase::Completed);
-        let highest = statuses.filter_map(|entry| entry.last).map(|last| last.status()).max();
+        let statuses = self.durable.subtasks.iter().filter(|entry| entry.phase != SubtaskPhase::Completed);
+        let highest = statuses.filter_map(|entry| entry.last_outcome).map(|last| last.exit_status()).max();
         match highest.unwrap_or(exit::OK) {
             // Success requires that all subtasks succeeded; the job's files are deleted after it.
             exit::OK if !self.is_all_computed() => exit::DC_ERROR,
@@ -177,7 +177,7 @@ impl Job {
         }
     }
 
-    fn status_of(&self, reason: StopReason) -> u8 {
+    fn status_for_stop_reason(&self, reason: StopReason) -> u8 {
         match reason {
             StopReason::SubtaskFailed => self.status_of_subtasks(),
             StopReason::TimeLimit => exit::TIME_LIMIT,

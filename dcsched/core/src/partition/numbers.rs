@@ -2,15 +2,15 @@
 
 /// A list of sums with a fixed capacity, stored as `u32` if the largest fits.
 #[derive(Debug)]
-pub(super) enum Numbers {
+pub(super) enum CompactSumList {
     Narrow(Vec<u32>),
     Wide(Vec<u64>),
 }
 
-impl Numbers {
+impl CompactSumList {
     /// Creates an empty list for `len` numbers, none above `max_value`.
-    pub(super) fn new(most: u64, len: usize) -> Self {
-        match u32::try_from(most) {
+    pub(super) fn new(max_value: u64, len: usize) -> Self {
+        match u32::try_from(max_value) {
             Ok(_) => Self::Narrow(Vec::with_capacity(len)),
             Err(_) => Self::Wide(Vec::with_capacity(len)),
         }
@@ -44,12 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_comes_back_on_either_side_of_32_bits() {
-        for most in [u64::from(u32::MAX), u64::from(u32::MAX) + 1, u64::MAX] {
-            let mut numbers = Numbers::new(most, 2);
+    fn compact_list_round_trips_around_32_bit_limit() {
+        for max_value in [u64::from(u32::MAX), u64::from(u32::MAX) + 1, u64::MAX] {
+            let mut numbers = CompactSumList::new(max_value, 2);
             numbers.push(1);
-            numbers.push(most);
-            assert_eq!((numbers.get(0), numbers.get(1), numbers.len()), (1, most, 2));
+            numbers.push(max_value);
+            assert_eq!((numbers.get(0), numbers.get(1), numbers.len()), (1, max_value, 2));
         }
     }
 }

@@ -14,12 +14,12 @@ fn ocean_1deg() -> Domain {
 }
 
 /// Checks the invariants of a split, cell by cell.
-fn check(domain: &Domain, parts: u32, pieces: &[Piece]) {
-    let wanted = u64::from(parts.max(1)).min(domain.effective());
+fn assert_valid_split(domain: &Domain, parts: u32, pieces: &[DomainBlock]) {
+    let wanted = u64::from(parts.max(1)).min(domain.effective_cells());
     assert_eq!(pieces.len() as u64, wanted, "as many blocks as asked for, or as there are cells");
-    let mut owners = vec![0u32; domain.block().area() as usize];
+    let mut owners = vec![0u32; domain.full_block().area() as usize];
     for piece in pieces {
-        let Block { x0, y0, x1, y1 } = piece.block;
+        let GridBlock { x0, y0, x1, y1 } = piece.block;
         assert!(x0 < x1 && y0 < y1 && x1 <= domain.nx() && y1 <= domain.ny(), "{piece:?}");
         let (mut cells, mut effective) = (0, 0);
         for (y, x) in (y0..y1).flat_map(|y| (x0..x1).map(move |x| (y, x))) {
@@ -27,7 +27,7 @@ fn check(domain: &Domain, parts: u32, pieces: &[Piece]) {
             cells += u64::from(domain.weight(x, y));
             effective += u64::from(domain.is_effective(x, y));
         }
-        assert_eq!((piece.cells, piece.effective), (cells, effective), "{piece:?}");
+        assert_eq!((piece.cells, piece.effective_cells), (cells, effective), "{piece:?}");
         assert!(effective > 0, "{piece:?}");
         let column = |x: u32| (y0..y1).any(|y| domain.is_effective(x, y));
         let row = |y: u32| (x0..x1).any(|x| domain.is_effective(x, y));
@@ -45,22 +45,22 @@ fn check(domain: &Domain, parts: u32, pieces: &[Piece]) {
 }
 
 /// The costliest block's cost relative to the mean, in millionths.
-fn balance_ppm(domain: &Domain, pieces: &[Piece]) -> u64 {
-    let most = pieces.iter().map(|piece| piece.cells).max().unwrap();
-    (u128::from(most) * pieces.len() as u128 * 1_000_000 / u128::from(domain.cost())) as u64
+fn balance_ppm(domain: &Domain, pieces: &[DomainBlock]) -> u64 {
+    let max_cost = pieces.iter().map(|piece| piece.cells).max().unwrap();
+    (u128::from(max_cost) * pieces.len() as u128 * 1_000_000 / u128::from(domain.cost())) as u64
 }
 
-fn aspect(piece: &Piece) -> u32 {
+fn aspect(piece: &DomainBlock) -> u32 {
     let (width, height) = (piece.block.width(), piece.block.height());
     width.max(height).div_ceil(width.min(height))
 }
 
 #[test]
-fn the_ocean_is_split_evenly_into_moderate_shapes() {
+fn ocean_mask_splits_evenly_into_compact_blocks() {
     let domain = ocean();
     for (parts, balance_ppm_max) in [(64, 1_005_000), (256, 1_010_000), (512, 1_015_000)] {
         let pieces = split(&domain, parts);
-        check(&domain, parts, &pieces);
+        assert_valid_split(&domain, parts, &pieces);
         let balance = balance_ppm(&domain, &pieces);
         assert!(balance <= balance_ppm_max, "{parts} blocks: {balance}");
         assert!(pieces.iter().all(|piece| aspect(piece) <= 3), "{parts} blocks");
@@ -68,18 +68,18 @@ fn the_ocean_is_split_evenly_into_moderate_shapes() {
 }
 
 #[test]
-fn any_number_of_blocks_will_do() {
+fn split_is_balanced_for_any_block_count() {
     let domain = ocean_1deg();
     for parts in [1, 2, 3, 5, 7, 11, 48, 63, 65] {
         let pieces = split(&domain, parts);
-        check(&domain, parts, &pieces);
+        assert_valid_split(&domain, parts, &pieces);
         assert!(balance_ppm(&domain, &pieces) <= 1_020_000, "{parts} blocks");
     }
     assert_eq!(split(&domain, 0), split(&domain, 1));
 }
 
 #[test]
-fn odd_masks_are_split_too() {
+fn degenerate_masks_are_split() {
     let masks = [
         Domain::from_mask(1, 1, |_, _| true),
         Domain::from_mask(1, 97, |_, _| true),
@@ -93,52 +93,52 @@ fn odd_masks_are_split_too() {
     ];
     for domain in masks.map(Result::unwrap) {
         for parts in [1, 2, 3, 4, 7, 50, 100, 5000] {
-            check(&domain, parts, &split(&domain, parts));
+            assert_valid_split(&domain, parts, &split(&domain, parts));
         }
     }
 }
 
 #[test]
-fn a_heavy_cell_is_set_apart() {
+fn heavy_cell_gets_its_own_block() {
     let mut weights = vec![1u16; 64];
     weights[27] = 1000;
     let domain = Domain::from_weights(8, 8, weights).unwrap();
     let pieces = split(&domain, 6);
-    check(&domain, 6, &pieces);
+    assert_valid_split(&domain, 6, &pieces);
     assert_eq!(pieces.iter().map(|piece| piece.cells).max(), Some(1000));
     let pieces = split(&domain, 64);
-    check(&domain, 64, &pieces);
+    assert_valid_split(&domain, 64, &pieces);
 }
 
 #[test]
-fn blocks_are_chosen_in_whole_rounds() {
+fn chosen_block_count_is_multiple_of_slots() {
     let domain = ocean_1deg();
-    let splitter = Splitter::new(&domain);
-    let few = splitter.choose_parts(2);
-    assert_eq!((few.parts, few.slots, few.is_good()), (2, 2, true));
-    assert_eq!(splitter.better_parts(&few), None);
+    let splitter = DomainSplitter::new(&domain);
+    let few = splitter.choose_block_count(2);
+    assert_eq!((few.block_count, few.slots, few.is_good()), (2, 2, true));
+    assert_eq!(splitter.better_block_count(&few), None);
     // 64 equal blocks on 48 slots are two rounds.
-    let given = splitter.predict(64, 48);
+    let given = splitter.predict_makespan(64, 48);
     assert!(!given.is_good());
-    let better = splitter.better_parts(&given).unwrap();
-    assert_eq!((better.parts, better.is_good()), (48, true));
+    let better = splitter.better_block_count(&given).unwrap();
+    assert_eq!((better.block_count, better.is_good()), (48, true));
     assert!(better.makespan < given.makespan);
     // One block per slot is too coarse here; several per slot balance better.
-    let coarse = splitter.predict(400, 400);
-    let chosen = splitter.choose_parts(400);
+    let coarse = splitter.predict_makespan(400, 400);
+    let chosen = splitter.choose_block_count(400);
     assert!(!coarse.is_good() && chosen.is_good(), "{coarse:?} {chosen:?}");
-    assert_eq!(chosen.parts % 400, 0);
+    assert_eq!(chosen.block_count % 400, 0);
 }
 
 #[test]
-fn too_few_cells_for_the_slots_give_the_best_there_is() {
+fn too_few_cells_yield_best_possible_block_count() {
     let domain = Domain::from_mask(5, 1, |_, _| true).unwrap();
-    let chosen = choose_parts(&domain, 3);
+    let chosen = choose_block_count(&domain, 3);
     assert_eq!((chosen.makespan, chosen.is_good()), (2, false));
-    let chosen = choose_parts(&domain, 1000);
-    assert_eq!((chosen.parts, chosen.makespan, chosen.is_good()), (5, 1, false));
-    assert_eq!(choose_parts(&domain, 0).parts, 1);
-    assert_eq!(choose_parts(&domain, u32::MAX).parts, 5);
+    let chosen = choose_block_count(&domain, 1000);
+    assert_eq!((chosen.block_count, chosen.makespan, chosen.is_good()), (5, 1, false));
+    assert_eq!(choose_block_count(&domain, 0).block_count, 1);
+    assert_eq!(choose_block_count(&domain, u32::MAX).block_count, 5);
 }
 
 fn domains() -> impl Strategy<Value = Domain> {
@@ -165,7 +165,7 @@ proptest! {
 
     #[test]
     fn every_effective_cell_is_in_exactly_one_block(domain in domains(), parts in 0u32..60) {
-        check(&domain, parts, &split(&domain, parts));
+        assert_valid_split(&domain, parts, &split(&domain, parts));
     }
 }
 
@@ -174,12 +174,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn what_is_chosen_is_what_is_split(domain in domains(), slots in 1u32..9) {
-        let choice = choose_parts(&domain, slots);
-        let pieces = split(&domain, choice.parts);
-        prop_assert_eq!(pieces.len(), choice.parts as usize);
+    fn chosen_block_count_matches_actual_split(domain in domains(), slots in 1u32..9) {
+        let choice = choose_block_count(&domain, slots);
+        let pieces = split(&domain, choice.block_count);
+        prop_assert_eq!(pieces.len(), choice.block_count as usize);
         prop_assert!(u128::from(choice.makespan) * u128::from(slots) >= u128::from(domain.cost()));
-        let one_round = Splitter::new(&domain).predict(slots, slots);
+        let one_round = DomainSplitter::new(&domain).predict_makespan(slots, slots);
         prop_assert!(choice.makespan <= one_round.makespan);
     }
 }

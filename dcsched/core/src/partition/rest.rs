@@ -1,31 +1,31 @@
 //! Blocks for effective cells that an edit of the domain has added outside of all existing blocks.
 
-use super::Piece;
+use super::DomainBlock;
 use dc_domain::Domain;
-use dc_model::Block;
+use dc_model::GridBlock;
 
 /// Covers the effective cells outside `taken` with new blocks that overlap nothing. Each costs at most `cost_max`, or
 /// is a single cell. The blocks are sorted row by row from the top.
 #[must_use]
-pub fn cover_rest(domain: &Domain, taken: &[Block], cost_max: u64) -> Vec<Piece> {
+pub fn cover_remaining_cells(domain: &Domain, taken: &[GridBlock], cost_max: u64) -> Vec<DomainBlock> {
     let mut pieces = Vec::new();
-    let mut open = vec![(domain.block(), taken.to_vec())];
+    let mut open = vec![(domain.full_block(), taken.to_vec())];
     while let Some((area, taken)) = open.pop() {
         if let Some(middle) = taken.get(taken.len() / 2) {
-            let rows = Block { y0: middle.y0, y1: middle.y1, ..area };
+            let rows = GridBlock { y0: middle.y0, y1: middle.y1, ..area };
             let around = [
-                Block { y1: middle.y0, ..area },
-                Block { y0: middle.y1, ..area },
-                Block { x1: middle.x0, ..rows },
-                Block { x0: middle.x1, ..rows },
+                GridBlock { y1: middle.y0, ..area },
+                GridBlock { y0: middle.y1, ..area },
+                GridBlock { x1: middle.x0, ..rows },
+                GridBlock { x0: middle.x1, ..rows },
             ];
             open.extend(
-                around.map(|part| (part, taken.iter().filter_map(|it| overlap(*it, part)).collect())),
+                around.map(|part| (part, taken.iter().filter_map(|it| intersection(*it, part)).collect())),
             );
-        } else if let Some(block) = bounds(domain, area) {
+        } else if let Some(block) = bounding_box(domain, area) {
             let cells = domain.cost_in(block);
             if cells <= cost_max || block.area() == 1 {
-                pieces.push(Piece { block, cells, effective: domain.effective_in(block) });
+                pieces.push(DomainBlock { block, cells, effective_cells: domain.effective_in(block) });
             } else {
                 open.extend(halves(block).map(|half| (half, Vec::new())));
             }
@@ -35,23 +35,23 @@ pub fn cover_rest(domain: &Domain, taken: &[Block], cost_max: u64) -> Vec<Piece>
     pieces
 }
 
-fn overlap(a: Block, b: Block) -> Option<Block> {
-    let both = Block { x0: a.x0.max(b.x0), y0: a.y0.max(b.y0), x1: a.x1.min(b.x1), y1: a.y1.min(b.y1) };
+fn intersection(a: GridBlock, b: GridBlock) -> Option<GridBlock> {
+    let both = GridBlock { x0: a.x0.max(b.x0), y0: a.y0.max(b.y0), x1: a.x1.min(b.x1), y1: a.y1.min(b.y1) };
     (both.x0 < both.x1 && both.y0 < both.y1).then_some(both)
 }
 
 /// The smallest rectangle around the effective cells of an area.
-fn bounds(domain: &Domain, area: Block) -> Option<Block> {
-    let area = overlap(area, domain.block())?;
+fn bounding_box(domain: &Domain, area: GridBlock) -> Option<GridBlock> {
+    let area = intersection(area, domain.full_block())?;
     let runs = |y| {
-        domain.row_runs(y, area.x0..area.x1).map(move |xs| Block {
+        domain.row_runs(y, area.x0..area.x1).map(move |xs| GridBlock {
             x0: xs.start,
             y0: y,
             x1: xs.end,
             y1: y + 1,
         })
     };
-    (area.y0..area.y1).flat_map(runs).reduce(|a, b| Block {
+    (area.y0..area.y1).flat_map(runs).reduce(|a, b| GridBlock {
         x0: a.x0.min(b.x0),
         y0: a.y0,
         x1: a.x1.max(b.x1),
@@ -59,12 +59,12 @@ fn bounds(domain: &Domain, area: Block) -> Option<Block> {
     })
 }
 
-fn halves(block: Block) -> [Block; 2] {
+fn halves(block: GridBlock) -> [GridBlock; 2] {
     let (x, y) = (block.x0 + block.width() / 2, block.y0 + block.height() / 2);
     if block.width() > block.height() {
-        [Block { x1: x, ..block }, Block { x0: x, ..block }]
+        [GridBlock { x1: x, ..block }, GridBlock { x0: x, ..block }]
     } else {
-        [Block { y1: y, ..block }, Block { y0: y, ..block }]
+        [GridBlock { y1: y, ..block }, GridBlock { y0: y, ..block }]
     }
 }
 
@@ -73,19 +73,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_effective_cell_is_in_one_block() {
+    fn added_cells_are_covered_without_overlap() {
         let mut added = 0;
         for seed in 1..60 {
             let old = Domain::from_mask(23, 17, |x, y| (x / 3 * seed + y / 2 * 5) % 7 < 2).unwrap();
             let new = Domain::from_mask(23, 17, |x, y| (x * 3 + y * seed) % 5 < 4).unwrap();
             let mut blocks: Vec<_> = crate::partition::split(&old, seed).iter().map(|it| it.block).collect();
-            assert_eq!(cover_rest(&old, &blocks, 9), []);
-            let rest = cover_rest(&new, &blocks, 9);
+            assert_eq!(cover_remaining_cells(&old, &blocks, 9), []);
+            let rest = cover_remaining_cells(&new, &blocks, 9);
             assert!(rest.iter().all(|piece| (1..=9).contains(&piece.cells)), "{rest:?}");
             added += rest.len();
             blocks.extend(rest.iter().map(|piece| piece.block));
             for (at, block) in blocks.iter().enumerate() {
-                assert!(blocks[..at].iter().all(|other| overlap(*block, *other).is_none()), "seed {seed}");
+                assert!(
+                    blocks[..at].iter().all(|other| intersection(*block, *other).is_none()),
+                    "seed {seed}"
+                );
             }
             assert_eq!(
                 blocks.iter().map(|block| new.cost_in(*block)).sum::<u64>(),

@@ -1,13 +1,13 @@
 //! The counted resources of a node share. Every rank of a job takes the same number, near its cores.
 
 use super::CorePool;
-use dc_model::{Counts, Device};
+use dc_model::{GresCounts, GresDevice};
 
 #[derive(Clone, Debug)]
-pub(super) struct Devices {
+pub(super) struct PoolDevices {
     /// The request of each rank.
-    each: Counts,
-    free: Vec<Device>,
+    per_rank: GresCounts,
+    free: Vec<GresDevice>,
     /// How many ranks the devices suffice for.
     slots: u32,
 }
@@ -15,17 +15,20 @@ pub(super) struct Devices {
 impl CorePool {
     /// Sets the devices and each rank's request. Call before any allocation.
     #[must_use]
-    pub fn with_devices(mut self, devices: &[Device], each: &Counts) -> Self {
-        let devices =
-            || Devices { each: each.clone(), free: devices.to_vec(), slots: each.times_in(devices) };
-        self.devices = (!each.is_empty()).then(|| Box::new(devices()));
+    pub fn with_devices(mut self, devices: &[GresDevice], per_rank: &GresCounts) -> Self {
+        let devices = || PoolDevices {
+            per_rank: per_rank.clone(),
+            free: devices.to_vec(),
+            slots: per_rank.times_in(devices),
+        };
+        self.devices = (!per_rank.is_empty()).then(|| Box::new(devices()));
         self
     }
 
     /// Whether enough devices are free for one more rank.
     #[must_use]
-    pub fn has_devices(&self) -> bool {
-        self.devices.as_ref().is_none_or(|devices| devices.each.times_in(&devices.free) > 0)
+    pub fn has_free_devices(&self) -> bool {
+        self.devices.as_ref().is_none_or(|devices| devices.per_rank.times_in(&devices.free) > 0)
     }
 
     pub(super) fn device_slots(&self) -> u32 {
@@ -34,7 +37,10 @@ impl CorePool {
 
     /// All domains, those with the most free devices first; none if no device has a domain.
     pub(super) fn domains_by_devices(&self) -> Vec<u32> {
-        let homes = self.devices.as_ref().map_or_else(Vec::new, |devices| devices.each.homes(&devices.free));
+        let homes = self
+            .devices
+            .as_ref()
+            .map_or_else(Vec::new, |devices| devices.per_rank.preferred_numa_nodes(&devices.free));
         if homes.is_empty() {
             return homes;
         }
@@ -46,13 +52,15 @@ impl CorePool {
     }
 
     /// Allocates devices for a rank on these units.
-    pub(super) fn take_devices(&mut self, units: &[u32]) -> Vec<Device> {
+    pub(super) fn take_devices(&mut self, units: &[u32]) -> Vec<GresDevice> {
         let Some(devices) = &mut self.devices else { return Vec::new() };
         let numa = |unit: &u32| Some(self.domains[self.units[*unit as usize].domain].os_index);
-        devices.each.take(&mut devices.free, |device| units.iter().any(|unit| numa(unit) == device.numa))
+        devices
+            .per_rank
+            .take_devices(&mut devices.free, |device| units.iter().any(|unit| numa(unit) == device.numa))
     }
 
-    pub(super) fn give_back_devices(&mut self, taken: &[Device]) {
+    pub(super) fn free_devices(&mut self, taken: &[GresDevice]) {
         self.devices.iter_mut().for_each(|devices| devices.free.extend_from_slice(taken));
     }
 }

@@ -4,32 +4,32 @@ use dc_model::Topology;
 
 /// A memory capacity and its free part, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-struct Amount {
+struct MemoryBudget {
     capacity: u64,
     left: u64,
 }
 
-impl Amount {
-    fn all(capacity: u64) -> Self {
+impl MemoryBudget {
+    fn unused(capacity: u64) -> Self {
         Self { capacity, left: capacity }
     }
 }
 
 /// The capacity and free memory of a node and its NUMA domains.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Memory {
-    domains: Vec<Amount>,
-    node: Amount,
+pub(super) struct PoolMemory {
+    domains: Vec<MemoryBudget>,
+    node: MemoryBudget,
 }
 
-impl Memory {
+impl PoolMemory {
     /// Starts with all memory free. No domain gets more than the node's limit.
     pub fn new(topology: &Topology, domains: usize, max_bytes: Option<u64>) -> Self {
         let bytes = |domain: usize| topology.numa.get(domain).map_or(0, |numa| numa.memory_bytes);
         let sum = (0..domains).fold(0u64, |sum, domain| sum.saturating_add(bytes(domain)));
         let node = sum.min(max_bytes.unwrap_or(u64::MAX));
-        let domains = (0..domains).map(|domain| Amount::all(bytes(domain).min(node))).collect();
-        Self { domains, node: Amount::all(node) }
+        let domains = (0..domains).map(|domain| MemoryBudget::unused(bytes(domain).min(node))).collect();
+        Self { domains, node: MemoryBudget::unused(node) }
     }
 
     pub fn node_bytes(&self) -> u64 {
@@ -49,15 +49,20 @@ impl Memory {
     }
 
     /// How many allocations of this size fit, each within one domain. Unlimited for 0 bytes.
-    pub fn count(&self, bytes: u64) -> u64 {
-        let times = |amount: &Amount| amount.capacity.checked_div(bytes).unwrap_or(u64::MAX);
+    pub fn fitting_count(&self, bytes: u64) -> u64 {
+        let times = |amount: &MemoryBudget| amount.capacity.checked_div(bytes).unwrap_or(u64::MAX);
         let sum = self.domains.iter().fold(0u64, |sum, domain| sum.saturating_add(times(domain)));
         sum.min(times(&self.node))
     }
 
     /// Splits a launch's memory over NUMA domains in proportion to its cores in each; the first supplies the remainder.
     /// With `may_spill`, other domains make up for one that has too little. Returns `None` if there is not enough.
-    pub fn shares(&self, bytes: u64, counts: &[(u32, u32)], spills: bool) -> Option<Vec<(u32, u64)>> {
+    pub fn split_over_domains(
+        &self,
+        bytes: u64,
+        counts: &[(u32, u32)],
+        may_spill: bool,
+    ) -> Option<Vec<(u32, u64)>> {
         if bytes == 0 {
             return Some(Vec::new());
         }
@@ -70,11 +75,11 @@ impl Memory {
         let mut rest = bytes;
         for (domain, count) in counts {
             let want = part(*count);
-            let take = if spills { want.min(self.domains[*domain as usize].left) } else { want };
-            given[*domain as usize] = take;
-            rest -= take;
+            let allocate = if may_spill { want.min(self.domains[*domain as usize].left) } else { want };
+            given[*domain as usize] = allocate;
+            rest -= allocate;
         }
-        if spills {
+        if may_spill {
             let own = counts.iter().map(|(domain, _)| *domain as usize);
             for domain in own.chain(0..self.domains.len()) {
                 let more = rest.min(self.domains[domain].left - given[domain]);
@@ -90,14 +95,14 @@ impl Memory {
         (fits && rest == 0).then_some(shares)
     }
 
-    pub fn take(&mut self, shares: &[(u32, u64)]) {
+    pub fn allocate(&mut self, shares: &[(u32, u64)]) {
         for (domain, bytes) in shares {
             self.domains[*domain as usize].left -= bytes;
             self.node.left -= bytes;
         }
     }
 
-    pub fn give_back(&mut self, shares: &[(u32, u64)]) {
+    pub fn free(&mut self, shares: &[(u32, u64)]) {
         for (domain, bytes) in shares {
             self.domains[*domain as usize].left += bytes;
             self.node.left += bytes;

@@ -1,10 +1,10 @@
 //! Allocation units: whole cores, or single hardware threads if the binding mode says so.
 
-use dc_model::{Bind, Core, CpuSet, Topology};
+use dc_model::{CpuBind, CpuCore, CpuSet, Topology};
 
 /// A core or a hardware thread, and how many ranks are on it.
 #[derive(Clone, Debug)]
-pub(super) struct Unit {
+pub(super) struct CpuUnit {
     pub cpus: CpuSet,
     /// Index into the topology's cores.
     pub core: u32,
@@ -13,26 +13,26 @@ pub(super) struct Unit {
     pub package: u32,
     pub ranks: u32,
     /// How much other jobs use the unit. Among units with equally many ranks, the lowest is taken first.
-    pub crowd: u32,
+    pub contention: u32,
     /// The unit was released, and the job may not use it any more.
-    pub is_gone: bool,
+    pub is_released: bool,
 }
 
 /// A unit's rank count, then its use by other jobs. The lowest is allocated first.
-pub(super) type Level = (u32, u32);
+pub(super) type UnitOccupancy = (u32, u32);
 
-impl Unit {
-    pub fn level(&self) -> Level {
-        (self.ranks, self.crowd)
+impl CpuUnit {
+    pub fn occupancy(&self) -> UnitOccupancy {
+        (self.ranks, self.contention)
     }
 }
 
-fn is_by_thread(bind: &Bind) -> bool {
-    matches!(bind, Bind::Thread | Bind::Fixed(_))
+fn is_by_thread(bind: &CpuBind) -> bool {
+    matches!(bind, CpuBind::Thread | CpuBind::Fixed(_))
 }
 
 /// The units of one core, by their CPUs.
-pub(super) fn of_core(core: &Core, bind: &Bind) -> Vec<CpuSet> {
+pub(super) fn units_of_core(core: &CpuCore, bind: &CpuBind) -> Vec<CpuSet> {
     if is_by_thread(bind) {
         core.cpus.iter().map(|cpu| CpuSet::from_iter([cpu])).collect()
     } else {
@@ -42,7 +42,7 @@ pub(super) fn of_core(core: &Core, bind: &Bind) -> Vec<CpuSet> {
 
 /// The number of allocation units on a node, which is what `-c` counts.
 #[must_use]
-pub fn count(topology: &Topology, bind: &Bind) -> u32 {
+pub fn count(topology: &Topology, bind: &CpuBind) -> u32 {
     if is_by_thread(bind) {
         topology.cores.iter().map(|core| core.cpus.len() as u32).sum()
     } else {

@@ -1,13 +1,13 @@
 //! Converts the demand of waiting jobs into a number of a provider's nodes.
 
-use super::Rules;
+use super::ProviderRules;
 
 /// The part of a node's time limit used up by its start and its report of the remaining time, in ns.
-const START_NS: u64 = 60_000_000_000;
+const NODE_STARTUP_NS: u64 = 60_000_000_000;
 
 /// The additional cores that a job could use, as equal pieces that must each be on one node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Demand {
+pub struct ProviderJobDemand {
     pub pieces: u64,
     /// Cores of a piece.
     pub cores: u32,
@@ -28,18 +28,18 @@ pub struct Demand {
 
 /// A job's demand, expressed in a provider's nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fit {
+pub struct ProviderNodeDemand {
     /// Nodes that the job could fill, in thousandths.
     pub millinodes: u64,
     /// Nodes that the job needs at once.
-    pub together: u32,
+    pub nodes_at_once: u32,
     pub time_ns: u64,
 }
 
-impl Rules {
+impl ProviderRules {
     /// # Errors
     /// The reason why the provider's nodes cannot run the job.
-    pub fn fit(&self, demand: &Demand) -> Result<Fit, &'static str> {
+    pub fn nodes_for_demand(&self, demand: &ProviderJobDemand) -> Result<ProviderNodeDemand, &'static str> {
         let by_cores = u64::from(self.cores / demand.cores.max(1));
         let by_memory = self.memory_bytes.checked_div(demand.mem_bytes).unwrap_or(u64::MAX);
         if by_cores == 0 {
@@ -48,19 +48,19 @@ impl Rules {
         if by_memory == 0 {
             return Err("its nodes have too little memory");
         }
-        if demand.time_ns > self.time_ns.saturating_sub(START_NS) {
+        if demand.time_ns > self.time_ns.saturating_sub(NODE_STARTUP_NS) {
             return Err("its nodes end before the job's time limit");
         }
         let room = by_cores.min(by_memory);
         let each = if demand.per_node > 0 { room.min(u64::from(demand.per_node)) } else { room };
         let most = u64::from(demand.nodes_max.unwrap_or(u32::MAX).min(self.nodes_max));
-        let together = demand.pieces_min.div_ceil(each).max(u64::from(demand.nodes_min)).max(1);
-        if together > most {
+        let nodes_at_once = demand.pieces_min.div_ceil(each).max(u64::from(demand.nodes_min)).max(1);
+        if nodes_at_once > most {
             return Err("the job needs more nodes at once than it may have");
         }
-        let nodes = demand.pieces.div_ceil(each).clamp(together, most);
+        let nodes = demand.pieces.div_ceil(each).clamp(nodes_at_once, most);
         let shares = nodes == 1 && !demand.is_exclusive;
         let millinodes = if shares { (demand.pieces.min(each) * 1000 / room).max(1) } else { nodes * 1000 };
-        Ok(Fit { millinodes, together: together as u32, time_ns: demand.time_ns })
+        Ok(ProviderNodeDemand { millinodes, nodes_at_once: nodes_at_once as u32, time_ns: demand.time_ns })
     }
 }

@@ -5,37 +5,37 @@
 //! the r-th node, then the following ones. Ranks with a CPU map go to the lowest share where their CPUs are free. No
 //! choice examines all shares; a memory request tries a few.
 
-use super::layout::Manner;
-use super::part::{Part, PartSpec};
-use super::room::Room;
-use crate::job::{JobSpec, Need};
-use crate::place::{Bind, Distribution, Lack, Placement, Wish};
+use super::layout::RankLayoutSettings;
+use super::part::{NodeShareSlots, NodeShareSpec};
+use super::room::FreeCapacityIndex;
+use crate::job::{JobSpec, SubtaskNeed};
+use crate::place::{CpuBind, PlacementHint, PlacementShortage, RankDistribution, RankPlacement};
 use dc_model::CpuSet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most node shares tried for one subtask that requests memory.
-const TRIES_MAX: usize = 16;
+const SHARE_TRIES_MAX: usize = 16;
 
 /// The most node shares tried for a subtask that needs more memory than any one domain has free.
-const SPILLS_MAX: usize = 4;
+const SPILL_TRIES_MAX: usize = 4;
 
 /// A node share, or one of its NUMA domains, where a subtask may not be placed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Barred {
-    pub part: u32,
+pub(super) struct PlacementExclusion {
+    pub node_share: u32,
     /// The excluded NUMA domain; `None` excludes the whole share.
     pub domain: Option<u32>,
 }
 
 /// A job's rank count and limit on one node.
 #[derive(Clone, Default, Debug)]
-struct Node {
+struct NodeRankCount {
     ranks: u32,
     ranks_max: Option<u32>,
     is_withdrawn: bool,
 }
 
-impl Node {
+impl NodeRankCount {
     fn is_full(&self) -> bool {
         self.is_withdrawn || self.ranks_max.is_some_and(|most| self.ranks >= most)
     }
@@ -43,48 +43,48 @@ impl Node {
 
 /// All node shares of a job.
 #[derive(Clone, Debug)]
-pub(super) struct Parts {
-    manner: Manner,
+pub(super) struct NodeShareSet {
+    settings: RankLayoutSettings,
     /// The user's map of CPUs, by entry.
-    map: Vec<CpuSet>,
+    cpu_map: Vec<CpuSet>,
     /// Boxed: a B-tree leaf reserves space for eleven values, and thousands of jobs have only a core or two.
-    all: BTreeMap<u32, Box<Part>>,
-    nodes: BTreeMap<u32, Node>,
-    on_nodes: BTreeSet<(u32, u32)>,
+    all: BTreeMap<u32, Box<NodeShareSlots>>,
+    nodes: BTreeMap<u32, NodeRankCount>,
+    shares_by_node: BTreeSet<(u32, u32)>,
     /// Nodes that are closed to new work.
     withdrawn: BTreeSet<u32>,
     /// Node shares up to this number are closed to new work.
-    retired: Option<u32>,
+    retired_through: Option<u32>,
     /// The nodes in their order, for cyclic distribution.
-    ring: Vec<u32>,
-    room: Room,
+    node_ring: Vec<u32>,
+    capacity_index: FreeCapacityIndex,
     /// Node shares with a core that can take another rank, including those on full nodes.
-    open: BTreeSet<u32>,
-    open_cores: u64,
+    available_shares: BTreeSet<u32>,
+    available_cores: u64,
     /// Whether preferred domains follow from the rank number, rather than from the count of ranks running in the share.
-    is_by_lane: bool,
+    is_by_rank_number: bool,
 }
 
-impl Parts {
+impl NodeShareSet {
     pub fn new(spec: &JobSpec, entries: usize) -> Self {
-        let map = match spec.bind() {
-            Bind::Fixed(map) => map.iter().take(entries).cloned().collect(),
+        let cpu_map = match spec.bind() {
+            CpuBind::Fixed(cpu_map) => cpu_map.iter().take(entries).cloned().collect(),
             _ => Vec::new(),
         };
         let has_memory = spec.needs.iter().any(|need| need.mem_bytes > 0);
         Self {
-            manner: Manner::of(spec),
-            map,
+            settings: RankLayoutSettings::from_spec(spec),
+            cpu_map,
             all: BTreeMap::new(),
             nodes: BTreeMap::new(),
-            on_nodes: BTreeSet::new(),
+            shares_by_node: BTreeSet::new(),
             withdrawn: BTreeSet::new(),
-            retired: None,
-            ring: Vec::new(),
-            room: Room::new(spec.options.distribution, has_memory, entries),
-            open: BTreeSet::new(),
-            open_cores: 0,
-            is_by_lane: !spec.releases,
+            retired_through: None,
+            node_ring: Vec::new(),
+            capacity_index: FreeCapacityIndex::new(spec.options.distribution, has_memory, entries),
+            available_shares: BTreeSet::new(),
+            available_cores: 0,
+            is_by_rank_number: !spec.releases_cores,
         }
     }
 
@@ -92,47 +92,50 @@ impl Parts {
         self.all.is_empty()
     }
 
-    pub fn any_open(&self) -> bool {
-        !self.room.is_empty()
+    pub fn has_capacity(&self) -> bool {
+        !self.capacity_index.is_empty()
     }
 
     /// The number of cores that can take another rank.
-    pub fn open_cores(&self) -> u64 {
-        self.open_cores
+    pub fn available_cores(&self) -> u64 {
+        self.available_cores
     }
 
-    pub fn get(&self, number: u32) -> Option<&Part> {
-        self.all.get(&number).map(|part| &**part)
+    pub fn get(&self, number: u32) -> Option<&NodeShareSlots> {
+        self.all.get(&number).map(|node_share| &**node_share)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Part> {
-        self.all.values().map(|part| &**part)
+    pub fn iter(&self) -> impl Iterator<Item = &NodeShareSlots> {
+        self.all.values().map(|node_share| &**node_share)
     }
 
     /// Adds a node share. A known number is ignored.
-    pub fn join(&mut self, spec: &PartSpec, crowd: &[u32]) {
-        if spec.topology.cores.is_empty() || self.all.contains_key(&spec.part) {
+    pub fn add(&mut self, spec: &NodeShareSpec, contention: &[u32]) {
+        if spec.topology.cores.is_empty() || self.all.contains_key(&spec.node_share) {
             return;
         }
-        self.all.insert(spec.part, Box::new(Part::new(spec, &self.manner, &self.map, crowd)));
+        self.all.insert(
+            spec.node_share,
+            Box::new(NodeShareSlots::new(spec, &self.settings, &self.cpu_map, contention)),
+        );
         self.nodes.entry(spec.node).or_default();
-        self.on_nodes.insert((spec.node, spec.part));
-        self.on_node(spec.node);
+        self.shares_by_node.insert((spec.node, spec.node_share));
+        self.refresh_node(spec.node);
     }
 
     /// Removes a node share and the ranks that ran there.
-    pub fn lose(&mut self, number: u32) {
-        let Some(part) = self.all.remove(&number) else { return };
-        self.unlist(number, part.pool.open());
-        if let Some(node) = self.nodes.get_mut(&part.node) {
-            node.ranks -= part.ranks;
+    pub fn remove(&mut self, number: u32) {
+        let Some(node_share) = self.all.remove(&number) else { return };
+        self.remove_from_indexes(number, node_share.pool.available_units());
+        if let Some(node) = self.nodes.get_mut(&node_share.node) {
+            node.ranks -= node_share.ranks;
         }
-        self.on_nodes.remove(&(part.node, number));
-        self.on_node(part.node);
+        self.shares_by_node.remove(&(node_share.node, number));
+        self.refresh_node(node_share.node);
     }
 
     /// Closes a node to new work, or opens it again.
-    pub fn withdraw(&mut self, node: u32, is_withdrawn: bool) {
+    pub fn set_node_withdrawn(&mut self, node: u32, is_withdrawn: bool) {
         if let Some(there) = self.nodes.get_mut(&node) {
             there.is_withdrawn = is_withdrawn;
             if is_withdrawn {
@@ -141,16 +144,16 @@ impl Parts {
                 self.withdrawn.remove(&node);
             }
         }
-        self.on_node(node);
+        self.refresh_node(node);
     }
 
     pub fn retire(&mut self) {
-        self.retired = self.all.keys().next_back().copied();
-        self.all.keys().for_each(|number| self.room.remove(*number));
+        self.retired_through = self.all.keys().next_back().copied();
+        self.all.keys().for_each(|number| self.capacity_index.remove(*number));
     }
 
     fn is_retired(&self, number: u32) -> bool {
-        Some(number) <= self.retired
+        Some(number) <= self.retired_through
     }
 
     pub fn is_withdrawn(&self, node: u32) -> bool {
@@ -158,193 +161,211 @@ impl Parts {
     }
 
     /// Updates the state that depends on all shares of a node, after one has changed.
-    fn on_node(&mut self, number: u32) {
+    fn refresh_node(&mut self, number: u32) {
         let Some(node) = self.nodes.get_mut(&number) else { return };
-        let parts = self.on_nodes.range((number, 0)..=(number, u32::MAX)).map(|(_, part)| *part);
-        let parts: Vec<u32> = parts.collect();
-        node.ranks_max = parts.iter().filter_map(|part| self.all.get(part)?.ranks_max).min();
-        if parts.is_empty() {
+        let node_shares =
+            self.shares_by_node.range((number, 0)..=(number, u32::MAX)).map(|(_, node_share)| *node_share);
+        let node_shares: Vec<u32> = node_shares.collect();
+        node.ranks_max =
+            node_shares.iter().filter_map(|node_share| self.all.get(node_share)?.ranks_max).min();
+        if node_shares.is_empty() {
             self.nodes.remove(&number);
             self.withdrawn.remove(&number);
         }
-        if self.manner.distribution == Distribution::Cyclic {
-            self.ring = self.nodes.keys().copied().collect();
+        if self.settings.distribution == RankDistribution::Cyclic {
+            self.node_ring = self.nodes.keys().copied().collect();
         }
-        parts.into_iter().for_each(|part| self.list(part));
+        node_shares.into_iter().for_each(|node_share| self.add_to_indexes(node_share));
     }
 
     /// Removes a node share from the indexes. `open` is the number of its cores that were counted as available.
-    fn unlist(&mut self, number: u32, open: u32) {
-        self.room.remove(number);
-        if self.open.remove(&number) {
-            self.open_cores -= u64::from(open);
+    fn remove_from_indexes(&mut self, number: u32, open: u32) {
+        self.capacity_index.remove(number);
+        if self.available_shares.remove(&number) {
+            self.available_cores -= u64::from(open);
         }
     }
 
     /// Adds a node share to the indexes, if it can take another rank.
-    fn list(&mut self, number: u32) {
-        let Some(part) = self.all.get(&number) else { return };
-        self.room.remove(number);
-        if part.pool.open() == 0 {
+    fn add_to_indexes(&mut self, number: u32) {
+        let Some(node_share) = self.all.get(&number) else { return };
+        self.capacity_index.remove(number);
+        if node_share.pool.available_units() == 0 {
             return;
         }
-        if self.open.insert(number) {
-            self.open_cores += u64::from(part.pool.open());
+        if self.available_shares.insert(number) {
+            self.available_cores += u64::from(node_share.pool.available_units());
         }
-        if part.pool.has_devices()
+        if node_share.pool.has_free_devices()
             && !self.is_retired(number)
-            && self.nodes.get(&part.node).is_some_and(|node| !node.is_full())
+            && self.nodes.get(&node_share.node).is_some_and(|node| !node.is_full())
         {
-            self.room.insert(number, part);
+            self.capacity_index.insert(number, node_share);
         }
     }
 
     /// Updates the indexes after a node share has changed. `open` is its previous number of available cores, and
     /// `ranks` the change in its rank count.
     fn on_changed(&mut self, number: u32, open: u32, ranks: i32) {
-        self.unlist(number, open);
-        let Some(part) = self.all.get_mut(&number) else { return };
-        part.ranks = part.ranks.saturating_add_signed(ranks);
-        let number_of_node = part.node;
+        self.remove_from_indexes(number, open);
+        let Some(node_share) = self.all.get_mut(&number) else { return };
+        node_share.ranks = node_share.ranks.saturating_add_signed(ranks);
+        let number_of_node = node_share.node;
         let has_turned = self.nodes.get_mut(&number_of_node).is_some_and(|node| {
             let was_full = node.is_full();
             node.ranks = node.ranks.saturating_add_signed(ranks);
             was_full != node.is_full()
         });
         if has_turned {
-            self.on_node(number_of_node);
+            self.refresh_node(number_of_node);
         } else {
-            self.list(number);
+            self.add_to_indexes(number);
         }
     }
 
     /// Allocates cores and memory for a rank, if any node share has them.
-    pub fn take(
+    pub fn allocate(
         &mut self,
         rank: u32,
         entry: Option<usize>,
-        need: Need,
-        barred: Option<Barred>,
-    ) -> Result<Placement, Lack> {
+        need: SubtaskNeed,
+        excluded: Option<PlacementExclusion>,
+    ) -> Result<RankPlacement, PlacementShortage> {
         let cores = need.cores.max(1);
-        let is_barred =
-            |part: u32| barred.is_some_and(|barred| barred.part == part && barred.domain.is_none());
+        let is_excluded = |node_share: u32| {
+            excluded.is_some_and(|excluded| excluded.node_share == node_share && excluded.domain.is_none())
+        };
         let mut tried: Vec<u32> = Vec::new();
-        let mut lack = Lack::Cores;
+        let mut shortage = PlacementShortage::Cores;
         // The first share nearly always fits, unless its free cores and memory are in different domains.
-        for most in [1 + usize::from(barred.is_some()), TRIES_MAX] {
+        for most in [1 + usize::from(excluded.is_some()), SHARE_TRIES_MAX] {
             let found: Vec<u32> = match entry {
-                Some(entry) => self.room.with_entry(entry).take(most).collect(),
-                None => self.room.best(cores, need.mem_bytes, self.preferred_node(rank), most),
+                Some(entry) => self.capacity_index.with_free_map_entry(entry).take(most).collect(),
+                None => {
+                    self.capacity_index.best_shares(cores, need.mem_bytes, self.preferred_node(rank), most)
+                }
             };
-            for part in found {
-                if tried.contains(&part) || is_barred(part) {
+            for node_share in found {
+                if tried.contains(&node_share) || is_excluded(node_share) {
                     continue;
                 }
-                match self.take_in(part, rank, entry, need, barred) {
+                match self.allocate_in(node_share, rank, entry, need, excluded) {
                     Ok(placement) => return Ok(placement),
-                    Err(Lack::Memory) => lack = Lack::Memory,
-                    Err(Lack::Cores) => {}
+                    Err(PlacementShortage::Memory) => shortage = PlacementShortage::Memory,
+                    Err(PlacementShortage::Cores) => {}
                 }
-                tried.push(part);
+                tried.push(node_share);
             }
             if tried.is_empty() {
                 break;
             }
         }
-        if entry.is_some() || need.mem_bytes == 0 || !self.room.has_cores(cores) {
-            return Err(lack);
+        if entry.is_some() || need.mem_bytes == 0 || !self.capacity_index.has_cores(cores) {
+            return Err(shortage);
         }
         // A request larger than any one domain's free memory may span several domains, in the emptiest shares.
-        let emptiest: Vec<u32> = self.room.emptiest(if tried.is_empty() { SPILLS_MAX } else { 0 }).collect();
-        for part in emptiest.into_iter().filter(|part| !is_barred(*part)) {
-            if self.all.get(&part).is_some_and(|part| part.pool.memory_left_bytes() >= need.mem_bytes)
-                && let Ok(placement) = self.take_in(part, rank, entry, need, barred)
+        let emptiest: Vec<u32> =
+            self.capacity_index.emptiest(if tried.is_empty() { SPILL_TRIES_MAX } else { 0 }).collect();
+        for node_share in emptiest.into_iter().filter(|node_share| !is_excluded(*node_share)) {
+            if self
+                .all
+                .get(&node_share)
+                .is_some_and(|node_share| node_share.pool.memory_left_bytes() >= need.mem_bytes)
+                && let Ok(placement) = self.allocate_in(node_share, rank, entry, need, excluded)
             {
                 return Ok(placement);
             }
         }
-        Err(Lack::Memory)
+        Err(PlacementShortage::Memory)
     }
 
     /// Allocates cores and memory for a rank in this node share.
-    pub fn take_in(
+    pub fn allocate_in(
         &mut self,
         number: u32,
         rank: u32,
         entry: Option<usize>,
-        need: Need,
-        barred: Option<Barred>,
-    ) -> Result<Placement, Lack> {
-        let is_by_lane = self.is_by_lane;
-        let part = self.all.get_mut(&number).ok_or(Lack::Cores)?;
-        if self.nodes.get(&part.node).is_some_and(Node::is_full) {
-            return Err(Lack::Cores);
+        need: SubtaskNeed,
+        excluded: Option<PlacementExclusion>,
+    ) -> Result<RankPlacement, PlacementShortage> {
+        let is_by_rank_number = self.is_by_rank_number;
+        let node_share = self.all.get_mut(&number).ok_or(PlacementShortage::Cores)?;
+        if self.nodes.get(&node_share.node).is_some_and(NodeRankCount::is_full) {
+            return Err(PlacementShortage::Cores);
         }
-        let except = barred.filter(|barred| barred.part == number).and_then(|barred| barred.domain);
-        let domains = part.domains(if is_by_lane { rank } else { part.ranks });
-        let units = entry.map(|entry| part.entries.get(entry).and_then(Clone::clone).ok_or(Lack::Cores));
+        let excluded_domain =
+            excluded.filter(|excluded| excluded.node_share == number).and_then(|excluded| excluded.domain);
+        let domains = node_share.preferred_domains(if is_by_rank_number { rank } else { node_share.ranks });
+        let units = entry.map(|entry| {
+            node_share.cpu_map_units.get(entry).and_then(Clone::clone).ok_or(PlacementShortage::Cores)
+        });
         let units = units.transpose()?;
-        let (node, open) = (part.node, part.pool.open());
-        let wish = Wish { units: units.as_deref(), domains: &domains, except };
-        let placement = part.pool.take(need, &wish)?;
+        let (node, open) = (node_share.node, node_share.pool.available_units());
+        let hint = PlacementHint { units: units.as_deref(), domains: &domains, excluded_domain };
+        let placement = node_share.pool.allocate(need, &hint)?;
         self.on_changed(number, open, 1);
-        Ok(Placement { part: number, node, ..placement })
+        Ok(RankPlacement { node_share: number, node, ..placement })
     }
 
     /// Takes cores that a rank has already. `None` if they do not exist or are not free.
-    pub fn adopt(&mut self, number: u32, units: &[u32], need: Need) -> Option<Placement> {
-        let part = self.all.get_mut(&number)?;
-        let (node, open) = (part.node, part.pool.open());
-        let placement = part.pool.adopt(units, need)?;
+    pub fn adopt(&mut self, number: u32, units: &[u32], need: SubtaskNeed) -> Option<RankPlacement> {
+        let node_share = self.all.get_mut(&number)?;
+        let (node, open) = (node_share.node, node_share.pool.available_units());
+        let placement = node_share.pool.adopt(units, need)?;
         self.on_changed(number, open, 1);
-        Some(Placement { part: number, node, ..placement })
+        Some(RankPlacement { node_share: number, node, ..placement })
     }
 
     /// Frees a placement. Does nothing if its node share is gone.
-    pub fn give_back(&mut self, placement: &Placement) {
-        if let Some(part) = self.all.get_mut(&placement.part) {
-            let open = part.pool.open();
-            part.pool.give_back(placement);
-            self.on_changed(placement.part, open, -1);
+    pub fn free(&mut self, placement: &RankPlacement) {
+        if let Some(node_share) = self.all.get_mut(&placement.node_share) {
+            let open = node_share.pool.available_units();
+            node_share.pool.free_placement(placement);
+            self.on_changed(placement.node_share, open, -1);
         }
     }
 
     /// Releases all free cores, and drops node shares left without cores. Returns each share's number and its released
     /// core indices. `idle` restricts this to shares where nothing runs.
-    pub fn release(&mut self, idle: bool, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        self.release_of(kept, |_, part| !idle || part.ranks == 0)
+    pub fn release_free_cores(&mut self, idle: bool, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
+        self.release_selected(retained, |_, node_share| !idle || node_share.ranks == 0)
     }
 
     /// Releases the free cores of retired node shares and of nodes that are closed to new work.
-    pub fn release_withdrawn(&mut self, kept: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        if self.withdrawn.is_empty() && self.open.first().is_none_or(|first| !self.is_retired(*first)) {
+    pub fn release_withdrawn(&mut self, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
+        if self.withdrawn.is_empty()
+            && self.available_shares.first().is_none_or(|first| !self.is_retired(*first))
+        {
             return Vec::new();
         }
-        let (withdrawn, retired) = (self.withdrawn.clone(), self.retired);
-        self.release_of(kept, |number, part| Some(number) <= retired || withdrawn.contains(&part.node))
+        let (withdrawn, retired) = (self.withdrawn.clone(), self.retired_through);
+        self.release_selected(retained, |number, node_share| {
+            Some(number) <= retired || withdrawn.contains(&node_share.node)
+        })
     }
 
-    fn release_of(
+    fn release_selected(
         &mut self,
-        kept: &BTreeSet<u32>,
-        is_meant: impl Fn(u32, &Part) -> bool,
+        retained: &BTreeSet<u32>,
+        is_selected: impl Fn(u32, &NodeShareSlots) -> bool,
     ) -> Vec<(u32, Vec<u32>)> {
-        let is_meant =
-            |part: &u32| !kept.contains(part) && self.get(*part).is_some_and(|it| is_meant(*part, it));
-        let open: Vec<u32> = self.open.iter().copied().filter(is_meant).collect();
+        let is_selected = |node_share: &u32| {
+            !retained.contains(node_share)
+                && self.get(*node_share).is_some_and(|it| is_selected(*node_share, it))
+        };
+        let open: Vec<u32> = self.available_shares.iter().copied().filter(is_selected).collect();
         let mut released = Vec::new();
         for number in open {
-            let Some(part) = self.all.get_mut(&number) else { continue };
-            let open = part.pool.open();
-            let cores = part.pool.release();
+            let Some(node_share) = self.all.get_mut(&number) else { continue };
+            let open = node_share.pool.available_units();
+            let cores = node_share.pool.release_idle_cores();
             if cores.is_empty() {
                 continue;
             }
-            let is_left = part.pool.cores() > 0;
+            let is_left = node_share.pool.cores() > 0;
             self.on_changed(number, open, 0);
             if !is_left {
-                self.lose(number);
+                self.remove(number);
             }
             released.push((number, cores));
         }
@@ -352,12 +373,14 @@ impl Parts {
     }
 
     fn preferred_node(&self, rank: u32) -> Option<u32> {
-        let is_round = self.manner.distribution == Distribution::Cyclic && !self.ring.is_empty();
-        is_round.then(|| self.ring[rank as usize % self.ring.len()])
+        let is_round = self.settings.distribution == RankDistribution::Cyclic && !self.node_ring.is_empty();
+        is_round.then(|| self.node_ring[rank as usize % self.node_ring.len()])
     }
 
     /// The node shares that may be reserved for a subtask, those with the most free cores first.
-    pub fn homes(&self, most: usize) -> impl Iterator<Item = u32> {
-        self.room.emptiest(most).chain(self.all.keys().copied().filter(|part| !self.is_retired(*part)))
+    pub fn reservation_candidates(&self, most: usize) -> impl Iterator<Item = u32> {
+        self.capacity_index
+            .emptiest(most)
+            .chain(self.all.keys().copied().filter(|node_share| !self.is_retired(*node_share)))
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 /// Subtasks as positions in the start order, lowest first.
 #[derive(Clone, Debug)]
-pub struct Ready {
+pub struct StartOrderQueue {
     all: BTreeSet<u32>,
     /// The positions by resource class, if there is more than one class.
     classes: Vec<BTreeSet<u32>>,
 }
 
-impl Ready {
+impl StartOrderQueue {
     pub(super) fn new(classes: u32) -> Self {
         let classes = if classes > 1 { vec![BTreeSet::new(); classes as usize] } else { Vec::new() };
         Self { all: BTreeSet::new(), classes }
@@ -19,31 +19,31 @@ impl Ready {
 
     /// Enqueues the subtask at this position of the start order, under its [`super::SlotAllocator::resource_class`].
     /// Returns `false` if it was already queued.
-    pub fn insert(&mut self, place: u32, class: u32) -> bool {
+    pub fn insert(&mut self, position: u32, class: u32) -> bool {
         if let Some(class) = self.classes.get_mut(class as usize) {
-            class.insert(place);
+            class.insert(position);
         }
-        self.all.insert(place)
+        self.all.insert(position)
     }
 
     /// Enqueues all these positions at once, which is faster and more compact than one by one. The queue must be empty.
-    pub fn fill(&mut self, places: &[u32], class_of: impl Fn(u32) -> u32) {
-        self.all = places.iter().copied().collect();
+    pub fn fill(&mut self, positions: &[u32], class_of: impl Fn(u32) -> u32) {
+        self.all = positions.iter().copied().collect();
         let mut by_class = vec![Vec::new(); self.classes.len()];
-        for place in places.iter().filter(|_| !self.classes.is_empty()) {
-            if let Some(of_class) = by_class.get_mut(class_of(*place) as usize) {
-                of_class.push(*place);
+        for position in positions.iter().filter(|_| !self.classes.is_empty()) {
+            if let Some(of_class) = by_class.get_mut(class_of(*position) as usize) {
+                of_class.push(*position);
             }
         }
         self.classes = by_class.into_iter().map(BTreeSet::from_iter).collect();
     }
 
     /// Dequeues a position. Returns `false` if it was not queued.
-    pub fn remove(&mut self, place: u32, class: u32) -> bool {
+    pub fn remove(&mut self, position: u32, class: u32) -> bool {
         if let Some(class) = self.classes.get_mut(class as usize) {
-            class.remove(&place);
+            class.remove(&position);
         }
-        self.all.remove(&place)
+        self.all.remove(&position)
     }
 
     #[must_use]
@@ -53,7 +53,7 @@ impl Ready {
 
     /// The first position in a resource class.
     #[must_use]
-    pub fn first_of(&self, class: u32) -> Option<u32> {
+    pub fn first_in_class(&self, class: u32) -> Option<u32> {
         self.classes.get(class as usize).unwrap_or(&self.all).first().copied()
     }
 
@@ -74,11 +74,12 @@ impl Ready {
 
     /// The first `each` positions of every class, lowest first.
     #[must_use]
-    pub fn heads(&self, each: usize) -> Vec<u32> {
+    pub fn class_heads(&self, each: usize) -> Vec<u32> {
         let classes: &[BTreeSet<u32>] =
             if self.classes.is_empty() { std::slice::from_ref(&self.all) } else { &self.classes };
-        let mut heads: Vec<u32> = classes.iter().flat_map(|class| class.iter().take(each)).copied().collect();
-        heads.sort_unstable();
-        heads
+        let mut class_heads: Vec<u32> =
+            classes.iter().flat_map(|class| class.iter().take(each)).copied().collect();
+        class_heads.sort_unstable();
+        class_heads
     }
 }

@@ -3,68 +3,71 @@
 //! seed alone, `DC_SEEDS=n` that many.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // Reads its seeds.
 
-use crate::nodes::{Ended, Nodes, Process, Random};
+use crate::nodes::{FakeAttemptEnd, FakeAttemptProcess, FakeNodePool, XorshiftRng};
 use dc_model::job::MergeTarget;
 use dc_model::{
-    Attempt, Bind, Distribution, GiveUp, MpiFamily, Outcome, Record, StopReason, SubtaskId, Topology,
+    Attempt, CpuBind, GiveUp, MpiFamily, Outcome, RankDistribution, Record, StopReason, SubtaskId, Topology,
 };
-use dcsched_core::job::{Action, Event, Job, JobPhase, JobSpec, Need};
+use dcsched_core::job::{Job, JobAction, JobEvent, JobPhase, JobSpec, SubtaskNeed};
 use std::collections::BTreeSet;
 
 const EVENTS_MAX: u32 = 20_000;
 
-struct World {
-    random: Random,
+struct NodeShareSimulation {
+    random: XorshiftRng,
     job: Job,
     log: Vec<Record>,
     durable: usize,
-    nodes: Nodes,
+    nodes: FakeNodePool,
     done: BTreeSet<SubtaskId>,
     launched: BTreeSet<(SubtaskId, Attempt)>,
     /// The nodes that the scheduler has heard from since its start.
-    present: BTreeSet<u32>,
-    everyone_spoke: bool,
+    connected: BTreeSet<u32>,
+    have_all_nodes_reported: bool,
     finished: Option<u8>,
     restarts: u32,
     losses: u32,
 }
 
-fn any_spec(random: &mut Random) -> JobSpec {
+fn random_spec(random: &mut XorshiftRng) -> JobSpec {
     let count = random.between(1, 30);
     let gang = random.chance(250);
     let has_memory = random.chance(400);
     let is_wide = random.chance(400);
-    let needs: Vec<Need> = (0..count)
-        .map(|_| Need {
+    let needs: Vec<SubtaskNeed> = (0..count)
+        .map(|_| SubtaskNeed {
             cells: if gang { random.between(1, 50) } else { random.below(50) },
             cores: if is_wide { random.between(1, 3) as u32 } else { 1 },
             mem_bytes: if has_memory { random.below(crate::nodes::DOMAIN_BYTES) } else { 0 },
         })
         .collect();
-    let needs =
-        if gang { needs.into_iter().take(2).map(|need| Need { cores: 1, ..need }).collect() } else { needs };
+    let needs = if gang {
+        needs.into_iter().take(2).map(|need| SubtaskNeed { cores: 1, ..need }).collect()
+    } else {
+        needs
+    };
     let ranks = if gang || random.chance(500) { needs.len() as u64 } else { random.between(1, 10) };
     let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    let spec = JobSpec { topology, releases: true, ..JobSpec::plain(needs, ranks as u32) };
-    spec.with(|options| {
+    let spec = JobSpec { topology, releases_cores: true, ..JobSpec::plain(needs, ranks as u32) };
+    spec.with_options(|options| {
         options.mpi = gang.then_some(MpiFamily::OpenMpi);
         if random.chance(300) {
             options.merges.push(MergeTarget::concat("merged"));
         }
         options.failure.keep_going = random.chance(500);
         options.failure.restarts = random.below(4) as u32;
-        options.bind = random.chance(200).then_some(Bind::Numa);
-        options.distribution =
-            [Distribution::Cost, Distribution::Block, Distribution::Cyclic][random.below(3) as usize];
+        options.bind = random.chance(200).then_some(CpuBind::Numa);
+        options.distribution = [RankDistribution::Cost, RankDistribution::Block, RankDistribution::Cyclic]
+            [random.below(3) as usize];
     })
 }
 
-impl World {
+impl NodeShareSimulation {
     fn new(seed: u64) -> Self {
-        let mut random = Random::new(seed);
-        let spec = any_spec(&mut random);
-        let nodes = Nodes::any(&mut random);
-        let present = nodes.numbers().collect();
+        let mut random = XorshiftRng::new(seed);
+        let spec = random_spec(&mut random);
+        let nodes = FakeNodePool::random(&mut random);
+        let connected = nodes.numbers().collect();
         Self {
             job: Job::new(spec),
             random,
@@ -73,19 +76,19 @@ impl World {
             nodes,
             done: BTreeSet::new(),
             launched: BTreeSet::new(),
-            present,
-            everyone_spoke: true,
+            connected,
+            have_all_nodes_reported: true,
             finished: None,
             restarts: 0,
             losses: 0,
         }
     }
 
-    fn step(&mut self, events: Vec<Event>) {
+    fn step(&mut self, events: Vec<JobEvent>) {
         let mut out = Vec::new();
         self.job.step_all(0, events, &mut out);
         for action in out {
-            self.act(action);
+            self.perform_action(action);
         }
         if self.random.chance(100) {
             let replayed = Job::replay(self.job.spec().clone(), &self.log).expect("its own journal");
@@ -93,28 +96,35 @@ impl World {
         }
     }
 
-    fn act(&mut self, action: Action) {
+    fn perform_action(&mut self, action: JobAction) {
         match action {
-            Action::Interrupted { .. } | Action::TasksLost { .. } => {
+            JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {
                 unreachable!("there are no scripts or steps")
             }
-            Action::Append { seq, record } => {
+            JobAction::Append { seq, record } => {
                 self.log.push(record);
                 assert_eq!(seq as usize, self.log.len());
             }
-            Action::Launch { subtask, attempt, rank, placement, after, .. } => {
+            JobAction::Launch { subtask, attempt, rank, placement, after, .. } => {
                 let need = self.job.spec().needs[subtask.index()];
                 assert_eq!(placement.cores.len() as u32, need.cores.max(1));
-                self.on_launch(Process::of(subtask, attempt, rank, &placement, need.mem_bytes, after));
+                self.on_launch(FakeAttemptProcess::new(
+                    subtask,
+                    attempt,
+                    rank,
+                    &placement,
+                    need.mem_bytes,
+                    after,
+                ));
             }
-            Action::LaunchGang { attempt, members, .. } => {
-                assert!(self.nodes.all().is_empty(), "the gang runs already");
+            JobAction::LaunchGang { attempt, members, .. } => {
+                assert!(self.nodes.processes().is_empty(), "the gang runs already");
                 for member in members {
                     for (nth, subtask) in member.subtasks.iter().enumerate() {
                         let mem_bytes = self.job.spec().needs[subtask.index()].mem_bytes;
                         let after = (nth > 0).then(|| (member.subtasks[0], attempt));
                         let placement = &member.placement;
-                        self.on_launch(Process::of(
+                        self.on_launch(FakeAttemptProcess::new(
                             *subtask,
                             attempt,
                             member.rank,
@@ -125,25 +135,25 @@ impl World {
                     }
                 }
             }
-            Action::Stop { subtask, attempt, part, .. } => {
+            JobAction::Stop { subtask, attempt, node_share, .. } => {
                 if self.nodes.end(subtask, attempt, Outcome::Signalled(9), true) {
-                    self.nodes.assert_part(part);
+                    self.nodes.assert_share_exists(node_share);
                 }
             }
-            Action::Released { part, cores } => self.nodes.release(part, &cores),
-            Action::Merge => {
+            JobAction::CoresReleased { node_share, cores } => self.nodes.release(node_share, &cores),
+            JobAction::Merge => {
                 let needed = self.job.spec().needs.iter().filter(|need| need.cells > 0).count();
                 assert_eq!(self.done.len(), needed, "merged too early");
                 self.nodes.merging = true;
             }
-            Action::Finish { status } => self.finished = Some(status),
-            Action::Sync => {}
-            Action::Dismiss { .. } => panic!("no process has asked"),
-            Action::StartStarter => panic!("there is none to start"),
+            JobAction::Finish { status } => self.finished = Some(status),
+            JobAction::Sync => {}
+            JobAction::DismissWorker { .. } => panic!("no process has asked"),
+            JobAction::StartStarter => panic!("there is none to start"),
         }
     }
 
-    fn on_launch(&mut self, process: Process) {
+    fn on_launch(&mut self, process: FakeAttemptProcess) {
         let (subtask, attempt) = (process.subtask, process.attempt);
         let granted = Record::Granted { subtask, attempt };
         assert!(self.log[..self.durable].contains(&granted), "launched before its grant was on disk");
@@ -153,12 +163,12 @@ impl World {
     }
 
     fn sync(&mut self, upto: usize) {
-        self.on_disk(upto);
-        self.step(vec![Event::Durable { seq: upto as u64 }]);
+        self.mark_durable(upto);
+        self.step(vec![JobEvent::Durable { seq: upto as u64 }]);
     }
 
     /// Marks the records up to `upto` as durable.
-    fn on_disk(&mut self, upto: usize) {
+    fn mark_durable(&mut self, upto: usize) {
         for record in &self.log[self.durable..upto] {
             if let Record::Done { subtask, .. } = record
                 && !self.job.spec().is_gang()
@@ -169,15 +179,15 @@ impl World {
         self.durable = upto;
         if self.job.spec().is_gang() {
             // The subtasks of a gang are done only when all are.
-            let all = self.job.durable().entries.iter().all(|entry| !entry.is_unfinished());
+            let all = self.job.durable().subtasks.iter().all(|entry| !entry.is_unfinished());
             if all && self.durable == self.log.len() {
                 self.done = (0..self.job.spec().needs.len() as u32).map(SubtaskId).collect();
             }
         }
     }
 
-    fn told(&self, ended: &Ended) -> Event {
-        Event::Ended {
+    fn end_event(&self, ended: &FakeAttemptEnd) -> JobEvent {
+        JobEvent::Ended {
             subtask: ended.subtask,
             attempt: ended.attempt,
             outcome: ended.outcome,
@@ -191,14 +201,14 @@ impl World {
 
     /// Offers the job cores of a connected node, if it could use more.
     fn offer(&mut self) {
-        let appetite = self.job.appetite();
-        if appetite.cores == 0 {
+        let demand = self.job.core_demand();
+        if demand.cores == 0 {
             return;
         }
-        let present: Vec<u32> = self.present.iter().copied().collect();
-        let Some(node) = self.random.pick(&present) else { return };
-        if let Some(part) = self.nodes.offer(&mut self.random, node, appetite.piece) {
-            self.step(vec![Event::PartJoined(Box::new(part))]);
+        let connected: Vec<u32> = self.connected.iter().copied().collect();
+        let Some(node) = self.random.pick(&connected) else { return };
+        if let Some(node_share) = self.nodes.offer(&mut self.random, node, demand.piece) {
+            self.step(vec![JobEvent::NodeShareJoined(Box::new(node_share))]);
         }
     }
 
@@ -206,15 +216,15 @@ impl World {
         let numbers: Vec<u32> = self.nodes.numbers().collect();
         let Some(node) = self.random.pick(&numbers) else { return };
         self.losses += 1;
-        let parts = self.nodes.kill(node);
-        if self.present.contains(&node) {
-            let lost = |part| Event::PartLost { part, why: GiveUp::NodeLost };
-            self.step(parts.into_iter().map(lost).collect());
+        let node_shares = self.nodes.kill(node);
+        if self.connected.contains(&node) {
+            let lost = |node_share| JobEvent::NodeShareLost { node_share, why: GiveUp::NodeLost };
+            self.step(node_shares.into_iter().map(lost).collect());
         } else {
-            self.step(vec![Event::GiveUpUnknown { node: Some(node) }]);
+            self.step(vec![JobEvent::AbandonUnreported { node: Some(node) }]);
         }
         // The node comes back with nothing running.
-        self.present.insert(node);
+        self.connected.insert(node);
     }
 
     fn restart(&mut self) {
@@ -222,45 +232,44 @@ impl World {
         let lost = self.random.below((self.log.len() - self.durable) as u64 + 1) as usize;
         self.log.truncate(self.log.len() - lost);
         self.job = Job::replay(self.job.spec().clone(), &self.log).expect("its own journal");
-        self.present.clear();
-        self.everyone_spoke = false;
+        self.connected.clear();
+        self.have_all_nodes_reported = false;
         (self.finished, self.nodes.merging) = (None, false);
-        self.nodes.forget_parts();
+        self.nodes.forget_node_shares();
         // Replayed records are synced before anything depends on them.
-        self.on_disk(self.log.len());
-        self.step(vec![Event::TakeUp]);
+        self.mark_durable(self.log.len());
+        self.step(vec![JobEvent::Recover]);
     }
 
     /// A node connects again, and reports what it runs and what has ended there.
     fn reconnect(&mut self) {
-        let absent: Vec<u32> = self.nodes.numbers().filter(|node| !self.present.contains(node)).collect();
+        let absent: Vec<u32> = self.nodes.numbers().filter(|node| !self.connected.contains(node)).collect();
         let Some(node) = self.random.pick(&absent) else {
-            if !self.everyone_spoke {
-                self.everyone_spoke = true;
-                self.step(vec![Event::GiveUpUnknown { node: None }]);
+            if !self.have_all_nodes_reported {
+                self.have_all_nodes_reported = true;
+                self.step(vec![JobEvent::AbandonUnreported { node: None }]);
             }
             return;
         };
-        self.present.insert(node);
-        let (part, adopted) = self.nodes.tell(&mut self.random, node);
-        let mut events: Vec<Event> = part.into_iter().map(|part| Event::PartJoined(Box::new(part))).collect();
+        self.connected.insert(node);
+        let (node_share, adopted) = self.nodes.report_running(&mut self.random, node);
+        let mut events: Vec<JobEvent> = node_share
+            .into_iter()
+            .map(|node_share| JobEvent::NodeShareJoined(Box::new(node_share)))
+            .collect();
         events.extend(adopted);
-        let ended: Vec<Ended> = self.nodes.ended_on(node).cloned().collect();
-        events.extend(ended.iter().map(|&Ended { subtask, attempt, rank, .. }| Event::Ran {
-            subtask,
-            attempt,
-            rank,
-            cpus: Default::default(),
-            node,
+        let ended: Vec<FakeAttemptEnd> = self.nodes.ended_on(node).cloned().collect();
+        events.extend(ended.iter().map(|&FakeAttemptEnd { subtask, attempt, rank, .. }| {
+            JobEvent::RanWhileDown { subtask, attempt, rank, cpus: Default::default(), node }
         }));
-        events.extend(ended.iter().map(|ended| self.told(ended)));
+        events.extend(ended.iter().map(|ended| self.end_event(ended)));
         self.step(events);
         if self.random.chance(500) {
-            self.step(vec![Event::GiveUpUnknown { node: Some(node) }]);
+            self.step(vec![JobEvent::AbandonUnreported { node: Some(node) }]);
         }
     }
 
-    fn happen(&mut self) {
+    fn random_event(&mut self) {
         match self.random.below(100) {
             0..25 => {
                 let upto = self.random.between(self.durable as u64, self.log.len() as u64) as usize;
@@ -276,20 +285,20 @@ impl World {
             90..94 if self.nodes.merging => {
                 self.nodes.merging = false;
                 let status = if self.random.chance(800) { 0 } else { 125 };
-                self.step(vec![Event::MergeEnded { status }]);
+                self.step(vec![JobEvent::MergeEnded { status }]);
             }
             94..96 if self.restarts < 10 => self.restart(),
             96..98 if self.losses < 10 => self.lose_node(),
             98 if self.random.chance(100) => {
-                self.step(vec![Event::Stop { reason: StopReason::TimeLimit }]);
+                self.step(vec![JobEvent::Stop { reason: StopReason::TimeLimit }]);
             }
-            99 => self.step(vec![Event::Window { grants: 1 + self.durable as u32 % 9 }]),
+            99 => self.step(vec![JobEvent::GrantWindow { grants: 1 + self.durable as u32 % 9 }]),
             _ => {}
         }
         // Ends on connected nodes are reported at once, perhaps twice.
-        let fresh: Vec<Ended> = self.nodes.take_fresh(&self.present);
+        let fresh: Vec<FakeAttemptEnd> = self.nodes.take_unreported_ends(&self.connected);
         for ended in fresh {
-            let event = self.told(&ended);
+            let event = self.end_event(&ended);
             self.step(vec![event.clone()]);
             if self.random.chance(50) {
                 self.step(vec![event]);
@@ -298,40 +307,48 @@ impl World {
     }
 }
 
-fn run(seed: u64) -> World {
-    let mut world = World::new(seed);
-    world.step(vec![Event::Begin]);
+fn run(seed: u64) -> NodeShareSimulation {
+    let mut simulation = NodeShareSimulation::new(seed);
+    simulation.step(vec![JobEvent::Begin]);
     let mut events = 0;
-    while world.finished.is_none() {
+    while simulation.finished.is_none() {
         events += 1;
-        assert!(events < EVENTS_MAX, "it is stuck: {:?}\n{}", world.nodes, world.job.durable().projection());
-        world.happen();
+        assert!(
+            events < EVENTS_MAX,
+            "it is stuck: {:?}\n{}",
+            simulation.nodes,
+            simulation.job.durable().projection()
+        );
+        simulation.random_event();
     }
-    assert_eq!(world.job.durable().phase, JobPhase::Ended(world.finished.unwrap()));
-    assert!(world.nodes.all().is_empty(), "something runs still");
-    world.nodes.assert_all_given_back();
-    if world.finished == Some(0) {
-        let needed = world.job.spec().needs.iter().filter(|need| need.cells > 0).count();
-        assert_eq!(world.done.len(), needed);
+    assert_eq!(simulation.job.durable().phase, JobPhase::Ended(simulation.finished.unwrap()));
+    assert!(simulation.nodes.processes().is_empty(), "something runs still");
+    simulation.nodes.assert_all_released();
+    if simulation.finished == Some(0) {
+        let needed = simulation.job.spec().needs.iter().filter(|need| need.cells > 0).count();
+        assert_eq!(simulation.done.len(), needed);
     }
-    world
+    simulation
 }
 
 #[test]
-fn every_job_ends_whatever_node_or_scheduler_dies() {
+fn every_job_ends_despite_node_and_scheduler_failures() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
     let seeds = match number("DC_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("DC_SEEDS").unwrap_or(1500),
     };
-    let (mut well, mut restarts, mut losses) = (0, 0, 0);
+    let (mut succeeded, mut restarts, mut losses) = (0, 0, 0);
     for seed in seeds.clone() {
-        let world = std::panic::catch_unwind(|| run(seed));
-        let world = world.unwrap_or_else(|_| panic!("repeat with DC_SEED={seed}"));
-        well += u32::from(world.finished == Some(0));
-        restarts += world.restarts;
-        losses += world.losses;
+        let simulation = std::panic::catch_unwind(|| run(seed));
+        let simulation = simulation.unwrap_or_else(|_| panic!("repeat with DC_SEED={seed}"));
+        succeeded += u32::from(simulation.finished == Some(0));
+        restarts += simulation.restarts;
+        losses += simulation.losses;
     }
     let count = seeds.end - seeds.start;
-    assert!(count < 100 || (well > 100 && restarts > 100 && losses > 100), "{well} {restarts} {losses}");
+    assert!(
+        count < 100 || (succeeded > 100 && restarts > 100 && losses > 100),
+        "{succeeded} {restarts} {losses}"
+    );
 }

@@ -6,7 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 
 use dc_model::{Attempt, Outcome, SubtaskId, Topology};
-use dcsched_core::job::{Action, Event, Job, JobSpec, Need, PartSpec};
+use dcsched_core::job::{Job, JobAction, JobEvent, JobSpec, NodeShareSpec, SubtaskNeed};
 use std::collections::VecDeque;
 use std::time::Instant;
 
@@ -21,9 +21,9 @@ fn resident_bytes() -> u64 {
     kib.unwrap().trim().parse::<u64>().unwrap() << 10
 }
 
-fn part(number: u32) -> PartSpec {
-    PartSpec {
-        part: number,
+fn node_share(number: u32) -> NodeShareSpec {
+    NodeShareSpec {
+        node_share: number,
         node: number,
         topology: Topology::uniform(CORES, 16, 64),
         memory_max_bytes: None,
@@ -33,26 +33,27 @@ fn part(number: u32) -> PartSpec {
     }
 }
 
-fn of_cluster(needs: Vec<Need>, ranks: u32) -> JobSpec {
+fn cluster_spec(needs: Vec<SubtaskNeed>, ranks: u32) -> JobSpec {
     let none = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    JobSpec { topology: none, releases: true, ..JobSpec::plain(needs, ranks) }
+    JobSpec { topology: none, releases_cores: true, ..JobSpec::plain(needs, ranks) }
 }
 
-fn run(name: &str, need: impl Fn(u64) -> Need) {
+fn run(name: &str, need: impl Fn(u64) -> SubtaskNeed) {
     let before = resident_bytes();
-    let needs: Vec<Need> = (0..SUBTASKS).map(need).collect();
-    let begun = Instant::now();
-    let mut job = Job::new(of_cluster(needs, NODES * CORES));
-    println!("{name}: made in {:.0} ms", begun.elapsed().as_secs_f64() * 1000.0);
+    let needs: Vec<SubtaskNeed> = (0..SUBTASKS).map(need).collect();
+    let started = Instant::now();
+    let mut job = Job::new(cluster_spec(needs, NODES * CORES));
+    println!("{name}: made in {:.0} ms", started.elapsed().as_secs_f64() * 1000.0);
     let queued = resident_bytes() - before;
     println!("{name}: {} bytes a queued subtask, needs included", queued / SUBTASKS);
 
     let mut times_ns: Vec<u64> = Vec::new();
     let mut running: VecDeque<(SubtaskId, Attempt)> = VecDeque::new();
     let (mut done, mut out) = (0u64, Vec::new());
-    let begun = Instant::now();
-    let mut events: VecDeque<Event> = VecDeque::from([Event::Begin, Event::Window { grants: WINDOW }]);
-    events.extend((1..=NODES).map(|number| Event::PartJoined(Box::new(part(number)))));
+    let started = Instant::now();
+    let mut events: VecDeque<JobEvent> =
+        VecDeque::from([JobEvent::Begin, JobEvent::GrantWindow { grants: WINDOW }]);
+    events.extend((1..=NODES).map(|number| JobEvent::NodeShareJoined(Box::new(node_share(number)))));
     while done < SUBTASKS {
         let event = match events.pop_front() {
             Some(event) => event,
@@ -61,7 +62,7 @@ fn run(name: &str, need: impl Fn(u64) -> Need) {
                 let at = (done as usize).wrapping_mul(7919) % running.len();
                 let (subtask, attempt) = running.swap_remove_back(at).unwrap();
                 done += 1;
-                Event::Ended {
+                JobEvent::Ended {
                     subtask,
                     attempt,
                     outcome: Outcome::Exited(0),
@@ -75,12 +76,12 @@ fn run(name: &str, need: impl Fn(u64) -> Need) {
         };
         let start = Instant::now();
         job.step(0, event, &mut out);
-        let _ = std::hint::black_box(job.appetite());
+        let _ = std::hint::black_box(job.core_demand());
         times_ns.push(start.elapsed().as_nanos() as u64);
         for action in out.drain(..) {
             match action {
-                Action::Sync => events.push_back(Event::Durable { seq: job.durable().seq }),
-                Action::Launch { subtask, attempt, .. } => running.push_back((subtask, attempt)),
+                JobAction::Sync => events.push_back(JobEvent::Durable { seq: job.durable().seq }),
+                JobAction::Launch { subtask, attempt, .. } => running.push_back((subtask, attempt)),
                 _ => {}
             }
         }
@@ -95,25 +96,25 @@ fn run(name: &str, need: impl Fn(u64) -> Need) {
         at(500),
         at(990),
         at(999),
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
     );
 }
 
 #[test]
 #[ignore = "takes a minute, and a machine of its own"]
-fn a_million_subtasks() {
+fn measure_job_with_million_subtasks() {
     let sizes = |n: u64| 1000 + n.wrapping_mul(2_654_435_761) % 9000;
-    run("one core each", |n| Need { cells: sizes(n), cores: 1, mem_bytes: 0 });
-    run("1 to 8 cores", |n| Need { cells: sizes(n), cores: 1 << (n % 4), mem_bytes: 0 });
-    run("with memory", |n| Need { cells: sizes(n), cores: 1, mem_bytes: (n % 8) << 27 });
+    run("one core each", |n| SubtaskNeed { cells: sizes(n), cores: 1, mem_bytes: 0 });
+    run("1 to 8 cores", |n| SubtaskNeed { cells: sizes(n), cores: 1 << (n % 4), mem_bytes: 0 });
+    run("with memory", |n| SubtaskNeed { cells: sizes(n), cores: 1, mem_bytes: (n % 8) << 27 });
 }
 
 #[test]
 #[ignore = "a figure, and no promise"]
-fn ten_thousand_jobs() {
+fn measure_memory_of_ten_thousand_jobs() {
     let before = resident_bytes();
-    let need = |n: u64| Need { cells: 1000 + n, cores: 1, mem_bytes: 0 };
-    let job = |_| Job::new(of_cluster((0..100).map(need).collect(), 100));
+    let need = |n: u64| SubtaskNeed { cells: 1000 + n, cores: 1, mem_bytes: 0 };
+    let job = |_| Job::new(cluster_spec((0..100).map(need).collect(), 100));
     let jobs: Vec<Job> = (0..10_000).map(job).collect();
     println!("{} bytes a job of a hundred subtasks", (resident_bytes() - before) / jobs.len() as u64);
 }

@@ -3,12 +3,12 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, StopReason, SubtaskId};
-use dcsched_core::job::{Entry, JobPhase, Phase};
+use dcsched_core::job::{DurableSubtaskState, JobPhase, SubtaskPhase};
 
 const DOCUMENT: &str = include_str!("../../../../docs/design/job-states.md");
 
 /// Parses the state table under `heading` into column names and rows.
-fn table(heading: &str) -> (Vec<String>, Vec<(String, Vec<String>)>) {
+fn parse_table(heading: &str) -> (Vec<String>, Vec<(String, Vec<String>)>) {
     let cells = |line: &str| -> Vec<String> {
         line.trim_matches('|').split('|').map(|cell| cell.trim().to_owned()).collect()
     };
@@ -27,7 +27,7 @@ fn table(heading: &str) -> (Vec<String>, Vec<(String, Vec<String>)>) {
     (columns, rows)
 }
 
-fn record(column: &str, phase: Phase, entry: &Entry) -> Record {
+fn record(column: &str, phase: SubtaskPhase, entry: &DurableSubtaskState) -> Record {
     let (subtask, attempt) = (SubtaskId(0), entry.attempt);
     let failed = |retry| Record::AttemptFailed {
         subtask,
@@ -47,7 +47,7 @@ fn record(column: &str, phase: Phase, entry: &Entry) -> Record {
         "attempt-failed (retry)" => failed(true),
         "attempt-failed (final)" => failed(false),
         "given-up" => {
-            let why = if phase == Phase::Granted { GiveUp::RunLost } else { GiveUp::Stopped };
+            let why = if phase == SubtaskPhase::Granted { GiveUp::RunLost } else { GiveUp::Stopped };
             Record::GivenUp { subtask, attempt, why }
         }
         "merging" => Record::Merging,
@@ -58,49 +58,49 @@ fn record(column: &str, phase: Phase, entry: &Entry) -> Record {
 }
 
 #[test]
-fn a_subtask_moves_as_the_document_says() {
-    let (columns, rows) = table("## A subtask");
+fn subtask_transitions_match_documented_table() {
+    let (columns, rows) = parse_table("## A subtask");
     assert_eq!(columns.len(), 12);
     let documented: Vec<_> = rows.iter().map(|(phase, _)| phase.as_str()).collect();
-    assert_eq!(documented, Phase::ALL.map(Phase::word));
-    for ((_, row), phase) in rows.iter().zip(Phase::ALL) {
+    assert_eq!(documented, SubtaskPhase::ALL.map(SubtaskPhase::name));
+    for ((_, row), phase) in rows.iter().zip(SubtaskPhase::ALL) {
         for (column, expected) in columns.iter().zip(row) {
-            let mut entry = Entry { phase, attempt: Attempt(3), ..Entry::new(1) };
+            let mut entry = DurableSubtaskState { phase, attempt: Attempt(3), ..DurableSubtaskState::new(1) };
             let before = entry.clone();
             let record = record(column, phase, &entry);
             let got = match entry.update(&record) {
-                Ok(()) => entry.phase.word(),
+                Ok(()) => entry.phase.name(),
                 Err(_) => {
                     assert_eq!(entry, before, "a refused record changes nothing");
                     "-"
                 }
             };
-            assert_eq!(got, expected, "{} on {column}", phase.word());
+            assert_eq!(got, expected, "{} on {column}", phase.name());
         }
     }
 }
 
 #[test]
-fn only_the_current_attempt_is_heard() {
-    for phase in [Phase::Granted, Phase::Computing] {
+fn records_of_other_attempts_are_rejected() {
+    for phase in [SubtaskPhase::Granted, SubtaskPhase::Computing] {
         for attempt in [Attempt(2), Attempt(4)] {
-            let mut entry = Entry { phase, attempt: Attempt(3), ..Entry::new(1) };
-            let other = Entry { attempt, ..entry.clone() };
+            let mut entry = DurableSubtaskState { phase, attempt: Attempt(3), ..DurableSubtaskState::new(1) };
+            let other = DurableSubtaskState { attempt, ..entry.clone() };
             for column in ["launched", "started", "measured", "done", "attempt-failed (retry)", "given-up"] {
                 let record = record(column, phase, &other);
                 assert!(entry.update(&record).is_err(), "{column} of attempt {attempt} while 3 is current");
             }
         }
     }
-    let mut waiting = Entry { attempt: Attempt(3), ..Entry::new(1) };
+    let mut waiting = DurableSubtaskState { attempt: Attempt(3), ..DurableSubtaskState::new(1) };
     for attempt in [Attempt(2), Attempt(3)] {
         assert!(waiting.update(&Record::Granted { subtask: SubtaskId(0), attempt }).is_err());
     }
 }
 
 #[test]
-fn a_job_moves_as_the_document_says() {
-    let (columns, rows) = table("## The job");
+fn job_transitions_match_documented_table() {
+    let (columns, rows) = parse_table("## The job");
     let phases = [
         JobPhase::New,
         JobPhase::Running,
@@ -110,7 +110,7 @@ fn a_job_moves_as_the_document_says() {
         JobPhase::Ended(0),
     ];
     let documented: Vec<_> = rows.iter().map(|(phase, _)| phase.as_str()).collect();
-    assert_eq!(documented, phases.map(JobPhase::word));
+    assert_eq!(documented, phases.map(JobPhase::name));
     for ((_, row), phase) in rows.iter().zip(phases) {
         for (column, expected) in columns.iter().zip(row) {
             let record = match column.as_str() {
@@ -122,8 +122,8 @@ fn a_job_moves_as_the_document_says() {
                 "ended" => Record::Ended { status: 3 },
                 other => panic!("the document names a record {other:?} that the code does not have"),
             };
-            let got = phase.after(&record).map_or("-", JobPhase::word);
-            assert_eq!(got, expected, "{} on {column}", phase.word());
+            let got = phase.after_record(&record).map_or("-", JobPhase::name);
+            assert_eq!(got, expected, "{} on {column}", phase.name());
         }
     }
 }

@@ -6,16 +6,16 @@ use dc_model::MpiFamily;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
 use dc_model::wire::FileFootprint;
 use dc_model::{
-    Attempt, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, RestartOn, ResultMeta, StopReason,
+    Attempt, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, RestartCauseSet, ResultMeta, StopReason,
     SubtaskId, Topology,
 };
-use dcsched_core::job::{Action, Event, Job, JobSpec, Member, Need, PartSpec};
-use dcsched_core::place::{Bind, Distribution, Placement};
+use dcsched_core::job::{GangMember, Job, JobAction, JobEvent, JobSpec, NodeShareSpec, SubtaskNeed};
+use dcsched_core::place::{CpuBind, RankDistribution, RankPlacement};
 use std::fmt::Write as _;
 use std::path::Path;
 
 /// A job, the records it appended, and how many of them are on disk.
-struct Stage {
+struct TranscriptRunner {
     job: Job,
     log: Vec<Record>,
     durable: usize,
@@ -37,16 +37,16 @@ fn number(words: &[&str], key: &str, default: u64) -> u64 {
 /// per domain. `map=0,1`: each rank's CPU. `to-numa`: bind to domains. `numa=2`: cores per domain. `cluster`: no
 /// machine; node shares join. `gang`: an MPI job in one share; `spread-gang`: in several. `ranks-min=2`: the minimum
 /// number of ranks.
-fn spec(words: &[&str]) -> JobSpec {
-    let needs: Vec<Need> = value(words, "cells")
+fn parse_spec(words: &[&str]) -> JobSpec {
+    let needs: Vec<SubtaskNeed> = value(words, "cells")
         .expect("cells=")
         .split(',')
         .map(|item| {
-            let mut parts = item.split(':').map(|part| part.parse::<u64>().unwrap());
-            Need {
-                cells: parts.next().unwrap(),
-                cores: parts.next().unwrap_or(1) as u32,
-                mem_bytes: parts.next().unwrap_or(0),
+            let mut fields = item.split(':').map(|node_share| node_share.parse::<u64>().unwrap());
+            SubtaskNeed {
+                cells: fields.next().unwrap(),
+                cores: fields.next().unwrap_or(1) as u32,
+                mem_bytes: fields.next().unwrap_or(0),
             }
         })
         .collect();
@@ -59,7 +59,7 @@ fn spec(words: &[&str]) -> JobSpec {
     let failure = FailurePolicy {
         restarts: number(words, "restarts", 3) as u32,
         restart_on: value(words, "restart-on")
-            .map_or(RestartOn::default(), |on| RestartOn::parse(on).unwrap()),
+            .map_or(RestartCauseSet::default(), |on| RestartCauseSet::parse(on).unwrap()),
         keep_going: words.contains(&"keep-going"),
         protects_files: words.contains(&"protects-files"),
         ..FailurePolicy::default()
@@ -74,11 +74,11 @@ fn spec(words: &[&str]) -> JobSpec {
             _ => None,
         },
         merges: words.iter().filter(|word| **word == "merge").map(MergeTarget::concat).collect(),
-        bind: map.or(words.contains(&"to-numa").then_some(Bind::Numa)),
+        bind: map.or(words.contains(&"to-numa").then_some(CpuBind::Numa)),
         distribution: match value(words, "spread") {
-            None => Distribution::Cost,
-            Some("block") => Distribution::Block,
-            Some("cyclic") => Distribution::Cyclic,
+            None => RankDistribution::Cost,
+            Some("block") => RankDistribution::Block,
+            Some("cyclic") => RankDistribution::Cyclic,
             Some(other) => panic!("spread={other}"),
         },
         ..JobOptions::default()
@@ -89,10 +89,10 @@ fn spec(words: &[&str]) -> JobSpec {
         topology,
         memory_max_bytes: None,
         ranks_per_core: number(words, "share", 1) as u32,
-        crowd: Vec::new(),
-        releases: is_cluster,
-        before: None,
-        asked_bytes: Vec::new(),
+        core_contention: Vec::new(),
+        releases_cores: is_cluster,
+        resume_state: None,
+        requested_bytes: Vec::new(),
         devices: Vec::new(),
     }
 }
@@ -109,9 +109,9 @@ fn machine(words: &[&str]) -> Topology {
 }
 
 /// Parses `join 7 node=2 cores=4` as node share 7.
-fn part(words: &[&str]) -> PartSpec {
-    PartSpec {
-        part: words[1].parse().unwrap(),
+fn node_share(words: &[&str]) -> NodeShareSpec {
+    NodeShareSpec {
+        node_share: words[1].parse().unwrap(),
         node: number(words, "node", 1) as u32,
         topology: machine(words),
         memory_max_bytes: None,
@@ -146,7 +146,7 @@ fn outcome(words: &[&str]) -> Outcome {
     }
 }
 
-impl Stage {
+impl TranscriptRunner {
     /// Runs one line, which is an event or several simultaneous ones joined by ` + `.
     fn run(&mut self, line: &str) -> String {
         let mut events = Vec::new();
@@ -160,7 +160,7 @@ impl Stage {
         self.job.step_all(0, events, &mut out);
         let mut text = String::new();
         for action in out {
-            if let Action::Append { record, .. } = &action {
+            if let JobAction::Append { record, .. } = &action {
                 self.log.push(record.clone());
             }
             show(&action, &mut text);
@@ -171,50 +171,50 @@ impl Stage {
     }
 
     /// Parses a line into an event. For a query, returns the answer as the error.
-    fn event(&mut self, words: &[&str]) -> Result<Event, String> {
+    fn event(&mut self, words: &[&str]) -> Result<JobEvent, String> {
         Ok(match words[0] {
-            "begin" => Event::Begin,
-            "take-up" => Event::TakeUp,
-            "join" => Event::PartJoined(Box::new(part(words))),
+            "begin" => JobEvent::Begin,
+            "take-up" => JobEvent::Recover,
+            "join" => JobEvent::NodeShareJoined(Box::new(node_share(words))),
             "lost" => {
                 let why = if words.contains(&"starter") { GiveUp::StarterLost } else { GiveUp::NodeLost };
-                Event::PartLost { part: words[1].parse().unwrap(), why }
+                JobEvent::NodeShareLost { node_share: words[1].parse().unwrap(), why }
             }
             "adopted" => {
                 let (subtask, attempt) = attempt(words[1]);
                 let cores = value(words, "cores").expect("cores=").split(',');
-                Event::Adopted {
+                JobEvent::Adopted {
                     subtask,
                     attempt,
                     rank: Rank(number(words, "lane", u64::from(subtask.0)) as u32),
-                    part: number(words, "part", 1) as u32,
+                    node_share: number(words, "part", 1) as u32,
                     cores: cores.map(|core| core.parse().unwrap()).collect(),
                 }
             }
             "give-up-unknown" => {
-                Event::GiveUpUnknown { node: value(words, "node").map(|node| node.parse().unwrap()) }
+                JobEvent::AbandonUnreported { node: value(words, "node").map(|node| node.parse().unwrap()) }
             }
-            "appetite" => return Err(format!("{:?}\n", self.job.appetite())),
+            "appetite" => return Err(format!("{:?}\n", self.job.core_demand())),
             "durable" => {
                 self.durable = words.get(1).map_or(self.log.len(), |n| n.parse().unwrap());
-                Event::Durable { seq: self.durable as u64 }
+                JobEvent::Durable { seq: self.durable as u64 }
             }
-            "window" => Event::Window { grants: words[1].parse().unwrap() },
+            "window" => JobEvent::GrantWindow { grants: words[1].parse().unwrap() },
             "started" => {
                 let (subtask, attempt) = attempt(words[1]);
-                Event::Started { subtask, attempt, from: value(words, "from").map(restart) }
+                JobEvent::Started { subtask, attempt, from: value(words, "from").map(restart) }
             }
             "vacated" => {
                 let (subtask, attempt) = attempt(words[1]);
-                Event::Vacated { subtask, attempt }
+                JobEvent::SlotVacated { subtask, attempt }
             }
             "asks" => {
                 let (subtask, attempt) = attempt(words[1]);
-                Event::Asks { subtask, attempt }
+                JobEvent::NextRequested { subtask, attempt }
             }
             "ended" => {
                 let (subtask, attempt) = attempt(words[1]);
-                Event::Ended {
+                JobEvent::Ended {
                     subtask,
                     attempt,
                     outcome: outcome(words),
@@ -231,12 +231,12 @@ impl Stage {
                 let (subtask, attempt) = attempt(words[1]);
                 let footprint =
                     if words[0] == "uses-dc" { FileFootprint::UsesDc } else { FileFootprint::NoFiles };
-                Event::Footprint { subtask, attempt, footprint }
+                JobEvent::Footprint { subtask, attempt, footprint }
             }
-            "requeue" => Event::Paused(true),
-            "horizon" => Event::Horizon { left_ns: words[1].parse().unwrap() },
-            "starter-lost" => Event::StarterLost,
-            "stop" => Event::Stop {
+            "requeue" => JobEvent::Paused(true),
+            "horizon" => JobEvent::Horizon { left_ns: words[1].parse().unwrap() },
+            "starter-lost" => JobEvent::StarterLost,
+            "stop" => JobEvent::Stop {
                 reason: match words[1] {
                     "time-limit" => StopReason::TimeLimit,
                     "interrupted" => StopReason::Interrupted,
@@ -245,22 +245,22 @@ impl Stage {
                     other => panic!("stop {other}"),
                 },
             },
-            "results-lost" => Event::ResultsLost {
+            "results-lost" => JobEvent::ResultsLost {
                 subtasks: words[1..].iter().map(|id| SubtaskId(id.parse().unwrap())).collect(),
             },
-            "results-refused" => Event::ResultsRefused {
+            "results-refused" => JobEvent::ResultsRefused {
                 subtasks: words[1..].iter().map(|id| SubtaskId(id.parse().unwrap())).collect(),
             },
-            "merge-ended" => Event::MergeEnded { status: if words[1] == "ok" { 0 } else { 125 } },
+            "merge-ended" => JobEvent::MergeEnded { status: if words[1] == "ok" { 0 } else { 125 } },
             "states" => {
-                let ids = 0..self.job.durable().entries.len() as u32;
-                let states = ids.map(|id| format!("{id} {}\n", self.job.shown(SubtaskId(id))));
+                let ids = 0..self.job.durable().subtasks.len() as u32;
+                let states = ids.map(|id| format!("{id} {}\n", self.job.display_state(SubtaskId(id))));
                 return Err(states.collect());
             }
             "crash" => {
                 self.log.truncate(self.durable);
-                let spec = self.job.spec().clone();
-                self.job = Job::replay(spec, &self.log).expect("its own journal");
+                let parse_spec = self.job.spec().clone();
+                self.job = Job::replay(parse_spec, &self.log).expect("its own journal");
                 return Err(format!("replayed {} records\n", self.log.len()));
             }
             other => panic!("unknown command {other:?}"),
@@ -269,56 +269,58 @@ impl Stage {
 }
 
 /// Formats a placement's node share. Share 0, on one machine, is not printed.
-fn part_of(placement: &Placement) -> String {
-    match (placement.part, placement.node) {
+fn format_node_share(placement: &RankPlacement) -> String {
+    match (placement.node_share, placement.node) {
         (0, 0) => String::new(),
-        (part, node) => format!(" of part {part} on node {node}"),
+        (node_share, node) => format!(" of part {node_share} on node {node}"),
     }
 }
 
-fn show(action: &Action, text: &mut String) {
+fn show(action: &JobAction, text: &mut String) {
     let shown = match action {
-        Action::Interrupted { .. } | Action::TasksLost { .. } => {
+        JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {
             unreachable!("there are no scripts or steps")
         }
-        Action::Append { seq, record } => {
+        JobAction::Append { seq, record } => {
             // Node 0, which is one machine, is not printed.
             format!("append {seq} {record:?}").replace(", node: 0 }", " }")
         }
-        Action::Launch { subtask, attempt, rank, placement, before, after } => {
+        JobAction::Launch { subtask, attempt, rank, placement, before, after } => {
             let before = before.map_or(String::new(), |before| format!(", before {before}"));
             let after =
                 after.map_or(String::new(), |(subtask, attempt)| format!(", after {subtask}.{attempt}"));
-            let on = part_of(placement);
+            let on = format_node_share(placement);
             format!("launch {subtask}.{attempt} on lane {rank}{on}, cpus {}{before}{after}", placement.cpus)
         }
-        Action::LaunchGang { attempt, members, before, .. } => {
-            let seat = |member: &Member| {
+        JobAction::LaunchGang { attempt, members, before, .. } => {
+            let format_member = |member: &GangMember| {
                 let subtasks: Vec<String> = member.subtasks.iter().map(ToString::to_string).collect();
-                let on = part_of(&member.placement);
+                let on = format_node_share(&member.placement);
                 format!("{} of {}{on} on cpus {}", member.rank, subtasks.join("+"), member.placement.cpus)
             };
-            let seats: Vec<String> = members.iter().map(seat).collect();
+            let formatted: Vec<String> = members.iter().map(format_member).collect();
             let before = before.map_or(String::new(), |before| format!(", before {before}"));
-            format!("launch a gang, attempt {attempt}: ranks {}{before}", seats.join("; "))
+            format!("launch a gang, attempt {attempt}: ranks {}{before}", formatted.join("; "))
         }
-        Action::Stop { subtask, attempt, part, signal } => {
-            let on = if *part == 0 { String::new() } else { format!(" on part {part}") };
+        JobAction::Stop { subtask, attempt, node_share, signal } => {
+            let on = if *node_share == 0 { String::new() } else { format!(" on part {node_share}") };
             format!("stop {subtask}.{attempt}{on} with {signal}")
         }
-        Action::Released { part, cores } => format!("released of part {part}: cores {cores:?}"),
-        Action::Dismiss { subtask, attempt, .. } => format!("dismiss {subtask}.{attempt}"),
-        Action::Sync => "sync".to_owned(),
-        Action::StartStarter => "start a starter".to_owned(),
-        Action::Merge => "merge".to_owned(),
-        Action::Finish { status } => format!("finish with {status}"),
+        JobAction::CoresReleased { node_share, cores } => {
+            format!("released of part {node_share}: cores {cores:?}")
+        }
+        JobAction::DismissWorker { subtask, attempt, .. } => format!("dismiss {subtask}.{attempt}"),
+        JobAction::Sync => "sync".to_owned(),
+        JobAction::StartStarter => "start a starter".to_owned(),
+        JobAction::Merge => "merge".to_owned(),
+        JobAction::Finish { status } => format!("finish with {status}"),
     };
     let _ = writeln!(text, "{shown}");
 }
 
 /// Returns the transcript with the answers that the code produces.
 fn replay(script: &str) -> String {
-    let mut stage: Option<Stage> = None;
+    let mut runner: Option<TranscriptRunner> = None;
     let mut text = String::new();
     let mut answering = false;
     let mut commands: Vec<&str> = Vec::new();
@@ -328,9 +330,13 @@ fn replay(script: &str) -> String {
             for command in commands.drain(..) {
                 let words = words(command);
                 if words[0] == "job" {
-                    stage = Some(Stage { job: Job::new(spec(&words)), log: Vec::new(), durable: 0 });
+                    runner = Some(TranscriptRunner {
+                        job: Job::new(parse_spec(&words)),
+                        log: Vec::new(),
+                        durable: 0,
+                    });
                 } else {
-                    text.push_str(&stage.as_mut().expect("a job first").run(command));
+                    text.push_str(&runner.as_mut().expect("a job first").run(command));
                 }
             }
             answering = true;
@@ -349,7 +355,7 @@ fn replay(script: &str) -> String {
 }
 
 #[test]
-fn transcripts() {
+fn job_actions_match_golden_transcripts() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/transcripts");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();

@@ -4,21 +4,21 @@
 mod findings;
 pub mod notes;
 
-use super::clients::one_line;
-use super::settings::ns;
-use super::site_command::{self, Call, Runner};
-use super::{Daemon, Failed, clock};
+use super::clients::sanitize_line;
+use super::settings::duration_ns;
+use super::site_command::{self, BackgroundTaskQueue, SiteCommand};
+use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::alarms::AlarmRow;
-use dc_model::cluster::members::HostFacts;
-use dc_model::shown::plain;
+use dc_model::cluster::members::HeadHostStatus;
+use dc_model::shown::escape_controls;
 use dc_model::{Tick, hostlist};
-use dc_sys::files::Sampler;
-use dcsched_core::alarm::{Alarm, Condition, Phase, Timers};
-use notes::{ALARM, BACKUP, Backup};
+use dc_sys::files::BackgroundSampler;
+use dcsched_core::alarm::{Alarm, AlarmCondition, AlarmHoldTimers, AlarmPhase};
+use notes::{ALARM_KIND, BACKUP_KIND, BackupTimes};
 use std::cell::OnceCell;
 use tracing::{info, warn};
 
-const CHECKS_IN_HOLD: u64 = 12;
+const CHECKS_PER_HOLD_TIME: u64 = 12;
 const CHECK_NS_MIN: u64 = 50_000_000;
 const CHECK_NS_MAX: u64 = 5_000_000_000;
 /// A summary with a longer list of subjects gives their number instead.
@@ -27,36 +27,36 @@ const LIST_BYTES_MAX: usize = 200;
 const ANSWER_BYTES_MAX: usize = 14 << 20;
 
 #[derive(Default, Debug)]
-pub struct Watch {
-    timers: Timers,
+pub struct AlarmMonitor {
+    timers: AlarmHoldTimers,
     check_due: Tick,
     /// The journal's mark of the last change.
     mark: u64,
     /// A change may be unreported.
-    may_owe: bool,
+    may_have_unreported: bool,
     /// The alarms that the running command reports.
-    running: Vec<Alarm>,
-    pub runner: Runner,
-    own_host: OnceCell<Sampler<HostFacts>>,
+    being_reported: Vec<Alarm>,
+    pub runner: BackgroundTaskQueue,
+    host_sampler: OnceCell<BackgroundSampler<HeadHostStatus>>,
     /// This leader's takeover has raised its alarm, or needs none.
-    is_takeover_noted: bool,
+    is_takeover_handled: bool,
 }
 
 /// Builds one run of the alarm command, with its summary, for alarms of the same condition and phase.
-fn call(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, Call)> {
+fn alarm_command(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, SiteCommand)> {
     let first = alarms.first()?;
     let (event, condition) =
-        (if first.phase == Phase::Ending { "end" } else { "begin" }, first.condition.word());
+        (if first.phase == AlarmPhase::Ending { "end" } else { "begin" }, first.condition.name());
     let subjects: Vec<&str> = alarms.iter().map(|alarm| alarm.subject.as_str()).collect();
     let list = Some(hostlist::compress(&subjects)).filter(|list| list.len() <= LIST_BYTES_MAX);
     let list = list.unwrap_or_else(|| format!("{} and {} more", first.subject, subjects.len() - 1));
     let summary = format!("{cluster}: {condition} {event}s: {list}");
     let line = |alarm: &Alarm| {
-        let began = jiff::Timestamp::from_second(alarm.began_s.cast_signed()).unwrap_or_default();
-        format!("{} {began} {}\n", alarm.subject, alarm.text)
+        let started = jiff::Timestamp::from_second(alarm.began_s.cast_signed()).unwrap_or_default();
+        format!("{} {started} {}\n", alarm.subject, alarm.text)
     };
-    let call = Call {
-        words: ["/bin/sh", "-c", command].map(Into::into).into(),
+    let alarm_command = SiteCommand {
+        argv: ["/bin/sh", "-c", command].map(Into::into).into(),
         env: vec![
             ("DC_ALARM_EVENT", event.to_owned()),
             ("DC_ALARM_CONDITION", condition.to_owned()),
@@ -65,19 +65,19 @@ fn call(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, Call)
         ],
         input: alarms.iter().map(line).collect(),
     };
-    Some((summary, call))
+    Some((summary, alarm_command))
 }
 
-impl Watch {
-    pub fn new(settings: &super::Settings) -> Self {
+impl AlarmMonitor {
+    pub fn new(settings: &super::DaemonSettings) -> Self {
         // Measured from the start, so that the first scrape has values.
-        let own_host = settings
+        let host_sampler = settings
             .metrics
             .as_ref()
-            .map(|_| crate::own_host::watch(&settings.state, &settings.books).into());
+            .map(|_| crate::own_host::start_host_sampler(&settings.state, &settings.accounting_db).into());
         Self {
-            own_host: own_host.unwrap_or_default(),
-            is_takeover_noted: settings.alarms.is_none(),
+            host_sampler: host_sampler.unwrap_or_default(),
+            is_takeover_handled: settings.alarms.is_none(),
             ..Self::default()
         }
     }
@@ -90,72 +90,77 @@ impl Watch {
 
 impl Daemon {
     pub(super) fn alarms_due(&self) -> Option<Tick> {
-        let poll = (!self.alarms.running.is_empty()).then(|| clock::now() + ns(site_command::POLL));
+        let poll = (!self.alarms.being_reported.is_empty())
+            .then(|| clock::now() + duration_ns(site_command::COMMAND_POLL_INTERVAL));
         poll.or(self.settings.alarms.as_ref().map(|_| self.alarms.check_due))
     }
 
-    pub(super) fn serve_alarms(&mut self) -> Result<(), Failed> {
-        if !self.alarms.running.is_empty() && self.alarms.runner.is_idle() {
-            for alarm in std::mem::take(&mut self.alarms.running) {
-                self.change_alarm(&alarm.reported(clock::unix_ms() / 1000))?;
+    pub(super) fn serve_alarms(&mut self) -> Result<(), DaemonError> {
+        if !self.alarms.being_reported.is_empty() && self.alarms.runner.is_idle() {
+            for alarm in std::mem::take(&mut self.alarms.being_reported) {
+                self.journal_alarm(&alarm.after_report(clock::unix_ms() / 1000))?;
             }
         }
         let Some(limits) = &self.settings.alarms else { return Ok(()) };
         if self.alarms.check_due <= clock::now() {
             self.check_alarms(&limits.clone())?;
         }
-        if self.alarms.may_owe && self.alarms.running.is_empty() && self.journal.is_durable(self.alarms.mark)
+        if self.alarms.may_have_unreported
+            && self.alarms.being_reported.is_empty()
+            && self.journal.is_durable(self.alarms.mark)
         {
             self.report_alarms();
         }
         Ok(())
     }
 
-    fn change_alarm(&mut self, alarm: &Alarm) -> Result<(), Failed> {
-        self.note(notes::note(ALARM, alarm))?;
+    fn journal_alarm(&mut self, alarm: &Alarm) -> Result<(), DaemonError> {
+        self.append_aux_record(notes::encode_alarm_record(ALARM_KIND, alarm))?;
         self.alarms.mark = self.journal.mark();
         Ok(())
     }
 
-    fn check_alarms(&mut self, limits: &dc_config::Alarms) -> Result<(), Failed> {
-        let (now, now_s, hold_ns) = (clock::now(), clock::unix_ms() / 1000, ns(limits.hold));
-        self.alarms.check_due = now + (hold_ns / CHECKS_IN_HOLD).clamp(CHECK_NS_MIN, CHECK_NS_MAX);
-        let members = self.members();
+    fn check_alarms(&mut self, limits: &dc_config::AlarmSettings) -> Result<(), DaemonError> {
+        let (now, now_s, hold_ns) = (clock::now(), clock::unix_ms() / 1000, duration_ns(limits.hold));
+        self.alarms.check_due = now + (hold_ns / CHECKS_PER_HOLD_TIME).clamp(CHECK_NS_MIN, CHECK_NS_MAX);
+        let members = self.failover_members();
         let leader = members.iter().find(|member| member.is_leader);
         // A new leader has not read the members' reports yet.
-        if self.leading.is_some() && leader.is_none() {
+        if self.leadership.is_some() && leader.is_none() {
             self.alarms.check_due = now + CHECK_NS_MIN;
             return Ok(());
         }
-        let noted = self.noted.raised.backup;
-        let watched_s = if noted.watched_s > 0 { noted.watched_s } else { now_s };
-        let backup = Backup { taken_s: self.last_backup_s(), watched_s };
-        if backup != noted {
-            self.note(notes::note(BACKUP, &backup))?;
+        let recorded = self.aux_state.alarms.backup;
+        let watched_s = if recorded.watched_s > 0 { recorded.watched_s } else { now_s };
+        let backup = BackupTimes { taken_s: self.last_backup_s(), watched_s };
+        if backup != recorded {
+            self.append_aux_record(notes::encode_alarm_record(BACKUP_KIND, &backup))?;
         }
-        let findings = self.findings(limits, &members);
-        for alarm in self.alarms.timers.check((now, now_s), hold_ns, &self.noted.raised.alarms, &findings) {
-            self.change_alarm(&Alarm { text: one_line(&plain(&alarm.text)), ..alarm })?;
+        let findings = self.evaluate_alarm_conditions(limits, &members);
+        for alarm in self.alarms.timers.check((now, now_s), hold_ns, &self.aux_state.alarms.alarms, &findings)
+        {
+            self.journal_alarm(&Alarm { text: sanitize_line(&escape_controls(&alarm.text)), ..alarm })?;
         }
-        let phase = leader.map(|it| self.noted.raised.alarms.phase(&(Condition::NewLeader, it.name.clone())));
-        self.alarms.is_takeover_noted |= matches!(phase, Some(Phase::Beginning | Phase::On));
-        self.alarms.may_owe = true;
+        let phase = leader
+            .map(|it| self.aux_state.alarms.alarms.phase(&(AlarmCondition::NewLeader, it.name.clone())));
+        self.alarms.is_takeover_handled |= matches!(phase, Some(AlarmPhase::Beginning | AlarmPhase::On));
+        self.alarms.may_have_unreported = true;
         Ok(())
     }
 
     fn report_alarms(&mut self) {
         let Some(limits) = &self.settings.alarms else { return };
-        let alarms = self.noted.raised.alarms.next_report();
-        let Some((summary, call)) = call(&limits.command, &self.settings.name, &alarms) else {
-            self.alarms.may_owe = false;
+        let alarms = self.aux_state.alarms.alarms.next_report();
+        let Some((summary, call)) = alarm_command(&limits.command, &self.settings.name, &alarms) else {
+            self.alarms.may_have_unreported = false;
             return;
         };
-        match alarms.first().filter(|alarm| alarm.phase == Phase::Beginning) {
+        match alarms.first().filter(|alarm| alarm.phase == AlarmPhase::Beginning) {
             Some(alarm) => warn!("alarm of {summary}: {}", alarm.text),
             None => info!("alarm of {summary}"),
         }
         self.alarms.runner.push(format!("the alarm command failed for {summary}"), move || call.run());
-        self.alarms.running = alarms;
+        self.alarms.being_reported = alarms;
     }
 
     /// Lists the active alarms, or returns why they cannot be listed.
@@ -165,14 +170,14 @@ impl Daemon {
             .as_ref()
             .ok_or("alarms are off: set command in [alarms] of dc.toml; see dc-alarms(7)")?;
         let row = |alarm: &Alarm| AlarmRow {
-            condition: alarm.condition.word().to_owned(),
+            condition: alarm.condition.name().to_owned(),
             subject: alarm.subject.clone(),
             since_ms: alarm.began_s.saturating_mul(1000),
             text: alarm.text.clone(),
-            is_reported: alarm.phase == Phase::On,
+            is_reported: alarm.phase == AlarmPhase::On,
         };
-        let begun = self.noted.raised.alarms.iter().filter(|alarm| alarm.phase != Phase::Ending);
-        let rows: Vec<_> = begun.map(row).collect();
+        let active = self.aux_state.alarms.alarms.iter().filter(|alarm| alarm.phase != AlarmPhase::Ending);
+        let rows: Vec<_> = active.map(row).collect();
         let bytes: usize = rows.iter().map(|row| row.subject.len() + row.text.len() + 40).sum();
         if bytes > ANSWER_BYTES_MAX {
             return Err(format!("{} alarms are too many for a list: see dcinfo", rows.len()));

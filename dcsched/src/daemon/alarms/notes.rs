@@ -1,63 +1,63 @@
 //! The durable state of alarms, in journal records and snapshots (docs/design/alarm-states.md).
 
-use dc_model::codec::{DecodeError, Layout, Reader, Writer};
-use dc_model::stored::Stored;
-use dcsched_core::alarm::{Alarm, Alarms};
+use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
+use dc_model::stored::StoredFormat;
+use dcsched_core::alarm::{ActiveAlarms, Alarm};
 
-pub const ALARM: u16 = 66;
-pub const BACKUP: u16 = 67;
+pub const ALARM_KIND: u16 = 66;
+pub const BACKUP_KIND: u16 = 67;
 
 /// The times from which a backup's age is computed, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Backup {
+pub struct BackupTimes {
     /// The last good backup on any member; 0: none is known.
     pub taken_s: u64,
     /// When the backup's age was first checked. Without a backup the age counts from here.
     pub watched_s: u64,
 }
 
-dc_model::layouts! { Stored; struct Backup { taken_s, watched_s } }
+dc_model::layouts! { StoredFormat; struct BackupTimes { taken_s, watched_s } }
 
-pub fn note<T>(kind: u16, value: &T) -> (u16, Vec<u8>)
+pub fn encode_alarm_record<T>(kind: u16, value: &T) -> (u16, Vec<u8>)
 where
-    Stored: Layout<T>,
+    StoredFormat: ByteLayout<T>,
 {
-    let mut w = Writer::new();
-    Stored::put(value, &mut w);
+    let mut w = ByteWriter::new();
+    StoredFormat::put(value, &mut w);
     (kind, w.bytes)
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Raised {
-    pub alarms: Alarms,
-    pub backup: Backup,
+pub struct DurableAlarmState {
+    pub alarms: ActiveAlarms,
+    pub backup: BackupTimes,
 }
 
-impl Raised {
-    pub fn on_note(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
-        let r = &mut Reader::new(payload);
+impl DurableAlarmState {
+    pub fn on_aux_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
+        let r = &mut ByteReader::new(payload);
         match kind {
-            BACKUP => self.backup = Stored::get(r)?,
-            _ => self.alarms.update(Stored::get(r)?),
+            BACKUP_KIND => self.backup = StoredFormat::get(r)?,
+            _ => self.alarms.update(StoredFormat::get(r)?),
         }
-        r.end()
+        r.expect_end()
     }
 
     /// Writes nothing for a cluster that never had alarms.
-    pub fn encode(&self, w: &mut Writer) {
+    pub fn encode(&self, w: &mut ByteWriter) {
         if *self != Self::default() {
-            Stored::put(&self.backup, w);
-            Stored::put(&self.alarms.iter().cloned().collect::<Vec<_>>(), w);
+            StoredFormat::put(&self.backup, w);
+            StoredFormat::put(&self.alarms.iter().cloned().collect::<Vec<_>>(), w);
         }
     }
 
-    pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut raised = Self::default();
+    pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        let mut state = Self::default();
         if !r.rest().is_empty() {
-            raised.backup = Stored::get(r)?;
-            let alarms: Vec<Alarm> = Stored::get(r)?;
-            alarms.into_iter().for_each(|alarm| raised.alarms.update(alarm));
+            state.backup = StoredFormat::get(r)?;
+            let alarms: Vec<Alarm> = StoredFormat::get(r)?;
+            alarms.into_iter().for_each(|alarm| state.alarms.update(alarm));
         }
-        Ok(raised)
+        Ok(state)
     }
 }

@@ -1,8 +1,8 @@
 //! A launch agent: the srun, ssh or PBS process that runs `dcd ephemeral` on other hosts.
 
-use super::{Event, Events};
+use super::{PrivateEventSender, PrivateSchedulerEvent};
 use dc_model::shell::quoted;
-use dc_net::private::{self, Ports, Report, Side, Tunnel, beside};
+use dc_net::private::{self, AllowedTunnelPorts, NodeBootReport, StdioTunnel, TunnelSide, spawn_detached};
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
@@ -16,20 +16,20 @@ use tracing::info;
 
 const LINE_BYTES_MAX: u64 = 4096;
 /// How long to wait for an ended agent's last line: ssh's master process keeps its standard error open.
-const LAST_LINE: Duration = Duration::from_millis(200);
+const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 
-pub struct Agent {
+pub struct LaunchAgent {
     child: Child,
     /// The agent's stdin and stdout.
-    pub tunnel: Tunnel,
+    pub tunnel: StdioTunnel,
     has_ended: Arc<AtomicBool>,
 }
 
 /// Returns a shell line that executes dcd, from the same path as here or else from PATH. The shell's arguments are
 /// passed on.
-pub fn script() -> String {
-    let dcd = private::program("dcd");
-    let failed = Report {
+pub fn bootstrap_script() -> String {
+    let dcd = private::find_dc_program("dcd");
+    let failed = NodeBootReport {
         is_fatal: true,
         host: "${SLURMD_NODENAME-}".to_owned(),
         text: "dcd of this version is not installed there, neither at $dc_path nor on PATH: $dc_why"
@@ -43,7 +43,7 @@ pub fn script() -> String {
     )
 }
 
-pub fn spawn(command: &mut Command) -> Result<Child, String> {
+pub fn spawn_with_signals_unblocked(command: &mut Command) -> Result<Child, String> {
     let before = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let _ = before.and_then(|before| before.thread_set_mask());
@@ -51,7 +51,7 @@ pub fn spawn(command: &mut Command) -> Result<Child, String> {
 }
 
 /// Reads the non-empty lines of an agent's stderr. Long lines are split.
-pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
+pub fn stderr_lines(stream: impl Read) -> impl Iterator<Item = String> {
     let mut stream = BufReader::new(stream);
     let next = move || {
         let mut line = Vec::new();
@@ -61,20 +61,20 @@ pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
     std::iter::from_fn(next).filter(|line| !line.is_empty())
 }
 
-impl Agent {
+impl LaunchAgent {
     /// Starts an agent whose events carry `index`. Its stdout is served as a tunnel if the command pipes it.
     pub fn start(
         command: &mut Command,
         index: usize,
-        events: &Events,
-        ports: &Ports,
+        events: &PrivateEventSender,
+        ports: &AllowedTunnelPorts,
     ) -> Result<Self, String> {
-        let mut child = spawn(command)?;
+        let mut child = spawn_with_signals_unblocked(command)?;
         let input = child.stdin.take().ok_or("the agent has no standard input")?;
-        let tunnel = Tunnel::new(Side::Scheduler, input, ports.clone());
+        let tunnel = StdioTunnel::new(TunnelSide::Scheduler, input, ports.clone());
         let mut agent = Self { child, tunnel, has_ended: Arc::default() };
         let silent = format!("{} exited without an error message", command.get_program().display());
-        match agent.watch(index, events.clone(), silent) {
+        match agent.start_watcher_threads(index, events.clone(), silent) {
             Ok(()) => Ok(agent),
             Err(error) => {
                 agent.kill();
@@ -83,37 +83,45 @@ impl Agent {
         }
     }
 
-    fn watch(&mut self, index: usize, events: Events, silent: String) -> io::Result<()> {
+    fn start_watcher_threads(
+        &mut self,
+        index: usize,
+        events: PrivateEventSender,
+        silent: String,
+    ) -> io::Result<()> {
         if let Some(output) = self.child.stdout.take() {
             let tunnel = self.tunnel.clone();
-            beside("tunnel", move || tunnel.serve(BufReader::new(output)))?;
+            spawn_detached("tunnel", move || tunnel.serve(BufReader::new(output)))?;
         }
         let (last, (reading, read)) = (Arc::new(Mutex::new(silent)), channel::<()>());
-        let (said, reports, errors) = (Arc::clone(&last), events.clone(), self.child.stderr.take());
-        beside("agent", move || {
+        let (last_line, reports, errors) = (Arc::clone(&last), events.clone(), self.child.stderr.take());
+        spawn_detached("agent", move || {
             let _reading: Sender<()> = reading;
-            for line in errors.into_iter().flat_map(lines) {
+            for line in errors.into_iter().flat_map(stderr_lines) {
                 info!(agent = index, "{}", line.escape_debug());
-                match Report::parse(&line) {
-                    Some(report) => reports.send(Event::Reported(index, report)),
-                    None => *said.lock().unwrap_or_else(PoisonError::into_inner) = line,
+                match NodeBootReport::parse(&line) {
+                    Some(report) => reports.send(PrivateSchedulerEvent::NodeReported(index, report)),
+                    None => *last_line.lock().unwrap_or_else(PoisonError::into_inner) = line,
                 }
             }
         })?;
         let (pid, has_ended) = (Pid::from_raw(self.child.id() as i32), Arc::clone(&self.has_ended));
-        beside("agent", move || {
+        spawn_detached("agent", move || {
             // Only `kill` reaps the agent, so that its pid cannot be reused before then.
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
-            let _ = read.recv_timeout(LAST_LINE);
+            let _ = read.recv_timeout(LAST_LINE_TIMEOUT);
             has_ended.store(true, Ordering::SeqCst);
-            events.send(Event::Ended(index, last.lock().unwrap_or_else(PoisonError::into_inner).clone()));
+            events.send(PrivateSchedulerEvent::AgentEnded(
+                index,
+                last.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            ));
         })
     }
 
     /// Writes to the agent's stdin without blocking.
-    pub fn send(&self, text: String) -> Result<(), String> {
+    pub fn write_stdin(&self, text: String) -> Result<(), String> {
         let tunnel = self.tunnel.clone();
-        let sent = beside("agent", move || tunnel.write(text.as_bytes()));
+        let sent = spawn_detached("agent", move || tunnel.write(text.as_bytes()));
         sent.map_err(|error| format!("cannot start a thread: {error}"))
     }
 

@@ -3,7 +3,7 @@
 use super::agent;
 use dc_model::cluster::SUSPENDABLE_VARIABLE;
 use dc_model::hostlist;
-use dc_net::private::{Origin, digest_of_variable};
+use dc_net::private::{NodeLaunchOrigin, digest_of_variable};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
@@ -11,7 +11,7 @@ const NODES_MAX: usize = 1 << 16;
 const SINGLE_STEPS_MAX: usize = 64;
 
 /// Prefixes of the variables that would make srun give each node only one task's share, or a rank's placement.
-const OF_TASKS: [&str; 16] = [
+const TASK_VARIABLE_PREFIXES: [&str; 16] = [
     "SRUN_CPUS_PER_TASK",
     "SLURM_CPUS_PER_TASK",
     "SLURM_TRES_PER_TASK",
@@ -29,15 +29,15 @@ const OF_TASKS: [&str; 16] = [
     "SLURM_PTY_",
     "DC_CONFIG",
 ];
-const NOT_BY_NODE: [&str; 4] =
+const SHARED_GPU_VARIABLES: [&str; 4] =
     ["SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_NTASKS_PER_GPU"];
 /// Prefixes of the variables that would redirect srun's input or output.
-const OF_STREAMS: [&str; 6] =
+const STREAM_VARIABLE_PREFIXES: [&str; 6] =
     ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
 
 /// Nodes that one srun serves: those of a job or of a heterogeneous job's component, or some of these.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Component {
+pub struct SlurmJobComponent {
     /// The component's number in a heterogeneous job.
     group: Option<u32>,
     job: String,
@@ -56,21 +56,23 @@ pub struct Component {
 }
 
 /// The components of the allocation that this process is in.
-pub fn components() -> Result<Vec<Component>, String> {
+pub fn read_components() -> Result<Vec<SlurmJobComponent>, String> {
     read(&|name| std::env::var(name).ok())
 }
 
-fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<Component>, String> {
+fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<SlurmJobComponent>, String> {
     match var("SLURM_HET_SIZE").and_then(|size| size.parse::<u32>().ok()) {
         Some(size @ 2..) => (0..size)
-            .map(|group| Component::read(Some(group), &|name| var(&format!("{name}_HET_GROUP_{group}"))))
+            .map(|group| {
+                SlurmJobComponent::read(Some(group), &|name| var(&format!("{name}_HET_GROUP_{group}")))
+            })
             .collect(),
-        _ => Ok(vec![Component::read(None, var)?]),
+        _ => Ok(vec![SlurmJobComponent::read(None, var)?]),
     }
 }
 
 /// Slurm's numbers for each node: `4(x2),1` is 4, 4, 1. Ends before an entry that cannot be read.
-fn each_node(text: &str) -> impl Iterator<Item = u32> {
+fn expand_node_counts(text: &str) -> impl Iterator<Item = u32> {
     let entry = |entry: &str| {
         let (count, times) =
             entry.strip_suffix(')').and_then(|it| it.split_once("(x")).unwrap_or((entry, "1"));
@@ -80,7 +82,7 @@ fn each_node(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Adds up entries such as `2` and `a100:2`.
-fn sum_of<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
+fn sum_counts<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
     entries.filter_map(|entry| entry.rsplit(':').next()?.parse().ok()).fold(0, u32::saturating_add)
 }
 
@@ -89,14 +91,14 @@ fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
     let entry = |line: &str| {
         let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
         let resources = rest.split_once("GRES=")?.1.split(',').filter(|it| it.starts_with("gpu:"));
-        let gpus = sum_of(resources.filter_map(|it| it.split('(').next()));
+        let gpus = sum_counts(resources.filter_map(|it| it.split('(').next()));
         Some(hostlist::parse(list, NODES_MAX).ok()?.into_iter().map(move |name| (name, gpus)))
     };
-    lines_of(details, job).filter_map(entry).flatten().collect()
+    job_detail_lines(details, job).filter_map(entry).flatten().collect()
 }
 
 /// A job's lines of `scontrol show job`, which may list other components and members of an array too.
-fn lines_of<'a>(details: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
+fn job_detail_lines<'a>(details: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
     let head = format!("JobId={job} ");
     let from_head = details.lines().skip_while(move |line| !line.starts_with(&head));
     from_head.skip(1).take_while(|line| !line.starts_with("JobId="))
@@ -105,30 +107,31 @@ fn lines_of<'a>(details: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
 /// Whether Slurm has chosen this job for preemption.
 pub fn is_preempted() -> bool {
     let job = std::env::var("SLURM_JOB_ID").unwrap_or_default();
-    let details = ask("scontrol", &["show", "job", &job]);
-    let mut words = lines_of(&details, &job).flat_map(str::split_whitespace);
+    let details = slurm_command_output("scontrol", &["show", "job", &job]);
+    let mut words = job_detail_lines(&details, &job).flat_map(str::split_whitespace);
     words.any(|word| word.strip_prefix("PreemptTime=").is_some_and(|time| time != "None"))
 }
 
 /// The output of one of Slurm's commands; empty if it fails.
-fn ask(program: &str, args: &[&str]) -> String {
-    let output = dc_cli::slurm::command(program).args(args).stdin(Stdio::null()).output();
+fn slurm_command_output(program: &str, args: &[&str]) -> String {
+    let output = dc_cli::slurm::real_command(program).args(args).stdin(Stdio::null()).output();
     output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default()
 }
 
-impl Component {
+impl SlurmJobComponent {
     fn read(group: Option<u32>, var: &dyn Fn(&str) -> Option<String>) -> Result<Self, String> {
         let text = |name| var(name).unwrap_or_default();
         let list = var("SLURM_JOB_NODELIST").ok_or("SLURM_JOB_NODELIST is not set")?;
         let names =
             hostlist::parse(&list, NODES_MAX).map_err(|error| format!("SLURM_JOB_NODELIST: {error}"))?;
         let cpus = text("SLURM_JOB_CPUS_PER_NODE");
-        let nodes: Vec<_> = names.into_iter().zip(each_node(&cpus).chain(std::iter::repeat(0))).collect();
+        let nodes: Vec<_> =
+            names.into_iter().zip(expand_node_counts(&cpus).chain(std::iter::repeat(0))).collect();
         let tasks = text("SLURM_NTASKS").parse().ok();
         let tasks = tasks
             .or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
         let tasks: u32 = tasks.unwrap_or(nodes.len() as u32);
-        let all = |name, times: u32| sum_of(text(name).split(',')).saturating_mul(times);
+        let all = |name, times: u32| sum_counts(text(name).split(',')).saturating_mul(times);
         let counts = [
             all("SLURM_GPUS", 1),
             all("SLURM_GPUS_ON_NODE", 1),
@@ -141,7 +144,7 @@ impl Component {
             job: text("SLURM_JOB_ID"),
             nodes,
             gpus: counts.into_iter().max().unwrap_or(0),
-            has_shared_gpus: NOT_BY_NODE.iter().any(|name| var(name).is_some()),
+            has_shared_gpus: SHARED_GPU_VARIABLES.iter().any(|name| var(name).is_some()),
             node_gpus: None,
             hides_threads: var("SLURM_THREADS_PER_CORE").or_else(|| var("SLURM_HINT")).is_some(),
             node_mib: text("SLURM_MEM_PER_NODE").parse().unwrap_or(0),
@@ -151,8 +154,10 @@ impl Component {
 
     /// Splits the nodes into groups with equal GPU counts, if srun must be given that count. Queries Slurm's controller
     /// in that case.
-    pub fn by_gpus(self) -> Vec<Self> {
-        let details = self.has_shared_gpus.then(|| ask("scontrol", &["--details", "show", "job", &self.job]));
+    pub fn split_by_gpu_count(self) -> Vec<Self> {
+        let details = self
+            .has_shared_gpus
+            .then(|| slurm_command_output("scontrol", &["--details", "show", "job", &self.job]));
         self.split(&details.unwrap_or_default())
     }
 
@@ -180,8 +185,8 @@ impl Component {
     }
 
     /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
-    pub fn srun(&self, is_suspendable: bool) -> Command {
-        let (mut srun, count) = (dc_cli::slurm::command("srun"), self.nodes.len().to_string());
+    pub fn srun_command(&self, is_suspendable: bool) -> Command {
+        let (mut srun, count) = (dc_cli::slurm::real_command("srun"), self.nodes.len().to_string());
         // Without both -N and -n, srun ignores --ntasks-per-node.
         srun.args(["-Q", "-J", "dc", "-N", &count, "-n", &count, "--ntasks-per-node=1"]);
         // All of the job's cores and memory, beside the user's own steps.
@@ -199,12 +204,12 @@ impl Component {
                 _ => format!("--gres=gpu:{gpus}"),
             });
         }
-        srun.args(["/bin/sh", "-c", &agent::script()]).stdout(Stdio::null());
+        srun.args(["/bin/sh", "-c", &agent::bootstrap_script()]).stdout(Stdio::null());
         for (name, _) in std::env::vars_os() {
             let of_gpus = self.node_gpus.map(|_| &"SLURM_GPUS");
-            if OF_TASKS
+            if TASK_VARIABLE_PREFIXES
                 .iter()
-                .chain(&OF_STREAMS)
+                .chain(&STREAM_VARIABLE_PREFIXES)
                 .chain(of_gpus)
                 .any(|begin| name.to_string_lossy().starts_with(begin))
             {
@@ -217,18 +222,25 @@ impl Component {
         srun
     }
 
-    pub fn origin(&self, is_lent: bool) -> Origin {
+    pub fn origin(&self, is_lent: bool) -> NodeLaunchOrigin {
         // Only the first component has the batch host among its nodes.
         let batch_host =
             std::env::var("SLURMD_NODENAME").ok().filter(|_| !is_lent && self.group.unwrap_or(0) == 0);
-        let given = std::env::vars_os().map(|(name, value)| digest_of_variable(&name, &value)).collect();
-        Origin::Slurm { node_mib: self.node_mib, cpu_mib: self.cpu_mib, batch_host, is_lent, given }
+        let variable_digests =
+            std::env::vars_os().map(|(name, value)| digest_of_variable(&name, &value)).collect();
+        NodeLaunchOrigin::Slurm {
+            node_mib: self.node_mib,
+            cpu_mib: self.cpu_mib,
+            batch_host,
+            is_lent,
+            variable_digests,
+        }
     }
 
     /// Leaves out the nodes that the job has lost since its variables were set; returns whether some are lost
     /// and some are left.
     pub fn drop_lost_nodes(&mut self) -> bool {
-        let listed = ask("squeue", &["-h", "-j", &self.job, "-o", "%A %N"]);
+        let listed = slurm_command_output("squeue", &["-h", "-j", &self.job, "-o", "%A %N"]);
         let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{} ", self.job)));
         let left = list.and_then(|list| hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
         let before = self.nodes.len();
@@ -241,7 +253,7 @@ impl Component {
 mod tests {
     use super::*;
 
-    fn of(variables: &str) -> Result<Vec<Component>, String> {
+    fn parse_variables(variables: &str) -> Result<Vec<SlurmJobComponent>, String> {
         let pairs: Vec<_> = variables.split_whitespace().filter_map(|pair| pair.split_once('=')).collect();
         read(&|name| {
             pairs.iter().find(|(key, _)| name.strip_prefix("SLURM_") == Some(key)).map(|it| it.1.to_owned())
@@ -249,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn gpus_are_counted_however_they_were_asked_for() {
+    fn gpus_are_counted_for_every_request_style() {
         for (header, gpus) in [
             ("", 0),
             ("GPUS=3", 3),
@@ -259,7 +271,11 @@ mod tests {
             ("NTASKS_PER_NODE=4 GPUS_PER_TASK=1", 8),
             ("NTASKS=3 GPUS_PER_TASK=a100:2,v100:1", 9),
         ] {
-            assert_eq!(of(&format!("JOB_NODELIST=n[1-2] {header}")).unwrap()[0].gpus, gpus, "{header}");
+            assert_eq!(
+                parse_variables(&format!("JOB_NODELIST=n[1-2] {header}")).unwrap()[0].gpus,
+                gpus,
+                "{header}"
+            );
         }
     }
 
@@ -269,7 +285,7 @@ mod tests {
                        Nodes=n[1,3] CPU_IDs=0 Mem=0 GRES=gpu:a100:2(IDX:0,3),mps:50,gpu:t4:1(IDX:1)\n  \
                        Nodes=n2 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:0)\n  Nodes=n4 CPU_IDs=0 Mem=0 GRES=\n\n\
                        JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
-        let job = of("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
+        let job = parse_variables("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
         let parts: Vec<_> =
             job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
         assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (1, Some(3), 3), (1, Some(3), 3)]);
@@ -282,9 +298,15 @@ mod tests {
     fn each_component_has_its_own_nodes_and_cpus() {
         let variables = "HET_SIZE=2 JOB_NODELIST=a JOB_NODELIST_HET_GROUP_0=a JOB_NODELIST_HET_GROUP_1=b[1-4] \
                          JOB_CPUS_PER_NODE_HET_GROUP_1=4(x2),1,x";
-        let cpus = |it: &Component| it.nodes.iter().map(|(_, cpus)| *cpus).collect::<Vec<_>>();
-        assert_eq!(of(variables).unwrap().iter().map(cpus).collect::<Vec<_>>(), [vec![0], vec![4, 4, 1, 0]]);
-        assert!(of("HET_SIZE=2 JOB_NODELIST_HET_GROUP_0=a").is_err() && of("JOB_NODELIST=n[").is_err());
-        assert_eq!(each_node("1(x99999999999)").count(), NODES_MAX);
+        let cpus = |it: &SlurmJobComponent| it.nodes.iter().map(|(_, cpus)| *cpus).collect::<Vec<_>>();
+        assert_eq!(
+            parse_variables(variables).unwrap().iter().map(cpus).collect::<Vec<_>>(),
+            [vec![0], vec![4, 4, 1, 0]]
+        );
+        assert!(
+            parse_variables("HET_SIZE=2 JOB_NODELIST_HET_GROUP_0=a").is_err()
+                && parse_variables("JOB_NODELIST=n[").is_err()
+        );
+        assert_eq!(expand_node_counts("1(x99999999999)").count(), NODES_MAX);
     }
 }

@@ -3,12 +3,16 @@
 //! Warnings about hosts go to standard error. Standard output gets the socket's path, and a second line if hosts
 //! cannot connect to each other; or one line that says why the job cannot start. Both are closed then.
 
-use super::agent::{self, Agent};
-use super::routes::{self, Route};
-use super::{Crew, Event, Private, State, Wanted, files};
-use dc_config::Surroundings;
-use dc_net::private::{Origin, OwnDir, Ports, Seat, beside, write_secret};
-use dcsched_core::cluster::Event as CoreEvent;
+use super::agent::{self, LaunchAgent};
+use super::routes::{self, NodeRoute};
+use super::{
+    ExpectedNode, ExpectedNodeState, LaunchAgentPool, PrivateScheduler, PrivateSchedulerEvent, files,
+};
+use dc_config::UserDirs;
+use dc_net::private::{
+    AllowedTunnelPorts, NodeBootIdentity, NodeLaunchOrigin, PrivateDaemonDir, spawn_detached, write_secret,
+};
+use dcsched_core::cluster::ClusterEvent as CoreEvent;
 use nix::unistd::{User, dup2_stdout, geteuid};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,7 +24,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 #[derive(Clone, Debug)]
-pub struct Host {
+pub struct HostFileEntry {
     /// The host as passed to the agent: `n1` or `ada@n1`.
     pub name: String,
     /// Maximum number of cores to use.
@@ -30,23 +34,23 @@ pub struct Host {
 }
 
 #[derive(Clone, Debug)]
-pub struct HostPlan {
+pub struct HostClusterPlan {
     /// The command that runs a program on a host, up to the host's name.
     pub agent: String,
     /// Minimum number of usable hosts.
-    pub min: usize,
-    pub hosts: Vec<Host>,
+    pub hosts_min: usize,
+    pub hosts: Vec<HostFileEntry>,
     /// Directories and programs that each host must have.
-    pub needs: Vec<PathBuf>,
+    pub required_paths: Vec<PathBuf>,
 }
 
-struct Lab<'a> {
-    plan: &'a HostPlan,
-    crew: Crew,
-    ports: Ports,
-    routes: BTreeMap<usize, Route>,
+struct HostCluster<'a> {
+    plan: &'a HostClusterPlan,
+    agent_pool: LaunchAgentPool,
+    ports: AllowedTunnelPorts,
+    routes: BTreeMap<usize, NodeRoute>,
     /// Holds the boot messages for nodes that have no stdin.
-    letters: Option<TempDir>,
+    boot_files_dir: Option<TempDir>,
     /// Stdout and stderr, until the reply is written.
     streams: Option<(File, File)>,
 }
@@ -55,108 +59,120 @@ struct Lab<'a> {
 ///
 /// # Errors
 /// Fails only on errors that occur before a reply is possible.
-pub fn serve_hosts(plan: &HostPlan) -> Result<bool, String> {
-    let mut crew = Crew::new()?;
-    crew.patience = Duration::from_secs(10);
+pub fn serve_hosts(plan: &HostClusterPlan) -> Result<bool, String> {
+    let mut agent_pool = LaunchAgentPool::new()?;
+    agent_pool.exit_timeout = Duration::from_secs(10);
     let take = || {
         let streams =
             (io::stdout().as_fd().try_clone_to_owned()?, io::stderr().as_fd().try_clone_to_owned()?);
         dup2_stdout(File::create("/dev/null")?)?;
         nix::unistd::dup2_stderr(io::stdout())?;
-        let events = crew.events.clone();
-        beside("input", move || {
+        let events = agent_pool.events.clone();
+        spawn_detached("input", move || {
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
-            events.send(Event::Left(0));
+            events.send(PrivateSchedulerEvent::ClientDisconnected(0));
         })?;
         io::Result::Ok((File::from(streams.0), File::from(streams.1)))
     };
     let streams = Some(take().map_err(|error| error.to_string())?);
-    let mut lab =
-        Lab { plan, crew, ports: Ports::default(), routes: BTreeMap::new(), letters: None, streams };
-    let (served, private) = match lab.open() {
-        Ok(mut private) => (lab.start_nodes(&private).and_then(|()| lab.serve(&mut private)), Some(private)),
+    let mut cluster = HostCluster {
+        plan,
+        agent_pool,
+        ports: AllowedTunnelPorts::default(),
+        routes: BTreeMap::new(),
+        boot_files_dir: None,
+        streams,
+    };
+    let (served, private) = match cluster.open() {
+        Ok(mut private) => {
+            (cluster.start_nodes(&private).and_then(|()| cluster.serve(&mut private)), Some(private))
+        }
         Err(why) => (Err(why), None),
     };
-    served.as_ref().err().into_iter().for_each(|why| lab.answer(why));
+    served.as_ref().err().into_iter().for_each(|why| cluster.reply_to_dcrun(why));
     if served.is_err() {
         // dcrun waits for this end, and agents that have not answered never end.
-        lab.crew.patience = Duration::from_secs(2);
+        cluster.agent_pool.exit_timeout = Duration::from_secs(2);
     }
-    lab.letters = None;
-    drop(private.map(|private| private.end(&mut lab.crew)));
-    OwnDir::sweep();
+    cluster.boot_files_dir = None;
+    drop(private.map(|private| private.shut_down(&mut cluster.agent_pool)));
+    PrivateDaemonDir::remove_stale();
     Ok(served.is_ok())
 }
 
 /// A directory that all hosts of a PBS job see: the user's state, else the one of the job.
-fn shared_directory() -> Result<TempDir, String> {
+fn create_shared_dir() -> Result<TempDir, String> {
     let make = |prefix: &str, dir: &Path| {
         std::fs::create_dir_all(dir).and_then(|()| tempfile::Builder::new().prefix(prefix).tempdir_in(dir))
     };
     let state =
-        Surroundings::of_environment().state_home.and_then(|home| make("hosts.", &home.join("dc")).ok());
+        UserDirs::from_environment().state_home.and_then(|home| make("hosts.", &home.join("dc")).ok());
     let of_job = || std::path::absolute(std::env::var_os("PBS_O_WORKDIR").unwrap_or_else(|| ".".into()));
     state.map_or_else(|| make(".dc-hosts.", &of_job()?), Ok).map_err(|error| {
         format!("cannot make a directory for the nodes' keys: {error}; set XDG_STATE_HOME to one that all hosts share")
     })
 }
 
-impl Lab<'_> {
+impl HostCluster<'_> {
     fn warn(&mut self, host: usize, text: &str) {
         if let Some((_, errors)) = &mut self.streams {
             let _ = writeln!(errors, "{}: {text}", self.plan.hosts[host].name);
         }
     }
 
-    fn answer(&mut self, text: &str) {
+    fn reply_to_dcrun(&mut self, text: &str) {
         if let Some((mut output, _)) = self.streams.take() {
             let _ = writeln!(output, "{text}");
         }
     }
 
-    fn open(&self) -> Result<Private, String> {
-        let wanted = |(agent, host): (usize, &Host)| {
+    fn open(&self) -> Result<PrivateScheduler, String> {
+        let wanted = |(agent, host): (usize, &HostFileEntry)| {
             let name = host.name.rsplit('@').next().unwrap_or_default().to_owned();
-            Wanted {
-                seat: Seat { host: host.name.clone(), name, key: String::new() },
+            ExpectedNode {
+                identity: NodeBootIdentity { host: host.name.clone(), name, key: String::new() },
                 agent,
-                state: State::Starting,
+                state: ExpectedNodeState::Starting,
             }
         };
-        let mut nodes: Vec<Wanted> = self.plan.hosts.iter().enumerate().map(wanted).collect();
-        let dir = OwnDir::for_socket("hosts")?;
-        let daemon = files::open_in(
+        let mut nodes: Vec<ExpectedNode> = self.plan.hosts.iter().enumerate().map(wanted).collect();
+        let dir = PrivateDaemonDir::for_socket("hosts")?;
+        let daemon = files::open_private_scheduler(
             dir.path(),
             "hosts",
-            nodes.iter_mut().map(|node| &mut node.seat).collect(),
+            nodes.iter_mut().map(|node| &mut node.identity).collect(),
             false,
         )?;
-        self.ports.allow(daemon.port());
-        Private::new(daemon, dir, nodes, &self.crew)
+        self.ports.allow(daemon.tls_port());
+        PrivateScheduler::new(daemon, dir, nodes, &self.agent_pool)
     }
 
-    fn start_nodes(&mut self, private: &Private) -> Result<(), String> {
+    fn start_nodes(&mut self, private: &PrivateScheduler) -> Result<(), String> {
         let words: Vec<&str> = self.plan.agent.split_whitespace().collect();
         let (program, options) = words.split_first().ok_or("the agent is empty")?;
         let kind = Path::new(program).file_name().and_then(|name| name.to_str());
         // PBS gives its tasks no standard input.
-        self.letters = matches!(kind, Some("pbsdsh" | "pbs_tmrsh")).then(shared_directory).transpose()?;
+        self.boot_files_dir =
+            matches!(kind, Some("pbsdsh" | "pbs_tmrsh")).then(create_shared_dir).transpose()?;
         let user = (
             geteuid().as_raw(),
             User::from_uid(geteuid()).ok().flatten().map(|it| it.name).unwrap_or_default(),
         );
-        let script = agent::script();
+        let script = agent::bootstrap_script();
         for (index, (host, node)) in self.plan.hosts.iter().zip(&private.nodes).enumerate() {
-            let origin =
-                Origin::Host { cores: host.slots, user: user.clone(), needs: self.plan.needs.clone() };
-            let boot = private.daemon.boot(vec![node.seat.clone()], origin).line();
+            let origin = NodeLaunchOrigin::Host {
+                cores: host.slots,
+                user: user.clone(),
+                required_paths: self.plan.required_paths.clone(),
+            };
+            let boot = private.daemon.boot_message(vec![node.identity.clone()], origin).to_line();
             let mut command = Command::new(program);
             match kind {
                 Some("pbsdsh") => command.args(options).args(["-n", &host.index.to_string(), "--"]),
                 _ => command.args(options).arg(&host.name),
             };
-            if let Some(letters) = &self.letters {
-                let file = letters.path().join(index.to_string());
+            if let Some(boot_files_dir) = &self.boot_files_dir {
+                let file = boot_files_dir.path().join(index.to_string());
                 write_secret(&file, &boot).map_err(|error| format!("{}: {error}", file.display()))?;
                 command.args(["/bin/sh", "-c", &script, "sh", "--from"]).arg(file).stdout(Stdio::null());
             } else {
@@ -164,35 +180,41 @@ impl Lab<'_> {
                 // no further than the line that it runs.
                 command.args(["bash", "-s"]).stdout(Stdio::piped());
             }
-            let agent = Agent::start(&mut command, index, &self.crew.events, &self.ports)?;
-            let sent = if self.letters.is_none() { agent.send(format!("{script}\n{boot}")) } else { Ok(()) };
-            self.crew.agents.push(agent);
+            let agent = LaunchAgent::start(&mut command, index, &self.agent_pool.events, &self.ports)?;
+            let sent = if self.boot_files_dir.is_none() {
+                agent.write_stdin(format!("{script}\n{boot}"))
+            } else {
+                Ok(())
+            };
+            self.agent_pool.agents.push(agent);
             sent?;
         }
         Ok(())
     }
 
-    fn serve(&mut self, private: &mut Private) -> Result<(), String> {
+    fn serve(&mut self, private: &mut PrivateScheduler) -> Result<(), String> {
         let mut is_probing = false;
         while !private.is_overdue() {
-            let events = private.turn(&self.crew).map_err(|failed| failed.to_string())?;
+            let events = private.run_iteration(&self.agent_pool).map_err(|failed| failed.to_string())?;
             for event in events {
                 match event {
-                    Event::Left(_) => return Ok(()),
-                    Event::Reported(host, report) if report.is_fatal => {
+                    PrivateSchedulerEvent::ClientDisconnected(_) => return Ok(()),
+                    PrivateSchedulerEvent::NodeReported(host, report) if report.is_fatal => {
                         private.nodes[host].fail(&report.text)
                     }
-                    Event::Reported(host, report) => self.warn(host, &report.text),
-                    Event::Ended(host, why) => private.on_agent_ended(host, &why),
-                    Event::Routed(host, Err(why)) => private.nodes[host].fail(&why),
-                    Event::Routed(host, Ok(route)) if private.nodes[host].is_awaited() => {
-                        private.nodes[host].state = State::Up;
+                    PrivateSchedulerEvent::NodeReported(host, report) => self.warn(host, &report.text),
+                    PrivateSchedulerEvent::AgentEnded(host, why) => private.on_agent_ended(host, &why),
+                    PrivateSchedulerEvent::RouteFound(host, Err(why)) => private.nodes[host].fail(&why),
+                    PrivateSchedulerEvent::RouteFound(host, Ok(route))
+                        if private.nodes[host].is_awaited() =>
+                    {
+                        private.nodes[host].state = ExpectedNodeState::Up;
                         self.routes.insert(host, route);
                     }
-                    Event::Probed(gap) => {
-                        private.daemon.peers_due = Some(private.turned);
+                    PrivateSchedulerEvent::ProbeFinished(gap) => {
+                        private.daemon.address_broadcast_due = Some(private.last_iteration);
                         let socket = private.daemon.settings.socket.display();
-                        self.answer(
+                        self.reply_to_dcrun(
                             &gap.into_iter()
                                 .fold(socket.to_string(), |socket, gap| format!("{socket}\n{gap}")),
                         );
@@ -201,15 +223,18 @@ impl Lab<'_> {
                 }
             }
             if !is_probing {
-                private.arrivals().into_iter().try_for_each(|host| self.route(private, host))?;
-                is_probing = !private.nodes.iter().any(Wanted::is_awaited);
+                private
+                    .newly_registered_nodes()
+                    .into_iter()
+                    .try_for_each(|host| self.start_route_search(private, host))?;
+                is_probing = !private.nodes.iter().any(ExpectedNode::is_awaited);
                 if is_probing {
-                    self.count_hosts(private)?;
-                    self.probe(private)?;
+                    self.drain_failed_hosts(private)?;
+                    self.start_connectivity_probe(private)?;
                 }
             }
             // A node that registers announces its own address again, which replaces the route.
-            if private.daemon.peers_due.is_some() {
+            if private.daemon.address_broadcast_due.is_some() {
                 self.apply_routes(private);
             }
         }
@@ -217,57 +242,73 @@ impl Lab<'_> {
     }
 
     /// Looks for a route to a newly registered node, in a background thread.
-    fn route(&mut self, private: &mut Private, host: usize) -> Result<(), String> {
-        let told = private.view(host).and_then(|view| private.daemon.facts.get(&view.id));
-        let told = told.map(|facts| facts.address.clone()).unwrap_or_default();
-        let (name, tunnel) = (private.nodes[host].seat.name.clone(), self.crew.agents[host].tunnel.clone());
-        let (ports, events) = (self.ports.clone(), self.crew.events.clone());
-        private.nodes[host].state = State::Routing;
-        let find = move || events.send(Event::Routed(host, routes::find(&name, &told, &tunnel, &ports)));
-        beside("route", find).map_err(|error| format!("cannot start a thread: {error}"))
+    fn start_route_search(&mut self, private: &mut PrivateScheduler, host: usize) -> Result<(), String> {
+        let announced =
+            private.registered_node(host).and_then(|view| private.daemon.node_facts.get(&view.id));
+        let announced = announced.map(|facts| facts.address.clone()).unwrap_or_default();
+        let (name, tunnel) =
+            (private.nodes[host].identity.name.clone(), self.agent_pool.agents[host].tunnel.clone());
+        let (ports, events) = (self.ports.clone(), self.agent_pool.events.clone());
+        private.nodes[host].state = ExpectedNodeState::Routing;
+        let find = move || {
+            events.send(PrivateSchedulerEvent::RouteFound(
+                host,
+                routes::find_route(&name, &announced, &tunnel, &ports),
+            ))
+        };
+        spawn_detached("route", find).map_err(|error| format!("cannot start a thread: {error}"))
     }
 
-    fn apply_routes(&self, private: &mut Private) {
+    fn apply_routes(&self, private: &mut PrivateScheduler) {
         for (host, route) in &self.routes {
-            let Some(node) = private.view(*host).map(|view| view.id) else { continue };
+            let Some(node) = private.registered_node(*host).map(|view| view.id) else { continue };
             let address = route.address.to_string();
-            if let Some(facts) = private.daemon.facts.get_mut(&node).filter(|facts| facts.address != address)
+            if let Some(facts) =
+                private.daemon.node_facts.get_mut(&node).filter(|facts| facts.address != address)
             {
                 facts.address = address;
-                private.daemon.followers.nodes.insert(node);
+                private.daemon.subscribers.changed_nodes.insert(node);
             }
         }
     }
 
     /// Warns about unusable hosts and drains them. Fails if too few are left.
-    fn count_hosts(&mut self, private: &mut Private) -> Result<(), String> {
+    fn drain_failed_hosts(&mut self, private: &mut PrivateScheduler) -> Result<(), String> {
         for host in 0..private.nodes.len() {
-            let State::Failed(why) = private.nodes[host].state.clone() else { continue };
+            let ExpectedNodeState::Failed(why) = private.nodes[host].state.clone() else { continue };
             self.warn(host, &format!("no node: {why}"));
-            self.crew.agents[host].tunnel.close();
-            if let Some(node) = private.view(host).map(|view| view.id) {
-                let drain =
-                    CoreEvent::Drain { node, drain: true, reason: crate::daemon::clients::one_line(&why) };
-                private.daemon.step(drain).map_err(|failed| failed.to_string())?;
+            self.agent_pool.agents[host].tunnel.close();
+            if let Some(node) = private.registered_node(host).map(|view| view.id) {
+                let drain = CoreEvent::Drain {
+                    node,
+                    drain: true,
+                    reason: crate::daemon::clients::sanitize_line(&why),
+                };
+                private.daemon.step_core(drain).map_err(|failed| failed.to_string())?;
             }
         }
         match (self.routes.len(), private.nodes.len()) {
             (0, count) => Err(format!("none of {count} hosts can be used")),
-            (usable, count) if usable < self.plan.min => {
+            (usable, count) if usable < self.plan.hosts_min => {
                 Err(format!("only {usable} of {count} hosts can be used; -N {usable} allows that"))
             }
             _ => Ok(()),
         }
     }
 
-    fn probe(&self, private: &mut Private) -> Result<(), String> {
+    fn start_connectivity_probe(&self, private: &mut PrivateScheduler) -> Result<(), String> {
         self.apply_routes(private);
-        let member = |(host, route): (&usize, &Route)| {
-            (private.nodes[*host].seat.name.clone(), self.crew.agents[*host].tunnel.clone(), route.clone())
+        let member = |(host, route): (&usize, &NodeRoute)| {
+            (
+                private.nodes[*host].identity.name.clone(),
+                self.agent_pool.agents[*host].tunnel.clone(),
+                route.clone(),
+            )
         };
         let (ring, events): (Vec<_>, _) =
-            (self.routes.iter().map(member).collect(), self.crew.events.clone());
-        let probe = move || events.send(Event::Probed(routes::find_gap(&ring)));
-        beside("probe", probe).map_err(|error| format!("cannot start a thread: {error}"))
+            (self.routes.iter().map(member).collect(), self.agent_pool.events.clone());
+        let probe =
+            move || events.send(PrivateSchedulerEvent::ProbeFinished(routes::find_unreachable_pair(&ring)));
+        spawn_detached("probe", probe).map_err(|error| format!("cannot start a thread: {error}"))
     }
 }

@@ -12,17 +12,17 @@ mod lend;
 mod routes;
 mod shortfall;
 
-pub use hosts::{Host, HostPlan, serve_hosts};
-pub use keep::{USERS, keep};
-pub use lend::lend;
+pub use hosts::{HostClusterPlan, HostFileEntry, serve_hosts};
+pub use keep::{USERS_LOCK_FILE, run_allocation_scheduler};
+pub use lend::run_provider_nodes;
 
-use super::poller::{Interest, Ready};
-use super::turn::{Flow, PRIVATE};
-use super::{Daemon, Failed, clock};
-use agent::Agent;
+use super::poller::{PollEvent, PollInterest};
+use super::turn::{LoopControl, PRIVATE_SCHEDULER_TOKEN};
+use super::{Daemon, DaemonError, clock};
+use agent::LaunchAgent;
 use dc_model::Tick;
-use dc_net::private::door::Request;
-use dc_net::private::{OwnDir, Report, Seat};
+use dc_net::private::door::DiscoveryRequest;
+use dc_net::private::{NodeBootIdentity, NodeBootReport, PrivateDaemonDir};
 use dcsched_core::cluster::NodeView;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::SigSet;
@@ -31,97 +31,97 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-const S: u64 = 1_000_000_000;
+const SECOND_NS: u64 = 1_000_000_000;
 /// How long a node may take to register.
-const PATIENCE_S: u64 = 60;
+const REGISTER_TIMEOUT_S: u64 = 60;
 /// How long commands may still use a scheduler that has lost all its nodes, or was told to end.
-const LAST_S: u64 = 30;
+const SHUTDOWN_GRACE_S: u64 = 30;
 /// Maximum wait in one loop iteration, after which deadlines and node states are checked.
-const TICK_NS: u64 = S / 4;
+const TICK_NS: u64 = SECOND_NS / 4;
 
 /// An event sent to a private scheduler's loop by its helper threads.
-enum Event {
+enum PrivateSchedulerEvent {
     /// A node's report, on the standard error of this agent.
-    Reported(usize, Report),
+    NodeReported(usize, NodeBootReport),
     /// An agent has ended, with the last line that it has printed.
-    Ended(usize, String),
+    AgentEnded(usize, String),
     /// The address at which commands reach this node, or why there is none.
-    Routed(usize, Result<routes::Route, String>),
+    RouteFound(usize, Result<routes::NodeRoute, String>),
     /// Two hosts that cannot connect to each other, if there are any.
-    Probed(Option<String>),
+    ProbeFinished(Option<String>),
     /// The nodes have received SIGTERM.
     Terminated {
         is_preempted: bool,
     },
-    Came(u64, UnixStream, Request),
-    Left(u64),
+    ClientConnected(u64, UnixStream, DiscoveryRequest),
+    ClientDisconnected(u64),
 }
 
 #[derive(Clone)]
-struct Events {
-    queue: Sender<Event>,
-    bell: Arc<EventFd>,
+struct PrivateEventSender {
+    queue: Sender<PrivateSchedulerEvent>,
+    wakeup: Arc<EventFd>,
 }
 
-impl Events {
-    fn send(&self, event: Event) {
+impl PrivateEventSender {
+    fn send(&self, event: PrivateSchedulerEvent) {
         let _ = self.queue.send(event);
-        let _ = self.bell.write(1);
+        let _ = self.wakeup.write(1);
     }
 }
 
 /// The launch agents and their event queue.
-struct Crew {
-    events: Events,
-    inbox: Receiver<Event>,
-    agents: Vec<Agent>,
+struct LaunchAgentPool {
+    events: PrivateEventSender,
+    inbox: Receiver<PrivateSchedulerEvent>,
+    agents: Vec<LaunchAgent>,
     /// How long to wait for agents to exit. On their own they would wait much longer for lost hosts.
-    patience: Duration,
+    exit_timeout: Duration,
 }
 
-impl Crew {
+impl LaunchAgentPool {
     /// Blocks all signals: those of a terminal or of Slurm are for dcrun and the ranks.
     fn new() -> Result<Self, String> {
         SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-        let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let (bell, (queue, inbox)) = (Arc::new(bell.map_err(|errno| errno.to_string())?), channel());
+        let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let (wakeup, (queue, inbox)) = (Arc::new(wakeup.map_err(|errno| errno.to_string())?), channel());
         Ok(Self {
-            events: Events { queue, bell },
+            events: PrivateEventSender { queue, wakeup },
             inbox,
             agents: Vec::new(),
-            patience: Duration::from_secs(4),
+            exit_timeout: Duration::from_secs(4),
         })
     }
 
     fn have_all_ended(&self) -> bool {
-        self.agents.iter().all(Agent::has_ended)
+        self.agents.iter().all(LaunchAgent::has_ended)
     }
 
     /// Ends the nodes, and returns the events that have come meanwhile.
-    fn dismiss(&mut self) -> Vec<Event> {
+    fn stop_agents(&mut self) -> Vec<PrivateSchedulerEvent> {
         self.agents.iter().for_each(|agent| agent.tunnel.close());
-        let (end, mut events) = (Instant::now() + self.patience, Vec::new());
+        let (end, mut events) = (Instant::now() + self.exit_timeout, Vec::new());
         while !self.have_all_ended()
             && let Ok(event) = self.inbox.recv_timeout(end.saturating_duration_since(Instant::now()))
         {
             events.push(event);
         }
-        self.agents.drain(..).for_each(Agent::kill);
+        self.agents.drain(..).for_each(LaunchAgent::kill);
         events
     }
 }
 
 /// A node that the scheduler waits for.
-struct Wanted {
-    seat: Seat,
+struct ExpectedNode {
+    identity: NodeBootIdentity,
     /// Index of the agent that starts the node.
     agent: usize,
-    state: State,
+    state: ExpectedNodeState,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum State {
+enum ExpectedNodeState {
     Starting,
     /// The node has registered, and the route to its peer port is being tested.
     Routing,
@@ -129,66 +129,86 @@ enum State {
     Failed(String),
 }
 
-impl Wanted {
+impl ExpectedNode {
     fn is_awaited(&self) -> bool {
-        matches!(self.state, State::Starting | State::Routing)
+        matches!(self.state, ExpectedNodeState::Starting | ExpectedNodeState::Routing)
     }
 
     /// Marks the node as failed, unless it is up or has already failed.
     fn fail(&mut self, why: &str) {
         if self.is_awaited() {
-            self.state = State::Failed(why.to_owned());
+            self.state = ExpectedNodeState::Failed(why.to_owned());
         }
     }
 }
 
 /// A daemon together with the nodes that it starts for itself.
-struct Private {
+struct PrivateScheduler {
     daemon: Daemon,
-    nodes: Vec<Wanted>,
-    began: Tick,
-    turned: Tick,
-    ready: Vec<Ready>,
+    nodes: Vec<ExpectedNode>,
+    started: Tick,
+    last_iteration: Tick,
+    ready: Vec<PollEvent>,
     /// When the scheduler stopped serving new clients.
-    ending: Option<Tick>,
-    dir: OwnDir,
+    ending_since: Option<Tick>,
+    dir: PrivateDaemonDir,
 }
 
-impl Private {
-    fn new(daemon: Daemon, dir: OwnDir, nodes: Vec<Wanted>, crew: &Crew) -> Result<Self, String> {
-        daemon.poller.add(&*crew.events.bell, PRIVATE, Interest::READ).map_err(|errno| errno.to_string())?;
+impl PrivateScheduler {
+    fn new(
+        daemon: Daemon,
+        dir: PrivateDaemonDir,
+        nodes: Vec<ExpectedNode>,
+        agent_pool: &LaunchAgentPool,
+    ) -> Result<Self, String> {
+        daemon
+            .poller
+            .add(&*agent_pool.events.wakeup, PRIVATE_SCHEDULER_TOKEN, PollInterest::READ)
+            .map_err(|errno| errno.to_string())?;
         let now = clock::now();
-        Ok(Self { daemon, nodes, began: now, turned: now, ready: Vec::new(), ending: None, dir })
+        Ok(Self {
+            daemon,
+            nodes,
+            started: now,
+            last_iteration: now,
+            ready: Vec::new(),
+            ending_since: None,
+            dir,
+        })
     }
 
     /// Sends pending messages, runs one iteration of the daemon's loop, and returns the helper threads' events.
-    fn turn(&mut self, crew: &Crew) -> Result<Vec<Event>, Failed> {
-        self.daemon.close_turn()?;
-        let flow = self.daemon.wait_and_turn(&mut self.ready, &mut self.turned, TICK_NS)?;
-        if matches!(flow, Flow::End) || crew.have_all_ended() {
-            self.ending.get_or_insert(self.turned);
+    fn run_iteration(
+        &mut self,
+        agent_pool: &LaunchAgentPool,
+    ) -> Result<Vec<PrivateSchedulerEvent>, DaemonError> {
+        self.daemon.finish_iteration()?;
+        let flow = self.daemon.poll_once(&mut self.ready, &mut self.last_iteration, TICK_NS)?;
+        if matches!(flow, LoopControl::Exit) || agent_pool.have_all_ended() {
+            self.ending_since.get_or_insert(self.last_iteration);
         }
-        if self.turned > self.began + PATIENCE_S * S {
-            self.nodes.iter_mut().for_each(|node| node.fail(&format!("no answer in {PATIENCE_S} s")));
+        if self.last_iteration > self.started + REGISTER_TIMEOUT_S * SECOND_NS {
+            self.nodes.iter_mut().for_each(|node| node.fail(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
         }
-        let _ = crew.events.bell.read();
-        Ok(crew.inbox.try_iter().collect())
+        let _ = agent_pool.events.wakeup.read();
+        Ok(agent_pool.inbox.try_iter().collect())
     }
 
     fn is_overdue(&self) -> bool {
-        self.ending.is_some_and(|since| self.turned > since + LAST_S * S)
+        self.ending_since.is_some_and(|since| self.last_iteration > since + SHUTDOWN_GRACE_S * SECOND_NS)
     }
 
     /// The node of this index, if it has registered.
-    fn view(&self, index: usize) -> Option<NodeView<'_>> {
+    fn registered_node(&self, index: usize) -> Option<NodeView<'_>> {
         let core = &self.daemon.core;
-        core.node(core.node_by_name(&self.nodes.get(index)?.seat.name)?)
+        core.node(core.node_by_name(&self.nodes.get(index)?.identity.name)?)
     }
 
     /// The nodes that have registered and are not known to be up.
-    fn arrivals(&self) -> Vec<usize> {
-        let is_new =
-            |index: &usize| self.nodes[*index].state == State::Starting && self.view(*index).is_some();
+    fn newly_registered_nodes(&self) -> Vec<usize> {
+        let is_new = |index: &usize| {
+            self.nodes[*index].state == ExpectedNodeState::Starting && self.registered_node(*index).is_some()
+        };
         (0..self.nodes.len()).filter(is_new).collect()
     }
 
@@ -197,14 +217,14 @@ impl Private {
     }
 
     /// Ends scheduler and nodes, and removes the directory. Returns the events that have come meanwhile.
-    fn end(self, crew: &mut Crew) -> Vec<Event> {
+    fn shut_down(self, agent_pool: &mut LaunchAgentPool) -> Vec<PrivateSchedulerEvent> {
         if self.daemon.core.nodes().any(|node| node.state == dc_model::cluster::NodeState::Lost) {
-            crew.patience = Duration::from_millis(500);
+            agent_pool.exit_timeout = Duration::from_millis(500);
         }
-        crew.agents.iter().for_each(|agent| agent.tunnel.close());
+        agent_pool.agents.iter().for_each(|agent| agent.tunnel.close());
         // Nothing reads this journal again.
-        let _ = self.daemon.end();
+        let _ = self.daemon.shut_down();
         drop(self.dir);
-        crew.dismiss()
+        agent_pool.stop_agents()
     }
 }

@@ -1,17 +1,17 @@
 //! Routes to the peer ports of hosts that an agent has reached: direct where that works, otherwise through the agent.
 
 use dc_config::HostPort;
-use dc_net::private::{Ports, Tunnel, own_hosts, reach};
+use dc_net::private::{AllowedTunnelPorts, StdioTunnel, connect_to_any, local_host_addresses};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
 /// How long to try a port if there is no tunnel to fall back on.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most hosts that are asked to probe: a firewall is normally the same on all.
 const PROBERS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
-pub struct Route {
+pub struct NodeRoute {
     /// The address for commands on this host.
     pub address: SocketAddr,
     /// The names under which other hosts may reach the node, and its own port.
@@ -20,19 +20,24 @@ pub struct Route {
 }
 
 /// Finds a route to the node `name`, which has announced the address `announced`. Blocks.
-pub fn find(name: &str, told: &str, tunnel: &Tunnel, ports: &Ports) -> Result<Route, String> {
-    let told = HostPort::parse(told).map_err(|why| format!("its address is {why}"))?;
-    let (mut hosts, port) = (vec![name.to_owned(), told.host], told.port);
-    let mut direct = reach(&hosts, port, Tunnel::PROBE_TIME);
-    if direct.is_none() && !tunnel.is_up(Tunnel::PROBE_TIME) {
-        direct = reach(&hosts, port, PATIENCE);
+pub fn find_route(
+    name: &str,
+    announced: &str,
+    tunnel: &StdioTunnel,
+    ports: &AllowedTunnelPorts,
+) -> Result<NodeRoute, String> {
+    let announced = HostPort::parse(announced).map_err(|why| format!("its address is {why}"))?;
+    let (mut hosts, port) = (vec![name.to_owned(), announced.host], announced.port);
+    let mut direct = connect_to_any(&hosts, port, StdioTunnel::PROBE_TIMEOUT);
+    if direct.is_none() && !tunnel.is_up(StdioTunnel::PROBE_TIMEOUT) {
+        direct = connect_to_any(&hosts, port, CONNECT_TIMEOUT);
     }
     let address = match direct.and_then(|stream| stream.peer_addr().ok()) {
         Some(address) if address.ip().is_loopback() => {
-            hosts = own_hosts();
+            hosts = local_host_addresses();
             address
         }
-        Some(address) => return Ok(Route { address, hosts: vec![address.ip().to_string()], port }),
+        Some(address) => return Ok(NodeRoute { address, hosts: vec![address.ip().to_string()], port }),
         None if tunnel.is_up(Duration::ZERO) => {
             // At all addresses, for the nodes that reach this host directly.
             let any = HostPort { host: "*".to_owned(), port: 0 }.addresses();
@@ -46,11 +51,11 @@ pub fn find(name: &str, told: &str, tunnel: &Tunnel, ports: &Ports) -> Result<Ro
         }
     };
     ports.allow(address.port());
-    Ok(Route { address, hosts, port })
+    Ok(NodeRoute { address, hosts, port })
 }
 
 /// Has each host connect to the next, as the ranks of an MPI job would. Names the first that cannot. Blocks.
-pub fn find_gap(ring: &[(String, Tunnel, Route)]) -> Option<String> {
+pub fn find_unreachable_pair(ring: &[(String, StdioTunnel, NodeRoute)]) -> Option<String> {
     let pairs = ring.iter().zip(ring.iter().cycle().skip(1)).filter(|(from, to)| from.0 != to.0);
     let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBERS_MAX);
     std::thread::scope(|scope| {

@@ -1,39 +1,42 @@
 //! Compares what the nodes of an allocation have reported with what Slurm has allocated.
 
-use super::allocation::Component;
-use super::{Private, State};
+use super::allocation::SlurmJobComponent;
+use super::{ExpectedNodeState, PrivateScheduler};
 use dc_model::resources::GPU;
-use dc_net::private::door::Ready;
+use dc_net::private::door::AllocationReady;
 
-impl Private {
+impl PrivateScheduler {
     /// Builds the reply to clients once no node is awaited, with warnings about missing resources. `allocated` has the
     /// same nodes in the same order.
     ///
     /// # Errors
     /// Why no node runs.
-    pub(super) fn compare(&self, allocated: &[Component]) -> Result<Ready, String> {
+    pub(super) fn compare_with_allocation(
+        &self,
+        allocated: &[SlurmJobComponent],
+    ) -> Result<AllocationReady, String> {
         let socket = self.daemon.settings.socket.clone();
-        let mut ready = Ready { socket, notes: Vec::new(), cores: 0, threads: 0 };
+        let mut ready = AllocationReady { socket, warnings: Vec::new(), cores: 0, threads: 0 };
         let (mut up, mut missing_cpus, mut failure) = (0, 0u32, None);
         let (mut idle_cpus, mut example, mut gpus, mut all_gpus) = (0u32, None, 0u32, 0u32);
         let cpus = allocated.iter().flat_map(|it| it.nodes.iter().map(|(_, cpus)| (*cpus, it.hides_threads)));
         for (index, (node, (cpus, hides_threads))) in self.nodes.iter().zip(cpus).enumerate() {
-            let view = self.view(index).filter(|_| node.state == State::Up);
+            let view = self.registered_node(index).filter(|_| node.state == ExpectedNodeState::Up);
             let Some(view) = view else {
-                if let State::Failed(why) = &node.state {
-                    failure.get_or_insert_with(|| format!("{}: {why}", node.seat.host));
+                if let ExpectedNodeState::Failed(why) = &node.state {
+                    failure.get_or_insert_with(|| format!("{}: {why}", node.identity.host));
                 }
                 missing_cpus = missing_cpus.saturating_add(cpus);
                 continue;
             };
-            let threads = self.daemon.facts.get(&view.id).map_or(0, |facts| facts.threads);
+            let threads = self.daemon.node_facts.get(&view.id).map_or(0, |facts| facts.threads);
             up += 1;
-            ready.cores = ready.cores.saturating_add(view.cores().0);
+            ready.cores = ready.cores.saturating_add(view.total_and_used_cores().0);
             ready.threads = ready.threads.saturating_add(threads);
             gpus = gpus.saturating_add(view.resources().0.get(GPU).unwrap_or(0));
             if threads < cpus && !(hides_threads && cpus.checked_rem(threads) == Some(0)) {
                 idle_cpus = idle_cpus.saturating_add(cpus - threads);
-                example.get_or_insert_with(|| format!("{} has {threads} of {cpus}", node.seat.host));
+                example.get_or_insert_with(|| format!("{} has {threads} of {cpus}", node.identity.host));
             }
         }
         if let Some(why) = failure {
@@ -41,19 +44,19 @@ impl Private {
                 return Err(why);
             }
             let all = self.nodes.len();
-            ready.notes.push(format!(
+            ready.warnings.push(format!(
                 "only {up} of the allocation's {all} nodes are used, and {missing_cpus} CPUs stay idle: {why}"
             ));
         } else {
             all_gpus = allocated.iter().fold(0, |sum, it| sum.saturating_add(it.gpus));
         }
-        ready.notes.extend(example.map(|example| {
+        ready.warnings.extend(example.map(|example| {
             format!(
                 "{idle_cpus} of the allocation's CPUs stay idle: dc's step does not have them ({example})"
             )
         }));
         if gpus < all_gpus {
-            ready.notes.push(format!(
+            ready.warnings.push(format!(
                 "only {gpus} of the allocation's {all_gpus} GPUs are found on its nodes; --gpus gives out no others"
             ));
         }

@@ -2,9 +2,9 @@
 
 use super::slurm;
 use crate::daemon::Daemon;
-use dc_config::Place;
-use dc_net::private::{Boot, Origin, Seat, program};
-use dc_net::{Fingerprint, KeyPair, Name, Peer, Role};
+use dc_config::ServiceEndpoint;
+use dc_net::private::{NodeBootIdentity, NodeBootMessage, NodeLaunchOrigin, find_dc_program};
+use dc_net::{KeyFingerprint, KeyPair, PeerName, PeerRole, TrustedPeer};
 use tracing::warn;
 
 impl Daemon {
@@ -13,12 +13,12 @@ impl Daemon {
         &self,
         index: usize,
         nodes: u32,
-    ) -> Result<(String, Vec<Fingerprint>), String> {
+    ) -> Result<(String, Vec<KeyFingerprint>), String> {
         let addresses = &self.config.scheduler.addresses;
-        let (Some(_), Some(Place::Tcp(at))) = (&self.listeners.tls, addresses.first()) else {
+        let (Some(_), Some(ServiceEndpoint::Tcp(at))) = (&self.listeners.tls, addresses.first()) else {
             return Err("the scheduler has no address for other hosts".to_owned());
         };
-        let is_for_nodes = |entry: &&dc_config::Entry| {
+        let is_for_nodes = |entry: &&dc_config::EffectiveSetting| {
             entry.key.table() == "checkpoints" && entry.line.is_some()
                 || entry.name() == "scheduler.address" && addresses.len() > 1
         };
@@ -27,18 +27,26 @@ impl Daemon {
         let pairs = (0..nodes).map(|_| KeyPair::generate().map_err(|error| error.to_string()));
         let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
         // The batch job fills in the hosts, the names and the origin.
-        let seat = |pair: &KeyPair| Seat {
+        let identity = |pair: &KeyPair| NodeBootIdentity {
             host: String::new(),
             name: String::new(),
             key: pair.secret_line().to_string(),
         };
-        let origin =
-            Origin::Slurm { node_mib: 0, cpu_mib: 0, batch_host: None, is_lent: true, given: Vec::new() };
-        let (hosts, peers, seats) =
-            (vec![at.host.clone()], self.peers_of_node(), pairs.iter().map(seat).collect());
-        let boot = Boot { hosts, port: at.port, peers, seats, toml, origin };
-        let script =
-            slurm::script(&program("dcsched"), &self.providers.sources[index].config.name, &boot.line());
+        let origin = NodeLaunchOrigin::Slurm {
+            node_mib: 0,
+            cpu_mib: 0,
+            batch_host: None,
+            is_lent: true,
+            variable_digests: Vec::new(),
+        };
+        let (hosts, peers, identities) =
+            (vec![at.host.clone()], self.node_peers_file_text(), pairs.iter().map(identity).collect());
+        let boot = NodeBootMessage { hosts, port: at.port, peers, identities, toml, origin };
+        let script = slurm::batch_script(
+            &find_dc_program("dcsched"),
+            &self.providers.sources[index].config.name,
+            &boot.to_line(),
+        );
         Ok((script, pairs.iter().map(KeyPair::fingerprint).collect()))
     }
 
@@ -46,13 +54,13 @@ impl Daemon {
         &mut self,
         index: usize,
         job: u64,
-        keys: Vec<Fingerprint>,
+        keys: Vec<KeyFingerprint>,
     ) -> Result<(), String> {
         let Some(tls) = &mut self.listeners.tls else { return Ok(()) };
         for (node, fingerprint) in (0..).zip(keys) {
             let name = slurm::node_name(&self.providers.sources[index].config.name, job, node);
-            let name = Name::parse(&name).map_err(|error| format!("{name} is {error}"))?;
-            let peer = Peer { role: Role::Node, name, fingerprint, not_after: None, owner: None };
+            let name = PeerName::parse(&name).map_err(|error| format!("{name} is {error}"))?;
+            let peer = TrustedPeer { role: PeerRole::Node, name, fingerprint, not_after: None, owner: None };
             tls.peers.try_add(peer).map_err(|error| error.to_string())?;
         }
         Ok(())
@@ -63,8 +71,9 @@ impl Daemon {
     pub(super) fn untrust_retired(&mut self) {
         let Some(tls) = &mut self.listeners.tls else { return };
         let peers = tls.peers.peers();
-        for peer in
-            peers.iter().filter(|peer| peer.role == Role::Node && self.providers.is_over(peer.name.as_str()))
+        for peer in peers
+            .iter()
+            .filter(|peer| peer.role == PeerRole::Node && self.providers.is_node_retired(peer.name.as_str()))
         {
             if let Err(error) = tls.peers.try_remove(peer.fingerprint) {
                 return warn!("the key of {} is still trusted: {error}", peer.name);

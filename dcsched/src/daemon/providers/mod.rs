@@ -4,65 +4,78 @@ mod keys;
 mod show;
 mod slurm;
 
-use super::settings::ns;
-use super::{Daemon, Failed, clock};
+use super::settings::duration_ns;
+use super::{Daemon, DaemonError, clock};
 use dc_model::Tick;
 use dc_model::cluster::NodeState;
-use dc_net::Fingerprint;
-use dcsched_core::cluster::{Cluster, Event, NodeId};
-use dcsched_core::provider::{Fit, Loan, Order, Provider, Rules, Usage};
+use dc_net::KeyFingerprint;
+use dcsched_core::cluster::{Cluster, ClusterEvent, NodeId};
+use dcsched_core::provider::{
+    LoanUsage, NodeLoan, ProviderNodeDemand, ProviderOrder, ProviderPlanner, ProviderRules,
+};
 use std::collections::BTreeMap;
 use std::thread::JoinHandle;
 use tracing::{info, warn};
 
 const TICK_NS: u64 = 1_000_000_000;
 /// Poll interval while a Slurm command runs.
-const ANSWER_NS: u64 = 20_000_000;
+const BUSY_TICK_NS: u64 = 20_000_000;
 
-struct Source {
-    config: dc_config::Provider,
+struct ProviderInstance {
+    config: dc_config::ProviderSettings,
     /// The name of the provider's Slurm jobs, by which they are found after a restart.
     job_name: String,
-    core: Provider,
-    is_tried: bool,
+    core: ProviderPlanner,
+    has_done_dry_run: bool,
 }
 
-enum Answer {
-    Listed(Result<slurm::List, String>),
-    Tried(usize, Result<(), String>),
+enum SlurmCommandResult {
+    Listed(Result<slurm::SlurmJobList, String>),
+    DryRun(usize, Result<(), String>),
     /// The provider's index, the Slurm job id, and the keys of the job's nodes.
-    Submitted(usize, Result<u64, String>, Vec<Fingerprint>),
+    Submitted(usize, Result<u64, String>, Vec<KeyFingerprint>),
     Cancelled(Result<(), String>),
 }
 
-pub struct Providers {
-    sources: Vec<Source>,
-    call: Option<JoinHandle<Answer>>,
+pub struct NodeProviders {
+    sources: Vec<ProviderInstance>,
+    running_command: Option<JoinHandle<SlurmCommandResult>>,
     due: Tick,
     list_due: Tick,
     /// Why Slurm's jobs are not known; nothing is decided meanwhile.
-    unknown: Option<String>,
+    list_error: Option<String>,
 }
 
-impl Providers {
-    pub fn new(configs: &[dc_config::Provider], cluster: &str, core: &mut Cluster) -> Self {
-        let source = |config: &dc_config::Provider| {
-            let rules = Rules {
+impl NodeProviders {
+    pub fn new(configs: &[dc_config::ProviderSettings], cluster: &str, core: &mut Cluster) -> Self {
+        let source = |config: &dc_config::ProviderSettings| {
+            let rules = ProviderRules {
                 cores: config.cores,
                 memory_bytes: config.memory_bytes,
-                time_ns: ns(config.time),
+                time_ns: duration_ns(config.time),
                 nodes_per_job: config.nodes_per_job,
                 nodes_max: config.nodes_max,
                 pending_max: config.pending_max,
-                wait_ns: ns(config.wait),
-                idle_ns: ns(config.idle),
+                wait_ns: duration_ns(config.wait),
+                idle_ns: duration_ns(config.idle),
             };
             core.add_provider(&rules);
             let job_name = format!("dc-{}-{cluster}", config.name);
-            Source { config: config.clone(), job_name, core: Provider::new(rules), is_tried: false }
+            ProviderInstance {
+                config: config.clone(),
+                job_name,
+                core: ProviderPlanner::new(rules),
+                has_done_dry_run: false,
+            }
         };
-        let unknown = Some("squeue has not answered".to_owned());
-        Self { sources: configs.iter().map(source).collect(), call: None, due: 0, list_due: 0, unknown }
+        let list_error = Some("squeue has not answered".to_owned());
+        Self {
+            sources: configs.iter().map(source).collect(),
+            running_command: None,
+            due: 0,
+            list_due: 0,
+            list_error,
+        }
     }
 
     pub fn due(&self) -> Option<Tick> {
@@ -70,23 +83,24 @@ impl Providers {
     }
 
     /// The provider of a node, the number of its Slurm job, and the loan unless it has ended.
-    fn of_node(&self, name: &str) -> Option<(&Source, u64, Option<&Loan>)> {
-        let (provider, id) = slurm::loan_of(name)?;
+    fn lookup_node(&self, name: &str) -> Option<(&ProviderInstance, u64, Option<&NodeLoan>)> {
+        let (provider, id) = slurm::parse_node_name(name)?;
         let source = self.sources.iter().find(|source| source.config.name == provider)?;
         Some((source, id, source.core.loans().get(&id)))
     }
 
     pub fn supplies(&self, node: &str) -> bool {
-        self.of_node(node).is_some()
+        self.lookup_node(node).is_some()
     }
 
-    fn is_over(&self, node: &str) -> bool {
-        self.of_node(node).is_some_and(|(.., loan)| loan.is_none_or(|loan| loan.is_given_back))
+    fn is_node_retired(&self, node: &str) -> bool {
+        self.lookup_node(node).is_some_and(|(.., loan)| loan.is_none_or(|loan| loan.is_returned))
     }
 
-    fn start(&mut self, call: impl FnOnce() -> Answer + Send + 'static) {
+    fn spawn_command(&mut self, call: impl FnOnce() -> SlurmCommandResult + Send + 'static) {
         let thread = std::thread::Builder::new().name("provider".to_owned()).spawn(call);
-        self.call = thread.inspect_err(|error| warn!("no thread for Slurm's commands: {error}")).ok();
+        self.running_command =
+            thread.inspect_err(|error| warn!("no thread for Slurm's commands: {error}")).ok();
     }
 
     fn fail(&mut self, now: Tick, index: usize, why: String) {
@@ -98,45 +112,46 @@ impl Providers {
 
 impl Daemon {
     /// Does what is due for nodes on demand.
-    pub(super) fn serve_providers(&mut self) -> Result<(), Failed> {
+    pub(super) fn serve_providers(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
         if self.providers.due().is_none_or(|due| due > now) {
             return Ok(());
         }
-        if let Some(Ok(answer)) = self.providers.call.take_if(|call| call.is_finished()).map(JoinHandle::join)
+        if let Some(Ok(answer)) =
+            self.providers.running_command.take_if(|call| call.is_finished()).map(JoinHandle::join)
         {
             self.on_slurm_answer(now, answer);
         }
-        self.note_provided_nodes(now);
-        if self.providers.call.is_none() && self.providers.unknown.is_none() {
+        self.update_provider_usage(now);
+        if self.providers.running_command.is_none() && self.providers.list_error.is_none() {
             self.decide_for_providers(now);
             self.retire_nodes()?;
         }
         let providers = &mut self.providers;
-        let wants_list = providers.unknown.is_some()
+        let needs_list = providers.list_error.is_some()
             || providers.sources.iter().any(|source| !source.core.loans().is_empty());
-        if providers.call.is_none() && wants_list && providers.list_due <= now {
-            providers.list_due =
-                now + providers.sources.iter().map(|source| ns(source.config.poll)).min().unwrap_or(0);
+        if providers.running_command.is_none() && needs_list && providers.list_due <= now {
+            providers.list_due = now
+                + providers.sources.iter().map(|source| duration_ns(source.config.poll)).min().unwrap_or(0);
             let names: Vec<String> = providers.sources.iter().map(|source| source.job_name.clone()).collect();
-            providers.start(move || Answer::Listed(slurm::list(&names)));
+            providers.spawn_command(move || SlurmCommandResult::Listed(slurm::job_list(&names)));
         }
-        providers.due = now + if providers.call.is_some() { ANSWER_NS } else { TICK_NS };
+        providers.due = now + if providers.running_command.is_some() { BUSY_TICK_NS } else { TICK_NS };
         Ok(())
     }
 
     /// Passes the nodes' usage to their providers, and the nodes' end times to the core.
-    pub(super) fn note_provided_nodes(&mut self, now: Tick) {
+    pub(super) fn update_provider_usage(&mut self, now: Tick) {
         if self.providers.sources.is_empty() {
             return;
         }
-        let mut usages = BTreeMap::<u64, Usage>::new();
+        let mut usages = BTreeMap::<u64, LoanUsage>::new();
         for node in self.core.nodes() {
-            let Some((_, id, _)) = self.providers.of_node(node.name()) else { continue };
+            let Some((_, id, _)) = self.providers.lookup_node(node.name()) else { continue };
             let usage = usages.entry(id).or_default();
             usage.connected += u32::from(node.is_connected());
-            usage.busy += u32::from(self.core.is_busy(node.id));
-            usage.done += node.done();
+            usage.busy += u32::from(self.core.is_node_busy(node.id));
+            usage.done += node.subtasks_done();
         }
         for source in &mut self.providers.sources {
             source.core.on_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
@@ -144,24 +159,24 @@ impl Daemon {
         let ends = self
             .core
             .nodes()
-            .filter_map(|node| Some((node.id, self.providers.of_node(node.name())?.2?.ends?)));
-        self.core.set_node_ends(now, ends.collect());
+            .filter_map(|node| Some((node.id, self.providers.lookup_node(node.name())?.2?.ends_at?)));
+        self.core.set_node_expiries(now, ends.collect());
     }
 
-    fn on_slurm_answer(&mut self, now: Tick, answer: Answer) {
+    fn on_slurm_answer(&mut self, now: Tick, answer: SlurmCommandResult) {
         match answer {
-            Answer::Listed(Ok(mut list)) => {
-                self.providers.unknown = None;
+            SlurmCommandResult::Listed(Ok(mut list)) => {
+                self.providers.list_error = None;
                 for source in &mut self.providers.sources {
                     source.core.on_listed(now, list.remove(&source.job_name).unwrap_or_default());
                 }
             }
-            Answer::Listed(Err(why)) => {
-                if self.providers.unknown.replace(why.clone()).is_none_or(|before| before != why) {
+            SlurmCommandResult::Listed(Err(why)) => {
+                if self.providers.list_error.replace(why.clone()).is_none_or(|before| before != why) {
                     warn!("{why}");
                 }
             }
-            Answer::Submitted(index, Ok(job), keys) => {
+            SlurmCommandResult::Submitted(index, Ok(job), keys) => {
                 let source = &mut self.providers.sources[index];
                 info!(
                     provider = source.config.name,
@@ -174,43 +189,50 @@ impl Daemon {
                     self.providers.fail(now, index, why);
                 }
             }
-            Answer::Submitted(index, Err(why), _) => {
+            SlurmCommandResult::Submitted(index, Err(why), _) => {
                 // After a timeout the job may exist all the same.
-                self.providers.unknown = Some(why.clone());
+                self.providers.list_error = Some(why.clone());
                 self.providers.fail(now, index, why);
             }
-            Answer::Tried(index, Err(why)) => self.providers.fail(now, index, why),
-            Answer::Cancelled(Err(why)) => warn!("{why}"),
-            Answer::Tried(_, Ok(())) | Answer::Cancelled(Ok(())) => {}
+            SlurmCommandResult::DryRun(index, Err(why)) => self.providers.fail(now, index, why),
+            SlurmCommandResult::Cancelled(Err(why)) => warn!("{why}"),
+            SlurmCommandResult::DryRun(_, Ok(())) | SlurmCommandResult::Cancelled(Ok(())) => {}
         }
     }
 
     /// Lets each provider decide, and starts at most one Slurm command.
     fn decide_for_providers(&mut self, now: Tick) {
-        let mut demands = self.core.demands(now);
+        let mut demands = self.core.node_demands(now);
         for index in 0..self.providers.sources.len() {
             let source = &mut self.providers.sources[index];
-            if !std::mem::replace(&mut source.is_tried, true) {
+            if !std::mem::replace(&mut source.has_done_dry_run, true) {
                 let options = slurm::options(&source.config, &source.job_name, 1);
-                return self.providers.start(move || Answer::Tried(index, slurm::dry_run(options)));
+                return self
+                    .providers
+                    .spawn_command(move || SlurmCommandResult::DryRun(index, slurm::dry_run(options)));
             }
             let rules = source.core.rules;
-            let wanted: Vec<Fit> = demands.iter().filter_map(|demand| rules.fit(demand).ok()).collect();
+            let wanted: Vec<ProviderNodeDemand> =
+                demands.iter().filter_map(|demand| rules.nodes_for_demand(demand).ok()).collect();
             match source.core.decide(now, &wanted) {
-                Some(Order::Cancel { loan }) => {
+                Some(ProviderOrder::Cancel { loan }) => {
                     info!(provider = source.config.name, slurm_job = loan, "nodes are given back");
-                    return self.providers.start(move || Answer::Cancelled(slurm::cancel(loan)));
+                    return self
+                        .providers
+                        .spawn_command(move || SlurmCommandResult::Cancelled(slurm::cancel(loan)));
                 }
-                Some(Order::Submit { nodes }) => {
+                Some(ProviderOrder::Submit { nodes }) => {
                     let options = slurm::options(&source.config, &source.job_name, nodes);
                     return match self.script_with_keys(index, nodes) {
-                        Ok((script, keys)) => self
-                            .providers
-                            .start(move || Answer::Submitted(index, slurm::submit(&options, &script), keys)),
+                        Ok((script, keys)) => self.providers.spawn_command(move || {
+                            SlurmCommandResult::Submitted(index, slurm::submit(&options, &script), keys)
+                        }),
                         Err(why) => self.providers.fail(now, index, why),
                     };
                 }
-                None if source.core.is_open() => demands.retain(|demand| rules.fit(demand).is_err()),
+                None if source.core.can_supply_nodes() => {
+                    demands.retain(|demand| rules.nodes_for_demand(demand).is_err())
+                }
                 None => {}
             }
         }
@@ -218,14 +240,18 @@ impl Daemon {
 
     /// Drains the nodes whose Slurm jobs are over and revokes their keys. Forgets the nodes once their leases have
     /// ended.
-    fn retire_nodes(&mut self) -> Result<(), Failed> {
-        let over = self.core.nodes().filter(|node| self.providers.is_over(node.name()));
+    fn retire_nodes(&mut self) -> Result<(), DaemonError> {
+        let over = self.core.nodes().filter(|node| self.providers.is_node_retired(node.name()));
         for (node, state) in over.map(|node| (node.id, node.state)).collect::<Vec<(NodeId, NodeState)>>() {
             if state == NodeState::Lost {
-                self.facts.remove(&node);
-                self.step(Event::Forget { node })?;
+                self.node_facts.remove(&node);
+                self.step_core(ClusterEvent::ForgetNode { node })?;
             } else {
-                self.step(Event::Drain { node, drain: true, reason: "its Slurm job ends".to_owned() })?;
+                self.step_core(ClusterEvent::Drain {
+                    node,
+                    drain: true,
+                    reason: "its Slurm job ends".to_owned(),
+                })?;
             }
         }
         self.untrust_retired();

@@ -1,49 +1,54 @@
 //! Nodes on demand in dcinfo and in `dcctl explain`.
 
-use super::{Providers, Source, slurm};
-use crate::daemon::rows::cut;
+use super::{NodeProviders, ProviderInstance, slurm};
+use crate::daemon::rows::truncate_text;
 use crate::daemon::{Daemon, clock};
 use dc_model::cluster::{NodeRow, NodeState};
 use dcsched_core::cluster::JobId;
-use dcsched_core::provider::Loan;
+use dcsched_core::provider::NodeLoan;
 
-fn of_loan(id: u64, loan: &Loan) -> String {
-    let left_ns = loan.ends.map(|ends| ends.saturating_sub(clock::now()));
+fn describe_slurm_job(id: u64, loan: &NodeLoan) -> String {
+    let left_ns = loan.ends_at.map(|ends| ends.saturating_sub(clock::now()));
     let left = left_ns.map(|ns| format!(", {} min left", ns / 60_000_000_000)).unwrap_or_default();
-    let back = if loan.is_given_back { ", given back" } else { "" };
-    format!("Slurm job {id}: {}{left}{back}", loan.listed.words)
+    let back = if loan.is_returned { ", given back" } else { "" };
+    format!("Slurm job {id}: {}{left}{back}", loan.listed.state_text)
 }
 
-impl Providers {
-    fn reason<'a>(&'a self, source: &'a Source) -> &'a str {
-        self.unknown.as_deref().unwrap_or(source.core.reason())
+impl NodeProviders {
+    fn reason<'a>(&'a self, source: &'a ProviderInstance) -> &'a str {
+        self.list_error.as_deref().unwrap_or(source.core.reason())
     }
 
-    fn lines(&self, source: &Source) -> String {
+    fn describe_provider(&self, source: &ProviderInstance) -> String {
         let (name, most) = (&source.config.name, source.config.nodes_max);
         let mut text = format!(
             "provider {name} has asked for {} of {most} nodes: {}\n",
-            most - source.core.room(),
+            most - source.core.remaining_nodes(),
             self.reason(source)
         );
         for (id, loan) in source.core.loans() {
-            text +=
-                &format!("{}; {} of {} nodes busy\n", of_loan(*id, loan), loan.usage.busy, loan.listed.nodes);
+            text += &format!(
+                "{}; {} of {} nodes busy\n",
+                describe_slurm_job(*id, loan),
+                loan.usage.busy,
+                loan.listed.nodes
+            );
         }
         text
     }
 
     /// The Slurm job of a node on demand.
-    pub fn origin(&self, node: &str) -> Option<String> {
-        self.of_node(node).and_then(|(_, id, loan)| Some(of_loan(id, loan?)))
+    pub fn describe_node_origin(&self, node: &str) -> Option<String> {
+        self.lookup_node(node).and_then(|(_, id, loan)| Some(describe_slurm_job(id, loan?)))
     }
 
     /// Describes a provider, found by its name or that of one of its nodes.
     pub fn explain(&self, what: &str) -> Option<String> {
         let named = |name: &str| self.sources.iter().find(|source| source.config.name == name);
-        let source =
-            named(what).or_else(|| Some(self.of_node(what)?.0)).or_else(|| named(what.split_once('+')?.0));
-        source.map(|source| self.lines(source))
+        let source = named(what)
+            .or_else(|| Some(self.lookup_node(what)?.0))
+            .or_else(|| named(what.split_once('+')?.0));
+        source.map(|source| self.describe_provider(source))
     }
 }
 
@@ -52,20 +57,23 @@ impl Daemon {
     pub(in crate::daemon) fn future_node_rows(&self) -> Vec<NodeRow> {
         let mut rows = Vec::new();
         for source in &self.providers.sources {
-            let dc_config::Provider { ref name, cores, memory_bytes, mut nodes_max, .. } = source.config;
+            let dc_config::ProviderSettings { ref name, cores, memory_bytes, mut nodes_max, .. } =
+                source.config;
             let row = |name, state, reason: &str| NodeRow {
                 name,
                 state,
-                reason: cut(reason),
+                reason: truncate_text(reason),
                 cores,
                 memory_bytes,
                 ..NodeRow::default()
             };
-            for (id, loan) in source.core.loans().iter().filter(|(_, loan)| !loan.is_given_back) {
+            for (id, loan) in source.core.loans().iter().filter(|(_, loan)| !loan.is_returned) {
                 let names =
                     (0..loan.listed.nodes.min(nodes_max)).map(|index| slurm::node_name(name, *id, index));
                 let absent = names.filter(|name| self.core.node_by_name(name).is_none());
-                rows.extend(absent.map(|name| row(name, NodeState::Requested, &of_loan(*id, loan))));
+                rows.extend(
+                    absent.map(|name| row(name, NodeState::Requested, &describe_slurm_job(*id, loan))),
+                );
                 nodes_max = nodes_max.saturating_sub(loan.listed.nodes);
             }
             let reason = self.providers.reason(source);
@@ -78,11 +86,12 @@ impl Daemon {
 
     /// Explains what each provider does for a job that lacks cores.
     pub(in crate::daemon) fn explain_demand(&self, job: JobId) -> String {
-        let Some(demand) = self.core.demand(clock::now(), job) else { return String::new() };
-        let lines = self.providers.sources.iter().map(|source| match source.core.rules.fit(&demand) {
-            Ok(_) => self.providers.lines(source),
-            Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),
-        });
+        let Some(demand) = self.core.node_demand_of(clock::now(), job) else { return String::new() };
+        let lines =
+            self.providers.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {
+                Ok(_) => self.providers.describe_provider(source),
+                Err(why) => format!("provider {} is not asked: {why}\n", source.config.name),
+            });
         lines.collect()
     }
 }

@@ -1,18 +1,18 @@
 //! Runs Slurm's commands and parses their output. Each call blocks.
 
-use dc_model::timespec::left_of_squeue;
-use dcsched_core::provider::{Listed, Phase};
+use dc_model::timespec::parse_squeue_time_left;
+use dcsched_core::provider::{LoanListing, LoanPhase};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 
 /// Jobs by name and number.
-pub type List = BTreeMap<String, BTreeMap<u64, Listed>>;
+pub type SlurmJobList = BTreeMap<String, BTreeMap<u64, LoanListing>>;
 
 /// The command's output; an error is one line.
-fn run(program: &str, args: &[String], input: &str) -> Result<String, String> {
-    let mut command = dc_cli::slurm::command(program);
+fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<String, String> {
+    let mut command = dc_cli::slurm::real_command(program);
     // Filter variables would hide jobs, which would then count as ended.
     let filters = std::env::vars_os().map(|(name, _)| name);
     for name in
@@ -30,16 +30,16 @@ fn run(program: &str, args: &[String], input: &str) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(crate::daemon::clients::one_line(&format!(
+    let printed = String::from_utf8_lossy(&output.stderr);
+    Err(crate::daemon::clients::sanitize_line(&format!(
         "{program} has failed ({}): {}",
         output.status,
-        said.trim().replace('\n', "; ")
+        printed.trim().replace('\n', "; ")
     )))
 }
 
 /// sbatch's options for a job of so many nodes. The site's own come before those that dc depends on.
-pub fn options(provider: &dc_config::Provider, job_name: &str, nodes: u32) -> Vec<String> {
+pub fn options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u32) -> Vec<String> {
     let mut options = ["--output=/dev/null", "--threads-per-core=1"].map(str::to_owned).to_vec();
     options.extend(provider.options.iter().cloned());
     options.extend(["--parsable", "--no-requeue", "--no-kill", "--ntasks-per-node=1"].map(str::to_owned));
@@ -54,13 +54,13 @@ pub fn options(provider: &dc_config::Provider, job_name: &str, nodes: u32) -> Ve
 }
 
 /// The batch script; `input` is the message for its nodes.
-pub fn script(program: &Path, provider: &str, input: &str) -> String {
+pub fn batch_script(program: &Path, provider: &str, input: &str) -> String {
     let program = dc_model::shell::quoted(program);
     format!("#!/bin/sh\nexec {program} private lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}NODES\n")
 }
 
 /// Extracts the provider and Slurm job id from a node name made by [`batch_script`].
-pub fn loan_of(node: &str) -> Option<(&str, u64)> {
+pub fn parse_node_name(node: &str) -> Option<(&str, u64)> {
     let (provider, rest) = node.rsplit_once("-j")?;
     let (job, index) = rest.split_once('-')?;
     index.parse::<u32>().ok().and(Some((provider, job.parse().ok()?)))
@@ -73,55 +73,56 @@ pub fn node_name(provider: &str, job: u64, index: u32) -> String {
 /// Whether Slurm would take such a job.
 pub fn dry_run(mut options: Vec<String>) -> Result<(), String> {
     options.push("--test-only".to_owned());
-    run("sbatch", &options, "#!/bin/sh\n").map(drop)
+    run_slurm_command("sbatch", &options, "#!/bin/sh\n").map(drop)
 }
 
-pub fn submit(options: &[String], script: &str) -> Result<u64, String> {
-    let said = run("sbatch", options, script)?;
-    let number = said.lines().rev().find_map(|line| line.split(';').next()?.trim().parse().ok());
+pub fn submit(options: &[String], batch_script: &str) -> Result<u64, String> {
+    let printed = run_slurm_command("sbatch", options, batch_script)?;
+    let number = printed.lines().rev().find_map(|line| line.split(';').next()?.trim().parse().ok());
     number.ok_or_else(|| "sbatch has printed no job number".to_owned())
 }
 
 pub fn cancel(job: u64) -> Result<(), String> {
-    run("scancel", &[job.to_string()], "").map(drop)
+    run_slurm_command("scancel", &[job.to_string()], "").map(drop)
 }
 
 /// This user's jobs of these names, with one request.
-pub fn list(names: &[String]) -> Result<List, String> {
+pub fn job_list(names: &[String]) -> Result<SlurmJobList, String> {
     let mut args = ["--noheader", "--me", "--all", "--states=all", "--format=%A|%j|%T|%D|%L|%r"]
         .map(str::to_owned)
         .to_vec();
     args.push(format!("--name={}", names.join(",")));
-    parse(&run("squeue", &args, "")?)
+    parse_squeue_output(&run_slurm_command("squeue", &args, "")?)
 }
 
-fn parse(text: &str) -> Result<List, String> {
-    let mut list = List::new();
+fn parse_squeue_output(text: &str) -> Result<SlurmJobList, String> {
+    let mut job_list = SlurmJobList::new();
     for line in text.lines().filter(|line| line.contains('|')) {
-        let unreadable = || format!("a line of squeue cannot be read: {}", dc_sys::files::shown(line));
+        let unreadable = || format!("a line of squeue cannot be read: {}", dc_sys::files::escaped(line));
         let [job, name, state, nodes, left, reason] = line.splitn(6, '|').collect::<Vec<_>>()[..] else {
             return Err(unreadable());
         };
         let (job, nodes) = job.parse().ok().zip(nodes.parse().ok()).ok_or_else(unreadable)?;
         let reason = if reason == "None" { String::new() } else { format!(" ({reason})") };
-        let words = crate::daemon::clients::one_line(&(state.to_lowercase() + &reason));
-        let left_ns = left_of_squeue(left).map(crate::daemon::settings::ns);
-        list.entry(name.to_owned())
+        let state_text = crate::daemon::clients::sanitize_line(&(state.to_lowercase() + &reason));
+        let left_ns = parse_squeue_time_left(left).map(crate::daemon::settings::duration_ns);
+        job_list
+            .entry(name.to_owned())
             .or_default()
-            .insert(job, Listed { phase: phase(state), nodes, left_ns, words });
+            .insert(job, LoanListing { phase: phase(state), nodes, left_ns, state_text });
     }
-    Ok(list)
+    Ok(job_list)
 }
 
-fn phase(state: &str) -> Phase {
+fn phase(state: &str) -> LoanPhase {
     match state {
         "PENDING" | "CONFIGURING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD"
-        | "SPECIAL_EXIT" => Phase::Pending,
-        "RUNNING" | "RESIZING" | "SIGNALING" => Phase::Running,
-        "COMPLETED" | "CANCELLED" | "TIMEOUT" | "REVOKED" => Phase::Ended,
-        "PREEMPTED" => Phase::Preempted,
-        "FAILED" | "BOOT_FAIL" | "NODE_FAIL" | "OUT_OF_MEMORY" | "DEADLINE" => Phase::Failed,
-        _ => Phase::Stalled,
+        | "SPECIAL_EXIT" => LoanPhase::Pending,
+        "RUNNING" | "RESIZING" | "SIGNALING" => LoanPhase::Running,
+        "COMPLETED" | "CANCELLED" | "TIMEOUT" | "REVOKED" => LoanPhase::Ended,
+        "PREEMPTED" => LoanPhase::Preempted,
+        "FAILED" | "BOOT_FAIL" | "NODE_FAIL" | "OUT_OF_MEMORY" | "DEADLINE" => LoanPhase::Failed,
+        _ => LoanPhase::Stalled,
     }
 }
 
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_are_those_of_the_page() {
+    fn slurm_state_mapping_matches_documentation() {
         let page = include_str!("../../../../docs/design/provider-states.md");
         let rows = page.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" | `"));
         let states =
@@ -142,17 +143,22 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_read_whole_or_not_at_all() {
-        let list = parse("CLUSTER: a\n7|x|RUNNING|2|1-00:01:02|None\n8|x|PENDING|1|UNLIMITED|a|b\n").unwrap();
-        let (running, pending) = (&list["x"][&7], &list["x"][&8]);
+    fn squeue_output_is_parsed_completely_or_rejected() {
+        let job_list =
+            parse_squeue_output("CLUSTER: a\n7|x|RUNNING|2|1-00:01:02|None\n8|x|PENDING|1|UNLIMITED|a|b\n")
+                .unwrap();
+        let (running, pending) = (&job_list["x"][&7], &job_list["x"][&8]);
         assert_eq!((running.nodes, running.left_ns), (2, Some(86_462_000_000_000)));
-        assert_eq!((pending.words.as_str(), pending.left_ns), ("pending (a|b)", None));
-        assert!(parse("7|x|RUNN").is_err() && parse("?|x|RUNNING|2|0:01|None").is_err());
+        assert_eq!((pending.state_text.as_str(), pending.left_ns), ("pending (a|b)", None));
+        assert!(
+            parse_squeue_output("7|x|RUNN").is_err()
+                && parse_squeue_output("?|x|RUNNING|2|0:01|None").is_err()
+        );
     }
 
     #[test]
-    fn nodes_are_known_by_their_names() {
-        assert_eq!(loan_of(&node_name("a-j", 7, 0)), Some(("a-j", 7)));
-        assert_eq!(["n1", "a-j7", "a-j7-x", "a-jx-0"].map(loan_of), [None; 4]);
+    fn node_name_encodes_provider_and_job() {
+        assert_eq!(parse_node_name(&node_name("a-j", 7, 0)), Some(("a-j", 7)));
+        assert_eq!(["n1", "a-j7", "a-j7-x", "a-jx-0"].map(parse_node_name), [None; 4]);
     }
 }

@@ -1,13 +1,13 @@
 //! The baseline schedulers that dc is compared with: first come, first served, and EASY backfilling, in which a job may
 //! pass the first one if, by the users' time limits, it does not delay it.
 
-use super::swf::Trace;
+use super::swf::WorkloadTrace;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The start of each job, in seconds.
-pub fn starts(trace: &Trace, backfills: bool) -> Vec<u64> {
+pub fn start_times(trace: &WorkloadTrace, backfills: bool) -> Vec<u64> {
     let jobs = &trace.jobs;
-    let (mut starts, mut free, mut next) = (vec![0; jobs.len()], trace.processors, 0);
+    let (mut start_times, mut free, mut next) = (vec![0; jobs.len()], trace.processors, 0);
     let (mut waiting, mut running) = (VecDeque::new(), BTreeSet::<(u64, usize)>::new());
     while let Some(now) =
         running.first().map(|it| it.0).into_iter().chain(jobs.get(next).map(|it| it.submitted)).min()
@@ -27,25 +27,26 @@ pub fn starts(trace: &Trace, backfills: bool) -> Vec<u64> {
             match &mut reserved {
                 None if job.processors <= free => {}
                 None => {
-                    let ends =
-                        running.iter().map(|(_, it)| (starts[*it] + jobs[*it].guess, jobs[*it].processors));
-                    reserved = Some(reservation(ends.collect(), free, job.processors));
+                    let ends = running
+                        .iter()
+                        .map(|(_, it)| (start_times[*it] + jobs[*it].time_limit, jobs[*it].processors));
+                    reserved = Some(backfill_reservation(ends.collect(), free, job.processors));
                     return true;
                 }
                 Some(_) if !backfills || job.processors > free => return true,
-                Some((start, _)) if now + job.guess <= *start => {}
+                Some((start, _)) if now + job.time_limit <= *start => {}
                 Some((_, spare)) if job.processors <= *spare => *spare -= job.processors,
                 Some(_) => return true,
             }
-            (starts[at], free) = (now, free - job.processors);
-            running.insert((now + job.takes, at));
+            (start_times[at], free) = (now, free - job.processors);
+            running.insert((now + job.run_time, at));
             false
         });
     }
-    starts
+    start_times
 }
 
-fn reservation(mut ends: Vec<(u64, u32)>, mut free: u32, needed: u32) -> (u64, u32) {
+fn backfill_reservation(mut ends: Vec<(u64, u32)>, mut free: u32, needed: u32) -> (u64, u32) {
     ends.sort_unstable();
     let mut start = 0;
     for (end, processors) in ends {

@@ -1,19 +1,19 @@
 //! A synthetic month of a site with 200 users, in the Standard Workload Format. docs/benchmarks.md describes the
 //! model.
 
-use crate::sim::random::Random;
+use crate::sim::random::SimRng;
 use std::fmt::Write as _;
 
 const HOUR: u64 = 3600;
 const DAYS: u64 = 30;
 const USERS: u64 = 200;
-const PROGRAMS: u64 = 2;
+const PROGRAMS_PER_USER: u64 = 2;
 const LOAD_PERCENT: u64 = 85;
 /// The time limits that users choose from, in minutes.
-const LIMITS: [u64; 9] = [15, 30, 60, 120, 240, 480, 720, 1440, 2880];
+const TIME_LIMITS_MINUTES: [u64; 9] = [15, 30, 60, 120, 240, 480, 720, 1440, 2880];
 
 /// Draws a program's processor count, typical run time and time limit.
-fn program(random: &mut Random, processors: u32) -> (u64, u64, u64) {
+fn random_program(random: &mut SimRng, processors: u32) -> (u64, u64, u64) {
     let bits = u64::from(processors.max(1).ilog2());
     let width = 1 << random.between(0, bits).min(random.between(0, bits));
     let usual = random.between(120, 240) << random.below(9);
@@ -21,14 +21,19 @@ fn program(random: &mut Random, processors: u32) -> (u64, u64, u64) {
     (
         width,
         usual,
-        LIMITS.into_iter().map(|minutes| minutes * 60).find(|it| *it >= padded).unwrap_or(48 * HOUR),
+        TIME_LIMITS_MINUTES
+            .into_iter()
+            .map(|minutes| minutes * 60)
+            .find(|it| *it >= padded)
+            .unwrap_or(48 * HOUR),
     )
 }
 
 #[must_use]
-pub fn month(seed: u64, processors: u32) -> String {
-    let random = &mut Random::new(seed);
-    let programs: Vec<_> = (0..USERS * PROGRAMS).map(|_| program(random, processors)).collect();
+pub fn synthetic_month(seed: u64, processors: u32) -> String {
+    let random = &mut SimRng::new(seed);
+    let programs: Vec<_> =
+        (0..USERS * PROGRAMS_PER_USER).map(|_| random_program(random, processors)).collect();
     let mut left = u64::from(processors) * DAYS * 24 * HOUR * LOAD_PERCENT / 100;
     let (mut jobs, mut session) = (Vec::new(), 0);
     while left > 0 || session < USERS {
@@ -37,7 +42,7 @@ pub fn month(seed: u64, processors: u32) -> String {
             ..USERS => (session, 1),
             _ => (random.below(USERS).pow(3) / USERS.pow(2), random.between(1, 5)),
         };
-        let number = user * PROGRAMS + random.below(PROGRAMS);
+        let number = user * PROGRAMS_PER_USER + random.below(PROGRAMS_PER_USER);
         let (width, usual, limit) = programs[number as usize];
         let of_day =
             if random.chance(600) { random.between(8 * HOUR, 18 * HOUR) } else { random.below(24 * HOUR) };

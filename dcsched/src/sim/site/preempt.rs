@@ -2,12 +2,12 @@
 //! which victims can resume. dcsched(8) states the assumptions.
 
 use super::replay::replay;
-use super::swf::{Trace, Traced};
-use super::{SECOND, Saving, Seen};
-use dcsched_core::cluster::{Policy, Queue};
+use super::swf::{TraceJob, WorkloadTrace};
+use super::{SECOND, SimCheckpointing, SiteObservation};
+use dcsched_core::cluster::{QueuePolicy, SchedulingPolicy};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Victims {
+pub enum VictimRecovery {
     /// Victims are killed and start again from the beginning.
     FromStart,
     /// Victims are killed and resume from their last periodic checkpoint, of which the scheduler knows nothing.
@@ -17,7 +17,7 @@ pub enum Victims {
 
 /// The assumptions of a preemption replay. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
-pub struct Assumed {
+pub struct PreemptionAssumptions {
     pub urgent_percent: u64,
     /// The percentage of programs that checkpoint.
     pub saving_percent: u64,
@@ -27,7 +27,7 @@ pub struct Assumed {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Losses {
+pub struct PreemptionLosses {
     pub preemptions: usize,
     pub core_hours: f64,
     /// The mean wait of urgent jobs, in seconds.
@@ -35,32 +35,43 @@ pub struct Losses {
 }
 
 /// Spreads a percentage evenly over the numbers.
-fn is_among(number: u64, percent: u64) -> bool {
+fn is_in_percentage(number: u64, percent: u64) -> bool {
     number * percent % 100 < percent
 }
 
-pub fn losses(trace: &Trace, victims: Victims, assumed: Assumed, policy: &Policy) -> Result<Losses, String> {
-    let Assumed { urgent_percent, saving_percent, checkpoint_every, checkpoint_time } = assumed;
+pub fn preemption_losses(
+    trace: &WorkloadTrace,
+    victims: VictimRecovery,
+    assumed: PreemptionAssumptions,
+    policy: &SchedulingPolicy,
+) -> Result<PreemptionLosses, String> {
+    let PreemptionAssumptions { urgent_percent, saving_percent, checkpoint_every, checkpoint_time } = assumed;
     let restore_ns = checkpoint_time * SECOND;
-    let periodic = Saving { every_ns: Some(checkpoint_every * SECOND), restore_ns, ..Saving::default() };
+    let periodic = SimCheckpointing {
+        every_ns: Some(checkpoint_every * SECOND),
+        restore_ns,
+        ..SimCheckpointing::default()
+    };
     let saving = match victims {
-        Victims::FromStart => Saving::default(),
-        Victims::FromLastCheckpoint => Saving { is_hidden: true, ..periodic },
-        Victims::AskedToSave => Saving { asked_ns: Some(restore_ns), ..periodic },
+        VictimRecovery::FromStart => SimCheckpointing::default(),
+        VictimRecovery::FromLastCheckpoint => SimCheckpointing { is_hidden: true, ..periodic },
+        VictimRecovery::AskedToSave => SimCheckpointing { on_request_ns: Some(restore_ns), ..periodic },
     };
     let queues = vec![
-        Queue { name: "main".to_owned(), preempt_grace_ns: 2 * restore_ns, ..Queue::default() },
-        Queue { name: "urgent".to_owned(), preempts: vec![0], ..Queue::default() },
+        QueuePolicy { name: "main".to_owned(), preempt_grace_ns: 2 * restore_ns, ..QueuePolicy::default() },
+        QueuePolicy { name: "urgent".to_owned(), preempts: vec![0], ..QueuePolicy::default() },
     ];
-    let is_urgent = |at: usize| is_among(at as u64 + 1, urgent_percent);
-    let adjust = |at: usize, job: &Traced, wants: &mut dc_model::cluster::Wants| {
-        wants.ticket.queue = if is_urgent(at) { "urgent" } else { "main" }.to_owned();
+    let is_urgent = |at: usize| is_in_percentage(at as u64 + 1, urgent_percent);
+    let adjust = |at: usize, job: &TraceJob, request: &mut dc_model::cluster::ResourceRequest| {
+        request.scheduling.queue = if is_urgent(at) { "urgent" } else { "main" }.to_owned();
         // Extend the limit, so that no job times out because it checkpointed.
-        let limit =
-            wants.holds.as_mut().and_then(|holds| std::sync::Arc::make_mut(holds).time_limit_ns.as_mut());
+        let limit = request
+            .own_allocation
+            .as_mut()
+            .and_then(|holds| std::sync::Arc::make_mut(holds).time_limit_ns.as_mut());
         limit.into_iter().for_each(|ns| *ns += 4 * restore_ns);
-        let saves = is_among(u64::from(job.user) * 7 + u64::from(job.program), saving_percent);
-        if saves { saving } else { Saving::default() }
+        let saves = is_in_percentage(u64::from(job.user) * 7 + u64::from(job.program), saving_percent);
+        if saves { saving } else { SimCheckpointing::default() }
     };
     let (site, starts) = replay(trace, true, policy, queues, adjust)?;
     let core_hours = site.kernels.lost_ns.iter().map(|(job, ns)| {
@@ -71,8 +82,12 @@ pub fn losses(trace: &Trace, victims: Victims, assumed: Assumed, policy: &Policy
         .filter(|at| is_urgent(*at))
         .map(|at| starts[at] - trace.jobs[at].submitted)
         .collect();
-    Ok(Losses {
-        preemptions: site.seen.iter().filter(|(_, seen)| matches!(seen, Seen::Preempted(..))).count(),
+    Ok(PreemptionLosses {
+        preemptions: site
+            .observations
+            .iter()
+            .filter(|(_, seen)| matches!(seen, SiteObservation::Preempted(..)))
+            .count(),
         core_hours: core_hours.fold(0.0, |sum, hours| sum + hours),
         urgent_wait: waits.iter().sum::<u64>() as f64 / waits.len().max(1) as f64,
     })

@@ -6,11 +6,11 @@ const VALUE_MAX: f64 = 2e9;
 
 /// A job of a workload trace. Times are in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Traced {
+pub struct TraceJob {
     pub submitted: u64,
-    pub takes: u64,
+    pub run_time: u64,
     /// The user's time limit; at least `run_time`.
-    pub guess: u64,
+    pub time_limit: u64,
     pub processors: u32,
     pub user: u32,
     pub program: u32,
@@ -18,17 +18,17 @@ pub struct Traced {
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Trace {
+pub struct WorkloadTrace {
     pub processors: u32,
     /// In the order of submission, the first at time 0.
-    pub jobs: Vec<Traced>,
+    pub jobs: Vec<TraceJob>,
     /// The number of skipped lines: jobs that never ran, and parts of jobs.
     pub skipped: usize,
 }
 
 /// Parses a trace. An error names the line.
-pub fn parse(text: &str) -> Result<Trace, String> {
-    let (mut trace, mut nodes) = (Trace::default(), 0);
+pub fn parse(text: &str) -> Result<WorkloadTrace, String> {
+    let (mut trace, mut nodes) = (WorkloadTrace::default(), 0);
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     for (number, line) in (1..).zip(text.split(['\n', '\r'])) {
         let (line, comment) = line.split_once(';').unwrap_or((line, ""));
@@ -36,7 +36,7 @@ pub fn parse(text: &str) -> Result<Trace, String> {
         trace.processors = header("MaxProcs:").unwrap_or(trace.processors);
         nodes = header("MaxNodes:").unwrap_or(nodes);
         if !line.trim().is_empty() {
-            let job = job(line).map_err(|why| format!("line {number}: {why}"))?;
+            let job = parse_job(line).map_err(|why| format!("line {number}: {why}"))?;
             trace.skipped += usize::from(job.is_none());
             trace.jobs.extend(job);
         }
@@ -49,26 +49,27 @@ pub fn parse(text: &str) -> Result<Trace, String> {
     Ok(trace)
 }
 
-fn job(line: &str) -> Result<Option<Traced>, String> {
+fn parse_job(line: &str) -> Result<Option<TraceJob>, String> {
     let numbers: Option<Vec<f64>> = line.split_whitespace().map(|word| word.parse().ok()).collect();
-    let Some(&[_, submitted, _, takes, had, _, _, asked, guess, _, status, user, _, program, _, _, _, _]) =
-        numbers.as_deref()
+    let Some(
+        &[_, submitted, _, run_time, had, _, _, asked, time_limit, _, status, user, _, program, _, _, _, _],
+    ) = numbers.as_deref()
     else {
         return Err(
             "wanted 18 numbers with spaces between, as plain UTF-8 text that is not compressed".to_owned()
         );
     };
     if let Some(odd) =
-        [submitted, takes, had, asked, guess].into_iter().find(|it| !(-1.0..=VALUE_MAX).contains(it))
+        [submitted, run_time, had, asked, time_limit].into_iter().find(|it| !(-1.0..=VALUE_MAX).contains(it))
     {
         return Err(format!("{odd:e} is not a time or number of processors"));
     }
     let processors = if had >= 1.0 { had } else { asked } as u32;
-    let has_run = submitted >= 0.0 && takes >= 1.0 && processors > 0 && !(2.0..=4.0).contains(&status);
-    Ok(has_run.then_some(Traced {
+    let has_run = submitted >= 0.0 && run_time >= 1.0 && processors > 0 && !(2.0..=4.0).contains(&status);
+    Ok(has_run.then_some(TraceJob {
         submitted: submitted as u64,
-        takes: takes as u64,
-        guess: guess.max(takes) as u64,
+        run_time: run_time as u64,
+        time_limit: time_limit.max(run_time) as u64,
         processors,
         user: user as u32,
         program: program as u32,

@@ -1,21 +1,28 @@
 //! Copies of a state directory: which are refused, how they are restored, and backups under load.
 
 use super::{
-    KIND, append, check_found, dir_in_memory, directory, files, open_small, payload, put, read_dir, small,
-    snapshot_now,
+    KIND, append, assert_scan_consistent, dir_contents, dir_with_files, open_small, overwrite_file, payload,
+    scan_dir, small_options, snapshot_now, tempdir_in_memory,
 };
-use crate::{Stopped, Store, StoreError, check, copy, init, repair};
-use dc_sys::files::{Dir, Linux};
+use crate::{
+    JournalStore, OfflineStore, StoreError, check_state_dir, copy_state_dir, init, repair_state_dir,
+};
+use dc_sys::files::{OpenDir, RealDisk};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-fn open(path: &Path) -> Result<Store, StoreError> {
-    Store::open_on(Arc::new(Linux), path, crate::Options { marks: true, ..small() }).map(|(store, _)| store)
+fn open(path: &Path) -> Result<JournalStore, StoreError> {
+    JournalStore::open_on(
+        Arc::new(RealDisk),
+        path,
+        crate::StoreOptions { detects_copies: true, ..small_options() },
+    )
+    .map(|(store, _)| store)
 }
 
 /// A store with four records.
-fn running(tmp: &Path) -> (PathBuf, Store) {
+fn open_store_with_records(tmp: &Path) -> (PathBuf, JournalStore) {
     let path = tmp.join("state");
     init(&path).unwrap();
     let mut store = open(&path).unwrap();
@@ -25,28 +32,28 @@ fn running(tmp: &Path) -> (PathBuf, Store) {
 
 #[track_caller]
 fn assert_refused(path: &Path) {
-    let before = files(path);
+    let before = dir_contents(path);
     assert_eq!(open(path).err(), Some(StoreError::Copied { dir: path.to_owned() }));
-    assert!(check(path).unwrap().is_copy && files(path) == before);
+    assert!(check_state_dir(path).unwrap().is_copy && dir_contents(path) == before);
 }
 
 #[test]
-fn a_copy_of_an_open_store_is_refused_until_it_is_restored() {
-    let tmp = dir_in_memory();
-    let (path, _store) = running(tmp.path());
-    assert!(matches!(Stopped::open(&path), Err(StoreError::Held { .. })));
-    let copied = directory(tmp.path(), &files(&path));
+fn copy_of_open_store_is_refused_until_restored() {
+    let tmp = tempdir_in_memory();
+    let (path, _store) = open_store_with_records(tmp.path());
+    assert!(matches!(OfflineStore::open(&path), Err(StoreError::Locked { .. })));
+    let copied = dir_with_files(tmp.path(), &dir_contents(&path));
     assert_refused(&copied);
-    assert_eq!(Stopped::open(&copied).unwrap().restore(500, &[(KIND, payload(6))]), Ok(500));
-    assert_eq!(Stopped::open(&copied).unwrap().restore(400, &[]), Ok(501));
+    assert_eq!(OfflineStore::open(&copied).unwrap().restore(500, &[(KIND, payload(6))]), Ok(500));
+    assert_eq!(OfflineStore::open(&copied).unwrap().restore(400, &[]), Ok(501));
     assert_eq!(open(&copied).unwrap().epoch(), 502);
-    assert_eq!(check_found(&read_dir(&copied), "restored"), 8);
+    assert_eq!(assert_scan_consistent(&scan_dir(&copied), "restored"), 8);
 }
 
 #[test]
-fn a_segment_that_was_put_back_after_a_crash_is_noticed() {
-    let tmp = dir_in_memory();
-    let (path, mut store) = running(tmp.path());
+fn segment_replaced_after_crash_is_detected() {
+    let tmp = tempdir_in_memory();
+    let (path, mut store) = open_store_with_records(tmp.path());
     let (segment, saved) = (path.join("journal.000001"), tmp.path().join("saved"));
     fs::copy(&segment, &saved).unwrap();
     append(&mut store, 1, 1);
@@ -56,38 +63,38 @@ fn a_segment_that_was_put_back_after_a_crash_is_noticed() {
 }
 
 #[test]
-fn a_crash_a_reboot_a_rename_and_a_move_after_a_clean_stop_are_no_copies() {
-    let tmp = dir_in_memory();
-    let (path, store) = running(tmp.path());
+fn crash_reboot_rename_and_clean_move_are_not_copies() {
+    let tmp = tempdir_in_memory();
+    let (path, store) = open_store_with_records(tmp.path());
     drop(store);
-    put(&path.join("lock"), b"1 another-boot\n");
+    overwrite_file(&path.join("lock"), b"1 another-boot\n");
     let renamed = tmp.path().join("renamed");
     fs::rename(path, &renamed).unwrap();
     open(&renamed).unwrap().close().unwrap();
-    assert_eq!(open(&directory(tmp.path(), &files(&renamed))).unwrap().epoch(), 3);
+    assert_eq!(open(&dir_with_files(tmp.path(), &dir_contents(&renamed))).unwrap().epoch(), 3);
 }
 
 #[test]
-fn a_repair_neither_makes_nor_hides_a_copy() {
-    let tmp = dir_in_memory();
-    let (path, store) = running(tmp.path());
+fn repair_preserves_copy_detection() {
+    let tmp = tempdir_in_memory();
+    let (path, store) = open_store_with_records(tmp.path());
     drop(store);
     let segment = path.join("journal.000001");
-    put(&segment, &[fs::read(&segment).unwrap(), b"torn".to_vec()].concat());
-    let copied = directory(tmp.path(), &files(&path));
-    assert_eq!([&path, &copied].map(|it| repair(it).unwrap().len()), [1, 1]);
+    overwrite_file(&segment, &[fs::read(&segment).unwrap(), b"torn".to_vec()].concat());
+    let copied = dir_with_files(tmp.path(), &dir_contents(&path));
+    assert_eq!([&path, &copied].map(|it| repair_state_dir(it).unwrap().len()), [1, 1]);
     assert_eq!(open(&path).unwrap().epoch(), 2);
     assert_refused(&copied);
 }
 
 #[test]
-fn a_backup_has_all_that_was_durable_while_files_come_and_go() {
-    let tmp = dir_in_memory();
-    let (path, store) = running(tmp.path());
+fn backup_under_load_has_all_durable_records() {
+    let tmp = tempdir_in_memory();
+    let (path, store) = open_store_with_records(tmp.path());
     store.close().unwrap();
     let (mut store, _) = open_small(&path);
     for _ in 0..100 {
-        let (durable, to) = (store.progress().durable_seq, directory(tmp.path(), &[]));
+        let (durable, to) = (store.progress().durable_seq, dir_with_files(tmp.path(), &[]));
         std::thread::scope(|scope| {
             let writer = scope.spawn(|| {
                 for _ in 0..3 {
@@ -96,10 +103,10 @@ fn a_backup_has_all_that_was_durable_while_files_come_and_go() {
                 }
             });
             while !writer.is_finished() {
-                copy(&path, &Dir::open(&directory(tmp.path(), &[])).unwrap()).unwrap();
-                let found = read_dir(&to);
+                copy_state_dir(&path, &OpenDir::open(&dir_with_files(tmp.path(), &[])).unwrap()).unwrap();
+                let found = scan_dir(&to);
                 assert_eq!(found.error, None);
-                assert!(check_found(&found, "backup") >= durable);
+                assert!(assert_scan_consistent(&found, "backup") >= durable);
                 assert_refused(&to);
             }
         });

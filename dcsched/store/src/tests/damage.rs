@@ -5,7 +5,7 @@ use super::*;
 
 /// Three segments of two runs, the last one ending in a batch of three; its bytes include some of the zeros
 /// behind.
-struct Journal {
+struct SampleJournal {
     tmp: tempfile::TempDir,
     dir: PathBuf,
     name: PathBuf,
@@ -16,8 +16,8 @@ struct Journal {
     acknowledged_before: u64,
 }
 
-fn journal() -> Journal {
-    let tmp = dir_in_memory();
+fn sample_journal() -> SampleJournal {
+    let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = open_small(&dir);
@@ -27,55 +27,56 @@ fn journal() -> Journal {
     drop(store);
     let (mut store, _) = open_small(&dir);
     let acknowledged_before = append(&mut store, 12, 4);
-    let last_batch = read_dir(&dir).before.bytes as usize;
+    let last_batch = scan_dir(&dir).journal_end.bytes as usize;
     let last_seq = append(&mut store, 3, 3);
-    let found = read_dir(&dir);
-    let used = found.before.bytes as usize;
-    let name = dir.join(crate::layout::segment(found.last_segment()));
+    let found = scan_dir(&dir);
+    let used = found.journal_end.bytes as usize;
+    let name = dir.join(crate::layout::segment_name(found.last_segment()));
     let mut bytes = std::fs::read(&name).unwrap();
     bytes.truncate(used + 160);
-    Journal { tmp, dir, name, bytes, used, last_batch, last_seq, acknowledged_before }
+    SampleJournal { tmp, dir, name, bytes, used, last_batch, last_seq, acknowledged_before }
 }
 
-impl Journal {
+impl SampleJournal {
     /// Reads with the last segment replaced.
-    fn read_with(&self, bytes: &[u8], what: &str) -> Result<(u64, Tail), StoreError> {
-        put(&self.name, bytes);
-        let found = read_dir(&self.dir);
-        let last = check_found(&found, what);
+    fn read_with(&self, bytes: &[u8], what: &str) -> Result<(u64, StoreTail), StoreError> {
+        overwrite_file(&self.name, bytes);
+        let found = scan_dir(&self.dir);
+        let last = assert_scan_consistent(&found, what);
         assert!(last <= self.last_seq, "{what}: more than was written");
         found.error.map_or(Ok((last, found.tail)), Err)
     }
 }
 
 #[test]
-fn every_flipped_bit_of_a_segment_is_seen() {
-    let journal = journal();
+fn every_flipped_bit_in_segment_is_detected() {
+    let sample = sample_journal();
     let mut refused = 0;
-    for bit in 0..journal.bytes.len() * 8 {
-        let mut bytes = journal.bytes.clone();
+    for bit in 0..sample.bytes.len() * 8 {
+        let mut bytes = sample.bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        match journal.read_with(&bytes, &format!("bit {bit}")) {
+        match sample.read_with(&bytes, &format!("bit {bit}")) {
             Ok((last, tail)) => {
-                assert_ne!(tail, Tail::Clean, "bit {bit}");
-                assert!(bit / 8 >= journal.last_batch, "bit {bit}: acknowledged records were cut away");
-                assert!(last >= journal.acknowledged_before, "bit {bit}");
-                assert!(last < journal.last_seq || bit / 8 >= journal.used, "bit {bit}");
+                assert_ne!(tail, StoreTail::Clean, "bit {bit}");
+                assert!(bit / 8 >= sample.last_batch, "bit {bit}: acknowledged records were cut away");
+                assert!(last >= sample.acknowledged_before, "bit {bit}");
+                assert!(last < sample.last_seq || bit / 8 >= sample.used, "bit {bit}");
             }
             Err(_) => refused += 1,
         }
     }
-    assert_eq!(refused, journal.last_batch * 8, "all that a later record vouches for, and no more");
+    assert_eq!(refused, sample.last_batch * 8, "all that a later record vouches for, and no more");
 }
 
 #[test]
-fn every_cut_and_fill_gives_a_beginning() {
-    let journal = journal();
+fn truncated_or_overwritten_segment_yields_prefix() {
+    let sample = sample_journal();
     // An old disk block may hold parts of this journal's first segment, or of another cluster's.
-    let other = self::journal();
-    let first = files(&journal.dir).into_iter().find(|(name, _)| name.starts_with("journal.")).unwrap().1;
-    for at in 0..=journal.bytes.len() {
-        let (kept, lost) = journal.bytes.split_at(at);
+    let other = self::sample_journal();
+    let first =
+        dir_contents(&sample.dir).into_iter().find(|(name, _)| name.starts_with("journal.")).unwrap().1;
+    for at in 0..=sample.bytes.len() {
+        let (kept, lost) = sample.bytes.split_at(at);
         let garbage: Vec<u8> = (0..lost.len()).map(|i| (i * 151 + at * 7 + 13) as u8).collect();
         let fills = [
             Vec::new(),
@@ -88,48 +89,48 @@ fn every_cut_and_fill_gives_a_beginning() {
         for (nth, fill) in fills.iter().enumerate() {
             let what = format!("fill {nth} from byte {at} on");
             // If the whole tail is lost, so is the proof that it was durable; never more than that.
-            match journal.read_with(&[kept, fill].concat(), &what) {
-                Ok((last, _)) if at >= journal.used => assert_eq!(last, journal.last_seq, "{what}"),
-                Ok((last, _)) if at >= journal.last_batch => {
-                    assert!(last >= journal.acknowledged_before, "{what}");
+            match sample.read_with(&[kept, fill].concat(), &what) {
+                Ok((last, _)) if at >= sample.used => assert_eq!(last, sample.last_seq, "{what}"),
+                Ok((last, _)) if at >= sample.last_batch => {
+                    assert!(last >= sample.acknowledged_before, "{what}");
                 }
                 Ok(_) => {}
                 Err(error) => assert!(at < SEGMENT_HEADER_BYTES, "{what}: {error}"),
             }
         }
     }
-    assert!(journal.tmp.path().exists());
+    assert!(sample.tmp.path().exists());
 }
 
 #[test]
-fn every_zeroed_stretch_before_the_last_batch_is_refused() {
-    let journal = journal();
-    for at in 0..journal.bytes.len() {
+fn zeroed_range_before_last_batch_is_refused() {
+    let sample = sample_journal();
+    for at in 0..sample.bytes.len() {
         for len in [1, 8, 32, 64, 512] {
-            let end = (at + len).min(journal.bytes.len());
-            let mut bytes = journal.bytes.clone();
+            let end = (at + len).min(sample.bytes.len());
+            let mut bytes = sample.bytes.clone();
             bytes[at..end].fill(0);
             let what = format!("{len} zeros at {at}");
-            let untouched = bytes == journal.bytes;
-            match journal.read_with(&bytes, &what) {
+            let untouched = bytes == sample.bytes;
+            match sample.read_with(&bytes, &what) {
                 Ok((last, _)) => {
-                    assert!(untouched || end > journal.last_batch, "{what}");
-                    assert!(!untouched || last == journal.last_seq, "{what}");
+                    assert!(untouched || end > sample.last_batch, "{what}");
+                    assert!(!untouched || last == sample.last_seq, "{what}");
                 }
-                Err(_) => assert!(at < journal.last_batch, "{what}"),
+                Err(_) => assert!(at < sample.last_batch, "{what}"),
             }
         }
     }
 }
 
 #[test]
-fn an_earlier_segment_is_as_well_guarded() {
-    let journal = journal();
-    put(&journal.name, &journal.bytes);
-    let needed = read_dir(&journal.dir).records.segments;
+fn damage_in_earlier_segment_is_detected() {
+    let sample = sample_journal();
+    overwrite_file(&sample.name, &sample.bytes);
+    let needed = scan_dir(&sample.dir).records.segments;
     assert!(needed.len() > 1);
-    let (name, used) = (crate::layout::segment(needed[0].header.number), needed[0].valid_bytes as usize);
-    let path = journal.dir.join(name);
+    let (name, used) = (crate::layout::segment_name(needed[0].header.number), needed[0].valid_bytes as usize);
+    let path = sample.dir.join(name);
     let whole = std::fs::read(&path).unwrap();
     let mut overtaken = 0;
     for at in 0..used {
@@ -138,12 +139,12 @@ fn an_earlier_segment_is_as_well_guarded() {
             [&whole[..at], &[whole[at] ^ 0x10], &whole[at + 1..]].concat(),
             [&whole[..at], &vec![0; whole.len() - at][..]].concat(),
         ] {
-            put(&path, &damaged);
-            let found = read_dir(&journal.dir);
-            let last = check_found(&found, &format!("byte {at}"));
-            overtaken += usize::from(found.overtaken.is_some());
+            overwrite_file(&path, &damaged);
+            let found = scan_dir(&sample.dir);
+            let last = assert_scan_consistent(&found, &format!("byte {at}"));
+            overtaken += usize::from(found.harmless_damage.is_some());
             if found.error.is_none() {
-                assert_eq!(last, journal.last_seq, "byte {at}");
+                assert_eq!(last, sample.last_seq, "byte {at}");
             }
         }
     }
@@ -151,17 +152,17 @@ fn an_earlier_segment_is_as_well_guarded() {
 }
 
 #[test]
-fn every_flipped_bit_and_cut_of_a_snapshot_falls_back() {
-    let journal = journal();
-    put(&journal.name, &journal.bytes);
-    let path = journal.dir.join("snapshot.000002");
+fn damaged_snapshot_falls_back_to_previous() {
+    let sample = sample_journal();
+    overwrite_file(&sample.name, &sample.bytes);
+    let path = sample.dir.join("snapshot.000002");
     let whole = std::fs::read(&path).unwrap();
     let check = |bytes: &[u8], what: &str| {
-        put(&path, bytes);
-        let found = read_dir(&journal.dir);
+        overwrite_file(&path, bytes);
+        let found = scan_dir(&sample.dir);
         if found.error.is_none() {
-            assert_eq!(found.passed_over.len(), 1, "{what}");
-            assert_eq!(check_found(&found, what), journal.last_seq, "{what}");
+            assert_eq!(found.damaged_snapshots.len(), 1, "{what}");
+            assert_eq!(assert_scan_consistent(&found, what), sample.last_seq, "{what}");
         }
         found.error
     };
@@ -179,35 +180,35 @@ fn every_flipped_bit_and_cut_of_a_snapshot_falls_back() {
 }
 
 #[test]
-fn the_check_says_what_would_be_lost_and_the_repair_touches_nothing_then() {
-    let journal = journal();
-    let mut bytes = journal.bytes.clone();
+fn fsck_reports_lost_records_and_repairs_only_torn_tail() {
+    let sample = sample_journal();
+    let mut bytes = sample.bytes.clone();
     bytes[SEGMENT_HEADER_BYTES + 5] ^= 1;
-    put(&journal.name, &bytes);
-    let before = files(&journal.dir);
-    let report = check(&journal.dir).unwrap();
+    overwrite_file(&sample.name, &bytes);
+    let before = dir_contents(&sample.dir);
+    let report = check_state_dir(&sample.dir).unwrap();
     let damage = report.damage.clone().unwrap();
-    assert_eq!(damage.proven_seq, journal.last_seq);
-    assert!(damage.readable_seq < journal.acknowledged_before);
+    assert_eq!(damage.highest_known_seq, sample.last_seq);
+    assert!(damage.readable_seq < sample.acknowledged_before);
     let text = report.to_string();
     assert!(text.contains("DAMAGED: ") && text.contains("at least would be lost"), "{text}");
-    assert!(repair(&journal.dir).is_err());
-    assert_eq!(files(&journal.dir), before, "nothing was changed");
+    assert!(repair_state_dir(&sample.dir).is_err());
+    assert_eq!(dir_contents(&sample.dir), before, "nothing was changed");
 
     // A torn tail: the repair keeps the cut part aside, and the rest opens.
-    let torn = &journal.bytes[..journal.used - 5];
-    put(&journal.name, torn);
+    let torn = &sample.bytes[..sample.used - 5];
+    overwrite_file(&sample.name, torn);
     assert!(
-        check(&journal.dir).unwrap().to_string().contains("never")
-            || check(&journal.dir).unwrap().damage.is_none()
+        check_state_dir(&sample.dir).unwrap().to_string().contains("never")
+            || check_state_dir(&sample.dir).unwrap().damage.is_none()
     );
-    let done = repair(&journal.dir).unwrap();
+    let done = repair_state_dir(&sample.dir).unwrap();
     assert_eq!(done.len(), 1, "{done:?}");
-    let aside = files(&journal.dir).into_iter().find(|(name, _)| name.starts_with("cut.")).unwrap();
-    let left = std::fs::read(&journal.name).unwrap();
+    let aside = dir_contents(&sample.dir).into_iter().find(|(name, _)| name.starts_with("cut.")).unwrap();
+    let left = std::fs::read(&sample.name).unwrap();
     let whole = [&left[..], &aside.1[..]].concat();
     assert_eq!(whole[..], torn[..whole.len()]);
     assert!(torn[whole.len()..].iter().all(|b| *b == 0));
-    let found = read_dir(&journal.dir);
-    assert_eq!((found.tail, found.error.is_none()), (Tail::Clean, true));
+    let found = scan_dir(&sample.dir);
+    assert_eq!((found.tail, found.error.is_none()), (StoreTail::Clean, true));
 }

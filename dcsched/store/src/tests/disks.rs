@@ -1,8 +1,8 @@
 //! Failing disks: each call fails in turn, once or from then on; and a full disk that gets space again.
 
 use super::*;
-use dc_sys::fakes::{FailingDisk, Fault};
-use dc_sys::files::{Disk, Linux};
+use dc_sys::fakes::{DiskFault, FailingDisk};
+use dc_sys::files::{DiskIo, RealDisk};
 use nix::errno::Errno;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -10,21 +10,23 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Simulates one run of a scheduler. Returns the last record reported as durable, the epoch if the store opened, and
 /// the error.
-fn life(disk: Arc<dyn Disk>, dir: &Path) -> (u64, Option<u32>, Option<StoreError>) {
-    let (mut store, recovered) = match Store::open_on(disk, dir, small()) {
+fn run_workload(disk: Arc<dyn DiskIo>, dir: &Path) -> (u64, Option<u32>, Option<StoreError>) {
+    let (mut store, recovered) = match JournalStore::open_on(disk, dir, small_options()) {
         Ok(opened) => opened,
         Err(error) => return (0, None, Some(error)),
     };
     let mut last = store.progress().durable_seq;
     for n in 0..60 {
-        match store.append(KIND, &payload(last + 1), Room::Normal) {
+        match store.append(KIND, &payload(last + 1), AppendPriority::Normal) {
             Ok(seq) => last = seq,
-            Err(AppendError::Full(_)) => match store.append(KIND, &payload(last + 1), Room::Reserved) {
-                Ok(seq) => last = seq,
-                Err(AppendError::Exhausted { .. }) => break,
-                Err(AppendError::Stopped(_)) => break,
-                Err(error) => panic!("{error}"),
-            },
+            Err(AppendError::Full(_)) => {
+                match store.append(KIND, &payload(last + 1), AppendPriority::Reserved) {
+                    Ok(seq) => last = seq,
+                    Err(AppendError::Exhausted { .. }) => break,
+                    Err(AppendError::Stopped(_)) => break,
+                    Err(error) => panic!("{error}"),
+                }
+            }
             Err(AppendError::Stopped(_)) => break,
             Err(error) => panic!("{error}"),
         }
@@ -44,23 +46,27 @@ fn life(disk: Arc<dyn Disk>, dir: &Path) -> (u64, Option<u32>, Option<StoreError
 }
 
 #[test]
-fn every_call_fails_in_turn_and_nothing_acknowledged_is_lost() {
-    let faults =
-        [Fault::Error(Errno::EIO), Fault::Error(Errno::ENOSPC), Fault::DoneBut(Errno::EIO), Fault::Short];
+fn no_failing_disk_call_loses_acknowledged_records() {
+    let faults = [
+        DiskFault::Error(Errno::EIO),
+        DiskFault::Error(Errno::ENOSPC),
+        DiskFault::DoneButError(Errno::EIO),
+        DiskFault::ShortIo,
+    ];
     let mut met = 0;
     for fault in faults {
         for persistent in [false, true] {
             for n in 0.. {
                 assert!(n < 500, "the calls end");
-                let tmp = dir_in_memory();
+                let tmp = tempdir_in_memory();
                 let dir = tmp.path().join("state");
                 init(&dir).unwrap();
                 let disk = Arc::new(FailingDisk::new(n, fault, persistent));
-                let (durable, epoch, error) = life(disk.clone(), &dir);
+                let (durable, epoch, error) = run_workload(disk.clone(), &dir);
                 let what = format!("call {n}, {fault:?}, persistent {persistent}, {error:?}");
-                let found = read_dir(&dir);
+                let found = scan_dir(&dir);
                 assert_eq!(found.error, None, "{what}");
-                assert!(check_found(&found, &what) >= durable, "{what}: lost");
+                assert!(assert_scan_consistent(&found, &what) >= durable, "{what}: lost");
                 assert!(found.epoch >= epoch.unwrap_or(0), "{what}");
                 // The store continues from there.
                 let (store, recovered) = open_small(&dir);
@@ -78,19 +84,22 @@ fn every_call_fails_in_turn_and_nothing_acknowledged_is_lost() {
 }
 
 #[test]
-fn every_call_of_init_fails_in_turn_and_it_can_be_said_again() {
-    for fault in
-        [Fault::Error(Errno::EIO), Fault::Error(Errno::ENOSPC), Fault::DoneBut(Errno::EIO), Fault::Short]
-    {
+fn init_can_be_repeated_after_any_failing_disk_call() {
+    for fault in [
+        DiskFault::Error(Errno::EIO),
+        DiskFault::Error(Errno::ENOSPC),
+        DiskFault::DoneButError(Errno::EIO),
+        DiskFault::ShortIo,
+    ] {
         for n in 0.. {
             assert!(n < 100, "the calls end");
-            let tmp = dir_in_memory();
+            let tmp = tempdir_in_memory();
             let dir = tmp.path().join("state");
             let disk = Arc::new(FailingDisk::new(n, fault, true));
             let made = init_on(disk.clone(), &dir);
             match init(&dir) {
                 Ok(_) => assert!(made.is_err()),
-                Err(StoreError::Made { .. }) => {}
+                Err(StoreError::AlreadyInitialized { .. }) => {}
                 Err(error) => panic!("call {n}, {fault:?}: {error}"),
             }
             open_small(&dir).0.close().unwrap();
@@ -103,24 +112,24 @@ fn every_call_of_init_fails_in_turn_and_it_can_be_said_again() {
 }
 
 #[test]
-fn nothing_is_tried_again_after_a_failed_sync() {
-    let tmp = dir_in_memory();
+fn failed_sync_stops_journal_without_retry() {
+    let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    let disk = Arc::new(FailingDisk::never());
-    let (store, _) = Store::open_on(disk.clone(), &dir, small()).unwrap();
+    let disk = Arc::new(FailingDisk::never_failing());
+    let (store, _) = JournalStore::open_on(disk.clone(), &dir, small_options()).unwrap();
     let calls = disk.calls().len();
     store.close().unwrap();
-    let disk = Arc::new(FailingDisk::new(calls + 2, Fault::Error(Errno::EIO), false));
-    let (mut store, _) = Store::open_on(disk.clone(), &dir, small()).unwrap();
+    let disk = Arc::new(FailingDisk::new(calls + 2, DiskFault::Error(Errno::EIO), false));
+    let (mut store, _) = JournalStore::open_on(disk.clone(), &dir, small_options()).unwrap();
     while disk.calls().len() <= calls + 2 {
-        let Ok(seq) = store.append(KIND, b"x", Room::Normal) else { break };
+        let Ok(seq) = store.append(KIND, b"x", AppendPriority::Normal) else { break };
         let _ = store.wait_durable(seq);
     }
     let durable = store.progress().durable_seq;
     let error = store.progress().failed.unwrap();
     let after = disk.calls().len();
-    for room in [Room::Normal, Room::Reserved] {
+    for room in [AppendPriority::Normal, AppendPriority::Reserved] {
         assert_eq!(store.append(KIND, b"y", room), Err(AppendError::Stopped(error.clone())));
     }
     assert_eq!(store.snapshot(Vec::new(), 1), Err(SnapshotError::Stopped(error.clone())));
@@ -131,38 +140,38 @@ fn nothing_is_tried_again_after_a_failed_sync() {
 
 /// A disk that refuses reservations while it is marked as full.
 #[derive(Debug, Default)]
-struct Fullable(AtomicBool);
+struct FillableDisk(AtomicBool);
 
-impl Disk for Fullable {
+impl DiskIo for FillableDisk {
     fn allocate(&self, file: BorrowedFd<'_>, offset: u64, len: u64) -> nix::Result<()> {
-        if self.0.load(Ordering::SeqCst) { Err(Errno::ENOSPC) } else { Linux.allocate(file, offset, len) }
+        if self.0.load(Ordering::SeqCst) { Err(Errno::ENOSPC) } else { RealDisk.allocate(file, offset, len) }
     }
 }
 
 #[test]
-fn on_a_full_disk_ends_are_still_recorded_and_it_goes_on_when_there_is_space() {
-    let tmp = dir_in_memory();
+fn full_disk_accepts_reserved_records_and_recovers() {
+    let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    let disk = Arc::new(Fullable::default());
-    let (mut store, _) = Store::open_on(disk.clone(), &dir, small()).unwrap();
+    let disk = Arc::new(FillableDisk::default());
+    let (mut store, _) = JournalStore::open_on(disk.clone(), &dir, small_options()).unwrap();
     for _round in 0..3 {
         disk.0.store(true, Ordering::SeqCst);
         let mut last = store.progress().durable_seq;
         let full = loop {
-            match store.append(KIND, &payload(last + 1), Room::Normal) {
+            match store.append(KIND, &payload(last + 1), AppendPriority::Normal) {
                 Ok(seq) => last = seq,
                 Err(error) => break error,
             }
             store.wait_durable(last).unwrap();
         };
-        assert!(matches!(&full, AppendError::Full(error) if error.is_full()), "{full}");
+        assert!(matches!(&full, AppendError::Full(error) if error.is_disk_full()), "{full}");
         assert!(full.to_string().contains("free some space"), "{full}");
         assert!(store.progress().full.is_some());
         // The reserve can be used to its last byte, and its end is an error of `append`, not of a write.
         let mut reserved = 0;
         let end = loop {
-            match store.append(KIND, &payload(last + 1), Room::Reserved) {
+            match store.append(KIND, &payload(last + 1), AppendPriority::Reserved) {
                 Ok(seq) => last = seq,
                 Err(error) => break error,
             }
@@ -170,7 +179,7 @@ fn on_a_full_disk_ends_are_still_recorded_and_it_goes_on_when_there_is_space() {
             store.wait_durable(last).unwrap();
         };
         assert!(matches!(end, AppendError::Exhausted { .. }), "{end}");
-        assert!(reserved >= small().reserve_bytes / 2, "only {reserved} bytes were reserved");
+        assert!(reserved >= small_options().reserve_bytes / 2, "only {reserved} bytes were reserved");
         assert_eq!(store.progress().failed, None);
         assert_eq!(store.progress().durable_seq, last);
 
@@ -182,24 +191,24 @@ fn on_a_full_disk_ends_are_still_recorded_and_it_goes_on_when_there_is_space() {
             nix::poll::poll(&mut fds, 1000u16).unwrap();
         }
         last = append(&mut store, 50, 5);
-        assert_eq!(check_found(&read_dir(&dir), "freed"), last);
+        assert_eq!(assert_scan_consistent(&scan_dir(&dir), "freed"), last);
     }
     store.close().unwrap();
 }
 
 #[test]
-fn more_than_may_wait_is_refused_for_the_moment_only() {
-    let tmp = dir_in_memory();
+fn append_over_pending_limit_is_refused_temporarily() {
+    let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
     let (mut store, _) = open_small(&dir);
     // Records of a third of the limit: the journal's thread is woken, but cannot always keep up.
     let (mut taken, mut busy) = (0, 0);
     for _ in 0..2000 {
-        match store.append(KIND, &[7; 1200], Room::Normal) {
+        match store.append(KIND, &[7; 1200], AppendPriority::Normal) {
             Ok(seq) => taken = seq,
             Err(AppendError::Busy { pending_bytes }) => {
-                assert!(pending_bytes <= small().pending_bytes);
+                assert!(pending_bytes <= small_options().pending_bytes);
                 busy += 1;
                 store.wait_durable(taken).unwrap();
             }
@@ -208,13 +217,13 @@ fn more_than_may_wait_is_refused_for_the_moment_only() {
     }
     assert!(busy > 0);
     store.close().unwrap();
-    assert_eq!(read_dir(&dir).before.seq, taken);
+    assert_eq!(scan_dir(&dir).journal_end.seq, taken);
 }
 
 /// Uses a tmpfs of a few hundred KiB, so it needs the right to mount.
 #[test]
-fn a_real_full_file_system() {
-    let tmp = dir_in_memory();
+fn reserved_records_survive_real_full_file_system() {
+    let tmp = tempdir_in_memory();
     let flags = nix::mount::MsFlags::empty();
     let mounted = nix::mount::mount(Some("tmpfs"), tmp.path(), Some("tmpfs"), flags, Some("size=256k"));
     if let Err(errno) = mounted {
@@ -227,19 +236,19 @@ fn a_real_full_file_system() {
         let (mut store, _) = open_small(&dir);
         std::fs::write(tmp.path().join("ballast"), vec![1; 64 << 10]).unwrap();
         let mut last = store.progress().durable_seq;
-        while let Ok(seq) = store.append(KIND, &payload(last + 1), Room::Normal) {
+        while let Ok(seq) = store.append(KIND, &payload(last + 1), AppendPriority::Normal) {
             last = seq;
             store.wait_durable(last).unwrap();
         }
-        last = store.append(KIND, &payload(last + 1), Room::Reserved).unwrap();
+        last = store.append(KIND, &payload(last + 1), AppendPriority::Reserved).unwrap();
         store.close().unwrap();
-        assert_eq!(check_found(&read_dir(&dir), "full"), last);
+        assert_eq!(assert_scan_consistent(&scan_dir(&dir), "full"), last);
         // Opened again on the full disk: ends of jobs can still be recorded.
         let (mut store, recovered) = open_small(&dir);
-        last = store.append(KIND, &payload(last + 2), Room::Reserved).unwrap();
+        last = store.append(KIND, &payload(last + 2), AppendPriority::Reserved).unwrap();
         store.wait_durable(last).unwrap();
         store.close().unwrap();
-        assert_eq!(check_found(&read_dir(&dir), "full again"), last, "{:?}", recovered.notes);
+        assert_eq!(assert_scan_consistent(&scan_dir(&dir), "full again"), last, "{:?}", recovered.warnings);
         std::fs::remove_file(tmp.path().join("ballast")).unwrap();
         let (mut store, _) = open_small(&dir);
         append(&mut store, 50, 5);

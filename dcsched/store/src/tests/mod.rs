@@ -9,25 +9,25 @@ mod page;
 mod power;
 mod replicas;
 
-use crate::read::{self, Found};
+use crate::read::{self, StateDirScan};
 use crate::*;
-use dc_sys::files::Dir;
-use dc_test_support::dir_in_memory;
+use dc_sys::files::OpenDir;
+use dc_test_support::tempdir_in_memory;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 pub(super) const KIND: u16 = TYPE_FIRST + 4;
 
 /// Small enough that a few records rotate segments and use space up.
-pub(super) fn small() -> Options {
-    Options {
+pub(super) fn small_options() -> StoreOptions {
+    StoreOptions {
         segment_bytes: 1500,
         reserve_bytes: 2048,
         pending_bytes: 4096,
         chunk_bytes: 1024,
         retry_ns: 1_000_000,
         // Crashes are simulated by copying files.
-        marks: false,
+        detects_copies: false,
     }
 }
 
@@ -39,19 +39,19 @@ pub(super) fn payload(seq: u64) -> Vec<u8> {
 }
 
 /// The expected state after record `seq`.
-pub(super) fn state(seq: u64) -> Vec<u8> {
+pub(super) fn state_after(seq: u64) -> Vec<u8> {
     format!("all up to {seq}; ").repeat(20).into_bytes()
 }
 
-pub(super) fn open_small(path: &Path) -> (Store, Recovered) {
-    Store::open_on(std::sync::Arc::new(dc_sys::files::Linux), path, small()).unwrap()
+pub(super) fn open_small(path: &Path) -> (JournalStore, RecoveredState) {
+    JournalStore::open_on(std::sync::Arc::new(dc_sys::files::RealDisk), path, small_options()).unwrap()
 }
 
 /// Appends `count` records in batches of `group`, and waits for each.
-pub(super) fn append(store: &mut Store, count: usize, group: usize) -> u64 {
+pub(super) fn append(store: &mut JournalStore, count: usize, group: usize) -> u64 {
     let mut last = store.progress().durable_seq;
     for n in 1..=count {
-        last = store.append(KIND, &payload(last + 1), Room::Normal).unwrap();
+        last = store.append(KIND, &payload(last + 1), AppendPriority::Normal).unwrap();
         if n % group == 0 || n == count {
             store.wait_durable(last).unwrap();
         }
@@ -60,9 +60,9 @@ pub(super) fn append(store: &mut Store, count: usize, group: usize) -> u64 {
 }
 
 /// Writes a snapshot of all there is and waits for it.
-pub(super) fn snapshot_now(store: &mut Store) -> Result<SnapshotDone, StoreError> {
+pub(super) fn snapshot_now(store: &mut JournalStore) -> Result<CompletedSnapshot, StoreError> {
     let seq = store.progress().durable_seq;
-    store.snapshot(state(seq), seq).unwrap();
+    store.snapshot(state_after(seq), seq).unwrap();
     loop {
         let mut fds = [nix::poll::PollFd::new(store.ready_fd(), nix::poll::PollFlags::POLLIN)];
         assert!(nix::poll::poll(&mut fds, 60_000u16).unwrap() > 0, "a snapshot ends");
@@ -72,22 +72,22 @@ pub(super) fn snapshot_now(store: &mut Store) -> Result<SnapshotDone, StoreError
     }
 }
 
-pub(super) fn read_dir(path: &Path) -> Found {
-    let dir = Dir::open(path).unwrap();
-    let cluster = identity(&dir).unwrap();
-    read::read(&dir, cluster)
+pub(super) fn scan_dir(path: &Path) -> StateDirScan {
+    let dir = OpenDir::open(path).unwrap();
+    let cluster = read_cluster_id(&dir).unwrap();
+    read::scan_state_dir(&dir, cluster)
 }
 
 /// Checks that a scan has the expected state and an unbroken sequence of records after it. Returns the last sequence
 /// number.
-pub(super) fn check_found(found: &Found, what: &str) -> u64 {
-    let stands = found.snapshot.as_ref().unwrap();
-    if stands.stands.seq > 0 {
-        assert_eq!(stands.state, state(stands.stands.seq), "{what}: other state");
+pub(super) fn assert_scan_consistent(found: &StateDirScan, what: &str) -> u64 {
+    let position = found.snapshot.as_ref().unwrap();
+    if position.position.seq > 0 {
+        assert_eq!(position.state, state_after(position.position.seq), "{what}: other state");
     } else {
-        assert!(stands.state.is_empty(), "{what}");
+        assert!(position.state.is_empty(), "{what}");
     }
-    let mut last = stands.stands.seq;
+    let mut last = position.position.seq;
     for record in found.records.iter() {
         assert_eq!(record.seq, last + 1, "{what}: a gap");
         last = record.seq;
@@ -100,29 +100,29 @@ pub(super) fn check_found(found: &Found, what: &str) -> u64 {
 }
 
 /// Overwrites a file in place: some file systems sync truncated files when they are closed.
-pub(super) fn put(path: &Path, bytes: &[u8]) {
+pub(super) fn overwrite_file(path: &Path, bytes: &[u8]) {
     let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(path).unwrap();
     file.write_all_at(bytes, 0).unwrap();
     file.set_len(bytes.len() as u64).unwrap();
 }
 
 /// The files of a directory but the lock, with their bytes.
-pub(super) fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
+pub(super) fn dir_contents(path: &Path) -> Vec<(String, Vec<u8>)> {
     let entries = std::fs::read_dir(path).unwrap().map(|e| e.unwrap());
-    let mut files: Vec<_> = entries
+    let mut dir_contents: Vec<_> = entries
         .map(|e| (e.file_name().into_string().unwrap(), std::fs::read(e.path()).unwrap()))
         .filter(|(name, _)| name != "lock")
         .collect();
-    files.sort();
-    files
+    dir_contents.sort();
+    dir_contents
 }
 
 /// A new directory with these files.
-pub(super) fn directory(tmp: &Path, files: &[(String, Vec<u8>)]) -> PathBuf {
+pub(super) fn dir_with_files(tmp: &Path, dir_contents: &[(String, Vec<u8>)]) -> PathBuf {
     let path = tmp.join("d");
     let _ = std::fs::remove_dir_all(&path);
     std::fs::DirBuilder::new().mode(0o700).create(&path).unwrap();
-    for (name, bytes) in files {
+    for (name, bytes) in dir_contents {
         std::fs::write(path.join(name), bytes).unwrap();
     }
     path

@@ -1,7 +1,7 @@
 //! A disk that records all calls in order, so that every possible result of a power cut can be made: what was
 //! synced, and any part of the rest, in sectors, in any order.
 
-use dc_sys::files::{Disk, Linux};
+use dc_sys::files::{DiskIo, RealDisk};
 use nix::errno::Errno;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -11,7 +11,7 @@ use std::sync::Mutex;
 const SECTOR: u64 = 512;
 
 #[derive(Clone, Debug)]
-pub(super) enum Event {
+pub(super) enum DiskEvent {
     Create {
         inode: u64,
         name: String,
@@ -39,23 +39,23 @@ pub(super) enum Event {
         name: String,
     },
     /// This record was reported to the caller as durable.
-    Told {
+    Acknowledged {
         seq: u64,
         epoch: u32,
     },
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ModelDisk {
-    events: Mutex<Vec<Event>>,
+pub(super) struct RecordingDisk {
+    events: Mutex<Vec<DiskEvent>>,
 }
 
-impl ModelDisk {
-    pub fn note(&self, event: Event) {
+impl RecordingDisk {
+    pub fn record(&self, event: DiskEvent) {
         self.events.lock().unwrap().push(event);
     }
 
-    pub fn events(&self) -> Vec<Event> {
+    pub fn events(&self) -> Vec<DiskEvent> {
         self.events.lock().unwrap().clone()
     }
 }
@@ -69,47 +69,47 @@ fn text(name: &OsStr) -> String {
 }
 
 // Changes are recorded before the call, since they may reach the disk at any time; syncs after it.
-impl Disk for ModelDisk {
+impl DiskIo for RecordingDisk {
     fn create(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
-        let fd = Linux.create(dir, name, mode)?;
-        self.note(Event::Create { inode: inode(&fd), name: text(name) });
+        let fd = RealDisk.create(dir, name, mode)?;
+        self.record(DiskEvent::Create { inode: inode(&fd), name: text(name) });
         Ok(fd)
     }
     fn make_dir(&self, _: BorrowedFd<'_>, _: &OsStr, _: u32) -> nix::Result<()> {
         Err(Errno::ENOSYS)
     }
     fn allocate(&self, file: BorrowedFd<'_>, offset: u64, len: u64) -> nix::Result<()> {
-        self.note(Event::Len { inode: inode(file), len: offset + len, exact: false });
-        Linux.allocate(file, offset, len)
+        self.record(DiskEvent::Len { inode: inode(file), len: offset + len, exact: false });
+        RealDisk.allocate(file, offset, len)
     }
     fn set_len(&self, file: BorrowedFd<'_>, len: u64) -> nix::Result<()> {
-        self.note(Event::Len { inode: inode(file), len, exact: true });
-        Linux.set_len(file, len)
+        self.record(DiskEvent::Len { inode: inode(file), len, exact: true });
+        RealDisk.set_len(file, len)
     }
     fn write(&self, file: BorrowedFd<'_>, bytes: &[u8], offset: u64) -> nix::Result<usize> {
-        self.note(Event::Write { inode: inode(file), offset, bytes: bytes.to_vec() });
-        Linux.write(file, bytes, offset)
+        self.record(DiskEvent::Write { inode: inode(file), offset, bytes: bytes.to_vec() });
+        RealDisk.write(file, bytes, offset)
     }
     fn sync_data(&self, file: BorrowedFd<'_>) -> nix::Result<()> {
         // The recorded event suffices: the files are in memory.
-        self.note(Event::Sync { inode: inode(file) });
+        self.record(DiskEvent::Sync { inode: inode(file) });
         Ok(())
     }
     fn sync_dir(&self, _: BorrowedFd<'_>) -> nix::Result<()> {
-        self.note(Event::SyncDir);
+        self.record(DiskEvent::SyncDir);
         Ok(())
     }
     fn rename(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        self.note(Event::Rename { from: text(from), to: text(to) });
-        Linux.rename(dir, from, to)
+        self.record(DiskEvent::Rename { from: text(from), to: text(to) });
+        RealDisk.rename(dir, from, to)
     }
     fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        self.note(Event::Rename { from: text(from), to: text(to) });
-        Linux.rename_new(dir, from, to)
+        self.record(DiskEvent::Rename { from: text(from), to: text(to) });
+        RealDisk.rename_new(dir, from, to)
     }
     fn remove(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
-        self.note(Event::Remove { name: text(name) });
-        Linux.remove(dir, name)
+        self.record(DiskEvent::Remove { name: text(name) });
+        RealDisk.remove(dir, name)
     }
 }
 
@@ -117,13 +117,13 @@ impl Disk for ModelDisk {
 /// reached the disk.
 pub(super) fn after_power_cut(
     base: &[(String, Vec<u8>)],
-    events: &[Event],
+    events: &[DiskEvent],
     keep: &mut dyn FnMut() -> bool,
 ) -> Vec<(String, Vec<u8>)> {
-    let last_sync_dir = events.iter().rposition(|e| matches!(e, Event::SyncDir));
+    let last_sync_dir = events.iter().rposition(|e| matches!(e, DiskEvent::SyncDir));
     let mut last_sync: BTreeMap<u64, usize> = BTreeMap::new();
     for (at, event) in events.iter().enumerate() {
-        if let Event::Sync { inode } = event {
+        if let DiskEvent::Sync { inode } = event {
             last_sync.insert(*inode, at);
         }
     }
@@ -134,21 +134,21 @@ pub(super) fn after_power_cut(
         let dir_synced = last_sync_dir.is_some_and(|sync| at < sync);
         let synced = |inode: &u64| last_sync.get(inode).is_some_and(|sync| at < *sync);
         match event {
-            Event::Create { inode, name } => {
+            DiskEvent::Create { inode, name } => {
                 // An inode's number may be used again.
                 contents.insert(*inode, Vec::new());
                 if dir_synced || keep() {
                     names.insert(name.clone(), Ok(*inode));
                 }
             }
-            Event::Len { inode, len, exact } => {
+            DiskEvent::Len { inode, len, exact } => {
                 let Some(content) = contents.get_mut(inode) else { continue };
                 if synced(inode) || keep() {
                     let longer = content.len().max(*len as usize);
                     content.resize(if *exact { *len as usize } else { longer }, 0);
                 }
             }
-            Event::Write { inode, offset, bytes } => {
+            DiskEvent::Write { inode, offset, bytes } => {
                 let Some(content) = contents.get_mut(inode) else { continue };
                 let mut from = *offset;
                 let end = offset + bytes.len() as u64;
@@ -162,19 +162,19 @@ pub(super) fn after_power_cut(
                     from = to;
                 }
             }
-            Event::Rename { from, to } => {
+            DiskEvent::Rename { from, to } => {
                 if (dir_synced || keep())
                     && let Some(file) = names.remove(from)
                 {
                     names.insert(to.clone(), file);
                 }
             }
-            Event::Remove { name } => {
+            DiskEvent::Remove { name } => {
                 if dir_synced || keep() {
                     names.remove(name);
                 }
             }
-            Event::Sync { .. } | Event::SyncDir | Event::Told { .. } => {}
+            DiskEvent::Sync { .. } | DiskEvent::SyncDir | DiskEvent::Acknowledged { .. } => {}
         }
     }
     names

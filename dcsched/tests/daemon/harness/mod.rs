@@ -2,13 +2,18 @@
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use dc_model::cluster::client::TO_CLIENT;
-use dc_model::cluster::node::{FromNode, Held, Incarnation, KillMode, LimitModes, Register, TO_NODE, ToNode};
-use dc_model::cluster::{FromClient, ToClient, Wants};
+use dc_model::cluster::node::{
+    CgroupLimitSupport, FromNode, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE,
+    ToNode,
+};
+use dc_model::cluster::{FromClient, ResourceRequest, ToClient};
 use dc_model::job::JobRecord;
 use dc_model::job::RunInputs;
-use dc_model::wire::{FrameBuffer, FromStarter, Launch, ToStarter};
+use dc_model::wire::{AttemptLaunch, FrameBuffer, FromStarter, ToStarter};
 use dc_model::{JobUuid, Outcome, Topology};
-use dc_net::{Conn, Event, LocalPolicy, Party, Session, Settings, Socket, dial_local};
+use dc_net::{
+    FrameSender, LinkConn, LinkEvent, LinkSession, LinkSettings, LocalSocketPolicy, StreamSocket, dial_local,
+};
 pub use dc_test_support::wait::DEADLINE;
 use dc_test_support::wait::within;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -20,16 +25,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// A state directory, a configuration, and the daemon on it.
-pub struct Daemon {
+pub struct TestScheduler {
     pub dir: PathBuf,
     pub child: Option<Child>,
     pub log: Arc<Mutex<Vec<String>>>,
     /// A command to run dcsched under, such as strace.
-    pub under: Vec<String>,
+    pub wrapper_command: Vec<String>,
     _tmp: Option<tempfile::TempDir>,
 }
 
-impl Daemon {
+impl TestScheduler {
     pub fn configured(scheduler: &str) -> Self {
         let tmp = tempfile::tempdir().unwrap();
         let mut daemon = Self::in_dir(tmp.path(), scheduler);
@@ -43,7 +48,13 @@ impl Daemon {
             dir.display()
         );
         std::fs::write(dir.join("dc.toml"), text).unwrap();
-        Self { dir: dir.to_owned(), child: None, log: Arc::default(), under: Vec::new(), _tmp: None }
+        Self {
+            dir: dir.to_owned(),
+            child: None,
+            log: Arc::default(),
+            wrapper_command: Vec::new(),
+            _tmp: None,
+        }
     }
 
     pub fn started(scheduler: &str) -> Self {
@@ -54,7 +65,7 @@ impl Daemon {
 
     pub fn command(&self) -> Command {
         let program = env!("CARGO_BIN_EXE_dcsched");
-        let mut command = match self.under.split_first() {
+        let mut command = match self.wrapper_command.split_first() {
             None => Command::new(program),
             Some((first, rest)) => {
                 let mut command = Command::new(first);
@@ -75,7 +86,7 @@ impl Daemon {
     /// Starts dcsched. Returns false if it exits before it listens.
     pub fn try_start(&mut self) -> bool {
         let mut child = self.command().stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let (tell, told) = std::sync::mpsc::channel();
+        let (tell, message) = std::sync::mpsc::channel();
         let (log, stderr) = (Arc::clone(&self.log), child.stderr.take().unwrap());
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
@@ -87,7 +98,7 @@ impl Daemon {
             }
         });
         self.child = Some(child);
-        told.recv_timeout(DEADLINE).is_ok()
+        message.recv_timeout(DEADLINE).is_ok()
     }
 
     pub fn log(&self) -> Vec<String> {
@@ -127,7 +138,7 @@ impl Daemon {
         status.unwrap_or_else(|| panic!("it does not end: {:?}", self.log())).code()
     }
 
-    pub fn end(&mut self) {
+    pub fn shut_down(&mut self) {
         self.signal(nix::sys::signal::Signal::SIGTERM);
         assert_eq!(self.wait(), Some(0), "{:?}", self.log());
     }
@@ -136,12 +147,12 @@ impl Daemon {
         self.dir.join("socket")
     }
 
-    pub fn client(&self) -> Client {
-        Client::connect(&self.socket()).unwrap()
+    pub fn client(&self) -> TestSchedulerClient {
+        TestSchedulerClient::connect(&self.socket()).unwrap()
     }
 
-    pub fn node(&self, name: &str, cores: u32) -> Node {
-        Node::connect(&self.socket(), name, 1, cores)
+    pub fn node(&self, name: &str, cores: u32) -> FakeClusterNode {
+        FakeClusterNode::connect(&self.socket(), name, 1, cores)
     }
 
     pub fn dump(&self) -> String {
@@ -155,7 +166,7 @@ impl Daemon {
     }
 }
 
-impl Drop for Daemon {
+impl Drop for TestScheduler {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
@@ -165,44 +176,47 @@ impl Drop for Daemon {
 }
 
 /// One side of a connection, with blocking calls.
-pub struct Talk {
-    pub conn: Conn,
-    began: Instant,
+pub struct BlockingTestConnection {
+    pub conn: LinkConn,
+    started: Instant,
 }
 
-impl Talk {
+impl BlockingTestConnection {
     pub fn connect(socket: &Path) -> Result<Self, String> {
-        Self::connect_as(socket, dc_model::VERSIONS)
+        Self::connect_as(socket, dc_model::PROTOCOL_VERSIONS)
     }
 
-    pub fn connect_as(socket: &Path, versions: dc_model::Versions) -> Result<Self, String> {
+    pub fn connect_as(socket: &Path, versions: dc_model::ProtocolVersions) -> Result<Self, String> {
         let (stream, credentials) =
-            dial_local(socket, &LocalPolicy::Own).map_err(|error| error.to_string())?;
-        let session = Session::local(credentials, Self::settings(versions), 0);
-        Self::up(Conn::new(Socket::Unix(stream), session))
+            dial_local(socket, &LocalSocketPolicy::Own).map_err(|error| error.to_string())?;
+        let session = LinkSession::local(credentials, Self::settings(versions), 0);
+        Self::after_handshake(LinkConn::new(StreamSocket::Unix(stream), session))
     }
 
-    pub fn settings(versions: dc_model::Versions) -> Settings {
-        let usual = dc_test_support::link::settings(&[Party::Local, Party::Scheduler], &[TO_CLIENT, TO_NODE]);
-        Settings { versions, idle_ns: 600_000_000_000, ..usual }
+    pub fn settings(versions: dc_model::ProtocolVersions) -> LinkSettings {
+        let usual = dc_test_support::link::settings(
+            &[FrameSender::Local, FrameSender::Scheduler],
+            &[TO_CLIENT, TO_NODE],
+        );
+        LinkSettings { versions, idle_timeout_ns: 600_000_000_000, ..usual }
     }
 
     /// Waits until both sides have authenticated.
-    pub fn up(conn: Conn) -> Result<Self, String> {
-        let mut talk = Self { conn, began: Instant::now() };
+    pub fn after_handshake(conn: LinkConn) -> Result<Self, String> {
+        let mut connection = Self { conn, started: Instant::now() };
         let until = Instant::now() + DEADLINE;
-        while !talk.conn.session().is_up() {
-            talk.go_on(until)?;
+        while !connection.conn.session().is_up() {
+            connection.poll_once(until)?;
         }
-        Ok(talk)
+        Ok(connection)
     }
 
     fn now(&self) -> u64 {
-        self.began.elapsed().as_nanos() as u64
+        self.started.elapsed().as_nanos() as u64
     }
 
     /// Waits for the socket, then reads and writes what is possible.
-    pub fn go_on(&mut self, until: Instant) -> Result<(), String> {
+    pub fn poll_once(&mut self, until: Instant) -> Result<(), String> {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, self.conn.want_read());
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
@@ -233,7 +247,7 @@ impl Talk {
             let now = self.now();
             self.conn.on_writable(now).map_err(|error| error.to_string())?;
             if self.conn.want_write() {
-                self.go_on(until)?;
+                self.poll_once(until)?;
             }
         }
         Ok(())
@@ -243,8 +257,8 @@ impl Talk {
         loop {
             match self.conn.next_event().map_err(|error| error.to_string())? {
                 None => return Ok(None),
-                Some(Event::Frame { kind, body }) => return Ok(Some((kind, body.to_vec()))),
-                Some(Event::Ended { text }) => return Err(format!("ended: {text}")),
+                Some(LinkEvent::Frame { kind, body }) => return Ok(Some((kind, body.to_vec()))),
+                Some(LinkEvent::Ended { text }) => return Err(format!("ended: {text}")),
                 Some(_) => {}
             }
         }
@@ -255,44 +269,44 @@ impl Talk {
             if let Some(got) = self.next()? {
                 return Ok(got);
             }
-            self.go_on(until)?;
+            self.poll_once(until)?;
         }
     }
 }
 
-pub struct Client {
-    pub talk: Talk,
+pub struct TestSchedulerClient {
+    pub connection: BlockingTestConnection,
     request: u64,
 }
 
-impl Client {
+impl TestSchedulerClient {
     pub fn connect(socket: &Path) -> Result<Self, String> {
-        Talk::connect(socket).map(Self::over)
+        BlockingTestConnection::connect(socket).map(Self::over)
     }
 
-    pub fn over(talk: Talk) -> Self {
-        Self { talk, request: 0 }
+    pub fn over(connection: BlockingTestConnection) -> Self {
+        Self { connection, request: 0 }
     }
 
-    pub fn number(&mut self) -> u64 {
+    pub fn next_request_id(&mut self) -> u64 {
         self.request += 1;
         self.request
     }
 
     pub fn send(&mut self, message: &FromClient) -> Result<(), String> {
-        self.talk.send(message.kind(), &message.body())
+        self.connection.send(message.kind(), &message.body())
     }
 
     pub fn receive(&mut self) -> Result<ToClient, String> {
-        let (kind, body) = self.talk.receive(Instant::now() + DEADLINE)?;
+        let (kind, body) = self.connection.receive(Instant::now() + DEADLINE)?;
         Ok(ToClient::decode(kind, &body).unwrap())
     }
 
     /// The next message that is an answer to a request.
-    pub fn answer(&mut self) -> Result<ToClient, String> {
+    pub fn next_reply(&mut self) -> Result<ToClient, String> {
         loop {
             let message = self.receive()?;
-            let told = matches!(
+            let received = matches!(
                 message,
                 ToClient::Records { .. }
                     | ToClient::Report { .. }
@@ -300,25 +314,35 @@ impl Client {
                     | ToClient::Merge { .. }
                     | ToClient::Nodes { request: 0, .. }
             );
-            if !told {
+            if !received {
                 return Ok(message);
             }
         }
     }
 
     pub fn submit(&mut self, key: [u8; 16], record: &JobRecord) -> Result<ToClient, String> {
-        self.submit_as(key, record, wants())
+        self.submit_as(key, record, resource_request())
     }
 
-    pub fn submit_as(&mut self, key: [u8; 16], record: &JobRecord, wants: Wants) -> Result<ToClient, String> {
-        let request = self.number();
+    pub fn submit_as(
+        &mut self,
+        key: [u8; 16],
+        record: &JobRecord,
+        resource_request: ResourceRequest,
+    ) -> Result<ToClient, String> {
+        let request = self.next_request_id();
         let record = dc_spool::job::encode(record);
-        self.send(&FromClient::Submit { request, key, wants: Box::new(wants), record })?;
-        self.answer()
+        self.send(&FromClient::Submit {
+            request,
+            key,
+            resource_request: Box::new(resource_request),
+            record,
+        })?;
+        self.next_reply()
     }
 
     /// Submits a job that must be accepted, and returns its id.
-    pub fn submitted(&mut self, record: &JobRecord) -> u64 {
+    pub fn submit_ok(&mut self, record: &JobRecord) -> u64 {
         match self.submit(record.uuid.0, record).unwrap() {
             ToClient::Accepted { id, uuid, .. } => {
                 assert_eq!(uuid, record.uuid);
@@ -329,9 +353,9 @@ impl Client {
     }
 }
 
-pub fn wants() -> Wants {
+pub fn resource_request() -> ResourceRequest {
     let inputs = RunInputs::default();
-    Wants { detached: true, inputs: inputs.encode(), ..Wants::default() }
+    ResourceRequest { detached: true, inputs: inputs.encode(), ..ResourceRequest::default() }
 }
 
 pub fn uuid(n: u64) -> JobUuid {
@@ -349,20 +373,20 @@ pub fn record(n: u64, subtasks: u32) -> JobRecord {
 }
 
 /// A node of the cluster whose starters carry out orders at once.
-pub struct Node {
-    pub talk: Talk,
+pub struct FakeClusterNode {
+    pub connection: BlockingTestConnection,
     pub name: String,
     pub number: u32,
     pub lease_ms: u64,
-    beats: u64,
+    heartbeat_count: u64,
     seq: u64,
 }
 
 /// A message from the scheduler to a node.
 #[derive(Debug)]
-pub enum Told {
+pub enum FakeNodeMessage {
     Opened(JobUuid),
-    Launch(JobUuid, Box<Launch>),
+    Launch(JobUuid, Box<AttemptLaunch>),
     Order(JobUuid, ToStarter),
     Acknowledged(JobUuid, u64),
     Closed(JobUuid, bool),
@@ -371,31 +395,31 @@ pub enum Told {
     Keys { all: bool, gone: Vec<String>, lines: Vec<String> },
 }
 
-pub fn registration(name: &str, start: u64, cores: u32) -> Register {
-    Register {
+pub fn registration(name: &str, start_count: u64, cores: u32) -> NodeRegisterMessage {
+    NodeRegisterMessage {
         position: None,
         name: name.to_owned(),
-        incarnation: Incarnation { boot: [1; 16], start, home: [1; 16] },
+        incarnation: NodeIncarnation { boot_id: [1; 16], start_count, state_dir_id: [1; 16] },
         up_ns: 0,
         epoch_seen: 0,
         address: "127.0.0.1:7".to_owned(),
         topology: Topology::uniform(cores, cores, cores),
-        threads_all: cores,
-        cores_all: cores,
+        total_threads: cores,
+        total_cores: cores,
         packages: 1,
         synthetic: true,
         speed_permille: 1000,
         memory_max_bytes: 0,
         kill: KillMode::Cgroup2,
-        limits: LimitModes::default(),
+        limits: CgroupLimitSupport::default(),
         load_centi: 0,
         version: "test".to_owned(),
-        keys: [0; 32],
+        keys_digest: [0; 32],
         devices: Vec::new(),
     }
 }
 
-impl Node {
+impl FakeClusterNode {
     pub fn connect(socket: &Path, name: &str, start: u64, cores: u32) -> Self {
         Self::try_connect(socket, registration(name, start, cores), &[]).unwrap()
     }
@@ -403,38 +427,38 @@ impl Node {
     /// Registers, and reports what the node runs.
     pub fn try_connect(
         socket: &Path,
-        register: Register,
-        running: &[(JobUuid, u64, Vec<Held>)],
+        register: NodeRegisterMessage,
+        running: &[(JobUuid, u64, Vec<HeldAttempt>)],
     ) -> Result<Self, String> {
-        Self::try_over(Talk::connect(socket)?, register, running)
+        Self::try_over(BlockingTestConnection::connect(socket)?, register, running)
     }
 
     pub fn try_over(
-        talk: Talk,
-        register: Register,
-        running: &[(JobUuid, u64, Vec<Held>)],
+        connection: BlockingTestConnection,
+        register: NodeRegisterMessage,
+        running: &[(JobUuid, u64, Vec<HeldAttempt>)],
     ) -> Result<Self, String> {
         let name = register.name.clone();
-        let mut node = Self { talk, name, number: 0, lease_ms: 0, beats: 0, seq: 0 };
+        let mut node = Self { connection, name, number: 0, lease_ms: 0, heartbeat_count: 0, seq: 0 };
         node.send(&FromNode::Register(Box::new(register)))?;
         for (job, starter, held) in running {
-            node.send(&FromNode::Running { job: *job, starter: *starter, held: held.clone() })?;
+            node.send(&FromNode::Running { job: *job, starter: *starter, attempts: held.clone() })?;
         }
         // A refused node's connection may be closed already: the next message says why.
-        let _ = node.send(&FromNode::Settled);
+        let _ = node.send(&FromNode::InventoryComplete);
         while node.number == 0 {
-            node.told()?;
+            node.receive_messages()?;
         }
         Ok(node)
     }
 
     pub fn send(&mut self, message: &FromNode) -> Result<(), String> {
-        self.talk.send(message.kind(), &message.body())
+        self.connection.send(message.kind(), &message.body())
     }
 
-    pub fn beat(&mut self) -> Result<(), String> {
-        self.beats += 1;
-        let number = self.beats;
+    pub fn send_heartbeat(&mut self) -> Result<(), String> {
+        self.heartbeat_count += 1;
+        let number = self.heartbeat_count;
         self.send(&FromNode::Heartbeat {
             number,
             load_centi: 1,
@@ -447,37 +471,37 @@ impl Node {
         })
     }
 
-    pub fn told(&mut self) -> Result<Vec<Told>, String> {
-        let (kind, body) = self.talk.receive(Instant::now() + DEADLINE)?;
-        Ok(self.take(kind, &body))
+    pub fn receive_messages(&mut self) -> Result<Vec<FakeNodeMessage>, String> {
+        let (kind, body) = self.connection.receive(Instant::now() + DEADLINE)?;
+        Ok(self.decode_messages(kind, &body))
     }
 
-    pub fn take(&mut self, kind: u8, body: &[u8]) -> Vec<Told> {
+    pub fn decode_messages(&mut self, kind: u8, body: &[u8]) -> Vec<FakeNodeMessage> {
         match ToNode::decode(kind, body).unwrap() {
-            ToNode::Terms(_) | ToNode::Position(_) | ToNode::Fetch { .. } => Vec::new(),
+            ToNode::Terms(_) | ToNode::Position(_) | ToNode::FetchCheckpoints { .. } => Vec::new(),
             ToNode::Welcome { node, lease_ms, .. } => {
                 (self.number, self.lease_ms) = (node, lease_ms);
-                vec![Told::Welcome]
+                vec![FakeNodeMessage::Welcome]
             }
-            ToNode::Lease { number } => vec![Told::Lease(number)],
+            ToNode::Lease { number } => vec![FakeNodeMessage::Lease(number)],
             ToNode::Open { job, record, hello, .. } => {
                 let record = dc_spool::job::decode(&record).unwrap();
                 assert_eq!(record.uuid, job);
                 let frames = frames(&hello);
                 assert!(matches!(&frames[..], [ToStarter::Hello(hello)] if hello.job == job));
-                vec![Told::Opened(job)]
+                vec![FakeNodeMessage::Opened(job)]
             }
-            ToNode::Order { job, frames: bytes } => {
-                let told = |frame| match frame {
-                    ToStarter::Launch(launch) => Told::Launch(job, launch),
-                    other => Told::Order(job, other),
+            ToNode::StarterFrames { job, frames: bytes } => {
+                let message = |frame| match frame {
+                    ToStarter::Launch(launch) => FakeNodeMessage::Launch(job, launch),
+                    other => FakeNodeMessage::Order(job, other),
                 };
-                frames(&bytes).into_iter().map(told).collect()
+                frames(&bytes).into_iter().map(message).collect()
             }
-            ToNode::Acknowledge { job, seq, .. } => vec![Told::Acknowledged(job, seq)],
-            ToNode::Close { job, remove } => vec![Told::Closed(job, remove)],
+            ToNode::Acknowledge { job, seq, .. } => vec![FakeNodeMessage::Acknowledged(job, seq)],
+            ToNode::Close { job, remove } => vec![FakeNodeMessage::Closed(job, remove)],
             ToNode::Peers { .. } => Vec::new(),
-            ToNode::Keys { all, gone, lines } => vec![Told::Keys { all, gone, lines }],
+            ToNode::Keys { all, revoked, lines } => vec![FakeNodeMessage::Keys { all, gone: revoked, lines }],
         }
     }
 
@@ -491,34 +515,34 @@ impl Node {
     }
 
     /// Reports that an attempt has started and succeeded.
-    pub fn run(&mut self, job: JobUuid, launch: &Launch) -> Result<u64, String> {
+    pub fn complete_attempt(&mut self, job: JobUuid, launch: &AttemptLaunch) -> Result<u64, String> {
         let (subtask, attempt) = (launch.subtask, launch.attempt);
         self.report(job, &FromStarter::Started { subtask, attempt, pid: 1, from: None })?;
-        self.report(job, &ended(launch, Outcome::Exited(0)))
+        self.report(job, &ended_report(launch, Outcome::Exited(0)))
     }
 
     /// Works until this many subtasks are done and acknowledged.
-    pub fn work(&mut self, count: usize) -> Result<(), String> {
+    pub fn run_subtasks(&mut self, count: usize) -> Result<(), String> {
         let (mut done, mut last, mut acknowledged) = (0, 0, 0);
         let mut beaten = Instant::now();
         while done < count || acknowledged < last {
             let beat_at = beaten + Duration::from_millis(300);
-            let (kind, body) = match self.talk.receive(beat_at) {
+            let (kind, body) = match self.connection.receive(beat_at) {
                 Ok(message) => message,
                 Err(_) if Instant::now() >= beat_at => {
-                    self.beat()?;
+                    self.send_heartbeat()?;
                     beaten = Instant::now();
                     continue;
                 }
                 Err(error) => return Err(error),
             };
-            for told in self.take(kind, &body) {
-                match told {
-                    Told::Launch(job, launch) => {
-                        last = self.run(job, &launch)?;
+            for received in self.decode_messages(kind, &body) {
+                match received {
+                    FakeNodeMessage::Launch(job, launch) => {
+                        last = self.complete_attempt(job, &launch)?;
                         done += 1;
                     }
-                    Told::Acknowledged(_, seq) => acknowledged = seq,
+                    FakeNodeMessage::Acknowledged(_, seq) => acknowledged = seq,
                     _ => {}
                 }
             }
@@ -527,7 +551,7 @@ impl Node {
     }
 }
 
-pub fn ended(launch: &Launch, outcome: Outcome) -> FromStarter {
+pub fn ended_report(launch: &AttemptLaunch, outcome: Outcome) -> FromStarter {
     FromStarter::Ended {
         subtask: launch.subtask,
         attempt: launch.attempt,
@@ -537,7 +561,7 @@ pub fn ended(launch: &Launch, outcome: Outcome) -> FromStarter {
         checkpoint: None,
         progress_cells: 0,
         result: None,
-        memory_short: false,
+        oom_seen: false,
         usage: Default::default(),
     }
 }

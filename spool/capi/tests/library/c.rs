@@ -1,7 +1,7 @@
 //! Tests the C interface from C and C++, with the static and the shared library, and checks the header against both.
 #![allow(clippy::unwrap_used)]
 
-use crate::build::{good, library, source};
+use crate::build::{crate_dir, library, run_ok};
 use dc_spool::result::{Dtype, Layout};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +11,7 @@ fn compile(dir: &Path, compiler: &[&str], shared: bool) -> PathBuf {
     let program = dir.join("api");
     let mut command = Command::new(compiler[0]);
     command.args(&compiler[1..]).args(["-Wall", "-Wextra", "-Werror", "-pedantic", "-g", "-o"]).arg(&program);
-    command.arg("-I").arg(source().join("include")).arg(source().join("tests/api.c"));
+    command.arg("-I").arg(crate_dir().join("include")).arg(crate_dir().join("tests/api.c"));
     // The next file is a library, not C++ source.
     command.args(["-x", "none"]);
     if shared {
@@ -20,12 +20,12 @@ fn compile(dir: &Path, compiler: &[&str], shared: bool) -> PathBuf {
     } else {
         command.arg(library().join("libdcspool.a"));
     }
-    good(command.args(["-lm", "-lpthread", "-ldl"]));
+    run_ok(command.args(["-lm", "-lpthread", "-ldl"]));
     program
 }
 
 /// A command for the program, without the `DC_` variables that an enclosing dcrun may have set.
-fn by_hand(program: &Path, dir: &Path) -> Command {
+fn standalone_command(program: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("DC_") {
@@ -36,51 +36,51 @@ fn by_hand(program: &Path, dir: &Path) -> Command {
     command
 }
 
-fn through_the_interface(compiler: &[&str], shared: bool) {
+fn compile_and_run_api_test(compiler: &[&str], shared: bool) {
     let dir = tempfile::tempdir().unwrap();
     let program = compile(dir.path(), compiler, shared);
     let mask = dir.path().join("mask.pbm");
     std::fs::write(&mask, "P1\n4 3\n0 1 1 0\n1 1 1 1\n0 0 1 0\n").unwrap();
     for step in ["0", "10", "20"] {
-        good(by_hand(&program, dir.path()).arg(step).arg(&mask));
+        run_ok(standalone_command(&program, dir.path()).arg(step).arg(&mask));
     }
 }
 
 #[test]
 fn c_with_the_static_library() {
-    through_the_interface(&["gcc", "-std=c99"], false);
+    compile_and_run_api_test(&["gcc", "-std=c99"], false);
 }
 
 #[test]
 fn c_with_the_shared_library() {
-    through_the_interface(&["gcc", "-std=c99"], true);
+    compile_and_run_api_test(&["gcc", "-std=c99"], true);
 }
 
 #[test]
 fn cpp_with_the_static_library() {
-    through_the_interface(&["g++", "-std=c++11", "-x", "c++"], false);
+    compile_and_run_api_test(&["g++", "-std=c++11", "-x", "c++"], false);
 }
 
 #[test]
-fn errors_are_told_and_change_nothing() {
+fn errors_are_reported_and_change_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let program = compile(dir.path(), &["gcc", "-std=c99"], false);
     let bad = |name: &str, value: &str| {
-        good(by_hand(&program, dir.path()).env(name, value).args(["bad-environment", name]));
+        run_ok(standalone_command(&program, dir.path()).env(name, value).args(["bad-environment", name]));
     };
     bad("DC_SUBTASK", "x");
     bad("DC_CHECKPOINT_INTERVAL", "-1");
-    good(
-        by_hand(&program, dir.path())
+    run_ok(
+        standalone_command(&program, dir.path())
             .env("DC_JOB_UUID", "00010203-0405-0607-0809-0a0b0c0d0eff")
             .args(["bad-environment", "DC_SUBTASK is not set"]),
     );
 
     let mask = dir.path().join("mask.pbm");
     std::fs::write(&mask, "P1\n4 3\n0 1 1 0\n1 1 1 1\n0 0 1 0\n").unwrap();
-    good(by_hand(&program, dir.path()).arg("0").arg(&mask));
+    run_ok(standalone_command(&program, dir.path()).arg("0").arg(&mask));
     let fails = |status: &str| {
-        good(by_hand(&program, dir.path()).args(["restore-fails", status]));
+        run_ok(standalone_command(&program, dir.path()).args(["restore-fails", status]));
     };
     fails("-5"); // It has two regions, not one.
     let file = dir.path().join("spool/ckpt/00000000/a000001-s00000000000000000010.ckpt");
@@ -91,11 +91,11 @@ fn errors_are_told_and_change_nothing() {
 }
 
 fn header() -> String {
-    std::fs::read_to_string(source().join("include/dcspool.h")).unwrap()
+    std::fs::read_to_string(crate_dir().join("include/dcspool.h")).unwrap()
 }
 
 #[test]
-fn the_header_declares_exactly_what_the_library_has() {
+fn header_declares_exactly_the_exported_symbols() {
     let text = header();
     let code: String = text.split("/*").map(|part| part.split_once("*/").map_or(part, |(_, c)| c)).collect();
     let mut declared: Vec<_> = code
@@ -105,7 +105,7 @@ fn the_header_declares_exactly_what_the_library_has() {
         .map(str::to_owned)
         .collect();
     declared.sort();
-    let nm = good(Command::new("nm").args(["-D", "--defined-only"]).arg(library().join("libdcspool.so")));
+    let nm = run_ok(Command::new("nm").args(["-D", "--defined-only"]).arg(library().join("libdcspool.so")));
     let text = String::from_utf8(nm.stdout).unwrap();
     let mut exported: Vec<_> =
         text.lines().filter_map(|line| line.split_whitespace().nth(2)).map(str::to_owned).collect();
@@ -114,7 +114,7 @@ fn the_header_declares_exactly_what_the_library_has() {
 }
 
 #[test]
-fn the_numbers_of_the_header_are_the_formats() {
+fn header_enums_match_the_file_format() {
     let text = header();
     for dtype in Dtype::ALL {
         let line = format!("DC_{} = {}", dtype.code().to_uppercase(), dtype as u8);
@@ -127,8 +127,8 @@ fn the_numbers_of_the_header_are_the_formats() {
 }
 
 #[test]
-fn the_shared_library_says_its_version() {
-    let out = good(Command::new("readelf").arg("-d").arg(library().join("libdcspool.so")));
+fn shared_library_has_versioned_soname() {
+    let out = run_ok(Command::new("readelf").arg("-d").arg(library().join("libdcspool.so")));
     let text = String::from_utf8(out.stdout).unwrap();
     assert!(text.contains("soname: [libdcspool.so.0]"), "{text}");
 }

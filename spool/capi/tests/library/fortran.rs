@@ -1,11 +1,11 @@
 //! Tests the Fortran module with a program that uses all of it, and checks its constants against the C header.
 #![allow(clippy::unwrap_used)]
 
-use crate::build::{good, library, source};
+use crate::build::{crate_dir, library, run_ok};
 use std::process::Command;
 
 #[test]
-fn the_module_from_a_program() {
+fn fortran_program_uses_the_whole_module() {
     if Command::new("gfortran").arg("--version").output().is_err() {
         dc_test_support::skip!("the Fortran module, for want of gfortran");
         return;
@@ -22,9 +22,9 @@ fn the_module_from_a_program() {
         "-fcheck=bounds",
         "-J",
     ]);
-    gfortran.arg(dir.path()).arg("-o").arg(&program).arg(source().join("include/dcspool.f90"));
-    gfortran.arg(source().join("tests/api.f90")).arg(library().join("libdcspool.a"));
-    good(gfortran.args(["-lm", "-lpthread", "-ldl"]));
+    gfortran.arg(dir.path()).arg("-o").arg(&program).arg(crate_dir().join("include/dcspool.f90"));
+    gfortran.arg(crate_dir().join("tests/api.f90")).arg(library().join("libdcspool.a"));
+    run_ok(gfortran.args(["-lm", "-lpthread", "-ldl"]));
     let mask = dir.path().join("mask.pbm");
     std::fs::write(&mask, "P1\n4 3\n0 1 1 0\n1 1 1 1\n0 0 1 0\n").unwrap();
     for step in ["0", "10"] {
@@ -34,14 +34,14 @@ fn the_module_from_a_program() {
                 command.env_remove(name);
             }
         }
-        good(command.env("DC_SPOOL", dir.path().join("spool")).arg(&mask).arg(step));
+        run_ok(command.env("DC_SPOOL", dir.path().join("spool")).arg(&mask).arg(step));
     }
 }
 
 #[test]
-fn it_has_the_numbers_of_the_header() {
-    let header = std::fs::read_to_string(source().join("include/dcspool.h")).unwrap();
-    let module = std::fs::read_to_string(source().join("include/dcspool.f90")).unwrap();
+fn fortran_constants_match_the_c_header() {
+    let header = std::fs::read_to_string(crate_dir().join("include/dcspool.h")).unwrap();
+    let module = std::fs::read_to_string(crate_dir().join("include/dcspool.f90")).unwrap();
     let mut failures = 0;
     for part in module.split([',', ':', '\n']) {
         if let Some((name, number)) =

@@ -2,13 +2,13 @@
 //! results after kills.
 #![allow(clippy::unwrap_used)]
 
-use crate::build::{good, library, source};
+use crate::build::{crate_dir, library, run_ok};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_spool::checkpoint::Checkpoints;
-use dc_spool::header::FileKind;
+use dc_spool::checkpoint::CheckpointStore;
+use dc_spool::header::RecordFileKind;
 use dc_spool::record_file::RecordFile;
-use dc_spool::result::{Dtype, Layout, Results};
-use dc_sys::files::Dir;
+use dc_spool::result::{Dtype, Layout, ResultStore};
+use dc_sys::files::OpenDir;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -23,23 +23,23 @@ fn is_sea(x: usize, y: usize) -> bool {
 }
 
 /// The compiled kernel, a small mask that covers every latitude, and a temporary directory.
-struct Ocean {
+struct OceanFixture {
     dir: tempfile::TempDir,
     kernel: PathBuf,
     mask: PathBuf,
 }
 
-impl Ocean {
+impl OceanFixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let kernel = dir.path().join("kernel");
-        let sources = source().join("../../examples/ocean");
+        let sources = crate_dir().join("../../examples/ocean");
         let mut cc = Command::new("gcc");
         cc.args(["-O2", "-std=c99", "-Wall", "-Wextra", "-Werror", "-pedantic", "-ffp-contract=off", "-o"]);
-        cc.arg(&kernel).arg("-I").arg(source().join("include"));
+        cc.arg(&kernel).arg("-I").arg(crate_dir().join("include"));
         cc.args(["ocean.c", "climate.c", "options.c"].map(|name| sources.join(name)));
         cc.args(dc_test_support::fast_linker());
-        good(cc.arg(library().join("libdcspool.a")).args(["-lm", "-lpthread", "-ldl"]));
+        run_ok(cc.arg(library().join("libdcspool.a")).args(["-lm", "-lpthread", "-ldl"]));
         let mask = dir.path().join("mask.pbm");
         let rows =
             (0..NY).map(|y| (0..NX).map(|x| if is_sea(x, y) { "1 " } else { "0 " }).collect::<String>());
@@ -59,19 +59,19 @@ impl Ocean {
         command
     }
 
-    fn by_hand(&self, spool: &str, args: &[&str]) -> Command {
+    fn standalone_command(&self, spool: &str, args: &[&str]) -> Command {
         let mut command = self.command(args);
         command.env("DC_SPOOL", self.dir.path().join(spool)).arg("--domain").arg(&self.mask);
         command
     }
 
     /// The payload of the only result of a standalone run, as doubles.
-    fn result_by_hand(&self, spool: &str) -> Vec<f64> {
+    fn standalone_result(&self, spool: &str) -> Vec<f64> {
         let results = self.dir.path().join(spool).join("result");
         let mut names = std::fs::read_dir(results).unwrap();
         let path = names.next().unwrap().unwrap().path();
         assert!(names.next().is_none(), "one result");
-        let file = RecordFile::open_path(&path, FileKind::Result).unwrap();
+        let file = RecordFile::open_path(&path, RecordFileKind::Result).unwrap();
         file.verify().unwrap();
         let mut bytes = vec![0; usize::try_from(file.header().payload_bytes).unwrap()];
         file.read(0, &mut bytes).unwrap();
@@ -79,7 +79,7 @@ impl Ocean {
     }
 
     /// Creates a job's spool directory as dcrun's starter does.
-    fn job(&self, spool: &str) -> PathBuf {
+    fn create_spool(&self, spool: &str) -> PathBuf {
         let dir = self.dir.path().join(spool);
         for name in ["ckpt", "result"] {
             std::fs::create_dir_all(dir.join(name)).unwrap();
@@ -87,7 +87,7 @@ impl Ocean {
         dir
     }
 
-    fn rank(&self, spool: &Path, subtask: u32, attempt: u32, block: &str, args: &[&str]) -> Command {
+    fn rank_command(&self, spool: &Path, subtask: u32, attempt: u32, block: &str, args: &[&str]) -> Command {
         let mut command = self.command(args);
         command
             .env("DC_JOB_UUID", JOB.to_string())
@@ -97,7 +97,7 @@ impl Ocean {
             .env("DC_BLOCK", block)
             .env("DC_GRID", format!("{NX} {NY}"))
             .env("DC_DOMAIN", &self.mask);
-        let checkpoints = Checkpoints::open(&Dir::open(spool).unwrap(), JOB).unwrap();
+        let checkpoints = CheckpointStore::open(&OpenDir::open(spool).unwrap(), JOB).unwrap();
         let choice = checkpoints.newest_valid(SubtaskId(subtask), None, Attempt(attempt)).unwrap();
         if let Some(from) = choice.from {
             command.env("DC_RESTART_FROM", from.path);
@@ -111,9 +111,9 @@ fn doubles(bytes: &[u8]) -> Vec<f64> {
 }
 
 fn result(spool: &Path, subtask: u32, attempt: u32) -> Vec<u8> {
-    let results = Results::open(&Dir::open(spool).unwrap(), JOB).unwrap();
+    let results = ResultStore::open(&OpenDir::open(spool).unwrap(), JOB).unwrap();
     let reader = results.open_verified(SubtaskId(subtask), Attempt(attempt)).unwrap();
-    assert_eq!((reader.head().layout, reader.head().values_per_cell), (Layout::Effective, 1));
+    assert_eq!((reader.format().layout, reader.format().values_per_cell), (Layout::Effective, 1));
     let mut bytes = vec![0; usize::try_from(reader.meta().len).unwrap()];
     reader.read_at(0, &mut bytes).unwrap();
     bytes
@@ -140,10 +140,10 @@ fn insolation(latitude: f64) -> f64 {
 
 #[test]
 fn with_constant_albedo_the_annual_mean_is_the_closed_form() {
-    let ocean = Ocean::new();
+    let ocean = OceanFixture::new();
     let args = ["--albedo", "0.3", "--verify", "--years", "150"];
-    good(&mut ocean.by_hand("spool", &args));
-    let found = ocean.result_by_hand("spool");
+    run_ok(&mut ocean.standalone_command("spool", &args));
+    let found = ocean.standalone_result("spool");
     let mut found = found.iter();
     for y in 0..NY {
         let latitude = 90.0 - (y as f64 + 0.5) * 180.0 / NY as f64;
@@ -158,24 +158,25 @@ fn with_constant_albedo_the_annual_mean_is_the_closed_form() {
 }
 
 #[test]
-fn too_few_years_are_not_verified() {
-    let ocean = Ocean::new();
-    let few = ocean.by_hand("few", &["--albedo", "0.3", "--verify", "--years", "3"]).output().unwrap();
+fn verification_fails_with_too_few_years() {
+    let ocean = OceanFixture::new();
+    let few =
+        ocean.standalone_command("few", &["--albedo", "0.3", "--verify", "--years", "3"]).output().unwrap();
     assert_eq!(few.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&few.stderr).contains("so few years"));
 }
 
 #[test]
-fn the_index_of_each_cell_whatever_the_split() {
-    let ocean = Ocean::new();
+fn cell_indices_do_not_depend_on_the_split() {
+    let ocean = OceanFixture::new();
     for (dtype, code) in [(Dtype::F8, "f8"), (Dtype::I8, "i8"), (Dtype::U4, "u4")] {
-        let spool = ocean.job(code);
+        let spool = ocean.create_spool(code);
         for (subtask, [x0, y0, x1, y1]) in
             [[0, 0, 20, 10], [20, 0, NX, 10], [0, 10, NX, NY]].into_iter().enumerate()
         {
             let block = format!("{x0} {y0} {x1} {y1}");
             let args = ["--check", "index", "--dtype", code];
-            good(&mut ocean.rank(&spool, subtask as u32, 1, &block, &args));
+            run_ok(&mut ocean.rank_command(&spool, subtask as u32, 1, &block, &args));
             let mut bytes = &result(&spool, subtask as u32, 1)[..];
             for (x, y) in (y0..y1).flat_map(|y| (x0..x1).map(move |x| (x, y))).filter(|(x, y)| is_sea(*x, *y))
             {
@@ -195,15 +196,15 @@ fn the_index_of_each_cell_whatever_the_split() {
 
 #[test]
 fn a_cell_has_the_same_bits_in_any_block() {
-    let ocean = Ocean::new();
+    let ocean = OceanFixture::new();
     let args = ["--years", "5"];
-    good(&mut ocean.by_hand("whole", &args));
-    let whole = ocean.result_by_hand("whole");
-    let spool = ocean.job("cut");
+    run_ok(&mut ocean.standalone_command("whole", &args));
+    let whole = ocean.standalone_result("whole");
+    let spool = ocean.create_spool("cut");
     let halves = ["0 0 36 7", "0 7 36 18"];
     let mut parts = Vec::new();
     for (subtask, block) in halves.into_iter().enumerate() {
-        good(&mut ocean.rank(&spool, subtask as u32, 1, block, &args));
+        run_ok(&mut ocean.rank_command(&spool, subtask as u32, 1, block, &args));
         parts.extend(doubles(&result(&spool, subtask as u32, 1)));
     }
     let bits = |values: &[f64]| values.iter().map(|v| v.to_bits()).collect::<Vec<_>>();
@@ -212,9 +213,9 @@ fn a_cell_has_the_same_bits_in_any_block() {
 }
 
 /// Kills the child when dropped.
-struct Running(Child);
+struct OceanChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for OceanChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -222,19 +223,19 @@ impl Drop for Running {
 }
 
 /// Kills the child once there are `count` checkpoints, whatever it is doing then.
-fn kill_at(command: &mut Command, ckpt: &Path, count: usize) {
-    let mut child = Running(command.stderr(Stdio::inherit()).spawn().unwrap());
-    let begins = Instant::now();
+fn kill_at_checkpoint_count(command: &mut Command, ckpt: &Path, count: usize) {
+    let mut child = OceanChildGuard(command.stderr(Stdio::inherit()).spawn().unwrap());
+    let started = Instant::now();
     loop {
-        let there = std::fs::read_dir(ckpt).map_or(0, |entries| {
+        let written = std::fs::read_dir(ckpt).map_or(0, |entries| {
             let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
             names.filter(|name| name.ends_with(".ckpt")).count()
         });
-        if there >= count {
+        if written >= count {
             break;
         }
-        assert!(child.0.try_wait().unwrap().is_none(), "ended with {there} checkpoints");
-        assert!(begins.elapsed() < DEADLINE, "{there} checkpoints in {DEADLINE:?}");
+        assert!(child.0.try_wait().unwrap().is_none(), "ended with {written} checkpoints");
+        assert!(started.elapsed() < DEADLINE, "{written} checkpoints in {DEADLINE:?}");
         std::thread::yield_now();
     }
     child.0.kill().unwrap();
@@ -243,45 +244,45 @@ fn kill_at(command: &mut Command, ckpt: &Path, count: usize) {
 }
 
 #[test]
-fn kills_leave_no_trace_in_the_bits_by_hand() {
-    let ocean = Ocean::new();
+fn standalone_result_is_bit_identical_after_kills() {
+    let ocean = OceanFixture::new();
     // Enough steps that no attempt ends before it is killed.
     let args = ["--years", "40", "--checkpoint-every", "500"];
-    good(&mut ocean.by_hand("calm", &args));
+    run_ok(&mut ocean.standalone_command("calm", &args));
     let ckpt = ocean.dir.path().join("rough/ckpt/00000000");
     for kill in [1, 4, 9, 30, 45] {
-        kill_at(&mut ocean.by_hand("rough", &args), &ckpt, kill);
+        kill_at_checkpoint_count(&mut ocean.standalone_command("rough", &args), &ckpt, kill);
     }
-    good(&mut ocean.by_hand("rough", &args));
-    let bits = |spool| ocean.result_by_hand(spool).iter().map(|v| v.to_bits()).collect::<Vec<_>>();
+    run_ok(&mut ocean.standalone_command("rough", &args));
+    let bits = |spool| ocean.standalone_result(spool).iter().map(|v| v.to_bits()).collect::<Vec<_>>();
     assert!(bits("calm") == bits("rough"));
 
     // As if the run had been interrupted before its result.
     for file in std::fs::read_dir(ocean.dir.path().join("rough/result")).unwrap() {
         std::fs::remove_file(file.unwrap().path()).unwrap();
     }
-    let other = ocean.by_hand("rough", &["--years", "41"]).output().unwrap();
+    let other = ocean.standalone_command("rough", &["--years", "41"]).output().unwrap();
     assert_eq!(other.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&other.stderr).contains("written with other arguments"));
 }
 
 #[test]
-fn kills_leave_no_trace_in_the_bits_of_a_job() {
-    let ocean = Ocean::new();
-    let spool = ocean.job("job");
+fn job_result_is_bit_identical_after_kills() {
+    let ocean = OceanFixture::new();
+    let spool = ocean.create_spool("job");
     let (block, args) = ("3 2 30 16", ["--years", "40", "--checkpoint-every", "500", "--albedo", "0.25"]);
-    good(&mut ocean.rank(&spool, 0, 1, block, &args));
+    run_ok(&mut ocean.rank_command(&spool, 0, 1, block, &args));
     let ckpt = spool.join("ckpt/00000001");
     for (attempt, kill) in [(1, 2), (2, 10), (3, 40)] {
-        kill_at(&mut ocean.rank(&spool, 1, attempt, block, &args), &ckpt, kill);
+        kill_at_checkpoint_count(&mut ocean.rank_command(&spool, 1, attempt, block, &args), &ckpt, kill);
     }
-    good(&mut ocean.rank(&spool, 1, 4, block, &args));
+    run_ok(&mut ocean.rank_command(&spool, 1, 4, block, &args));
     assert!(result(&spool, 0, 1) == result(&spool, 1, 4));
 }
 
 #[test]
-fn mistakes_are_told() {
-    let ocean = Ocean::new();
+fn invalid_arguments_are_reported() {
+    let ocean = OceanFixture::new();
     let run = |args: &[&str]| {
         let output = ocean.command(args).env("DC_SPOOL", ocean.dir.path().join("none")).output().unwrap();
         (

@@ -1,7 +1,7 @@
 //! Runs the Python module's tests in `test_dcspool.py`, and checks its names against the C header.
 #![allow(clippy::unwrap_used)]
 
-use crate::build::{good, library, source};
+use crate::build::{crate_dir, library, run_ok};
 use std::process::Command;
 
 fn python() -> Command {
@@ -11,26 +11,27 @@ fn python() -> Command {
             command.env_remove(name);
         }
     }
-    command.env("DC_LIB", library().join("libdcspool.so")).env("PYTHONPATH", source().join("python"));
+    command.env("DC_LIB", library().join("libdcspool.so")).env("PYTHONPATH", crate_dir().join("python"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
 
 #[test]
-fn its_own_tests() {
-    let done = good(python().args(["-W", "error"]).arg(source().join("tests/test_dcspool.py")).arg("-v"));
-    let said = String::from_utf8_lossy(&done.stderr);
-    for line in said.lines().filter(|line| line.contains("... skipped")) {
+fn python_unit_tests_pass() {
+    let done =
+        run_ok(python().args(["-W", "error"]).arg(crate_dir().join("tests/test_dcspool.py")).arg("-v"));
+    let printed = String::from_utf8_lossy(&done.stderr);
+    for line in printed.lines().filter(|line| line.contains("... skipped")) {
         dc_test_support::skip!("{line}");
     }
-    assert!(said.contains("OK"), "{said}");
+    assert!(printed.contains("OK"), "{printed}");
 }
 
 /// The module binds every function of the C header, and their constants agree.
 #[test]
-fn it_has_what_the_header_has() {
-    let header = std::fs::read_to_string(source().join("include/dcspool.h")).unwrap();
-    let module = std::fs::read_to_string(source().join("python/dcspool.py")).unwrap();
+fn python_module_matches_the_c_header() {
+    let header = std::fs::read_to_string(crate_dir().join("include/dcspool.h")).unwrap();
+    let module = std::fs::read_to_string(crate_dir().join("python/dcspool.py")).unwrap();
     for word in header.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '(') {
         if let Some((name, _)) = word.split_once('(').filter(|(name, _)| name.starts_with("dc_")) {
             assert!(module.contains(&format!("\"{name}\"")), "{name} is not in dcspool.py");
@@ -38,10 +39,10 @@ fn it_has_what_the_header_has() {
     }
     let script = "import dcspool as d; print(*(f'DC_{n.upper()}={v}' for t in (d._DTYPES, d._LAYOUTS) \
                   for n, v in t.items())); print(*(f'={k}' for k in d._ERRORS))";
-    let said = String::from_utf8(good(python().args(["-c", script])).stdout).unwrap();
+    let printed = String::from_utf8(run_ok(python().args(["-c", script])).stdout).unwrap();
     let compact: String = header.chars().filter(|c| !c.is_whitespace()).collect();
-    assert_eq!(said.split_whitespace().count(), 10 + 3 + 7);
-    for word in said.split_whitespace() {
+    assert_eq!(printed.split_whitespace().count(), 10 + 3 + 7);
+    for word in printed.split_whitespace() {
         assert!(compact.contains(word), "{word} is not in dcspool.h");
     }
 }

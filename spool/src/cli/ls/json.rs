@@ -1,27 +1,27 @@
 //! The listing as JSON, one object a line: the job, the journal's segments, and the subtasks that started or have
 //! files.
 
-use super::super::Failed;
-use super::super::holdings::Held;
-use super::super::states::{JobState, State, States};
-use super::{Listing, state_word};
+use super::super::CliError;
+use super::super::holdings::SubtaskFiles;
+use super::super::states::{JobDisplayState, JournalSummary, SubtaskDisplayState};
+use super::{SpoolListing, state_word};
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, SubtaskId};
 use dc_spool::layout;
 use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
-pub(super) fn print(listing: &Listing, out: &mut dyn Write) -> Result<(), Failed> {
+pub(super) fn print(listing: &SpoolListing, out: &mut dyn Write) -> Result<(), CliError> {
     let job = listing.job()?;
-    writeln!(out, "{}", head(listing, job.as_ref()))?;
-    for segment in &listing.found.segments {
+    writeln!(out, "{}", job_json(listing, job.as_ref()))?;
+    for segment in &listing.journal.segments {
         let line = json!({
             "v": 1, "event": "segment", "epoch": segment.epoch, "file": layout::journal(segment.epoch),
             "bytes": segment.file_bytes, "valid_bytes": segment.valid_bytes, "records": segment.records,
         });
         writeln!(out, "{line}")?;
     }
-    subtasks(listing, job.as_ref(), out)?;
+    print_subtasks(listing, job.as_ref(), out)?;
     Ok(())
 }
 
@@ -29,21 +29,23 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn head(listing: &Listing, job: Option<&(&JobRecord, States)>) -> Value {
+fn job_json(listing: &SpoolListing, job: Option<&(&JobRecord, JournalSummary)>) -> Value {
     let Some((record, states)) = job else {
-        return json!({ "v": 1, "event": "by-hand", "uuid": listing.place.uuid.to_string() });
+        return json!({ "v": 1, "event": "by-hand", "uuid": listing.spool.uuid.to_string() });
     };
-    let counts: Map<_, _> =
-        State::ALL.map(|state| (state.word().to_owned(), json!(states.count(state)))).into_iter().collect();
+    let counts: Map<_, _> = SubtaskDisplayState::ALL
+        .map(|state| (state.name().to_owned(), json!(states.count(state))))
+        .into_iter()
+        .collect();
     let status = match states.job {
-        JobState::Ended(status) => Some(status),
+        JobDisplayState::Ended(status) => Some(status),
         _ => None,
     };
     json!({
         "v": 1,
         "event": "job",
         "uuid": record.uuid.to_string(),
-        "number": record.uuid.number(),
+        "number": record.uuid.short_id(),
         "name": record.name,
         "kernel": record.kernel.path.display().to_string(),
         "argv": record.argv.iter().map(|arg| text(arg)).collect::<Vec<_>>(),
@@ -51,47 +53,55 @@ fn head(listing: &Listing, job: Option<&(&JobRecord, States)>) -> Value {
         "ranks": record.options.ranks,
         "subtasks": record.subtasks.len(),
         "states": counts,
-        "state": state_word(states, listing.held),
+        "state": state_word(states, listing.is_locked),
         "status": status,
-        "epochs": listing.found.replay.epoch,
-        "records": listing.found.replay.records.len(),
-        "whole": listing.found.error.is_none(),
+        "epochs": listing.journal.replay.epoch,
+        "records": listing.journal.replay.records.len(),
+        "whole": listing.journal.error.is_none(),
     })
 }
 
-fn subtasks(listing: &Listing, job: Option<&(&JobRecord, States)>, out: &mut dyn Write) -> io::Result<()> {
-    let files = &listing.holdings.subtasks;
-    let nothing = Held::default();
+fn print_subtasks(
+    listing: &SpoolListing,
+    job: Option<&(&JobRecord, JournalSummary)>,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let files = &listing.inventory.subtasks;
+    let nothing = SubtaskFiles::default();
     let mut known = 0;
     if let Some((record, states)) = job {
         known = record.subtasks.len();
         for ((id, state), subtask) in (0..).map(SubtaskId).zip(&states.subtasks).zip(record.subtasks.iter()) {
-            let held = files.get(&id);
-            if state.attempt.0 == 0 && held.is_none() {
+            let subtask_files = files.get(&id);
+            if state.attempt.0 == 0 && subtask_files.is_none() {
                 continue;
             }
-            let mut line = held_of(id, held.unwrap_or(&nothing), state.done.map(|(attempt, _)| attempt));
+            let mut line = subtask_files_json(
+                id,
+                subtask_files.unwrap_or(&nothing),
+                state.done.map(|(attempt, _)| attempt),
+            );
             line["name"] = json!(subtask.name);
-            line["state"] = json!(state.state.word());
+            line["state"] = json!(state.state.name());
             line["attempt"] = json!(state.attempt.0);
             line["failures"] = json!(state.failures);
             line["from"] = json!(state.from.map(|at| json!({ "attempt": at.attempt.0, "step": at.step })));
             writeln!(out, "{line}")?;
         }
     }
-    for (id, held) in files.range(SubtaskId(known)..) {
-        writeln!(out, "{}", held_of(*id, held, None))?;
+    for (id, subtask_files) in files.range(SubtaskId(known)..) {
+        writeln!(out, "{}", subtask_files_json(*id, subtask_files, None))?;
     }
     Ok(())
 }
 
-fn held_of(id: SubtaskId, held: &Held, done: Option<Attempt>) -> Value {
-    let checkpoints: Vec<_> = held
+fn subtask_files_json(id: SubtaskId, subtask_files: &SubtaskFiles, done: Option<Attempt>) -> Value {
+    let checkpoints: Vec<_> = subtask_files
         .checkpoints
         .iter()
         .map(|(at, bytes)| json!({ "attempt": at.attempt.0, "step": at.step, "bytes": bytes }))
         .collect();
-    let results: Vec<_> = held
+    let results: Vec<_> = subtask_files
         .results
         .iter()
         .map(|(of, bytes)| json!({ "attempt": of.0, "bytes": bytes, "committed": Some(*of) == done }))

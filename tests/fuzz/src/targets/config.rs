@@ -1,12 +1,12 @@
 //! dc.toml: any text is either a valid configuration, or has errors at positions within it.
 
-use dc_config::{Config, ConfigError, Surroundings, diff};
-use dc_net::Name;
+use dc_config::{ConfigError, SiteConfig, UserDirs, diff};
+use dc_net::PeerName;
 use std::path::Path;
 
-fn parse(data: &[u8]) -> Result<Config, ConfigError> {
-    let surroundings = Surroundings { state_home: Some("/s".into()), ..Surroundings::default() };
-    Config::parse(Path::new("/d/dc.toml"), data, &surroundings)
+fn parse(data: &[u8]) -> Result<SiteConfig, ConfigError> {
+    let user_dirs = UserDirs { state_home: Some("/s".into()), ..UserDirs::default() };
+    SiteConfig::parse(Path::new("/d/dc.toml"), data, &user_dirs)
 }
 
 pub fn run(data: &[u8]) {
@@ -17,19 +17,22 @@ pub fn run(data: &[u8]) {
             let lines = data.split(|byte| *byte == b'\n').count();
             for mistake in &mistakes {
                 assert!((1..=lines).contains(&mistake.line) && mistake.column > 0, "{mistake:?}");
-                assert!(!mistake.what.is_empty() && !mistake.what.contains(char::is_control), "{mistake:?}");
+                assert!(
+                    !mistake.message.is_empty() && !mistake.message.contains(char::is_control),
+                    "{mistake:?}"
+                );
             }
             return;
         }
         Err(error) => panic!("{error}"),
     };
-    let node = Name::parse("n1").expect("a name");
+    let node = PeerName::parse("n1").expect("a name");
     let _ = config.node(&node, "host");
     // The printed configuration must parse to the same entries. Paths are valid UTF-8 here, because the file is.
-    let text = config.written(None);
+    let text = config.to_toml(None);
     let again = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{error} in\n{text}"));
     assert_eq!(again.entries, config.entries);
-    assert!(diff(&config, &config).is_empty());
+    assert!(diff_configs(&config, &config).is_empty());
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {

@@ -1,6 +1,6 @@
 //! Messages between nodes and commands without the scheduler, and the list of files in a job's environment.
 
-use dc_model::cluster::data::{FROM_DATA, FromData, NodeAddress, TO_DATA, ToData};
+use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA, NodeAddress, TO_DATA};
 use dc_model::cluster::files;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 
@@ -8,20 +8,21 @@ use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 /// versions; a file name never leads out of its directory.
 pub fn run(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
-    let is_within =
-        |table: &[dc_model::cluster::Kind]| table.iter().any(|row| row.0 == *kind && body.len() <= row.2);
+    let is_within = |table: &[dc_model::cluster::MessageKindSpec]| {
+        table.iter().any(|row| row.0 == *kind && body.len() <= row.2)
+    };
     if is_within(FROM_DATA)
-        && let Ok(message) = FromData::decode(*kind, body)
+        && let Ok(message) = DataRequest::decode(*kind, body)
     {
         assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");
     }
     if is_within(TO_DATA)
-        && let Ok(message) = ToData::decode(*kind, body)
+        && let Ok(message) = DataReply::decode(*kind, body)
     {
         assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");
     }
-    if let Some(list) = std::str::from_utf8(data).ok().and_then(files::read) {
-        assert_eq!(files::write(&list).as_bytes(), data);
+    if let Some(list) = std::str::from_utf8(data).ok().and_then(files::parse_file_list) {
+        assert_eq!(files::format_file_list(&list).as_bytes(), data);
         assert!(list.iter().all(|file| !file.name.contains('/') && file.name != ".." && file.name != "."));
     }
 }
@@ -31,28 +32,28 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let restart = Restart { attempt: Attempt(2), step: 9 };
     let node = NodeAddress { name: "n1".into(), address: "n1:7".into(), fingerprint: String::new() };
     let from = [
-        FromData::PutCopy {
+        DataRequest::PutCopy {
             job,
             subtask,
             restart,
             bytes: 6,
             from: "n1".to_owned(),
-            held: vec![restart],
-            is_passed_on: true,
+            retained: vec![restart],
+            is_forwarded: true,
         },
-        FromData::ListCopies { job, below: vec![(subtask, Attempt(2))] },
-        FromData::PushFile { hash: [8; 32], bytes: 9, uid: 10, below: vec![node] },
-        FromData::Piece(vec![1, 2]),
+        DataRequest::ListCopies { job, below: vec![(subtask, Attempt(2))] },
+        DataRequest::PushFile { hash: [8; 32], bytes: 9, uid: 10, below: vec![node] },
+        DataRequest::Chunk(vec![1, 2]),
     ];
     let to = [
-        ToData::Result { index: 1, dtype: 2, layout: 3, values_per_cell: 4, bytes: 5, piece: vec![6] },
-        ToData::Copies(vec![(subtask, restart)]),
-        ToData::PassedOn { failed: vec![("n2".into(), "away".into())] },
-        ToData::Length(Some(3)),
+        DataReply::Result { index: 1, dtype: 2, layout: 3, values_per_cell: 4, bytes: 5, chunk: vec![6] },
+        DataReply::Copies(vec![(subtask, restart)]),
+        DataReply::Forwarded { failed: vec![("n2".into(), "away".into())] },
+        DataReply::Length(Some(3)),
     ];
     let mut seeds: Vec<Vec<u8>> = from.iter().map(|m| [&[m.kind()], &m.body()[..]].concat()).collect();
     seeds.extend(to.iter().map(|m| [&[m.kind()], &m.body()[..]].concat()));
     let file = files::JobFile { hash: [3; 32], is_kernel: true, name: "kernel".into() };
-    seeds.push(files::write(&[file.clone(), file]).into_bytes());
+    seeds.push(files::format_file_list(&[file.clone(), file]).into_bytes());
     seeds
 }

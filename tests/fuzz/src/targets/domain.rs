@@ -2,41 +2,53 @@
 //! selection, the interpretation of values, and the chunk boundaries.
 
 use super::netcdf;
-use crate::random::Random;
-use dc_domain::mesh::Mesh;
-use dc_domain::netcdf::Version;
-use dc_domain::npy::{FIRST_BYTES, Header, dictionary_bytes, prefix_bytes};
-use dc_domain::{Domain, DomainError, DomainReader, Meaning, Selection};
-use dc_model::Block;
+use crate::random::FuzzRng;
+use dc_domain::mesh::MeshGraph;
+use dc_domain::netcdf::NetCdfVersion;
+use dc_domain::npy::{MAGIC_AND_VERSION_BYTES, NpyHeader, dictionary_bytes, prefix_bytes};
+use dc_domain::{CellInterpretation, Domain, DomainError, DomainReader, DomainSelection};
+use dc_model::GridBlock;
 
 pub fn run(data: &[u8]) {
-    let Some((how, bytes)) = data.split_first() else { return };
-    let meaning = [Meaning::AsFound, Meaning::Mask, Meaning::Weights][usize::from(how % 3)];
-    let selection = ["", "v[0]", ">0", "v[1]:valid"][usize::from(how / 3 % 4)];
-    let selection = Selection::parse(selection).expect("a selection");
-    if let Ok(mesh) = Mesh::of_graph(bytes, meaning) {
+    let Some((selector, bytes)) = data.split_first() else { return };
+    let meaning = [CellInterpretation::Auto, CellInterpretation::Mask, CellInterpretation::Weights]
+        [usize::from(selector % 3)];
+    let selection = ["", "v[0]", ">0", "v[1]:valid"][usize::from(selector / 3 % 4)];
+    let selection = DomainSelection::parse(selection).expect("a selection");
+    if let Ok(mesh) = MeshGraph::from_metis_graph(bytes, meaning) {
         assert!(mesh.neighbours.iter().all(|cell| (*cell as usize) < mesh.weights.len()));
-        assert_eq!(mesh.begins.len(), mesh.weights.len() + 1);
+        assert_eq!(mesh.neighbour_offsets.len(), mesh.weights.len() + 1);
     }
     let mut reader = DomainReader::new(meaning, selection.clone(), bytes.len() as u64);
     let whole = reader.push(bytes).and_then(|()| reader.finish());
-    let cut =
-        in_pieces(bytes, DomainReader::new(meaning, selection, bytes.len() as u64), u64::from(how / 12));
+    let cut = read_in_chunks(
+        bytes,
+        DomainReader::new(meaning, selection, bytes.len() as u64),
+        u64::from(selector / 12),
+    );
     assert_eq!(whole, cut, "the cuts of a file change nothing");
     let Ok((domain, _)) = whole else { return };
 
-    assert!(domain.effective() > 0 && domain.cost() >= domain.effective());
-    assert_eq!(domain.effective_in(domain.block()), domain.effective());
-    assert_eq!(domain.cost_in(domain.block()), domain.cost());
+    assert!(domain.effective_cells() > 0 && domain.cost() >= domain.effective_cells());
+    assert_eq!(domain.effective_in(domain.full_block()), domain.effective_cells());
+    assert_eq!(domain.cost_in(domain.full_block()), domain.cost());
     let cells = u64::from(domain.nx()) * u64::from(domain.ny());
     assert!(cells <= bytes.len() as u64 * 8, "a grid of {cells} cells in {} bytes", bytes.len());
-    runs_are_the_cells(&domain);
-    assert_eq!(Domain::read_as(&written(&domain), Meaning::AsFound), Ok(domain), "written and read again");
+    assert_runs_match_cells(&domain);
+    assert_eq!(
+        Domain::read_as(&encode_domain(&domain), CellInterpretation::Auto),
+        Ok(domain),
+        "written and read again"
+    );
 }
 
 /// Reads the file in chunks of a few bytes.
-fn in_pieces(bytes: &[u8], mut reader: DomainReader, seed: u64) -> Result<(Domain, Selection), DomainError> {
-    let random = &mut Random::new(seed);
+fn read_in_chunks(
+    bytes: &[u8],
+    mut reader: DomainReader,
+    seed: u64,
+) -> Result<(Domain, DomainSelection), DomainError> {
+    let random = &mut FuzzRng::new(seed);
     let mut rest = bytes;
     while !rest.is_empty() {
         let (piece, after) = rest.split_at((1 + random.below(40)).min(rest.len()));
@@ -46,7 +58,7 @@ fn in_pieces(bytes: &[u8], mut reader: DomainReader, seed: u64) -> Result<(Domai
     reader.finish()
 }
 
-fn runs_are_the_cells(domain: &Domain) {
+fn assert_runs_match_cells(domain: &Domain) {
     let mut counted = 0;
     for y in 0..domain.ny().min(64) {
         let mut row = 0;
@@ -57,15 +69,15 @@ fn runs_are_the_cells(domain: &Domain) {
             before = run.end;
             row += u64::from(run.end - run.start);
         }
-        let block = Block { x0: 0, y0: y, x1: domain.nx(), y1: y + 1 };
+        let block = GridBlock { x0: 0, y0: y, x1: domain.nx(), y1: y + 1 };
         assert_eq!(row, domain.effective_in(block));
         counted += row;
     }
-    assert!(domain.ny() > 64 || counted == domain.effective());
+    assert!(domain.ny() > 64 || counted == domain.effective_cells());
 }
 
 /// The domain as a P4 file, or as .npy of 32 bits, which can hold every weight.
-fn written(domain: &Domain) -> Vec<u8> {
+fn encode_domain(domain: &Domain) -> Vec<u8> {
     let (nx, ny) = (domain.nx(), domain.ny());
     if domain.is_mask() {
         let mut file = format!("P4\n{nx} {ny}\n").into_bytes();
@@ -104,31 +116,31 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &npy("<f8", "(1, 1)", "False", &1f64.to_le_bytes()),
         b"ncols 3\r\nnrows 2\r\ncellsize 0.5\r\nNODATA_value -9\r\n1 0 -9\r\n2.5 3 4\r\n",
         b"NROWS 1 NCOLS 2\n0 1",
-        &netcdf::file(Version::Classic),
-        &netcdf::file(Version::Data64),
+        &netcdf::sample_file(NetCdfVersion::Classic),
+        &netcdf::sample_file(NetCdfVersion::Data64),
     ];
-    (0..12u8).flat_map(|how| files.map(|file| [&[how], file].concat())).collect()
+    (0..12u8).flat_map(|selector| files.map(|file| [&[selector], file].concat())).collect()
 }
 
 /// The .npy header alone, which the merge reads too: it must survive writing and reading.
 pub fn npy_header(data: &[u8]) {
-    let Some(first) = data.first_chunk::<FIRST_BYTES>() else { return };
+    let Some(first) = data.first_chunk::<MAGIC_AND_VERSION_BYTES>() else { return };
     let Ok(prefix) = prefix_bytes(first) else { return };
     let Some((prefix, rest)) = data.split_at_checked(prefix) else { return };
     let Ok(length) = dictionary_bytes(prefix) else { return };
     let Some(dictionary) = rest.get(..length) else { return };
-    let Ok(header) = Header::parse(dictionary) else { return };
-    let Header { descr_text, fortran_order, shape } = &header;
+    let Ok(header) = NpyHeader::parse(dictionary) else { return };
+    let NpyHeader { descr_text, fortran_order, shape } = &header;
     let lengths: String = shape.iter().map(|length| format!("{length}, ")).collect();
     let order = if *fortran_order { "True" } else { "False" };
     let quote = if descr_text.contains('\'') { '"' } else { '\'' };
     let text =
         format!("{{'descr': {quote}{descr_text}{quote}, 'fortran_order': {order}, 'shape': ({lengths}), }}");
     if !descr_text.contains(['\\', '"', '\'']) {
-        assert_eq!(Header::parse(text.as_bytes()), Ok(header), "{text:?}");
+        assert_eq!(NpyHeader::parse(text.as_bytes()), Ok(header), "{text:?}");
     }
 }
 
-pub fn npy_headers() -> Vec<Vec<u8>> {
+pub fn npy_header_seeds() -> Vec<Vec<u8>> {
     seeds().into_iter().filter(|seed| seed[1] == 0x93).map(|seed| seed[1..].to_vec()).collect()
 }

@@ -1,60 +1,65 @@
 //! Fuzz targets for the input that dc-exec reads as root (requests and its configuration), and for the replies that dcd
 //! reads.
 
-use dc_exec::{Config, REPLY_BYTES, Refused, Reply, Request, Said, Stage, Verb};
+use dc_exec::{
+    DcExecConfig, DcExecRefusal, DcExecReply, DcExecReplyStatus, DcExecRequest, DcExecVerb, REPLY_BYTES,
+    Stage,
+};
 
 /// Each request has exactly one encoding, and a name never leads out of its directory.
 pub fn request(data: &[u8]) {
-    if let Ok(request) = Request::decode(data) {
+    if let Ok(request) = DcExecRequest::decode(data) {
         assert_eq!(request.encode(), data);
         let bad = |part: &str| part.is_empty() || part.starts_with('.');
         assert!(request.name.is_empty() || !request.name.split('/').any(bad));
-        assert_eq!(request.name.is_empty(), !matches!(request.verb, Verb::Open | Verb::Devices));
-        assert_eq!(request.job_text().len(), 36);
+        assert_eq!(request.name.is_empty(), !matches!(request.verb, DcExecVerb::Open | DcExecVerb::Devices));
+        assert_eq!(request.job_uuid_text().len(), 36);
     }
-    if let Ok(reply) = Reply::decode(data) {
+    if let Ok(reply) = DcExecReply::decode(data) {
         assert_eq!(reply.encode(), data);
     }
 }
 
 /// One request of each verb, and replies.
-pub fn requests() -> Vec<Vec<u8>> {
-    let mut seeds: Vec<_> = Verb::ALL
+pub fn request_seeds() -> Vec<Vec<u8>> {
+    let mut seeds: Vec<_> = DcExecVerb::ALL
         .into_iter()
         .map(|verb| {
-            let mut request = Request::new(verb, 1234, [7; 16]);
+            let mut request = DcExecRequest::new(verb, 1234, [7; 16]);
             match verb {
-                Verb::Start => (request.digest, request.first_lease_ms) = ([9; 32], 60_000),
-                Verb::Kill | Verb::Sweep => request.signal = 9,
-                Verb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
-                Verb::Devices => request.name = "+195:0-195:1".into(),
-                Verb::Remove | Verb::Connect => {}
+                DcExecVerb::Start => (request.digest, request.first_lease_ms) = ([9; 32], 60_000),
+                DcExecVerb::Kill | DcExecVerb::Sweep => request.signal = 9,
+                DcExecVerb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
+                DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
+                DcExecVerb::Remove | DcExecVerb::Connect => {}
             }
             request.encode()
         })
         .collect();
-    seeds.push(Reply::of(Said::Going).encode().to_vec());
-    seeds.push(Reply::from(&Refused::rule(Stage::Account, "user 0 runs no jobs")).encode().to_vec());
+    seeds.push(DcExecReply::from_status(DcExecReplyStatus::AboutToExec).encode().to_vec());
+    seeds.push(
+        DcExecReply::from(&DcExecRefusal::by_policy(Stage::Account, "user 0 runs no jobs")).encode().to_vec(),
+    );
     assert!(seeds.iter().all(|seed| seed.len() <= REPLY_BYTES));
     seeds
 }
 
 /// An accepted configuration never allows root, and errors are one line.
 pub fn config(data: &[u8]) {
-    match Config::parse(data) {
+    match DcExecConfig::parse(data) {
         Ok(config) => {
             assert!(config.uid_min > 0 && config.starter.is_absolute() && config.jobs.is_absolute());
             let up = |path: &std::path::Path| path.components().any(|part| part.as_os_str() == "..");
             assert!(!up(&config.starter) && !up(&config.jobs));
             // An additional unknown key is always an error.
             let more = [data, b"nosuchkey = 1\n"].concat();
-            assert!(Config::parse(&more).is_err());
+            assert!(DcExecConfig::parse(&more).is_err());
         }
         Err(error) => assert!(!error.to_string().contains('\n')),
     }
 }
 
-pub fn configs() -> Vec<Vec<u8>> {
+pub fn config_seeds() -> Vec<Vec<u8>> {
     let least = "caller = dc\nstarter = /a/s\njobs = /a/jobs\n";
     let more = "# x\n\nuid_min = 5000\nallow_users = ann 7001\nallow_groups = hpc\ndeny_users = bob\ndeny_groups = g 9\n\
         no_new_privs = no\ncgroup = /sys/fs/cgroup/dc\nlimit.memlock = unlimited\nlimit.nofile = 4096\n";

@@ -3,9 +3,9 @@
 
 use crate::{scratch, seal};
 use dc_model::{JobUuid, Record};
-use dc_spool::journal::{Before, JournalError, Writer, read_all, read_found, samples};
+use dc_spool::journal::{JournalError, JournalWriter, SegmentEnd, read_all, read_until_error, samples};
 use dc_spool::layout;
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -14,17 +14,17 @@ const SEGMENTS_MAX: usize = 4;
 
 /// Input: a byte of options; then each segment with two bytes of length before it; the last takes the rest.
 pub fn run(data: &[u8]) {
-    let Some((how, rest)) = data.split_first() else { return };
+    let Some((selector, rest)) = data.split_first() else { return };
     let dir = scratch::directory();
     let mut crc = 0;
     for (epoch, segment) in (1..).zip(segments(rest)) {
         let mut segment = segment.to_vec();
-        if how % 2 == 1 {
-            crc = seal::segment(&mut segment, crc);
+        if selector % 2 == 1 {
+            crc = seal::fix_segment(&mut segment, crc);
         }
         std::fs::write(dir.path().join(layout::journal(epoch)), segment).expect("a file can be written");
     }
-    let found = read_found(&scratch::open(dir.path()), JOB);
+    let found = read_until_error(&scratch::open(dir.path()), JOB);
     let records = &found.replay.records;
     let numbers = records.iter().map(|(seq, _)| *seq);
     assert!(numbers.eq(1..=records.len() as u64), "records are numbered from 1 on, without a gap");
@@ -34,7 +34,8 @@ pub fn run(data: &[u8]) {
     if found.error.is_none() && !records.is_empty() {
         let again = scratch::directory();
         let dir = scratch::open(again.path());
-        let mut writer = Writer::create(&dir, JOB, 1, Before::default()).expect("a segment can be made");
+        let mut writer =
+            JournalWriter::create(&dir, JOB, 1, SegmentEnd::default()).expect("a segment can be made");
         writer.append(records).expect("what was read can be written");
         writer.sync().expect("what was read can be written");
         let replay = read_all(&dir, JOB).expect("what was written can be read");
@@ -58,7 +59,7 @@ fn segments(mut rest: &[u8]) -> Vec<&[u8]> {
 }
 
 /// A valid journal's state after a sync.
-struct State {
+struct SyncedJournalState {
     segments: Vec<Vec<u8>>,
     /// The length of each segment's valid part.
     valid_bytes: Vec<usize>,
@@ -67,39 +68,39 @@ struct State {
 }
 
 /// A valid journal: its state after each sync, and all its records.
-struct Written {
-    states: Vec<State>,
+struct ReferenceJournal {
+    states: Vec<SyncedJournalState>,
     records: Vec<(u64, Record)>,
 }
 
-fn written() -> &'static Written {
-    static WRITTEN: OnceLock<Written> = OnceLock::new();
-    WRITTEN.get_or_init(|| {
+fn reference_journal() -> &'static ReferenceJournal {
+    static REFERENCE: OnceLock<ReferenceJournal> = OnceLock::new();
+    REFERENCE.get_or_init(|| {
         let scratch = scratch::directory();
         let dir = scratch::open(scratch.path());
         let records: Vec<_> = (1..).zip(samples::records()).collect();
         let mut states = Vec::new();
         for (index, some) in records.chunks(records.len().div_ceil(3)).enumerate() {
             let epoch = index as u32 + 1;
-            let before = read_all(&dir, JOB).expect("it is whole").before;
-            let mut writer = Writer::create(&dir, JOB, epoch, before).expect("a segment can be made");
+            let before = read_all(&dir, JOB).expect("it is whole").end;
+            let mut writer = JournalWriter::create(&dir, JOB, epoch, before).expect("a segment can be made");
             for batch in some.chunks(3) {
                 writer.append(batch).expect("records can be written");
                 writer.sync().expect("records can be written");
-                let found = read_found(&dir, JOB);
-                states.push(State {
-                    segments: read(scratch.path(), epoch),
+                let found = read_until_error(&dir, JOB);
+                states.push(SyncedJournalState {
+                    segments: read_segments(scratch.path(), epoch),
                     valid_bytes: found.segments.iter().map(|segment| segment.valid_bytes as usize).collect(),
                     acknowledged: writer.durable_seq() as usize,
                 });
             }
         }
-        Written { states, records }
+        ReferenceJournal { states, records }
     })
 }
 
 /// All segments, with most of the reserved zeros after the last record cut off.
-fn read(dir: &Path, last: u32) -> Vec<Vec<u8>> {
+fn read_segments(dir: &Path, last: u32) -> Vec<Vec<u8>> {
     let segment = |epoch| {
         let mut bytes = std::fs::read(dir.join(layout::journal(epoch))).expect("a segment can be read");
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
@@ -114,7 +115,7 @@ fn read(dir: &Path, last: u32) -> Vec<Vec<u8>> {
 /// acknowledged part was changed, all acknowledged records are read.
 pub fn damage(data: &[u8]) {
     let Some((state, mut changes)) = data.split_first() else { return };
-    let written = written();
+    let written = reference_journal();
     let index = usize::from(*state) % written.states.len();
     let mut segments = written.states[index].segments.clone();
     // The last batch counts as not acknowledged: the acknowledged part is the previous state.
@@ -155,8 +156,8 @@ pub fn damage(data: &[u8]) {
     for (epoch, segment) in (1..).zip(&segments) {
         std::fs::write(scratch.path().join(layout::journal(epoch)), segment).expect("a file can be written");
     }
-    let dir: Dir = scratch::open(scratch.path());
-    let found = read_found(&dir, JOB);
+    let dir: OpenDir = scratch::open(scratch.path());
+    let found = read_until_error(&dir, JOB);
     let records = &found.replay.records;
     assert!(written.records.starts_with(records), "never other data: {found:?}");
     // The header of a just-started segment was changed to that of a newer dc or another job: no torn write does that,
@@ -171,10 +172,10 @@ pub fn damage(data: &[u8]) {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let states = &written().states;
+    let states = &reference_journal().states;
     let last = states.last().map(|state| state.segments.clone()).unwrap_or_default();
-    let file = |how: u8, segments: &[Vec<u8>]| {
-        let mut out = vec![how];
+    let file = |selector: u8, segments: &[Vec<u8>]| {
+        let mut out = vec![selector];
         for segment in segments {
             out.extend((segment.len() as u16).to_le_bytes());
             out.extend(segment);
@@ -184,8 +185,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     vec![file(0, &last), file(1, &last), file(1, &states[0].segments), vec![0], vec![1, 0, 0]]
 }
 
-pub fn damages() -> Vec<Vec<u8>> {
-    let states = written().states.len() as u8;
+pub fn damage_seeds() -> Vec<Vec<u8>> {
+    let states = reference_journal().states.len() as u8;
     let one = |state: u8| [vec![state], vec![state, 0, 2, 100, 0], vec![state, 2, 13, 90, 1, 255, 255, 255]];
     (0..states).flat_map(one).collect()
 }

@@ -1,14 +1,16 @@
 //! Lists of subtasks: plain, CSV and JSON lines. The first byte selects the format.
 
-use dc_lists::{Format, Wishes, is_name, label, read_as};
+use dc_lists::{SubtaskListFormat, SubtaskListOptions, is_valid_name, parse_label, parse_list};
 use dc_model::Subtask;
 
 pub fn run(data: &[u8]) {
-    let Some((how, bytes)) = data.split_first() else { return };
-    let format = [Format::Plain, Format::Csv, Format::JsonLines][usize::from(how % 3)];
-    let _ = Format::of(None, bytes);
-    let wishes = Wishes { default_cores: u32::from(how / 3), ..Wishes::default() };
-    let Ok(list) = read_as(format, bytes, &wishes) else { return };
+    let Some((selector, bytes)) = data.split_first() else { return };
+    let format = [SubtaskListFormat::Plain, SubtaskListFormat::Csv, SubtaskListFormat::JsonLines]
+        [usize::from(selector % 3)];
+    let _ = SubtaskListFormat::detect(None, bytes);
+    let options =
+        SubtaskListOptions { default_cores: u32::from(selector / 3), ..SubtaskListOptions::default() };
+    let Ok(list) = parse_list(format, bytes, &options) else { return };
     let subtasks = list.subtasks;
     assert!(!subtasks.is_empty() && subtasks.len() <= bytes.len());
     let mut names: Vec<_> = subtasks.iter().filter_map(|subtask| subtask.name.as_deref()).collect();
@@ -21,24 +23,25 @@ pub fn run(data: &[u8]) {
             subtask.args.iter().all(|arg| !arg.iter().skip(1).any(|byte| *byte == 0)),
             "a zero byte marks variables"
         );
-        assert!(subtask.name.as_deref().is_none_or(|name| label(name.as_bytes()).is_some()));
-        put(&mut plain, subtask);
+        assert!(subtask.name.as_deref().is_none_or(|name| parse_label(name.as_bytes()).is_some()));
+        write_plain_line(&mut plain, subtask);
     }
     let total = subtasks.iter().try_fold(0u64, |sum, subtask| sum.checked_add(subtask.cells));
     assert!(total.is_some(), "the sum of all cells is a number");
     // Each subtask of a plain list is one line, and has a name.
     let fits = |subtask: &Subtask| {
-        subtask.name.as_deref().is_some_and(|name| is_name(name.as_bytes()))
+        subtask.name.as_deref().is_some_and(|name| is_valid_name(name.as_bytes()))
             && !subtask.args.iter().any(|arg| arg.iter().any(|byte| b"\n\r\0".contains(byte)))
     };
     if subtasks.iter().all(fits) {
-        let again = read_as(Format::Plain, &plain, &Wishes::default()).map(|list| list.subtasks);
+        let again = parse_list(SubtaskListFormat::Plain, &plain, &SubtaskListOptions::default())
+            .map(|list| list.subtasks);
         assert_eq!(again, Ok(subtasks), "{}", String::from_utf8_lossy(&plain));
     }
 }
 
 /// Writes a subtask as a line of a plain list.
-fn put(out: &mut Vec<u8>, subtask: &Subtask) {
+fn write_plain_line(out: &mut Vec<u8>, subtask: &Subtask) {
     let name = subtask.name.as_deref().unwrap_or_default();
     out.extend(format!("{name} {} {}", subtask.cells, subtask.cores).bytes());
     for arg in subtask.args.iter() {
@@ -67,5 +70,5 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (0, b"a -1\n"),
         (0, b"a 1\na 2\n"),
     ];
-    lists.iter().map(|(how, list)| [&[*how], *list].concat()).collect()
+    lists.iter().map(|(selector, list)| [&[*selector], *list].concat()).collect()
 }

@@ -18,7 +18,7 @@ mod wire;
 mod words;
 
 /// A decoder, and the properties it must keep.
-pub struct Target {
+pub struct FuzzTarget {
     /// The name of the target, its corpus directory, its libFuzzer program and its test.
     pub name: &'static str,
     /// Panics if a property is violated.
@@ -26,187 +26,211 @@ pub struct Target {
     /// Initial inputs, made by dc's own encoders.
     pub seeds: fn() -> Vec<Vec<u8>>,
     /// The memory limit's multiple of the input's length.
-    pub times_input: usize,
+    pub memory_per_input_byte: usize,
     /// The memory limit's constant part, for tables and read buffers.
-    pub free_bytes: usize,
+    pub memory_base_bytes: usize,
 }
 
 /// The constant part of most targets' memory limit.
-const FREE_BYTES: usize = 2 << 20;
+const DEFAULT_MEMORY_BASE_BYTES: usize = 2 << 20;
 
-pub const TARGETS: &[Target] = &[
-    Target {
+pub const FUZZ_TARGETS: &[FuzzTarget] = &[
+    FuzzTarget {
         name: "domain",
         run: domain::run,
         seeds: domain::seeds,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target { name: "list", run: list::run, seeds: list::seeds, times_input: 256, free_bytes: FREE_BYTES },
-    Target {
+    FuzzTarget {
+        name: "list",
+        run: list::run,
+        seeds: list::seeds,
+        memory_per_input_byte: 256,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
+    },
+    FuzzTarget {
         name: "to_starter",
         run: wire::to_starter,
-        seeds: wire::golden,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: wire::golden_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "from_starter",
         run: wire::from_starter,
-        seeds: wire::golden,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: wire::golden_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "output",
         run: wire::output,
-        seeds: wire::golden,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: wire::golden_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "frames",
         run: wire::frames,
-        seeds: wire::streams,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: wire::stream_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "job",
         run: records::job,
-        seeds: records::nothing,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: records::placeholder_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "header",
         run: records::header,
-        seeds: records::headers,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: records::header_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "journal",
         run: journal::run,
         seeds: journal::seeds,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "journal_damage",
         run: journal::damage,
-        seeds: journal::damages,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: journal::damage_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "checkpoint",
         run: spool_files::checkpoint,
         seeds: spool_files::checkpoints,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "result",
         run: spool_files::result,
         seeds: spool_files::results,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "cost",
         run: records::cost,
-        seeds: records::costs,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: records::cost_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target { name: "words", run: words::run, seeds: words::seeds, times_input: 64, free_bytes: 24 << 20 },
-    Target {
+    FuzzTarget {
+        name: "words",
+        run: words::run,
+        seeds: words::seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: 24 << 20,
+    },
+    FuzzTarget {
         name: "pattern",
         run: words::pattern,
-        seeds: words::patterns,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: words::pattern_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "claim",
         run: neighbours::claim,
-        seeds: neighbours::claims,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: neighbours::claim_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "elf",
         run: programs::elf,
-        seeds: programs::elves,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: programs::elf_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target { name: "data", run: data::run, seeds: data::seeds, times_input: 64, free_bytes: FREE_BYTES },
-    Target {
+    FuzzTarget {
+        name: "data",
+        run: data::run,
+        seeds: data::seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
+    },
+    FuzzTarget {
         name: "exec_request",
         run: exec::request,
-        seeds: exec::requests,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: exec::request_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "exec_config",
         run: exec::config,
-        seeds: exec::configs,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: exec::config_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "npy_header",
         run: domain::npy_header,
-        seeds: domain::npy_headers,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: domain::npy_header_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "netcdf_header",
         run: netcdf::header,
-        seeds: netcdf::headers,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: netcdf::header_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "config",
         run: config::run,
         seeds: config::seeds,
         // Each byte may cause an error with its own message.
-        times_input: 512,
+        memory_per_input_byte: 512,
         // A list of a few letters may name 65,536 nodes.
-        free_bytes: 48 << 20,
+        memory_base_bytes: 48 << 20,
     },
-    Target {
+    FuzzTarget {
         name: "cluster_messages",
         run: cluster::messages,
-        seeds: cluster::golden,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: cluster::golden_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "cluster_state",
         run: cluster::state,
-        seeds: cluster::states,
+        seeds: cluster::state_seeds,
         // A decoded job is larger than its encoding.
-        times_input: 4096,
-        free_bytes: FREE_BYTES,
+        memory_per_input_byte: 4096,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target {
+    FuzzTarget {
         name: "item_frames",
         run: items::frames,
-        seeds: items::streams,
-        times_input: 64,
-        free_bytes: FREE_BYTES,
+        seeds: items::stream_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },
-    Target { name: "item_log", run: items::log, seeds: items::logs, times_input: 64, free_bytes: FREE_BYTES },
+    FuzzTarget {
+        name: "item_log",
+        run: items::log,
+        seeds: items::log_seeds,
+        memory_per_input_byte: 64,
+        memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
+    },
 ];
 
 /// Looks up a target by name.
 #[must_use]
-pub fn target(name: &str) -> Option<&'static Target> {
-    TARGETS.iter().find(|target| target.name == name)
+pub fn target(name: &str) -> Option<&'static FuzzTarget> {
+    FUZZ_TARGETS.iter().find(|target| target.name == name)
 }

@@ -10,11 +10,11 @@ mod says;
 pub fn claim(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Some(claim) = says::parse(text) else { return };
-    assert!(claim.name.len() <= says::NAME_BYTES_MAX && claim.within.len() <= says::WITHIN_MAX);
+    assert!(claim.name.len() <= says::NAME_BYTES_MAX && claim.within.len() <= says::ENCLOSING_JOBS_MAX);
     assert_eq!(says::parse(&says::show(&claim)), Some(claim), "shown and read again");
 }
 
-pub fn claims() -> Vec<Vec<u8>> {
+pub fn claim_seeds() -> Vec<Vec<u8>> {
     let claim = says::Says {
         pid: 77,
         job: JobUuid([7; 16]),

@@ -6,7 +6,7 @@ mod elf_file;
 
 pub fn elf(data: &[u8]) {
     let facts = elf_file::facts(data);
-    let _ = elf_file::defines(data, &["MPI_Init", "MPI_Init_thread"]);
+    let _ = elf_file::first_defined_function(data, &["MPI_Init", "MPI_Init_thread"]);
     let Some(facts) = facts else { return };
     let names = [&facts.needed, &facts.rpath, &facts.runpath];
     assert!(names.iter().all(|names| names.iter().all(|name| !name.contains('\0'))));
@@ -14,7 +14,7 @@ pub fn elf(data: &[u8]) {
 }
 
 /// A small 64-bit ELF file that needs one library and has a run path, and its beginning alone.
-pub fn elves() -> Vec<Vec<u8>> {
+pub fn elf_seeds() -> Vec<Vec<u8>> {
     const PROGRAM_AT: u64 = 64;
     const DYNAMIC_AT: u64 = PROGRAM_AT + 2 * 56;
     const STRINGS: &[u8] = b"\0libmpi.so.40\0/opt/lib:$ORIGIN\0";

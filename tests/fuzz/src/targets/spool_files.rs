@@ -4,54 +4,54 @@
 use crate::scratch;
 use crate::seal;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
-use dc_spool::checkpoint::{Checkpoints, Region, RegionMut};
+use dc_spool::checkpoint::{CheckpointStore, Region, RegionMut};
 use dc_spool::layout;
-use dc_spool::result::{Dtype, Layout, Results};
+use dc_spool::result::{Dtype, Layout, ResultStore};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 const JOB: JobUuid = JobUuid([7; 16]);
 const SUBTASK: SubtaskId = SubtaskId(3);
-const AT: Restart = Restart { attempt: Attempt(2), step: 120 };
+const CHECKPOINT_ID: Restart = Restart { attempt: Attempt(2), step: 120 };
 /// The smallest header of both files.
 const HEADER_BYTES_MIN: usize = 64;
 
-struct Spool {
+struct FuzzSpool {
     dir: TempDir,
     checkpoint: PathBuf,
     result: PathBuf,
 }
 
-impl Spool {
+impl FuzzSpool {
     fn new() -> Self {
         let dir = scratch::directory();
-        let subtask = dir.path().join(layout::CKPT).join(layout::subtask_dir(SUBTASK));
+        let subtask = dir.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK));
         std::fs::create_dir_all(&subtask).expect("a directory can be made");
-        let results = dir.path().join(layout::RESULT);
+        let results = dir.path().join(layout::RESULT_DIR);
         std::fs::create_dir(&results).expect("a directory can be made");
-        let result = results.join(layout::result(SUBTASK, AT.attempt));
-        Self { checkpoint: subtask.join(layout::checkpoint(AT)), result, dir }
+        let result = results.join(layout::result(SUBTASK, CHECKPOINT_ID.attempt));
+        Self { checkpoint: subtask.join(layout::checkpoint(CHECKPOINT_ID)), result, dir }
     }
 
-    fn checkpoints(&self) -> Checkpoints {
-        Checkpoints::open(&scratch::open(self.dir.path()), JOB).expect("it is there")
+    fn checkpoints(&self) -> CheckpointStore {
+        CheckpointStore::open(&scratch::open(self.dir.path()), JOB).expect("it is there")
     }
 
-    fn results(&self) -> Results {
-        Results::open(&scratch::open(self.dir.path()), JOB).expect("it is there")
+    fn results(&self) -> ResultStore {
+        ResultStore::open(&scratch::open(self.dir.path()), JOB).expect("it is there")
     }
 }
 
 thread_local! {
-    static SPOOL: Spool = Spool::new();
+    static SPOOL: FuzzSpool = FuzzSpool::new();
 }
 
-fn put(path: &Path, data: &[u8]) -> Option<Vec<u8>> {
-    let (how, file) = data.split_first()?;
+fn write_input(path: &Path, data: &[u8]) -> Option<Vec<u8>> {
+    let (selector, file) = data.split_first()?;
     let mut file = file.to_vec();
-    if how % 2 == 1 {
-        seal::record_file(&mut file);
+    if selector % 2 == 1 {
+        seal::fix_record_file(&mut file);
     }
     std::fs::write(path, &file).expect("a file can be written");
     Some(file)
@@ -60,8 +60,8 @@ fn put(path: &Path, data: &[u8]) -> Option<Vec<u8>> {
 /// Restored regions are the file's bytes in order, and fill its payload.
 pub fn checkpoint(data: &[u8]) {
     SPOOL.with(|spool| {
-        let Some(file) = put(&spool.checkpoint, data) else { return };
-        let Ok(checkpoint) = spool.checkpoints().open_verified(SUBTASK, AT) else { return };
+        let Some(file) = write_input(&spool.checkpoint, data) else { return };
+        let Ok(checkpoint) = spool.checkpoints().open_verified(SUBTASK, CHECKPOINT_ID) else { return };
         let mut memory: Vec<(u32, Vec<u8>)> = checkpoint
             .regions()
             .iter()
@@ -80,12 +80,12 @@ pub fn checkpoint(data: &[u8]) {
 /// The payload is the end of the file, complete, and a multiple of its type's size.
 pub fn result(data: &[u8]) {
     SPOOL.with(|spool| {
-        let Some(file) = put(&spool.result, data) else { return };
+        let Some(file) = write_input(&spool.result, data) else { return };
         let results = spool.results();
-        let Ok(reader) = results.reader(SUBTASK, AT.attempt) else { return };
+        let Ok(reader) = results.reader(SUBTASK, CHECKPOINT_ID.attempt) else { return };
         let meta = reader.meta();
-        assert_eq!(results.meta(SUBTASK, AT.attempt), Ok(Some(meta)));
-        let head = reader.head();
+        assert_eq!(results.meta(SUBTASK, CHECKPOINT_ID.attempt), Ok(Some(meta)));
+        let head = reader.format();
         let bytes = head.values.checked_mul(head.dtype.bytes() as u64);
         assert_eq!(bytes, Some(meta.len), "the values fill the payload");
         assert_eq!(head.cells() * u64::from(head.values_per_cell), head.values);
@@ -99,33 +99,33 @@ pub fn result(data: &[u8]) {
     });
 }
 
-fn sealed_and_not(file: &[u8]) -> Vec<Vec<u8>> {
-    [0u8, 1].map(|how| [&[how], file].concat()).to_vec()
+fn seeds_with_and_without_crc_fix(file: &[u8]) -> Vec<Vec<u8>> {
+    [0u8, 1].map(|selector| [&[selector], file].concat()).to_vec()
 }
 
 pub fn checkpoints() -> Vec<Vec<u8>> {
-    let spool = Spool::new();
+    let spool = FuzzSpool::new();
     let lists: [&[(u32, &[u8])]; 3] = [&[(1, b"memory of a kernel"), (9, b"")], &[], &[(0, &[1; 200])]];
     lists
         .iter()
         .flat_map(|list| {
             let regions: Vec<_> = list.iter().map(|(id, data)| Region { id: *id, data }).collect();
-            spool.checkpoints().write(SUBTASK, AT, &regions).expect("it can be written");
-            sealed_and_not(&std::fs::read(&spool.checkpoint).expect("it can be read"))
+            spool.checkpoints().write(SUBTASK, CHECKPOINT_ID, &regions).expect("it can be written");
+            seeds_with_and_without_crc_fix(&std::fs::read(&spool.checkpoint).expect("it can be read"))
         })
         .collect()
 }
 
 pub fn results() -> Vec<Vec<u8>> {
-    let spool = Spool::new();
+    let spool = FuzzSpool::new();
     [(Dtype::U1, Layout::Bytes, 1), (Dtype::F8, Layout::Effective, 2)]
         .iter()
         .flat_map(|(dtype, layout, values)| {
-            let writer = spool.results().writer(SUBTASK, AT.attempt, *dtype, *layout, *values);
+            let writer = spool.results().writer(SUBTASK, CHECKPOINT_ID.attempt, *dtype, *layout, *values);
             let mut writer = writer.expect("it can be begun");
             writer.append(&[5; 32]).expect("it can be written");
             writer.finish().expect("it can be written");
-            sealed_and_not(&std::fs::read(&spool.result).expect("it can be read"))
+            seeds_with_and_without_crc_fix(&std::fs::read(&spool.result).expect("it can be read"))
         })
         .collect()
 }

@@ -1,7 +1,7 @@
 //! The starter's sockets: frames cut out of a stream, and the messages in them. Decoded messages must survive
 //! encoding and decoding.
 
-use dc_model::wire::{FRAME_BYTES_MAX, FrameBuffer, FromStarter, Output, ToStarter};
+use dc_model::wire::{FRAME_BYTES_MAX, FrameBuffer, FromStarter, OutputFrame, ToStarter};
 
 /// One message of each kind, from the wire format's own tests.
 const GOLDEN: &str = include_str!("../../../../crates/model/src/wire_golden.hex");
@@ -13,7 +13,7 @@ macro_rules! message {
             let Ok(message) = <$kind>::decode(*kind, body) else { return };
             let mut bytes = Vec::new();
             message.encode(&mut bytes);
-            let (kind, body) = only_frame(&bytes);
+            let (kind, body) = decode_single_frame(&bytes);
             assert_eq!(<$kind>::decode(kind, &body), Ok(message), "encoded and decoded again");
         }
     };
@@ -21,9 +21,9 @@ macro_rules! message {
 
 message!(to_starter, ToStarter);
 message!(from_starter, FromStarter);
-message!(output, Output);
+message!(output, OutputFrame);
 
-fn only_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
+fn decode_single_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
     let mut buffer = FrameBuffer::default();
     buffer.push(bytes);
     let (kind, body) = buffer.next_frame().expect("a frame of ours").expect("a whole one");
@@ -36,21 +36,24 @@ fn only_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
 /// and only an invalid length ends it.
 pub fn frames(data: &[u8]) {
     let Some((piece, stream)) = data.split_first() else { return };
-    let whole = cut(stream.chunks(stream.len().max(1)));
-    let pieces = cut(stream.chunks(usize::from(*piece).max(1)));
+    let whole = split_frames(stream.chunks(stream.len().max(1)));
+    let pieces = split_frames(stream.chunks(usize::from(*piece).max(1)));
     assert_eq!(whole, pieces, "where a stream is cut changes nothing");
     let bytes: usize = whole.0.iter().map(|(_, body)| body.len() + 5).sum();
     assert!(bytes <= stream.len());
     for (kind, body) in &whole.0 {
         assert!(body.len() < FRAME_BYTES_MAX);
-        let _ =
-            (ToStarter::decode(*kind, body), FromStarter::decode(*kind, body), Output::decode(*kind, body));
+        let _ = (
+            ToStarter::decode(*kind, body),
+            FromStarter::decode(*kind, body),
+            OutputFrame::decode(*kind, body),
+        );
     }
 }
 
-type Frames = (Vec<(u8, Vec<u8>)>, bool);
+type SplitFrames = (Vec<(u8, Vec<u8>)>, bool);
 
-fn cut<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Frames {
+fn split_frames<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> SplitFrames {
     let (mut buffer, mut frames) = (FrameBuffer::default(), Vec::new());
     for piece in pieces {
         buffer.push(piece);
@@ -65,18 +68,18 @@ fn cut<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Frames {
     (frames, false)
 }
 
-fn bytes_of(hex: &str) -> Vec<u8> {
+fn decode_hex(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.chars().filter_map(|c| c.to_digit(16)).map(|digit| digit as u8).collect();
     digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect()
 }
 
 /// The golden messages as inputs: kind and body.
-pub fn golden() -> Vec<Vec<u8>> {
-    let stream = bytes_of(GOLDEN);
-    let (frames, _) = cut(std::iter::once(&stream[..]));
+pub fn golden_seeds() -> Vec<Vec<u8>> {
+    let stream = decode_hex(GOLDEN);
+    let (frames, _) = split_frames(std::iter::once(&stream[..]));
     frames.into_iter().map(|(kind, body)| [&[kind], &body[..]].concat()).collect()
 }
 
-pub fn streams() -> Vec<Vec<u8>> {
-    [1u8, 7, 255].map(|piece| [&[piece], &bytes_of(GOLDEN)[..]].concat()).to_vec()
+pub fn stream_seeds() -> Vec<Vec<u8>> {
+    [1u8, 7, 255].map(|piece| [&[piece], &decode_hex(GOLDEN)[..]].concat()).to_vec()
 }

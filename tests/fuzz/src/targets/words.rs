@@ -2,9 +2,9 @@
 //! file, name patterns.
 //! A parsed value must print as a text with the same meaning.
 
-use dc_domain::Selection;
-use dc_model::pattern::{Names, Pattern};
-use dc_model::{CpuSet, JobUuid, Rank, RestartOn, SubtaskId, bind, distribution, size, timespec};
+use dc_domain::DomainSelection;
+use dc_model::pattern::{FilePattern, PatternValues};
+use dc_model::{CpuSet, JobUuid, Rank, RestartCauseSet, SubtaskId, bind, distribution, size, timespec};
 
 /// The first byte selects the parser.
 pub fn run(data: &[u8]) {
@@ -19,35 +19,35 @@ pub fn run(data: &[u8]) {
         }
         1 => {
             if let Ok(bytes) = size::parse(text) {
-                assert_eq!(size::parse(&size::shown(bytes)), Ok(bytes), "{}", size::shown(bytes));
+                assert_eq!(size::parse(&size::format_size(bytes)), Ok(bytes), "{}", size::format_size(bytes));
             }
         }
         2 => {
             if let Ok(binding) = bind::parse(text)
-                && let bind::Bind::Fixed(sets) = binding.bind
+                && let bind::CpuBind::Fixed(sets) = binding.bind
             {
                 assert!(!sets.is_empty() && sets.iter().all(|set| !set.is_empty()));
             }
         }
         3 => drop(distribution::parse(text)),
         4 => {
-            if let Ok(causes) = RestartOn::parse(text) {
-                assert_eq!(RestartOn::parse(&causes.to_string()), Ok(causes), "{causes}");
-                assert_eq!(RestartOn::from_bits(causes.bits()), Some(causes));
+            if let Ok(causes) = RestartCauseSet::parse(text) {
+                assert_eq!(RestartCauseSet::parse(&causes.to_string()), Ok(causes), "{causes}");
+                assert_eq!(RestartCauseSet::from_bits(causes.bits()), Some(causes));
             }
         }
         5 => {
             if let Some(set) = CpuSet::parse(text) {
                 assert_eq!(CpuSet::parse(&set.to_string()), Some(set.clone()));
-                assert_eq!(CpuSet::from_mask(&set.mask()[2..]), Some(set));
+                assert_eq!(CpuSet::from_mask(&set.to_mask()[2..]), Some(set));
             }
             if let Some(set) = CpuSet::from_mask(text) {
                 assert_eq!(CpuSet::parse(&set.to_string()), Some(set));
             }
         }
         6 => {
-            if let Ok(selection) = Selection::parse(text) {
-                assert_eq!(Selection::parse(&selection.to_string()), Ok(selection));
+            if let Ok(selection) = DomainSelection::parse(text) {
+                assert_eq!(DomainSelection::parse(&selection.to_string()), Ok(selection));
             }
         }
         _ => {
@@ -77,26 +77,26 @@ pub fn seeds() -> Vec<Vec<u8>> {
 
 /// A name pattern: filled in, it has no zero byte, and exactly the slashes that were typed.
 pub fn pattern(data: &[u8]) {
-    let Ok(pattern) = Pattern::parse(data) else { return };
-    let names = Names {
+    let Ok(pattern) = FilePattern::parse(data) else { return };
+    let names = PatternValues {
         job: 77,
         name: b"ocean".to_vec(),
         user: b"ada".to_vec(),
         host: b"n1".to_vec(),
-        ..Names::default()
+        ..PatternValues::default()
     };
-    let filled = pattern.fill(&names, Rank(3), SubtaskId(12)).expect("these values fit into names");
+    let filled = pattern.expand(&names, Rank(3), SubtaskId(12)).expect("these values fit into names");
     let slashes = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'/').count();
     assert_eq!(slashes(&filled), slashes(data));
     assert!(!filled.is_empty() && !filled.contains(&0));
     assert!(filled.len() <= data.len() * 10);
-    let hostile = Names { name: b"../../etc".to_vec(), ..names };
-    if let Ok(filled) = pattern.fill(&hostile, Rank(u32::MAX), SubtaskId(u32::MAX)) {
+    let hostile = PatternValues { name: b"../../etc".to_vec(), ..names };
+    if let Ok(filled) = pattern.expand(&hostile, Rank(u32::MAX), SubtaskId(u32::MAX)) {
         assert_eq!(slashes(&filled), slashes(data), "no value makes another path");
     }
 }
 
-pub fn patterns() -> Vec<Vec<u8>> {
+pub fn pattern_seeds() -> Vec<Vec<u8>> {
     ["out.%T", "%x/%j.%4t.err", "100%%", "%J%s%n%N%u", "%99999999999t"]
         .map(|text| text.as_bytes().to_vec())
         .to_vec()

@@ -7,12 +7,12 @@ fn main() {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words[..] {
-        ["hold", kit] => hosts::hold(kit),
+        ["hold", kit] => hosts::run_holder(kit),
         ["init", kit] => hosts::init(kit),
-        ["listen", port] => hosts::talk::listen(port),
-        ["talk", to] => hosts::talk::talk(to),
+        ["listen", port] => hosts::talk::run_server(port),
+        ["talk", to] => hosts::talk::run_client(to),
         ["serve"] => hosts::reach::serve(),
-        ["reach", host, ref command @ ..] => hosts::reach::reach(host, command),
+        ["reach", host, ref command @ ..] => hosts::reach::run_remote(host, command),
         ["delay", device, ms] => hosts::delay::serve(device, ms),
         ["mute", port, target, bytes] => hosts::mute::serve(port, target, bytes),
         _ => panic!(

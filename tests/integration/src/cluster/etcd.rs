@@ -1,21 +1,21 @@
 //! Runs a real etcd on virtual hosts. It accepts only clients with certificates.
 
-use crate::hosts::{Inside, Net, Order};
-use crate::root;
+use crate::hosts::{HostCommand, HostProcess, VirtualNetwork};
 use crate::wait::{DEADLINE, within};
+use crate::workspace_root;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-pub struct Etcd {
+pub struct EtcdCluster {
     /// Indices of the hosts that run an etcd member.
     hosts: Vec<usize>,
-    running: BTreeMap<usize, Inside>,
+    running: BTreeMap<usize, HostProcess>,
     /// Extra options for members that are started later.
     pub options: String,
 }
 
-impl Etcd {
+impl EtcdCluster {
     pub const PORT: u16 = 7702;
 
     /// Returns whether etcd is installed. If not, reports `what` as skipped.
@@ -31,29 +31,33 @@ impl Etcd {
 
     /// Creates the certificates for members on these hosts, without starting any.
     #[must_use]
-    pub fn new(net: &Net, hosts: &[usize]) -> Self {
+    pub fn new(net: &VirtualNetwork, hosts: &[usize]) -> Self {
         let etcd = Self { hosts: hosts.to_vec(), running: BTreeMap::new(), options: String::new() };
-        etcd.make_certificates(net, &Self::certificates(net));
+        etcd.make_certificates(net, &Self::certificate_dir(net));
         etcd
     }
 
     /// The directory of `ca.pem`, `member.pem` and `member.key`, which all hosts see.
     #[must_use]
-    pub fn certificates(net: &Net) -> PathBuf {
-        net.shared().join("etcd")
+    pub fn certificate_dir(net: &VirtualNetwork) -> PathBuf {
+        net.shared_dir().join("etcd")
     }
 
     /// Creates a new certificate authority and its certificates in this directory.
-    pub fn make_certificates(&self, net: &Net, dir: &Path) {
+    pub fn make_certificates(&self, net: &VirtualNetwork, dir: &Path) {
         fs::create_dir_all(dir).unwrap();
-        let script = net.host(0).ask(root().join("contrib/systemd/dc-certificates")).arg(dir);
-        self.hosts.iter().fold(script, |script, host| script.arg(net.host(*host).name())).run().ends_with(0);
+        let script = net.host(0).command(workspace_root().join("contrib/systemd/dc-certificates")).arg(dir);
+        self.hosts
+            .iter()
+            .fold(script, |script, host| script.arg(net.host(*host).name()))
+            .run()
+            .assert_status(0);
     }
 
     /// Returns the `[failover]` table for dc.toml.
     #[must_use]
-    pub fn table(&self, net: &Net) -> String {
-        let dir = Self::certificates(net);
+    pub fn failover_table(&self, net: &VirtualNetwork) -> String {
+        let dir = Self::certificate_dir(net);
         let addresses: Vec<_> =
             self.hosts.iter().map(|host| format!("{}:{}", net.host(*host).name(), Self::PORT)).collect();
         let [ca, certificate, key] = ["ca.pem", "member.pem", "member.key"].map(|name| dir.join(name));
@@ -64,26 +68,26 @@ impl Etcd {
 
     /// A member's data directory, on its host.
     #[must_use]
-    pub fn data(net: &Net) -> PathBuf {
-        net.host(0).own().join("etcd")
+    pub fn data_dir(net: &VirtualNetwork) -> PathBuf {
+        net.host(0).private_dir().join("etcd")
     }
 
     /// Starts all members that do not run, and waits for a quorum.
-    pub fn start_all(&mut self, net: &Net) {
+    pub fn start_all(&mut self, net: &VirtualNetwork) {
         for host in self.hosts.clone() {
             if self.running.get(&host).is_none_or(|member| member.status().is_some()) {
                 self.start(net, host);
             }
         }
-        self.until_done(net, self.hosts[0], "endpoint health");
+        self.retry_etcdctl(net, self.hosts[0], "endpoint health");
     }
 
     /// Starts a member on its existing data or, without data, as a member of a new cluster.
-    pub fn start(&mut self, net: &Net, host: usize) {
-        self.start_as(net, host, "new");
+    pub fn start(&mut self, net: &VirtualNetwork, host: usize) {
+        self.start_with_state(net, host, "new");
     }
 
-    fn start_as(&mut self, net: &Net, host: usize, state: &str) {
+    fn start_with_state(&mut self, net: &VirtualNetwork, host: usize, state: &str) {
         let peer = |host: &usize| format!("{0}=https://{0}:7703", net.host(*host).name());
         let cluster = self.hosts.iter().map(peer).collect::<Vec<_>>().join(",");
         let (name, port) = (net.host(host).name(), Self::PORT);
@@ -99,8 +103,9 @@ impl Etcd {
                  {side}key-file member.key"
             );
         }
-        let etcd = net.host(host).ask("etcd").dir(Self::certificates(net)).words(&words).words(&self.options);
-        self.running.insert(host, etcd.arg("--data-dir").arg(Self::data(net)).start());
+        let etcd =
+            net.host(host).command("etcd").dir(Self::certificate_dir(net)).args(&words).args(&self.options);
+        self.running.insert(host, etcd.arg("--data-dir").arg(Self::data_dir(net)).start());
     }
 
     /// Kills a member with SIGKILL.
@@ -109,45 +114,45 @@ impl Etcd {
     }
 
     /// Replaces a member whose data is lost by a new one on the same host.
-    pub fn replace(&mut self, net: &Net, host: usize) {
+    pub fn replace(&mut self, net: &VirtualNetwork, host: usize) {
         let (other, name) = (*self.hosts.iter().find(|it| **it != host).unwrap(), net.host(host).name());
         let url = format!("https://{name}:7703");
         // A request that timed out may still have been applied, so each try starts by listing the members.
-        let mut said = String::new();
+        let mut last_error = String::new();
         let added = within(DEADLINE, || {
-            let list = Self::etcdctl(net, other).words("member list").run();
-            let change = match list.out.lines().find(|line| line.contains(&url)) {
+            let list = Self::etcdctl(net, other).args("member list").run();
+            let change = match list.stdout.lines().find(|line| line.contains(&url)) {
                 Some(line) if line.contains("unstarted") => return Some(()),
                 Some(line) => format!("member remove {}", line.split(',').next().unwrap()),
                 None => format!("member add {name} --peer-urls {url}"),
             };
-            said = Self::etcdctl(net, other).words(&change).run().err;
+            last_error = Self::etcdctl(net, other).args(&change).run().stderr;
             None
         });
-        assert!(added.is_some(), "etcd does not replace {name}: {said}");
-        self.start_as(net, host, "existing");
-        self.until_done(net, host, "endpoint health");
+        assert!(added.is_some(), "etcd does not replace {name}: {last_error}");
+        self.start_with_state(net, host, "existing");
+        self.retry_etcdctl(net, host, "endpoint health");
     }
 
     /// Returns the log of the latest member started on each host.
     pub fn logs(&self) -> impl Iterator<Item = (usize, String)> {
-        self.running.iter().map(|(host, member)| (*host, member.err()))
+        self.running.iter().map(|(host, member)| (*host, member.stderr_text()))
     }
 
     /// Builds an etcdctl command on a host, addressed to that host's member.
-    pub fn etcdctl(net: &Net, host: usize) -> Order<'_> {
+    pub fn etcdctl(net: &VirtualNetwork, host: usize) -> HostCommand<'_> {
         let (name, port) = (net.host(host).name(), Self::PORT);
         let words =
             format!("--cacert ca.pem --cert member.pem --key member.key --endpoints https://{name}:{port}");
-        net.host(host).ask("etcdctl").dir(Self::certificates(net)).env("ETCDCTL_API", "3").words(&words)
+        net.host(host).command("etcdctl").dir(Self::certificate_dir(net)).env("ETCDCTL_API", "3").args(&words)
     }
 
     /// Repeats etcdctl until it succeeds; returns its output.
     #[track_caller]
-    pub fn until_done(&self, net: &Net, host: usize, words: &str) -> String {
+    pub fn retry_etcdctl(&self, net: &VirtualNetwork, host: usize, words: &str) -> String {
         let done =
-            within(DEADLINE, || Some(Self::etcdctl(net, host).words(words).run()).filter(|it| it.code == 0));
-        let logs = || self.running.values().map(Inside::said).collect::<String>();
-        done.unwrap_or_else(|| panic!("etcdctl {words} keeps failing\n{}", logs())).out
+            within(DEADLINE, || Some(Self::etcdctl(net, host).args(words).run()).filter(|it| it.code == 0));
+        let logs = || self.running.values().map(HostProcess::diagnostics).collect::<String>();
+        done.unwrap_or_else(|| panic!("etcdctl {words} keeps failing\n{}", logs())).stdout
     }
 }

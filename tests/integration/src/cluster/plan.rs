@@ -1,11 +1,11 @@
 //! Configuration of a test's cluster, and its dc.toml.
 
-use crate::hosts::{Net, Options};
+use crate::hosts::{HostOptions, VirtualNetwork};
 use std::path::PathBuf;
 
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub hosts: Vec<Options>,
+pub struct ClusterSpec {
+    pub hosts: Vec<HostOptions>,
     /// Each node's cores, as an hwloc synthetic description; empty for the real ones.
     pub topology: String,
     /// The nodes' lease: how long a node keeps running without hearing from dcsched, in ms.
@@ -19,11 +19,11 @@ pub struct Plan {
     pub tables: String,
     pub port: u16,
     /// The arguments that make `dcsched` run as a daemon.
-    pub dcsched_words: &'static str,
+    pub dcsched_args: &'static str,
     /// The arguments that make `dcd` run as a daemon.
-    pub dcd_words: &'static str,
+    pub dcd_args: &'static str,
     /// A directory of programs that are installed on each host, and used instead of the built ones.
-    pub release: Option<PathBuf>,
+    pub release_dir: Option<PathBuf>,
     /// The first host that runs a dcd; earlier ones are login hosts.
     pub first_node: usize,
     /// The hosts that may run dcsched.
@@ -32,12 +32,12 @@ pub struct Plan {
     pub has_wrong_clocks: bool,
 }
 
-impl Plan {
+impl ClusterSpec {
     /// Describes `hosts` hosts of `cores` cores, with a short lease and checkpoints in a shared directory.
     #[must_use]
     pub fn new(hosts: usize, cores: usize) -> Self {
         Self {
-            hosts: vec![Options::default(); hosts],
+            hosts: vec![HostOptions::default(); hosts],
             topology: format!("package:1 core:{cores} pu:1"),
             lease_ms: 3000,
             keep: "shared",
@@ -45,9 +45,9 @@ impl Plan {
             node: String::new(),
             tables: String::new(),
             port: 7100,
-            dcsched_words: "",
-            dcd_words: "",
-            release: None,
+            dcsched_args: "",
+            dcd_args: "",
+            release_dir: None,
             first_node: 0,
             heads: vec![0],
             has_wrong_clocks: false,
@@ -84,31 +84,32 @@ impl Plan {
     #[must_use]
     pub fn on_cpus(mut self, cpus: &[u32]) -> Self {
         self.topology = String::new();
-        self.hosts = cpus.iter().map(|cpu| Options { cpus: vec![*cpu], ..Options::default() }).collect();
+        self.hosts =
+            cpus.iter().map(|cpu| HostOptions { cpus: vec![*cpu], ..HostOptions::default() }).collect();
         self
     }
 
     /// dcsched's state directory, on its host.
     #[must_use]
-    pub fn state(&self, net: &Net) -> PathBuf {
-        net.host(0).own().join("scheduler")
+    pub fn scheduler_state_dir(&self, net: &VirtualNetwork) -> PathBuf {
+        net.host(0).private_dir().join("scheduler")
     }
 
     /// A node's state directory, on each host.
     #[must_use]
-    pub fn node_state(net: &Net) -> PathBuf {
-        net.host(0).own().join("node")
+    pub fn node_state_dir(net: &VirtualNetwork) -> PathBuf {
+        net.host(0).private_dir().join("node")
     }
 
     #[must_use]
-    pub fn config(&self, net: &Net) -> String {
+    pub fn to_toml(&self, net: &VirtualNetwork) -> String {
         let Self { port, lease_ms, scheduler, node, tables, keep, .. } = self;
         let topology = match self.topology.as_str() {
             "" => String::new(),
             topology => format!("topology = \"synthetic:{topology}\"\n"),
         };
         let shared = match *keep {
-            "shared" => format!("shared_dir = {:?}\n", net.shared().join("checkpoints")),
+            "shared" => format!("shared_dir = {:?}\n", net.shared_dir().join("checkpoints")),
             _ => String::new(),
         };
         let keep = if keep.is_empty() { String::new() } else { format!("keep = \"{keep}\"\n") };
@@ -124,8 +125,8 @@ impl Plan {
              [node]\nlisten = \"*:7200\"\naddress = \"%h:7200\"\nstate = {:?}\nretry_max = \"500ms\"\n\
              {topology}{node}\n\
              [checkpoints]\n{keep}{shared}\n{tables}",
-            self.state(net),
-            Self::node_state(net),
+            self.scheduler_state_dir(net),
+            Self::node_state_dir(net),
         )
     }
 }

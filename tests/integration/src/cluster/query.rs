@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_come_in_each_form() {
+    fn rows_are_parsed_from_each_json_form() {
         let row = serde_json::json!({"name": "n1", "cores": 4});
         for text in [
             r#"[{"name":"n1","cores":4}]"#,

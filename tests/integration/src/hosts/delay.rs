@@ -11,15 +11,15 @@ use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
 /// A `struct ifreq`: the device's name, then its flags.
-type Request = [u8; 40];
+type InterfaceRequest = [u8; 40];
 
-nix::ioctl_write_ptr_bad!(set_interface, libc::TUNSETIFF, Request);
+nix::ioctl_write_ptr_bad!(set_interface, libc::TUNSETIFF, InterfaceRequest);
 
 /// Creates a TUN device, and returns each packet routed into it to the kernel after the delay.
 pub fn serve(name: &str, delay_ms: &str) {
     let delay = Duration::from_millis(delay_ms.parse().unwrap());
     let mut device = File::options().read(true).write(true).open("/dev/net/tun").unwrap();
-    let mut request: Request = [0; 40];
+    let mut request: InterfaceRequest = [0; 40];
     request[..name.len()].copy_from_slice(name.as_bytes());
     let flags = (libc::IFF_TUN | libc::IFF_NO_PI) as i16;
     request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());

@@ -1,7 +1,7 @@
 //! Process 1 of a host: creates the other namespaces, starts what the test asks for, and reaps all processes.
 //! Requests and reports are JSON lines over standard output, which is a socket.
 
-use super::kit::Kit;
+use super::kit::HostSpec;
 use super::{groups, mounts};
 use nix::sched::{CloneFlags, CpuSet, sched_setaffinity, unshare};
 use nix::sys::signal::{Signal, kill};
@@ -19,7 +19,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex};
 
 /// Running processes by process id, with the number of their request.
-type Table = Arc<Mutex<BTreeMap<i32, u64>>>;
+type RequestsByPid = Arc<Mutex<BTreeMap<i32, u64>>>;
 
 pub fn init(text: &str) {
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).unwrap();
@@ -28,92 +28,92 @@ pub fn init(text: &str) {
         return; // The holder is gone already.
     }
     let socket = File::from(std::io::stdout().as_fd().try_clone_to_owned().unwrap());
-    let kit = Kit::from_text(text);
-    if let Err(why) = enter(kit) {
-        say(&socket, &json!({"failed": why}));
+    let spec = HostSpec::from_json(text);
+    if let Err(why) = enter_namespaces(spec) {
+        send_report(&socket, &json!({"failed": why}));
         return;
     }
     // Processes that init starts get other streams, and must not inherit the socket as their input.
-    say(&socket, &json!({"ready": true}));
-    let table = Table::default();
+    send_report(&socket, &json!({"ready": true}));
+    let table = RequestsByPid::default();
     let (started, starts) = channel();
     let (reaper_table, reaper_socket) = (table.clone(), socket.try_clone().unwrap());
     std::thread::spawn(move || reap(&reaper_table, &starts, &reaper_socket));
     for line in BufReader::new(socket.try_clone().unwrap()).lines() {
         let Ok(line) = line else { return };
-        let order: Value = serde_json::from_str(&line).unwrap();
-        if order["run"].is_u64() {
-            run(&order, &table, &started, &socket);
-        } else if let Some(number) = order["signal"].as_u64() {
+        let request: Value = serde_json::from_str(&line).unwrap();
+        if request["run"].is_u64() {
+            run_request(&request, &table, &started, &socket);
+        } else if let Some(number) = request["signal"].as_u64() {
             let table = table.lock().unwrap();
-            let signal = Signal::try_from(order["number"].as_i64().unwrap() as i32).unwrap();
-            if let Some((pid, _)) = table.iter().find(|(_, order)| **order == number) {
+            let signal = Signal::try_from(request["number"].as_i64().unwrap() as i32).unwrap();
+            if let Some((pid, _)) = table.iter().find(|(_, request)| **request == number) {
                 kill(Pid::from_raw(*pid), signal).ok();
             }
         }
     }
 }
 
-fn enter(mut kit: Kit) -> Result<(), String> {
-    kit.groups = groups::enter(&kit.groups);
-    if !kit.cpus.is_empty() {
+fn enter_namespaces(mut spec: HostSpec) -> Result<(), String> {
+    spec.groups = groups::enter(&spec.groups);
+    if !spec.cpus.is_empty() {
         let mut set = CpuSet::new();
-        for cpu in &kit.cpus {
+        for cpu in &spec.cpus {
             set.set(*cpu as usize).map_err(|e| format!("CPU {cpu}: {e}"))?;
         }
-        sched_setaffinity(Pid::from_raw(0), &set).map_err(|e| format!("CPUs {:?}: {e}", kit.cpus))?;
+        sched_setaffinity(Pid::from_raw(0), &set).map_err(|e| format!("CPUs {:?}: {e}", spec.cpus))?;
     }
     let mut flags = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET;
-    if !kit.is_switch {
+    if !spec.is_switch {
         flags |= CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWCGROUP;
     }
     unshare(flags).map_err(|e| format!("namespaces: {e}"))?;
-    mounts::make(&kit)?;
-    if !kit.is_switch {
-        nix::unistd::sethostname(&kit.name).map_err(|e| format!("the host's name: {e}"))?;
+    mounts::set_up(&spec)?;
+    if !spec.is_switch {
+        nix::unistd::sethostname(&spec.name).map_err(|e| format!("the host's name: {e}"))?;
     }
     Ok(())
 }
 
-fn run(order: &Value, table: &Table, started: &Sender<()>, socket: &File) {
-    let number = order["run"].as_u64().unwrap();
+fn run_request(request: &Value, table: &RequestsByPid, started: &Sender<()>, socket: &File) {
+    let number = request["run"].as_u64().unwrap();
     // Locked until the process id is recorded: the process may end before that.
     let mut table = table.lock().unwrap();
-    match spawn(order) {
+    match spawn(request) {
         Ok(pid) => {
             table.insert(pid, number);
-            say(socket, &json!({"run": number, "pid": pid}));
+            send_report(socket, &json!({"run": number, "pid": pid}));
         }
-        Err(why) => say(socket, &json!({"run": number, "error": why})),
+        Err(why) => send_report(socket, &json!({"run": number, "error": why})),
     }
     drop(table);
     started.send(()).ok();
 }
 
-fn spawn(order: &Value) -> Result<i32, String> {
-    let words: Vec<&str> = order["words"].as_array().unwrap().iter().map(|w| w.as_str().unwrap()).collect();
+fn spawn(request: &Value) -> Result<i32, String> {
+    let words: Vec<&str> = request["words"].as_array().unwrap().iter().map(|w| w.as_str().unwrap()).collect();
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).env_clear().process_group(0);
-    for pair in order["env"].as_array().unwrap() {
+    for pair in request["env"].as_array().unwrap() {
         command.env(pair[0].as_str().unwrap(), pair[1].as_str().unwrap());
     }
-    command.current_dir(order["dir"].as_str().unwrap());
+    command.current_dir(request["dir"].as_str().unwrap());
     let output = |path: &Value| -> Result<Stdio, String> {
         let path = Path::new(path.as_str().unwrap());
         let file = File::options().create(true).append(true).open(path);
         Ok(file.map_err(|e| format!("{}: {e}", path.display()))?.into())
     };
-    command.stdin(match order["stdin"].as_str() {
+    command.stdin(match request["stdin"].as_str() {
         Some(path) => File::open(path).map_err(|e| format!("{path}: {e}"))?.into(),
         None => Stdio::null(),
     });
-    command.stdout(output(&order["stdout"])?).stderr(output(&order["stderr"])?);
+    command.stdout(output(&request["stdout"])?).stderr(output(&request["stderr"])?);
     let child = command.spawn().map_err(|e| format!("{}: {e}", words[0]))?;
     Ok(child.id() as i32)
 }
 
 /// Reaps the processes that init started, and orphans.
-fn reap(table: &Table, starts: &Receiver<()>, socket: &File) {
+fn reap(table: &RequestsByPid, starts: &Receiver<()>, socket: &File) {
     loop {
         let (pid, code) = match waitpid(None, None) {
             Ok(WaitStatus::Exited(pid, code)) => (pid, code),
@@ -129,11 +129,11 @@ fn reap(table: &Table, starts: &Receiver<()>, socket: &File) {
         };
         let number = table.lock().unwrap().remove(&pid.as_raw());
         if let Some(number) = number {
-            say(socket, &json!({"ended": number, "code": code}));
+            send_report(socket, &json!({"ended": number, "code": code}));
         }
     }
 }
 
-fn say(mut socket: &File, value: &Value) {
+fn send_report(mut socket: &File, value: &Value) {
     socket.write_all(format!("{value}\n").as_bytes()).ok();
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Kit {
+pub struct HostSpec {
     /// The host name.
     pub name: String,
     /// The network's directory, which contains `hosts/NAME`, `own` and `shared`.
@@ -17,24 +17,25 @@ pub struct Kit {
     /// Whether this is the network's switch, which has only a network namespace of its own.
     pub is_switch: bool,
     /// The cgroups created for the host, each with the mount point and options of its hierarchy.
-    pub groups: Vec<GroupOf>,
+    pub groups: Vec<HostCgroup>,
 }
 
 /// A control group of a host.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct GroupOf {
+pub struct HostCgroup {
     pub dir: PathBuf,
     /// Mount point of the cgroup's hierarchy.
-    pub mounted: PathBuf,
+    pub mount_point: PathBuf,
     /// The controllers of a version 1 hierarchy; empty for version 2.
     pub controllers: String,
 }
 
-impl Kit {
+impl HostSpec {
     /// Serializes the description as one line of JSON.
     #[must_use]
-    pub fn to_text(&self) -> String {
-        let group = |group: &GroupOf| json!([text(&group.dir), text(&group.mounted), group.controllers]);
+    pub fn to_json(&self) -> String {
+        let group =
+            |group: &HostCgroup| json!([text(&group.dir), text(&group.mount_point), group.controllers]);
         json!({
             "name": self.name, "base": text(&self.base), "disk_bytes": self.disk_bytes, "cpus": self.cpus,
             "boot_id": self.boot_id, "is_switch": self.is_switch,
@@ -44,12 +45,12 @@ impl Kit {
     }
 
     #[must_use]
-    pub fn from_text(words: &str) -> Self {
+    pub fn from_json(words: &str) -> Self {
         let value: Value = serde_json::from_str(words).unwrap();
         let string = |value: &Value| value.as_str().unwrap().to_owned();
-        let group = |value: &Value| GroupOf {
+        let group = |value: &Value| HostCgroup {
             dir: string(&value[0]).into(),
-            mounted: string(&value[1]).into(),
+            mount_point: string(&value[1]).into(),
             controllers: string(&value[2]),
         };
         Self {
@@ -65,7 +66,7 @@ impl Kit {
 
     /// The directory outside the host that is its disk.
     #[must_use]
-    pub fn disk(&self) -> PathBuf {
+    pub fn disk_dir(&self) -> PathBuf {
         self.base.join("hosts").join(&self.name)
     }
 }

@@ -1,7 +1,7 @@
 //! Inspects hosts from outside: their processes, and the CPUs those may use.
 
-use crate::process::{self, Process};
-use crate::shown::cpu_list;
+use crate::process::{self, ProcessSnapshot};
+use crate::shown::parse_cpu_list;
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 /// Returns init and all its descendants, with their outside pids. Includes processes in nested namespaces; none can
 /// escape, because init adopts orphans.
-pub(super) fn tree(init: i32) -> Vec<Process> {
+pub(super) fn process_tree(init: i32) -> Vec<ProcessSnapshot> {
     let all = process::all();
-    let mut found: Vec<Process> = all.iter().filter(|process| process.pid == init).cloned().collect();
+    let mut found: Vec<ProcessSnapshot> = all.iter().filter(|process| process.pid == init).cloned().collect();
     let mut looked_at = 0;
     while looked_at < found.len() {
         let parent = found[looked_at].pid;
@@ -22,10 +22,10 @@ pub(super) fn tree(init: i32) -> Vec<Process> {
 }
 
 /// Translates a pid inside the host into the pid outside.
-pub(super) fn outside(init: i32, pid_inside: i32) -> Option<i32> {
+pub(super) fn outside_pid(init: i32, pid_inside: i32) -> Option<i32> {
     let namespace = |pid: i32| -> Option<PathBuf> { fs::read_link(format!("/proc/{pid}/ns/pid")).ok() };
     let own = namespace(init)?;
-    tree(init).into_iter().map(|process| process.pid).find(|pid| {
+    process_tree(init).into_iter().map(|process| process.pid).find(|pid| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
         let last = numbers.and_then(|numbers| numbers.split_whitespace().last()?.parse().ok());
@@ -37,7 +37,7 @@ pub(super) fn outside(init: i32, pid_inside: i32) -> Option<i32> {
 pub(super) fn stop_all(init: i32) {
     let mut quiet = 0;
     crate::wait::until("all of a host to stop", || {
-        let running: Vec<_> = tree(init).into_iter().filter(|process| !is_held(process)).collect();
+        let running: Vec<_> = process_tree(init).into_iter().filter(|process| !is_stopped(process)).collect();
         running.iter().for_each(|process| {
             process::signal(process.pid, Signal::SIGSTOP);
         });
@@ -47,7 +47,7 @@ pub(super) fn stop_all(init: i32) {
 }
 
 /// Whether the process is stopped, or has SIGSTOP pending while it waits in vfork for a stopped child.
-fn is_held(process: &Process) -> bool {
+fn is_stopped(process: &ProcessSnapshot) -> bool {
     let stop_is_pending = || {
         let status = fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default();
         let mask = |name: &str| {
@@ -61,21 +61,21 @@ fn is_held(process: &Process) -> bool {
 
 /// Resumes a whole tree.
 pub(super) fn continue_all(init: i32) {
-    tree(init).iter().for_each(|process| {
+    process_tree(init).iter().for_each(|process| {
         process::signal(process.pid, Signal::SIGCONT);
     });
 }
 
 /// The CPUs that the kernel lets a process use; `None` when it is gone.
 #[must_use]
-pub fn cpus_of(pid: i32) -> Option<BTreeSet<u32>> {
-    process::cpus(pid).map(|list| cpu_list(&list).into_iter().collect())
+pub fn cpu_affinity(pid: i32) -> Option<BTreeSet<u32>> {
+    process::cpus(pid).map(|list| parse_cpu_list(&list).into_iter().collect())
 }
 
 /// Describes the first two of these processes that may run on the same CPU; `None` if there are none.
 #[must_use]
-pub fn overlap(pids: &[i32]) -> Option<String> {
-    let sets: Vec<_> = pids.iter().filter_map(|pid| Some((pid, cpus_of(*pid)?))).collect();
+pub fn find_cpu_overlap(pids: &[i32]) -> Option<String> {
+    let sets: Vec<_> = pids.iter().filter_map(|pid| Some((pid, cpu_affinity(*pid)?))).collect();
     sets.iter().enumerate().find_map(|(at, (pid, cpus))| {
         sets[at + 1..].iter().find_map(|(other, others)| {
             let shared: Vec<_> = cpus.intersection(others).collect();
@@ -85,6 +85,6 @@ pub fn overlap(pids: &[i32]) -> Option<String> {
 }
 
 /// Translates a path on a host into one that the test can open. Valid while the host is on.
-pub(super) fn through(init: i32, path: &Path) -> PathBuf {
+pub(super) fn outside_path(init: i32, path: &Path) -> PathBuf {
     PathBuf::from(format!("/proc/{init}/root")).join(path.strip_prefix("/").unwrap_or(path))
 }

@@ -21,26 +21,26 @@ pub mod reach;
 mod reports;
 pub mod talk;
 
-pub use hold::hold;
-pub use host::{Host, Options};
+pub use hold::run_holder;
+pub use host::{HostOptions, VirtualHost};
 pub use init::init;
-pub use inside::{Ended, Inside, Order};
-pub use kit::Kit;
-pub use look::{cpus_of, overlap};
-pub use net::Net;
+pub use inside::{HostCommand, HostOutput, HostProcess};
+pub use kit::HostSpec;
+pub use look::{cpu_affinity, find_cpu_overlap};
+pub use net::VirtualNetwork;
 
 /// Returns the reason why virtual hosts cannot be created here, or `None` if they can.
 #[must_use]
-pub fn what_is_missing() -> Option<String> {
+pub fn missing_prerequisite() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {
         return Some("needs root, to make hosts in namespaces".to_owned());
     }
-    let is_there = |name: &str| {
+    let is_installed = |name: &str| {
         std::env::var_os("PATH")
             .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(name).exists()))
     };
     for (name, package) in [("ip", "iproute2"), ("nsenter", "util-linux"), ("unshare", "util-linux")] {
-        if !is_there(name) {
+        if !is_installed(name) {
             return Some(format!("needs {name} (Debian package {package})"));
         }
     }
@@ -48,8 +48,8 @@ pub fn what_is_missing() -> Option<String> {
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            Some(format!("may not make namespaces: {said}"))
+            let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            Some(format!("may not make namespaces: {stderr}"))
         }
         Err(error) => Some(format!("unshare: {error}")),
     }

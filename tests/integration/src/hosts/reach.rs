@@ -34,7 +34,7 @@ pub fn serve() {
 }
 
 /// Runs a command in a host with this process's standard input, and prints its standard error.
-pub fn reach(host: &str, words: &[&str]) {
+pub fn run_remote(host: &str, words: &[&str]) {
     let mut stream = TcpStream::connect((host, PORT)).unwrap_or_else(|error| {
         eprintln!("connect to host {host}: {error}");
         std::process::exit(255);

@@ -8,10 +8,10 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-pub(super) type Began = Result<i32, String>;
+pub(super) type SpawnResult = Result<i32, String>;
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct InitState {
     /// Init's pid, as seen from outside.
     pub(super) init: Option<i32>,
     /// The host's cgroups: directory and controllers.
@@ -19,7 +19,7 @@ pub(super) struct State {
     /// Whether the host is ready, or why its setup failed.
     pub(super) ready: Option<Result<(), String>>,
     /// By request number: the pid inside the host, or why the command did not start.
-    pub(super) began: BTreeMap<u64, Began>,
+    pub(super) started: BTreeMap<u64, SpawnResult>,
     /// By request number: the exit status as a shell shows it.
     pub(super) ended: BTreeMap<u64, i32>,
     pub(super) is_off: bool,
@@ -27,11 +27,11 @@ pub(super) struct State {
 
 /// The reports of a host's init, shared by the host and the commands that run on it.
 #[derive(Clone, Default)]
-pub(super) struct Reports {
-    shared: Arc<(Mutex<State>, Condvar)>,
+pub(super) struct InitReports {
+    shared: Arc<(Mutex<InitState>, Condvar)>,
 }
 
-impl Reports {
+impl InitReports {
     /// Collects the reports of this socket until it is closed.
     pub(super) fn collect(socket: UnixStream) -> Self {
         let reports = Self::default();
@@ -39,30 +39,34 @@ impl Reports {
         std::thread::spawn(move || {
             for line in BufReader::new(socket).lines().map_while(Result::ok) {
                 let value: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{line:?}: {e}"));
-                own.change(|state| state.on(&value));
+                own.update(|state| state.on_report(&value));
             }
-            own.change(|state| state.is_off = true);
+            own.update(|state| state.is_off = true);
         });
         reports
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut InitState)) {
         change(&mut self.shared.0.lock().unwrap());
         self.shared.1.notify_all();
     }
 
     /// Calls `look` with the current state.
-    pub(super) fn look<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+    pub(super) fn with_state<T>(&self, look: impl FnOnce(&InitState) -> T) -> T {
         look(&self.shared.0.lock().unwrap())
     }
 
     /// Waits until `look` returns something; `None` at the deadline.
-    pub(super) fn until<T>(&self, mut look: impl FnMut(&State) -> Option<T>) -> Option<T> {
-        self.within(DEADLINE, &mut look)
+    pub(super) fn wait_until<T>(&self, mut look: impl FnMut(&InitState) -> Option<T>) -> Option<T> {
+        self.wait_timeout(DEADLINE, &mut look)
     }
 
     /// Like [`InitReports::wait_until`], with a custom deadline.
-    pub(super) fn within<T>(&self, limit: Duration, mut look: impl FnMut(&State) -> Option<T>) -> Option<T> {
+    pub(super) fn wait_timeout<T>(
+        &self,
+        limit: Duration,
+        mut look: impl FnMut(&InitState) -> Option<T>,
+    ) -> Option<T> {
         let start = Instant::now();
         let mut state = self.shared.0.lock().unwrap();
         loop {
@@ -75,8 +79,8 @@ impl Reports {
     }
 }
 
-impl State {
-    fn on(&mut self, value: &Value) {
+impl InitState {
+    fn on_report(&mut self, value: &Value) {
         let string = |value: &Value| value.as_str().unwrap().to_owned();
         if let Some(pid) = value["init"].as_i64() {
             self.init = Some(pid as i32);
@@ -87,8 +91,8 @@ impl State {
         } else if value["failed"].is_string() {
             self.ready = Some(Err(string(&value["failed"])));
         } else if let Some(number) = value["run"].as_u64() {
-            let began = value["pid"].as_i64().map(|pid| pid as i32);
-            self.began.insert(number, began.ok_or_else(|| string(&value["error"])));
+            let started = value["pid"].as_i64().map(|pid| pid as i32);
+            self.started.insert(number, started.ok_or_else(|| string(&value["error"])));
         } else if let Some(number) = value["ended"].as_u64() {
             self.ended.insert(number, value["code"].as_i64().unwrap() as i32);
         }

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 /// Echoes each line of each connection.
-pub fn listen(port: &str) {
+pub fn run_server(port: &str) {
     let listener = TcpListener::bind(("0.0.0.0", port.parse::<u16>().unwrap())).unwrap();
     println!("listening");
     for stream in listener.incoming().flatten() {
@@ -24,20 +24,20 @@ pub fn listen(port: &str) {
 ///
 /// # Panics
 /// On an unexpected answer.
-pub fn talk(to: &str) {
-    let stream = TcpStream::connect(to).unwrap_or_else(|error| broken("connect", &error));
+pub fn run_client(to: &str) {
+    let stream = TcpStream::connect(to).unwrap_or_else(|error| exit_broken("connect", &error));
     stream.set_nodelay(true).unwrap();
     let mut answers = BufReader::new(stream.try_clone().unwrap());
     let mut stream = stream;
     for number in 1u64.. {
         if let Err(error) = stream.write_all(format!("{number}\n").as_bytes()) {
-            broken("write", &error);
+            exit_broken("write", &error);
         }
         let mut line = String::new();
         match answers.read_line(&mut line) {
-            Ok(0) => broken("read", &std::io::ErrorKind::UnexpectedEof.into()),
+            Ok(0) => exit_broken("read", &std::io::ErrorKind::UnexpectedEof.into()),
             Ok(_) => assert_eq!(line.trim(), number.to_string()),
-            Err(error) => broken("read", &error),
+            Err(error) => exit_broken("read", &error),
         }
         println!("{number}");
         // The rate is unimportant: tests only check that the count advances.
@@ -45,7 +45,7 @@ pub fn talk(to: &str) {
     }
 }
 
-fn broken(what: &str, error: &std::io::Error) -> ! {
+fn exit_broken(what: &str, error: &std::io::Error) -> ! {
     println!("broken: {what}: {error}");
     std::process::exit(3);
 }

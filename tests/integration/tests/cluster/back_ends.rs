@@ -1,7 +1,7 @@
 //! One table of scenarios, each run on this machine, on a cluster of two nodes, and in a batch script that holds both
 //! nodes. Statuses, files, events and reports must be the same on all three, and as the table says.
 
-use dc_integration::{Scratch, Small, built, events};
+use dc_integration::{OneHostCluster, TestDir, built_path, events};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ printf 'a 30\nb 20\nc 10\n' >list
 "#;
 
 /// The fields of events that depend on neither time nor place.
-const COMPARED: [(&str, &[&str]); 11] = [
+const COMPARED_FIELDS: [(&str, &[&str]); 11] = [
     ("plan", &["name", "lanes", "subtasks_total", "cells_total", "balance"]),
     ("subtask", &["id", "name", "cells", "block"]),
     ("job", &["epoch", "completed"]),
@@ -32,31 +32,42 @@ const COMPARED: [(&str, &[&str]); 11] = [
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum BackEnd {
+enum ScenarioBackend {
     Local,
     Cluster,
     Allocation,
 }
 
-const ALL: &[BackEnd] = &[BackEnd::Local, BackEnd::Cluster, BackEnd::Allocation];
+const ALL: &[ScenarioBackend] =
+    &[ScenarioBackend::Local, ScenarioBackend::Cluster, ScenarioBackend::Allocation];
 
 /// Runs a script, and returns its output and, by name, its events and files.
-fn observe(back_end: BackEnd, cluster: &Small, script: &str) -> (String, BTreeMap<String, Vec<String>>) {
-    let place = Scratch::new();
-    let path = place.script("scenario", &format!("{PRELUDE}{script}"));
+fn run_scenario(
+    back_end: ScenarioBackend,
+    cluster: &OneHostCluster,
+    script: &str,
+) -> (String, BTreeMap<String, Vec<String>>) {
+    let test_dir = TestDir::new();
+    let path = test_dir.write_script("scenario", &format!("{PRELUDE}{script}"));
     let config = cluster.path("dc.toml");
     let ended = match back_end {
-        BackEnd::Local => place.ask(&path),
-        BackEnd::Cluster => place.ask(&path).env("DC_CONFIG", config),
-        BackEnd::Allocation => {
-            place.ask(built("dcbatch")).env("DC_CONFIG", config).words("-W -N 2 -c 2 -n 2 -o out").arg(&path)
-        }
+        ScenarioBackend::Local => test_dir.command(&path),
+        ScenarioBackend::Cluster => test_dir.command(&path).env("DC_CONFIG", config),
+        ScenarioBackend::Allocation => test_dir
+            .command(built_path("dcbatch"))
+            .env("DC_CONFIG", config)
+            .args("-W -N 2 -c 2 -n 2 -o out")
+            .arg(&path),
     };
     let ended = ended.run();
-    let read = |name: &str| String::from_utf8_lossy(&fs::read(place.path(name)).unwrap()).into_owned();
-    let out = if back_end == BackEnd::Allocation { read("out") } else { ended.out() + &ended.err() };
+    let read = |name: &str| String::from_utf8_lossy(&fs::read(test_dir.path(name)).unwrap()).into_owned();
+    let out = if back_end == ScenarioBackend::Allocation {
+        read("out")
+    } else {
+        ended.stdout_text() + &ended.stderr_text()
+    };
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(place.path("")).unwrap().map(Result::unwrap) {
+    for entry in fs::read_dir(test_dir.path("")).unwrap().map(Result::unwrap) {
         let name = entry.file_name().into_string().unwrap();
         let content = match name.split('.').next().unwrap() {
             _ if entry.path().is_dir() => Vec::new(),
@@ -65,22 +76,22 @@ fn observe(back_end: BackEnd, cluster: &Small, script: &str) -> (String, BTreeMa
                 println!("{back_end:?}, {name}:\n{}", read(&name));
                 continue;
             }
-            "events" => comparable(&events::parse(&read(&name))),
+            "events" => comparable_events(&events::parse_events(&read(&name))),
             _ => vec![read(&name)],
         };
         files.insert(name, content);
     }
-    let left = place.jobs().iter().map(|_| "a job's directory".to_owned()).collect();
+    let left = test_dir.job_dirs().iter().map(|_| "a job's directory".to_owned()).collect();
     files.insert("left in the state directory".to_owned(), left);
     (out, files)
 }
 
-fn comparable(events: &[Value]) -> Vec<String> {
+fn comparable_events(events: &[Value]) -> Vec<String> {
     let line = |event: &Value| {
         if event["event"] == "report" {
             assert!(event["efficiency"].as_f64().unwrap() <= 1.05, "{event}");
         }
-        let (kind, fields) = COMPARED.iter().find(|(kind, _)| event["event"] == *kind)?;
+        let (kind, fields) = COMPARED_FIELDS.iter().find(|(kind, _)| event["event"] == *kind)?;
         Some(fields.iter().fold((*kind).to_owned(), |line, field| format!("{line} {field}={}", event[field])))
     };
     let mut lines: Vec<String> = events.iter().filter_map(line).collect();
@@ -88,11 +99,11 @@ fn comparable(events: &[Value]) -> Vec<String> {
     lines
 }
 
-fn check(back_ends: &[BackEnd], script: &str, expected: &str) {
-    let cluster = Small::start();
+fn check_scenario(back_ends: &[ScenarioBackend], script: &str, expected: &str) {
+    let cluster = OneHostCluster::start();
     let mut first = None;
     for back_end in back_ends {
-        let (out, files) = observe(*back_end, &cluster, script);
+        let (out, files) = run_scenario(*back_end, &cluster, script);
         assert_eq!(out.lines().collect::<Vec<_>>().join("; "), expected, "{back_end:?}");
         let first = first.get_or_insert_with(|| files.clone());
         for name in first.keys().chain(files.keys()) {
@@ -105,7 +116,7 @@ macro_rules! scenarios {
     ($($name:ident on $back_ends:expr, $script:expr => $expected:expr;)*) => {
         $(#[test]
         fn $name() {
-            check($back_ends, $script, $expected);
+            check_scenario($back_ends, $script, $expected);
         })*
     };
 }
@@ -227,7 +238,7 @@ fn plans_and_resumes_use_all_nodes_of_an_allocation() {
         k='test -e fixed && touch up.$DC_RANK && until [ $(ls up.* | wc -l) = 4 ]; do sleep 0.05; done'
         run --local --spool job -n 4 sh -c "$k"; touch fixed
         run --resume job; grep -o '"node":"n."' events.2 | sort -u"#;
-    let (out, _) = observe(BackEnd::Allocation, &Small::start(), script);
+    let (out, _) = run_scenario(ScenarioBackend::Allocation, &OneHostCluster::start(), script);
     let expected = [
         "job job on 2 nodes: 4 cores allowed, 4 ranks, 4 at a time",
         "node n1: 2 cores, 2 subtasks, 4 cells",
@@ -248,6 +259,10 @@ fn ranks_that_share_cores_spread_over_all_nodes() {
             "run --mpi={mpi} --oversubscribe -n 8 sh -c 'touch up.$DC_RANK; until [ $(ls up.* | wc -l) = 8 ]; do sleep 0.05; done'
             grep started events.1 | grep -c n1"
         );
-        assert_eq!(observe(BackEnd::Cluster, &Small::start(), &script).0, "status 0\n4\n", "{mpi}");
+        assert_eq!(
+            run_scenario(ScenarioBackend::Cluster, &OneHostCluster::start(), &script).0,
+            "status 0\n4\n",
+            "{mpi}"
+        );
     }
 }

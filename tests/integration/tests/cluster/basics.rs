@@ -2,23 +2,27 @@
 //! is left, no CPU is assigned twice.
 
 use dc_integration::cluster::field;
-use dc_integration::hosts::{Net, cpus_of, overlap};
+use dc_integration::hosts::{VirtualNetwork, cpu_affinity, find_cpu_overlap};
 use dc_integration::until;
-use dc_integration::{Cluster, Job, Plan, shown};
+use dc_integration::{ClusterSpec, LedgerJob, TestCluster, shown};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 #[test]
-fn the_harness_writes_a_right_dc_toml() {
-    let Some(net) = Net::of_hosts("the dc.toml of the cluster tests", 2) else { return };
-    for plan in [Plan::new(2, 4), Plan::new(2, 4).keep("partner"), Plan::new(2, 1).on_cpus(&[0, 1])] {
-        let text = plan.config(&net);
-        let config = dc_config::Config::parse(
+fn harness_writes_valid_dc_toml() {
+    let Some(net) = VirtualNetwork::with_host_count("the dc.toml of the cluster tests", 2) else { return };
+    for plan in [
+        ClusterSpec::new(2, 4),
+        ClusterSpec::new(2, 4).keep("partner"),
+        ClusterSpec::new(2, 1).on_cpus(&[0, 1]),
+    ] {
+        let text = plan.to_toml(&net);
+        let config = dc_config::SiteConfig::parse(
             Path::new("dc.toml"),
             text.as_bytes(),
-            &dc_config::Surroundings::default(),
+            &dc_config::UserDirs::default(),
         );
         assert!(config.is_ok(), "{text}\n{}", config.unwrap_err());
     }
@@ -28,54 +32,58 @@ fn the_harness_writes_a_right_dc_toml() {
 /// removed key is refused by the scheduler and by the nodes, and the subtasks of a node that lost its trust
 /// run elsewhere.
 #[test]
-fn hosts_that_joined_work_together_until_they_are_trusted_no_more() {
-    let plan = Plan { scheduler: "outage_max = \"5s\"".to_owned(), ..Plan::new(3, 2) };
-    let Some(cluster) = Cluster::start("hosts that joined by tokens", plan) else { return };
+fn enrolled_hosts_cooperate_until_their_keys_are_removed() {
+    let plan = ClusterSpec { scheduler: "outage_max = \"5s\"".to_owned(), ..ClusterSpec::new(3, 2) };
+    let Some(cluster) = TestCluster::start("hosts that joined by tokens", plan) else { return };
     for (index, dir) in [(0, "node"), (1, "node"), (1, "state/dc/client")] {
         let dir = cluster.net.path().join("hosts").join(cluster.host(index).name()).join(dir);
         let peers = dc_net::PeersFile::open(&dir.join("peers")).unwrap().peers();
         let roles: Vec<_> = peers.iter().map(|peer| peer.role).collect();
-        assert_eq!(roles, [dc_net::Role::Scheduler]);
+        assert_eq!(roles, [dc_net::PeerRole::Scheduler]);
     }
     // Each host can fetch output from each node, and files are broadcast to all nodes.
-    fs::write(cluster.net.shared().join("data"), "handed out\n").unwrap();
+    fs::write(cluster.net.shared_dir().join("data"), "handed out\n").unwrap();
     for (host, node) in (0..3).flat_map(|host| (0..3).map(move |node| (host, format!("n{}", node + 1)))) {
         let line = format!("-n 1 -w {node} --bcast data -- sh -c");
         let script = "echo $(hostname) $(cat $DC_BCAST_DIR/data)";
-        let ended = cluster.ask(host, "dcrun").words(&line).arg(script).run().ends_with(0);
-        assert_eq!(ended.out, format!("{node} handed out\n"), "{}", ended.err);
+        let ended = cluster.command(host, "dcrun").args(&line).arg(script).run().assert_status(0);
+        assert_eq!(ended.stdout, format!("{node} handed out\n"), "{}", ended.stderr);
     }
     // A client whose key is removed is refused soon.
-    let untrust = |words: &str| cluster.ask(0, "dcsched").words("untrust").words(words).run().ends_with(0);
+    let untrust =
+        |words: &str| cluster.command(0, "dcsched").args("untrust").args(words).run().assert_status(0);
     let _ = untrust("client root.n3");
     until("the client's end", || {
-        let ended = cluster.ask(2, "dcinfo").run();
-        (ended.code != 0).then(|| assert!(ended.err.contains("does not accept this side's key"), "{ended:?}"))
+        let ended = cluster.command(2, "dcinfo").run();
+        (ended.code != 0)
+            .then(|| assert!(ended.stderr.contains("does not accept this side's key"), "{ended:?}"))
     });
     // A node whose key is removed is refused too, together with its ranks.
     let dcrun = cluster
-        .ask(0, "dcrun")
-        .words("-n 1 -w n2,n3 -- sh -c")
+        .command(0, "dcrun")
+        .args("-n 1 -w n2,n3 -- sh -c")
         .arg("hostname; test $DC_ATTEMPT = 2 || sleep 1000");
     let dcrun = dcrun.start();
     let lost = until("a rank", || {
-        let out = fs::read_to_string(dcrun.out_path()).ok()?;
+        let out = fs::read_to_string(dcrun.stdout_path()).ok()?;
         out.strip_suffix('\n').map(str::to_owned)
     });
     let _ = untrust(&format!("node {lost}"));
     let other = if lost == "n2" { "n3" } else { "n2" };
-    let ended = dcrun.finish_within(Duration::from_secs(60)).ends_with(0);
-    assert_eq!(ended.out, format!("{lost}\n{other}\n"), "{}", ended.err);
-    cluster.ends_clean();
+    let ended = dcrun.finish_within(Duration::from_secs(60)).assert_status(0);
+    assert_eq!(ended.stdout, format!("{lost}\n{other}\n"), "{}", ended.stderr);
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
 fn four_hosts_run_one_job() {
-    let Some(cluster) = Cluster::start("four hosts that run one job", Plan::new(4, 4)) else { return };
-    let job = Job::new("four", 64, 40);
+    let Some(cluster) = TestCluster::start("four hosts that run one job", ClusterSpec::new(4, 4)) else {
+        return;
+    };
+    let job = LedgerJob::new("four", 64, 40);
     let dcrun = job.start(&cluster, 0, "-n 16");
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     let entries = cluster.ledger.entries();
     assert_eq!(entries.len(), 64);
     let hosts: BTreeSet<_> = entries.iter().map(|entry| entry.host.as_str()).collect();
@@ -85,39 +93,42 @@ fn four_hosts_run_one_job() {
         "{entries:?}"
     );
     // A client on another host, over TLS.
-    let job = Job::new("remote", 8, 10);
+    let job = LedgerJob::new("remote", 8, 10);
     let dcrun = job.start(&cluster, 2, "-n 8");
-    job.is_done(&cluster, dcrun);
+    job.assert_completes(&cluster, dcrun);
     for node in cluster.nodes().unwrap() {
         assert_eq!(field(&node, "state"), "up", "{node}");
         assert_eq!(field(&node, "cores"), "4", "{node}");
     }
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn two_hosts_bound_to_cpus_of_their_own() {
-    let allowed = shown::allowed();
+fn ranks_on_two_hosts_are_bound_to_disjoint_cpus() {
+    let allowed = shown::allowed_cpus();
     let [first, second, ..] = allowed[..] else {
         dc_test_support::skip!("two hosts bound to CPUs of their own: there is one CPU");
         return;
     };
-    let plan = Plan::new(2, 1).on_cpus(&[first, second]);
-    let Some(cluster) = Cluster::start("two hosts bound to CPUs of their own", plan) else { return };
-    let job = Job::new("bound", 6, 100);
+    let plan = ClusterSpec::new(2, 1).on_cpus(&[first, second]);
+    let Some(cluster) = TestCluster::start("two hosts bound to CPUs of their own", plan) else { return };
+    let job = LedgerJob::new("bound", 6, 100);
     let dcrun = job.start(&cluster, 0, "-n 2");
-    cluster.until_computing_on(&[0, 1]);
-    let ranks: Vec<i32> = (0..2).map(|host| cluster.host(host).one_called("ledger").pid).collect();
-    assert_eq!(overlap(&ranks), None);
+    cluster.wait_for_ranks_on(&[0, 1]);
+    let ranks: Vec<i32> = (0..2).map(|host| cluster.host(host).wait_for_process("ledger").pid).collect();
+    assert_eq!(find_cpu_overlap(&ranks), None);
     for (host, cpu) in [(0, first), (1, second)] {
         for process in cluster.host(host).processes() {
-            let cpus = cpus_of(process.pid).unwrap_or_else(|| BTreeSet::from([cpu]));
+            let cpus = cpu_affinity(process.pid).unwrap_or_else(|| BTreeSet::from([cpu]));
             assert_eq!(cpus, BTreeSet::from([cpu]), "{process:?}");
         }
     }
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     let entries = cluster.ledger.entries();
-    assert!(entries.iter().all(|entry| entry.cpus == entry.bound && entry.bound.len() == 1), "{entries:?}");
-    cluster.ends_clean();
+    assert!(
+        entries.iter().all(|entry| entry.cpus == entry.bound_cpus && entry.bound_cpus.len() == 1),
+        "{entries:?}"
+    );
+    cluster.assert_clean_shutdown();
 }

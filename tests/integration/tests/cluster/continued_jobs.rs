@@ -1,72 +1,74 @@
 //! `dcrun --continue` in a cluster: the job resumes from its directory, however its last run ended.
 
-use dc_integration::hosts::Inside;
+use dc_integration::hosts::HostProcess;
 use dc_integration::wait::until;
-use dc_integration::{Cluster, Job, Ledger, Plan};
+use dc_integration::{ClusterSpec, Ledger, LedgerJob, TestCluster};
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
 const SUBTASKS: u32 = 12;
 
 /// The subtasks of all attempts that have computed to the end.
-fn computed(ledger: &Ledger) -> Vec<u32> {
+fn completed_subtasks(ledger: &Ledger) -> Vec<u32> {
     ledger.entries().iter().filter(|entry| entry.has_ended).map(|entry| entry.subtask).collect()
 }
 
-fn until_more(ledger: &Ledger) {
-    let before = computed(ledger).len();
+fn wait_for_progress(ledger: &Ledger) {
+    let before = completed_subtasks(ledger).len();
     until("a computed subtask and a running one", || {
         let entries = ledger.entries();
-        (computed(ledger).len() > before && entries.iter().any(|entry| !entry.has_ended)).then_some(())
+        (completed_subtasks(ledger).len() > before && entries.iter().any(|entry| !entry.has_ended))
+            .then_some(())
     });
 }
 
 #[test]
-fn a_job_goes_on_from_its_directory() {
-    let Some(cluster) = Cluster::start("a job that goes on from its directory", Plan::new(2, 2)) else {
+fn cluster_job_continues_from_its_directory() {
+    let Some(cluster) = TestCluster::start("a job that goes on from its directory", ClusterSpec::new(2, 2))
+    else {
         return;
     };
-    let ledger = Ledger::new(cluster.net.shared().join("ledger"));
-    let job = Job::new("ocean", SUBTASKS, 100);
-    let directory = cluster.net.shared().join("ocean.job");
-    let start = |options: &str| -> Inside {
+    let ledger = Ledger::new(cluster.net.shared_dir().join("ledger"));
+    let job = LedgerJob::new("ocean", SUBTASKS, 100);
+    let directory = cluster.net.shared_dir().join("ocean.job");
+    let start = |options: &str| -> HostProcess {
         job.start(&cluster, 0, &format!("-n 4 {options} --continue {}", directory.display()))
     };
 
     let first = start("");
-    until_more(&ledger);
-    let second = start("").finish().ends_with(75);
-    assert!(second.err.contains("in use"), "{second:?}");
+    wait_for_progress(&ledger);
+    let second = start("").finish().assert_status(75);
+    assert!(second.stderr.contains("in use"), "{second:?}");
     first.signal(Signal::SIGTERM);
-    let first = first.finish().ends_with(143);
-    assert!(first.err.contains("ocean.job"), "{first:?}");
+    let first = first.finish().assert_status(143);
+    assert!(first.stderr.contains("ocean.job"), "{first:?}");
 
-    let kept = computed(&ledger);
+    let kept = completed_subtasks(&ledger);
 
     // dcrun is killed: the scheduler has the job until it is cancelled.
     let killed = start("");
-    until_more(&ledger);
+    wait_for_progress(&ledger);
     killed.signal(Signal::SIGKILL);
     let _ = killed.finish();
     let files = || std::fs::read_dir(&directory).unwrap().count();
     let before = files();
-    let refused = start("").finish().ends_with(75);
+    let refused = start("").finish().assert_status(75);
     assert_eq!(files(), before, "no segment of the journal is begun");
-    assert!(refused.err.contains("--attach"), "{refused:?}");
-    let _ = cluster.ask(0, "dccancel").words("--me").run().ends_with(0);
-    cluster.all_end(1, Duration::from_secs(30));
+    assert!(refused.stderr.contains("--attach"), "{refused:?}");
+    let _ = cluster.command(0, "dccancel").args("--me").run().assert_status(0);
+    cluster.wait_for_all_jobs(1, Duration::from_secs(30));
 
     // On one machine, and back.
     let here = start("--local");
-    until_more(&ledger);
+    wait_for_progress(&ledger);
     here.signal(Signal::SIGTERM);
-    let _ = here.finish().ends_with(143);
+    let _ = here.finish().assert_status(143);
 
-    job.is_done(&cluster, start(""));
+    job.assert_completes(&cluster, start(""));
     assert!(!directory.exists());
-    ledger.is_right();
-    let all = computed(&ledger);
+    ledger.assert_consistent();
+    let all = completed_subtasks(&ledger);
     let is_once = |subtask: &u32| all.iter().filter(|other| *other == subtask).count() == 1;
     assert!(kept.iter().all(is_once), "{kept:?} are computed again: {all:?}");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }

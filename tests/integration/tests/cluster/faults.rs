@@ -3,32 +3,37 @@
 //! twice.
 
 use dc_integration::wait::{until, within};
-use dc_integration::{Cluster, Job, Ledger, Plan};
+use dc_integration::{ClusterSpec, Ledger, LedgerJob, TestCluster};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const LEASE_MS: u64 = 3000;
 /// How long a lost node's subtasks may wait beyond the lease, plus the delay of a busy test machine.
-const LOST_MAX: Duration = Duration::from_secs(5 + 5);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(5 + 5);
 
 /// Starts four hosts of four cores, all working on a job of some seconds.
-fn four_at_work(what: &str) -> Option<(Cluster, Job, dc_integration::hosts::Inside)> {
-    let cluster = Cluster::start(what, Plan::new(4, 4).lease_ms(LEASE_MS))?;
-    let job = Job::new("job", 48, 200);
+fn start_busy_cluster(what: &str) -> Option<(TestCluster, LedgerJob, dc_integration::hosts::HostProcess)> {
+    let cluster = TestCluster::start(what, ClusterSpec::new(4, 4).lease_ms(LEASE_MS))?;
+    let job = LedgerJob::new("job", 48, 200);
     let dcrun = job.start(&cluster, 0, "-n 16");
-    cluster.until_computing_on(&[0, 1, 2, 3]);
+    cluster.wait_for_ranks_on(&[0, 1, 2, 3]);
     Some((cluster, job, dcrun))
 }
 
 /// Ranks now running on a host: subtask and attempt.
-fn running_on(cluster: &Cluster, index: usize) -> BTreeSet<(u32, u32)> {
+fn attempts_running_on(cluster: &TestCluster, index: usize) -> BTreeSet<(u32, u32)> {
     let name = cluster.host(index).name();
     let entries = cluster.ledger.entries();
     entries.iter().filter(|e| e.host == name && !e.has_ended).map(|e| (e.subtask, e.attempt)).collect()
 }
 
 /// Waits until each of these subtasks is running again on another host; returns the time since `since`.
-fn until_elsewhere(cluster: &Cluster, lost: &BTreeSet<(u32, u32)>, host: usize, since: Instant) -> Duration {
+fn wait_for_restart_elsewhere(
+    cluster: &TestCluster,
+    lost: &BTreeSet<(u32, u32)>,
+    host: usize,
+    since: Instant,
+) -> Duration {
     let name = cluster.host(host).name();
     until("the lost subtasks to be computed elsewhere", || {
         let entries = cluster.ledger.entries();
@@ -43,180 +48,184 @@ fn until_elsewhere(cluster: &Cluster, lost: &BTreeSet<(u32, u32)>, host: usize, 
     since.elapsed()
 }
 
-fn takes_work_again(cluster: &Cluster, host: usize) {
+fn assert_node_takes_work_again(cluster: &TestCluster, host: usize) {
     let attempts =
         || cluster.ledger.entries().iter().filter(|it| it.host == cluster.host(host).name()).count();
-    let (before, again) = (attempts(), Job::new("again", 16, 20));
-    again.is_done(cluster, again.start(cluster, 0, "-n 16 -N 4"));
+    let (before, again) = (attempts(), LedgerJob::new("again", 16, 20));
+    again.assert_completes(cluster, again.start(cluster, 0, "-n 16 -N 4"));
     assert!(attempts() > before);
 }
 
 /// An unreachable node: its ranks die before their replacements start; the job ends; the node returns.
-fn out_of_reach(what: &str, cut: fn(&mut dc_integration::hosts::Net)) {
-    let Some((mut cluster, job, dcrun)) = four_at_work(what) else { return };
+fn check_unreachable_node(what: &str, cut: fn(&mut dc_integration::hosts::VirtualNetwork)) {
+    let Some((mut cluster, job, dcrun)) = start_busy_cluster(what) else { return };
     cut(&mut cluster.net);
     let since = Instant::now();
-    let lost = running_on(&cluster, 2);
-    cluster.until_no_rank_on(2);
-    let took = until_elsewhere(&cluster, &lost, 2, since);
+    let lost = attempts_running_on(&cluster, 2);
+    cluster.wait_for_no_rank_on(2);
+    let took = wait_for_restart_elsewhere(&cluster, &lost, 2, since);
     eprintln!("{what}: lost to computed again in {took:?} with a lease of {LEASE_MS} ms");
-    assert!(took < Duration::from_millis(LEASE_MS) + LOST_MAX, "{took:?}");
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    assert!(took < Duration::from_millis(LEASE_MS) + RESTART_DELAY_MAX, "{took:?}");
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     cluster.net.heal(2);
-    cluster.until_up(&[0, 1, 2, 3]);
-    takes_work_again(&cluster, 2);
-    cluster.ledger.is_right();
-    cluster.ends_clean();
+    cluster.wait_until_up(&[0, 1, 2, 3]);
+    assert_node_takes_work_again(&cluster, 2);
+    cluster.ledger.assert_consistent();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn a_host_cut_off_both_ways() {
-    out_of_reach("a host that is cut off both ways", |net| net.cut(2));
+fn job_survives_isolated_host() {
+    check_unreachable_node("a host that is cut off both ways", |net| net.isolate(2));
 }
 
 #[test]
-fn a_host_cut_off_one_way_from_it() {
-    out_of_reach("a host from which nothing comes", |net| net.cut_from(2));
+fn job_survives_host_that_cannot_send() {
+    check_unreachable_node("a host from which nothing comes", |net| net.drop_outgoing(2));
 }
 
 #[test]
-fn a_host_cut_off_one_way_to_it() {
-    out_of_reach("a host that nothing reaches", |net| net.cut_to(2));
+fn job_survives_host_that_cannot_receive() {
+    check_unreachable_node("a host that nothing reaches", |net| net.drop_incoming(2));
 }
 
 /// A network cut shorter than the lease has no effect on ranks.
 #[test]
-fn a_short_cut_harms_no_rank() {
-    let Some((mut cluster, job, dcrun)) = four_at_work("a host that is cut off for a moment") else { return };
-    cluster.net.cut(2);
+fn brief_network_cut_affects_no_rank() {
+    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a host that is cut off for a moment") else {
+        return;
+    };
+    cluster.net.isolate(2);
     let cut = Instant::now();
     until("a moment", || (cut.elapsed() > Duration::from_millis(LEASE_MS / 3)).then_some(()));
     cluster.net.heal(2);
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     let entries = cluster.ledger.entries();
     assert!(entries.iter().all(|entry| entry.attempt == 1 && entry.has_ended), "{entries:?}");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn a_host_that_stands_still() {
-    let Some((cluster, job, dcrun)) = four_at_work("a host that is paused") else { return };
-    let lost = running_on(&cluster, 2);
+fn job_survives_paused_host() {
+    let Some((cluster, job, dcrun)) = start_busy_cluster("a host that is paused") else { return };
+    let lost = attempts_running_on(&cluster, 2);
     cluster.host(2).pause_by_signals();
     let (since, still_ns) = (Instant::now(), Ledger::now_ns());
-    until_elsewhere(&cluster, &lost, 2, since);
-    job.is_done(&cluster, dcrun);
+    wait_for_restart_elsewhere(&cluster, &lost, 2, since);
+    job.assert_completes(&cluster, dcrun);
     cluster.host(2).resume();
-    cluster.until_no_rank_on(2);
-    cluster.until_up(&[0, 1, 2, 3]);
-    job.is_merged(&cluster);
-    assert_eq!(cluster.ledger.wrongs_but(&[("n3", still_ns)]), Vec::<String>::new());
-    cluster.ends_clean();
+    cluster.wait_for_no_rank_on(2);
+    cluster.wait_until_up(&[0, 1, 2, 3]);
+    job.assert_merged(&cluster);
+    assert_eq!(cluster.ledger.violations_with_paused(&[("n3", still_ns)]), Vec::<String>::new());
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn a_host_that_is_switched_off() {
-    let Some((mut cluster, job, dcrun)) = four_at_work("a host that is switched off") else { return };
-    let lost = running_on(&cluster, 2);
+fn job_survives_host_power_off() {
+    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a host that is switched off") else { return };
+    let lost = attempts_running_on(&cluster, 2);
     cluster.host(2).power_off();
-    let took = until_elsewhere(&cluster, &lost, 2, Instant::now());
-    assert!(took < Duration::from_millis(LEASE_MS) + LOST_MAX, "{took:?}");
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    let took = wait_for_restart_elsewhere(&cluster, &lost, 2, Instant::now());
+    assert!(took < Duration::from_millis(LEASE_MS) + RESTART_DELAY_MAX, "{took:?}");
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     cluster.power_on(2);
-    cluster.until_up(&[0, 1, 2, 3]);
-    takes_work_again(&cluster, 2);
-    cluster.ends_clean();
+    cluster.wait_until_up(&[0, 1, 2, 3]);
+    assert_node_takes_work_again(&cluster, 2);
+    cluster.assert_clean_shutdown();
 }
 
 /// Like an upgrade of dcd: no rank is affected, and no end is lost.
 #[test]
-fn dcd_killed_and_started_again() {
-    let Some((mut cluster, job, dcrun)) = four_at_work("a dcd that is killed") else { return };
+fn ranks_survive_dcd_killed_and_started_again() {
+    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a dcd that is killed") else { return };
     cluster.kill_dcd(2);
-    assert!(!running_on(&cluster, 2).is_empty());
+    assert!(!attempts_running_on(&cluster, 2).is_empty());
     cluster.start_dcd(2);
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     let entries = cluster.ledger.entries();
     assert!(entries.iter().all(|entry| entry.attempt == 1 && entry.has_ended), "{entries:?}");
-    cluster.until_up(&[0, 1, 2, 3]);
-    cluster.ends_clean();
+    cluster.wait_until_up(&[0, 1, 2, 3]);
+    cluster.assert_clean_shutdown();
 }
 
 /// With its dcd dead and the link cut, the starter kills its ranks itself when the lease expires.
 #[test]
-fn dcd_killed_for_good_and_the_link_cut() {
-    let Some((mut cluster, job, dcrun)) = four_at_work("a dcd that is killed for good") else { return };
-    let lost = running_on(&cluster, 2);
+fn unreachable_starter_kills_ranks_at_lease_expiry() {
+    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a dcd that is killed for good") else { return };
+    let lost = attempts_running_on(&cluster, 2);
     cluster.kill_dcd(2);
-    cluster.net.cut(2);
+    cluster.net.isolate(2);
     let since = Instant::now();
-    cluster.until_no_rank_on(2);
-    assert!(since.elapsed() < Duration::from_millis(LEASE_MS) + LOST_MAX);
-    until_elsewhere(&cluster, &lost, 2, since);
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
+    cluster.wait_for_no_rank_on(2);
+    assert!(since.elapsed() < Duration::from_millis(LEASE_MS) + RESTART_DELAY_MAX);
+    wait_for_restart_elsewhere(&cluster, &lost, 2, since);
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
     cluster.net.heal(2);
     cluster.start_dcd(2);
-    cluster.until_up(&[0, 1, 2, 3]);
-    cluster.ends_clean();
+    cluster.wait_until_up(&[0, 1, 2, 3]);
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn a_starter_killed() {
-    let Some((cluster, job, dcrun)) = four_at_work("a starter that is killed") else { return };
+fn cluster_job_survives_killed_starter() {
+    let Some((cluster, job, dcrun)) = start_busy_cluster("a starter that is killed") else { return };
     assert!(cluster.kill_starters(2) > 0);
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
-    cluster.ends_clean();
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
+    cluster.assert_clean_shutdown();
 }
 
 /// A node's disk fills up: its subtasks continue elsewhere or wait for space, and every result is correct.
 #[test]
-fn a_nodes_disk_that_is_full() {
-    let plan = Plan::new(3, 2).lease_ms(LEASE_MS).keep("local").disk(2, 8 << 20);
-    let Some(cluster) = Cluster::start("a node whose disk is full", plan) else { return };
-    let job = Job::new("job", 24, 100);
+fn job_survives_full_node_disk() {
+    let plan = ClusterSpec::new(3, 2).lease_ms(LEASE_MS).keep("local").disk(2, 8 << 20);
+    let Some(cluster) = TestCluster::start("a node whose disk is full", plan) else { return };
+    let job = LedgerJob::new("job", 24, 100);
     // A rank that cannot save its result exits, possibly without any checkpoint: hence all restart causes.
     let dcrun = job.start(&cluster, 0, "-n 6 --restarts 20 --restart-on signal,node,progress,exit");
-    cluster.until_computing_on(&[2]);
+    cluster.wait_for_ranks_on(&[2]);
     cluster.host(2).sh("head -c 100000000 /dev/zero > big; sync").run();
-    until("a checkpoint that does not fit", || (!cluster.ledger.lines("unsaved").is_empty()).then_some(()));
-    cluster.host(2).sh("rm big").run().ends_with(0);
-    job.is_done(&cluster, dcrun);
-    cluster.ledger.is_right();
-    cluster.ends_clean();
+    until("a checkpoint that does not fit", || {
+        (!cluster.ledger.fields_of_lines("unsaved").is_empty()).then_some(())
+    });
+    cluster.host(2).sh("rm big").run().assert_status(0);
+    job.assert_completes(&cluster, dcrun);
+    cluster.ledger.assert_consistent();
+    cluster.assert_clean_shutdown();
 }
 
 /// dcsched's disk fills up: submissions are refused before they are acknowledged, running jobs continue and
 /// their ends are recorded; with free space everything works again.
 #[test]
-fn the_schedulers_disk_that_is_full() {
-    let plan = Plan::new(2, 4).lease_ms(LEASE_MS).disk(0, 256 << 20);
-    let Some(cluster) = Cluster::start("a scheduler whose disk is full", plan) else { return };
-    let job = Job::new("job", 16, 200);
+fn full_scheduler_disk_refuses_submissions_but_keeps_jobs() {
+    let plan = ClusterSpec::new(2, 4).lease_ms(LEASE_MS).disk(0, 256 << 20);
+    let Some(cluster) = TestCluster::start("a scheduler whose disk is full", plan) else { return };
+    let job = LedgerJob::new("job", 16, 200);
     let dcrun = job.start(&cluster, 1, "-n 8");
-    cluster.until_computing_on(&[0, 1]);
+    cluster.wait_for_ranks_on(&[0, 1]);
     cluster.host(0).sh("head -c 1000000000 /dev/zero > big").run();
-    let job_2 = Job::new("refused", 2000, 1);
+    let job_2 = LedgerJob::new("refused", 2000, 1);
     let refused = within(Duration::from_secs(30), || {
         let ended = job_2.start(&cluster, 1, "--detach -n 1").finish();
         (ended.code != 0).then_some(ended)
     });
     if let Some(refused) = &refused {
-        assert!(refused.err.contains("space") || refused.err.contains("full"), "{refused:?}");
+        assert!(refused.stderr.contains("space") || refused.stderr.contains("full"), "{refused:?}");
     }
-    job.is_done(&cluster, dcrun);
-    cluster.host(0).sh("rm big").run().ends_with(0);
+    job.assert_completes(&cluster, dcrun);
+    cluster.host(0).sh("rm big").run().assert_status(0);
     // dcsched checks for free space once a second; until then it refuses with a message.
-    let after = Job::new("after", 8, 10);
+    let after = LedgerJob::new("after", 8, 10);
     let ended = until("a submission that is taken again", || {
         let ended = after.start(&cluster, 1, "-n 8").finish();
-        (!ended.err.contains("disk is full")).then_some(ended)
+        (!ended.stderr.contains("disk is full")).then_some(ended)
     });
     assert_eq!(ended.code, 0, "{ended:?}");
-    cluster.ledger.is_right();
+    cluster.ledger.assert_consistent();
 }

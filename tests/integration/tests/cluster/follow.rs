@@ -1,7 +1,9 @@
 //! dcrun with a scripted scheduler: what it submits, and what it shows of the answers.
 
-use dc_integration::fake_scheduler::{Answer, FakeScheduler, accepted, attached, node, records, submitted};
-use dc_integration::{Ask, DEADLINE, Scratch};
+use dc_integration::fake_scheduler::{
+    FakeScheduler, ScriptedReply, accepted_reply, attached_reply, decode_submission, node, records,
+};
+use dc_integration::{DEADLINE, TestCommand, TestDir};
 use dc_model::cluster::client::{FromClient, ToClient};
 use dc_model::job::RunInputs;
 use dc_model::wire::FromStarter;
@@ -11,7 +13,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-fn ask(scratch: &Scratch, scheduler: &FakeScheduler) -> Ask {
+fn dcrun_command(scratch: &TestDir, scheduler: &FakeScheduler) -> TestCommand {
     // The fake scheduler has no nodes that could deliver output.
     scratch.dcrun("-o none -e none").env("DC_SCHED", scheduler.address())
 }
@@ -52,7 +54,7 @@ fn report(job: JobUuid, node: u32, message: &FromStarter) -> ToClient {
 }
 
 /// The records of one rank on n2, from its grant to the job's end with this status.
-fn one_rank(end: Record, status: u8) -> Vec<Record> {
+fn one_rank_records(end: Record, status: u8) -> Vec<Record> {
     let mut all = vec![Record::Epoch { epoch: 1 }, granted(0, 1), launched(0, 1, 2), end];
     if status != 0 {
         all.push(Record::Stopping { reason: StopReason::SubtaskFailed });
@@ -62,33 +64,33 @@ fn one_rank(end: Record, status: u8) -> Vec<Record> {
 }
 
 /// Returns a script that accepts the job and sends all these records at once.
-fn runs(all: Vec<Record>) -> impl FnMut(usize, &FromClient, &mut Answer) + Send + 'static {
+fn replay_records(all: Vec<Record>) -> impl FnMut(usize, &FromClient, &mut ScriptedReply) + Send + 'static {
     move |_, message, answer| match message {
-        FromClient::Submit { .. } => answer.say(accepted(message)),
+        FromClient::Submit { .. } => answer.send(accepted_reply(message)),
         FromClient::Attach { .. } => {
-            let (attached, job, after) = attached(message);
-            answer.say(attached);
-            answer.say(ToClient::Nodes { request: 0, nodes: vec![node(1), node(2)] });
+            let (attached, job, after) = attached_reply(message);
+            answer.send(attached);
+            answer.send(ToClient::Nodes { request: 0, nodes: vec![node(1), node(2)] });
             let first = after + 1;
-            answer.say(records(job, first, &all[after as usize..], all.len() as u64));
+            answer.send(records(job, first, &all[after as usize..], all.len() as u64));
         }
         _ => {}
     }
 }
 
 #[test]
-fn the_record_is_the_one_of_one_machine() {
-    let scratch = Scratch::new();
+fn submitted_job_record_matches_local_one() {
+    let scratch = TestDir::new();
     let (sender, seen) = channel();
-    let mut script = runs(one_rank(done(0, 1), 0));
+    let mut script = replay_records(one_rank_records(done(0, 1), 0));
     let scheduler = FakeScheduler::start(&scratch.path(""), move |connection, message, answer| {
         if matches!(message, FromClient::Submit { .. }) {
-            sender.send(submitted(message)).unwrap();
+            sender.send(decode_submission(message)).unwrap();
         }
         script(connection, message, answer);
     });
     let line = "-n 1 -N 1-2 --ntasks-per-node 3 -w n[1-2] --exclusive -t 90s -l -J name --mem 5 -- true a";
-    let _ = ask(&scratch, &scheduler).env("GIVEN", "on").words(line).run().ends_with(0);
+    let _ = dcrun_command(&scratch, &scheduler).env("GIVEN", "on").args(line).run().assert_status(0);
     let job = seen.recv_timeout(Duration::from_secs(1)).unwrap();
     let record = &job.record;
     assert_eq!((record.name.as_str(), record.options.ranks, record.subtasks.len()), ("name", 1, 1));
@@ -98,29 +100,32 @@ fn the_record_is_the_one_of_one_machine() {
     assert!(record.env.contains(&b"GIVEN=on".to_vec()));
     assert!(record.limits.is_some());
     assert_eq!(record.subtasks.get(SubtaskId(0)).unwrap().mem_bytes, 5 << 20);
-    let nodes = &job.wants.nodes;
+    let nodes = &job.resource_request.nodes;
     assert_eq!((nodes.nodes_min, nodes.nodes_max, nodes.ranks_per_node), (1, 2, 3));
     assert_eq!((nodes.only.as_slice(), nodes.exclusive), (&["n1".to_owned(), "n2".to_owned()][..], true));
-    assert_eq!((job.wants.time_limit_ns, job.wants.detached), (Some(90_000_000_000), false));
-    let inputs = RunInputs::decode(&job.wants.inputs).unwrap();
+    assert_eq!(
+        (job.resource_request.time_limit_ns, job.resource_request.detached),
+        (Some(90_000_000_000), false)
+    );
+    let inputs = RunInputs::decode(&job.resource_request.inputs).unwrap();
     assert!(record.options.label && inputs.launcher.is_none());
 }
 
 #[test]
-fn ranks_are_as_many_as_the_cluster_has_cores() {
-    let scratch = Scratch::new();
+fn rank_count_defaults_to_cluster_core_count() {
+    let scratch = TestDir::new();
     let (sender, seen) = channel();
     let scheduler = FakeScheduler::start(&scratch.path(""), move |_, message, answer| {
         if let FromClient::Submit { request, .. } = message {
-            sender.send(submitted(message)).unwrap();
-            answer.say(ToClient::Refused { request: *request, status: 125, text: "seen enough".to_owned() });
+            sender.send(decode_submission(message)).unwrap();
+            answer.send(ToClient::Refused { request: *request, status: 125, text: "seen enough".to_owned() });
         }
     });
     std::fs::write(scratch.path("mask.pbm"), "P1 8 8\n".to_owned() + &"1 ".repeat(64)).unwrap();
     let asks = |line: &str| {
-        let finished = ask(&scratch, &scheduler).words(line).run();
-        let finished = finished.ends_with(125);
-        assert!(finished.err().contains("dcrun: seen enough\n"), "{}", finished.err());
+        let finished = dcrun_command(&scratch, &scheduler).args(line).run();
+        let finished = finished.assert_status(125);
+        assert!(finished.stderr_text().contains("dcrun: seen enough\n"), "{}", finished.stderr_text());
         seen.recv_timeout(Duration::from_secs(1)).unwrap()
     };
     let job = asks("--domain mask.pbm -- true");
@@ -132,8 +137,8 @@ fn ranks_are_as_many_as_the_cluster_has_cores() {
 }
 
 #[test]
-fn what_no_node_can_run_is_refused_before_it_is_submitted() {
-    let scratch = Scratch::new();
+fn job_that_fits_no_node_is_refused_before_submission() {
+    let scratch = TestDir::new();
     let scheduler = FakeScheduler::start(&scratch.path(""), |_, message, _| panic!("submitted: {message:?}"));
     for (line, says) in [
         ("-c 5 -- true", "a subtask needs 5 cores, and no node for this job has more than 4"),
@@ -144,43 +149,44 @@ fn what_no_node_can_run_is_refused_before_it_is_submitted() {
         ("-x n1,n2 -- true", "no node may run this job"),
         ("-- ./not-there", "not-there"),
     ] {
-        let finished = ask(&scratch, &scheduler).words(line).run();
-        assert!(finished.err().contains(says), "{line}: {}", finished.err());
-        assert_eq!(finished.err().lines().count(), 1, "{}", finished.err());
+        let finished = dcrun_command(&scratch, &scheduler).args(line).run();
+        assert!(finished.stderr_text().contains(says), "{line}: {}", finished.stderr_text());
+        assert_eq!(finished.stderr_text().lines().count(), 1, "{}", finished.stderr_text());
     }
 }
 
 #[test]
-fn a_failure_names_its_node_and_the_status_is_the_ranks() {
-    let scratch = Scratch::new();
-    let scheduler = FakeScheduler::start(&scratch.path(""), runs(one_rank(failed(0, 1, 3), 3)));
-    let finished = ask(&scratch, &scheduler).words("-- true").run();
-    let finished = finished.ends_with(3);
+fn failure_names_its_node_and_passes_on_rank_status() {
+    let scratch = TestDir::new();
+    let scheduler =
+        FakeScheduler::start(&scratch.path(""), replay_records(one_rank_records(failed(0, 1, 3), 3)));
+    let finished = dcrun_command(&scratch, &scheduler).args("-- true").run();
+    let finished = finished.assert_status(3);
     let line = "dcrun: rank 0 (subtask 0, attempt 1) on n2: exit status 3; not started again: it left no new checkpoint \
                 and no progress\n";
-    assert_eq!(finished.err(), line);
+    assert_eq!(finished.stderr_text(), line);
 }
 
 #[test]
 fn events_name_the_node() {
-    let scratch = Scratch::new();
+    let scratch = TestDir::new();
     let scheduler = FakeScheduler::start(&scratch.path(""), |_, message, answer| match message {
-        FromClient::Submit { .. } => answer.say(accepted(message)),
+        FromClient::Submit { .. } => answer.send(accepted_reply(message)),
         FromClient::Attach { .. } => {
-            let (attached, job, _) = attached(message);
-            answer.say(attached);
-            let all = one_rank(done(0, 1), 0);
-            answer.say(records(job, 1, &all[..3], 3));
+            let (attached, job, _) = attached_reply(message);
+            answer.send(attached);
+            let all = one_rank_records(done(0, 1), 0);
+            answer.send(records(job, 1, &all[..3], 3));
             let (subtask, attempt) = (SubtaskId(0), Attempt(1));
-            answer.say(report(job, 2, &FromStarter::Started { subtask, attempt, pid: 4711, from: None }));
-            answer.say(records(job, 4, &all[3..], 5));
+            answer.send(report(job, 2, &FromStarter::Started { subtask, attempt, pid: 4711, from: None }));
+            answer.send(records(job, 4, &all[3..], 5));
         }
         _ => {}
     });
-    let finished = ask(&scratch, &scheduler).words("--json -- true").run();
-    let finished = finished.ends_with(0);
+    let finished = dcrun_command(&scratch, &scheduler).args("--json -- true").run();
+    let finished = finished.assert_status(0);
     let events: Vec<serde_json::Value> =
-        finished.err().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        finished.stderr_text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let words: Vec<&str> = events.iter().map(|event| event["event"].as_str().unwrap()).collect();
     assert_eq!(words, ["plan", "subtask", "job", "started", "ended", "end"]);
     assert_eq!(events[2]["id"], 7);
@@ -189,32 +195,32 @@ fn events_name_the_node() {
 }
 
 #[test]
-fn nothing_is_shown_before_it_is_on_disk() {
-    let scratch = Scratch::new();
+fn records_are_shown_only_once_durable() {
+    let scratch = TestDir::new();
     let scheduler = FakeScheduler::start(&scratch.path(""), |connection, message, answer| match message {
-        FromClient::Submit { .. } => answer.say(accepted(message)),
+        FromClient::Submit { .. } => answer.send(accepted_reply(message)),
         FromClient::Attach { .. } => {
-            let (attached, job, after) = attached(message);
-            answer.say(attached);
+            let (attached, job, after) = attached_reply(message);
+            answer.send(attached);
             if connection == 0 {
                 // The failure is not yet on disk: this scheduler dies, and the next one does not know of it.
-                answer.say(records(job, 1, &one_rank(failed(0, 1, 9), 9), 3));
+                answer.send(records(job, 1, &one_rank_records(failed(0, 1, 9), 9), 3));
             } else {
                 assert_eq!(after, 3);
-                answer.say(records(job, 4, &one_rank(done(0, 1), 0)[3..], 5));
+                answer.send(records(job, 4, &one_rank_records(done(0, 1), 0)[3..], 5));
             }
         }
-        FromClient::Window { seq: 3, .. } => answer.hang_up(),
+        FromClient::AckRecords { seq: 3, .. } => answer.hang_up(),
         _ => {}
     });
-    let finished = ask(&scratch, &scheduler).words("-- true").run();
-    let finished = finished.ends_with(0);
-    assert_eq!(finished.err(), "");
+    let finished = dcrun_command(&scratch, &scheduler).args("-- true").run();
+    let finished = finished.assert_status(0);
+    assert_eq!(finished.stderr_text(), "");
 }
 
 #[test]
-fn a_lost_connection_is_taken_up_again_and_nothing_is_shown_twice() {
-    let scratch = Scratch::new();
+fn dcrun_reconnects_without_repeating_records() {
+    let scratch = TestDir::new();
     let afters = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&afters);
     let all = [
@@ -229,58 +235,58 @@ fn a_lost_connection_is_taken_up_again_and_nothing_is_shown_twice() {
     ];
     let scheduler =
         FakeScheduler::start(&scratch.path(""), move |connection, message, answer| match message {
-            FromClient::Submit { .. } => answer.say(accepted(message)),
+            FromClient::Submit { .. } => answer.send(accepted_reply(message)),
             FromClient::Attach { .. } => {
-                let (attached, job, after) = attached(message);
+                let (attached, job, after) = attached_reply(message);
                 seen.lock().unwrap().push(after);
-                answer.say(attached);
+                answer.send(attached);
                 let rest = &all[after as usize..];
                 let rest = if connection < 3 { &rest[..2] } else { rest };
                 let last = after + rest.len() as u64;
-                answer.say(records(job, after + 1, rest, last));
+                answer.send(records(job, after + 1, rest, last));
             }
             // dcrun has processed the records: the connection is closed.
-            FromClient::Window { seq, .. } if *seq < 8 => answer.hang_up(),
+            FromClient::AckRecords { seq, .. } if *seq < 8 => answer.hang_up(),
             _ => {}
         });
-    let finished = ask(&scratch, &scheduler).words("-n 2 --keep-going -- true").run();
-    let finished = finished.ends_with(5);
+    let finished = dcrun_command(&scratch, &scheduler).args("-n 2 --keep-going -- true").run();
+    let finished = finished.assert_status(5);
     assert_eq!(*afters.lock().unwrap(), [0, 2, 4, 6]);
-    assert_eq!(finished.err().matches("rank 0 (subtask 0").count(), 1, "{}", finished.err());
+    assert_eq!(finished.stderr_text().matches("rank 0 (subtask 0").count(), 1, "{}", finished.stderr_text());
 }
 
 #[test]
-fn a_submission_whose_answer_is_lost_is_the_same_job() {
-    let scratch = Scratch::new();
+fn resubmission_after_lost_reply_is_the_same_job() {
+    let scratch = TestDir::new();
     let keys = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&keys);
-    let mut script = runs(one_rank(done(0, 1), 0));
+    let mut script = replay_records(one_rank_records(done(0, 1), 0));
     let scheduler = FakeScheduler::start(&scratch.path(""), move |connection, message, answer| {
         if matches!(message, FromClient::Submit { .. }) {
-            seen.lock().unwrap().push(submitted(message).key);
+            seen.lock().unwrap().push(decode_submission(message).key);
             if connection == 0 {
                 return answer.hang_up();
             }
         }
         script(connection, message, answer);
     });
-    let _ = ask(&scratch, &scheduler).words("-- true").run().ends_with(0);
+    let _ = dcrun_command(&scratch, &scheduler).args("-- true").run().assert_status(0);
     let keys = keys.lock().unwrap();
     assert!(keys.len() == 2 && keys[0] == keys[1], "{keys:?}");
 }
 
 #[test]
 fn ctrl_c_stops_the_job_by_message() {
-    let scratch = Scratch::new();
-    let all = one_rank(done(0, 1), 0);
+    let scratch = TestDir::new();
+    let all = one_rank_records(done(0, 1), 0);
     let scheduler = FakeScheduler::start(&scratch.path(""), move |_, message, answer| match message {
-        FromClient::Submit { .. } => answer.say(accepted(message)),
+        FromClient::Submit { .. } => answer.send(accepted_reply(message)),
         FromClient::Attach { .. } => {
-            let (attached, job, _) = attached(message);
-            answer.say(attached);
-            answer.say(records(job, 1, &all[..3], 3));
+            let (attached, job, _) = attached_reply(message);
+            answer.send(attached);
+            answer.send(records(job, 1, &all[..3], 3));
         }
-        FromClient::Stop { job: dc_model::cluster::client::WhichJob::Uuid(job), reason, signal, .. } => {
+        FromClient::Stop { job: dc_model::cluster::client::JobRef::Uuid(job), reason, signal, .. } => {
             assert_eq!((*reason, *signal), (3, 15));
             let ends = [
                 Record::Stopping { reason: StopReason::Signal(15) },
@@ -291,35 +297,39 @@ fn ctrl_c_stops_the_job_by_message() {
                 },
                 Record::Ended { status: 143 },
             ];
-            answer.say(records(*job, 4, &ends, 6));
+            answer.send(records(*job, 4, &ends, 6));
         }
         _ => {}
     });
-    let running = ask(&scratch, &scheduler).words("-v -- true").start();
-    let _ = running.says("of the scheduler at");
+    let running = dcrun_command(&scratch, &scheduler).args("-v -- true").start();
+    let _ = running.wait_for_stderr("of the scheduler at");
     running.signal(Signal::SIGTERM);
     let finished = running.finish();
-    let finished = finished.ends_with(143);
-    assert!(finished.err().contains("signal 15 (SIGTERM): the job is stopped"), "{}", finished.err());
+    let finished = finished.assert_status(143);
+    assert!(
+        finished.stderr_text().contains("signal 15 (SIGTERM): the job is stopped"),
+        "{}",
+        finished.stderr_text()
+    );
 }
 
 #[test]
-fn a_signal_while_the_job_is_under_way_leaves_no_job_unknown() {
+fn signal_during_submission_leaves_no_untracked_job() {
     for is_answered in [true, false] {
-        let scratch = Scratch::new();
+        let scratch = TestDir::new();
         let ((on_submit, has_arrived), (on_signal, was_signalled)) = (channel(), channel());
         let scheduler = FakeScheduler::start(&scratch.path(""), move |_, message, answer| match message {
             FromClient::Submit { .. } => {
                 on_submit.send(()).unwrap();
                 was_signalled.recv_timeout(DEADLINE).unwrap();
                 if is_answered {
-                    answer.say(accepted(message));
+                    answer.send(accepted_reply(message));
                 }
             }
-            FromClient::Attach { .. } if is_answered => answer.say(attached(message).0),
-            FromClient::Stop { job: dc_model::cluster::client::WhichJob::Uuid(job), .. } => {
+            FromClient::Attach { .. } if is_answered => answer.send(attached_reply(message).0),
+            FromClient::Stop { job: dc_model::cluster::client::JobRef::Uuid(job), .. } => {
                 let stopping = Record::Stopping { reason: StopReason::Signal(15) };
-                answer.say(records(
+                answer.send(records(
                     *job,
                     1,
                     &[Record::Epoch { epoch: 1 }, stopping, Record::Ended { status: 143 }],
@@ -328,27 +338,27 @@ fn a_signal_while_the_job_is_under_way_leaves_no_job_unknown() {
             }
             _ => {}
         });
-        let running = ask(&scratch, &scheduler).words("-- true").start();
+        let running = dcrun_command(&scratch, &scheduler).args("-- true").start();
         has_arrived.recv_timeout(DEADLINE).unwrap();
         running.signal(Signal::SIGTERM);
         on_signal.send(()).unwrap();
-        let finished = running.finish().ends_with(143);
+        let finished = running.finish().assert_status(143);
         let says = if is_answered { "the job is stopped" } else { "may have taken the job" };
-        assert!(finished.err().contains(says), "{}", finished.err());
+        assert!(finished.stderr_text().contains(says), "{}", finished.stderr_text());
     }
 }
 
 #[test]
-fn what_a_job_waits_for_is_told() {
-    let scratch = Scratch::new();
-    let all = one_rank(done(0, 1), 0);
+fn pending_reason_is_printed() {
+    let scratch = TestDir::new();
+    let all = one_rank_records(done(0, 1), 0);
     let job = Arc::new(Mutex::new(None));
     let scheduler = FakeScheduler::start(&scratch.path(""), move |_, message, answer| match message {
-        FromClient::Submit { .. } => answer.say(accepted(message)),
+        FromClient::Submit { .. } => answer.send(accepted_reply(message)),
         FromClient::Attach { .. } => {
-            let (attached, uuid, _) = attached(message);
+            let (attached, uuid, _) = attached_reply(message);
             *job.lock().unwrap() = Some(uuid);
-            answer.say(attached);
+            answer.send(attached);
         }
         FromClient::ListJobs { request, ids, .. } => {
             assert_eq!(ids, &[7]);
@@ -371,76 +381,85 @@ fn what_a_job_waits_for_is_told() {
                 ran_ms: None,
                 left_ms: None,
             };
-            answer.say(ToClient::Jobs { request: *request, jobs: vec![row], last: true });
-            answer.say(records(uuid, 1, &all, all.len() as u64));
+            answer.send(ToClient::Jobs { request: *request, jobs: vec![row], last: true });
+            answer.send(records(uuid, 1, &all, all.len() as u64));
         }
         _ => {}
     });
-    let finished = ask(&scratch, &scheduler).words("-- true").run();
-    let finished = finished.ends_with(0);
-    assert_eq!(finished.err(), "dcrun: job 7 waits: 8 cores are in use\n");
+    let finished = dcrun_command(&scratch, &scheduler).args("-- true").run();
+    let finished = finished.assert_status(0);
+    assert_eq!(finished.stderr_text(), "dcrun: job 7 waits: 8 cores are in use\n");
 }
 
 #[test]
-fn a_goodbye_that_comes_with_an_answer_is_not_missed() {
-    let scratch = Scratch::new();
-    let (mut later, mut is_first) = (runs(one_rank(done(0, 1), 0)), true);
+fn close_message_sent_with_a_reply_is_noticed() {
+    let scratch = TestDir::new();
+    let (mut later, mut is_first) = (replay_records(one_rank_records(done(0, 1), 0)), true);
     let scheduler = FakeScheduler::start(&scratch.path(""), move |number, message, answer| {
         if matches!(message, FromClient::Attach { .. }) && std::mem::take(&mut is_first) {
-            answer.say(attached(message).0);
-            return answer.say_goodbye();
+            answer.send(attached_reply(message).0);
+            return answer.shut_down();
         }
         later(number, message, answer);
     });
-    let _ = ask(&scratch, &scheduler).words("-- true").run().ends_with(0);
+    let _ = dcrun_command(&scratch, &scheduler).args("-- true").run().assert_status(0);
 }
 
 #[test]
-fn detached_it_says_the_number_and_leaves() {
-    let scratch = Scratch::new();
+fn detach_prints_job_id_and_exits() {
+    let scratch = TestDir::new();
     let scheduler = FakeScheduler::start(&scratch.path(""), |_, message, answer| {
-        assert!(submitted(message).wants.detached);
-        answer.say(accepted(message));
+        assert!(decode_submission(message).resource_request.detached);
+        answer.send(accepted_reply(message));
     });
-    let finished = ask(&scratch, &scheduler).words("--detach -- true").run();
-    let finished = finished.ends_with(0);
-    assert_eq!(finished.out(), "7\n");
-    assert!(finished.err().contains("dcrun --attach 7 follows it"), "{}", finished.err());
+    let finished = dcrun_command(&scratch, &scheduler).args("--detach -- true").run();
+    let finished = finished.assert_status(0);
+    assert_eq!(finished.stdout_text(), "7\n");
+    assert!(finished.stderr_text().contains("dcrun --attach 7 follows it"), "{}", finished.stderr_text());
 }
 
 #[test]
-fn without_a_scheduler_there_it_says_so_and_local_runs_here() {
-    let scratch = Scratch::new();
+fn missing_scheduler_is_reported_and_local_still_runs() {
+    let scratch = TestDir::new();
     let nobody = scratch.path("nobody");
-    let finished = scratch.dcrun("").env("DC_SCHED", &nobody).words("-- true").run();
-    let finished = finished.ends_with(125);
-    assert!(finished.err().contains("is the daemon running?"), "{}", finished.err());
-    let _ = scratch.dcrun("").env("DC_SCHED", &nobody).words("--local -- true").run().ends_with(0);
-    let finished = scratch.dcrun("").env("DC_SCHED", "nonsense").words("-- true").run();
-    let finished = finished.ends_with(125);
-    assert!(finished.err().contains("DC_SCHED nonsense: not an address"), "{}", finished.err());
-    let finished = scratch.dcrun("").words("--sched nonsense -- true").run();
-    assert!(finished.err().contains("--sched nonsense: not an address"), "{}", finished.err());
+    let finished = scratch.dcrun("").env("DC_SCHED", &nobody).args("-- true").run();
+    let finished = finished.assert_status(125);
+    assert!(finished.stderr_text().contains("is the daemon running?"), "{}", finished.stderr_text());
+    let _ = scratch.dcrun("").env("DC_SCHED", &nobody).args("--local -- true").run().assert_status(0);
+    let finished = scratch.dcrun("").env("DC_SCHED", "nonsense").args("-- true").run();
+    let finished = finished.assert_status(125);
+    assert!(
+        finished.stderr_text().contains("DC_SCHED nonsense: not an address"),
+        "{}",
+        finished.stderr_text()
+    );
+    let finished = scratch.dcrun("").args("--sched nonsense -- true").run();
+    assert!(
+        finished.stderr_text().contains("--sched nonsense: not an address"),
+        "{}",
+        finished.stderr_text()
+    );
 }
 
 #[test]
-fn a_rank_does_not_submit() {
-    let scratch = Scratch::new();
-    let inner = format!("DC_SCHED=/nowhere {} -n 2 -- echo inner", dc_integration::built("dcrun").display());
-    let finished = scratch.dcrun("").script(&inner).run();
-    let finished = finished.ends_with(0);
-    assert_eq!(finished.out(), "inner\ninner\n");
+fn dcrun_inside_a_rank_does_not_submit() {
+    let scratch = TestDir::new();
+    let inner =
+        format!("DC_SCHED=/nowhere {} -n 2 -- echo inner", dc_integration::built_path("dcrun").display());
+    let finished = scratch.dcrun("").shell_kernel(&inner).run();
+    let finished = finished.assert_status(0);
+    assert_eq!(finished.stdout_text(), "inner\ninner\n");
 }
 
 #[test]
 fn options_of_nodes_on_one_machine() {
-    let scratch = Scratch::new();
+    let scratch = TestDir::new();
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     for line in ["-N 1", "-N 1-4", "--ntasks-per-node 2", "-x other", "--exclusive", "-w localhost"] {
-        let finished = scratch.dcrun("").words(line).words("-- true").run();
-        assert_eq!((finished.code(), finished.err()), (0, String::new()), "{line}");
+        let finished = scratch.dcrun("").args(line).args("-- true").run();
+        assert_eq!((finished.code(), finished.stderr_text()), (0, String::new()), "{line}");
     }
-    let _ = scratch.dcrun("").arg("-w").arg(&host).words("-- true").run().ends_with(0);
+    let _ = scratch.dcrun("").arg("-w").arg(&host).args("-- true").run().assert_status(0);
     for (line, says) in [
         ("-N 4", "-N 4: there is one node here, this machine; ranks are -n, ranks a node --ntasks-per-node"),
         ("-w other", "which the list leaves out"),
@@ -449,11 +468,11 @@ fn options_of_nodes_on_one_machine() {
         ("--detach", "--detach needs a scheduler, and none is named: set DC_SCHED"),
         ("-x A=b", "ranks get the whole environment"),
     ] {
-        let finished = scratch.dcrun("").words(line).words("-- true").run();
-        let finished = finished.ends_with(125);
-        assert!(finished.err().contains(says), "{line}: {}", finished.err());
+        let finished = scratch.dcrun("").args(line).args("-- true").run();
+        let finished = finished.assert_status(125);
+        assert!(finished.stderr_text().contains(says), "{line}: {}", finished.stderr_text());
     }
-    let finished = scratch.dcrun("").words("--attach 3").run();
-    let finished = finished.ends_with(125);
-    assert!(finished.err().contains("--attach needs a scheduler"), "{}", finished.err());
+    let finished = scratch.dcrun("").args("--attach 3").run();
+    let finished = finished.assert_status(125);
+    assert!(finished.stderr_text().contains("--attach needs a scheduler"), "{}", finished.stderr_text());
 }

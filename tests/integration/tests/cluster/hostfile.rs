@@ -2,9 +2,9 @@
 //! PBS's pbs_tmrsh: `dc-host reach` runs a command in another host.
 
 use dc_integration::commands::directory;
-use dc_integration::hosts::{Inside, Net, Order};
+use dc_integration::hosts::{HostCommand, HostProcess, VirtualNetwork};
 use dc_integration::wait::until;
-use dc_integration::{built, mpi_fixture, root};
+use dc_integration::{built_path, mpi_fixture, workspace_root};
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,39 +13,40 @@ use std::process::Command;
 
 const AGENT: &str = env!("CARGO_BIN_EXE_dc-host");
 
-struct Lab {
-    _servers: Vec<Inside>,
-    net: Net,
+struct HostfileHosts {
+    _servers: Vec<HostProcess>,
+    net: VirtualNetwork,
 }
 
-impl Lab {
+impl HostfileHosts {
     /// Starts three hosts that run commands for each other.
     fn start(what: &str) -> Option<Self> {
-        let net = Net::of_hosts(what, 3)?;
+        let net = VirtualNetwork::with_host_count(what, 3)?;
         let servers =
-            net.hosts().iter().map(|host| host.ask(AGENT).words("serve").start()).collect::<Vec<_>>();
-        servers.iter().for_each(|server| drop(server.prints("listening")));
+            net.hosts().iter().map(|host| host.command(AGENT).args("serve").start()).collect::<Vec<_>>();
+        servers.iter().for_each(|server| drop(server.wait_for_stdout("listening")));
         Some(Self { _servers: servers, net })
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.net.shared().join(name);
+        let path = self.net.shared_dir().join(name);
         fs::write(&path, text).unwrap();
         path
     }
 
     /// Builds a dcrun command on the first host, with a host file of this text.
-    fn dcrun(&self, hosts: &str) -> Order<'_> {
-        let ask = self.net.host(0).ask(built("dcrun")).arg("--hostfile").arg(self.write("hosts", hosts));
+    fn dcrun(&self, hosts: &str) -> HostCommand<'_> {
+        let ask =
+            self.net.host(0).command(built_path("dcrun")).arg("--hostfile").arg(self.write("hosts", hosts));
         ask.env("DC_AGENT", format!("{AGENT} reach"))
     }
 
     /// Waits until the hosts have no process and no file of a dcrun.
-    fn nothing_is_left(&self) {
+    fn assert_no_leftovers(&self) {
         for host in self.net.hosts().iter().filter(|host| host.is_on()) {
-            host.nothing_runs(&["dc-host"]);
+            host.assert_no_processes(&["dc-host"]);
             assert_eq!(
-                host.sh("ls -d $TMPDIR/dc-* $XDG_STATE_HOME/dc/hosts.* 2>/dev/null || true").run().out,
+                host.sh("ls -d $TMPDIR/dc-* $XDG_STATE_HOME/dc/hosts.* 2>/dev/null || true").run().stdout,
                 ""
             );
         }
@@ -53,44 +54,44 @@ impl Lab {
 }
 
 /// Returns what follows `word` in each line that starts with it.
-fn after(word: &str, out: &str) -> BTreeSet<String> {
+fn values_after(word: &str, out: &str) -> BTreeSet<String> {
     out.lines().filter_map(|line| line.strip_prefix(word)).map(str::to_owned).collect()
 }
 
 #[test]
 fn one_dcrun_uses_the_hosts_of_a_file() {
-    let Some(lab) = Lab::start("a host file") else { return };
+    let Some(lab) = HostfileHosts::start("a host file") else { return };
     let script = "echo on $(hostname); test $(hostname) != n2 || grep Cpus_allowed_list /proc/self/status";
     let ended =
-        lab.dcrun("n1\nn2 slots=1 max_slots=2 # small\nn3:2\n").words("-n 12 -- sh -c").arg(script).run();
-    let ended = ended.ends_with(0);
-    assert_eq!(after("on ", &ended.out).len(), 3, "{}", ended.out);
-    assert_eq!(after("Cpus_allowed_list:", &ended.out).len(), 1, "{}", ended.out);
-    assert!(ended.err.contains("hosts:2: max_slots is ignored"), "{}", ended.err);
-    lab.nothing_is_left();
+        lab.dcrun("n1\nn2 slots=1 max_slots=2 # small\nn3:2\n").args("-n 12 -- sh -c").arg(script).run();
+    let ended = ended.assert_status(0);
+    assert_eq!(values_after("on ", &ended.stdout).len(), 3, "{}", ended.stdout);
+    assert_eq!(values_after("Cpus_allowed_list:", &ended.stdout).len(), 1, "{}", ended.stdout);
+    assert!(ended.stderr.contains("hosts:2: max_slots is ignored"), "{}", ended.stderr);
+    lab.assert_no_leftovers();
     for kernel in ["mpicc.mpich", "mpicc.openmpi"].iter().filter_map(|mpicc| mpi_fixture("mpi_ring", mpicc)) {
-        let ended = lab.dcrun("n1:1\nn2:1\nn3:1\n").words("-n 3").arg(&kernel).run().ends_with(0);
-        assert!(ended.out.contains(" of 3"), "{}", ended.out);
+        let ended = lab.dcrun("n1:1\nn2:1\nn3:1\n").args("-n 3").arg(&kernel).run().assert_status(0);
+        assert!(ended.stdout.contains(" of 3"), "{}", ended.stdout);
     }
-    lab.nothing_is_left();
+    lab.assert_no_leftovers();
 }
 
 #[test]
-fn the_advice_after_a_failure_is_true() {
-    let Some(lab) = Lab::start("a failed job with a host file") else { return };
-    let dcrun = |options: &str| lab.dcrun("n2:1\n").dir(lab.net.shared()).words(options);
+fn advice_after_hostfile_job_failure_works() {
+    let Some(lab) = HostfileHosts::start("a failed job with a host file") else { return };
+    let dcrun = |options: &str| lab.dcrun("n2:1\n").dir(lab.net.shared_dir()).args(options);
     let job = "-n 2 --result stdout --merge concat:all sh -c";
     let script = "[ $DC_SUBTASK = 0 -o -e mended ] && echo $DC_SUBTASK $DC_ATTEMPT $(hostname)";
-    let said = dcrun(&format!("--spool job {job}")).arg(script).run().ends_with(1).err;
+    let said = dcrun(&format!("--spool job {job}")).arg(script).run().assert_status(1).stderr;
     for part in ["--spool job gets only the results that are merged", "start it with --continue DIR"] {
         assert!(said.contains(part) && !said.contains("--resume"), "{said}");
     }
-    let said = dcrun(&format!("--continue job {job}")).arg(script).run().ends_with(1).err;
+    let said = dcrun(&format!("--continue job {job}")).arg(script).run().assert_status(1).stderr;
     assert!(said.contains("also with --resume") && !said.contains("cannot be resumed"), "{said}");
     lab.write("mended", "");
-    dcrun("--resume job").run().ends_with(0);
-    assert_eq!(fs::read_to_string(lab.net.shared().join("all")).unwrap(), "0 1 n2\n1 2 n2\n");
-    lab.nothing_is_left();
+    dcrun("--resume job").run().assert_status(0);
+    assert_eq!(fs::read_to_string(lab.net.shared_dir().join("all")).unwrap(), "0 1 n2\n1 2 n2\n");
+    lab.assert_no_leftovers();
 }
 
 const DASK_CLIENT: &str = r#"
@@ -110,15 +111,16 @@ fn a_dask_cluster_runs_on_the_hosts_of_a_job() {
         dc_test_support::skip!("Dask is not installed (python3-distributed, python3-cryptography)");
         return;
     }
-    let Some(lab) = Lab::start("a Dask cluster") else { return };
+    let Some(lab) = HostfileHosts::start("a Dask cluster") else { return };
     let client = lab.write("client.py", DASK_CLIENT);
-    let ask = lab.dcrun("n1:1\nn2:1\nn3:1\n").words("-N 3").arg(root().join("contrib/dask/dask-cluster"));
+    let ask =
+        lab.dcrun("n1:1\nn2:1\nn3:1\n").args("-N 3").arg(workspace_root().join("contrib/dask/dask-cluster"));
     let path = format!("{}:/usr/bin:/bin", directory().display());
-    let ended = ask.arg(client).dir(lab.net.shared()).env("PATH", path).run().ends_with(0);
-    assert!(ended.out.contains("sum 285\n"), "{}", ended.out);
-    assert_eq!(after("on ", &ended.out).len(), 3, "{}", ended.out);
-    lab.nothing_is_left();
-    let hidden = lab.net.host(0).sh("ls -A").dir(lab.net.shared()).run().out;
+    let ended = ask.arg(client).dir(lab.net.shared_dir()).env("PATH", path).run().assert_status(0);
+    assert!(ended.stdout.contains("sum 285\n"), "{}", ended.stdout);
+    assert_eq!(values_after("on ", &ended.stdout).len(), 3, "{}", ended.stdout);
+    lab.assert_no_leftovers();
+    let hidden = lab.net.host(0).sh("ls -A").dir(lab.net.shared_dir()).run().stdout;
     assert!(!hidden.contains(".dask-"), "{hidden}");
 }
 
@@ -145,70 +147,85 @@ fn a_ray_cluster_runs_on_the_hosts_of_a_job() {
         dc_test_support::skip!("Ray is not installed (tools/workflow-tools)");
         return;
     };
-    let Some(lab) = Lab::start("a Ray cluster") else { return };
+    let Some(lab) = HostfileHosts::start("a Ray cluster") else { return };
     let client = lab.write("client.py", RAY_CLIENT);
-    let ask = lab.dcrun("n1:1\nn2:1\nn3:1\n").words("-N 3").arg(root().join("contrib/ray/ray-cluster"));
+    let ask =
+        lab.dcrun("n1:1\nn2:1\nn3:1\n").args("-N 3").arg(workspace_root().join("contrib/ray/ray-cluster"));
     let path = format!("{tools}/bin:{}:/usr/bin:/bin", directory().display());
-    let run = ask.arg(client).dir(lab.net.shared()).env("PATH", path).start();
-    let ended = run.finish_within(std::time::Duration::from_secs(300)).ends_with(7);
-    assert!(ended.out.contains("sum 285\n"), "{}", ended.out);
-    assert_eq!(after("on ", &ended.out).len(), 3, "{}", ended.out);
-    lab.nothing_is_left();
-    let hidden = lab.net.host(0).sh("ls -A").dir(lab.net.shared()).run().out;
+    let run = ask.arg(client).dir(lab.net.shared_dir()).env("PATH", path).start();
+    let ended = run.finish_within(std::time::Duration::from_secs(300)).assert_status(7);
+    assert!(ended.stdout.contains("sum 285\n"), "{}", ended.stdout);
+    assert_eq!(values_after("on ", &ended.stdout).len(), 3, "{}", ended.stdout);
+    lab.assert_no_leftovers();
+    let hidden = lab.net.host(0).sh("ls -A").dir(lab.net.shared_dir()).run().stdout;
     assert!(!hidden.contains(".ray-"), "{hidden}");
     println!("trust: Ray's tasks and actors: 3 hosts");
 }
 
 #[test]
-fn a_host_that_cannot_be_reached_is_named() {
-    let Some(lab) = Lab::start("a host file with a host that is away") else { return };
-    lab.net.host(2).kill_called("dc-host");
-    let ended = lab.dcrun("n1\nn2\nn3\n").words("-n 2 echo ran").run().ends_with(125);
-    assert!(ended.err.contains("n3: no node: connect to host n3: Connection refused"), "{}", ended.err);
-    assert!(ended.err.contains("only 2 of 3 hosts") && ended.out.is_empty(), "{}{}", ended.err, ended.out);
-    lab.nothing_is_left();
-    let ended = lab.dcrun("n1\nn2\nn3\n").words("-N 2 -n 2 echo ran").run().ends_with(0);
-    assert!(ended.err.contains("n3: no node") && ended.out == "ran\nran\n", "{}{}", ended.err, ended.out);
-    lab.nothing_is_left();
+fn unreachable_host_is_named() {
+    let Some(lab) = HostfileHosts::start("a host file with a host that is away") else { return };
+    lab.net.host(2).kill_named("dc-host");
+    let ended = lab.dcrun("n1\nn2\nn3\n").args("-n 2 echo ran").run().assert_status(125);
+    assert!(ended.stderr.contains("n3: no node: connect to host n3: Connection refused"), "{}", ended.stderr);
+    assert!(
+        ended.stderr.contains("only 2 of 3 hosts") && ended.stdout.is_empty(),
+        "{}{}",
+        ended.stderr,
+        ended.stdout
+    );
+    lab.assert_no_leftovers();
+    let ended = lab.dcrun("n1\nn2\nn3\n").args("-N 2 -n 2 echo ran").run().assert_status(0);
+    assert!(
+        ended.stderr.contains("n3: no node") && ended.stdout == "ran\nran\n",
+        "{}{}",
+        ended.stderr,
+        ended.stdout
+    );
+    lab.assert_no_leftovers();
 }
 
 #[test]
 fn a_lost_host_and_a_killed_dcrun_leave_nothing() {
-    let Some(lab) = Lab::start("a host file, a lost host and a killed dcrun") else { return };
-    let shared = lab.net.shared();
+    let Some(lab) = HostfileHosts::start("a host file, a lost host and a killed dcrun") else { return };
+    let shared = lab.net.shared_dir();
     let script =
         format!("echo $(hostname) >> {0}/began; until test -e {0}/go; do sleep 0.1; done", shared.display());
     let began = || fs::read_to_string(shared.join("began")).unwrap_or_default().lines().count();
-    let job = || lab.dcrun("n1:1\nn2:1\nn3:1\n").words("-n 3 -- sh -c").arg(&script).start();
+    let job = || lab.dcrun("n1:1\nn2:1\nn3:1\n").args("-n 3 -- sh -c").arg(&script).start();
     let killed = job();
     until("all ranks", || (began() == 3).then_some(()));
     killed.kill();
-    lab.nothing_is_left();
+    lab.assert_no_leftovers();
     let running = job();
     until("all ranks again", || (began() == 6).then_some(()));
     lab.net.host(2).power_off();
     fs::write(shared.join("go"), "").unwrap();
-    let ended = running.finish().ends_with(0);
-    assert!(ended.err.contains("n3"), "{}", ended.err);
-    lab.nothing_is_left();
+    let ended = running.finish().assert_status(0);
+    assert!(ended.stderr.contains("n3"), "{}", ended.stderr);
+    lab.assert_no_leftovers();
 }
 
 #[test]
-fn a_private_scheduler_that_has_died_is_not_waited_for() {
-    let Some(lab) = Lab::start("a host file and a killed scheduler") else { return };
-    let running = lab.dcrun("n2:1\n").words("-n 1 -- sh -c").arg("echo began; exec sleep 1000").start();
-    drop(running.prints("began"));
-    lab.net.host(0).kill_called("dcsched");
-    let ended = running.finish().ends_with(125);
-    assert!(ended.err.contains("scheduler has ended") && !ended.err.contains("--attach"), "{}", ended.err);
-    lab.nothing_is_left();
+fn dcrun_does_not_wait_for_dead_private_scheduler() {
+    let Some(lab) = HostfileHosts::start("a host file and a killed scheduler") else { return };
+    let running = lab.dcrun("n2:1\n").args("-n 1 -- sh -c").arg("echo began; exec sleep 1000").start();
+    drop(running.wait_for_stdout("began"));
+    lab.net.host(0).kill_named("dcsched");
+    let ended = running.finish().assert_status(125);
+    assert!(
+        ended.stderr.contains("scheduler has ended") && !ended.stderr.contains("--attach"),
+        "{}",
+        ended.stderr
+    );
+    lab.assert_no_leftovers();
 }
 
 /// Tasks of pbs_tmrsh have no standard input, and write into the job's files.
 #[test]
 fn dcrun_in_a_pbs_job_uses_its_hosts() {
-    let Some(lab) = Lab::start("dcrun in a PBS job") else { return };
-    let shared = lab.net.shared();
+    let Some(lab) = HostfileHosts::start("dcrun in a PBS job") else { return };
+    let shared = lab.net.shared_dir();
     let agent = lab.write(
         "pbs_tmrsh",
         &format!("#!/bin/sh\nexec {AGENT} reach \"$@\" </dev/null 2>>$PBS_O_WORKDIR/job.e\n"),
@@ -220,36 +237,42 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
         let ask = lab
             .net
             .host(0)
-            .ask(built("dcrun"))
-            .words(words)
-            .words("-n 6 -- sh -c")
+            .command(built_path("dcrun"))
+            .args(words)
+            .args("-n 6 -- sh -c")
             .arg("echo on $(hostname)");
         let ask = ask.env("PBS_NODEFILE", &nodes).env("PBS_O_WORKDIR", &shared).env("PATH", &path);
         let ask = ask.env("XDG_STATE_HOME", shared.join("home"));
-        let ended = ask.env(name, value).run().ends_with(0);
-        lab.nothing_is_left();
-        (after("on ", &ended.out).len(), ended.err)
+        let ended = ask.env(name, value).run().assert_status(0);
+        lab.assert_no_leftovers();
+        (values_after("on ", &ended.stdout).len(), ended.stderr)
     };
     assert_eq!(run("", "PBS_TASKNUM", "1"), (3, String::new()));
     assert_eq!(run("--local", "PBS_TASKNUM", "1").0, 1);
     // This dcrun is one of several that pbsdsh has started.
     assert_eq!(run("", "PBS_TASKNUM", "2").0, 1);
     // One rank per host with two threads each: PBS's thread count is not the user's choice.
-    let ask = lab.net.host(0).ask(built("dcrun")).words("-n 2 printenv OMP_NUM_THREADS").env("PATH", &path);
+    let ask =
+        lab.net.host(0).command(built_path("dcrun")).args("-n 2 printenv OMP_NUM_THREADS").env("PATH", &path);
     let ask = ask.env("PBS_NODEFILE", lab.write("nodes", "n2\nn3\n")).env("PBS_O_WORKDIR", &shared);
     let ask =
         ask.env("NCPUS", "2").env("OMP_NUM_THREADS", "2").env("XDG_STATE_HOME", "/dev/null").dir(&shared);
-    let ended = ask.run().ends_with(0);
-    assert!(ended.out == "1\n1\n" && ended.err.contains("-c 2 gives it 2"), "{}{}", ended.out, ended.err);
-    lab.nothing_is_left();
+    let ended = ask.run().assert_status(0);
+    assert!(
+        ended.stdout == "1\n1\n" && ended.stderr.contains("-c 2 gives it 2"),
+        "{}{}",
+        ended.stdout,
+        ended.stderr
+    );
+    lab.assert_no_leftovers();
     let left = fs::read_dir(shared.join("home/dc")).unwrap().flatten().map(|entry| entry.file_name());
     assert!(!left.into_iter().any(|name| name.to_string_lossy().starts_with("hosts.")));
 }
 
 /// Sets up n2 and n3 with a real sshd and a user ada, whose shell prints to both streams. Only ssh passes their
 /// firewalls.
-fn behind_firewalls(net: &Net) -> Vec<Inside> {
-    let shared = net.shared();
+fn start_firewalled_sshds(net: &VirtualNetwork) -> Vec<HostProcess> {
+    let shared = net.shared_dir();
     let at = shared.display();
     let keys =
         "for key in host user; do ssh-keygen -qN '' -t ed25519 -f $key.key; done; chmod 644 user.key.pub";
@@ -258,7 +281,7 @@ fn behind_firewalls(net: &Net) -> Vec<Inside> {
         .sh(&format!("chmod 755 . ..; {keys}; {commands}; mkdir -m 777 ada work"))
         .dir(&shared)
         .run()
-        .ends_with(0);
+        .assert_status(0);
     for (name, text) in [
         ("chatty", "echo Welcome; printf 'no end of line'; echo Modules are loaded >&2\n".to_owned()),
         (
@@ -286,32 +309,40 @@ fn behind_firewalls(net: &Net) -> Vec<Inside> {
                   for end in sport dport; do ip rule add pref 8 ipproto tcp $end 22 lookup main; done; \
                   exec /usr/sbin/sshd -D -f sshd.conf";
     let servers = net.hosts()[1..].iter().map(|host| host.sh(script).dir(&shared).start()).collect();
-    net.hosts()[1..].iter().for_each(|host| host.listens(22));
+    net.hosts()[1..].iter().for_each(|host| host.wait_until_listening(22));
     servers
 }
 
 #[test]
-fn hosts_work_that_only_ssh_reaches() {
+fn hosts_reachable_only_by_ssh_run_ranks() {
     if !PathBuf::from("/usr/sbin/sshd").exists() {
         dc_test_support::skip!("sshd is not installed (openssh-server)");
         return;
     }
-    let Some(net) = Net::of_hosts("hosts behind firewalls", 3) else { return };
-    let (_servers, shared) = (behind_firewalls(&net), net.shared());
+    let Some(net) = VirtualNetwork::with_host_count("hosts behind firewalls", 3) else { return };
+    let (_servers, shared) = (start_firewalled_sshds(&net), net.shared_dir());
     fs::write(shared.join("hosts"), "ada@big:1\nada@small slots=1\n").unwrap();
     let dcrun = |words: &str| {
-        let ask = net.host(0).ask(built("dcrun")).arg("--hostfile").arg(shared.join("hosts")).words(words);
+        let ask =
+            net.host(0).command(built_path("dcrun")).arg("--hostfile").arg(shared.join("hosts")).args(words);
         let ask = ask.env("DC_AGENT", format!("ssh -F {}/ssh.conf", shared.display()));
         ask.env("BASH_ENV", shared.join("chatty")).dir(shared.join("work"))
     };
     let bytes: Vec<u8> = (0..3_000_000u32).map(|at| (at % 251) as u8).collect();
-    let input = net.host(0).own().join("input");
-    fs::write(net.host(0).outside(&input), &bytes).unwrap();
-    let ask = dcrun("-N 2 --result stdout --merge concat:all --bcast").arg(input).words("-- sh -c");
-    let ended =
-        ask.arg("echo on $(hostname) $(id -u) ${HOME##*/} >&2; cat $DC_BCAST_DIR/input").run().ends_with(0);
-    assert_eq!(Vec::from_iter(after("on ", &ended.err)), ["n2 4321 ada", "n3 4321 ada"], "{}", ended.err);
-    assert!(!ended.err.contains("not on") && !ended.err.contains("Modules"), "{}", ended.err);
+    let input = net.host(0).private_dir().join("input");
+    fs::write(net.host(0).outside_path(&input), &bytes).unwrap();
+    let ask = dcrun("-N 2 --result stdout --merge concat:all --bcast").arg(input).args("-- sh -c");
+    let ended = ask
+        .arg("echo on $(hostname) $(id -u) ${HOME##*/} >&2; cat $DC_BCAST_DIR/input")
+        .run()
+        .assert_status(0);
+    assert_eq!(
+        Vec::from_iter(values_after("on ", &ended.stderr)),
+        ["n2 4321 ada", "n3 4321 ada"],
+        "{}",
+        ended.stderr
+    );
+    assert!(!ended.stderr.contains("not on") && !ended.stderr.contains("Modules"), "{}", ended.stderr);
     assert!(fs::read(shared.join("work/all")).unwrap() == bytes.repeat(2));
 
     // Unworkable setups are refused before a rank runs.
@@ -319,32 +350,32 @@ fn hosts_work_that_only_ssh_reaches() {
     fs::create_dir(&closed)
         .and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o700)))
         .unwrap();
-    let ended = dcrun("-n 2 echo ran").dir(&closed).run().ends_with(125);
+    let ended = dcrun("-n 2 echo ran").dir(&closed).run().assert_status(125);
     assert!(
-        ended.err.contains("ada@big: no node:") && ended.err.contains("closed: Permission denied"),
+        ended.stderr.contains("ada@big: no node:") && ended.stderr.contains("closed: Permission denied"),
         "{}",
-        ended.err
+        ended.stderr
     );
     if let Some(kernel) = mpi_fixture("mpi_ring", "mpicc.mpich") {
         fs::copy(kernel, shared.join("work/ring")).unwrap();
-        let ended = dcrun("-n 2 ./ring").run().ends_with(125);
-        assert!(ended.err.contains("big cannot connect to small"), "{}", ended.err);
+        let ended = dcrun("-n 2 ./ring").run().assert_status(125);
+        assert!(ended.stderr.contains("big cannot connect to small"), "{}", ended.stderr);
     }
-    net.hosts().iter().for_each(|host| host.nothing_runs(&["sshd"]));
+    net.hosts().iter().for_each(|host| host.assert_no_processes(&["sshd"]));
     assert_eq!(fs::read_dir(shared.join("ada")).unwrap().count(), 0);
 }
 
 #[test]
 fn the_released_script_starts_hosts_and_ends_with_its_input() {
-    let Some(lab) = Lab::start("dc-hosts") else { return };
+    let Some(lab) = HostfileHosts::start("dc-hosts") else { return };
     let script = format!(
         "coproc {} '{AGENT} reach' 2 n2 1 0 n3 1 1; read -r socket <&$COPROC; pid=$COPROC_PID; \
          dcinfo --sched $socket -h -o name,cores | xargs; exec {{COPROC[1]}}>&-; wait $pid; test ! -e ${{socket%/*}}",
-        root().join("contrib/hosts/dc-hosts").display()
+        workspace_root().join("contrib/hosts/dc-hosts").display()
     );
     assert_eq!(
-        lab.net.host(0).ask("/bin/bash").arg("-c").arg(script).run().ends_with(0).out,
+        lab.net.host(0).command("/bin/bash").arg("-c").arg(script).run().assert_status(0).stdout,
         "n2 0/1 n3 0/1\n"
     );
-    lab.nothing_is_left();
+    lab.assert_no_leftovers();
 }

@@ -2,12 +2,12 @@
 //! cluster with a host that cannot reach a node.
 
 use dc_integration::fake_scheduler::{FakeScheduler, node};
-use dc_integration::random::Random;
+use dc_integration::random::TestRng;
 use dc_integration::wait::until;
-use dc_integration::{Cluster, DEADLINE, Plan, Scratch, built, process};
+use dc_integration::{ClusterSpec, DEADLINE, TestCluster, TestDir, built_path, process};
 use dc_model::cluster::NodeRow;
-use dc_net::{Endpoint, KeyPair};
-use dc_node_client::relay::Relay;
+use dc_net::{KeyPair, TlsEndpoint};
+use dc_node_client::relay::RelayDialer;
 use nix::sys::signal::Signal;
 use std::fs;
 use std::io::{Read, Write};
@@ -20,11 +20,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// A relay with a fake scheduler that knows one node, which is this test.
-struct Bench {
+struct RelayFixture {
     relay: Child,
     at: String,
     node: TcpListener,
-    scratch: Scratch,
+    scratch: TestDir,
     _scheduler: FakeScheduler,
 }
 
@@ -32,9 +32,9 @@ fn free_port(host: &str) -> u16 {
     TcpListener::bind((host, 0)).unwrap().local_addr().unwrap().port()
 }
 
-impl Bench {
+impl RelayFixture {
     fn start(host: &str) -> Self {
-        let scratch = Scratch::new();
+        let scratch = TestDir::new();
         let dir = scratch.path("relay");
         fs::create_dir(&dir).unwrap();
         fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
@@ -58,7 +58,7 @@ impl Bench {
             scheduler.address()
         );
         fs::write(&config, text).unwrap();
-        let relay = Command::new(built("dcsched"))
+        let relay = Command::new(built_path("dcsched"))
             .args(["relay", "--config"])
             .arg(&config)
             .env("DC_LOG", "debug")
@@ -87,14 +87,14 @@ impl Bench {
     }
 
     /// A command's route through the relay, with this key.
-    fn way(&self, key: &str) -> Relay {
+    fn route(&self, key: &str) -> RelayDialer {
         let pair = KeyPair::read(&self.dir().join(key)).unwrap();
-        Relay::new(self.at.clone(), Endpoint::new(&pair).unwrap(), |_| {})
+        RelayDialer::new(self.at.clone(), TlsEndpoint::new(&pair).unwrap(), |_| {})
     }
 
     /// A connection through the relay: the command's end, and the node's.
-    fn through(&self) -> (TcpStream, TcpStream) {
-        let ours = self.way("client").relayed(&self.node()).unwrap();
+    fn connect_through(&self) -> (TcpStream, TcpStream) {
+        let ours = self.route("client").connect_via_relay(&self.node()).unwrap();
         ours.set_nonblocking(false).unwrap();
         let (theirs, _) = self.node.accept().unwrap();
         for socket in [&ours, &theirs] {
@@ -109,14 +109,14 @@ impl Bench {
     }
 
     /// Stops the relay with SIGTERM, and asserts that it exits with 0.
-    fn ends(mut self) {
+    fn stop(mut self) {
         process::signal(self.relay.id() as i32, Signal::SIGTERM);
         let status = until("the relay's end", || self.relay.try_wait().unwrap());
         assert_eq!(status.code(), Some(0), "{}", self.log());
     }
 }
 
-impl Drop for Bench {
+impl Drop for RelayFixture {
     fn drop(&mut self) {
         let _ = self.relay.kill();
         let _ = self.relay.wait();
@@ -126,7 +126,7 @@ impl Drop for Bench {
     }
 }
 
-fn bytes(random: &mut Random, count: usize) -> Arc<Vec<u8>> {
+fn bytes(random: &mut TestRng, count: usize) -> Arc<Vec<u8>> {
     Arc::new((0..count.div_ceil(8)).flat_map(|_| random.below(u64::MAX).to_le_bytes()).take(count).collect())
 }
 
@@ -137,12 +137,12 @@ fn write_all(mut to: TcpStream, what: Arc<Vec<u8>>) {
 }
 
 fn exact_both_ways(host: &str) {
-    let bench = Bench::start(host);
-    let mut random = Random::of_this_run("relay_exact_both_ways");
+    let bench = RelayFixture::start(host);
+    let mut random = TestRng::for_test("relay_exact_both_ways");
     let count = 12 << 20;
     std::thread::scope(|scope| {
         for _ in 0..3 {
-            let (mut ours, mut theirs) = bench.through();
+            let (mut ours, mut theirs) = bench.connect_through();
             for (from, to) in
                 [(&ours, &mut theirs.try_clone().unwrap()), (&theirs, &mut ours.try_clone().unwrap())]
             {
@@ -169,16 +169,16 @@ fn exact_both_ways(host: &str) {
     until("the ends", || (bench.log().matches("it has ended").count() == 3).then_some(()));
     assert!(bench.log().contains("(client client)"), "{}", bench.log());
     assert!(bench.peak_kib() < 40 << 10, "{} KiB", bench.peak_kib());
-    bench.ends();
+    bench.stop();
 }
 
 #[test]
-fn bytes_are_exact_both_ways() {
+fn relay_copies_bytes_exactly_both_ways() {
     exact_both_ways("127.0.0.1");
 }
 
 #[test]
-fn bytes_are_exact_both_ways_on_ipv6() {
+fn relay_copies_bytes_exactly_over_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
         dc_test_support::skip!("a relay on IPv6: this host has none");
         return;
@@ -188,16 +188,16 @@ fn bytes_are_exact_both_ways_on_ipv6() {
 
 /// The readers pause: the writers block, the relay buffers almost nothing, and then everything arrives.
 #[test]
-fn who_does_not_read_holds_up_the_other_end_alone() {
-    let bench = Bench::start("127.0.0.1");
+fn slow_reader_blocks_only_its_own_connection() {
+    let bench = RelayFixture::start("127.0.0.1");
     let before = bench.peak_kib();
     let count = 24 << 20;
-    let what = bytes(&mut Random::of_this_run("relay_slow"), count);
+    let what = bytes(&mut TestRng::for_test("relay_slow"), count);
     let written = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let mut slow = Vec::new();
         for _ in 0..8 {
-            let (ours, mut theirs) = bench.through();
+            let (ours, mut theirs) = bench.connect_through();
             let (what, written) = (Arc::clone(&what), &written);
             scope.spawn(move || {
                 for piece in what.chunks(64 << 10) {
@@ -217,7 +217,7 @@ fn who_does_not_read_holds_up_the_other_end_alone() {
         });
         assert!(last < 8 * count, "nobody was held up");
         // Another connection is not blocked.
-        let (mut ours, mut theirs) = bench.through();
+        let (mut ours, mut theirs) = bench.connect_through();
         theirs.write_all(b"quick").unwrap();
         let mut got = [0; 5];
         ours.read_exact(&mut got).unwrap();
@@ -229,31 +229,31 @@ fn who_does_not_read_holds_up_the_other_end_alone() {
             assert!(got == *what);
         }
     });
-    bench.ends();
+    bench.stop();
 }
 
 /// One end closes its sending direction and keeps reading: later data from the other end still arrive.
 #[test]
-fn a_half_open_connection_goes_on_the_other_way() {
-    let bench = Bench::start("127.0.0.1");
-    let (mut ours, mut theirs) = bench.through();
+fn half_closed_connection_still_carries_replies() {
+    let bench = RelayFixture::start("127.0.0.1");
+    let (mut ours, mut theirs) = bench.connect_through();
     ours.write_all(b"question").unwrap();
     ours.shutdown(Shutdown::Write).unwrap();
     let mut got = Vec::new();
     theirs.read_to_end(&mut got).unwrap();
     assert_eq!(got, b"question");
-    let what = bytes(&mut Random::of_this_run("relay_half_open"), 4 << 20);
+    let what = bytes(&mut TestRng::for_test("relay_half_open"), 4 << 20);
     theirs.write_all(&what).unwrap();
     drop(theirs);
     got.clear();
     ours.read_to_end(&mut got).unwrap();
     assert!(got == *what, "{} bytes", got.len());
-    bench.ends();
+    bench.stop();
 }
 
 #[test]
-fn only_nodes_of_the_cluster_and_only_for_its_keys() {
-    let bench = Bench::start("127.0.0.1");
+fn relay_serves_only_cluster_nodes_and_keys() {
+    let bench = RelayFixture::start("127.0.0.1");
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = bench.node.local_addr().unwrap().port();
     let no_nodes = [
@@ -263,24 +263,24 @@ fn only_nodes_of_the_cluster_and_only_for_its_keys() {
         String::new(),
     ];
     for address in no_nodes {
-        let error = bench.way("client").relayed(&address).unwrap_err().to_string();
+        let error = bench.route("client").connect_via_relay(&address).unwrap_err().to_string();
         assert!(error.contains("no node of this cluster"), "{address}: {error}");
     }
-    let error = bench.way("client").relayed(&"x".repeat(300)).unwrap_err();
+    let error = bench.route("client").connect_via_relay(&"x".repeat(300)).unwrap_err();
     assert!(!error.to_string().is_empty());
-    let error = bench.way("stranger").relayed(&bench.node()).unwrap_err().to_string();
+    let error = bench.route("stranger").connect_via_relay(&bench.node()).unwrap_err().to_string();
     assert!(!error.contains("no node"), "{error}");
     for socket in [&other, &bench.node] {
         socket.set_nonblocking(true).unwrap();
         assert_eq!(socket.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }
-    bench.ends();
+    bench.stop();
 }
 
 /// Many connections that send nothing or garbage: the relay closes them, and then serves others.
 #[test]
-fn a_flood_of_strangers_is_turned_away() {
-    let bench = Bench::start("127.0.0.1");
+fn relay_drops_unauthenticated_connections() {
+    let bench = RelayFixture::start("127.0.0.1");
     let flood: Vec<TcpStream> = (0..300)
         .map(|i| {
             let mut socket = TcpStream::connect(&bench.at).unwrap();
@@ -295,37 +295,37 @@ fn a_flood_of_strangers_is_turned_away() {
         // Reads an alert or nothing, up to the end of the connection.
         let _ = std::io::copy(&mut socket, &mut std::io::sink());
     }
-    let (mut ours, mut theirs) = bench.through();
+    let (mut ours, mut theirs) = bench.connect_through();
     ours.write_all(b"here").unwrap();
     let mut got = [0; 4];
     theirs.read_exact(&mut got).unwrap();
     assert!(bench.peak_kib() < 60 << 10, "{} KiB", bench.peak_kib());
-    bench.ends();
+    bench.stop();
 }
 
 /// n3 has no route to n2: input and output of a job there go through the relay on n1, exactly.
 #[test]
-fn a_command_that_cannot_reach_a_node_goes_by_the_relay() {
-    let mut plan = Plan::new(3, 2);
+fn client_without_route_to_node_uses_the_relay() {
+    let mut plan = ClusterSpec::new(3, 2);
     plan.tables += "[streams]\nrelay = \"n1:7300\"\n";
-    let Some(mut cluster) = Cluster::start("a host without a route to a node, and a relay", plan) else {
+    let Some(mut cluster) = TestCluster::start("a host without a route to a node, and a relay", plan) else {
         return;
     };
     cluster.net.cut_between(2, 1);
     cluster.net.cut_between(1, 2);
-    let relay = cluster.ask(0, "dcsched").words("relay").start();
-    relay.says("listens at");
-    let input = cluster.net.shared().join("input");
+    let relay = cluster.command(0, "dcsched").args("relay").start();
+    relay.wait_for_stderr("listens at");
+    let input = cluster.net.shared_dir().join("input");
     let text: String = (0..200_000).map(|n| format!("{n}\n")).collect();
     fs::write(&input, &text).unwrap();
-    let dcrun = cluster.ask(2, "dcrun").words("-v -n 1 -w n2 cat").stdin(&input).start();
-    let out = dcrun.out_path().to_owned();
-    let ended = dcrun.finish_within(Duration::from_secs(90)).ends_with(0);
-    assert!(read(&out) == text, "{} bytes of {}\n{}", read(&out).len(), text.len(), ended.err);
-    assert_eq!(ended.err.matches("using the relay at n1:7300").count(), 1, "{}", ended.err);
+    let dcrun = cluster.command(2, "dcrun").args("-v -n 1 -w n2 cat").stdin(&input).start();
+    let out = dcrun.stdout_path().to_owned();
+    let ended = dcrun.finish_within(Duration::from_secs(90)).assert_status(0);
+    assert!(read(&out) == text, "{} bytes of {}\n{}", read(&out).len(), text.len(), ended.stderr);
+    assert_eq!(ended.stderr.matches("using the relay at n1:7300").count(), 1, "{}", ended.stderr);
     relay.signal(Signal::SIGTERM);
-    let _ = relay.finish().ends_with(0);
-    cluster.ends_clean();
+    let _ = relay.finish().assert_status(0);
+    cluster.assert_clean_shutdown();
 }
 
 fn read(path: &Path) -> String {

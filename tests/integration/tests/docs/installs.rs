@@ -1,13 +1,13 @@
 //! Installations of dc: dcrun alone, the Debian package, by cargo, and the Python module by pip.
 
 use dc_integration::commands::directory;
-use dc_integration::{Scratch, built, root};
+use dc_integration::{TestDir, built_path, workspace_root};
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
 /// The time limit for building everything.
-const BUILD: Duration = Duration::from_secs(1800);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A job with a domain, a rank that is killed once, and a merge. Argument: dcrun.
 const MAIN_JOB: &str = r#"
@@ -26,18 +26,19 @@ test "$(cat sevens)" = "$(printf '7\n7\n7\n7')"
 "#;
 
 #[test]
-fn dcrun_alone_is_its_own_starter() {
-    let place = Scratch::new();
-    fs::create_dir(place.path("bin")).unwrap();
-    let alone = place.path("bin/dcrun");
-    fs::copy(built("dcrun"), &alone).unwrap();
-    let done = place.ask("sh").words("-eu -c").arg(MAIN_JOB).arg("sh").arg(&alone).run().ends_with(0);
-    done.says(&["killed by signal 9 (SIGKILL)", "; starts again"]);
-    place.nothing_runs();
+fn standalone_dcrun_acts_as_its_own_starter() {
+    let test_dir = TestDir::new();
+    fs::create_dir(test_dir.path("bin")).unwrap();
+    let alone = test_dir.path("bin/dcrun");
+    fs::copy(built_path("dcrun"), &alone).unwrap();
+    let done =
+        test_dir.command("sh").args("-eu -c").arg(MAIN_JOB).arg("sh").arg(&alone).run().assert_status(0);
+    done.assert_stderr(&["killed by signal 9 (SIGKILL)", "; starts again"]);
+    test_dir.assert_no_processes();
     // The single binary also works as the program through which MPI's launcher starts each rank.
     for mpicc in ["mpicc.openmpi", "mpicc.mpich"] {
         let Some(kernel) = dc_integration::mpi_fixture("mpi_ring", mpicc) else { continue };
-        place.ask(&alone).words("-n 2").arg(kernel).run().ends_with(0);
+        test_dir.command(&alone).args("-n 2").arg(kernel).run().assert_status(0);
     }
 }
 
@@ -70,98 +71,121 @@ bash -eu -c ". /usr/share/bash-completion/completions/dcctl
 "##;
 
 #[test]
-fn the_package_in_a_clean_root() {
-    let place = Scratch::new();
-    let can_mount = place.ask("unshare").words("-m mount -t tmpfs dc").arg(place.path("")).run().code() == 0;
+fn debian_package_works_in_a_clean_root() {
+    let test_dir = TestDir::new();
+    let can_mount =
+        test_dir.command("unshare").args("-m mount -t tmpfs dc").arg(test_dir.path("")).run().code() == 0;
     if !can_mount {
         dc_test_support::skip!("a clean root takes root and mounts");
         return;
     }
-    let made = place.ask(root().join("tools/deb")).arg(place.path("")).env("RELEASE", directory());
+    let made = test_dir
+        .command(workspace_root().join("tools/deb"))
+        .arg(test_dir.path(""))
+        .env("RELEASE", directory());
     made.env("DPKG_DEB_COMPRESSOR_TYPE", "none")
         .start()
         .finish_within(5 * dc_integration::DEADLINE)
-        .ends_with(0);
-    let package = fs::read_dir(place.path("")).unwrap().map(|e| e.unwrap().path()).next().unwrap();
-    fs::create_dir(place.path("clean")).unwrap();
-    let unshare = place.ask("unshare").words("-m sh -eu -c").arg(IN_CLEAN_ROOT).arg("sh");
-    let done = unshare.arg(place.path("clean")).arg(package).arg(MAIN_JOB).run().ends_with(0);
+        .assert_status(0);
+    let package = fs::read_dir(test_dir.path("")).unwrap().map(|e| e.unwrap().path()).next().unwrap();
+    fs::create_dir(test_dir.path("clean")).unwrap();
+    let unshare = test_dir.command("unshare").args("-m sh -eu -c").arg(IN_CLEAN_ROOT).arg("sh");
+    let done = unshare.arg(test_dir.path("clean")).arg(package).arg(MAIN_JOB).run().assert_status(0);
     for name in ["dcgather-mpich", "dcgather-openmpi"] {
-        assert_eq!(done.out().contains(name), directory().join(name).exists(), "{done}");
+        assert_eq!(done.stdout_text().contains(name), directory().join(name).exists(), "{done}");
     }
-    assert!(done.out().lines().any(|line| line.starts_with("Depends") && !line.contains("mpi")), "{done}");
-    assert!(done.out().contains("completes drain\n"), "{done}");
     assert!(
-        done.out().contains("completes --reservation --restart-on --restarts --result --resume\n"),
+        done.stdout_text().lines().any(|line| line.starts_with("Depends") && !line.contains("mpi")),
+        "{done}"
+    );
+    assert!(done.stdout_text().contains("completes drain\n"), "{done}");
+    assert!(
+        done.stdout_text().contains("completes --reservation --restart-on --restarts --result --resume\n"),
         "{done}"
     );
 }
 
 /// Runs tools/gather as `make build` does, with only these programs in `PATH`.
 #[test]
-fn dcgather_that_cannot_be_built_costs_one_line() {
-    let place = Scratch::new();
+fn unbuildable_dcgather_prints_one_line() {
+    let test_dir = TestDir::new();
     let links = "mkdir bin && ln -s $(which bash dirname mkdir rm grep cat) bin";
-    place.ask("sh").arg("-c").arg(links).run().ends_with(0);
+    test_dir.command("sh").arg("-c").arg(links).run().assert_status(0);
     let build = |wanted: &str| {
-        let gather =
-            place.ask(root().join("tools/gather")).arg("--if-possible").env("PATH", place.path("bin"));
-        gather.env("CARGO_TARGET_DIR", place.path("target")).run().ends_with(0).says_in_a_line(&[wanted]);
+        let gather = test_dir
+            .command(workspace_root().join("tools/gather"))
+            .arg("--if-possible")
+            .env("PATH", test_dir.path("bin"));
+        gather
+            .env("CARGO_TARGET_DIR", test_dir.path("target"))
+            .run()
+            .assert_status(0)
+            .assert_stderr_line(&[wanted]);
     };
     build("no MPI is found");
-    place.script("bin/mpicc", "exit 1");
+    test_dir.write_script("bin/mpicc", "exit 1");
     build("mpicc does not compile");
-    place.script("bin/mpicc", "echo '#define OPEN_MPI 1'");
-    place.script("bin/cargo", "echo 'Unable to find libclang' >&2; exit 101");
+    test_dir.write_script("bin/mpicc", "echo '#define OPEN_MPI 1'");
+    test_dir.write_script("bin/cargo", "echo 'Unable to find libclang' >&2; exit 101");
     build("install libclang-dev");
-    place.script("bin/cargo", "exit 101");
+    test_dir.write_script("bin/cargo", "exit 101");
     build("release-openmpi.log has the compiler's messages");
 }
 
 /// Installs the module with pip from `source`, and hands over a result with it.
-fn pip_installs(place: &Scratch, source: &str, library: Option<&Path>) {
-    let mut pip =
-        place.ask("python3").words("-m pip install --quiet --target").arg(place.path("modules")).arg(source);
+fn check_pip_install(test_dir: &TestDir, source: &str, library: Option<&Path>) {
+    let mut pip = test_dir
+        .command("python3")
+        .args("-m pip install --quiet --target")
+        .arg(test_dir.path("modules"))
+        .arg(source);
     if let Some(library) = library {
         pip = pip.env("DCSPOOL_LIBRARY", library);
     }
-    pip.run().ends_with(0);
+    pip.run().assert_status(0);
     let hands_over = "import dc, dcspool; dcspool.result(dc.Executor(1).submit(lambda: b'x').result())";
-    place
-        .ask("python3")
+    test_dir
+        .command("python3")
         .arg("-c")
         .arg(hands_over)
-        .env("PYTHONPATH", place.path("modules"))
+        .env("PYTHONPATH", test_dir.path("modules"))
         .run()
-        .ends_with(0);
+        .assert_status(0);
 }
 
 #[test]
-fn the_python_module_by_pip() {
-    let place = Scratch::new();
-    if place.ask("python3").words("-m pip --version").run().code() != 0 {
+fn python_module_installs_with_pip() {
+    let test_dir = TestDir::new();
+    if test_dir.command("python3").args("-m pip --version").run().code() != 0 {
         dc_test_support::skip!("there is no pip");
         return;
     }
-    let module = root().join("python");
-    pip_installs(&place, module.to_str().unwrap(), Some(&built("libdcspool.so")));
+    let module = workspace_root().join("python");
+    check_pip_install(&test_dir, module.to_str().unwrap(), Some(&built_path("libdcspool.so")));
 }
 
 /// Takes minutes to build: run by `tools/trust installs`.
 #[test]
 #[ignore = "builds everything twice"]
-fn from_a_git_url() {
-    let place = Scratch::new();
-    let url = format!("file://{}", root().display());
+fn dc_installs_from_a_git_url() {
+    let test_dir = TestDir::new();
+    let url = format!("file://{}", workspace_root().display());
     // The registry and the toolchain are in the caller's home.
     let own = |name: &str, below: &str| {
         std::env::var_os(name)
             .unwrap_or_else(|| Path::new(&std::env::var_os("HOME").unwrap()).join(below).into())
     };
-    let cargo = place.ask("cargo").env("CARGO_HOME", own("CARGO_HOME", ".cargo"));
+    let cargo = test_dir.command("cargo").env("CARGO_HOME", own("CARGO_HOME", ".cargo"));
     let cargo = cargo.env("RUSTUP_HOME", own("RUSTUP_HOME", ".rustup"));
-    let cargo = cargo.words("install --quiet --locked --root").arg(place.path("")).words("--git").arg(&url);
-    cargo.arg("dcrun").start().finish_within(BUILD).ends_with(0);
-    place.ask("sh").words("-eu -c").arg(MAIN_JOB).arg("sh").arg(place.path("bin/dcrun")).run().ends_with(0);
+    let cargo = cargo.args("install --quiet --locked --root").arg(test_dir.path("")).args("--git").arg(&url);
+    cargo.arg("dcrun").start().finish_within(BUILD_TIMEOUT).assert_status(0);
+    test_dir
+        .command("sh")
+        .args("-eu -c")
+        .arg(MAIN_JOB)
+        .arg("sh")
+        .arg(test_dir.path("bin/dcrun"))
+        .run()
+        .assert_status(0);
     eprintln!("trust: dcrun from a git URL runs its main job: 1 installation");
 }

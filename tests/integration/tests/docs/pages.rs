@@ -3,24 +3,24 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::{built, root};
+use dc_integration::{built_path, workspace_root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-type Words = BTreeSet<String>;
+type WordSet = BTreeSet<String>;
 
 fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
+    fs::read_to_string(workspace_root().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
 fn run(name: &str, args: &[&str]) -> Output {
-    Command::new(built(name)).args(args).output().unwrap()
+    Command::new(built_path(name)).args(args).output().unwrap()
 }
 
 /// Asserts that both lists are equal, and prints the difference if not.
-fn assert_same(what: &str, one: (&str, &Words), other: (&str, &Words)) {
+fn assert_same(what: &str, one: (&str, &WordSet), other: (&str, &WordSet)) {
     assert!(!one.1.is_empty(), "{what}: nothing found in {}", one.0);
     let only_one: Vec<_> = one.1.difference(other.1).collect();
     let only_other: Vec<_> = other.1.difference(one.1).collect();
@@ -52,8 +52,8 @@ fn macro_words(line: &str) -> Option<Vec<String>> {
 }
 
 /// The word after each occurrence of a macro, such as every option after `Fl`.
-fn after_macro(lines: &[&str], name: &str) -> Words {
-    let mut found = Words::new();
+fn after_macro(lines: &[&str], name: &str) -> WordSet {
+    let mut found = WordSet::new();
     for words in lines.iter().filter_map(|line| macro_words(line)) {
         for pair in words.windows(2).filter(|pair| pair[0] == name) {
             found.insert(pair[1].clone());
@@ -62,14 +62,14 @@ fn after_macro(lines: &[&str], name: &str) -> Words {
     found
 }
 
-fn options_in_page(lines: &[&str]) -> Words {
+fn options_in_page(lines: &[&str]) -> WordSet {
     // `--` ends the options, and is not one itself.
     let names = after_macro(lines, "Fl").into_iter().filter(|name| name != "-");
     names.map(|name| format!("-{name}")).collect()
 }
 
 /// The options at the start of a help text's lines.
-fn options_in_help(name: &str, args: &[&str]) -> Words {
+fn options_in_help(name: &str, args: &[&str]) -> WordSet {
     let output = run(name, &[args, &["--help"]].concat());
     assert!(output.status.success(), "{name} {args:?} --help: {}", output.status);
     let text = String::from_utf8(output.stdout).unwrap();
@@ -81,7 +81,7 @@ fn options_in_help(name: &str, args: &[&str]) -> Words {
         .collect()
 }
 
-fn subcommands(name: &str) -> Words {
+fn subcommands(name: &str) -> WordSet {
     let text = String::from_utf8(run(name, &["--help"]).stdout).unwrap();
     let lines = text.lines().skip_while(|line| !line.starts_with("Commands:")).skip(1);
     let heads = lines.take_while(|line| line.starts_with("  "));
@@ -91,12 +91,12 @@ fn subcommands(name: &str) -> Words {
 }
 
 #[test]
-fn options_of_dcrun() {
-    options_of("dcrun");
+fn dcrun_options_match_man_page() {
+    check_options("dcrun");
 }
 
 #[test]
-fn options_in_the_topic_pages_of_dcrun() {
+fn dcrun_topic_pages_name_real_options() {
     let help = options_in_help("dcrun", &[]);
     for name in [
         "dc-inputs",
@@ -116,22 +116,22 @@ fn options_in_the_topic_pages_of_dcrun() {
 }
 
 #[test]
-fn options_of_the_lists_of_dcbatch_and_dccancel() {
-    ["dcacct", "dcbatch", "dccron", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(options_of);
+fn listing_dcbatch_and_dccancel_options_match_man_pages() {
+    ["dcacct", "dcbatch", "dccron", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(check_options);
 }
 
 #[test]
-fn options_of_dcweb() {
-    options_of("dcweb");
+fn dcweb_options_match_man_page() {
+    check_options("dcweb");
 }
 
 #[test]
-fn options_of_dcctl() {
-    options_of_commands("dcctl", "man/dcctl.8");
+fn dcctl_options_match_man_page() {
+    check_subcommand_options("dcctl", "man/dcctl.8");
 }
 
 /// Checks a program without subcommands.
-fn options_of(name: &str) {
+fn check_options(name: &str) {
     let page = read(&format!("man/{name}.1"));
     let options = options_in_page(&section(&page, "Sh", "OPTIONS"));
     let help = options_in_help(name, &[]);
@@ -145,7 +145,7 @@ fn options_of(name: &str) {
 
 /// The columns for `-o` of the lists; for an unknown column the programs print all valid ones.
 #[test]
-fn columns_of_the_lists() {
+fn listing_columns_match_man_pages() {
     let pages = [
         ("dcinfo", &[][..], "Sh", "COLUMNS"),
         ("dcacct", &[][..], "Ss", "Of jobs"),
@@ -159,35 +159,35 @@ fn columns_of_the_lists() {
         assert_eq!(output.status.code(), Some(125));
         let text = String::from_utf8(output.stderr).unwrap();
         let (_, list) = text.trim_end().split_once("there are: ").unwrap_or_else(|| panic!("{text}"));
-        let known: Words = list.split(", ").map(str::to_owned).collect();
+        let known: WordSet = list.split(", ").map(str::to_owned).collect();
         let page = read(&format!("man/{name}.1"));
         let items = section(&page, kind, title);
         let items = items.iter().filter_map(|line| line.strip_prefix(".It Cm "));
-        let listed: Words = items.map(str::to_owned).collect();
+        let listed: WordSet = items.map(str::to_owned).collect();
         assert_same("columns", (name, &known), (title, &listed));
     }
 }
 
 #[test]
-fn options_of_dcspool() {
-    options_of_commands("dcspool", "man/dcspool.1");
+fn dcspool_options_match_man_page() {
+    check_subcommand_options("dcspool", "man/dcspool.1");
 }
 
 #[test]
-fn options_of_dcsched() {
-    options_of_commands("dcsched", "man/dcsched.8");
+fn dcsched_options_match_man_page() {
+    check_subcommand_options("dcsched", "man/dcsched.8");
 }
 
 #[test]
-fn options_of_dcd() {
-    options_of_commands("dcd", "man/dcd.8");
+fn dcd_options_match_man_page() {
+    check_subcommand_options("dcd", "man/dcd.8");
 }
 
 /// Checks a program with subcommands, each of which is a subsection of COMMANDS.
-fn options_of_commands(name: &str, path: &str) {
+fn check_subcommand_options(name: &str, path: &str) {
     let page = read(path);
     let commands = subcommands(name);
-    let titles: Words = section(&page, "Sh", "COMMANDS")
+    let titles: WordSet = section(&page, "Sh", "COMMANDS")
         .iter()
         .filter_map(|line| line.strip_prefix(".Ss "))
         .map(str::to_owned)
@@ -211,7 +211,7 @@ fn options_of_commands(name: &str, path: &str) {
 }
 
 /// The numbers at the beginning of a section's `.It` lines.
-fn numbers_in_items(lines: &[&str]) -> Words {
+fn numbers_in_items(lines: &[&str]) -> WordSet {
     let items = lines.iter().filter_map(|line| line.strip_prefix(".It "));
     let numbers = items.filter_map(|item| {
         let digits: String =
@@ -222,9 +222,9 @@ fn numbers_in_items(lines: &[&str]) -> Words {
 }
 
 #[test]
-fn exit_statuses() {
+fn exit_statuses_match_man_page() {
     let code = read("crates/model/src/exit.rs");
-    let constants: Words = code
+    let constants: WordSet = code
         .lines()
         .filter_map(|line| line.strip_prefix("pub const ")?.split_once("= ")?.1.strip_suffix(';'))
         .map(str::to_owned)
@@ -235,7 +235,7 @@ fn exit_statuses() {
 }
 
 /// The variables in `.It Ev NAME` items that begin with `DC_`.
-fn variables_in_items(lines: &[&str]) -> Words {
+fn variables_in_items(lines: &[&str]) -> WordSet {
     let items = lines.iter().filter_map(|line| line.strip_prefix(".It Ev "));
     items
         .filter_map(|item| item.split_whitespace().next())
@@ -245,7 +245,7 @@ fn variables_in_items(lines: &[&str]) -> Words {
 }
 
 /// The words in a text that follow a quotation mark and begin with `begin`.
-fn quoted_words(text: &str, begin: &str) -> Words {
+fn quoted_words(text: &str, begin: &str) -> WordSet {
     let quoted = format!("\"{begin}");
     text.match_indices(&quoted)
         .map(|(at, _)| {
@@ -274,13 +274,13 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
 
 /// The source file that lists the variables which dcrun removes from an outer job's environment, including other
 /// versions'.
-const STRIPPED: &str = "crates/client/src/environment.rs";
+const STRIPPED_VARIABLES_SOURCE: &str = "crates/client/src/environment.rs";
 
 #[test]
-fn variables_in_the_code() {
+fn variables_in_source_match_man_page() {
     let page = read("man/dc-kernel.7");
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
-    let mut known = Words::new();
+    let mut known = WordSet::new();
     for dir in [
         "crates/model/src",
         "crates/lists/src",
@@ -293,20 +293,23 @@ fn variables_in_the_code() {
         "spool/capi/src",
         "crates/merge/src",
     ] {
-        let sources = sources(&root().join(dir));
-        for (_, code) in sources.iter().filter(|(path, _)| !path.ends_with(STRIPPED)) {
+        let sources = sources(&workspace_root().join(dir));
+        for (_, code) in sources.iter().filter(|(path, _)| !path.ends_with(STRIPPED_VARIABLES_SOURCE)) {
             known.extend(quoted_words(code, "DC_"));
         }
     }
     assert_same("variables", ("the sources", &known), ("ENVIRONMENT of dc-kernel(7)", &listed));
-    let stripped = quoted_words(&read(STRIPPED), "DC_");
-    let inherited: Vec<_> =
-        listed.difference(&of_user(&page)).filter(|name| !stripped.contains(*name)).cloned().collect();
+    let stripped = quoted_words(&read(STRIPPED_VARIABLES_SOURCE), "DC_");
+    let inherited: Vec<_> = listed
+        .difference(&user_set_variables(&page))
+        .filter(|name| !stripped.contains(*name))
+        .cloned()
+        .collect();
     assert!(inherited.is_empty(), "a dcrun in a rank would pass on {inherited:?}");
 }
 
 /// Variables that the user or dcbatch sets; dcrun does not set them.
-fn of_user(page: &str) -> Words {
+fn user_set_variables(page: &str) -> WordSet {
     let by_library = variables_in_items(&section(page, "Ss", "Read, where the user sets it"));
     let by_dcrun = variables_in_items(&section(page, "Ss", "Read by dcrun, where the user sets it"));
     assert!(!by_library.is_empty() && !by_dcrun.is_empty());
@@ -317,15 +320,15 @@ fn of_user(page: &str) -> Words {
 
 /// A kernel that writes two checkpoints, is killed, and then prints all possible variables.
 #[test]
-fn variables_of_a_rank() {
+fn rank_variables_match_man_page() {
     const KERNEL: &str = "env | grep ^DC_; if [ \"$DC_ATTEMPT\" = 1 ]; then \
         echo a | \"$1\" save --step 1 && echo b | \"$1\" save --step 2 && kill -9 $$; fi; \
         head -c 64 /dev/zero | \"$1\" result --dtype f8";
     let dir = tempfile::tempdir().unwrap();
     let mask = dir.path().join("mask.pbm");
     fs::write(&mask, "P1\n4 2\n1 1 1 1\n1 1 1 1\n").unwrap();
-    let dcspool = built("dcspool");
-    let mut command = Command::new(built("dcrun"));
+    let dcspool = built_path("dcspool");
+    let mut command = Command::new(built_path("dcrun"));
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DC_")) {
         command.env_remove(name);
     }
@@ -341,7 +344,7 @@ fn variables_of_a_rank() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {stderr}", output.status);
     let stdout = String::from_utf8(output.stdout).unwrap();
-    let found: Words =
+    let found: WordSet =
         stdout.lines().filter_map(|line| line.split_once('=')).map(|(name, _)| name.to_owned()).collect();
     let page = read("man/dc-kernel.7");
     let listed = variables_in_items(&section(&page, "Sh", "ENVIRONMENT"));
@@ -356,8 +359,13 @@ fn variables_of_a_rank() {
     let of_files =
         ["Set with --bcast", "Set with --map", "Set with --items"].map(|title| section(&page, "Ss", title));
     let of_files = variables_in_items(&of_files.concat());
-    let others: Words =
-        of_user(&page).union(&of_merge).chain(&of_mpi).chain(&of_files).chain(&of_tables).cloned().collect();
+    let others: WordSet = user_set_variables(&page)
+        .union(&of_merge)
+        .chain(&of_mpi)
+        .chain(&of_files)
+        .chain(&of_tables)
+        .cloned()
+        .collect();
     let of_clusters = variables_in_items(&section(&page, "Ss", "Set in some jobs of a cluster"));
     let of_resources = variables_in_items(&section(&page, "Ss", "Set with --gpus or --gres"));
     let set = listed.difference(&(&(&others | &of_clusters) | &of_resources)).cloned().collect();
@@ -365,8 +373,8 @@ fn variables_of_a_rank() {
 }
 
 /// The words in a text that begin with `begin` and are followed by what `next` accepts.
-fn words_followed_by(text: &str, begin: &str, next: fn(&str) -> bool) -> Words {
-    let mut found = Words::new();
+fn words_followed_by(text: &str, begin: &str, next: fn(&str) -> bool) -> WordSet {
+    let mut found = WordSet::new();
     let mut rest = text;
     while let Some(at) = rest.find(begin) {
         let before = rest[..at].chars().next_back();
@@ -389,7 +397,7 @@ fn without_comments(text: &str) -> String {
 }
 
 #[test]
-fn functions_of_the_library() {
+fn c_library_functions_match_man_page() {
     let header = without_comments(&read("spool/capi/include/dcspool.h"));
     let page = read("man/dcspool.3");
     let declared = words_followed_by(&header, "dc_", |next| next.starts_with('('));
@@ -397,15 +405,18 @@ fn functions_of_the_library() {
     assert_same("functions", ("dcspool.h", &declared), ("SYNOPSIS of dcspool(3)", &synopsis));
     let described = after_macro(&section(&page, "Sh", "DESCRIPTION"), "Fn");
     let results = after_macro(&section(&page, "Sh", "RETURN VALUES"), "Fn");
-    let anywhere: Words = described.union(&results).cloned().collect();
+    let anywhere: WordSet = described.union(&results).cloned().collect();
     assert_same("functions", ("dcspool.h", &declared), ("the text of dcspool(3)", &anywhere));
     for function in &declared {
         let code = read("spool/capi/src/lib.rs")
-            + &sources(&root().join("spool/capi/src")).iter().map(|(_, code)| &code[..]).collect::<String>();
+            + &sources(&workspace_root().join("spool/capi/src"))
+                .iter()
+                .map(|(_, code)| &code[..])
+                .collect::<String>();
         assert!(code.contains(&format!("fn {function}(")), "{function} is declared, and not in the library");
     }
 
-    let constants: Words = words_followed_by(&header, "DC_", |next| next.trim_start().starts_with('='));
+    let constants: WordSet = words_followed_by(&header, "DC_", |next| next.trim_start().starts_with('='));
     assert_same(
         "constants",
         ("dcspool.h", &constants),
@@ -418,14 +429,14 @@ fn functions_of_the_library() {
 
 fn pages() -> Vec<PathBuf> {
     let mut all: Vec<_> =
-        fs::read_dir(root().join("man")).unwrap().map(|entry| entry.unwrap().path()).collect();
+        fs::read_dir(workspace_root().join("man")).unwrap().map(|entry| entry.unwrap().path()).collect();
     all.sort();
     assert!(all.len() >= 5, "{all:?}");
     all
 }
 
 #[test]
-fn pages_are_sound() {
+fn man_pages_pass_mandoc_lint() {
     let mandoc = Command::new("mandoc").args(["-Tlint", "-W", "warning"]).args(pages()).output();
     let mandoc = mandoc.unwrap_or_else(|e| panic!("mandoc (Debian package mandoc) is needed: {e}"));
     let said =
@@ -435,8 +446,8 @@ fn pages_are_sound() {
 
 /// References between this project's pages exist, and each page has the usual sections of its kind.
 #[test]
-fn pages_point_to_pages() {
-    let there: Words =
+fn man_page_cross_references_resolve() {
+    let there: WordSet =
         pages().iter().map(|path| path.file_name().unwrap().to_string_lossy().into_owned()).collect();
     for path in pages() {
         let text = fs::read_to_string(&path).unwrap();
@@ -460,7 +471,7 @@ fn pages_point_to_pages() {
 
 /// Sections exist that a page names: its own by `Sx`, another page's by "TITLE in" before `Xr`.
 #[test]
-fn pages_point_to_sections() {
+fn man_page_section_references_resolve() {
     for path in pages() {
         let text = fs::read_to_string(&path).unwrap();
         let check = |page: &str, title: &str| {
@@ -482,22 +493,22 @@ fn pages_point_to_sections() {
 }
 
 /// The lines typed at a prompt in a page's examples or a README's fenced blocks.
-fn typed(text: &str) -> Vec<String> {
+fn prompt_lines(text: &str) -> Vec<String> {
     let joined = text.replace("\\e\n", "").replace("\\\n", "");
     let prompt = |line: &str| line.trim().strip_prefix("$ ").map(str::to_owned);
     joined.lines().filter_map(prompt).collect()
 }
 
 /// Checks that each command in a text exists, and each option of dc's commands; returns their number.
-fn check_typed(from: &str, text: &str) -> usize {
+fn check_shown_commands(from: &str, text: &str) -> usize {
     let makefile = read("Makefile");
-    let targets: Words = makefile
+    let targets: WordSet = makefile
         .lines()
         .filter(|line| !line.starts_with(['\t', ' ', '#', '.']) && !line.contains('='))
         .filter_map(|line| line.split_once(':'))
         .flat_map(|(names, _)| names.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
         .collect();
-    let lines = typed(text);
+    let lines = prompt_lines(text);
     for line in &lines {
         // Options within quotes are another command's.
         let unquoted =
@@ -533,17 +544,17 @@ fn check_typed(from: &str, text: &str) -> usize {
 }
 
 #[test]
-fn commands_that_are_shown() {
-    assert!(check_typed("README.md", &read("README.md")) >= 3);
+fn documented_commands_and_options_exist() {
+    assert!(check_shown_commands("README.md", &read("README.md")) >= 3);
     for path in pages() {
         let text = fs::read_to_string(&path).unwrap();
-        check_typed(&path.display().to_string(), &text);
+        check_shown_commands(&path.display().to_string(), &text);
     }
 }
 
 /// Files that README and ARCHITECTURE link to or name exist.
 #[test]
-fn files_that_are_named() {
+fn files_named_in_documents_exist() {
     for from in ["README.md", "ARCHITECTURE.md"] {
         let text = read(from);
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
@@ -568,21 +579,24 @@ fn files_that_are_named() {
             tree.iter().any(|dir| word.starts_with(dir)) && !word.contains([' ', '*', '<'])
         });
         for path in files.chain(paths) {
-            assert!(root().join(path.split('#').next().unwrap_or_default()).exists(), "{from} names {path}");
+            assert!(
+                workspace_root().join(path.split('#').next().unwrap_or_default()).exists(),
+                "{from} names {path}"
+            );
         }
     }
 }
 
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
-fn events_in_code() -> BTreeMap<String, Words> {
+fn events_in_code() -> BTreeMap<String, WordSet> {
     let code = read("dcrun/src/run/ui/events.rs");
     let body = code.split("pub enum Event<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
-    let mut events: BTreeMap<String, Words> = BTreeMap::new();
+    let mut events: BTreeMap<String, WordSet> = BTreeMap::new();
     let mut last = String::new();
     for line in body.lines() {
         if let Some(variant) = line.strip_prefix("    ").and_then(|line| line.strip_suffix(" {")) {
             last = snake_case(variant);
-            events.insert(last.clone(), Words::new());
+            events.insert(last.clone(), WordSet::new());
         } else if let Some((field, _)) = line.trim().split_once(": ").filter(|_| !line.contains("///")) {
             events.get_mut(&last).unwrap().insert(field.to_owned());
         }
@@ -606,23 +620,23 @@ fn snake_case(name: &str) -> String {
 fn events() {
     let code = events_in_code();
     let page = read("man/dc-output.7");
-    let (mut listed, mut name) = (BTreeMap::<String, Words>::new(), None);
+    let (mut listed, mut name) = (BTreeMap::<String, WordSet>::new(), None);
     for line in section(&page, "Sh", "JSON EVENTS") {
         if let Some(item) = line.strip_prefix(".It Cm ") {
             name = Some(item.to_owned());
-            listed.insert(item.to_owned(), Words::new());
+            listed.insert(item.to_owned(), WordSet::new());
         } else if let (Some(words), Some(name)) = (line.strip_prefix(".Va "), &name) {
             let fields = words.split_whitespace().filter(|word| word.len() > 1);
             listed.get_mut(name).unwrap().extend(fields.map(str::to_owned));
         }
     }
-    let names = |events: &BTreeMap<String, Words>| events.keys().cloned().collect::<Words>();
+    let names = |events: &BTreeMap<String, WordSet>| events.keys().cloned().collect::<WordSet>();
     assert_same(
         "events",
         ("dcrun/src/run/ui/events.rs", &names(&code)),
         ("JSON EVENTS of dc-output(7)", &names(&listed)),
     );
-    let described = events_described();
+    let described = documented_events();
     assert_same(
         "events",
         ("dcrun/src/run/ui/events.rs", &names(&code)),
@@ -636,7 +650,7 @@ fn events() {
 }
 
 /// Each event with its fields, from the headings of docs/formats/json-events.md and the tables below them.
-fn events_described() -> BTreeMap<String, Words> {
+fn documented_events() -> BTreeMap<String, WordSet> {
     let text = read("docs/formats/json-events.md");
     let sections = text.split("\n## ").skip(1).filter(|section| section.contains("| field |"));
     sections

@@ -3,16 +3,16 @@
 //! as its user.
 
 use dc_integration::cluster::{field, rows};
-use dc_integration::hosts::{Ended, Host, Inside, Net, Order};
-use dc_integration::installed::blocks;
-use dc_integration::{built, root, until};
+use dc_integration::hosts::{HostCommand, HostOutput, HostProcess, VirtualHost, VirtualNetwork};
+use dc_integration::installed::man_page_blocks;
+use dc_integration::{built_path, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;
 
 /// The initial state of a host: separate directories for installed files, two users, and the names of all
 /// hosts. `make install` installs the commands already built, and `systemctl` logs what it should start.
 /// There are no control groups. Arguments: the built commands' directory, the host's own disk.
-const BEFORE: &str = r#"
+const HOST_SETUP_SCRIPT: &str = r#"
 set -eu
 umask 022
 built=$1 own=$2
@@ -55,15 +55,15 @@ X
 chmod 755 /usr/local/sbin/*
 "#;
 
-const SET_UP: &str = "A head and its nodes";
+const SETUP_SECTION: &str = "A head and its nodes";
 
 /// Additional settings for a container, as the page says.
 const IN_A_CONTAINER: &str =
     "(ulimit -l unlimited) 2>/dev/null || sed -i '/^limit.memlock/d' /etc/dc/exec.conf";
 
 /// The code blocks of a chapter of the page, in order.
-fn page(chapter: &str) -> Vec<String> {
-    let text = fs::read_to_string(root().join("contrib/systemd/README.md")).unwrap();
+fn readme_blocks(chapter: &str) -> Vec<String> {
+    let text = fs::read_to_string(workspace_root().join("contrib/systemd/README.md")).unwrap();
     let head = format!("## {chapter}\n");
     let (_, rest) = text.split_once(&head).unwrap_or_else(|| panic!("no chapter {chapter}"));
     let rest = rest.split("\n## ").next().unwrap();
@@ -80,31 +80,31 @@ fn page(chapter: &str) -> Vec<String> {
 }
 
 /// A command in a fresh login of a user; root is in the project's directory, as the page says.
-fn as_user<'a>(host: &'a Host, user: &str) -> Order<'a> {
+fn as_user<'a>(host: &'a VirtualHost, user: &str) -> HostCommand<'a> {
     let home = format!("/home/{user}");
     let line = format!(
         "-i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME={home} USER={user} LANG=C.UTF-8 setpriv \
          --reuid {user} --regid {user} --init-groups -- sh -c"
     );
-    let dir = if user == "root" { root() } else { home.into() };
-    host.ask("env").dir(dir).words(&line)
+    let dir = if user == "root" { workspace_root() } else { home.into() };
+    host.command("env").dir(dir).args(&line)
 }
 
 #[track_caller]
-fn types(host: &Host, text: &str) -> Ended {
-    as_user(host, "root").arg(format!("set -e\n{text}")).run().ends_with(0)
+fn run_as_root(host: &VirtualHost, text: &str) -> HostOutput {
+    as_user(host, "root").arg(format!("set -e\n{text}")).run().assert_status(0)
 }
 
 /// Starts the services requested through `systemctl` since the last call, as their units describe.
-fn started(host: &Host) -> Vec<Inside> {
-    let list = host.outside("/run/started");
+fn start_requested_services(host: &VirtualHost) -> Vec<HostProcess> {
+    let list = host.outside_path("/run/started");
     let names = until("a service to start", || fs::read_to_string(&list).ok());
     fs::remove_file(&list).unwrap();
-    names.lines().map(|name| service(host, name)).collect()
+    names.lines().map(|name| start_service(host, name)).collect()
 }
 
-fn service(host: &Host, name: &str) -> Inside {
-    let unit = fs::read_to_string(host.outside(format!("/etc/systemd/system/{name}.service"))).unwrap();
+fn start_service(host: &VirtualHost, name: &str) -> HostProcess {
+    let unit = fs::read_to_string(host.outside_path(format!("/etc/systemd/system/{name}.service"))).unwrap();
     let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     let (user, group) = (value("User").unwrap(), value("Group").unwrap());
     let mut script = String::new();
@@ -122,103 +122,113 @@ fn service(host: &Host, name: &str) -> Inside {
 }
 
 /// The command that the last line of standard error tells the user to run.
-fn told(ended: &Ended, begin: &str) -> String {
-    let line = ended.err.lines().last().unwrap();
+fn suggested_command(ended: &HostOutput, begin: &str) -> String {
+    let line = ended.stderr.lines().last().unwrap();
     let at = line.find(begin).unwrap_or_else(|| panic!("no `{begin}` in {line}"));
     line[at..].to_owned()
 }
 
 /// The hosts, and their running services.
-struct Site {
-    net: Net,
-    daemons: Vec<Inside>,
+struct ReadmeCluster {
+    net: VirtualNetwork,
+    daemons: Vec<HostProcess>,
 }
 
-impl Site {
+impl ReadmeCluster {
     /// Sets up the cluster as the page describes, with this dc.toml or the page's own. Without root, reports `what` as
     /// skipped.
-    fn by_the_page(what: &str, config: Option<&str>) -> Option<Self> {
-        let net = Net::of_hosts(what, 4)?;
+    fn set_up(what: &str, config: Option<&str>) -> Option<Self> {
+        let net = VirtualNetwork::with_host_count(what, 4)?;
         let [head, nodes @ .., login] = net.hosts() else { unreachable!() };
         let mut daemons = Vec::new();
 
-        let [set_up, own_config] = &page(SET_UP)[..] else { panic!("two blocks") };
-        let install = &page("Without a package")[0];
-        let commands = built("dc-exec");
+        let [set_up, own_config] = &readme_blocks(SETUP_SECTION)[..] else { panic!("two blocks") };
+        let install = &readme_blocks("Without a package")[0];
+        let commands = built_path("dc-exec");
         for host in net.hosts() {
-            let order = host.sh(BEFORE).arg("before").arg(commands.parent().unwrap()).arg(host.own());
-            let _ = order.run().ends_with(0);
-            let _ = types(host, install);
-            fs::write(host.outside("/etc/dc/dc.toml"), config.unwrap_or(own_config)).unwrap();
+            let order = host
+                .sh(HOST_SETUP_SCRIPT)
+                .arg("before")
+                .arg(commands.parent().unwrap())
+                .arg(host.private_dir());
+            let _ = order.run().assert_status(0);
+            let _ = run_as_root(host, install);
+            fs::write(host.outside_path("/etc/dc/dc.toml"), config.unwrap_or(own_config)).unwrap();
         }
 
         let setting_up = as_user(head, "root").arg(set_up).start();
-        daemons.extend(started(head));
-        let lines = setting_up.finish().ends_with(0).out;
+        daemons.extend(start_requested_services(head));
+        let lines = setting_up.finish().assert_status(0).stdout;
         for (node, line) in nodes.iter().zip(lines.lines()) {
-            let _ = types(node, IN_A_CONTAINER);
-            let _ = types(node, line);
-            daemons.extend(started(node));
+            let _ = run_as_root(node, IN_A_CONTAINER);
+            let _ = run_as_root(node, line);
+            daemons.extend(start_requested_services(node));
         }
 
-        let [keygen, start] = &page("Each login host")[..] else { panic!("two blocks") };
-        let trust = told(&types(login, keygen), "dcsched trust submit");
-        let join = told(&types(head, &trust), "dcd join --submit");
-        let _ = types(login, &join);
-        let _ = types(login, start);
-        daemons.extend(started(login));
-        let _ = daemons.last().unwrap().says("vouches for the users of this host");
+        let [keygen, start] = &readme_blocks("Each login host")[..] else { panic!("two blocks") };
+        let trust = suggested_command(&run_as_root(login, keygen), "dcsched trust submit");
+        let join = suggested_command(&run_as_root(head, &trust), "dcd join --submit");
+        let _ = run_as_root(login, &join);
+        let _ = run_as_root(login, start);
+        daemons.extend(start_requested_services(login));
+        let _ = daemons.last().unwrap().wait_for_stderr("vouches for the users of this host");
 
         let site = Self { net, daemons };
         until("two nodes", || {
             let all = as_user(site.head(), "ann").arg("dcinfo --json").run();
             let up = |node: &serde_json::Value| field(node, "state") == "up";
-            assert!(site.daemons.iter().all(|daemon| daemon.status().is_none()), "{}", site.said());
-            (all.code == 0 && rows(&all.out, "nodes").iter().filter(|node| up(node)).count() == 2)
+            assert!(site.daemons.iter().all(|daemon| daemon.status().is_none()), "{}", site.daemon_logs());
+            (all.code == 0 && rows(&all.stdout, "nodes").iter().filter(|node| up(node)).count() == 2)
                 .then_some(())
         });
         Some(site)
     }
 
-    fn head(&self) -> &Host {
+    fn head(&self) -> &VirtualHost {
         self.net.host(0)
     }
 
-    fn login(&self) -> &Host {
+    fn login(&self) -> &VirtualHost {
         self.net.host(3)
     }
 
-    fn said(&self) -> String {
-        self.daemons.iter().map(|daemon| format!("{}\n", daemon.said())).collect()
+    fn daemon_logs(&self) -> String {
+        self.daemons.iter().map(|daemon| format!("{}\n", daemon.diagnostics())).collect()
     }
 
     /// Asserts that a user's two ranks print the user's name, and that there is no other output.
     #[track_caller]
-    fn runs(&self, host: &Host, user: &str) {
+    fn assert_user_can_run(&self, host: &VirtualHost, user: &str) {
         let ended = as_user(host, user).arg("dcrun -n 2 id -un").run();
         let expected = (0, format!("{user}\n{user}\n"), String::new());
-        assert_eq!((ended.code, ended.out, ended.err), expected, "on {}\n{}", host.name(), self.said());
+        assert_eq!(
+            (ended.code, ended.stdout, ended.stderr),
+            expected,
+            "on {}\n{}",
+            host.name(),
+            self.daemon_logs()
+        );
     }
 
-    fn ends(self) {
+    fn shut_down(self) {
         for daemon in self.daemons.into_iter().rev() {
             daemon.signal(Signal::SIGTERM);
-            let _ = daemon.finish().ends_with(0);
+            let _ = daemon.finish().assert_status(0);
         }
     }
 }
 
 #[test]
-fn four_hosts_and_two_users_by_the_page() {
-    let Some(site) = Site::by_the_page("a cluster by the page of contrib/systemd", None) else { return };
+fn systemd_readme_sets_up_four_hosts_and_two_users() {
+    let Some(site) = ReadmeCluster::set_up("a cluster by the page of contrib/systemd", None) else { return };
     for host in [site.head(), site.login()] {
         for user in ["ann", "bob"] {
             // The first command makes the key silently; the second finds it.
-            (0..2).for_each(|_| site.runs(host, user));
+            (0..2).for_each(|_| site.assert_user_can_run(host, user));
         }
     }
     // One key for each home directory, each valid only for its user.
-    let peers = types(site.head(), "dcsched peers --json").out;
+    let peers = run_as_root(site.head(), "dcsched peers --json").stdout;
     let clients: Vec<&str> = peers.lines().filter(|line| line.contains("\"client\"")).collect();
     assert_eq!(clients.len(), 4, "{peers}");
     for user in ["ann", "bob"] {
@@ -226,25 +236,26 @@ fn four_hosts_and_two_users_by_the_page() {
         assert_eq!(clients.iter().filter(|line| line.contains(&own)).count(), 2, "{peers}");
     }
     // A submit host may not act for root or the cluster's operators.
-    let root = as_user(site.login(), "root").arg("dcqueue").run().ends_with(125);
-    assert!(root.err.contains("user root"), "{}", root.err);
-    site.ends();
+    let root = as_user(site.login(), "root").arg("dcqueue").run().assert_status(125);
+    assert!(root.stderr.contains("user root"), "{}", root.stderr);
+    site.shut_down();
 }
 
 /// The example of dc.toml(5) instead of the shorter file.
 #[test]
-fn the_cluster_of_many_of_the_manual_starts() {
-    let manual = fs::read_to_string(root().join("man/dc.toml.5")).unwrap();
+fn multi_user_config_from_man_page_starts() {
+    let manual = fs::read_to_string(workspace_root().join("man/dc.toml.5")).unwrap();
     let at = manual.find("[cluster]\nname").unwrap();
     let config = manual[at..].split("\n.Ed").next().unwrap();
-    let Some(site) = Site::by_the_page("the example of dc.toml(5)", Some(config)) else { return };
-    site.runs(site.login(), "ann");
-    site.ends();
+    let Some(site) = ReadmeCluster::set_up("the example of dc.toml(5)", Some(config)) else { return };
+    site.assert_user_can_run(site.login(), "ann");
+    site.shut_down();
 }
 
 /// A page's examples for root or a user: each command, and the output shown below it.
-fn examples(page: &str) -> Vec<(String, String)> {
-    let commands = blocks(page, Some("EXAMPLES")).into_iter().flat_map(|block| block.commands());
+fn examples(readme_blocks: &str) -> Vec<(String, String)> {
+    let commands =
+        man_page_blocks(readme_blocks, Some("EXAMPLES")).into_iter().flat_map(|block| block.commands());
     let split = |text: String| {
         let (command, shown) = text.split_once('\n').unwrap_or((&text, ""));
         (command.to_owned(), shown.to_owned())
@@ -261,24 +272,25 @@ fn words(line: &str) -> Vec<String> {
 /// dcqueue(1), dcinfo(1), dccancel(1) and dcctl(8), typed on the scheduler's host: with nodes n2 and n3, of
 /// which n3 is lost, job 12 of ann running, and other jobs ended.
 #[test]
-fn the_examples_of_the_clusters_commands() {
-    let config = page(SET_UP)[1].replace("[scheduler]", "[scheduler]\nlease = \"3s\"\njobs_max = 100");
-    let Some(mut site) = Site::by_the_page("the examples of the cluster's pages", Some(&config)) else {
+fn cluster_command_man_page_examples_run() {
+    let config =
+        readme_blocks(SETUP_SECTION)[1].replace("[scheduler]", "[scheduler]\nlease = \"3s\"\njobs_max = 100");
+    let Some(mut site) = ReadmeCluster::set_up("the examples of the cluster's pages", Some(&config)) else {
         return;
     };
     let lost = site.daemons.remove(2);
-    let ann = |line: &str| as_user(site.head(), "ann").arg(line).run().ends_with(0);
+    let ann = |line: &str| as_user(site.head(), "ann").arg(line).run().assert_status(0);
     let _ = ann("for job in 1 2 3 4 5 6 7 8 9 10 11; do dcrun -q true || exit; done");
     let _ = ann("dcrun --detach -- sh -c 'trap : USR1; while :; do sleep 1; done'");
     let _ = ann("dcrun -q true");
     until("job 12 runs", || {
-        let told = ann("dcqueue --json -s 12 -t computing").out;
-        (rows(&told, "subtasks").len() == 1).then_some(())
+        let suggested_command = ann("dcqueue --json -s 12 -t computing").stdout;
+        (rows(&suggested_command, "subtasks").len() == 1).then_some(())
     });
     lost.signal(Signal::SIGTERM);
     let _ = lost.finish();
-    until("n3 is lost", || (ann("dcinfo -h -t lost -o name").out == "n3\n").then_some(()));
-    let file = site.head().outside("/etc/dc/dc.toml");
+    until("n3 is lost", || (ann("dcinfo -h -t lost -o name").stdout == "n3\n").then_some(()));
+    let file = site.head().outside_path("/etc/dc/dc.toml");
     fs::write(file, config.replace("jobs_max = 100", "jobs_max = 99").replace("*:7700", "*:7710")).unwrap();
     let mut typed = 0;
     for (page, user) in
@@ -296,43 +308,43 @@ fn the_examples_of_the_clusters_commands() {
             };
             let ended = as_user(site.head(), user).arg(&here).run();
             let code = i32::from(shown.contains("dccancel: "));
-            assert!(ended.code == code, "{here}: {} {}", ended.code, ended.err);
-            let told = ended.out + &ended.err;
-            let is_shown = || told.lines().next().map(words) == shown.lines().next().map(words);
-            assert!(shown.is_empty() || is_shown(), "{here}: {told}");
+            assert!(ended.code == code, "{here}: {} {}", ended.code, ended.stderr);
+            let suggested_command = ended.stdout + &ended.stderr;
+            let is_shown = || suggested_command.lines().next().map(words) == shown.lines().next().map(words);
+            assert!(shown.is_empty() || is_shown(), "{here}: {suggested_command}");
             typed += 1;
         }
     }
     assert!(typed >= 14, "{typed} commands");
     examples_of_the_daemons(&site);
-    site.ends();
+    site.shut_down();
 }
 
 /// Runs the examples of dcsched(8) and dc-exec(8) on the login host, which has no scheduler, and those of dcd(8) on n3,
 /// whose dcd has ended.
-fn examples_of_the_daemons(site: &Site) {
-    let key = told(&types(site.login(), "dcd keygen"), "dc:");
+fn examples_of_the_daemons(site: &ReadmeCluster) {
+    let key = suggested_command(&run_as_root(site.login(), "dcd keygen"), "dc:");
     // A restore is refused while the scheduler of dc.toml answers.
-    let _ = types(site.login(), "sed -i s/head:7700/login:7700/ /etc/dc/dc.toml");
+    let _ = run_as_root(site.login(), "sed -i s/head:7700/login:7700/ /etc/dc/dc.toml");
     for (command, _) in examples("dcsched.8") {
-        let _ = types(site.login(), &command.replace("dc:4oym-iquy-7qob-...", &key));
+        let _ = run_as_root(site.login(), &command.replace("dc:4oym-iquy-7qob-...", &key));
     }
-    let [conf, rights] = &blocks("dc-exec.8", Some("EXAMPLES"))[..] else { panic!("two blocks") };
-    fs::write(site.login().outside("/etc/dc/exec.conf"), &conf.text).unwrap();
-    let _ = types(site.login(), &rights.text.replace("# ", ""));
+    let [conf, rights] = &man_page_blocks("dc-exec.8", Some("EXAMPLES"))[..] else { panic!("two blocks") };
+    fs::write(site.login().outside_path("/etc/dc/exec.conf"), &conf.text).unwrap();
+    let _ = run_as_root(site.login(), &rights.text.replace("# ", ""));
 
-    let token = types(site.head(), "dcsched token").out;
+    let token = run_as_root(site.head(), "dcsched token").stdout;
     let node = site.net.host(2);
-    let _ = types(node, &format!("echo '{}' >/home/root/token", token.trim()));
-    let [join, describe, _] = &blocks("dcd.8", Some("EXAMPLES"))[..] else { panic!("three blocks") };
+    let _ = run_as_root(node, &format!("echo '{}' >/home/root/token", token.trim()));
+    let [join, describe, _] = &man_page_blocks("dcd.8", Some("EXAMPLES"))[..] else { panic!("three blocks") };
     for command in join.commands().iter().chain(&describe.commands()) {
         if command == "dcd run" {
             let dcd = as_user(node, "root").arg("exec dcd run").start();
-            let _ = dcd.says("registered");
+            let _ = dcd.wait_for_stderr("registered");
             dcd.signal(Signal::SIGTERM);
-            let _ = dcd.finish().ends_with(0);
+            let _ = dcd.finish().assert_status(0);
         } else {
-            let _ = types(node, &command.replace("< token", "</home/root/token"));
+            let _ = run_as_root(node, &command.replace("< token", "</home/root/token"));
         }
     }
 }
@@ -340,45 +352,57 @@ fn examples_of_the_daemons(site: &Site) {
 /// The first example of dc.toml(5): a user who is not root, on two hosts that share a home. A third node is the last
 /// example of dcd(8).
 #[test]
-fn the_cluster_of_one_user_of_the_manual_starts() {
-    let Some(net) = Net::of_hosts("the cluster of one user of dc.toml(5)", 2) else { return };
-    let home = net.shared().join("home");
+fn single_user_config_from_man_page_starts() {
+    let Some(net) = VirtualNetwork::with_host_count("the cluster of one user of dc.toml(5)", 2) else {
+        return;
+    };
+    let home = net.shared_dir().join("home");
     fs::create_dir_all(home.join(".config/dc")).unwrap();
-    fs::write(home.join(".config/dc/dc.toml"), &blocks("dc.toml.5", Some("EXAMPLES"))[0].text).unwrap();
+    fs::write(home.join(".config/dc/dc.toml"), &man_page_blocks("dc.toml.5", Some("EXAMPLES"))[0].text)
+        .unwrap();
     let ask = |host: usize, line: &str| {
         let line = format!("export HOME={}; cd; {line}", home.display());
         as_user(net.host(host), "ann").arg(line)
     };
     for host in net.hosts() {
-        let order = host.sh(BEFORE).arg("before").arg(built("dcd").parent().unwrap()).arg(host.own());
-        let _ = order.run().ends_with(0);
-        let _ = types(host, "printf '10.77.0.1\tlogin1\n' >>/etc/hosts; make");
-        let _ = types(host, &format!("chown -R ann {}", home.display()));
+        let order = host
+            .sh(HOST_SETUP_SCRIPT)
+            .arg("before")
+            .arg(built_path("dcd").parent().unwrap())
+            .arg(host.private_dir());
+        let _ = order.run().assert_status(0);
+        let _ = run_as_root(host, "printf '10.77.0.1\tlogin1\n' >>/etc/hosts; make");
+        let _ = run_as_root(host, &format!("chown -R ann {}", home.display()));
     }
     let dcsched = ask(0, "exec dcsched").start();
-    let _ = dcsched.says(":7700");
+    let _ = dcsched.wait_for_stderr(":7700");
     for host in [0, 1] {
-        let token = ask(0, "dcsched token").run().ends_with(0).out;
-        let _ = ask(host, &format!("dcd join {}", token.trim())).run().ends_with(0);
+        let token = ask(0, "dcsched token").run().assert_status(0).stdout;
+        let _ = ask(host, &format!("dcd join {}", token.trim())).run().assert_status(0);
     }
     let nodes = [0, 1].map(|host| ask(host, "exec dcd").start());
     until("two nodes", || {
-        let up = ask(1, "dcinfo -h -t up -o name").run().out;
-        assert!(nodes.iter().all(|node| node.status().is_none()), "{}{}", nodes[0].said(), nodes[1].said());
+        let up = ask(1, "dcinfo -h -t up -o name").run().stdout;
+        assert!(
+            nodes.iter().all(|node| node.status().is_none()),
+            "{}{}",
+            nodes[0].diagnostics(),
+            nodes[1].diagnostics()
+        );
         (up.lines().count() == 2).then_some(())
     });
     for host in [0, 1] {
-        assert_eq!(ask(host, "dcrun -N 2 id -un").run().ends_with(0).out, "ann\nann\n");
+        assert_eq!(ask(host, "dcrun -N 2 id -un").run().assert_status(0).stdout, "ann\nann\n");
     }
-    let text = &blocks("dcd.8", Some("EXAMPLES"))[2].text;
+    let text = &man_page_blocks("dcd.8", Some("EXAMPLES"))[2].text;
     let (_, config) = text.split_once("$ cat dc.toml\n").unwrap();
     let (config, command) = config.split_once("$ ").unwrap();
-    let socket = dcsched.says("listens at /").rsplit(' ').next().unwrap().to_owned();
+    let socket = dcsched.wait_for_stderr("listens at /").rsplit(' ').next().unwrap().to_owned();
     fs::write(home.join("dc.toml"), config.replace("/run/user/1000/dc/sched.sock", &socket)).unwrap();
     let local = ask(0, &format!("exec {}", command.replace("n1", "n3"))).start();
-    let _ = local.says("registered");
+    let _ = local.wait_for_stderr("registered");
     for daemon in nodes.into_iter().chain([local, dcsched]) {
         daemon.signal(Signal::SIGTERM);
-        let _ = daemon.finish().ends_with(0);
+        let _ = daemon.finish().assert_status(0);
     }
 }

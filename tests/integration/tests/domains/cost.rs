@@ -1,9 +1,9 @@
 //! Learned costs of kernels: predictions for blocks whose costs differ a hundredfold, reports, and that
 //! failures of this never affect a job. No assertion depends on the machine's speed.
 
-use dc_integration::events::parse;
-use dc_integration::run::Finished;
-use dc_integration::{Scratch, fixture, only};
+use dc_integration::events::parse_events;
+use dc_integration::run::FinishedCommand;
+use dc_integration::{TestDir, fixture, only_event};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -11,25 +11,25 @@ use std::os::unix::fs::PermissionsExt;
 /// From 100 to 10,000 cells, in no order.
 const CELLS: [u64; 9] = [700, 100, 10_000, 3000, 200, 1400, 400, 5000, 2000];
 
-fn write_list(place: &Scratch) {
+fn write_list(test_dir: &TestDir) {
     let lines = CELLS.iter().enumerate().map(|(i, cells)| format!("part-{i} {cells}\n"));
-    place.write("list", lines.collect::<String>());
+    test_dir.write("list", lines.collect::<String>());
 }
 
-fn run(place: &Scratch, options: &str) -> Finished {
-    place.dcrun(&format!("--subtasks list -n 2 --json=events {options}")).arg(fixture("spin")).run()
+fn run(test_dir: &TestDir, options: &str) -> FinishedCommand {
+    test_dir.dcrun(&format!("--subtasks list -n 2 --json=events {options}")).arg(fixture("spin")).run()
 }
 
-fn events(place: &Scratch) -> Vec<Value> {
-    parse(&fs::read_to_string(place.path("events")).unwrap())
+fn events(test_dir: &TestDir) -> Vec<Value> {
+    parse_events(&fs::read_to_string(test_dir.path("events")).unwrap())
 }
 
-fn plan(place: &Scratch, more: &[&str]) -> Vec<Value> {
-    let mut ask = place.dcrun("--subtasks list -n 2 --plan --json").arg(fixture("spin"));
+fn plan(test_dir: &TestDir, more: &[&str]) -> Vec<Value> {
+    let mut ask = test_dir.dcrun("--subtasks list -n 2 --plan --json").arg(fixture("spin"));
     for arg in more {
         ask = ask.arg(arg);
     }
-    parse(&ask.run().ends_with(0).out())
+    parse_events(&ask.run().assert_status(0).stdout_text())
 }
 
 fn ns(event: &Value, field: &str) -> u64 {
@@ -38,15 +38,17 @@ fn ns(event: &Value, field: &str) -> u64 {
 
 /// Runs of equal subtasks measure seconds per subtask; runs over a domain measure seconds per cell.
 #[test]
-fn times_of_equal_subtasks_predict_no_cells() {
-    let place = Scratch::new();
-    place.write("mask.pbm", "P1\n60 60\n".to_owned() + &"1 ".repeat(3600));
+fn times_of_equal_subtasks_do_not_predict_cell_costs() {
+    let test_dir = TestDir::new();
+    test_dir.write("mask.pbm", "P1\n60 60\n".to_owned() + &"1 ".repeat(3600));
     // Long enough for its time to be recorded.
-    place.script("k", "i=0; while [ $i -lt 300000 ]; do i=$((i + 1)); done");
-    place.dcrun("-n 2 ./k").run().ends_with(0);
+    test_dir.write_script("k", "i=0; while [ $i -lt 300000 ]; do i=$((i + 1)); done");
+    test_dir.dcrun("-n 2 ./k").run().assert_status(0);
     let planned = |work: &str| {
-        let planned = parse(&place.dcrun(&format!("{work} --plan --json ./k")).run().ends_with(0).out());
-        only(&planned, "plan")["predicted"].clone()
+        let planned = parse_events(
+            &test_dir.dcrun(&format!("{work} --plan --json ./k")).run().assert_status(0).stdout_text(),
+        );
+        only_event(&planned, "plan")["predicted"].clone()
     };
     assert_eq!(planned("-n 2")["source"], "same");
     assert!(planned("--domain mask.pbm --split 4").is_null());
@@ -54,34 +56,34 @@ fn times_of_equal_subtasks_predict_no_cells() {
 
 #[test]
 fn blocks_that_differ_a_hundredfold_are_predicted() {
-    let place = Scratch::new();
-    write_list(&place);
-    let before = plan(&place, &[]);
+    let test_dir = TestDir::new();
+    write_list(&test_dir);
+    let before = plan(&test_dir, &[]);
     assert!(
-        only(&before, "plan")["predicted"].is_null(),
+        only_event(&before, "plan")["predicted"].is_null(),
         "of a kernel not seen before cells are all there is"
     );
 
-    run(&place, "").ends_with(0);
-    let first = events(&place);
-    assert!(only(&first, "report")["predicted_ns"].is_null());
+    run(&test_dir, "").assert_status(0);
+    let first = events(&test_dir);
+    assert!(only_event(&first, "report")["predicted_ns"].is_null());
     let ran_ns: u64 = first.iter().filter(|event| event["event"] == "ended").map(|e| ns(e, "ran_ns")).sum();
 
-    let after = plan(&place, &[]);
-    let predicted = &only(&after, "plan")["predicted"];
+    let after = plan(&test_dir, &[]);
+    let predicted = &only_event(&after, "plan")["predicted"];
     assert_eq!(predicted["source"], "same");
     assert_eq!(predicted["observations"].as_u64(), Some(CELLS.len() as u64));
     let core_ns = ns(predicted, "core_ns");
     assert_eq!(core_ns, ran_ns, "each subtask is expected to take what it took");
 
-    run(&place, "").ends_with(0);
-    let second = events(&place);
-    let report = only(&second, "report");
+    run(&test_dir, "").assert_status(0);
+    let second = events(&test_dir);
+    let report = only_event(&second, "report");
     assert_eq!(report["predicted_ns"], predicted["makespan_ns"], "what the plan said");
     assert!(ns(report, "wall_ns") > 0);
     // A rank's wall time is at least its CPU time; the rest is the machine's load.
     let cpu_ns: u64 =
-        place.noted("cpu").iter().skip(CELLS.len()).map(|line| line[4].parse::<u64>().unwrap()).sum();
+        test_dir.logged("cpu").iter().skip(CELLS.len()).map(|line| line[4].parse::<u64>().unwrap()).sum();
     assert!(core_ns >= cpu_ns / 2, "predicted {core_ns} ns, computed {cpu_ns} ns");
     println!(
         "predicted {} ns to the end, took {}; predicted {core_ns} ns of cores, computed {cpu_ns}",
@@ -89,34 +91,40 @@ fn blocks_that_differ_a_hundredfold_are_predicted() {
     );
 
     // Other arguments may mean other work: the plan says which runs its times come from.
-    let other = plan(&place, &["--other"]);
-    assert_eq!(only(&other, "plan")["predicted"]["source"], "other_arguments");
-    let text = place.dcrun("--subtasks list -n 2 --plan").arg(fixture("spin")).run().ends_with(0).out();
+    let other = plan(&test_dir, &["--other"]);
+    assert_eq!(only_event(&other, "plan")["predicted"]["source"], "other_arguments");
+    let text = test_dir
+        .dcrun("--subtasks list -n 2 --plan")
+        .arg(fixture("spin"))
+        .run()
+        .assert_status(0)
+        .stdout_text();
     assert!(
         text.contains("predicted ")
             && text.contains("core-hours")
             && text.contains("subtasks of this kernel"),
         "{text}"
     );
-    let short = place.dcrun("--subtasks list -n 2").env("SLURM_JOB_END_TIME", "1").arg(fixture("spin")).run();
-    short.ends_with(0).says_in_a_line(&["predicted to take", "the end of the Slurm job"]);
+    let short =
+        test_dir.dcrun("--subtasks list -n 2").env("SLURM_JOB_END_TIME", "1").arg(fixture("spin")).run();
+    short.assert_status(0).assert_stderr_line(&["predicted to take", "the end of the Slurm job"]);
 }
 
 #[test]
-fn a_report_is_told_and_told_again() {
-    let place = Scratch::new();
-    write_list(&place);
-    let done = place
+fn job_report_is_printed_and_can_be_reprinted() {
+    let test_dir = TestDir::new();
+    write_list(&test_dir);
+    let done = test_dir
         .dcrun("--subtasks list -n 2 --keep --spool job --json=events")
         .env("FAILS", "2")
         .arg(fixture("spin"))
         .run()
-        .ends_with(0);
+        .assert_status(0);
     for word in ["took ", "balance ", "efficiency ", "core-hours", "work lost", "slowest: subtask "] {
-        assert!(done.err().contains(word), "{word}: {done}");
+        assert!(done.stderr_text().contains(word), "{word}: {done}");
     }
-    let all = events(&place);
-    let report = only(&all, "report");
+    let all = events(&test_dir);
+    let report = only_event(&all, "report");
     assert_eq!(all.last().unwrap()["event"], "end", "the report comes before the end");
     assert_eq!(report["restarts"], 1);
     assert_eq!(report["attempts_lost"], 1);
@@ -126,73 +134,76 @@ fn a_report_is_told_and_told_again() {
     let efficiency = report["efficiency"].as_f64().unwrap();
     assert!(efficiency > 0.0 && efficiency <= 1.0, "{report}");
 
-    let again = parse(&place.dcrun("--report job --json").run().ends_with(0).out());
+    let again = parse_events(&test_dir.dcrun("--report job --json").run().assert_status(0).stdout_text());
     let mut same = report.clone();
     same.as_object_mut().unwrap().remove("t_ns");
     assert_eq!(again, [same]);
-    let lines = place.dcrun("--report job").run().ends_with(0).out();
+    let lines = test_dir.dcrun("--report job").run().assert_status(0).stdout_text();
     assert_eq!(lines.lines().next(), Some("done, 9 subtasks"));
     for line in lines.lines().skip(1) {
-        assert!(done.err().contains(&format!("dcrun: {line}\n")), "{line}: {done}");
+        assert!(done.stderr_text().contains(&format!("dcrun: {line}\n")), "{line}: {done}");
     }
     // The report changes nothing: dcspool can still verify the job.
-    place.dcspool("verify job").run().ends_with(0);
+    test_dir.dcspool("verify job").run().assert_status(0);
 }
 
 #[test]
-fn a_report_of_a_job_that_runs_or_failed() {
-    let place = Scratch::new();
-    place.write("list", "first 10\nsecond 5\n");
+fn report_covers_running_and_failed_jobs() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "first 10\nsecond 5\n");
     let script = r#"test "$DC_SUBTASK" = 0 && exit 0; echo wait >>"$NOTES"; while test ! -e go; do sleep 0.05; done; exit 9"#;
-    let running = place.dcrun("--subtasks list -n 1 --spool job").script(script).start();
-    let _ = place.notes("wait", 1);
-    let report = || place.dcrun("--report job --json").run();
+    let running = test_dir.dcrun("--subtasks list -n 1 --spool job").shell_kernel(script).start();
+    let _ = test_dir.wait_for_logged("wait", 1);
+    let report = || test_dir.dcrun("--report job --json").run();
     let found = dc_integration::wait::until("a report of what has ended", || {
         Some(report()).filter(|done| done.code() == 0)
     });
-    assert_eq!(only(&parse(&found.out()), "report")["done"], 1);
-    place.write("go", "");
-    running.finish().ends_with(9);
-    let all = parse(&report().ends_with(0).out());
-    assert_eq!(only(&all, "report")["attempts_lost"], 1);
+    assert_eq!(only_event(&parse_events(&found.stdout_text()), "report")["done"], 1);
+    test_dir.write("go", "");
+    running.finish().assert_status(9);
+    let all = parse_events(&report().assert_status(0).stdout_text());
+    assert_eq!(only_event(&all, "report")["attempts_lost"], 1);
 }
 
 #[test]
-fn what_is_not_there_cannot_be_reported() {
-    let place = Scratch::new();
-    let done = place.dcrun("--report nowhere").run().ends_with(125);
-    assert!(done.err().contains("--keep"), "{done}");
-    fs::create_dir(place.path("empty")).unwrap();
-    place.dcrun("--report empty").run().ends_with(125);
-    place.dcrun("--report empty --plan").run().ends_with(125);
+fn report_of_missing_job_fails() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("--report nowhere").run().assert_status(125);
+    assert!(done.stderr_text().contains("--keep"), "{done}");
+    fs::create_dir(test_dir.path("empty")).unwrap();
+    test_dir.dcrun("--report empty").run().assert_status(125);
+    test_dir.dcrun("--report empty --plan").run().assert_status(125);
 }
 
 #[test]
-fn costs_are_never_in_a_jobs_way() {
-    let place = Scratch::new();
-    write_list(&place);
-    run(&place, "").ends_with(0);
-    let costs = place.state().join("dc/cost");
+fn broken_cost_files_never_fail_a_job() {
+    let test_dir = TestDir::new();
+    write_list(&test_dir);
+    run(&test_dir, "").assert_status(0);
+    let costs = test_dir.state_dir().join("dc/cost");
     // Damaged files are reported by the plan, and replaced by the next run.
     for file in fs::read_dir(&costs).unwrap().map(|e| e.unwrap().path()) {
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         fs::write(&file, "rubbish").unwrap();
     }
-    let done = place.dcrun("--subtasks list -n 2 --plan").arg(fixture("spin")).run().ends_with(0);
-    assert!(done.err().contains("no time is predicted") && done.err().contains("damaged"), "{done}");
-    run(&place, "").ends_with(0);
-    assert!(!only(&plan(&place, &[]), "plan")["predicted"].is_null());
+    let done = test_dir.dcrun("--subtasks list -n 2 --plan").arg(fixture("spin")).run().assert_status(0);
+    assert!(
+        done.stderr_text().contains("no time is predicted") && done.stderr_text().contains("damaged"),
+        "{done}"
+    );
+    run(&test_dir, "").assert_status(0);
+    assert!(!only_event(&plan(&test_dir, &[]), "plan")["predicted"].is_null());
 
     // Put a file where the directory should be.
     fs::remove_dir_all(&costs).unwrap();
     fs::write(&costs, "").unwrap();
-    let done = run(&place, "-v").ends_with(0);
-    assert!(done.err().contains("run's timings for predictions"), "{done}");
-    let done = run(&place, "").ends_with(0);
-    assert!(!done.err().contains("predictions"), "{done}");
+    let done = run(&test_dir, "-v").assert_status(0);
+    assert!(done.stderr_text().contains("run's timings for predictions"), "{done}");
+    let done = run(&test_dir, "").assert_status(0);
+    assert!(!done.stderr_text().contains("predictions"), "{done}");
 
     // Short jobs record nothing.
     fs::remove_file(&costs).unwrap();
-    place.dcrun("-n 2 true").run().ends_with(0);
+    test_dir.dcrun("-n 2 true").run().assert_status(0);
     assert!(!costs.exists());
 }

@@ -1,7 +1,7 @@
 //! `--continue DIR --keep` after an edit of the domain.
 
-use dc_integration::Scratch;
-use dc_integration::small::Small;
+use dc_integration::TestDir;
+use dc_integration::small::OneHostCluster;
 use std::fs;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ head -c "$DC_CELLS" /dev/zero | tr '\0' '\1' | dcspool result --dtype u1"#;
 const OPTIONS: &str = "--continue job --keep -n 2 --domain mask.pbm --merge grid:out.raw --fill 0";
 
 /// Runs the job on a mask of one row, checks the merged field, and returns the columns of the computed blocks.
-fn computed(dir: &Path, mask: &str, run: &dyn Fn()) -> Vec<String> {
+fn computed_blocks(dir: &Path, mask: &str, run: &dyn Fn()) -> Vec<String> {
     fs::write(dir.join("mask.pbm"), format!("P1\n{} 1\n{mask}\n", mask.len())).unwrap();
     fs::write(dir.join("ran"), "").unwrap();
     run();
@@ -35,39 +35,42 @@ fn edit_blocks(dir: &Path, run: &dyn Fn()) {
         ("110010000", &[]),      // A block without cells.
         ("110010011", &["6-9"]),
     ] {
-        assert_eq!(computed(dir, mask, run), blocks, "{mask}");
+        assert_eq!(computed_blocks(dir, mask, run), blocks, "{mask}");
     }
 }
 
 #[test]
 fn only_edited_blocks_are_computed_again() {
-    let place = Scratch::new();
-    edit_blocks(&place.path(""), &|| drop(place.dcrun(OPTIONS).script(KERNEL).run().ends_with(0)));
-    place.dcspool("verify job").run().ends_with(0);
-    assert!(place.dcrun("--report job").run().ends_with(0).out().contains("nothing lost"));
-    assert_eq!(fs::read_dir(place.path("job/result")).unwrap().count(), 3);
+    let test_dir = TestDir::new();
+    edit_blocks(&test_dir.path(""), &|| {
+        drop(test_dir.dcrun(OPTIONS).shell_kernel(KERNEL).run().assert_status(0))
+    });
+    test_dir.dcspool("verify job").run().assert_status(0);
+    assert!(test_dir.dcrun("--report job").run().assert_status(0).stdout_text().contains("nothing lost"));
+    assert_eq!(fs::read_dir(test_dir.path("job/result")).unwrap().count(), 3);
 
-    let record = fs::read(place.path("job/job")).unwrap();
-    place.write("mask.pbm", "P1\n2 1\n11\n");
-    place.dcrun(OPTIONS).script(KERNEL).run().ends_with(125).says(&["shape"]);
-    assert_eq!(fs::read(place.path("job/job")).unwrap(), record);
+    let record = fs::read(test_dir.path("job/job")).unwrap();
+    test_dir.write("mask.pbm", "P1\n2 1\n11\n");
+    test_dir.dcrun(OPTIONS).shell_kernel(KERNEL).run().assert_status(125).assert_stderr(&["shape"]);
+    assert_eq!(fs::read(test_dir.path("job/job")).unwrap(), record);
 }
 
 #[test]
 fn new_cells_get_whole_tiles() {
-    let place = Scratch::new();
-    let run = || drop(place.dcrun(OPTIONS).words("--split 3x1").script(KERNEL).run().ends_with(0));
-    assert_eq!(computed(&place.path(""), "110000001", &run), ["0-3", "6-9"]);
-    assert_eq!(computed(&place.path(""), "110010001", &run), ["3-6"]);
+    let test_dir = TestDir::new();
+    let run =
+        || drop(test_dir.dcrun(OPTIONS).args("--split 3x1").shell_kernel(KERNEL).run().assert_status(0));
+    assert_eq!(computed_blocks(&test_dir.path(""), "110000001", &run), ["0-3", "6-9"]);
+    assert_eq!(computed_blocks(&test_dir.path(""), "110010001", &run), ["3-6"]);
 }
 
 #[test]
 fn a_cluster_computes_only_edited_blocks_again() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     let kernel = format!("PATH={}:$PATH\n{KERNEL}", dc_integration::commands::directory().display());
     let args: Vec<_> = OPTIONS.split(' ').chain(["--", "sh", "-c", &kernel]).collect();
-    edit_blocks(&small.path(""), &|| {
-        let (status, _, err) = small.said("dcrun", &args);
+    edit_blocks(&cluster.path(""), &|| {
+        let (status, _, err) = cluster.run_captured("dcrun", &args);
         assert_eq!(status, 0, "{err}");
     });
 }

@@ -1,7 +1,9 @@
 //! Domains of ocean and hydrology users: a variable of a NetCDF file, an ESRI ASCII grid, and a condition.
 
-use dc_domain::netcdf::{Attribute, Dimension, Header, Type, Variable, Version};
-use dc_integration::{Cluster, Plan, Scratch, linked_fixture, npy};
+use dc_domain::netcdf::{
+    NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable, NetCdfVersion,
+};
+use dc_integration::{ClusterSpec, TestCluster, TestDir, linked_fixture, npy};
 
 const NX: u32 = 20;
 const NY: u32 = 11;
@@ -16,36 +18,37 @@ fn is_sea(x: u32, y: u32) -> bool {
 }
 
 /// A file with the variables `lat` and `topo`.
-fn netcdf() -> Vec<u8> {
-    let dimension = |name: &str, length: u32| Dimension { name: name.to_owned(), length: length.into() };
-    let fill = Attribute {
+fn netcdf_file() -> Vec<u8> {
+    let dimension =
+        |name: &str, length: u32| NetCdfDimension { name: name.to_owned(), length: length.into() };
+    let fill = NetCdfAttribute {
         name: "_FillValue".to_owned(),
-        kind: Type::Short,
+        kind: NetCdfType::Short,
         bytes: (-999i16).to_be_bytes().to_vec(),
     };
-    let mut header = Header {
-        version: Version::Offset64,
+    let mut header = NetCdfHeader {
+        version: NetCdfVersion::Offset64,
         records: Some(0),
         dimensions: vec![dimension("lat", NY), dimension("lon", NX)],
         attributes: Vec::new(),
         variables: vec![
-            Variable {
+            NetCdfVariable {
                 name: "lat".to_owned(),
                 dimensions: vec![0],
                 attributes: Vec::new(),
-                kind: Type::Double,
+                kind: NetCdfType::Double,
                 begin: 0,
             },
-            Variable {
+            NetCdfVariable {
                 name: "topo".to_owned(),
                 dimensions: vec![0, 1],
                 attributes: vec![fill],
-                kind: Type::Short,
+                kind: NetCdfType::Short,
                 begin: 0,
             },
         ],
     };
-    header.arrange();
+    header.assign_offsets();
     let values = (0..NX * NY).flat_map(|i| height(i % NX, i / NX).to_be_bytes());
     header.encode().into_iter().chain(latitudes()).chain(values).collect()
 }
@@ -54,7 +57,7 @@ fn latitudes() -> impl Iterator<Item = u8> {
     (0..NY).flat_map(|y| (f64::from(y) - 5.5).to_be_bytes())
 }
 
-fn esri() -> String {
+fn esri_grid() -> String {
     let row = |y| (0..NX).map(|x| height(x, y).to_string()).collect::<Vec<_>>().join(" ");
     let rows = (0..NY).map(row).collect::<Vec<_>>().join("\r\n");
     format!(
@@ -68,24 +71,24 @@ fn sea() -> usize {
 
 /// The kernel reads the mask by the library: it must see the cells that dcrun has counted.
 #[test]
-fn the_kernel_sees_the_sea_of_a_field() {
-    let place = Scratch::new();
-    place.write("a:b.nc", netcdf());
-    place.write("topo.asc", esri());
+fn kernel_sees_cells_selected_from_a_field() {
+    let test_dir = TestDir::new();
+    test_dir.write("a:b.nc", netcdf_file());
+    test_dir.write("topo.asc", esri_grid());
     for domain in ["a:b.nc:topo:<0", "mask:a:b.nc:<0", "topo.asc:<0"] {
         let kernel = linked_fixture("index");
         let line = "-q -n 3 --merge grid:out.npy --merge grid:out.nc:index --domain";
-        place.dcrun(line).arg(domain).arg(kernel).run().ends_with(0);
-        let grid = npy::read(&place.path("out.npy"));
-        check(&grid, domain);
-        check_netcdf(&std::fs::read(place.path("out.nc")).unwrap(), "index", domain.contains(".nc"));
-        let plan = place.dcrun("--plan --domain").arg(domain).run().ends_with(0);
-        plan.says_in_a_line(&[&format!("{} of {} cells are effective", sea(), NX * NY)]);
+        test_dir.dcrun(line).arg(domain).arg(kernel).run().assert_status(0);
+        let grid = npy::read(&test_dir.path("out.npy"));
+        check_grid(&grid, domain);
+        check_netcdf(&std::fs::read(test_dir.path("out.nc")).unwrap(), "index", domain.contains(".nc"));
+        let plan = test_dir.dcrun("--plan --domain").arg(domain).run().assert_status(0);
+        plan.assert_stderr_line(&[&format!("{} of {} cells are effective", sea(), NX * NY)]);
     }
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
-fn check(grid: &npy::Npy, domain: &str) {
+fn check_grid(grid: &npy::NpyArray, domain: &str) {
     assert_eq!(grid.shape, (NY as usize, NX as usize));
     for (index, value) in (0..NX * NY).zip(&grid.values) {
         let right = if is_sea(index % NX, index / NX) { *value == f64::from(index) } else { value.is_nan() };
@@ -95,8 +98,8 @@ fn check(grid: &npy::Npy, domain: &str) {
 
 /// Checks a NetCDF result: the same values as the array, with the coordinates of the domain's file.
 fn check_netcdf(bytes: &[u8], name: &str, has_latitudes: bool) {
-    let header = Header::parse(bytes).unwrap().unwrap();
-    let variable = |name| header.variables.iter().find(|variable: &&Variable| variable.name == name);
+    let header = NetCdfHeader::parse(bytes).unwrap().unwrap();
+    let variable = |name| header.variables.iter().find(|variable: &&NetCdfVariable| variable.name == name);
     let (field, latitude) = (variable(name).unwrap(), variable("lat"));
     assert_eq!(latitude.is_some(), has_latitudes);
     if let Some(latitude) = latitude {
@@ -109,9 +112,9 @@ fn check_netcdf(bytes: &[u8], name: &str, has_latitudes: bool) {
         );
         assert_eq!(header.shape(field).collect::<Vec<_>>(), [("lat", NY.into()), ("lon", NX.into())]);
     }
-    let missing = field.kind.number(&field.attribute("_FillValue").unwrap().bytes);
+    let missing = field.kind.decode_number(&field.attribute("_FillValue").unwrap().bytes);
     let values = bytes[field.begin as usize..].chunks_exact(field.kind.bytes().into());
-    for (index, value) in (0..NX * NY).zip(values.map(|value| field.kind.number(value))) {
+    for (index, value) in (0..NX * NY).zip(values.map(|value| field.kind.decode_number(value))) {
         let right = if is_sea(index % NX, index / NX) { index.into() } else { missing };
         assert_eq!(value, right, "cell {index}");
     }
@@ -119,55 +122,56 @@ fn check_netcdf(bytes: &[u8], name: &str, has_latitudes: bool) {
 
 /// Ranks on other nodes also receive the variable and the condition.
 #[test]
-fn nodes_see_the_sea_of_a_field() {
-    let Some(cluster) = Cluster::start("a field as the domain", Plan::new(2, 2)) else { return };
-    let place = cluster.net.shared();
-    std::fs::write(place.join("t.nc"), netcdf()).unwrap();
-    let dcrun =
-        cluster.ask(0, "dcrun").words("-n 4 --merge grid:out.npy --merge grid:out.nc --domain t.nc:topo:<0");
-    let _ = dcrun.arg(linked_fixture("index")).run().ends_with(0);
-    check(&npy::read(&place.join("out.npy")), "in a cluster");
-    check_netcdf(&std::fs::read(place.join("out.nc")).unwrap(), "result", true);
+fn remote_ranks_see_cells_selected_from_a_field() {
+    let Some(cluster) = TestCluster::start("a field as the domain", ClusterSpec::new(2, 2)) else { return };
+    let test_dir = cluster.net.shared_dir();
+    std::fs::write(test_dir.join("t.nc"), netcdf_file()).unwrap();
+    let dcrun = cluster
+        .command(0, "dcrun")
+        .args("-n 4 --merge grid:out.npy --merge grid:out.nc --domain t.nc:topo:<0");
+    let _ = dcrun.arg(linked_fixture("index")).run().assert_status(0);
+    check_grid(&npy::read(&test_dir.join("out.npy")), "in a cluster");
+    check_netcdf(&std::fs::read(test_dir.join("out.nc")).unwrap(), "result", true);
 }
 
 #[test]
-fn a_resume_takes_the_same_cells_and_notices_another_file() {
-    let place = Scratch::new();
-    place.write("t.nc", netcdf());
+fn resume_selects_same_cells_and_detects_changed_file() {
+    let test_dir = TestDir::new();
+    test_dir.write("t.nc", netcdf_file());
     let script = r#"echo "$DC_CELLS $DC_DOMAIN_SELECTION"; test -e ok || exit 3; set -- $DC_BLOCK
         head -c $((($3 - $1) * ($4 - $2))) /dev/zero | dcspool result --dtype u1 --layout block"#;
     let line = "-n 2 --merge grid:out.npy --fill 255 --spool job --split 1 --domain";
-    let done = place.dcrun(line).arg("t.nc:<0").script(script).run().ends_with(3);
-    assert!(done.out().contains(&format!("{} topo:<0", sea())), "{}", done.out());
-    done.says_in_a_line(&["t.nc: the domain is its variable topo"]);
-    place.write("ok", "");
-    let mut other = netcdf();
+    let done = test_dir.dcrun(line).arg("t.nc:<0").shell_kernel(script).run().assert_status(3);
+    assert!(done.stdout_text().contains(&format!("{} topo:<0", sea())), "{}", done.stdout_text());
+    done.assert_stderr_line(&["t.nc: the domain is its variable topo"]);
+    test_dir.write("ok", "");
+    let mut other = netcdf_file();
     *other.last_mut().unwrap() ^= 1;
-    place.write("t.nc", other);
-    let refused = place.dcrun("--resume job").run().ends_with(125);
-    refused.says_in_a_line(&["t.nc has changed since the job was started"]);
-    place.write("t.nc", netcdf());
-    place.dcrun("--resume job").run().ends_with(0);
-    let found = std::fs::read(place.path("out.npy")).unwrap();
+    test_dir.write("t.nc", other);
+    let refused = test_dir.dcrun("--resume job").run().assert_status(125);
+    refused.assert_stderr_line(&["t.nc has changed since the job was started"]);
+    test_dir.write("t.nc", netcdf_file());
+    test_dir.dcrun("--resume job").run().assert_status(0);
+    let found = std::fs::read(test_dir.path("out.npy")).unwrap();
     let cells = (0..NX * NY).map(|i| if is_sea(i % NX, i / NX) { 0 } else { 255 });
     assert!(found.ends_with(&cells.collect::<Vec<u8>>()));
 }
 
 #[test]
-fn a_field_from_a_pipe() {
-    let place = Scratch::new();
-    place.write("t.nc", netcdf());
+fn domain_field_is_read_from_a_pipe() {
+    let test_dir = TestDir::new();
+    test_dir.write("t.nc", netcdf_file());
     let script = "cat t.nc | dcrun -q -n 1 --split 1 --domain '/dev/stdin:topo:<0' sh -c 'cmp \"$DC_DOMAIN\" t.nc && echo $DC_CELLS'";
-    let done = place.ask("sh").arg("-c").arg(script).run().ends_with(0);
-    assert_eq!(done.out(), format!("{}\n", sea()));
+    let done = test_dir.command("sh").arg("-c").arg(script).run().assert_status(0);
+    assert_eq!(done.stdout_text(), format!("{}\n", sea()));
 }
 
 #[test]
-fn what_selects_nothing_is_told_before_anything_runs() {
-    let place = Scratch::new();
-    place.write("t.nc", netcdf());
-    place.write("t.asc", esri());
-    place.write("hdf.nc", b"\x89HDF\r\n\x1a\n\0\0\0\0\0\0\0\0");
+fn empty_cell_selection_is_reported_before_launch() {
+    let test_dir = TestDir::new();
+    test_dir.write("t.nc", netcdf_file());
+    test_dir.write("t.asc", esri_grid());
+    test_dir.write("hdf.nc", b"\x89HDF\r\n\x1a\n\0\0\0\0\0\0\0\0");
     for (domain, words) in [
         ("t.nc:", &["nothing follows the last colon"][..]),
         ("t.nc:topo:>0,5", &["'>0,5' is not a condition"]),
@@ -177,11 +181,11 @@ fn what_selects_nothing_is_told_before_anything_runs() {
         ("none.nc:topo", &["none.nc:topo", "No such file"]),
         ("hdf.nc:topo", &["hdf.nc: ", "NetCDF-4", "libnetcdf"]),
     ] {
-        let done = place.dcrun("-n 2 --domain").arg(domain).arg("true").run().ends_with(125);
-        done.says_in_a_line(words);
+        let done = test_dir.dcrun("-n 2 --domain").arg(domain).arg("true").run().assert_status(125);
+        done.assert_stderr_line(words);
     }
     // The file would be replaced by the merge, although it is given with a variable.
-    let done = place.dcrun("-n 2 --merge concat:t.nc --domain t.nc:topo:<0 true").run().ends_with(125);
-    done.says_in_a_line(&["t.nc", "this is the job's domain"]);
-    place.nothing_is_left();
+    let done = test_dir.dcrun("-n 2 --merge concat:t.nc --domain t.nc:topo:<0 true").run().assert_status(125);
+    done.assert_stderr_line(&["t.nc", "this is the job's domain"]);
+    test_dir.assert_no_leftovers();
 }

@@ -1,8 +1,8 @@
 //! `--plan=FORMAT`: each format is read back as its program reads it, and compared with the plan as JSON.
 
-use dc_integration::events::parse;
-use dc_integration::shown::allowed;
-use dc_integration::{Finished, Scratch};
+use dc_integration::events::parse_events;
+use dc_integration::shown::allowed_cpus;
+use dc_integration::{FinishedCommand, TestDir};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,15 @@ fn is_sea(x: usize, y: usize) -> bool {
     !((40..80).contains(&x) || (100..104).contains(&x) && (20..24).contains(&y))
 }
 
-fn place() -> Scratch {
-    let place = Scratch::new();
+fn test_dir() -> TestDir {
+    let test_dir = TestDir::new();
     let row = |y| (0..NX).map(|x| if is_sea(x, y) { "1 " } else { "0 " }).collect::<String>() + "\n";
-    place.write("sea.pbm", format!("P1\n{NX} {NY}\n{}", (0..NY).map(row).collect::<String>()));
-    place
+    test_dir.write("sea.pbm", format!("P1\n{NX} {NY}\n{}", (0..NY).map(row).collect::<String>()));
+    test_dir
 }
 
-fn subtasks(done: &Finished) -> Vec<Value> {
-    parse(&done.out()).into_iter().filter(|event| event["event"] == "subtask").collect()
+fn subtasks(done: &FinishedCommand) -> Vec<Value> {
+    parse_events(&done.stdout_text()).into_iter().filter(|event| event["event"] == "subtask").collect()
 }
 
 fn numbers(value: &Value) -> Vec<usize> {
@@ -30,20 +30,24 @@ fn numbers(value: &Value) -> Vec<usize> {
 }
 
 /// Asserts that dcrun refuses the options in one line, with nothing on standard output.
-fn refused(place: &Scratch, options: &str, words: &[&str]) {
-    let done = place.dcrun(&format!("-q {options}")).run().ends_with(125);
-    assert_eq!((done.out().as_str(), done.err().lines().count()), ("", 1), "{options}: {done}");
-    done.says_in_a_line(words);
+fn assert_refused(test_dir: &TestDir, options: &str, words: &[&str]) {
+    let done = test_dir.dcrun(&format!("-q {options}")).run().assert_status(125);
+    assert_eq!(
+        (done.stdout_text().as_str(), done.stderr_text().lines().count()),
+        ("", 1),
+        "{options}: {done}"
+    );
+    done.assert_stderr_line(words);
 }
 
 #[test]
 fn a_partition_has_the_rank_of_each_effective_cell() {
-    let place = place();
+    let scratch = test_dir();
     let options = "-n 6 --oversubscribe --split 15 --domain sea.pbm";
-    let done = place.dcrun(&format!("{options} --plan=metis")).run().ends_with(0);
-    let out = done.out();
+    let done = scratch.dcrun(&format!("{options} --plan=metis")).run().assert_status(0);
+    let out = done.stdout_text();
     let mut ranks = out.lines().map(|line| line.parse::<u64>().unwrap());
-    let subtasks = subtasks(&place.dcrun(&format!("{options} --plan --json")).run().ends_with(0));
+    let subtasks = subtasks(&scratch.dcrun(&format!("{options} --plan --json")).run().assert_status(0));
     for (x, y) in (0..NY).flat_map(|y| (0..NX).map(move |x| (x, y))).filter(|(x, y)| is_sea(*x, *y)) {
         let is_in = |subtask: &&Value| {
             let block = numbers(&subtask["block"]);
@@ -57,16 +61,24 @@ fn a_partition_has_the_rank_of_each_effective_cell() {
 
 #[test]
 fn a_partition_of_a_list_has_the_rank_of_each_subtask() {
-    let place = place();
-    place.write("list", "a 5\nb 9\nc 3\nd 1\n");
+    let scratch = test_dir();
+    scratch.write("list", "a 5\nb 9\nc 3\nd 1\n");
     let options = "-n 2 --oversubscribe --subtasks list";
-    let done = place.dcrun(&format!("{options} --plan=metis")).run().ends_with(0);
-    let planned = subtasks(&place.dcrun(&format!("{options} --plan --json")).run().ends_with(0));
+    let done = scratch.dcrun(&format!("{options} --plan=metis")).run().assert_status(0);
+    let planned = subtasks(&scratch.dcrun(&format!("{options} --plan --json")).run().assert_status(0));
     let planned: Vec<_> = planned.iter().map(|subtask| subtask["rank"].to_string()).collect();
-    assert_eq!(done.out().lines().collect::<Vec<_>>(), planned);
-    place.write("idle", "a 5\nland 0\nb 9\n");
-    refused(&place, "-n 2 --oversubscribe --subtasks idle --plan=metis", &["subtask land has 0 cells"]);
-    refused(&place, "-n 5 --oversubscribe --subtasks list --plan=metis", &["rank 4 of 5 has no subtask"]);
+    assert_eq!(done.stdout_text().lines().collect::<Vec<_>>(), planned);
+    scratch.write("idle", "a 5\nland 0\nb 9\n");
+    assert_refused(
+        &scratch,
+        "-n 2 --oversubscribe --subtasks idle --plan=metis",
+        &["subtask land has 0 cells"],
+    );
+    assert_refused(
+        &scratch,
+        "-n 5 --oversubscribe --subtasks list --plan=metis",
+        &["rank 4 of 5 has no subtask"],
+    );
 }
 
 /// Reads a mask table as MOM does: the number of masked tiles, the layout, then tiles and comments.
@@ -85,11 +97,11 @@ fn mask_table(text: &str) -> (usize, usize, BTreeSet<(usize, usize)>) {
 
 #[test]
 fn masked_tiles_are_land_and_the_others_are_as_many_as_ranks() {
-    let place = place();
+    let scratch = test_dir();
     let table = |options: &str| {
-        let done = place.dcrun(&format!("--plan=mom --domain sea.pbm {options}")).run().ends_with(0);
-        assert!(done.out().lines().nth(2).unwrap().starts_with("# of "), "{done}");
-        mask_table(&done.out())
+        let done = scratch.dcrun(&format!("--plan=mom --domain sea.pbm {options}")).run().assert_status(0);
+        assert!(done.stdout_text().lines().nth(2).unwrap().starts_with("# of "), "{done}");
+        mask_table(&done.stdout_text())
     };
     let (nx, ny, tiles) = table("--split 10x10");
     assert_eq!((nx, ny), (12, 6));
@@ -106,7 +118,8 @@ fn masked_tiles_are_land_and_the_others_are_as_many_as_ranks() {
         let (nx, ny, tiles) = table(&format!("-n {ranks}"));
         assert_eq!(nx * ny - tiles.len(), ranks);
     }
-    let mom = |options: &str, words: &[&str]| refused(&place, &format!("--plan=mom {options}"), words);
+    let mom =
+        |options: &str, words: &[&str]| assert_refused(&scratch, &format!("--plan=mom {options}"), words);
     mom("-n 4", &["--domain"]);
     mom("-n 4 --domain sea.pbm --split 8", &["regular layout", "--split"]);
     mom("--domain sea.pbm --split 50x10", &["120 columns", "3 parts of 40 to 40", "50"]);
@@ -118,11 +131,11 @@ fn masked_tiles_are_land_and_the_others_are_as_many_as_ranks() {
 const MACHINE: &str = "package:2 core:4 pu:2(indexes=0,8,1,9,2,10,3,11,4,12,5,13,6,14,7,15)";
 
 #[test]
-fn a_rankfile_names_cores_and_a_map_cpus() {
-    let place = place();
-    place.write("list", "a 5\nb 9\nc 3\nd 1\n");
-    let plan = |options: &str| place.dcrun(options).env("HWLOC_SYNTHETIC", MACHINE).run().ends_with(0);
-    let file = plan("-n 4 -c 2 --subtasks list --plan=rankfile").out();
+fn rankfile_lists_cores_and_cpu_map_lists_cpus() {
+    let scratch = test_dir();
+    scratch.write("list", "a 5\nb 9\nc 3\nd 1\n");
+    let plan = |options: &str| scratch.dcrun(options).env("HWLOC_SYNTHETIC", MACHINE).run().assert_status(0);
+    let file = plan("-n 4 -c 2 --subtasks list --plan=rankfile").stdout_text();
     let (comment, lines) = file.split_once('\n').unwrap();
     assert!(comment.starts_with("# of ") && comment.contains("XXH3-128 "), "{file}");
     let planned = subtasks(&plan("-n 4 -c 2 --subtasks list --plan --json"));
@@ -137,60 +150,62 @@ fn a_rankfile_names_cores_and_a_map_cpus() {
         let cpus: BTreeSet<_> = cores.flat_map(|core| [core, core + 8]).collect();
         assert_eq!(cpus, planned[&(rank as u64)].iter().copied().collect(), "{line}");
     }
-    let map = plan("-n 8 --plan=map_cpu").out();
+    let map = plan("-n 8 --plan=map_cpu").stdout_text();
     let cpus: BTreeSet<u32> =
         map.trim().strip_prefix("map_cpu:").unwrap().split(',').map(|cpu| cpu.parse().unwrap()).collect();
     assert_eq!(cpus, (0..8).collect(), "the first thread of each core: {map}");
     // dcrun's own --bind accepts srun's syntax.
-    assert_eq!(plan(&format!("-n 8 --bind {} --plan=map_cpu", map.trim())).out(), map);
+    assert_eq!(plan(&format!("-n 8 --bind {} --plan=map_cpu", map.trim())).stdout_text(), map);
 }
 
 #[test]
-fn what_binds_a_rank_once_takes_no_plan_that_moves_it() {
-    let place = place();
-    place.write("list", "a 5\nb 9\nc 3\nd 1\ne 1\n");
-    let one = allowed()[0];
+fn static_binding_formats_reject_plans_that_move_ranks() {
+    let scratch = test_dir();
+    scratch.write("list", "a 5\nb 9\nc 3\nd 1\ne 1\n");
+    let one = allowed_cpus()[0];
     for format in ["rankfile", "map_cpu"] {
         let refused = |options: &str, words: &[&str]| {
-            refused(&place, &format!("--plan={format} {options}"), words);
+            assert_refused(&scratch, &format!("--plan={format} {options}"), words);
         };
         refused("-n 2 --bind none", &["--bind none"]);
         refused("-n 4096", &["one after another", "--oversubscribe"]);
-        let many = place.dcrun(&format!("--plan={format} -n 2 --oversubscribe --bind map_cpu:{one}"));
-        assert!(many.run().ends_with(0).out().lines().count() >= 1);
+        let many = scratch.dcrun(&format!("--plan={format} -n 2 --oversubscribe --bind map_cpu:{one}"));
+        assert!(many.run().assert_status(0).stdout_text().lines().count() >= 1);
     }
-    let ask = |options: &str| place.dcrun(options).env("HWLOC_SYNTHETIC", MACHINE).run().ends_with(125);
-    ask("-n 2 -c 2 --plan=map_cpu").says_in_a_line(&["rank 0 has CPUs", "--plan=rankfile"]);
-    ask("-n 2 --bind thread --plan=rankfile").says_in_a_line(&["a part of a core", "--plan=map_cpu"]);
+    let ask = |options: &str| scratch.dcrun(options).env("HWLOC_SYNTHETIC", MACHINE).run().assert_status(125);
+    ask("-n 2 -c 2 --plan=map_cpu").assert_stderr_line(&["rank 0 has CPUs", "--plan=rankfile"]);
+    ask("-n 2 --bind thread --plan=rankfile").assert_stderr_line(&["a part of a core", "--plan=map_cpu"]);
 }
 
 /// mpirun binds ranks as the rankfile says.
 #[test]
 fn mpirun_takes_the_rankfile() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let version = std::process::Command::new("mpirun.openmpi").arg("--version").output();
-    if version.is_err() || allowed().len() < 2 {
+    if version.is_err() || allowed_cpus().len() < 2 {
         dc_test_support::skip!("there is no mpirun.openmpi (Debian package openmpi-bin), or one CPU only");
         return;
     }
-    let ranks = allowed().len();
-    let file =
-        place.write("ranks", place.dcrun(&format!("-n {ranks} --plan=rankfile")).run().ends_with(0).out());
+    let ranks = allowed_cpus().len();
+    let file = test_dir.write(
+        "ranks",
+        test_dir.dcrun(&format!("-n {ranks} --plan=rankfile")).run().assert_status(0).stdout_text(),
+    );
     let show =
         r#"echo "$OMPI_COMM_WORLD_RANK $(sed -n 's/^Cpus_allowed_list:[[:space:]]*//p' /proc/self/status)""#;
-    let ask = place
-        .ask("mpirun.openmpi")
-        .words(&format!("-n {ranks} --rankfile"))
+    let ask = test_dir
+        .command("mpirun.openmpi")
+        .args(&format!("-n {ranks} --rankfile"))
         .arg(&file)
-        .words("sh -c")
+        .args("sh -c")
         .arg(show);
     let ask = ask.env("OMPI_ALLOW_RUN_AS_ROOT", "1").env("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1");
-    let done = ask.run().ends_with(0);
-    let planned = subtasks(&place.dcrun(&format!("-n {ranks} --plan --json")).run().ends_with(0));
+    let done = ask.run().assert_status(0);
+    let planned = subtasks(&test_dir.dcrun(&format!("-n {ranks} --plan --json")).run().assert_status(0));
     for subtask in planned {
-        let cpus = dc_integration::shown::cpu_list;
+        let cpus = dc_integration::shown::parse_cpu_list;
         let rank = format!("{} ", subtask["rank"]);
-        let found = done.out().lines().find_map(|line| line.strip_prefix(&rank).map(cpus)).unwrap();
+        let found = done.stdout_text().lines().find_map(|line| line.strip_prefix(&rank).map(cpus)).unwrap();
         assert_eq!(
             found.iter().map(|cpu| *cpu as usize).collect::<Vec<_>>(),
             numbers(&subtask["cpus"]),
@@ -200,13 +215,13 @@ fn mpirun_takes_the_rankfile() {
 }
 
 #[test]
-fn without_a_format_it_is_the_plan_as_before() {
-    let place = Scratch::new();
+fn plan_without_format_prints_the_default_plan() {
+    let test_dir = TestDir::new();
     for options in ["--plan metis", "--plan -n 2 ./mom", "--plan"] {
-        let done = place.dcrun(options).run().ends_with(0);
-        assert!(done.out().contains("predicted makespan"), "{options}: {done}");
+        let done = test_dir.dcrun(options).run().assert_status(0);
+        assert!(done.stdout_text().contains("predicted makespan"), "{options}: {done}");
     }
-    refused(&place, "--plan=metis --json", &["--json", "--plan=FORMAT"]);
-    let unknown = place.dcrun("--plan=gpmetis").run().ends_with(125);
-    unknown.says_in_a_line(&["gpmetis", "metis, mom, rankfile, map_cpu"]);
+    assert_refused(&test_dir, "--plan=metis --json", &["--json", "--plan=FORMAT"]);
+    let unknown = test_dir.dcrun("--plan=gpmetis").run().assert_status(125);
+    unknown.assert_stderr_line(&["gpmetis", "metis, mom, rankfile, map_cpu"]);
 }

@@ -1,8 +1,8 @@
 //! `--plan`, its JSON, and that a run follows the plan; events of a run.
 
-use dc_integration::events::{Events, parse};
-use dc_integration::shown::{Shown, allowed};
-use dc_integration::{Scratch, fixture, only, root};
+use dc_integration::events::{EventFile, parse_events};
+use dc_integration::shown::{RankEnvironment, allowed_cpus};
+use dc_integration::{TestDir, fixture, only_event, workspace_root};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,29 +30,32 @@ fn numbers(value: &Value) -> Vec<u64> {
 
 #[test]
 fn a_plan_runs_nothing() {
-    let place = Scratch::new();
-    place.write("mask.pbm", mask(60, 40));
-    let done =
-        place.dcrun("-n 4 --domain mask.pbm --plan").script(r#"echo ran >>"$NOTES""#).run().ends_with(0);
-    assert!(place.log().is_empty());
-    assert!(!done.out().is_empty(), "{done}");
+    let test_dir = TestDir::new();
+    test_dir.write("mask.pbm", mask(60, 40));
+    let done = test_dir
+        .dcrun("-n 4 --domain mask.pbm --plan")
+        .shell_kernel(r#"echo ran >>"$NOTES""#)
+        .run()
+        .assert_status(0);
+    assert!(test_dir.log().is_empty());
+    assert!(!done.stdout_text().is_empty(), "{done}");
     for word in ["balance", "efficiency", "makespan"] {
-        assert!(done.out().to_lowercase().contains(word), "the plan tells no {word}: {done}");
+        assert!(done.stdout_text().to_lowercase().contains(word), "the plan tells no {word}: {done}");
     }
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
     // A plan needs no kernel.
-    place.dcrun("-n 4 --domain mask.pbm --plan").run().ends_with(0);
+    test_dir.dcrun("-n 4 --domain mask.pbm --plan").run().assert_status(0);
 }
 
 #[test]
-fn the_plan_as_json() {
-    let place = Scratch::new();
+fn json_plan_describes_job_and_subtasks() {
+    let test_dir = TestDir::new();
     let (nx, ny) = (90, 60);
-    place.write("mask.pbm", mask(nx, ny));
-    let done = place.dcrun("-n 7 --domain mask.pbm --plan --json ./kernel").run().ends_with(0);
-    let events = parse(&done.out());
-    let plan = only(&events, "plan");
-    assert_eq!(plan["cores"].as_u64(), Some(allowed().len() as u64));
+    test_dir.write("mask.pbm", mask(nx, ny));
+    let done = test_dir.dcrun("-n 7 --domain mask.pbm --plan --json ./kernel").run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
+    let plan = only_event(&events, "plan");
+    assert_eq!(plan["cores"].as_u64(), Some(allowed_cpus().len() as u64));
     assert_eq!(plan["lanes"].as_u64(), Some(7));
     assert!(plan["balance"].as_f64().is_some_and(|balance| (1.0..2.0).contains(&balance)), "{plan}");
     let subtasks = subtasks(&events);
@@ -72,7 +75,10 @@ fn the_plan_as_json() {
             }
         }
         let cpus = numbers(&subtask["cpus"]);
-        assert!(!cpus.is_empty() && cpus.iter().all(|cpu| allowed().contains(&(*cpu as u32))), "{subtask}");
+        assert!(
+            !cpus.is_empty() && cpus.iter().all(|cpu| allowed_cpus().contains(&(*cpu as u32))),
+            "{subtask}"
+        );
     }
     let text = mask(nx, ny);
     let sea = text.split_whitespace().skip(3).enumerate().filter(|(_, cell)| *cell == "1");
@@ -84,18 +90,18 @@ fn the_plan_as_json() {
         assert!(!event.to_string().contains("\"cells\""), "{event}");
     }
     assert_eq!(plan["cells_total"].as_u64(), Some(cells));
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn blocks_of_land_vanish() {
-    let place = Scratch::new();
+fn plan_omits_blocks_without_effective_cells() {
+    let test_dir = TestDir::new();
     // Two lakes far apart; the rest is land.
     let cell = |x: u32, y: u32| if (x < 8 && y < 8) || (x >= 56 && y >= 56) { "1 " } else { "0 " };
     let rows = (0..64).map(|y| (0..64).map(|x| cell(x, y)).collect::<String>() + "\n").collect::<String>();
-    place.write("mask.pbm", format!("P1\n64 64\n{rows}"));
-    let done = place.dcrun("-n 4 --split 4 --domain mask.pbm --plan --json").run().ends_with(0);
-    let events = parse(&done.out());
+    test_dir.write("mask.pbm", format!("P1\n64 64\n{rows}"));
+    let done = test_dir.dcrun("-n 4 --split 4 --domain mask.pbm --plan --json").run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
     let covered: u64 = subtasks(&events)
         .iter()
         .inspect(|subtask| assert!(subtask["cells"].as_u64() > Some(0), "{subtask}"))
@@ -106,11 +112,11 @@ fn blocks_of_land_vanish() {
 }
 
 #[test]
-fn a_list_in_the_plan() {
-    let place = Scratch::new();
-    place.write("list", "north 30\nland 0\nsouth 20\n");
-    let done = place.dcrun("--subtasks list --plan --json").run().ends_with(0);
-    let events = parse(&done.out());
+fn plan_shows_subtasks_of_a_list() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "north 30\nland 0\nsouth 20\n");
+    let done = test_dir.dcrun("--subtasks list --plan --json").run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
     let named: Vec<_> = subtasks(&events)
         .iter()
         .map(|s| (s["id"].as_u64(), s["name"].as_str(), s["cells"].as_u64()))
@@ -126,27 +132,27 @@ fn a_list_in_the_plan() {
 }
 
 #[test]
-fn a_field_of_weights() {
-    let place = Scratch::new();
-    place.write("field.pgm", "P2\n4 2\n9\n9 1 1 1\n0 1 1 1\n");
-    let done = place.dcrun("--domain field.pgm --split 2 --plan --json").run().ends_with(0);
-    let events = parse(&done.out());
+fn plan_sums_cell_weights() {
+    let test_dir = TestDir::new();
+    test_dir.write("field.pgm", "P2\n4 2\n9\n9 1 1 1\n0 1 1 1\n");
+    let done = test_dir.dcrun("--domain field.pgm --split 2 --plan --json").run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
     let cells: u64 = subtasks(&events).iter().map(|subtask| subtask["cells"].as_u64().unwrap()).sum();
     assert_eq!(cells, 15, "the cost is the sum of weights");
 }
 
 /// With as many ranks as cores, each is bound as planned.
 #[test]
-fn bound_as_planned() {
-    let place = Scratch::new();
-    let cores = allowed().len();
-    let done = place.dcrun(&format!("-n {cores} --plan --json")).run().ends_with(0);
-    let events = parse(&done.out());
+fn ranks_are_bound_as_planned() {
+    let test_dir = TestDir::new();
+    let cores = allowed_cpus().len();
+    let done = test_dir.dcrun(&format!("-n {cores} --plan --json")).run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
     let planned: BTreeMap<u64, Vec<u64>> =
         subtasks(&events).iter().map(|s| (s["rank"].as_u64().unwrap(), numbers(&s["cpus"]))).collect();
     assert_eq!(planned.len(), cores);
-    let done = place.dcrun(&format!("-l -n {cores}")).arg(fixture("show")).run().ends_with(0);
-    let found: BTreeMap<u64, Vec<u64>> = Shown::by_rank(&done)
+    let done = test_dir.dcrun(&format!("-l -n {cores}")).arg(fixture("show")).run().assert_status(0);
+    let found: BTreeMap<u64, Vec<u64>> = RankEnvironment::by_rank(&done)
         .into_iter()
         .map(|(rank, shown)| (u64::from(rank), shown.cpus().into_iter().map(u64::from).collect()))
         .collect();
@@ -157,14 +163,14 @@ fn bound_as_planned() {
 
 /// Subtasks that run at the same time never share a CPU, however many there are.
 #[test]
-fn never_overlapping() {
-    let place = Scratch::new();
-    place.write("list", (0..24).map(|i| format!("s{i} {}\n", 1 + i % 5)).collect::<String>());
+fn concurrent_subtasks_never_share_a_cpu() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", (0..24).map(|i| format!("s{i} {}\n", 1 + i % 5)).collect::<String>());
     let script = r#"cpus=$(sed -n 's/^Cpus_allowed_list:[[:space:]]*//p' /proc/self/status)
         echo "start $DC_SUBTASK $cpus" >>"$NOTES"; sleep 0.03; echo "end $DC_SUBTASK $cpus" >>"$NOTES""#;
-    place.dcrun("--subtasks list").script(script).run().ends_with(0);
+    test_dir.dcrun("--subtasks list").shell_kernel(script).run().assert_status(0);
     let mut held = BTreeMap::new();
-    for line in place.log() {
+    for line in test_dir.log() {
         if line[0] == "start" {
             let before = held.insert(line[2].clone(), line[1].clone());
             assert_eq!(before, None, "{} starts on CPUs {} of another", line[1], line[2]);
@@ -172,79 +178,85 @@ fn never_overlapping() {
             assert_eq!(held.remove(&line[2]).as_ref(), Some(&line[1]), "stays where it is");
         }
     }
-    assert_eq!(place.noted("end").len(), 24);
+    assert_eq!(test_dir.logged("end").len(), 24);
 }
 
 #[test]
 fn the_callers_affinity_is_kept() {
-    let place = Scratch::new();
-    let last = allowed().pop().unwrap();
-    let ask = place.ask("taskset").words(&format!("-c {last} dcrun -l -n 3")).arg(fixture("show"));
-    let done = ask.run().ends_with(0);
-    for shown in Shown::by_rank(&done).values() {
+    let test_dir = TestDir::new();
+    let last = allowed_cpus().pop().unwrap();
+    let ask = test_dir.command("taskset").args(&format!("-c {last} dcrun -l -n 3")).arg(fixture("show"));
+    let done = ask.run().assert_status(0);
+    for shown in RankEnvironment::by_rank(&done).values() {
         assert_eq!(shown.cpus(), [last]);
     }
-    let plan = place.ask("taskset").words(&format!("-c {last} dcrun -n 3 --plan --json")).run().ends_with(0);
-    assert_eq!(only(&parse(&plan.out()), "plan")["cores"].as_u64(), Some(1));
+    let plan = test_dir
+        .command("taskset")
+        .args(&format!("-c {last} dcrun -n 3 --plan --json"))
+        .run()
+        .assert_status(0);
+    assert_eq!(only_event(&parse_events(&plan.stdout_text()), "plan")["cores"].as_u64(), Some(1));
 }
 
 #[test]
-fn unbound_ranks_have_all() {
-    let place = Scratch::new();
+fn unbound_ranks_may_use_all_cpus() {
+    let test_dir = TestDir::new();
     for bind in ["none", "numa"] {
-        let done = place.dcrun(&format!("-l -n 2 --bind {bind}")).arg(fixture("show")).run().ends_with(0);
-        for shown in Shown::by_rank(&done).values() {
+        let done =
+            test_dir.dcrun(&format!("-l -n 2 --bind {bind}")).arg(fixture("show")).run().assert_status(0);
+        for shown in RankEnvironment::by_rank(&done).values() {
             if bind == "none" || !std::path::Path::new("/sys/devices/system/node/node1").exists() {
-                assert_eq!(shown.cpus(), allowed(), "--bind {bind}");
+                assert_eq!(shown.cpus(), allowed_cpus(), "--bind {bind}");
             }
         }
     }
 }
 
 #[test]
-fn a_rank_that_binds_itself_anew_is_told() {
-    if allowed().len() < 2 {
+fn rank_that_rebinds_itself_is_reported() {
+    if allowed_cpus().len() < 2 {
         dc_test_support::skip!("one CPU only, a rank cannot bind itself to another");
         return;
     }
-    let place = Scratch::new();
-    let go = place.path("go");
-    let run = place.dcrun("-n 1 --json=events").arg(fixture("repin")).arg(&go).start();
-    let line = run.says("binds itself");
+    let test_dir = TestDir::new();
+    let go = test_dir.path("go");
+    let run = test_dir.dcrun("-n 1 --json=events").arg(fixture("repin")).arg(&go).start();
+    let line = run.wait_for_stderr("binds itself");
     assert!(line.starts_with("dcrun: ") && line.contains("rank 0"), "{line:?}");
-    place.write("go", "");
-    run.finish().ends_with(0);
+    test_dir.write("go", "");
+    run.finish().assert_status(0);
 }
 
 /// The figures that the README promises, on the real mask.
 #[test]
-fn balance_of_the_real_mask() {
-    let mask = root().join("examples/ocean/sea-mask.pbm");
-    let place = Scratch::new();
+fn ocean_mask_balance_meets_readme_figures() {
+    let mask = workspace_root().join("examples/ocean/sea-mask.pbm");
+    let test_dir = TestDir::new();
     for (blocks, most) in [(64, 1.008), (256, 1.02)] {
-        let ask = place.dcrun(&format!("--split {blocks} --plan --json --domain")).arg(&mask);
-        let done = ask.run().ends_with(0);
-        let events = parse(&done.out());
+        let ask = test_dir.dcrun(&format!("--split {blocks} --plan --json --domain")).arg(&mask);
+        let done = ask.run().assert_status(0);
+        let events = parse_events(&done.stdout_text());
         let cells: Vec<u64> = subtasks(&events).iter().map(|s| s["cells"].as_u64().unwrap()).collect();
         assert_eq!(cells.len(), blocks);
         let mean = cells.iter().sum::<u64>() as f64 / blocks as f64;
         let balance = *cells.iter().max().unwrap() as f64 / mean;
         assert!(balance <= most, "{blocks} blocks: balance {balance}");
-        let told = only(&events, "plan")["balance"].as_f64().unwrap();
+        let told = only_event(&events, "plan")["balance"].as_f64().unwrap();
         assert!((told - balance).abs() < 0.001, "told {told}, is {balance}");
     }
 }
 
 /// The times of a run's events never decrease; in a file, or on standard error among dcrun's messages.
 #[test]
-fn events_of_a_run() {
-    let place = Scratch::new();
-    place.dcrun("-n 3 --json=events").script("exit 0").run().ends_with(0);
-    check_run(&Events::of(place.path("events")).all(), 3);
-    let done = place.dcrun("-n 3 --json echo out").run().ends_with(0);
-    assert_eq!(done.out(), "out\nout\nout\n", "events are not on standard output");
-    let lines: Vec<_> = done.err().lines().filter(|line| line.starts_with('{')).map(str::to_owned).collect();
-    check_run(&parse(&lines.join("\n")), 3);
+fn run_events_are_in_time_order() {
+    let test_dir = TestDir::new();
+    test_dir.dcrun("-n 3 --json=events").shell_kernel("exit 0").run().assert_status(0);
+    check_run(&EventFile::new(test_dir.path("events")).all(), 3);
+    let done = test_dir.dcrun("-n 3 --json echo out").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "out\nout\nout\n", "events are not on standard output");
+    let lines: Vec<_> =
+        done.stderr_text().lines().filter(|line| line.starts_with('{')).map(str::to_owned).collect();
+    check_run(&parse_events(&lines.join("\n")), 3);
 }
 
 fn check_run(events: &[Value], subtasks: u64) {
@@ -261,21 +273,21 @@ fn check_run(events: &[Value], subtasks: u64) {
         let ids: BTreeSet<_> = of_kind.map(|event| event["subtask"].as_u64().unwrap()).collect();
         assert_eq!(ids, (0..subtasks).collect(), "{kind}: {events:#?}");
     }
-    assert_eq!(only(events, "end")["status"].as_u64(), Some(0));
+    assert_eq!(only_event(events, "end")["status"].as_u64(), Some(0));
 }
 
 /// Without -n and --split dcrun chooses a number of blocks that needs no second round for a remainder.
 #[test]
-fn the_number_of_blocks_is_chosen() {
-    let place = Scratch::new();
-    place.write("mask.pbm", mask(300, 200));
-    let done = place.dcrun("--domain mask.pbm --plan --json").run().ends_with(0);
-    let events = parse(&done.out());
-    let plan = only(&events, "plan");
-    assert_eq!(plan["lanes"].as_u64(), Some(allowed().len() as u64));
+fn default_block_count_fills_whole_rounds() {
+    let test_dir = TestDir::new();
+    test_dir.write("mask.pbm", mask(300, 200));
+    let done = test_dir.dcrun("--domain mask.pbm --plan --json").run().assert_status(0);
+    let events = parse_events(&done.stdout_text());
+    let plan = only_event(&events, "plan");
+    assert_eq!(plan["lanes"].as_u64(), Some(allowed_cpus().len() as u64));
     let cells: Vec<u64> = subtasks(&events).iter().map(|s| s["cells"].as_u64().unwrap()).collect();
-    let ideal = cells.iter().sum::<u64>() as f64 / allowed().len() as f64;
-    let mut cores = vec![0; allowed().len()];
+    let ideal = cells.iter().sum::<u64>() as f64 / allowed_cpus().len() as f64;
+    let mut cores = vec![0; allowed_cpus().len()];
     let mut order = cells.clone();
     order.sort_unstable_by(|a, b| b.cmp(a));
     for cost in order {

@@ -1,25 +1,25 @@
 //! `--result stdout`: the output of any program becomes the merged file, each subtask's part exactly once,
 //! whatever is killed.
 
-use dc_integration::{Ask, Scratch, fixture, process};
+use dc_integration::{TestCommand, TestDir, fixture, process};
 use nix::sys::signal::Signal;
 use std::fs;
 
 const SUBTASKS: usize = 6;
 
-fn list(place: &Scratch) {
+fn list(test_dir: &TestDir) {
     let list: String = (0..SUBTASKS).map(|i| format!("s{i} {}\n", 100 - i)).collect();
-    place.write("list", list);
+    test_dir.write("list", list);
 }
 
 /// Writes in pieces, and waits in the middle until `go.<subtask>.<attempt>` or `go` exists.
-const PIECES: &str = r#"echo "begin $DC_SUBTASK"; echo "start $DC_SUBTASK $$" >>"$NOTES"
+const PAUSING_KERNEL: &str = r#"echo "begin $DC_SUBTASK"; echo "start $DC_SUBTASK $$" >>"$NOTES"
     until [ -e go ]; do sleep 0.01; done; seq 1000; printf "end $DC_SUBTASK""#;
 
-fn job(place: &Scratch) -> Ask {
-    list(place);
+fn job(test_dir: &TestDir) -> TestCommand {
+    list(test_dir);
     let options = "-n 2 --oversubscribe --subtasks list --spool job --result stdout --merge concat:out";
-    place.dcrun(options).script(PIECES)
+    test_dir.dcrun(options).shell_kernel(PAUSING_KERNEL)
 }
 
 fn expected() -> String {
@@ -27,143 +27,160 @@ fn expected() -> String {
     (0..SUBTASKS).map(|i| format!("begin {i}\n{numbers}end {i}")).collect()
 }
 
-fn merged(place: &Scratch) -> String {
-    fs::read_to_string(place.path("out")).unwrap()
+fn merged(test_dir: &TestDir) -> String {
+    fs::read_to_string(test_dir.path("out")).unwrap()
 }
 
 #[test]
-fn any_program_in_order() {
-    let place = Scratch::new();
-    place.write("go", "");
-    let done = job(&place).run().ends_with(0);
-    assert_eq!(merged(&place), expected());
+fn stdout_results_are_merged_in_subtask_order() {
+    let test_dir = TestDir::new();
+    test_dir.write("go", "");
+    let done = job(&test_dir).run().assert_status(0);
+    assert_eq!(merged(&test_dir), expected());
     assert!(done.stdout.is_empty(), "shown nowhere else: {done}");
     // Binary output is preserved, and so are empty results.
     let script = r#"[ $DC_SUBTASK = 1 ] || printf '\0\377\n%s' $DC_SUBTASK; echo seen >&2"#;
-    let done = place.dcrun("-q -n 3 --result stdout --merge concat:bytes").script(script).run().ends_with(0);
-    assert_eq!(fs::read(place.path("bytes")).unwrap(), b"\0\xff\n0\0\xff\n2");
-    assert_eq!(done.err(), "seen\nseen\nseen\n");
+    let done = test_dir
+        .dcrun("-q -n 3 --result stdout --merge concat:bytes")
+        .shell_kernel(script)
+        .run()
+        .assert_status(0);
+    assert_eq!(fs::read(test_dir.path("bytes")).unwrap(), b"\0\xff\n0\0\xff\n2");
+    assert_eq!(done.stderr_text(), "seen\nseen\nseen\n");
 }
 
 #[test]
-fn what_a_failed_attempt_wrote_is_dropped() {
-    let place = Scratch::new();
+fn stdout_of_failed_attempt_is_discarded() {
+    let test_dir = TestDir::new();
     let script = r#"echo "of attempt $DC_ATTEMPT"; [ $DC_ATTEMPT != 1 ] || kill -9 $$"#;
-    place.dcrun("-q -n 2 --result stdout --merge concat:out").script(script).run().ends_with(0);
-    assert_eq!(merged(&place), "of attempt 2\nof attempt 2\n");
-    let done = place.dcrun("-n 1 --result stdout --spool job").script("echo x; exit 3").run().ends_with(3);
-    let left: Vec<_> = fs::read_dir(place.path("job/result")).unwrap().collect();
+    test_dir.dcrun("-q -n 2 --result stdout --merge concat:out").shell_kernel(script).run().assert_status(0);
+    assert_eq!(merged(&test_dir), "of attempt 2\nof attempt 2\n");
+    let done = test_dir
+        .dcrun("-n 1 --result stdout --spool job")
+        .shell_kernel("echo x; exit 3")
+        .run()
+        .assert_status(3);
+    let left: Vec<_> = fs::read_dir(test_dir.path("job/result")).unwrap().collect();
     assert!(left.is_empty(), "{left:?} {done}");
 }
 
 #[test]
-fn a_rank_is_killed() {
-    let place = Scratch::new();
-    let run = job(&place).start();
-    for line in place.notes("start", 2) {
+fn stdout_result_survives_killed_rank() {
+    let test_dir = TestDir::new();
+    let run = job(&test_dir).start();
+    for line in test_dir.wait_for_logged("start", 2) {
         process::signal(line[2].parse().unwrap(), Signal::SIGKILL);
     }
-    let _ = place.notes("start", 4);
-    place.write("go", "");
-    run.finish().ends_with(0);
-    assert_eq!(merged(&place), expected());
+    let _ = test_dir.wait_for_logged("start", 4);
+    test_dir.write("go", "");
+    run.finish().assert_status(0);
+    assert_eq!(merged(&test_dir), expected());
 }
 
 #[test]
-fn the_starter_is_killed() {
-    let place = Scratch::new();
-    let run = job(&place).start();
-    let _ = place.notes("start", 2);
-    process::signal(run.child_called("dc-starter").pid, Signal::SIGKILL);
-    let _ = place.notes("start", 4);
-    place.write("go", "");
-    run.finish().ends_with(0);
-    assert_eq!(merged(&place), expected());
+fn stdout_result_survives_killed_starter() {
+    let test_dir = TestDir::new();
+    let run = job(&test_dir).start();
+    let _ = test_dir.wait_for_logged("start", 2);
+    process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
+    let _ = test_dir.wait_for_logged("start", 4);
+    test_dir.write("go", "");
+    run.finish().assert_status(0);
+    assert_eq!(merged(&test_dir), expected());
 }
 
 #[test]
-fn dcrun_is_killed_again_and_again() {
-    let place = Scratch::new();
-    job(&place).start().kill_when(|| drop(place.notes("start", 2)));
-    place.nothing_runs();
+fn stdout_result_survives_repeated_dcrun_kills() {
+    let test_dir = TestDir::new();
+    job(&test_dir).start().kill_when(|| drop(test_dir.wait_for_logged("start", 2)));
+    test_dir.assert_no_processes();
     for more in 2..5 {
-        place.dcrun("--resume job").start().kill_when(|| drop(place.notes("start", 2 * more)));
-        place.nothing_runs();
+        test_dir
+            .dcrun("--resume job")
+            .start()
+            .kill_when(|| drop(test_dir.wait_for_logged("start", 2 * more)));
+        test_dir.assert_no_processes();
     }
-    place.write("go", "");
+    test_dir.write("go", "");
     // Killed while subtasks are ending.
-    place.dcrun("--resume job").start().kill_when(|| drop(place.notes("start", 11)));
-    place.nothing_runs();
-    if place.path("job/job").exists() {
-        place.dcrun("--resume job").run().ends_with(0);
+    test_dir.dcrun("--resume job").start().kill_when(|| drop(test_dir.wait_for_logged("start", 11)));
+    test_dir.assert_no_processes();
+    if test_dir.path("job/job").exists() {
+        test_dir.dcrun("--resume job").run().assert_status(0);
     }
-    assert_eq!(merged(&place), expected());
+    assert_eq!(merged(&test_dir), expected());
 }
 
 #[test]
-fn a_kernel_with_a_result_of_its_own() {
-    let place = Scratch::new();
+fn result_stdout_rejects_kernel_that_commits_a_result() {
+    let test_dir = TestDir::new();
     let script = "echo x; echo y | dcspool result";
-    let done = place.dcrun("-n 1 --result stdout").script(script).run().ends_with(125);
-    let done = done.says_in_a_line(&["subtask 0 has committed a result", "--result stdout"]);
-    done.says_in_a_line(&["rank 0", "not started again"]);
+    let done = test_dir.dcrun("-n 1 --result stdout").shell_kernel(script).run().assert_status(125);
+    let done = done.assert_stderr_line(&["subtask 0 has committed a result", "--result stdout"]);
+    done.assert_stderr_line(&["rank 0", "not started again"]);
 }
 
 #[test]
-fn what_does_not_go_together() {
-    let place = Scratch::new();
-    place.dcrun("-n 1 --result stdout -o out true").run().ends_with(125).says(&["--result stdout and -o"]);
-    place.write("mask", "P1\n2 1\n1 1\n");
-    let done = place.dcrun("--result stdout --domain mask --merge grid:g.npy true").run().ends_with(125);
-    done.says(&["--merge concat"]);
-    place.dcrun("-n 1 --result stderr true").run().ends_with(125).says(&["stdout"]);
-    place.nothing_is_left();
+fn result_stdout_rejects_conflicting_options() {
+    let test_dir = TestDir::new();
+    test_dir
+        .dcrun("-n 1 --result stdout -o out true")
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["--result stdout and -o"]);
+    test_dir.write("mask", "P1\n2 1\n1 1\n");
+    let done =
+        test_dir.dcrun("--result stdout --domain mask --merge grid:g.npy true").run().assert_status(125);
+    done.assert_stderr(&["--merge concat"]);
+    test_dir.dcrun("-n 1 --result stderr true").run().assert_status(125).assert_stderr(&["stdout"]);
+    test_dir.assert_no_leftovers();
     // Standard error may go to a file at the same time.
-    let ask = place.dcrun("-q -n 1 --result stdout --merge concat:out -e err");
-    ask.script("echo x; echo y >&2").run().ends_with(0);
+    let ask = test_dir.dcrun("-q -n 1 --result stdout --merge concat:out -e err");
+    ask.shell_kernel("echo x; echo y >&2").run().assert_status(0);
     assert_eq!(
-        (merged(&place), fs::read_to_string(place.path("err")).unwrap()),
+        (merged(&test_dir), fs::read_to_string(test_dir.path("err")).unwrap()),
         ("x\n".into(), "y\n".into())
     );
 }
 
 /// A result of 200 MB is written to disk as it arrives.
 #[test]
-fn a_large_one() {
-    let place = Scratch::new();
+fn large_stdout_result_is_streamed_to_disk() {
+    let test_dir = TestDir::new();
     let script = "head -c 200000000 /dev/zero; echo start >>\"$NOTES\"; until [ -e go ]; do sleep 0.01; done";
-    let run = place.dcrun("-q -n 1 --result stdout --merge concat:out").script(script).start();
-    let _ = place.notes("start", 1);
-    let peak = process::peak_kib(run.child_called("dc-starter").pid).unwrap();
-    place.write("go", "");
-    run.finish().ends_with(0);
-    assert_eq!(fs::metadata(place.path("out")).unwrap().len(), 200_000_000);
+    let run = test_dir.dcrun("-q -n 1 --result stdout --merge concat:out").shell_kernel(script).start();
+    let _ = test_dir.wait_for_logged("start", 1);
+    let peak = process::peak_kib(run.wait_for_child("dc-starter").pid).unwrap();
+    test_dir.write("go", "");
+    run.finish().assert_status(0);
+    assert_eq!(fs::metadata(test_dir.path("out")).unwrap().len(), 200_000_000);
     assert!(peak < 64 << 10, "{peak} KiB");
 }
 
 /// A detached process that holds the pipe does not delay the result.
 #[test]
-fn a_pipe_held_open() {
-    let place = Scratch::new();
-    let ask = place.dcrun("-n 2 --result stdout --merge concat:out").arg(fixture("detach")).words("end hold");
-    let done = ask.run().ends_with(0);
-    assert_eq!(place.noted("detached").len(), 2, "{done}");
-    place.nothing_runs();
+fn pipe_held_by_detached_process_does_not_delay_result() {
+    let test_dir = TestDir::new();
+    let ask =
+        test_dir.dcrun("-n 2 --result stdout --merge concat:out").arg(fixture("detach")).args("end hold");
+    let done = ask.run().assert_status(0);
+    assert_eq!(test_dir.logged("detached").len(), 2, "{done}");
+    test_dir.assert_no_processes();
 }
 
 /// Without free space the subtask fails with a message that names the file, and no partial result is left.
 #[test]
-fn no_room() {
-    let place = Scratch::new();
-    fs::create_dir(place.path("disk")).unwrap();
-    if place.ask("unshare").words("-rm true").run().code() != 0 {
+fn full_disk_fails_stdout_result_cleanly() {
+    let test_dir = TestDir::new();
+    fs::create_dir(test_dir.path("disk")).unwrap();
+    if test_dir.command("unshare").args("-rm true").run().code() != 0 {
         dc_test_support::skip!("no user namespaces here");
         return;
     }
     let script = r#"mount -t tmpfs -o size=2m none disk || exit 99
         dcrun -n 1 --spool disk/job --result stdout head -c 9000000 /dev/zero; echo "status $?"
         find disk -name '.tmp*'"#;
-    let done = place.ask("unshare").words("-rm sh -c").arg(script).run().ends_with(0);
-    assert_eq!(done.out(), "status 125\n", "{done}");
-    done.says(&["No space left"]);
+    let done = test_dir.command("unshare").args("-rm sh -c").arg(script).run().assert_status(0);
+    assert_eq!(done.stdout_text(), "status 125\n", "{done}");
+    done.assert_stderr(&["No space left"]);
 }

@@ -1,31 +1,31 @@
 //! Invalid input: each case has its own clear message, ends with status 125, and leaves nothing behind.
 
-use dc_integration::Scratch;
-use dc_integration::run::Finished;
-use dc_integration::shown::allowed;
+use dc_integration::TestDir;
+use dc_integration::run::FinishedCommand;
+use dc_integration::shown::allowed_cpus;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 /// Asserts that dcrun prints one line with all these parts, ends with 125, runs nothing and leaves nothing.
 #[track_caller]
-fn refused(place: &Scratch, line: &str, parts: &[&str]) -> Finished {
-    let done = place.dcrun(line).script(r#"echo ran >>"$NOTES""#).run().ends_with(125);
-    let done = done.says_in_a_line(parts);
-    let lines = done.err();
+fn assert_refused(test_dir: &TestDir, line: &str, parts: &[&str]) -> FinishedCommand {
+    let done = test_dir.dcrun(line).shell_kernel(r#"echo ran >>"$NOTES""#).run().assert_status(125);
+    let done = done.assert_stderr_line(parts);
+    let lines = done.stderr_text();
     assert!(lines.lines().all(|line| line.starts_with("dcrun: ")), "{done}");
     assert!(lines.lines().count() <= 6, "a clear message is short: {done}");
     assert!(done.stdout.is_empty(), "{done}");
-    assert!(place.log().is_empty(), "something ran: {done}");
-    place.nothing_is_left();
-    assert_eq!(fs::read_dir(place.state()).unwrap().count(), 0, "left in the state directory");
-    place.nothing_runs();
+    assert!(test_dir.log().is_empty(), "something ran: {done}");
+    test_dir.assert_no_leftovers();
+    assert_eq!(fs::read_dir(test_dir.state_dir()).unwrap().count(), 0, "left in the state directory");
+    test_dir.assert_no_processes();
     done
 }
 
 #[test]
 fn masks() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let huge = format!("P4\n{} {}\n", u32::MAX, u32::MAX);
     let cases: &[(&str, &[u8], &[&str])] = &[
         ("empty", b"", &["empty"]),
@@ -47,41 +47,41 @@ fn masks() {
     let mut said = BTreeMap::new();
     for (name, bytes, parts) in cases {
         let file = format!("{name}.pbm");
-        place.write(&file, bytes);
+        test_dir.write(&file, bytes);
         let parts = [&["dcrun: ", &file], *parts].concat();
-        let done = refused(&place, &format!("-n 2 --domain {file}"), &parts);
-        let text = done.err().replace(&file, "");
+        let done = assert_refused(&test_dir, &format!("-n 2 --domain {file}"), &parts);
+        let text = done.stderr_text().replace(&file, "");
         if let Some(other) = said.insert(text.clone(), name) {
             assert!(name.starts_with("all-land"), "{name} and {other} are told alike: {text}");
         }
         // `--plan` refuses it too.
-        place.dcrun(&format!("-n 2 --plan --domain {file}")).run().ends_with(125);
+        test_dir.dcrun(&format!("-n 2 --plan --domain {file}")).run().assert_status(125);
     }
 }
 
 #[test]
-fn masks_that_cannot_be_read() {
-    let place = Scratch::new();
-    refused(&place, "--domain nowhere.pbm", &["nowhere.pbm", "No such file"]);
-    fs::create_dir(place.path("dir")).unwrap();
-    refused(&place, "--domain dir", &["dir", "irectory"]);
-    let closed = place.write("closed.pbm", "P1\n1 1\n1\n");
+fn unreadable_masks_are_rejected() {
+    let test_dir = TestDir::new();
+    assert_refused(&test_dir, "--domain nowhere.pbm", &["nowhere.pbm", "No such file"]);
+    fs::create_dir(test_dir.path("dir")).unwrap();
+    assert_refused(&test_dir, "--domain dir", &["dir", "irectory"]);
+    let closed = test_dir.write("closed.pbm", "P1\n1 1\n1\n");
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o000)).unwrap();
     if nix::unistd::geteuid().is_root() {
         // Without these capabilities, file modes hold for root too.
-        let ask = place.ask("setpriv").words("--bounding-set=-dac_override,-dac_read_search");
-        let done = ask.words("dcrun --domain closed.pbm true").run().ends_with(125);
-        done.says_in_a_line(&["closed.pbm", "ermission"]);
+        let ask = test_dir.command("setpriv").args("--bounding-set=-dac_override,-dac_read_search");
+        let done = ask.args("dcrun --domain closed.pbm true").run().assert_status(125);
+        done.assert_stderr_line(&["closed.pbm", "ermission"]);
     } else {
-        refused(&place, "--domain closed.pbm", &["closed.pbm", "ermission"]);
+        assert_refused(&test_dir, "--domain closed.pbm", &["closed.pbm", "ermission"]);
     }
-    refused(&place, "--subtasks nowhere", &["nowhere", "No such file"]);
-    refused(&place, "--subtasks dir", &["dir", "irectory"]);
+    assert_refused(&test_dir, "--subtasks nowhere", &["nowhere", "No such file"]);
+    assert_refused(&test_dir, "--subtasks dir", &["dir", "irectory"]);
 }
 
 #[test]
 fn lists() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let cases: &[(&str, &[u8], &[&str])] = &[
         ("empty", b"", &[]),
         ("comments", b"# nothing\n\n", &[]),
@@ -96,129 +96,130 @@ fn lists() {
         ("nul", b"a 1 1 x\0y\n", &["line 1"]),
     ];
     for (name, bytes, parts) in cases {
-        place.write(name, bytes);
-        refused(&place, &format!("--subtasks {name}"), &[&["dcrun: ", name], *parts].concat());
+        test_dir.write(name, bytes);
+        assert_refused(&test_dir, &format!("--subtasks {name}"), &[&["dcrun: ", name], *parts].concat());
     }
-    place.write("nothing-to-do", "a 0\nb 0\n");
-    refused(&place, "--subtasks nothing-to-do", &["nothing-to-do", "nothing to run"]);
+    test_dir.write("nothing-to-do", "a 0\nb 0\n");
+    assert_refused(&test_dir, "--subtasks nothing-to-do", &["nothing-to-do", "nothing to run"]);
 }
 
 #[test]
 fn numbers() {
-    let place = Scratch::new();
-    refused(&place, "-n 0", &["-n 0"]);
+    let test_dir = TestDir::new();
+    assert_refused(&test_dir, "-n 0", &["-n 0"]);
     for bad in ["-1", "x", "1.5", "99999999999999999999", "4294967296", "", " 4", "0x10"] {
-        let done = place.dcrun("-n").arg(bad).words("true").run().ends_with(125);
-        assert!(done.err().starts_with("dcrun: "), "{done}");
+        let done = test_dir.dcrun("-n").arg(bad).args("true").run().assert_status(125);
+        assert!(done.stderr_text().starts_with("dcrun: "), "{done}");
     }
-    refused(&place, "-c 0 -n 1", &["-c 0"]);
-    refused(&place, "-n 1 --restarts -1", &["-1"]);
-    refused(&place, "-n 1 --restarts many", &["many"]);
-    place.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
-    refused(&place, "--domain mask.pbm --split 0", &["--split 0"]);
-    refused(&place, "--domain mask.pbm --split many", &["many"]);
-    place.nothing_is_left();
+    assert_refused(&test_dir, "-c 0 -n 1", &["-c 0"]);
+    assert_refused(&test_dir, "-n 1 --restarts -1", &["-1"]);
+    assert_refused(&test_dir, "-n 1 --restarts many", &["many"]);
+    test_dir.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
+    assert_refused(&test_dir, "--domain mask.pbm --split 0", &["--split 0"]);
+    assert_refused(&test_dir, "--domain mask.pbm --split many", &["many"]);
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn more_cores_than_there_are() {
-    let place = Scratch::new();
-    let cores = allowed().len();
+fn request_for_too_many_cores_is_rejected() {
+    let test_dir = TestDir::new();
+    let cores = allowed_cpus().len();
     let more = (cores + 1).to_string();
-    refused(&place, &format!("-n 1 -c {more}"), &[&more, &cores.to_string(), "core"]);
-    place.write("list", format!("a 5\nb 5 {more}\n"));
-    refused(&place, "--subtasks list", &[&more, "core"]);
+    assert_refused(&test_dir, &format!("-n 1 -c {more}"), &[&more, &cores.to_string(), "core"]);
+    test_dir.write("list", format!("a 5\nb 5 {more}\n"));
+    assert_refused(&test_dir, "--subtasks list", &[&more, "core"]);
 }
 
 #[test]
-fn options_that_do_not_go_together() {
-    let place = Scratch::new();
-    place.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
-    place.write("list", "a 1\n");
-    refused(&place, "--domain mask.pbm --subtasks list", &["--domain", "--subtasks"]);
-    refused(&place, "-n 2 --split 2", &["--domain"]);
-    refused(&place, "-n 2 --merge grid:out.npy", &["--domain"]);
-    refused(&place, "-n 2 --merge heap:out", &["heap:out"]);
-    refused(&place, "-n 2 --merge concat:", &["concat:"]);
-    refused(&place, "-n 2 --fill 3", &["--fill"]);
-    refused(&place, "-n 2 --force", &["--resume"]);
-    refused(&place, "-n 2 --bind board", &["board"]);
-    refused(&place, "-n 2 -t soon", &["soon"]);
-    refused(&place, "-n 2 -J a/b", &["a/b"]);
-    refused(&place, "-n 2 -D nowhere", &["nowhere"]);
-    refused(&place, "-n 2 --json=nowhere/events", &["nowhere/events"]);
+fn conflicting_options_are_rejected() {
+    let test_dir = TestDir::new();
+    test_dir.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
+    test_dir.write("list", "a 1\n");
+    assert_refused(&test_dir, "--domain mask.pbm --subtasks list", &["--domain", "--subtasks"]);
+    assert_refused(&test_dir, "-n 2 --split 2", &["--domain"]);
+    assert_refused(&test_dir, "-n 2 --merge grid:out.npy", &["--domain"]);
+    assert_refused(&test_dir, "-n 2 --merge heap:out", &["heap:out"]);
+    assert_refused(&test_dir, "-n 2 --merge concat:", &["concat:"]);
+    assert_refused(&test_dir, "-n 2 --fill 3", &["--fill"]);
+    assert_refused(&test_dir, "-n 2 --force", &["--resume"]);
+    assert_refused(&test_dir, "-n 2 --bind board", &["board"]);
+    assert_refused(&test_dir, "-n 2 -t soon", &["soon"]);
+    assert_refused(&test_dir, "-n 2 -J a/b", &["a/b"]);
+    assert_refused(&test_dir, "-n 2 -D nowhere", &["nowhere"]);
+    assert_refused(&test_dir, "-n 2 --json=nowhere/events", &["nowhere/events"]);
 }
 
 #[test]
-fn more_blocks_than_cells() {
-    let place = Scratch::new();
-    place.write("mask.pbm", "P1\n2 2\n1 1 1 0\n");
+fn block_count_is_limited_by_cell_count() {
+    let test_dir = TestDir::new();
+    test_dir.write("mask.pbm", "P1\n2 2\n1 1 1 0\n");
     // Four ranks but only three cells: at most three blocks, and each cell once.
     let script = r#"echo "ran $DC_BLOCK" >>"$NOTES""#;
-    place.dcrun("-n 4 --domain mask.pbm").script(script).run().ends_with(0);
-    assert!((1..=3).contains(&place.noted("ran").len()), "{:?}", place.log());
+    test_dir.dcrun("-n 4 --domain mask.pbm").shell_kernel(script).run().assert_status(0);
+    assert!((1..=3).contains(&test_dir.logged("ran").len()), "{:?}", test_dir.log());
 }
 
 #[test]
-fn places_for_the_spool() {
-    let place = Scratch::new();
+fn unsuitable_spool_directories_are_rejected() {
+    let test_dir = TestDir::new();
     // A directory with unrelated files is refused, and left as it is.
-    fs::create_dir(place.path("mine")).unwrap();
-    place.write("mine/thesis", "years of work");
-    refused(&place, "-n 1 --spool mine", &["mine"]);
-    assert_eq!(fs::read_to_string(place.path("mine/thesis")).unwrap(), "years of work");
-    assert_eq!(fs::read_dir(place.path("mine")).unwrap().count(), 1);
-    place.write("file", "x");
-    refused(&place, "-n 1 --spool file", &["file", "is a file"]);
-    std::os::unix::fs::symlink("mine", place.path("link")).unwrap();
-    refused(&place, "-n 1 --spool link", &["link", "is a symbolic link"]);
-    let _ = place.ask("mkfifo").arg("pipe").run().ends_with(0);
-    refused(&place, "-n 1 --spool pipe", &["pipe", "is a named pipe"]);
-    refused(&place, "-n 1 --spool nowhere/deep/job", &["nowhere/deep"]);
-    assert!(!place.path("nowhere").exists());
-    refused(&place, "-n 1 --spool /proc/job", &["/proc/job"]);
+    fs::create_dir(test_dir.path("mine")).unwrap();
+    test_dir.write("mine/thesis", "years of work");
+    assert_refused(&test_dir, "-n 1 --spool mine", &["mine"]);
+    assert_eq!(fs::read_to_string(test_dir.path("mine/thesis")).unwrap(), "years of work");
+    assert_eq!(fs::read_dir(test_dir.path("mine")).unwrap().count(), 1);
+    test_dir.write("file", "x");
+    assert_refused(&test_dir, "-n 1 --spool file", &["file", "is a file"]);
+    std::os::unix::fs::symlink("mine", test_dir.path("link")).unwrap();
+    assert_refused(&test_dir, "-n 1 --spool link", &["link", "is a symbolic link"]);
+    let _ = test_dir.command("mkfifo").arg("pipe").run().assert_status(0);
+    assert_refused(&test_dir, "-n 1 --spool pipe", &["pipe", "is a named pipe"]);
+    assert_refused(&test_dir, "-n 1 --spool nowhere/deep/job", &["nowhere/deep"]);
+    assert!(!test_dir.path("nowhere").exists());
+    assert_refused(&test_dir, "-n 1 --spool /proc/job", &["/proc/job"]);
 }
 
 /// The kept directory of a job that has ended must not be overwritten by another job.
 #[test]
-fn another_jobs_spool() {
-    let place = Scratch::new();
-    place.dcrun("-n 1 --spool job --keep true").run().ends_with(0);
-    let before = fs::read(place.path("job/job")).unwrap();
-    let done = place.dcrun("-n 1 --spool job").script(r#"echo ran >>"$NOTES""#).run().ends_with(125);
-    done.says_in_a_line(&["dcrun: ", "job"]);
-    assert_eq!(fs::read(place.path("job/job")).unwrap(), before);
-    assert!(place.log().is_empty());
+fn spool_of_another_job_is_not_overwritten() {
+    let test_dir = TestDir::new();
+    test_dir.dcrun("-n 1 --spool job --keep true").run().assert_status(0);
+    let before = fs::read(test_dir.path("job/job")).unwrap();
+    let done =
+        test_dir.dcrun("-n 1 --spool job").shell_kernel(r#"echo ran >>"$NOTES""#).run().assert_status(125);
+    done.assert_stderr_line(&["dcrun: ", "job"]);
+    assert_eq!(fs::read(test_dir.path("job/job")).unwrap(), before);
+    assert!(test_dir.log().is_empty());
 }
 
 #[test]
-fn a_home_that_is_none() {
-    let place = Scratch::new();
-    let ask = place.dcrun("-n 1 true").env("XDG_STATE_HOME", "/proc/nowhere");
-    ask.run().ends_with(125).says_in_a_line(&["dcrun: ", "/proc/nowhere"]);
-    let mut ask = place.dcrun("-n 1 true");
+fn unusable_state_home_is_reported() {
+    let test_dir = TestDir::new();
+    let ask = test_dir.dcrun("-n 1 true").env("XDG_STATE_HOME", "/proc/nowhere");
+    ask.run().assert_status(125).assert_stderr_line(&["dcrun: ", "/proc/nowhere"]);
+    let mut ask = test_dir.dcrun("-n 1 true");
     ask.command.env_remove("XDG_STATE_HOME").env_remove("HOME");
     let done = ask.run();
     assert!([0, 125].contains(&done.code()), "{done}");
 }
 
 #[test]
-fn bad_variables() {
-    let place = Scratch::new();
+fn invalid_environment_variables_are_rejected() {
+    let test_dir = TestDir::new();
     for (name, value) in [("DC_GRACE", "soon"), ("DC_GRACE", "-1"), ("DC_GRACE", "inf")] {
-        let done = place.dcrun("-n 1 true").env(name, value).run().ends_with(125);
-        done.says_in_a_line(&["dcrun: ", name]);
+        let done = test_dir.dcrun("-n 1 true").env(name, value).run().assert_status(125);
+        done.assert_stderr_line(&["dcrun: ", name]);
     }
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
 /// An argument larger than exec accepts is reported, and causes no hang or crash.
 #[test]
-fn an_argument_that_exec_does_not_take() {
-    let place = Scratch::new();
-    place.write("list", format!("a 1 1 {}\n", "x".repeat(200_000)));
-    let done = place.dcrun("--subtasks list true").run();
+fn argument_too_long_for_exec_is_reported() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", format!("a 1 1 {}\n", "x".repeat(200_000)));
+    let done = test_dir.dcrun("--subtasks list true").run();
     assert!([125, 126].contains(&done.code()), "{done}");
-    done.says_in_a_line(&["dcrun: "]);
-    place.nothing_runs();
+    done.assert_stderr_line(&["dcrun: "]);
+    test_dir.assert_no_processes();
 }

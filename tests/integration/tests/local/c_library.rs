@@ -1,12 +1,12 @@
 //! The C library as seen by a kernel's author: the header alone, both libraries, and misuse.
 
-use dc_integration::fixtures::include;
-use dc_integration::run::Ask;
-use dc_integration::{Scratch, built};
+use dc_integration::fixtures::include_dir;
+use dc_integration::run::TestCommand;
+use dc_integration::{TestDir, built_path};
 use std::os::unix::fs::symlink;
 
-fn gcc(place: &Scratch, compiler: &str, options: &str) -> Ask {
-    place.ask(compiler).words("-Wall -Wextra -Wpedantic -Werror -I").arg(include()).words(options)
+fn gcc(test_dir: &TestDir, compiler: &str, options: &str) -> TestCommand {
+    test_dir.command(compiler).args("-Wall -Wextra -Wpedantic -Werror -I").arg(include_dir()).args(options)
 }
 
 /// A kernel that uses every function of the header: it restores, checkpoints, reports progress and delivers a result.
@@ -34,51 +34,52 @@ int main(void)
 "#;
 
 #[test]
-fn the_header_alone() {
-    let place = Scratch::new();
-    place.write("a.c", "#include <dcspool.h>\nint unused_a;\n");
-    place.write("a.cc", "#include <dcspool.h>\nint (*take)(uint64_t) = dc_progress;\n");
+fn c_header_compiles_alone() {
+    let test_dir = TestDir::new();
+    test_dir.write("a.c", "#include <dcspool.h>\nint unused_a;\n");
+    test_dir.write("a.cc", "#include <dcspool.h>\nint (*take)(uint64_t) = dc_progress;\n");
     for standard in ["c99", "c11", "c17"] {
-        gcc(&place, "gcc", &format!("-std={standard} -c a.c -o a.o")).run().ends_with(0);
+        gcc(&test_dir, "gcc", &format!("-std={standard} -c a.c -o a.o")).run().assert_status(0);
     }
-    let compiler = place.ask("sh").words("-c").arg("command -v g++").run();
+    let compiler = test_dir.command("sh").args("-c").arg("command -v g++").run();
     if compiler.code() == 0 {
-        gcc(&place, "g++", "-std=c++11 -c a.cc -o a.o").run().ends_with(0);
+        gcc(&test_dir, "g++", "-std=c++11 -c a.cc -o a.o").run().assert_status(0);
     } else {
         dc_test_support::skip!("the header in C++, for want of g++");
     }
 }
 
 #[test]
-fn linked_statically_and_shared() {
+fn c_library_links_statically_and_shared() {
     for shared in [false, true] {
-        let place = Scratch::new();
-        place.write("k.c", KERNEL);
-        let ask = gcc(&place, "gcc", "-std=c99 -o k k.c");
+        let test_dir = TestDir::new();
+        test_dir.write("k.c", KERNEL);
+        let ask = gcc(&test_dir, "gcc", "-std=c99 -o k k.c");
         let ask = if shared {
-            ask.arg("-L").arg(built("libdcspool.so").parent().unwrap()).words("-ldcspool")
+            ask.arg("-L").arg(built_path("libdcspool.so").parent().unwrap()).args("-ldcspool")
         } else {
-            ask.arg(built("libdcspool.a")).words("-lm -lpthread -ldl")
+            ask.arg(built_path("libdcspool.a")).args("-lm -lpthread -ldl")
         };
         // If both exist, -l selects the shared one.
-        ask.run().ends_with(0);
+        ask.run().assert_status(0);
         // As installed: under the name that programs look up.
-        symlink(built("libdcspool.so"), place.path("libdcspool.so.0")).unwrap();
-        let libraries = place.path("");
-        let run = || place.ask(place.path("k")).env("LD_LIBRARY_PATH", &libraries).run().ends_with(0);
-        assert_eq!(run().out(), "step 0 field 1 due 1\n");
-        assert_eq!(run().out(), "step 1 field 2 due 1\n");
-        assert_eq!(run().out(), "step 2 field 3 due 1\n");
+        symlink(built_path("libdcspool.so"), test_dir.path("libdcspool.so.0")).unwrap();
+        let libraries = test_dir.path("");
+        let run =
+            || test_dir.command(test_dir.path("k")).env("LD_LIBRARY_PATH", &libraries).run().assert_status(0);
+        assert_eq!(run().stdout_text(), "step 0 field 1 due 1\n");
+        assert_eq!(run().stdout_text(), "step 1 field 2 due 1\n");
+        assert_eq!(run().stdout_text(), "step 2 field 3 due 1\n");
         // The last run handed over a result, so the next one starts from the beginning.
-        assert_eq!(run().out(), "step 0 field 1 due 1\n");
+        assert_eq!(run().stdout_text(), "step 0 field 1 due 1\n");
     }
 }
 
 /// Misuse returns an error with a message, never crashes, and does not change memory.
 #[test]
 fn misuse() {
-    let place = Scratch::new();
-    place.write(
+    let test_dir = TestDir::new();
+    test_dir.write(
         "k.c",
         r#"
 #include <dcspool.h>
@@ -105,13 +106,13 @@ int main(void)
 }
 "#,
     );
-    gcc(&place, "gcc", "-std=c11 -o k k.c")
-        .arg(built("libdcspool.a"))
-        .words("-lm -lpthread -ldl")
+    gcc(&test_dir, "gcc", "-std=c11 -o k k.c")
+        .arg(built_path("libdcspool.a"))
+        .args("-lm -lpthread -ldl")
         .run()
-        .ends_with(0);
-    place.ask(place.path("k")).run().ends_with(0);
-    place.write(
+        .assert_status(0);
+    test_dir.command(test_dir.path("k")).run().assert_status(0);
+    test_dir.write(
         "m.c",
         r#"
 #include <dcspool.h>
@@ -129,10 +130,10 @@ int main(void)
 }
 "#,
     );
-    gcc(&place, "gcc", "-std=c11 -o m m.c")
-        .arg(built("libdcspool.a"))
-        .words("-lm -lpthread -ldl")
+    gcc(&test_dir, "gcc", "-std=c11 -o m m.c")
+        .arg(built_path("libdcspool.a"))
+        .args("-lm -lpthread -ldl")
         .run()
-        .ends_with(0);
-    place.ask(place.path("m")).run().ends_with(0);
+        .assert_status(0);
+    test_dir.command(test_dir.path("m")).run().assert_status(0);
 }

@@ -1,140 +1,157 @@
 //! dcrun's exit statuses, which are a public interface, and the message that explains each.
 
-use dc_integration::{Scratch, fixture};
+use dc_integration::{TestDir, fixture};
 use nix::sys::signal::Signal;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 
 #[test]
-fn all_well() {
-    Scratch::new().dcrun("-n 3 true").run().ends_with(0);
+fn successful_job_exits_with_0() {
+    TestDir::new().dcrun("-n 3 true").run().assert_status(0);
 }
 
 #[test]
-fn a_ranks_own_status() {
-    let place = Scratch::new();
+fn rank_exit_status_is_passed_on() {
+    let test_dir = TestDir::new();
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
-    let done = place.dcrun("-n 1 -q").script("exit 3").run().ends_with(3);
+    let done = test_dir.dcrun("-n 1 -q").shell_kernel("exit 3").run().assert_status(3);
     // One line: rank, subtask, host, status, and why it is not restarted.
-    let done = done.says_in_a_line(&["dcrun: ", "rank 0", "subtask 0", &host, "status 3"]);
-    assert_eq!(done.err().lines().filter(|line| line.contains("rank 0")).count(), 1, "{done}");
-    place.nothing_runs();
+    let done = done.assert_stderr_line(&["dcrun: ", "rank 0", "subtask 0", &host, "status 3"]);
+    assert_eq!(done.stderr_text().lines().filter(|line| line.contains("rank 0")).count(), 1, "{done}");
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn the_highest_of_all() {
-    let place = Scratch::new();
-    let done = place.dcrun("-n 5 --keep-going").script("exit $((7 - DC_SUBTASK))").run().ends_with(7);
-    assert_eq!(done.err().lines().filter(|line| line.contains("status")).count(), 5, "a line each: {done}");
+fn highest_rank_exit_status_wins() {
+    let test_dir = TestDir::new();
+    let done =
+        test_dir.dcrun("-n 5 --keep-going").shell_kernel("exit $((7 - DC_SUBTASK))").run().assert_status(7);
+    assert_eq!(
+        done.stderr_text().lines().filter(|line| line.contains("status")).count(),
+        5,
+        "a line each: {done}"
+    );
 }
 
 #[test]
-fn killed_ones_count_as_a_shell_counts() {
+fn killed_rank_exits_with_128_plus_signal() {
     for (signal, status) in [("KILL", 137), ("TERM", 143), ("SEGV", 139), ("ABRT", 134)] {
-        let place = Scratch::new();
-        let done = place.dcrun("-n 1 --restarts 0").script(&format!("ulimit -c 0; kill -{signal} $$")).run();
-        done.ends_with(status).says_in_a_line(&["rank 0", "subtask 0", &format!("signal {}", status - 128)]);
+        let test_dir = TestDir::new();
+        let done = test_dir
+            .dcrun("-n 1 --restarts 0")
+            .shell_kernel(&format!("ulimit -c 0; kill -{signal} $$"))
+            .run();
+        done.assert_status(status).assert_stderr_line(&[
+            "rank 0",
+            "subtask 0",
+            &format!("signal {}", status - 128),
+        ]);
     }
 }
 
 /// The failed rank exits with 3; the ranks that dc then stopped with TERM or KILL do not count.
 #[test]
-fn stopped_ranks_do_not_count() {
-    let place = Scratch::new();
+fn ranks_stopped_by_dc_do_not_affect_exit_status() {
+    let test_dir = TestDir::new();
     let script = r#"echo "start $DC_SUBTASK" >>"$NOTES"
         if [ "$DC_SUBTASK" = 1 ]; then
             while [ "$(grep -c ^start "$NOTES")" -lt 4 ]; do sleep 0.01; done; exit 3
         fi
         exec "$STUBBORN""#;
-    let ask = place.dcrun("-n 4 --oversubscribe").env("DC_GRACE", "0.2").env("STUBBORN", fixture("stubborn"));
-    ask.script(script).run().ends_with(3);
-    place.nothing_runs();
+    let ask =
+        test_dir.dcrun("-n 4 --oversubscribe").env("DC_GRACE", "0.2").env("STUBBORN", fixture("stubborn"));
+    ask.shell_kernel(script).run().assert_status(3);
+    test_dir.assert_no_processes();
 }
 
 /// A failed attempt does not count if a later one of the subtask succeeded.
 #[test]
-fn only_final_attempts_count() {
-    let place = Scratch::new();
-    place.dcrun("-n 2").script("[ $DC_ATTEMPT -gt 1 ] || kill -9 $$").run().ends_with(0);
+fn only_final_attempts_affect_exit_status() {
+    let test_dir = TestDir::new();
+    test_dir.dcrun("-n 2").shell_kernel("[ $DC_ATTEMPT -gt 1 ] || kill -9 $$").run().assert_status(0);
 }
 
 #[test]
 fn not_found() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     for kernel in ["./nowhere", "no-such-command-anywhere", "/nowhere/k"] {
-        place.dcrun("-n 2").arg(kernel).run().ends_with(127).says_in_a_line(&["dcrun: ", kernel]);
+        test_dir.dcrun("-n 2").arg(kernel).run().assert_status(127).assert_stderr_line(&["dcrun: ", kernel]);
     }
     // A directory in PATH that only root can search must not cause 126.
-    let closed = place.path("closed");
+    let closed = test_dir.path("closed");
     fs::create_dir(&closed).unwrap();
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o000)).unwrap();
     let path = format!("{}:/usr/bin:/bin", closed.display());
-    place.dcrun("-n 2 no-such-command").env("PATH", path).run().ends_with(127);
+    test_dir.dcrun("-n 2 no-such-command").env("PATH", path).run().assert_status(127);
     fs::set_permissions(&closed, fs::Permissions::from_mode(0o755)).unwrap(); // To be removed.
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn cannot_be_executed() {
-    let place = Scratch::new();
-    place.write("data", "no program");
-    place.dcrun("-n 2 ./data").run().ends_with(126).says_in_a_line(&["dcrun: ", "data", "ermission"]);
-    fs::create_dir(place.path("dir")).unwrap();
-    place.dcrun("-n 2 ./dir").run().ends_with(126).says_in_a_line(&["dcrun: ", "dir"]);
-    place.nothing_is_left();
+fn unexecutable_program_exits_with_126() {
+    let test_dir = TestDir::new();
+    test_dir.write("data", "no program");
+    test_dir.dcrun("-n 2 ./data").run().assert_status(126).assert_stderr_line(&[
+        "dcrun: ",
+        "data",
+        "ermission",
+    ]);
+    fs::create_dir(test_dir.path("dir")).unwrap();
+    test_dir.dcrun("-n 2 ./dir").run().assert_status(126).assert_stderr_line(&["dcrun: ", "dir"]);
+    test_dir.assert_no_leftovers();
     // Files that only exec can refuse: a missing interpreter, an unknown format.
-    let odd = place.write("odd", "#!/no/such/interpreter\n");
+    let odd = test_dir.write("odd", "#!/no/such/interpreter\n");
     fs::set_permissions(&odd, fs::Permissions::from_mode(0o755)).unwrap();
-    let done = place.dcrun("-n 2 ./odd").run().says_in_a_line(&["dcrun: ", "odd"]);
+    let done = test_dir.dcrun("-n 2 ./odd").run().assert_stderr_line(&["dcrun: ", "odd"]);
     assert!([126, 127].contains(&done.code()), "{done}");
-    let odd = place.write("binary", b"\x7fELF but not really\0\0\0\0");
+    let odd = test_dir.write("binary", b"\x7fELF but not really\0\0\0\0");
     fs::set_permissions(&odd, fs::Permissions::from_mode(0o755)).unwrap();
-    place.dcrun("-n 2 ./binary").run().ends_with(126).says_in_a_line(&["dcrun: ", "binary"]);
-    place.nothing_runs();
+    test_dir.dcrun("-n 2 ./binary").run().assert_status(126).assert_stderr_line(&["dcrun: ", "binary"]);
+    test_dir.assert_no_processes();
 }
 
 /// The program is removed between the first launch and a later one.
 #[test]
-fn not_found_any_more() {
-    let place = Scratch::new();
-    place.script("k", r#"rm "$0"; kill -9 $$"#);
-    let done = place.dcrun("-n 1 ./k").run();
+fn program_removed_between_launches_is_reported() {
+    let test_dir = TestDir::new();
+    test_dir.write_script("k", r#"rm "$0"; kill -9 $$"#);
+    let done = test_dir.dcrun("-n 1 ./k").run();
     assert!([127, 137].contains(&done.code()), "{done}");
-    place.nothing_runs();
+    test_dir.assert_no_processes();
 }
 
 /// A kernel's own statuses from 124 to 127 are passed on; the message says that they are the kernel's.
 #[test]
-fn a_kernels_own_high_statuses() {
+fn kernel_statuses_124_to_127_are_passed_on() {
     for status in [124, 125, 126, 127, 130, 141, 255] {
-        let place = Scratch::new();
-        let done = place.dcrun("-n 1").script(&format!("exit {status}")).run().ends_with(status);
-        done.says_in_a_line(&["rank 0", "subtask 0", &format!("exit status {status}")]);
+        let test_dir = TestDir::new();
+        let done = test_dir.dcrun("-n 1").shell_kernel(&format!("exit {status}")).run().assert_status(status);
+        done.assert_stderr_line(&["rank 0", "subtask 0", &format!("exit status {status}")]);
     }
 }
 
 #[test]
-fn the_time_limit() {
-    let place = Scratch::new();
-    let done = place.dcrun("-n 2 -t 1s").arg(fixture("hang")).run().ends_with(124);
-    done.says_in_a_line(&["dcrun: ", "time limit"]);
-    place.nothing_runs();
+fn time_limit_exits_with_124() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("-n 2 -t 1s").arg(fixture("hang")).run().assert_status(124);
+    done.assert_stderr_line(&["dcrun: ", "time limit"]);
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn the_time_limit_and_ranks_that_ignore_it() {
-    let place = Scratch::new();
-    let ask = place.dcrun("-n 2 -t 0:01 --oversubscribe").env("DC_GRACE", "0.5").arg(fixture("stubborn"));
-    ask.run().ends_with(124);
+fn time_limit_kills_ranks_that_ignore_sigterm() {
+    let test_dir = TestDir::new();
+    let ask = test_dir.dcrun("-n 2 -t 0:01 --oversubscribe").env("DC_GRACE", "0.5").arg(fixture("stubborn"));
+    ask.run().assert_status(124);
     // TERM first, then KILL.
-    assert_eq!(place.noted("got").iter().map(|line| line[4].as_str()).collect::<Vec<_>>(), ["15", "15"]);
-    place.nothing_runs();
+    assert_eq!(test_dir.logged("got").iter().map(|line| line[4].as_str()).collect::<Vec<_>>(), ["15", "15"]);
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn forms_of_the_time_limit() {
-    let place = Scratch::new();
+fn time_limit_formats_are_parsed() {
+    let test_dir = TestDir::new();
     for good in [
         "0",
         "1",
@@ -151,76 +168,76 @@ fn forms_of_the_time_limit() {
         "UNLIMITED",
         "infinite",
     ] {
-        place.dcrun(&format!("-t {good} true")).run().ends_with(0);
+        test_dir.dcrun(&format!("-t {good} true")).run().assert_status(0);
     }
     for bad in ["-2", "x", "1:2:3:4", "1-", "", "99999999999999999999", "1:60:00:00", "1.5"] {
-        let done = place.dcrun("-n 1 -t").arg(bad).words("true").run().ends_with(125);
-        assert!(done.err().starts_with("dcrun: "), "{done}");
+        let done = test_dir.dcrun("-n 1 -t").arg(bad).args("true").run().assert_status(125);
+        assert!(done.stderr_text().starts_with("dcrun: "), "{done}");
     }
 }
 
 /// clap's own status is 2; dc's is 125.
 #[test]
-fn usage_errors() {
-    let place = Scratch::new();
+fn usage_errors_exit_with_125() {
+    let test_dir = TestDir::new();
     for line in ["--no-such-option true", "", "--bind moon true", "-n", "--keep=3 true", "-q -v true"] {
-        let done = place.dcrun(line).run().ends_with(125);
-        assert!(done.err().starts_with("dcrun: "), "{line}: {done}");
+        let done = test_dir.dcrun(line).run().assert_status(125);
+        assert!(done.stderr_text().starts_with("dcrun: "), "{line}: {done}");
         assert!(done.stdout.is_empty(), "{line}: {done}");
     }
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn help_and_version() {
-    let place = Scratch::new();
+fn help_and_version_exit_with_0() {
+    let test_dir = TestDir::new();
     for option in ["-h", "--help"] {
-        let done = place.dcrun(option).run().ends_with(0);
-        assert!(done.out().contains("--keep-going") && done.stderr.is_empty(), "{done}");
+        let done = test_dir.dcrun(option).run().assert_status(0);
+        assert!(done.stdout_text().contains("--keep-going") && done.stderr.is_empty(), "{done}");
     }
-    let done = place.dcrun("-V").run().ends_with(0);
-    assert!(done.out().starts_with("dcrun "), "{done}");
+    let done = test_dir.dcrun("-V").run().assert_status(0);
+    assert!(done.stdout_text().starts_with("dcrun "), "{done}");
 }
 
 #[test]
-fn nobody_reads() {
-    let place = Scratch::new();
+fn closed_output_pipe_ends_the_job() {
+    let test_dir = TestDir::new();
     let script = r#"while echo "line of $DC_SUBTASK"; do :; done; sleep 60"#;
     // The reader takes one line and exits.
     let pipe = format!("dcrun -n 2 sh -c '{script}' | head -n 1; exit ${{PIPESTATUS[0]}}");
-    let done = place.ask("bash").arg("-c").arg(pipe).run().ends_with(141);
-    assert_eq!(done.out().lines().count(), 1);
-    place.nothing_runs();
+    let done = test_dir.command("bash").arg("-c").arg(pipe).run().assert_status(141);
+    assert_eq!(done.stdout_text().lines().count(), 1);
+    test_dir.assert_no_processes();
 }
 
 /// A closed standard output is no error if nothing is printed.
 #[test]
-fn closed_descriptors() {
-    let place = Scratch::new();
-    place.ask("sh").arg("-c").arg("exec dcrun -n 2 true >&-").run().ends_with(0);
-    place.ask("sh").arg("-c").arg("exec dcrun -n 2 true <&- 2>&-").run().ends_with(0);
-    place.nothing_runs();
+fn closed_stdout_is_no_error_without_output() {
+    let test_dir = TestDir::new();
+    test_dir.command("sh").arg("-c").arg("exec dcrun -n 2 true >&-").run().assert_status(0);
+    test_dir.command("sh").arg("-c").arg("exec dcrun -n 2 true <&- 2>&-").run().assert_status(0);
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn standard_output_on_a_full_disk() {
-    let place = Scratch::new();
-    let mut ask = place.dcrun("-n 2 echo text");
+fn stdout_on_full_disk_is_reported() {
+    let test_dir = TestDir::new();
+    let mut ask = test_dir.dcrun("-n 2 echo text");
     ask.command.stdout(Stdio::from(fs::File::options().write(true).open("/dev/full").unwrap()));
-    ask.run().ends_with(125).says(&["dcrun: ", "No space left"]);
-    place.nothing_runs();
+    ask.run().assert_status(125).assert_stderr(&["dcrun: ", "No space left"]);
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn told_to_end() {
+fn termination_signal_sets_exit_status() {
     for (signal, status) in [(Signal::SIGTERM, 143), (Signal::SIGHUP, 129)] {
-        let place = Scratch::new();
-        let run = place.dcrun("-n 2 --oversubscribe").arg(fixture("hang")).start();
-        let _ = place.notes("start", 2);
+        let test_dir = TestDir::new();
+        let run = test_dir.dcrun("-n 2 --oversubscribe").arg(fixture("hang")).start();
+        let _ = test_dir.wait_for_logged("start", 2);
         run.signal(signal);
-        let done = run.finish().ends_with(status);
-        assert!(done.err().contains("--resume"), "how to go on is told: {done}");
-        place.nothing_runs();
-        assert_eq!(place.jobs().len(), 1, "the job can be resumed");
+        let done = run.finish().assert_status(status);
+        assert!(done.stderr_text().contains("--resume"), "how to go on is told: {done}");
+        test_dir.assert_no_processes();
+        assert_eq!(test_dir.job_dirs().len(), 1, "the job can be resumed");
     }
 }

@@ -1,11 +1,11 @@
 //! What dcrun inherits from where it is started: a launcher's environment, a CPU affinity, a cpuset.
 
-use dc_integration::shown::{Shown, allowed, cpu_list};
-use dc_integration::{Scratch, fixture, process, until};
+use dc_integration::shown::{RankEnvironment, allowed_cpus, parse_cpu_list};
+use dc_integration::{TestDir, fixture, process, until};
 use std::path::{Path, PathBuf};
 
 /// Whether this command exists; prints what is skipped if not.
-fn has(command: &str) -> bool {
+fn is_installed(command: &str) -> bool {
     let found = std::env::var("PATH").unwrap().split(':').any(|dir| Path::new(dir).join(command).is_file());
     if !found {
         dc_test_support::skip!("there is no {command}");
@@ -14,23 +14,23 @@ fn has(command: &str) -> bool {
 }
 
 /// Checks what a rank inherits from `launcher`, if that started its dcrun.
-fn inside(launcher: &str, options: &str) {
-    if !has(launcher) {
+fn check_inside_launcher(launcher: &str, options: &str) {
+    if !is_installed(launcher) {
         return;
     }
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     // One file for each dcrun, because launchers may interleave their output.
     let script = "exec dcrun -q --bind none -l -n 1 \"$0\" >\"seen.$$\"";
-    let asked = place.ask(launcher).words(&format!("{options} -n 2 sh -c")).arg(script);
+    let asked = test_dir.command(launcher).args(&format!("{options} -n 2 sh -c")).arg(script);
     let asked = asked.env("OMPI_ALLOW_RUN_AS_ROOT", "1").env("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1");
-    let ended = asked.env("OMPI_MCA_btl", "self").arg(fixture("show")).run().ends_with(0);
-    let files = std::fs::read_dir(place.path("")).unwrap().map(|entry| entry.unwrap());
+    let ended = asked.env("OMPI_MCA_btl", "self").arg(fixture("show")).run().assert_status(0);
+    let files = std::fs::read_dir(test_dir.path("")).unwrap().map(|entry| entry.unwrap());
     let seen = files.filter(|file| file.file_name().to_string_lossy().starts_with("seen."));
     let text: String = seen.map(|file| std::fs::read_to_string(file.path()).unwrap()).collect();
-    let shown = Shown::by_rank_in(&text);
-    assert_eq!(shown[&0].all("arg").count(), 2, "both have run: {ended}");
+    let shown = RankEnvironment::by_rank_from_text(&text);
+    assert_eq!(shown[&0].values("arg").count(), 2, "both have run: {ended}");
     let own = ["PMI_", "PMIX_", "OMPI_COMM_", "OMPI_MCA_ess", "OMPI_MCA_orte_hnp", "HYD", "MPI_LOCAL"];
-    for var in shown[&0].all("env") {
+    for var in shown[&0].values("env") {
         let is_setting = var.starts_with("PMIX_MCA_");
         assert!(is_setting || !own.iter().any(|begin| var.starts_with(begin)), "{var} of {launcher}");
     }
@@ -39,63 +39,63 @@ fn inside(launcher: &str, options: &str) {
 
 /// A dc.toml in the working directory that belongs to another user, or a link of theirs, is ignored.
 #[test]
-fn another_users_configuration_is_passed_over() {
+fn config_owned_by_another_user_is_ignored() {
     if !nix::unistd::geteuid().is_root() {
         dc_test_support::skip!("only root can give files to another user");
         return;
     }
-    let place = Scratch::new();
-    let path = place.write("dc.toml", "[scheduler]\nlisten = \"nowhere:1\"\n");
+    let test_dir = TestDir::new();
+    let path = test_dir.write("dc.toml", "[scheduler]\nlisten = \"nowhere:1\"\n");
     for left in ["a file", "a link to itself"] {
         if left != "a file" {
             std::fs::remove_file(&path).unwrap();
             std::os::unix::fs::symlink("dc.toml", &path).unwrap();
         }
         std::os::unix::fs::lchown(&path, Some(65534), None).unwrap();
-        let mut ask = place.ask(dc_integration::built("dcrun")).words("-n 1 echo hi");
+        let mut ask = test_dir.command(dc_integration::built_path("dcrun")).args("-n 1 echo hi");
         ask.command.env_remove("DC_CONFIG");
-        let done = ask.run().ends_with(0);
-        assert_eq!(done.out(), "hi\n", "{left}");
-        done.says_in_a_line(&["dcrun: ", "dc.toml", "65534"]);
+        let done = ask.run().assert_status(0);
+        assert_eq!(done.stdout_text(), "hi\n", "{left}");
+        done.assert_stderr_line(&["dcrun: ", "dc.toml", "65534"]);
     }
 }
 
 #[test]
-fn inside_of_open_mpi() {
-    inside("mpirun.openmpi", "--oversubscribe");
+fn dcrun_works_inside_open_mpi_launcher() {
+    check_inside_launcher("mpirun.openmpi", "--oversubscribe");
 }
 
 #[test]
-fn inside_of_mpich() {
-    inside("mpiexec.hydra", "");
+fn dcrun_works_inside_mpich_launcher() {
+    check_inside_launcher("mpiexec.hydra", "");
 }
 
 #[test]
-fn rank_variables_of_others_are_set_when_asked_for_and_again_at_a_resume() {
-    let place = Scratch::new();
-    let kernel = place.script(
+fn foreign_rank_variables_are_set_on_request_and_on_resume() {
+    let test_dir = TestDir::new();
+    let kernel = test_dir.write_script(
         "tells",
         "echo $SLURM_PROCID $SLURM_NTASKS $OMPI_COMM_WORLD_RANK $PMI_SIZE $FLUX_TASK_RANK\ntest -e go\n",
     );
-    let spool = place.path("spool");
+    let spool = test_dir.path("spool");
     let line = format!("--compat-env -n 2 --restarts 0 --keep-going --spool {}", spool.display());
     let wanted = ["0 2 0 2 0", "1 2 1 2 1"];
-    assert_eq!(place.dcrun(&line).arg(&kernel).run().ends_with(1).sorted(), wanted);
-    place.write("go", "");
-    let again = place.dcrun(&format!("--resume {}", spool.display())).run().ends_with(0);
-    assert_eq!(again.sorted(), wanted);
-    let inner = place.dcrun("--compat-env -n 1 dcrun -n 1 env").run().ends_with(0);
+    assert_eq!(test_dir.dcrun(&line).arg(&kernel).run().assert_status(1).sorted_lines(), wanted);
+    test_dir.write("go", "");
+    let again = test_dir.dcrun(&format!("--resume {}", spool.display())).run().assert_status(0);
+    assert_eq!(again.sorted_lines(), wanted);
+    let inner = test_dir.dcrun("--compat-env -n 1 dcrun -n 1 env").run().assert_status(0);
     for name in ["PMI_RANK=", "DC_COMPAT_ENV=", "SLURM_PROCID="] {
-        assert!(!inner.out().contains(name), "{name} is the outer one's: {inner}");
+        assert!(!inner.stdout_text().contains(name), "{name} is the outer one's: {inner}");
     }
 }
 
 #[test]
-fn what_is_inherited_is_told_to_those_who_ask() {
-    let place = Scratch::new();
-    let asked = place.dcrun("-v -n 1 true").env("SLURM_JOB_ID", "4711").env("SLURM_PROCID", "3");
-    let ended = asked.env("DC_CLAIMS", place.path("")).run().ends_with(0);
-    ended.says(&[
+fn inherited_settings_are_reported_on_request() {
+    let test_dir = TestDir::new();
+    let asked = test_dir.dcrun("-v -n 1 true").env("SLURM_JOB_ID", "4711").env("SLURM_PROCID", "3");
+    let ended = asked.env("DC_CLAIMS", test_dir.path("")).run().assert_status(0);
+    ended.assert_stderr(&[
         "are allowed, by this process's affinity",
         "inside job 4711 of Slurm",
         "the ranks' environment: SLURM_PROCID",
@@ -103,11 +103,11 @@ fn what_is_inherited_is_told_to_those_who_ask() {
 }
 
 /// A separate cpuset, of cgroup version 1 or 2; removed at the end.
-struct Cpuset {
+struct TestCpuset {
     dir: PathBuf,
 }
 
-impl Cpuset {
+impl TestCpuset {
     fn new() -> Option<Self> {
         let name = format!("dc-test-{}", std::process::id());
         let roots = ["/sys/fs/cgroup/cpuset", "/sys/fs/cgroup"];
@@ -137,7 +137,7 @@ impl Cpuset {
     }
 }
 
-impl Drop for Cpuset {
+impl Drop for TestCpuset {
     fn drop(&mut self) {
         let gone =
             dc_integration::wait::within(dc_integration::DEADLINE, || std::fs::remove_dir(&self.dir).ok());
@@ -146,61 +146,74 @@ impl Drop for Cpuset {
 }
 
 #[test]
-fn a_cpuset_is_kept_to_and_a_change_is_told() {
-    let all = allowed();
+fn cpuset_is_obeyed_and_its_change_reported() {
+    let all = allowed_cpus();
     if all.len() < 2 {
         dc_test_support::skip!("needs a second CPU");
         return;
     }
-    let Some(cpuset) = Cpuset::new() else { return };
+    let Some(cpuset) = TestCpuset::new() else { return };
     cpuset.allow(all[1]);
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let ask = |line: &str| {
-        let asked =
-            place.ask("sh").arg("-c").arg(cpuset.enter()).arg("sh").arg(dc_integration::built("dcrun"));
-        asked.words(line)
+        let asked = test_dir
+            .command("sh")
+            .arg("-c")
+            .arg(cpuset.enter())
+            .arg("sh")
+            .arg(dc_integration::built_path("dcrun"));
+        asked.args(line)
     };
-    let ended = ask("-l -n 3").arg(fixture("show")).run().ends_with(0);
-    for shown in Shown::by_rank(&ended).values() {
+    let ended = ask("-l -n 3").arg(fixture("show")).run().assert_status(0);
+    for shown in RankEnvironment::by_rank(&ended).values() {
         assert_eq!(shown.cpus(), [all[1]]);
     }
     // During the run its CPU is replaced: the running rank's change is reported, and the next rank runs.
-    let kernel = place.script("waits", "echo \"up $$ $DC_CPUS\"\nwhile ! test -e go; do sleep 0.02; done\n");
+    let kernel =
+        test_dir.write_script("waits", "echo \"up $$ $DC_CPUS\"\nwhile ! test -e go; do sleep 0.02; done\n");
     let running = ask("-n 2").arg(&kernel).start();
-    let pid: i32 = running.prints("up ").split(' ').nth(1).unwrap().parse().unwrap();
+    let pid: i32 = running.wait_for_stdout("up ").split(' ').nth(1).unwrap().parse().unwrap();
     cpuset.allow(all[0]);
-    until("the rank to be moved", || (cpu_list(&process::cpus(pid)?) == [all[0]]).then_some(()));
-    running.says(&format!("was given CPUs {}, but runs on {}: the other CPUs went", all[1], all[0]));
-    place.write("go", "");
-    let ended = running.finish().ends_with(0);
-    assert_eq!(ended.out().lines().count(), 2, "{ended}");
-    ended.says_in_a_line(&["rank 1", "was given CPUs", "but runs on", "the other CPUs went"]);
+    until("the rank to be moved", || (parse_cpu_list(&process::cpus(pid)?) == [all[0]]).then_some(()));
+    running
+        .wait_for_stderr(&format!("was given CPUs {}, but runs on {}: the other CPUs went", all[1], all[0]));
+    test_dir.write("go", "");
+    let ended = running.finish().assert_status(0);
+    assert_eq!(ended.stdout_text().lines().count(), 2, "{ended}");
+    ended.assert_stderr_line(&["rank 1", "was given CPUs", "but runs on", "the other CPUs went"]);
 }
 
 /// The message names the limit that was hit, not only the operation that failed.
 #[test]
-fn what_the_shell_has_set_is_named() {
-    let place = Scratch::new();
-    let shell = |line: &str| place.ask("bash").arg("-c").arg(line).run();
-    let done = shell("ulimit -f 1; exec dcrun -n 2 true 2>&1 | cat").out();
+fn error_names_the_shell_limit_that_was_hit() {
+    let test_dir = TestDir::new();
+    let shell = |line: &str| test_dir.command("bash").arg("-c").arg(line).run();
+    let done = shell("ulimit -f 1; exec dcrun -n 2 true 2>&1 | cat").stdout_text();
     assert!(done.contains("dcrun: ") && done.contains("ulimit -f"), "{done}");
     let done =
         shell("ulimit -f 100; exec dcrun -n 1 --restarts 0 sh -c 'exec head -c 200000 /dev/zero >big'");
-    done.ends_with(128 + 25).says_in_a_line(&["dcrun: ", "SIGXFSZ", "ulimit -f"]);
+    done.assert_status(128 + 25).assert_stderr_line(&["dcrun: ", "SIGXFSZ", "ulimit -f"]);
     let keeps =
         "ulimit -f 100; exec dcrun -n 1 sh -c 'head -c 200000 /dev/zero | dcspool save --step 1; echo $?'";
-    assert_eq!(shell(keeps).ends_with(0).says_in_a_line(&["dcspool: ", "ulimit -f"]).out(), "125\n");
+    assert_eq!(
+        shell(keeps).assert_status(0).assert_stderr_line(&["dcspool: ", "ulimit -f"]).stdout_text(),
+        "125\n"
+    );
     let done = shell("exec dcrun -n 2 cat <(echo hi)");
-    done.ends_with(125).says_in_a_line(&["dcrun: ", "/dev/fd/", "write what <(...) gives into a file"]);
+    done.assert_status(125).assert_stderr_line(&[
+        "dcrun: ",
+        "/dev/fd/",
+        "write what <(...) gives into a file",
+    ]);
 }
 
 #[test]
-fn a_script_with_line_ends_of_windows() {
-    let place = Scratch::new();
+fn script_with_crlf_line_ends_is_diagnosed() {
+    let test_dir = TestDir::new();
     for interpreter in ["/bin/sh", "/usr/bin/env sh"] {
-        place.script("k", "");
-        std::fs::write(place.path("k"), format!("#!{interpreter}\r\necho hello\r\n")).unwrap();
-        place.dcrun("-n 1 ./k").run().ends_with(127).says_in_a_line(&[
+        test_dir.write_script("k", "");
+        std::fs::write(test_dir.path("k"), format!("#!{interpreter}\r\necho hello\r\n")).unwrap();
+        test_dir.dcrun("-n 1 ./k").run().assert_status(127).assert_stderr_line(&[
             "dcrun: ",
             "./k",
             "carriage return",
@@ -210,27 +223,32 @@ fn a_script_with_line_ends_of_windows() {
 }
 
 /// Runs a line after changing mounts with `mount`; prints what is skipped if that is not permitted.
-fn mounted(place: &Scratch, mount: &str, line: &str) -> Option<dc_integration::run::Finished> {
-    if place.ask("unshare").words("-rm true").run().code() != 0 {
+fn run_with_mounts(
+    test_dir: &TestDir,
+    mount: &str,
+    line: &str,
+) -> Option<dc_integration::run::FinishedCommand> {
+    if test_dir.command("unshare").args("-rm true").run().code() != 0 {
         dc_test_support::skip!("no mounts of one's own here");
         return None;
     }
-    Some(place.ask("unshare").words("-rm sh -c").arg(format!("{mount} && exec {line}")).run())
+    Some(test_dir.command("unshare").args("-rm sh -c").arg(format!("{mount} && exec {line}")).run())
 }
 
 #[test]
-fn without_proc_it_is_proc_that_is_missed() {
-    let place = Scratch::new();
-    let done = mounted(&place, "mount -t tmpfs none /proc", "dcrun -n 1 true");
-    done.into_iter()
-        .for_each(|done| drop(done.ends_with(125).says_in_a_line(&["dcrun: ", "mount -t proc proc /proc"])));
+fn missing_proc_filesystem_is_named() {
+    let test_dir = TestDir::new();
+    let done = run_with_mounts(&test_dir, "mount -t tmpfs none /proc", "dcrun -n 1 true");
+    done.into_iter().for_each(|done| {
+        drop(done.assert_status(125).assert_stderr_line(&["dcrun: ", "mount -t proc proc /proc"]))
+    });
 }
 
 #[test]
-fn little_shared_memory_is_no_matter_for_open_mpi() {
-    let place = Scratch::new();
+fn open_mpi_runs_with_little_shared_memory() {
+    let test_dir = TestDir::new();
     let Some(kernel) = dc_integration::mpi_fixture("mpi_ring", "mpicc.openmpi") else { return };
     let line = format!("dcrun --oversubscribe -n 2 {}", kernel.display());
-    let done = mounted(&place, "mount -t tmpfs -o size=8m none /dev/shm", &line);
-    done.into_iter().for_each(|done| assert!(done.ends_with(0).out().contains(" of 2")));
+    let done = run_with_mounts(&test_dir, "mount -t tmpfs -o size=8m none /dev/shm", &line);
+    done.into_iter().for_each(|done| assert!(done.assert_status(0).stdout_text().contains(" of 2")));
 }

@@ -1,13 +1,14 @@
 //! What is launched: how many ranks, which subtasks, in which order, with which variables and descriptors.
 
-use dc_integration::shown::{Shown, allowed, cpu_list};
-use dc_integration::{Scratch, fixture};
+use dc_integration::shown::{RankEnvironment, allowed_cpus, parse_cpu_list};
+use dc_integration::{TestDir, fixture};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 /// A shell command that logs the subtask, rank and cost.
-const NOTE: &str = r#"echo "ran $DC_SUBTASK $DC_RANK $DC_CELLS $DC_NTASKS $DC_SUBTASKS_TOTAL" >>"$NOTES""#;
+const LOG_COMMAND: &str =
+    r#"echo "ran $DC_SUBTASK $DC_RANK $DC_CELLS $DC_NTASKS $DC_SUBTASKS_TOTAL" >>"$NOTES""#;
 
 fn column(lines: &[Vec<String>], at: usize) -> Vec<u64> {
     lines.iter().map(|line| line[at].parse().unwrap()).collect()
@@ -19,20 +20,20 @@ fn sorted(mut numbers: Vec<u64>) -> Vec<u64> {
 }
 
 #[test]
-fn four_lines() {
-    let place = Scratch::new();
-    let done = place.dcrun("-n 4 hostname").run().ends_with(0);
+fn four_ranks_print_four_lines() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("-n 4 hostname").run().assert_status(0);
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
-    assert_eq!(done.out(), format!("{host}\n").repeat(4), "{done}");
-    place.nothing_runs();
-    place.nothing_is_left();
+    assert_eq!(done.stdout_text(), format!("{host}\n").repeat(4), "{done}");
+    test_dir.assert_no_processes();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn equal_subtasks() {
-    let place = Scratch::new();
-    place.dcrun("-n 5").script(NOTE).run().ends_with(0);
-    let ran = place.noted("ran");
+fn equal_subtasks_each_run_once() {
+    let test_dir = TestDir::new();
+    test_dir.dcrun("-n 5").shell_kernel(LOG_COMMAND).run().assert_status(0);
+    let ran = test_dir.logged("ran");
     assert_eq!(sorted(column(&ran, 1)), [0, 1, 2, 3, 4]);
     for line in &ran {
         assert_eq!(line[1], line[2], "rank i runs subtask i");
@@ -40,27 +41,27 @@ fn equal_subtasks() {
         assert_eq!(line[4..], ["5", "5"]);
     }
     assert!(ran[0][3].parse::<u64>().unwrap() > 0);
-    place.nothing_is_left();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn np_is_n() {
-    let place = Scratch::new();
-    assert_eq!(place.dcrun("-np 3 echo x").run().ends_with(0).out(), "x\nx\nx\n");
+fn np_option_is_an_alias_of_n() {
+    let test_dir = TestDir::new();
+    assert_eq!(test_dir.dcrun("-np 3 echo x").run().assert_status(0).stdout_text(), "x\nx\nx\n");
 }
 
 #[test]
-fn a_single_subtask_without_a_number() {
-    let place = Scratch::new();
-    assert_eq!(place.dcrun("echo x").run().ends_with(0).out(), "x\n");
+fn default_is_a_single_subtask() {
+    let test_dir = TestDir::new();
+    assert_eq!(test_dir.dcrun("echo x").run().assert_status(0).stdout_text(), "x\n");
 }
 
 #[test]
-fn rank_is_subtask_where_there_are_as_many() {
-    let place = Scratch::new();
-    place.write("list", "a 5\nb 50\nc 1\nd 500\ne 7\n");
-    place.dcrun("--subtasks list").script(NOTE).run().ends_with(0);
-    let ran = place.noted("ran");
+fn rank_equals_subtask_when_counts_match() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "a 5\nb 50\nc 1\nd 500\ne 7\n");
+    test_dir.dcrun("--subtasks list").shell_kernel(LOG_COMMAND).run().assert_status(0);
+    let ran = test_dir.logged("ran");
     assert_eq!(sorted(column(&ran, 1)), [0, 1, 2, 3, 4]);
     for line in &ran {
         assert_eq!(line[1], line[2], "rank i runs subtask i");
@@ -69,12 +70,12 @@ fn rank_is_subtask_where_there_are_as_many() {
 }
 
 #[test]
-fn lanes_take_subtasks_one_after_another() {
-    let place = Scratch::new();
-    place.write("list", (0..9).map(|i| format!("s{i} {}\n", 10 + i)).collect::<String>());
-    let script = format!("{NOTE}; sleep 0.02");
-    place.dcrun("-n 2 --subtasks list").script(&script).run().ends_with(0);
-    let ran = place.noted("ran");
+fn ranks_take_subtasks_one_after_another() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", (0..9).map(|i| format!("s{i} {}\n", 10 + i)).collect::<String>());
+    let script = format!("{LOG_COMMAND}; sleep 0.02");
+    test_dir.dcrun("-n 2 --subtasks list").shell_kernel(&script).run().assert_status(0);
+    let ran = test_dir.logged("ran");
     assert_eq!(sorted(column(&ran, 1)), (0..9).collect::<Vec<_>>());
     assert!(column(&ran, 2).iter().all(|rank| *rank < 2), "{ran:?}");
     assert!(ran.iter().all(|line| line[4..] == ["2", "9"]), "{ran:?}");
@@ -82,73 +83,73 @@ fn lanes_take_subtasks_one_after_another() {
 
 #[test]
 fn more_ranks_than_subtasks() {
-    let place = Scratch::new();
-    place.write("list", "a 1\nb 2\n");
-    place.dcrun("-n 6 --subtasks list").script(NOTE).run().ends_with(0);
-    assert_eq!(sorted(column(&place.noted("ran"), 1)), [0, 1]);
+    let test_dir = TestDir::new();
+    test_dir.write("list", "a 1\nb 2\n");
+    test_dir.dcrun("-n 6 --subtasks list").shell_kernel(LOG_COMMAND).run().assert_status(0);
+    assert_eq!(sorted(column(&test_dir.logged("ran"), 1)), [0, 1]);
 }
 
 #[test]
-fn zero_cost_never_runs() {
-    let place = Scratch::new();
-    place.write("list", "a 0\nb 2\nc 0\nd 1\n");
-    place.dcrun("--subtasks list").script(NOTE).run().ends_with(0);
-    assert_eq!(sorted(column(&place.noted("ran"), 1)), [1, 3]);
-    place.nothing_is_left();
+fn zero_cost_subtask_never_runs() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "a 0\nb 2\nc 0\nd 1\n");
+    test_dir.dcrun("--subtasks list").shell_kernel(LOG_COMMAND).run().assert_status(0);
+    assert_eq!(sorted(column(&test_dir.logged("ran"), 1)), [1, 3]);
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn at_most_the_allowed_cores_at_once() {
-    let place = Scratch::new();
-    let cores = allowed().len();
+fn concurrency_is_limited_to_allowed_cores() {
+    let test_dir = TestDir::new();
+    let cores = allowed_cpus().len();
     // Each rank waits until all slots are busy: with fewer ranks at a time they would wait forever.
     let script = r#"echo "start" >>"$NOTES"
         while [ "$(grep -c ^start "$NOTES")" -lt "$CORES" ]; do sleep 0.01; done
         sleep 0.02; echo "end" >>"$NOTES""#;
-    let ask = place.dcrun(&format!("-n {}", 4 * cores)).env("CORES", cores.to_string());
-    ask.script(script).run().ends_with(0);
-    assert_eq!(at_once(&place), cores);
+    let ask = test_dir.dcrun(&format!("-n {}", 4 * cores)).env("CORES", cores.to_string());
+    ask.shell_kernel(script).run().assert_status(0);
+    assert_eq!(max_concurrency(&test_dir), cores);
 }
 
 #[test]
-fn cores_of_a_subtask_count() {
-    let place = Scratch::new();
-    let cores = allowed().len();
+fn cores_per_subtask_limit_concurrency() {
+    let test_dir = TestDir::new();
+    let cores = allowed_cpus().len();
     let script = r#"echo start >>"$NOTES"; sleep 0.02; echo end >>"$NOTES""#;
-    place.dcrun(&format!("-n 5 -c {cores}")).script(script).run().ends_with(0);
-    assert_eq!(at_once(&place), 1);
-    assert_eq!(place.noted("end").len(), 5);
+    test_dir.dcrun(&format!("-n 5 -c {cores}")).shell_kernel(script).run().assert_status(0);
+    assert_eq!(max_concurrency(&test_dir), 1);
+    assert_eq!(test_dir.logged("end").len(), 5);
 }
 
 #[test]
-fn cores_of_a_list_count() {
-    let place = Scratch::new();
-    let cores = allowed().len();
-    place.write("list", format!("wide 10 {cores}\nnarrow 5\nother 4 1\n"));
+fn cores_from_subtask_list_limit_concurrency() {
+    let test_dir = TestDir::new();
+    let cores = allowed_cpus().len();
+    test_dir.write("list", format!("wide 10 {cores}\nnarrow 5\nother 4 1\n"));
     let show = fixture("show");
-    let done = place.dcrun("-l --subtasks list").arg(show).run().ends_with(0);
-    let ranks = Shown::by_rank(&done);
-    assert_eq!(ranks[&0].cpus(), allowed());
+    let done = test_dir.dcrun("-l --subtasks list").arg(show).run().assert_status(0);
+    let ranks = RankEnvironment::by_rank(&done);
+    assert_eq!(ranks[&0].cpus(), allowed_cpus());
     assert_eq!(ranks[&0].env("OMP_NUM_THREADS"), Some(cores.to_string().as_str()));
     assert_eq!((ranks[&1].cpus().len(), ranks[&2].cpus().len()), (1, 1));
 }
 
 #[test]
-fn oversubscribed_all_run_at_once() {
-    let place = Scratch::new();
-    let many = 4 * allowed().len();
+fn oversubscribed_ranks_all_run_at_once() {
+    let test_dir = TestDir::new();
+    let many = 4 * allowed_cpus().len();
     let script = r#"echo start >>"$NOTES"
         while [ "$(grep -c ^start "$NOTES")" -lt "$DC_NTASKS" ]; do sleep 0.01; done
         echo end >>"$NOTES""#;
-    let ask = place.dcrun(&format!("-n {many} --oversubscribe"));
-    ask.script(script).run().ends_with(0);
-    assert_eq!(at_once(&place), many);
+    let ask = test_dir.dcrun(&format!("-n {many} --oversubscribe"));
+    ask.shell_kernel(script).run().assert_status(0);
+    assert_eq!(max_concurrency(&test_dir), many);
 }
 
 /// The maximum number of ranks running at a time, from the order of the logged lines.
-fn at_once(place: &Scratch) -> usize {
+fn max_concurrency(test_dir: &TestDir) -> usize {
     let (mut now, mut most) = (0usize, 0);
-    for line in place.log() {
+    for line in test_dir.log() {
         match line[0].as_str() {
             "start" => now += 1,
             "end" => now -= 1,
@@ -160,65 +161,70 @@ fn at_once(place: &Scratch) -> usize {
 }
 
 #[test]
-fn longest_first_ties_by_number() {
-    let place = Scratch::new();
-    place.write("list", "a 3\nb 9\nc 3\nd 27\ne 9\nf 1\n");
-    place.dcrun("-n 1 --subtasks list").script(NOTE).run().ends_with(0);
-    assert_eq!(column(&place.noted("ran"), 1), [3, 1, 4, 0, 2, 5]);
+fn subtasks_start_longest_first_then_by_number() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "a 3\nb 9\nc 3\nd 27\ne 9\nf 1\n");
+    test_dir.dcrun("-n 1 --subtasks list").shell_kernel(LOG_COMMAND).run().assert_status(0);
+    assert_eq!(column(&test_dir.logged("ran"), 1), [3, 1, 4, 0, 2, 5]);
 }
 
 #[test]
-fn arguments_of_a_list_follow_the_kernels() {
-    let place = Scratch::new();
-    place.write("list", "# a comment\na 3 1 --fast x\n\nb 2\n");
+fn list_arguments_follow_kernel_arguments() {
+    let test_dir = TestDir::new();
+    test_dir.write("list", "# a comment\na 3 1 --fast x\n\nb 2\n");
     let done =
-        place.dcrun("-l --subtasks list --").arg(fixture("show")).words("one --two").run().ends_with(0);
-    let ranks = Shown::by_rank(&done);
-    let args = |rank: u32| ranks[&rank].all("arg").skip(1).map(|arg| arg[2..].to_owned()).collect::<Vec<_>>();
+        test_dir.dcrun("-l --subtasks list --").arg(fixture("show")).args("one --two").run().assert_status(0);
+    let ranks = RankEnvironment::by_rank(&done);
+    let args =
+        |rank: u32| ranks[&rank].values("arg").skip(1).map(|arg| arg[2..].to_owned()).collect::<Vec<_>>();
     assert_eq!(args(0), ["one", "--two", "--fast", "x"]);
     assert_eq!(args(1), ["one", "--two"]);
 }
 
 #[test]
-fn options_end_at_the_kernel() {
-    let place = Scratch::new();
-    assert_eq!(place.dcrun("-n 1 echo -n 7 -l --plan").run().ends_with(0).out(), "7 -l --plan");
-    assert_eq!(place.dcrun("-n 1 -- echo -- -q").run().ends_with(0).out(), "-- -q\n");
+fn option_parsing_stops_at_the_kernel() {
+    let test_dir = TestDir::new();
+    assert_eq!(
+        test_dir.dcrun("-n 1 echo -n 7 -l --plan").run().assert_status(0).stdout_text(),
+        "7 -l --plan"
+    );
+    assert_eq!(test_dir.dcrun("-n 1 -- echo -- -q").run().assert_status(0).stdout_text(), "-- -q\n");
 }
 
 #[test]
-fn the_kernel_is_found() {
-    let place = Scratch::new();
-    std::fs::create_dir(place.path("there")).unwrap();
-    place.script("k", "echo here");
-    place.script("there/k", "echo there");
-    assert_eq!(place.dcrun("./k").run().ends_with(0).out(), "here\n");
-    assert_eq!(place.dcrun("").arg(place.path("k")).run().ends_with(0).out(), "here\n");
+fn kernel_path_is_resolved() {
+    let test_dir = TestDir::new();
+    std::fs::create_dir(test_dir.path("there")).unwrap();
+    test_dir.write_script("k", "echo here");
+    test_dir.write_script("there/k", "echo there");
+    assert_eq!(test_dir.dcrun("./k").run().assert_status(0).stdout_text(), "here\n");
+    assert_eq!(test_dir.dcrun("").arg(test_dir.path("k")).run().assert_status(0).stdout_text(), "here\n");
     // -D sets the ranks' directory; the kernel is looked up from dcrun's.
-    assert_eq!(place.dcrun("-D there ./k").run().ends_with(0).out(), "here\n");
-    let with_path = place.dcrun("k").env("PATH", format!("{}:/usr/bin:/bin", place.path("there").display()));
-    assert_eq!(with_path.run().ends_with(0).out(), "there\n");
+    assert_eq!(test_dir.dcrun("-D there ./k").run().assert_status(0).stdout_text(), "here\n");
+    let with_path =
+        test_dir.dcrun("k").env("PATH", format!("{}:/usr/bin:/bin", test_dir.path("there").display()));
+    assert_eq!(with_path.run().assert_status(0).stdout_text(), "there\n");
 }
 
 #[test]
-fn name_and_directory() {
-    let place = Scratch::new();
-    std::fs::create_dir(place.path("there")).unwrap();
+fn job_name_and_directory_options_apply() {
+    let test_dir = TestDir::new();
+    std::fs::create_dir(test_dir.path("there")).unwrap();
     let script = r#"pwd -P; echo "$DC_JOB_NAME""#;
-    let done = place.dcrun("-J winter -D there").script(script).run().ends_with(0);
-    let there = place.path("there").canonicalize().unwrap();
-    assert_eq!(done.out(), format!("{}\nwinter\n", there.display()));
-    let done = place.dcrun("").script(r#"echo "$DC_JOB_NAME""#).run().ends_with(0);
-    assert_eq!(done.out(), "sh\n", "the kernel's name");
+    let done = test_dir.dcrun("-J winter -D there").shell_kernel(script).run().assert_status(0);
+    let there = test_dir.path("there").canonicalize().unwrap();
+    assert_eq!(done.stdout_text(), format!("{}\nwinter\n", there.display()));
+    let done = test_dir.dcrun("").shell_kernel(r#"echo "$DC_JOB_NAME""#).run().assert_status(0);
+    assert_eq!(done.stdout_text(), "sh\n", "the kernel's name");
 }
 
 #[test]
-fn variables_of_a_rank() {
-    let place = Scratch::new();
-    let mask = place.write("mask.pbm", "P1\n6 2\n1 1 1 1 1 1\n1 1 1 0 0 0\n");
-    let ask = place.dcrun("-l -n 3 -J some --domain mask.pbm --spool job --keep").arg(fixture("show"));
-    let done = ask.run().ends_with(0);
-    let ranks = Shown::by_rank(&done);
+fn rank_gets_its_environment_variables() {
+    let test_dir = TestDir::new();
+    let mask = test_dir.write("mask.pbm", "P1\n6 2\n1 1 1 1 1 1\n1 1 1 0 0 0\n");
+    let ask = test_dir.dcrun("-l -n 3 -J some --domain mask.pbm --spool job --keep").arg(fixture("show"));
+    let done = ask.run().assert_status(0);
+    let ranks = RankEnvironment::by_rank(&done);
     assert_eq!(ranks.len(), 3, "{done}");
     let mut jobs = BTreeSet::new();
     let mut cells = 0;
@@ -236,8 +242,8 @@ fn variables_of_a_rank() {
         assert_eq!(env("DC_DOMAIN"), mask.canonicalize().unwrap().to_str().unwrap());
         assert_eq!(env("DC_GRID"), "6 2");
         assert_eq!(env("DC_BLOCK").split(' ').count(), 4);
-        assert_eq!(env("DC_SPOOL"), place.path("job").canonicalize().unwrap().to_str().unwrap());
-        assert_eq!(cpu_list(env("DC_CPUS")), shown.cpus());
+        assert_eq!(env("DC_SPOOL"), test_dir.path("job").canonicalize().unwrap().to_str().unwrap());
+        assert_eq!(parse_cpu_list(env("DC_CPUS")), shown.cpus());
         assert!(env("DC_PROGRESS").starts_with("/proc/"));
         assert_eq!(shown.env("DC_RESTART_FROM"), None);
         assert_eq!(shown.env("DC_RESTART_FROM_OLDER"), None);
@@ -251,7 +257,7 @@ fn variables_of_a_rank() {
 
 #[test]
 fn variables_of_an_outer_job_are_stripped() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let gone = [
         "SLURM_PROCID",
         "SLURM_STEP_ID",
@@ -286,12 +292,12 @@ fn variables_of_an_outer_job_are_stripped() {
         "PMI",
         "MY_DC_RANK",
     ];
-    let mut ask = place.dcrun("-l -n 1").arg(fixture("show")).env("DC_RANK", "77").env("DC_NTASKS", "77");
+    let mut ask = test_dir.dcrun("-l -n 1").arg(fixture("show")).env("DC_RANK", "77").env("DC_NTASKS", "77");
     for name in gone.iter().chain(&kept) {
         ask = ask.env(name, "outer");
     }
-    let done = ask.run().ends_with(0);
-    let shown = &Shown::by_rank(&done)[&0];
+    let done = ask.run().assert_status(0);
+    let shown = &RankEnvironment::by_rank(&done)[&0];
     for name in gone {
         assert_eq!(shown.env(name), None, "{name}");
     }
@@ -302,10 +308,10 @@ fn variables_of_an_outer_job_are_stripped() {
 }
 
 #[test]
-fn openmp_matches_the_cores() {
-    let place = Scratch::new();
-    let done = place.dcrun("-l -n 1 -c 1").arg(fixture("show")).run().ends_with(0);
-    let shown = &Shown::by_rank(&done)[&0];
+fn openmp_threads_match_rank_cores() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("-l -n 1 -c 1").arg(fixture("show")).run().assert_status(0);
+    let shown = &RankEnvironment::by_rank(&done)[&0];
     assert_eq!(shown.env("OMP_NUM_THREADS"), Some("1"));
     let cpu = shown.cpus()[0].to_string();
     assert!(shown.env("OMP_PLACES").is_some_and(|places| places.contains(&cpu)), "{shown:?}");
@@ -313,90 +319,93 @@ fn openmp_matches_the_cores() {
 }
 
 #[test]
-fn openmp_of_the_user_stays_and_is_told() {
-    let place = Scratch::new();
-    let done = place.dcrun("-l -n 1").arg(fixture("show")).env("OMP_NUM_THREADS", "7").run().ends_with(0);
-    let done = done.says_in_a_line(&["dcrun: ", "OMP_NUM_THREADS"]);
-    let shown = &Shown::by_rank(&done)[&0];
+fn user_openmp_setting_is_kept_and_reported() {
+    let test_dir = TestDir::new();
+    let done =
+        test_dir.dcrun("-l -n 1").arg(fixture("show")).env("OMP_NUM_THREADS", "7").run().assert_status(0);
+    let done = done.assert_stderr_line(&["dcrun: ", "OMP_NUM_THREADS"]);
+    let shown = &RankEnvironment::by_rank(&done)[&0];
     assert_eq!(shown.env("OMP_NUM_THREADS"), Some("7"));
     assert_eq!((shown.env("OMP_PLACES"), shown.env("OMP_PROC_BIND")), (None, None));
 }
 
 #[test]
-fn descriptors_signals_and_group() {
-    let place = Scratch::new();
-    let done = place.dcrun("-l -n 2").arg(fixture("show")).run().ends_with(0);
-    for shown in Shown::by_rank(&done).values() {
-        let fds: Vec<_> = shown.all("fd").map(|fd| fd.split_once(' ').unwrap()).collect();
+fn rank_starts_with_clean_descriptors_signals_and_group() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("-l -n 2").arg(fixture("show")).run().assert_status(0);
+    for shown in RankEnvironment::by_rank(&done).values() {
+        let fds: Vec<_> = shown.values("fd").map(|fd| fd.split_once(' ').unwrap()).collect();
         assert_eq!(fds.iter().map(|fd| fd.0).collect::<Vec<_>>(), ["0", "1", "2"], "{shown:?}");
         assert_eq!(fds[0].1, "/dev/null");
-        assert_eq!(shown.all("blocked").count(), 0, "{shown:?}");
-        assert_eq!(shown.all("ignored").count(), 0, "{shown:?}");
-        assert_eq!(shown.only("death-signal"), "9");
-        assert_eq!(shown.only("group"), "own");
+        assert_eq!(shown.values("blocked").count(), 0, "{shown:?}");
+        assert_eq!(shown.values("ignored").count(), 0, "{shown:?}");
+        assert_eq!(shown.value("death-signal"), "9");
+        assert_eq!(shown.value("group"), "own");
     }
 }
 
 /// Signals that the caller ignores or blocks, and its open files, are not passed on to the ranks.
 #[test]
-fn nothing_of_the_callers_is_passed_on() {
-    let place = Scratch::new();
-    place.write("secret", "x");
+fn caller_signal_state_and_files_are_not_inherited() {
+    let test_dir = TestDir::new();
+    test_dir.write("secret", "x");
     let script = r#"trap "" PIPE HUP TERM; exec 7<secret; exec dcrun -l -n 1 "$SHOW""#;
-    let done = place.ask("sh").arg("-c").arg(script).env("SHOW", fixture("show")).run().ends_with(0);
-    let shown = &Shown::by_rank(&done)[&0];
-    assert_eq!(shown.all("fd").count(), 3, "{shown:?}");
-    assert_eq!(shown.all("ignored").count(), 0, "{shown:?}");
+    let done =
+        test_dir.command("sh").arg("-c").arg(script).env("SHOW", fixture("show")).run().assert_status(0);
+    let shown = &RankEnvironment::by_rank(&done)[&0];
+    assert_eq!(shown.values("fd").count(), 3, "{shown:?}");
+    assert_eq!(shown.values("ignored").count(), 0, "{shown:?}");
 }
 
 #[test]
 fn a_dcrun_inside_a_rank_has_its_parents_cores() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let script = r#"dcrun -n 3 sh -c 'echo "$OUTER $DC_CPUS $DC_RANK $DC_NTASKS $DC_SUBTASK"'"#;
     let outer = format!("export OUTER=$DC_CPUS; {script}");
-    let done = place.dcrun("-n 2 -c 1").script(&outer).run().ends_with(0);
-    let lines = done.sorted();
+    let done = test_dir.dcrun("-n 2 -c 1").shell_kernel(&outer).run().assert_status(0);
+    let lines = done.sorted_lines();
     assert_eq!(lines.len(), 6, "{done}");
     let words: Vec<Vec<_>> = lines.iter().map(|line| line.split(' ').collect()).collect();
     let outers: BTreeSet<_> = words.iter().map(|line| line[0]).collect();
-    assert_eq!(outers.len(), allowed().len().min(2), "each outer rank has cores of its own: {lines:?}");
+    assert_eq!(outers.len(), allowed_cpus().len().min(2), "each outer rank has cores of its own: {lines:?}");
     for line in &words {
         assert_eq!(line[0], line[1], "the parent's cores exactly");
         assert_eq!((line[2], line[3]), (line[4], "3"), "the inner job's variables");
     }
-    place.nothing_runs();
-    place.nothing_is_left();
+    test_dir.assert_no_processes();
+    test_dir.assert_no_leftovers();
 }
 
 /// Spaces, quotes, line ends and invalid UTF-8 in all kinds of names.
 #[test]
-fn odd_names() {
-    let place = Scratch::new();
+fn special_characters_in_names_are_preserved() {
+    let test_dir = TestDir::new();
     let odd = OsStr::from_bytes(b" a \"b\n\xff");
     let named = |what: &str| {
         let mut name = std::ffi::OsString::from(what);
         name.push(odd);
-        place.path(name)
+        test_dir.path(name)
     };
     let (kernel, mask, spool, out) = (named("kernel"), named("mask"), named("spool"), named("out"));
-    std::fs::copy(place.script("k", r#"printf "%s" "$1$DC_DOMAIN" | dcspool result"#), &kernel).unwrap();
+    std::fs::copy(test_dir.write_script("k", r#"printf "%s" "$1$DC_DOMAIN" | dcspool result"#), &kernel)
+        .unwrap();
     std::fs::write(&mask, "P1\n2 1\n1 1\n").unwrap();
     let mut merge = std::ffi::OsString::from("concat:");
     merge.push(&out);
-    let ask = place.dcrun("-v -n 1 --json=events --domain").arg(&mask).arg("--spool").arg(&spool);
-    let done = ask.arg("--merge").arg(merge).arg(&kernel).arg(odd).run().ends_with(0);
+    let ask = test_dir.dcrun("-v -n 1 --json=events --domain").arg(&mask).arg("--spool").arg(&spool);
+    let done = ask.arg("--merge").arg(merge).arg(&kernel).arg(odd).run().assert_status(0);
     assert!(!done.stderr.contains(&0xff), "{done}");
     let mut expected = odd.as_bytes().to_owned();
     expected.extend_from_slice(mask.as_os_str().as_bytes());
     assert_eq!(std::fs::read(&out).unwrap(), expected);
     assert!(!spool.exists());
-    assert!(!dc_integration::Events::of(place.path("events")).all().is_empty());
+    assert!(!dc_integration::EventFile::new(test_dir.path("events")).all().is_empty());
 }
 
 #[test]
-fn many_short_ones() {
-    let place = Scratch::new();
-    let done = place.dcrun("-n 300 --").words("echo x").run().ends_with(0);
-    assert_eq!(done.out(), "x\n".repeat(300));
-    place.nothing_is_left();
+fn many_short_subtasks_all_run() {
+    let test_dir = TestDir::new();
+    let done = test_dir.dcrun("-n 300 --").args("echo x").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "x\n".repeat(300));
+    test_dir.assert_no_leftovers();
 }

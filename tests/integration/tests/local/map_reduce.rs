@@ -1,7 +1,7 @@
 //! `dcrun --map`, `--combine` and `--reduce`. `back_ends.rs` has a word count on each back end.
 #![allow(clippy::unwrap_used)]
 
-use dc_integration::{Ask, Scratch, Small, until};
+use dc_integration::{OneHostCluster, TestCommand, TestDir, until};
 use std::collections::BTreeMap;
 use std::fs;
 
@@ -19,48 +19,51 @@ fn counts(copies: usize) -> String {
     counts.iter().map(|(word, count)| format!("{word}\t{count}\n")).collect()
 }
 
-fn with_text() -> Scratch {
-    let place = Scratch::new();
-    place.write("in", text());
-    place
+fn with_text() -> TestDir {
+    let test_dir = TestDir::new();
+    test_dir.write("in", text());
+    test_dir
 }
 
 /// `commands` are options with a value of several words.
-fn map(place: &Scratch, commands: &[&str], rest: &str) -> Ask {
-    commands.iter().fold(place.dcrun("--piece 2K"), Ask::arg).words(rest)
+fn map(test_dir: &TestDir, commands: &[&str], rest: &str) -> TestCommand {
+    commands.iter().fold(test_dir.dcrun("--piece 2K"), TestCommand::arg).args(rest)
 }
 
 #[test]
 fn words_are_counted_by_built_ins_and_by_programs() {
-    let place = with_text();
-    place.write("empty", "");
-    place.ask("gzip").words("-k in").run().ends_with(0);
-    let ended = map(&place, &["--map", WORDS], "--reduce count in empty in.gz").run().ends_with(0);
-    assert_eq!(ended.out(), counts(2));
+    let test_dir = with_text();
+    test_dir.write("empty", "");
+    test_dir.command("gzip").args("-k in").run().assert_status(0);
+    let ended = map(&test_dir, &["--map", WORDS], "--reduce count in empty in.gz").run().assert_status(0);
+    assert_eq!(ended.stdout_text(), counts(2));
 
     // This reducer is correct only if equal keys are adjacent.
     let add = r#"awk -F '\t' 'NR > 1 && $1 != k { print k "\t" n; n = 0 } { k = $1; n += $2 } END { printf "%s\t%d", k, n }'"#;
     let pairs = format!(r"{WORDS} | sed 's/$/\t1/'");
     let noted = format!(r#"echo combined >>"$NOTES"; {add}"#);
     let ended =
-        map(&place, &["--map", &pairs, "--combine", &noted, "--reduce", add], "in").run().ends_with(0);
-    assert_eq!(ended.out() + "\n", counts(1));
-    assert_eq!(place.noted("combined").len(), text().len().div_ceil(2048));
+        map(&test_dir, &["--map", &pairs, "--combine", &noted, "--reduce", add], "in").run().assert_status(0);
+    assert_eq!(ended.stdout_text() + "\n", counts(1));
+    assert_eq!(test_dir.logged("combined").len(), text().len().div_ceil(2048));
 
-    assert_eq!(map(&place, &[], "--map cat in").run().ends_with(0).out(), text() + "\n");
+    assert_eq!(map(&test_dir, &[], "--map cat in").run().assert_status(0).stdout_text(), text() + "\n");
     // Keys are bytes, values keep the order of the input, and a command need not read everything.
-    place.write("a", "k\t2\nk 1\t0\nk\t1\n1\t0.1\n1.0\t-2\n1\t0.2\n");
+    test_dir.write("a", "k\t2\nk 1\t0\nk\t1\n1\t0.1\n1.0\t-2\n1\t0.2\n");
     let named = r#"sed "s/$/ $DC_MAP_FILE/""#;
-    let ended = map(&place, &["--map", named, "--reduce", "cat | head -n 5"], "a").run().ends_with(0);
-    assert_eq!(ended.out(), "1\t0.1 a\n1\t0.2 a\n1.0\t-2 a\nk\t2 a\nk\t1 a\n");
-    assert_eq!(map(&place, &[], "--map cat --reduce sum a").run().out(), "1\t0.3\n1.0\t-2\nk\t3\nk 1\t0\n");
-    place.nothing_is_left();
+    let ended = map(&test_dir, &["--map", named, "--reduce", "cat | head -n 5"], "a").run().assert_status(0);
+    assert_eq!(ended.stdout_text(), "1\t0.1 a\n1\t0.2 a\n1.0\t-2 a\nk\t2 a\nk\t1 a\n");
+    assert_eq!(
+        map(&test_dir, &[], "--map cat --reduce sum a").run().stdout_text(),
+        "1\t0.3\n1.0\t-2\nk\t3\nk 1\t0\n"
+    );
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
 fn a_failed_stage_is_never_a_success() {
-    let place = with_text();
-    place.write("cut.gz", b"\x1f\x8b\x08");
+    let test_dir = with_text();
+    test_dir.write("cut.gz", b"\x1f\x8b\x08");
     let cases: [(&[&str], &str, i32, &str); 10] = [
         (&["--map", "sh -c 'exit 3' | cat"], "in", 3, "the mapper ended with status 3 on in, bytes "),
         (&["--map", "kill -PIPE $$"], "--restarts 0 in", 141, "141"),
@@ -74,50 +77,56 @@ fn a_failed_stage_is_never_a_success() {
         (&["--map", "cat"], "--combine cat --reduce count in", 125, "combines by itself"),
     ];
     for (commands, rest, status, said) in cases {
-        assert_eq!(map(&place, commands, rest).run().ends_with(status).says(&[said]).out(), "");
+        assert_eq!(
+            map(&test_dir, commands, rest).run().assert_status(status).assert_stderr(&[said]).stdout_text(),
+            ""
+        );
     }
 }
 
 #[test]
 fn a_piece_counts_once_after_a_kill_and_after_a_resume() {
-    let place = with_text();
+    let test_dir = with_text();
     let killed = format!("{WORDS}; [ $DC_ATTEMPT != 1 ] || sh -c 'kill -9 $$' | cat");
-    assert_eq!(map(&place, &["--map", &killed], "--reduce count in").run().ends_with(0).out(), counts(1));
+    assert_eq!(
+        map(&test_dir, &["--map", &killed], "--reduce count in").run().assert_status(0).stdout_text(),
+        counts(1)
+    );
 
     let fails = format!(r#"{WORDS}; echo mapped >>"$NOTES"; [ $DC_SUBTASK != 2 ] || [ -e fixed ]"#);
-    let again = |rest| map(&place, &["--map", &fails], rest).run();
-    assert_eq!(again("--keep-going --continue job --reduce count in").ends_with(1).out(), "");
-    let mapped = place.noted("mapped").len();
-    place.write("fixed", "");
-    assert_eq!(again("-n 1 --continue job --reduce count in").ends_with(0).out(), counts(1));
-    assert_eq!(place.noted("mapped").len(), mapped + 1);
+    let again = |rest| map(&test_dir, &["--map", &fails], rest).run();
+    assert_eq!(again("--keep-going --continue job --reduce count in").assert_status(1).stdout_text(), "");
+    let mapped = test_dir.logged("mapped").len();
+    test_dir.write("fixed", "");
+    assert_eq!(again("-n 1 --continue job --reduce count in").assert_status(0).stdout_text(), counts(1));
+    assert_eq!(test_dir.logged("mapped").len(), mapped + 1);
 
     // Fixing a faulty reducer does not repeat the map stage.
-    again("--spool job --combine count --reduce false in").ends_with(1);
-    let mapped = place.noted("mapped").len();
-    assert_eq!(place.dcrun("--resume job --reduce sum").run().ends_with(0).out(), counts(1));
-    assert_eq!(place.noted("mapped").len(), mapped);
+    again("--spool job --combine count --reduce false in").assert_status(1);
+    let mapped = test_dir.logged("mapped").len();
+    assert_eq!(test_dir.dcrun("--resume job --reduce sum").run().assert_status(0).stdout_text(), counts(1));
+    assert_eq!(test_dir.logged("mapped").len(), mapped);
 }
 
 #[test]
 fn pieces_of_a_lost_node_are_mapped_again() {
-    let (place, mut cluster) = (with_text(), Small::without_nodes());
+    let (test_dir, mut cluster) = (with_text(), OneHostCluster::without_nodes());
     cluster.kill_dcsched();
     // A copy of the finished piece's result would spare its mapping.
     cluster.configure("lease = \"3s\"\non_lease_end = \"kill\"\n[checkpoints]\nkeep = \"local\"");
     cluster.start_dcsched();
     ["n1", "n2"].into_iter().for_each(|name| cluster.spawn("dcd", &["--name", name]));
-    until("two nodes", || (cluster.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
+    until("two nodes", || (cluster.json_rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
     // Each node has one result and one running mapper when the first node dies.
     let mapper = format!(
         r#"{WORDS}; echo mapped >>"$NOTES"; mkdir first.$DC_NODEID 2>/dev/null || until [ -e go ]; do sleep 0.05; done"#
     );
-    let job = map(&place, &["--map", &mapper], "-n 2 --ntasks-per-node 1 --reduce count in in");
+    let job = map(&test_dir, &["--map", &mapper], "-n 2 --ntasks-per-node 1 --reduce count in in");
     let job = job.env("DC_CONFIG", cluster.path("dc.toml")).start();
-    let _ = place.notes("mapped", 4);
+    let _ = test_dir.wait_for_logged("mapped", 4);
     cluster.kill("dcd");
-    fs::write(place.path("go"), "").unwrap();
-    assert_eq!(job.finish().ends_with(0).out(), counts(2));
-    assert!(place.noted("mapped").len() >= 2 * text().len().div_ceil(2048) + 2);
-    place.nothing_runs();
+    fs::write(test_dir.path("go"), "").unwrap();
+    assert_eq!(job.finish().assert_status(0).stdout_text(), counts(2));
+    assert!(test_dir.logged("mapped").len() >= 2 * text().len().div_ceil(2048) + 2);
+    test_dir.assert_no_processes();
 }

@@ -1,14 +1,14 @@
 //! Placement of ranks: the values of `--bind`, the orders of `-m`, and memory. Checked on this machine as kernels see
 //! it, and for described machines from the plan.
 
-use dc_integration::Scratch;
-use dc_integration::shown::{Shown, allowed};
-use dc_integration::{fixture, run::Finished};
+use dc_integration::TestDir;
+use dc_integration::shown::{RankEnvironment, allowed_cpus};
+use dc_integration::{fixture, run::FinishedCommand};
 use std::collections::BTreeMap;
 
 /// Two CPUs for the tests below; `None`, with a message, on a machine with only one.
 fn two_cpus() -> Option<(u32, u32)> {
-    match allowed().as_slice() {
+    match allowed_cpus().as_slice() {
         [first, second, ..] => Some((*first, *second)),
         _ => {
             dc_test_support::skip!("one CPU only, there is nothing to choose from");
@@ -17,52 +17,55 @@ fn two_cpus() -> Option<(u32, u32)> {
     }
 }
 
-fn cpus_by_rank(done: &Finished) -> BTreeMap<u32, Vec<u32>> {
-    Shown::by_rank(done).iter().map(|(rank, shown)| (*rank, shown.cpus())).collect()
+fn cpus_by_rank(done: &FinishedCommand) -> BTreeMap<u32, Vec<u32>> {
+    RankEnvironment::by_rank(done).iter().map(|(rank, shown)| (*rank, shown.cpus())).collect()
 }
 
 #[test]
-fn a_rank_gets_the_cpus_that_were_said() {
+fn rank_gets_the_requested_cpus() {
     let Some((first, second)) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let swapped = format!("-l -n 2 --bind verbose,map_cpu:{second},{first}");
-    let done = place.dcrun(&swapped).arg(fixture("show")).run().ends_with(0);
+    let done = test_dir.dcrun(&swapped).arg(fixture("show")).run().assert_status(0);
     assert_eq!(cpus_by_rank(&done), BTreeMap::from([(0, vec![second]), (1, vec![first])]));
-    let done = done.says_in_a_line(&["bind: rank 0, subtask 0,", &format!("CPUs {second} (mask")]);
+    let done = done.assert_stderr_line(&["bind: rank 0, subtask 0,", &format!("CPUs {second} (mask")]);
     // The printed binding is accepted as input: as numbers, and as a mask.
-    let told = done.err();
+    let told = done.stderr_text();
     let line = told.lines().find(|line| line.contains("bind: rank 0")).unwrap();
     let mask = line.rsplit_once("(mask ").unwrap().1.trim_end_matches(')');
     let cpus = line.rsplit_once("CPUs ").unwrap().1.split(' ').next().unwrap();
     for again in [format!("mask_cpu:{mask}"), format!("map_cpu:{cpus}")] {
-        let done =
-            place.dcrun(&format!("-l -n 1 --cpu-bind={again}")).arg(fixture("show")).run().ends_with(0);
+        let done = test_dir
+            .dcrun(&format!("-l -n 1 --cpu-bind={again}"))
+            .arg(fixture("show"))
+            .run()
+            .assert_status(0);
         assert_eq!(cpus_by_rank(&done)[&0], [second], "{again}");
     }
     let both = format!("-l -n 1 --bind mask_cpu:{:x}", 1u64 << first | 1u64 << second);
-    let done = place.dcrun(&both).arg(fixture("show")).run().ends_with(0);
+    let done = test_dir.dcrun(&both).arg(fixture("show")).run().assert_status(0);
     assert_eq!(cpus_by_rank(&done)[&0], [first, second]);
 }
 
 #[test]
-fn ranks_of_one_entry_take_turns() {
+fn ranks_mapped_to_one_cpu_take_turns() {
     let Some((first, _)) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     // Only one rank at a time uses the CPU: none finds another one's directory.
     let kernel = "mkdir here || exit 3; grep -q Cpus /proc/self/status; rmdir here";
-    place.dcrun(&format!("-n 4 --bind map_cpu:{first}")).script(kernel).run().ends_with(0);
+    test_dir.dcrun(&format!("-n 4 --bind map_cpu:{first}")).shell_kernel(kernel).run().assert_status(0);
     let shared = format!("-l -n 3 --oversubscribe --bind map_cpu:{first}*3");
-    let done = place.dcrun(&shared).arg(fixture("show")).run().ends_with(0);
+    let done = test_dir.dcrun(&shared).arg(fixture("show")).run().assert_status(0);
     assert_eq!(cpus_by_rank(&done), (0..3).map(|rank| (rank, vec![first])).collect());
 }
 
 #[test]
-fn cpus_that_cannot_be_had_are_named() {
+fn unavailable_cpus_are_named() {
     let Some((first, second)) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let refused = |line: &str, parts: &[&str]| {
-        place.dcrun(line).run().ends_with(125).says_in_a_line(parts);
-        place.nothing_is_left();
+        test_dir.dcrun(line).run().assert_status(125).assert_stderr_line(parts);
+        test_dir.assert_no_leftovers();
     };
     refused(
         &format!("-n 2 --bind map_cpu:{first},60000 true"),
@@ -75,36 +78,37 @@ fn cpus_that_cannot_be_had_are_named() {
     refused("-n 2 --mem lots true", &["--mem lots", "K, M, G or T"]);
     refused("-n 2 --mem 1G --mem-per-cpu 1G true", &["--mem-per-cpu"]);
     let line = format!("-c {second} dcrun -n 1 --bind map_cpu:{first} true");
-    let narrow = place.ask("taskset").words(&line).run().ends_with(125);
-    narrow.says_in_a_line(&[&format!("CPU {first},"), &format!("CPUs {second}")]);
+    let narrow = test_dir.command("taskset").args(&line).run().assert_status(125);
+    narrow.assert_stderr_line(&[&format!("CPU {first},"), &format!("CPUs {second}")]);
 }
 
 #[test]
-fn a_resume_keeps_the_map_and_tells_where_it_cannot() {
+fn resume_keeps_cpu_map_or_reports_why_not() {
     let Some((first, second)) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let line = format!("--spool job --restarts 0 -n 1 --bind verbose,map_cpu:{second} -m block --mem 1M");
-    place.write("fails", "");
-    place
+    test_dir.write("fails", "");
+    test_dir
         .dcrun(&line)
-        .script("test ! -e fails && grep Cpus_allowed_list /proc/self/status")
+        .shell_kernel("test ! -e fails && grep Cpus_allowed_list /proc/self/status")
         .run()
-        .ends_with(1);
-    std::fs::remove_file(place.path("fails")).unwrap();
-    let narrow = place.ask("taskset").words(&format!("-c {first} dcrun --resume job")).run().ends_with(125);
-    narrow.says_in_a_line(&[&format!("CPU {second},"), &format!("CPUs {first}")]);
-    let done = place.dcrun("--resume job").run().ends_with(0);
-    assert!(done.out().ends_with(&format!("\t{second}\n")), "{done}");
-    done.says(&["bind: rank 0, subtask 0,"]);
+        .assert_status(1);
+    std::fs::remove_file(test_dir.path("fails")).unwrap();
+    let narrow =
+        test_dir.command("taskset").args(&format!("-c {first} dcrun --resume job")).run().assert_status(125);
+    narrow.assert_stderr_line(&[&format!("CPU {second},"), &format!("CPUs {first}")]);
+    let done = test_dir.dcrun("--resume job").run().assert_status(0);
+    assert!(done.stdout_text().ends_with(&format!("\t{second}\n")), "{done}");
+    done.assert_stderr(&["bind: rank 0, subtask 0,"]);
 }
 
 #[test]
 fn openmp_follows_the_binding() {
     let Some((first, second)) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     let omp = |line: &str| {
-        let done = place.dcrun(&format!("-l -n 1 {line}")).arg(fixture("show")).run().ends_with(0);
-        let shown = &Shown::by_rank(&done)[&0];
+        let done = test_dir.dcrun(&format!("-l -n 1 {line}")).arg(fixture("show")).run().assert_status(0);
+        let shown = &RankEnvironment::by_rank(&done)[&0];
         let var = |name: &str| shown.env(name).unwrap_or("-").to_owned();
         [var("OMP_NUM_THREADS"), var("OMP_PLACES"), var("OMP_PROC_BIND")]
     };
@@ -123,11 +127,11 @@ fn openmp_follows_the_binding() {
 }
 
 /// The CPUs of each rank, from a plan for another machine.
-fn planned(place: &Scratch, machine: &str, line: &str) -> Vec<String> {
-    let ask = place.dcrun(&format!("--plan --json {line}")).env("HWLOC_SYNTHETIC", machine);
-    let done = ask.run().ends_with(0);
+fn planned_cpus(test_dir: &TestDir, machine: &str, line: &str) -> Vec<String> {
+    let ask = test_dir.dcrun(&format!("--plan --json {line}")).env("HWLOC_SYNTHETIC", machine);
+    let done = ask.run().assert_status(0);
     let mut ranks = BTreeMap::new();
-    for line in done.out().lines() {
+    for line in done.stdout_text().lines() {
         let object: serde_json::Value = serde_json::from_str(line).unwrap();
         if let Some(rank) = object["rank"].as_u64() {
             let cpus: Vec<String> =
@@ -142,9 +146,9 @@ fn planned(place: &Scratch, machine: &str, line: &str) -> Vec<String> {
 const MACHINE: &str = "pack:2 numa:2(memory=8589934592) core:2 pu:2";
 
 #[test]
-fn ranks_are_spread_as_was_said() {
-    let place = Scratch::new();
-    let seen = |line: &str| planned(&place, MACHINE, line).join(" ");
+fn ranks_follow_the_requested_distribution() {
+    let test_dir = TestDir::new();
+    let seen = |line: &str| planned_cpus(&test_dir, MACHINE, line).join(" ");
     assert_eq!(seen("-n 4"), "0,1 4,5 8,9 12,13");
     assert_eq!(seen("-n 4 -m block"), "0,1 2,3 4,5 6,7");
     assert_eq!(seen("-n 4 -m cyclic"), "0,1 8,9 4,5 12,13");
@@ -157,11 +161,11 @@ fn ranks_are_spread_as_was_said() {
 }
 
 #[test]
-fn memory_is_taken_of_the_domain() {
-    let place = Scratch::new();
+fn rank_memory_is_charged_to_its_numa_domain() {
+    let test_dir = TestDir::new();
     let slots = |line: &str| {
-        let ask = place.dcrun(&format!("--plan --json {line}")).env("HWLOC_SYNTHETIC", MACHINE);
-        let out = ask.run().ends_with(0).out();
+        let ask = test_dir.dcrun(&format!("--plan --json {line}")).env("HWLOC_SYNTHETIC", MACHINE);
+        let out = ask.run().assert_status(0).stdout_text();
         let plan: serde_json::Value = out
             .lines()
             .map(|line| serde_json::from_str(line).unwrap())
@@ -174,24 +178,24 @@ fn memory_is_taken_of_the_domain() {
     assert_eq!(slots("-n 8 --mem 5G"), (4, 2), "one in each");
     assert_eq!(slots("-n 8 --mem-per-cpu 2G -c 2"), (4, 2));
     assert_eq!(slots("-n 8 --mem 9G"), (3, 3), "more than a domain has: from all of the machine's 32 GiB");
-    let ask = place.dcrun("--plan -n 2 --mem 33G").env("HWLOC_SYNTHETIC", MACHINE);
-    ask.run().ends_with(125).says_in_a_line(&["subtask 0", "33G", "32G", "--mem"]);
+    let ask = test_dir.dcrun("--plan -n 2 --mem 33G").env("HWLOC_SYNTHETIC", MACHINE);
+    ask.run().assert_status(125).assert_stderr_line(&["subtask 0", "33G", "32G", "--mem"]);
 }
 
 #[test]
-fn memory_is_waited_for() {
+fn ranks_wait_for_free_memory() {
     let Some(_) = two_cpus() else { return };
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     // A little more than half of the kernel's memory; limits of control groups may lower the total.
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap();
     let total_kib: u64 = meminfo.split_whitespace().nth(1).unwrap().parse().unwrap();
     let kernel = "mkdir here || exit 3; grep -q Cpus /proc/self/status; rmdir here";
     let half = total_kib / 2 + 4096;
-    let ask = place.dcrun(&format!("-n 6 --mem {half}K")).script(kernel);
+    let ask = test_dir.dcrun(&format!("-n 6 --mem {half}K")).shell_kernel(kernel);
     let done = ask.run();
-    if done.code() == 125 && done.err().contains("needs") {
+    if done.code() == 125 && done.stderr_text().contains("needs") {
         dc_test_support::skip!("a group's limit leaves less than half of the memory");
         return;
     }
-    done.ends_with(0);
+    done.assert_status(0);
 }

@@ -1,7 +1,7 @@
 //! dcrun and the starter killed with SIGKILL, one or both, at various points: no process left, nothing lost.
 
-use dc_integration::run::{Ask, Finished};
-use dc_integration::{Scratch, built, fixture, linked_fixture, process, until};
+use dc_integration::run::{FinishedCommand, TestCommand};
+use dc_integration::{TestDir, built_path, fixture, linked_fixture, process, until};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,52 +13,56 @@ fn sum(subtask: u64) -> u64 {
 }
 
 /// Builds a job of six counters on two ranks, with merged results. Each step takes a moment.
-fn job(place: &Scratch) -> Ask {
+fn job(test_dir: &TestDir) -> TestCommand {
     let list: String = (0..SUBTASKS).map(|i| format!("s{i} {}\n", 100 - i)).collect();
-    place.write("list", list);
-    let ask = place.dcrun("-n 2 --oversubscribe --subtasks list --spool job --merge concat:out");
+    test_dir.write("list", list);
+    let ask = test_dir.dcrun("-n 2 --oversubscribe --subtasks list --spool job --merge concat:out");
     ask.env("STEP_US", "3000").arg(linked_fixture("counter"))
 }
 
-fn resume(place: &Scratch) -> Finished {
-    place.dcrun("--resume job").run()
+fn resume(test_dir: &TestDir) -> FinishedCommand {
+    test_dir.dcrun("--resume job").run()
 }
 
 /// The merged file of an undisturbed run.
-fn merged() -> Vec<u8> {
+fn expected_merged_file() -> Vec<u8> {
     (0..SUBTASKS).flat_map(|i| sum(i).to_le_bytes()).collect()
 }
 
 /// Subtasks that `dcspool ls` shows as completed.
-fn completed(place: &Scratch) -> usize {
-    let listed = place.dcspool("ls job").run().out();
+fn completed(test_dir: &TestDir) -> usize {
+    let listed = test_dir.dcspool("ls job").run().stdout_text();
     let rows = listed.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let rows = rows.filter(|row| row.first().is_some_and(|id| id.parse::<u64>().is_ok()));
     rows.filter(|row| ["completed", "computed"].contains(&row[2])).count()
 }
 
 /// Counts how often each subtask logged `word`.
-fn counts(place: &Scratch, word: &str) -> BTreeMap<u64, usize> {
+fn counts(test_dir: &TestDir, word: &str) -> BTreeMap<u64, usize> {
     let mut counts = BTreeMap::new();
-    for line in place.noted(word) {
+    for line in test_dir.logged(word) {
         *counts.entry(line[1].parse().unwrap()).or_default() += 1;
     }
     counts
 }
 
 /// Kills dcrun when `point` returns, resumes the job, and checks everything. Returns both runs' output.
-fn dcrun_killed_at(place: &Scratch, point: impl FnOnce()) -> String {
-    let run = job(place).start();
+fn check_dcrun_killed_at(test_dir: &TestDir, point: impl FnOnce()) -> String {
+    let run = job(test_dir).start();
     point();
     let before = run.kill();
-    place.nothing_runs();
-    let done_before = counts(place, "end");
-    let shown = completed(place);
-    let done = resume(place).ends_with(0);
-    assert_eq!(fs::read(place.path("out")).unwrap(), merged(), "the undisturbed run's digest: {done}");
-    assert!(!place.path("job").exists(), "removed after the success: {done}");
+    test_dir.assert_no_processes();
+    let done_before = counts(test_dir, "end");
+    let shown = completed(test_dir);
+    let done = resume(test_dir).assert_status(0);
+    assert_eq!(
+        fs::read(test_dir.path("out")).unwrap(),
+        expected_merged_file(),
+        "the undisturbed run's digest: {done}"
+    );
+    assert!(!test_dir.path("job").exists(), "removed after the success: {done}");
     // Completed subtasks are not run again, except for at most two whose ends had not reached the disk.
-    let again: Vec<_> = counts(place, "end").into_iter().filter(|(_, count)| *count > 1).collect();
+    let again: Vec<_> = counts(test_dir, "end").into_iter().filter(|(_, count)| *count > 1).collect();
     assert!(again.len() <= 2, "run again: {again:?}");
     assert!(done_before.len() >= shown, "{done_before:?} and {shown}");
     assert!(
@@ -66,10 +70,10 @@ fn dcrun_killed_at(place: &Scratch, point: impl FnOnce()) -> String {
         "completed ones ran again: {again:?}, {done_before:?}, {shown}"
     );
     // The output of completed subtasks is not repeated either.
-    let lines = done.out().lines().count();
+    let lines = done.stdout_text().lines().count();
     assert_eq!(lines, SUBTASKS as usize - shown, "{done}");
     // Each subtask computed each step once, or restarted from a checkpoint at most two steps back.
-    for (subtask, count) in counts(place, "step") {
+    for (subtask, count) in counts(test_dir, "step") {
         assert!(
             count <= 20 + 3 || again.iter().any(|(one, _)| *one == subtask),
             "subtask {subtask}: {count} steps"
@@ -79,121 +83,126 @@ fn dcrun_killed_at(place: &Scratch, point: impl FnOnce()) -> String {
 }
 
 #[test]
-fn dcrun_killed_as_soon_as_the_job_exists() {
-    let place = Scratch::new();
-    dcrun_killed_at(&place, || until("the job", || place.path("job/job").exists().then_some(())));
+fn job_resumes_after_dcrun_killed_at_creation() {
+    let test_dir = TestDir::new();
+    check_dcrun_killed_at(&test_dir, || until("the job", || test_dir.path("job/job").exists().then_some(())));
 }
 
 #[test]
-fn dcrun_killed_after_the_first_start() {
-    let place = Scratch::new();
-    dcrun_killed_at(&place, || drop(place.notes("start", 1)));
+fn job_resumes_after_dcrun_killed_at_first_launch() {
+    let test_dir = TestDir::new();
+    check_dcrun_killed_at(&test_dir, || drop(test_dir.wait_for_logged("start", 1)));
 }
 
 #[test]
-fn dcrun_killed_in_the_midst() {
-    let place = Scratch::new();
-    dcrun_killed_at(&place, || drop(place.notes("step", 33)));
+fn job_resumes_after_dcrun_killed_midway() {
+    let test_dir = TestDir::new();
+    check_dcrun_killed_at(&test_dir, || drop(test_dir.wait_for_logged("step", 33)));
 }
 
 #[test]
-fn dcrun_killed_after_some_are_completed() {
-    let place = Scratch::new();
-    dcrun_killed_at(&place, || until("two completed", || (completed(&place) >= 2).then_some(())));
+fn job_resumes_after_dcrun_killed_with_subtasks_done() {
+    let test_dir = TestDir::new();
+    check_dcrun_killed_at(&test_dir, || until("two completed", || (completed(&test_dir) >= 2).then_some(())));
 }
 
 #[test]
-fn dcrun_killed_at_the_end() {
-    let place = Scratch::new();
-    dcrun_killed_at(&place, || drop(place.notes("end", SUBTASKS as usize - 1)));
+fn job_resumes_after_dcrun_killed_near_the_end() {
+    let test_dir = TestDir::new();
+    check_dcrun_killed_at(&test_dir, || drop(test_dir.wait_for_logged("end", SUBTASKS as usize - 1)));
 }
 
 /// Killed again and again: each resume continues where the last one stopped.
 #[test]
-fn dcrun_killed_many_times() {
-    let place = Scratch::new();
-    job(&place).start().kill_when(|| drop(place.notes("step", 10)));
+fn job_resumes_after_repeated_dcrun_kills() {
+    let test_dir = TestDir::new();
+    job(&test_dir).start().kill_when(|| drop(test_dir.wait_for_logged("step", 10)));
     for more in 2..8 {
-        place.nothing_runs();
-        place.dcrun("--resume job").start().kill_when(|| drop(place.notes("step", 10 * more)));
+        test_dir.assert_no_processes();
+        test_dir
+            .dcrun("--resume job")
+            .start()
+            .kill_when(|| drop(test_dir.wait_for_logged("step", 10 * more)));
     }
-    place.nothing_runs();
-    resume(&place).ends_with(0);
-    assert_eq!(fs::read(place.path("out")).unwrap(), merged());
-    place.nothing_runs();
+    test_dir.assert_no_processes();
+    resume(&test_dir).assert_status(0);
+    assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected_merged_file());
+    test_dir.assert_no_processes();
 }
 
 /// Ranks that fork twice, ignore TERM, or fork endlessly: none survives dcrun.
 #[test]
-fn dcrun_killed_with_ranks_that_escape() {
+fn escaping_ranks_do_not_outlive_killed_dcrun() {
     for (kernel, how, count) in [("detach", "hang", 2), ("detach", "hang move", 2), ("stubborn", "", 2)] {
-        let place = Scratch::new();
-        let ask = place.dcrun("-n 2 --oversubscribe --spool job").arg(fixture(kernel)).words(how);
+        let test_dir = TestDir::new();
+        let ask = test_dir.dcrun("-n 2 --oversubscribe --spool job").arg(fixture(kernel)).args(how);
         let run = ask.start();
-        let _ = place.notes("start", count);
+        let _ = test_dir.wait_for_logged("start", count);
         run.kill();
-        place.nothing_runs();
+        test_dir.assert_no_processes();
     }
 }
 
 /// No process with the job's UUID in its environment is left.
 #[test]
-fn nothing_of_the_job_is_left() {
-    let place = Scratch::new();
+fn killed_dcrun_leaves_no_job_process() {
+    let test_dir = TestDir::new();
     let script = r#"echo "start $DC_JOB_UUID" >>"$NOTES"; sleep 1000 & exec sleep 1000"#;
-    let run = place.dcrun("-n 2 --oversubscribe --spool job").script(script).start();
-    let uuid = place.notes("start", 2)[0][1].clone();
-    assert!(process::tagged("DC_JOB_UUID", &uuid).len() >= 4);
+    let run = test_dir.dcrun("-n 2 --oversubscribe --spool job").shell_kernel(script).start();
+    let uuid = test_dir.wait_for_logged("start", 2)[0][1].clone();
+    assert!(process::with_env_variable("DC_JOB_UUID", &uuid).len() >= 4);
     run.kill();
-    until("all of the job to be gone", || process::tagged("DC_JOB_UUID", &uuid).is_empty().then_some(()));
-    place.nothing_runs();
+    until("all of the job to be gone", || {
+        process::with_env_variable("DC_JOB_UUID", &uuid).is_empty().then_some(())
+    });
+    test_dir.assert_no_processes();
 }
 
 /// A job whose dcrun is still running cannot be resumed or replaced by a second dcrun.
 #[test]
-fn a_second_dcrun_is_refused() {
-    let place = Scratch::new();
+fn second_dcrun_on_a_running_job_is_refused() {
+    let test_dir = TestDir::new();
     let script = r#"echo start >>"$NOTES"; until [ -e go ]; do sleep 0.01; done; echo end >>"$NOTES""#;
-    let run = place.dcrun("-n 1 --spool job").script(script).start();
-    let _ = place.notes("start", 1);
+    let run = test_dir.dcrun("-n 1 --spool job").shell_kernel(script).start();
+    let _ = test_dir.wait_for_logged("start", 1);
     let pid = run.pid().to_string();
-    place.dcrun("--resume job").run().ends_with(125).says_in_a_line(&["dcrun: ", "job", &pid]);
-    place.dcrun("-n 1 --spool job true").run().ends_with(125).says_in_a_line(&["dcrun: ", "job"]);
-    assert_eq!(place.noted("start").len(), 1);
-    place.write("go", "");
-    run.finish().ends_with(0);
-    assert_eq!(place.log().len(), 2);
+    test_dir.dcrun("--resume job").run().assert_status(125).assert_stderr_line(&["dcrun: ", "job", &pid]);
+    test_dir.dcrun("-n 1 --spool job true").run().assert_status(125).assert_stderr_line(&["dcrun: ", "job"]);
+    assert_eq!(test_dir.logged("start").len(), 1);
+    test_dir.write("go", "");
+    run.finish().assert_status(0);
+    assert_eq!(test_dir.log().len(), 2);
 }
 
 /// When the starter dies its ranks die too, and a new one continues. This uses up no subtask's restarts.
 #[test]
-fn the_starter_killed() {
-    let place = Scratch::new();
-    let ask = place.dcrun("-n 2 --oversubscribe --restarts 0 --merge concat:out").env("DIES", "1:7:stop");
+fn killed_starter_is_replaced_without_using_restarts() {
+    let test_dir = TestDir::new();
+    let ask = test_dir.dcrun("-n 2 --oversubscribe --restarts 0 --merge concat:out").env("DIES", "1:7:stop");
     let run = ask.arg(linked_fixture("counter")).start();
-    let steps = place.notes("step", 14);
-    let starter = run.child_called("dc-starter");
+    let steps = test_dir.wait_for_logged("step", 14);
+    let starter = run.wait_for_child("dc-starter");
     process::signal(starter.pid, Signal::SIGKILL);
     until("the ranks to die", || {
-        let lives = |line: &Vec<String>| process::lives(line[3].parse().unwrap());
+        let lives = |line: &Vec<String>| process::is_alive(line[3].parse().unwrap());
         (!steps.iter().any(lives)).then_some(())
     });
-    let done = run.finish().ends_with(0).says_in_a_line(&["dcrun: ", "starter"]);
-    let starts: Vec<_> = place.noted("start").iter().map(|line| line[4].clone()).collect();
+    let done = run.finish().assert_status(0).assert_stderr_line(&["dcrun: ", "starter"]);
+    let starts: Vec<_> = test_dir.logged("start").iter().map(|line| line[4].clone()).collect();
     assert_eq!(starts, ["0", "0", "6", "6"], "{done}");
     let expected: Vec<u8> = (0..2).flat_map(|i| sum(i).to_le_bytes()).collect();
-    assert_eq!(fs::read(place.path("out")).unwrap(), expected);
-    place.nothing_runs();
-    place.nothing_is_left();
+    assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected);
+    test_dir.assert_no_processes();
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn the_starter_killed_again_and_again() {
-    let place = Scratch::new();
-    let run = job(&place).start();
+fn job_survives_repeated_starter_kills() {
+    let test_dir = TestDir::new();
+    let run = job(&test_dir).start();
     let mut last = 0;
     for count in [9, 30, 55, 80] {
-        let _ = place.notes("step", count);
+        let _ = test_dir.wait_for_logged("step", count);
         let starter = until("another starter", || {
             process::children(run.pid())
                 .into_iter()
@@ -202,118 +211,123 @@ fn the_starter_killed_again_and_again() {
         process::signal(starter.pid, Signal::SIGKILL);
         last = starter.pid;
     }
-    run.finish().ends_with(0);
-    assert_eq!(fs::read(place.path("out")).unwrap(), merged());
-    place.nothing_runs();
+    run.finish().assert_status(0);
+    assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected_merged_file());
+    test_dir.assert_no_processes();
 }
 
 /// Detached processes do not outlive the job either, when their starter is killed.
 #[test]
-fn the_starter_killed_with_detached_ones() {
-    let place = Scratch::new();
+fn detached_processes_do_not_survive_starter_kill() {
+    let test_dir = TestDir::new();
     let script = r#"[ $DC_ATTEMPT -gt 1 ] || exec "$DETACH" hang"#;
-    let run = place.dcrun("-n 2 --oversubscribe").env("DETACH", fixture("detach")).script(script).start();
-    let _ = place.notes("start", 2);
-    process::signal(run.child_called("dc-starter").pid, Signal::SIGKILL);
-    run.finish().ends_with(0);
-    place.nothing_runs();
+    let run =
+        test_dir.dcrun("-n 2 --oversubscribe").env("DETACH", fixture("detach")).shell_kernel(script).start();
+    let _ = test_dir.wait_for_logged("start", 2);
+    process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
+    run.finish().assert_status(0);
+    test_dir.assert_no_processes();
 }
 
 /// A starter that dies at each start is not restarted endlessly.
 #[test]
-fn a_starter_that_never_lives() {
-    let place = Scratch::new();
+fn crashing_starter_is_not_restarted_forever() {
+    let test_dir = TestDir::new();
     for dead in ["exit 0", "kill -9 $$"] {
-        let starter = place.script("dead-starter", dead);
-        let ask = place.dcrun("-n 2 true").env("DC_STARTER", starter);
-        ask.run().ends_with(125).says_in_a_line(&["dcrun: ", "starter"]);
-        place.nothing_runs();
+        let starter = test_dir.write_script("dead-starter", dead);
+        let ask = test_dir.dcrun("-n 2 true").env("DC_STARTER", starter);
+        ask.run().assert_status(125).assert_stderr_line(&["dcrun: ", "starter"]);
+        test_dir.assert_no_processes();
     }
 }
 
 /// dc is upgraded or removed while a job runs: a new starter is the same executable that the job began with.
 #[test]
-fn the_starter_killed_when_dc_is_gone() {
-    let place = Scratch::new();
-    fs::copy(built("dc-starter"), place.path("starter")).unwrap();
+fn starter_is_replaced_after_dc_is_uninstalled() {
+    let test_dir = TestDir::new();
+    fs::copy(built_path("dc-starter"), test_dir.path("starter")).unwrap();
     let script = r#"echo "start $DC_ATTEMPT" >>"$NOTES"; until [ -e go ]; do sleep 0.01; done"#;
     for gone in [true, false] {
-        fs::copy(built("dc-starter"), place.path("starter")).unwrap();
-        let run = place.dcrun("-n 1").env("DC_STARTER", place.path("starter")).script(script).start();
-        let _ = place.notes("start", 1);
-        fs::remove_file(place.path("starter")).unwrap();
+        fs::copy(built_path("dc-starter"), test_dir.path("starter")).unwrap();
+        let run =
+            test_dir.dcrun("-n 1").env("DC_STARTER", test_dir.path("starter")).shell_kernel(script).start();
+        let _ = test_dir.wait_for_logged("start", 1);
+        fs::remove_file(test_dir.path("starter")).unwrap();
         if !gone {
-            place.script("starter", "exit 1");
+            test_dir.write_script("starter", "exit 1");
         }
-        process::signal(run.child_called("starter").pid, Signal::SIGKILL);
-        let _ = place.notes("start", 2);
-        place.write("go", "");
-        run.finish().ends_with(0).says_in_a_line(&["dcrun: ", "starter", "restarting the starter"]);
-        fs::remove_file(place.path("go")).unwrap();
-        fs::remove_file(place.log_path()).unwrap();
+        process::signal(run.wait_for_child("starter").pid, Signal::SIGKILL);
+        let _ = test_dir.wait_for_logged("start", 2);
+        test_dir.write("go", "");
+        run.finish().assert_status(0).assert_stderr_line(&["dcrun: ", "starter", "restarting the starter"]);
+        fs::remove_file(test_dir.path("go")).unwrap();
+        fs::remove_file(test_dir.log_path()).unwrap();
     }
-    place.nothing_runs();
+    test_dir.assert_no_processes();
 }
 
 /// No starter can be started any more: the job ends, and can be resumed.
 #[test]
-fn no_other_starter_can_be_had() {
-    let place = Scratch::new();
+fn job_ends_resumably_if_no_starter_can_start() {
+    let test_dir = TestDir::new();
     // A script cannot be kept open in a way that lets its interpreter run it later.
-    let starter = place.script("starter", &format!("exec {}", built("dc-starter").display()));
+    let starter = test_dir.write_script("starter", &format!("exec {}", built_path("dc-starter").display()));
     let script = r#"echo start >>"$NOTES"; [ -e go ] || exec sleep 1000"#;
-    let run =
-        place.dcrun("-n 2 --oversubscribe --spool job").env("DC_STARTER", &starter).script(script).start();
-    let _ = place.notes("start", 2);
-    let _ = place.write("starter", "no program");
-    process::signal(run.child_called("dc-starter").pid, Signal::SIGKILL);
-    run.finish().ends_with(125).says_in_a_line(&["dcrun: ", "cannot start", "starter"]);
-    place.write("go", "");
-    resume(&place).ends_with(0);
-    place.nothing_runs();
+    let run = test_dir
+        .dcrun("-n 2 --oversubscribe --spool job")
+        .env("DC_STARTER", &starter)
+        .shell_kernel(script)
+        .start();
+    let _ = test_dir.wait_for_logged("start", 2);
+    let _ = test_dir.write("starter", "no program");
+    process::signal(run.wait_for_child("dc-starter").pid, Signal::SIGKILL);
+    run.finish().assert_status(125).assert_stderr_line(&["dcrun: ", "cannot start", "starter"]);
+    test_dir.write("go", "");
+    resume(&test_dir).assert_status(0);
+    test_dir.assert_no_processes();
 }
 
 /// Stops the starter with SIGSTOP, and waits until it has stopped: until then it can still react.
-fn stop(starter: &process::Process) {
+fn stop(starter: &process::ProcessSnapshot) {
     process::signal(starter.pid, Signal::SIGSTOP);
     until("the starter's stop", || (process::state(starter.pid) == Some('T')).then_some(()));
 }
 
 /// Both are killed: dcrun first, with the starter stopped so that it cannot react, then the starter.
 #[test]
-fn both_killed() {
-    let place = Scratch::new();
-    let run = job(&place).start();
-    let _ = place.notes("step", 30);
-    let starter = run.child_called("dc-starter");
+fn job_resumes_after_dcrun_and_starter_are_killed() {
+    let test_dir = TestDir::new();
+    let run = job(&test_dir).start();
+    let _ = test_dir.wait_for_logged("step", 30);
+    let starter = run.wait_for_child("dc-starter");
     stop(&starter);
     run.kill();
     process::signal(starter.pid, Signal::SIGKILL);
-    place.nothing_runs();
-    resume(&place).ends_with(0);
-    assert_eq!(fs::read(place.path("out")).unwrap(), merged());
+    test_dir.assert_no_processes();
+    resume(&test_dir).assert_status(0);
+    assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected_merged_file());
 }
 
 /// If the killed run's starter has not yet ended its ranks, a resume ends them before it starts: two attempts never run
 /// at once.
 #[test]
-fn a_resume_at_once() {
-    let place = Scratch::new();
-    let ask = place.dcrun("-n 2 --oversubscribe --spool job --merge concat:out").env("DIES", "1:7:stop");
+fn immediate_resume_kills_old_ranks_first() {
+    let test_dir = TestDir::new();
+    let ask = test_dir.dcrun("-n 2 --oversubscribe --spool job --merge concat:out").env("DIES", "1:7:stop");
     let run = ask.arg(linked_fixture("counter")).start();
-    let _ = place.notes("step", 14);
-    let starter = run.child_called("dc-starter");
+    let _ = test_dir.wait_for_logged("step", 14);
+    let starter = run.wait_for_child("dc-starter");
     stop(&starter);
     run.kill();
     let old = process::children(starter.pid);
-    assert!(old.len() == 2 && old.iter().all(process::Process::lives), "{old:?}");
-    let early = place.dcrun("--resume job").start();
-    let _ = place.notes("start", 3);
-    let beside: Vec<_> = old.iter().filter(|rank| rank.lives()).collect();
+    assert!(old.len() == 2 && old.iter().all(process::ProcessSnapshot::is_alive), "{old:?}");
+    let early = test_dir.dcrun("--resume job").start();
+    let _ = test_dir.wait_for_logged("start", 3);
+    let beside: Vec<_> = old.iter().filter(|rank| rank.is_alive()).collect();
     assert!(beside.is_empty(), "{beside:?} run beside the resume's");
-    early.finish().ends_with(0);
+    early.finish().assert_status(0);
     let expected: Vec<u8> = (0..2).flat_map(|i| sum(i).to_le_bytes()).collect();
-    assert_eq!(fs::read(place.path("out")).unwrap(), expected);
-    assert!(!starter.lives());
-    place.nothing_runs();
+    assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected);
+    assert!(!starter.is_alive());
+    test_dir.assert_no_processes();
 }

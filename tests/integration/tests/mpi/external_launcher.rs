@@ -1,7 +1,7 @@
 //! `--mpi=exec` with the user's own launcher: which one is chosen, what it receives, and which of its output is shown.
 //! Also ranks under a low limit on open files.
 
-use dc_integration::Scratch;
+use dc_integration::TestDir;
 
 /// A fake mpirun that starts the ranks as Open MPI's launcher does, and saves its arguments and environment.
 const MPIRUN: &str = r#"
@@ -29,20 +29,22 @@ echo "and goodbye" >&2
 
 #[test]
 fn the_first_launcher_on_path_starts_the_ranks_on_this_host() {
-    let place = Scratch::new();
-    let own = place.script("mpirun", MPIRUN);
+    let test_dir = TestDir::new();
+    let own = test_dir.write_script("mpirun", MPIRUN);
     let path = format!("{}:{}", own.parent().unwrap().display(), std::env::var("PATH").unwrap());
     let run = |options: &str| {
-        let ask = place.dcrun(&format!("-n 2 --oversubscribe --mpi=exec:openmpi {options}"));
-        let ask = ask.env("PATH", &path).env("PLACE", place.path("")).env("FLUX_JOB_ID", "f1");
+        let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe --mpi=exec:openmpi {options}"));
+        let ask = ask.env("PATH", &path).env("PLACE", test_dir.path("")).env("FLUX_JOB_ID", "f1");
         let ask = ask.env("PRTE_MCA_prte_default_hostfile", "/etc/site-hosts");
-        ask.script(r#"env >"$PLACE/rank.$DC_RANK"; echo "$DC_RANK of $DC_NTASKS""#).run().ends_with(0)
+        ask.shell_kernel(r#"env >"$PLACE/rank.$DC_RANK"; echo "$DC_RANK of $DC_NTASKS""#)
+            .run()
+            .assert_status(0)
     };
     let done = run("-v");
-    assert_eq!(done.out().lines().filter(|line| line.ends_with(" of 2")).count(), 2, "{done}");
-    let done = done.says_in_a_line(&["MPI launcher: the site says hello"]);
-    let _ = done.says_in_a_line(&["MPI launcher: and goodbye"]);
-    let read = |name: &str| std::fs::read_to_string(place.path(name)).unwrap();
+    assert_eq!(done.stdout_text().lines().filter(|line| line.ends_with(" of 2")).count(), 2, "{done}");
+    let done = done.assert_stderr_line(&["MPI launcher: the site says hello"]);
+    let _ = done.assert_stderr_line(&["MPI launcher: and goodbye"]);
+    let read = |name: &str| std::fs::read_to_string(test_dir.path(name)).unwrap();
     let arguments = read("arguments");
     for excluded in ["plm ^rsh,", "ras ^slurm,tm,pbs,", "pmix ^flux", "orte_default_hostfile none"] {
         assert!(arguments.contains(&format!("--mca {excluded}")), "{excluded}: {arguments}");
@@ -54,22 +56,22 @@ fn the_first_launcher_on_path_starts_the_ranks_on_this_host() {
     assert_eq!(first("launcher").as_deref(), Some("none"), "it overrides the site's");
     assert_eq!(first("rank.0"), None);
     assert!(!read("rank.1").contains("PRTE_MCA_prte_tmpdir_base"));
-    assert!(!run("").err().contains("MPI launcher"));
-    place.nothing_is_left();
+    assert!(!run("").stderr_text().contains("MPI launcher"));
+    test_dir.assert_no_leftovers();
 }
 
 #[test]
-fn ranks_without_room_for_their_pipes_wait() {
-    let place = Scratch::new();
+fn ranks_wait_for_free_file_descriptors() {
+    let test_dir = TestDir::new();
     // The limit allows only 32 ranks at a time. Each rank exits once that many have started.
     let script =
         r#"echo start >>"$NOTES"; until [ "$(grep -c start "$NOTES")" -ge 32 ]; do sleep 0.02; done"#;
-    let ask = place
-        .ask("sh")
-        .words("-c")
+    let ask = test_dir
+        .command("sh")
+        .args("-c")
         .arg(r#"ulimit -n 128; exec "$@""#)
-        .words("sh dcrun -n 60 --oversubscribe");
-    let done = ask.script(script).run().ends_with(0);
-    assert_eq!(place.noted("start").len(), 60, "none was started again: {done}");
-    assert!(!done.err().contains("Too many open files"), "{done}");
+        .args("sh dcrun -n 60 --oversubscribe");
+    let done = ask.shell_kernel(script).run().assert_status(0);
+    assert_eq!(test_dir.logged("start").len(), 60, "none was started again: {done}");
+    assert!(!done.stderr_text().contains("Too many open files"), "{done}");
 }

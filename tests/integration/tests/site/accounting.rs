@@ -2,26 +2,26 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::Small;
-use dc_integration::{Scratch, built, until};
-use dc_model::cluster::books::{Entry, PAGE_JOBS};
+use dc_integration::small::OneHostCluster;
+use dc_integration::{TestDir, built_path, until};
+use dc_model::cluster::books::{AccountingEntry, JOBS_PER_PAGE};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::process::Command;
 
-const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
+const WAIT_FOR_GO: &str = "while [ ! -e go ]; do sleep 0.05; done";
 
 /// Runs a command that must succeed, and returns its output.
-fn out(small: &Small, name: &str, args: &[&str]) -> String {
-    let (status, out, err) = small.said(name, args);
+fn output_of(cluster: &OneHostCluster, name: &str, args: &[&str]) -> String {
+    let (status, output_of, err) = cluster.run_captured(name, args);
     assert_eq!(status, 0, "{name} {args:?}: {err}");
-    out
+    output_of
 }
 
-fn jobs(small: &Small, args: &[&str]) -> Vec<Value> {
-    small.rows("dcacct", &[&["-S", "now-1hour"], args].concat(), "jobs")
+fn accounting_rows(cluster: &OneHostCluster, args: &[&str]) -> Vec<Value> {
+    cluster.json_rows("dcacct", &[&["-S", "now-1hour"], args].concat(), "jobs")
 }
 
 fn number(row: &Value, name: &str) -> u64 {
@@ -32,13 +32,13 @@ fn fields(row: &Value, names: &str) -> Value {
     names.split(' ').map(|name| row[name].clone()).collect()
 }
 
-fn restart(small: &mut Small) {
-    small.kill_dcsched();
-    small.start_dcsched();
+fn restart_dcsched(cluster: &mut OneHostCluster) {
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
 }
 
-fn http(small: &Small, request: &str) -> String {
-    let mut stream = UnixStream::connect(small.path("metrics")).unwrap();
+fn http(cluster: &OneHostCluster, request: &str) -> String {
+    let mut stream = UnixStream::connect(cluster.path("metrics")).unwrap();
     stream.write_all(format!("{request} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -46,17 +46,17 @@ fn http(small: &Small, request: &str) -> String {
 }
 
 #[test]
-fn a_job_is_booked_with_what_it_used() {
-    let small = Small::start();
-    fs::write(small.path("list"), "a 100\nb 100\nc 200\n").unwrap();
+fn accounting_records_job_resource_usage() {
+    let cluster = OneHostCluster::start();
+    fs::write(cluster.path("list"), "a 100\nb 100\nc 200\n").unwrap();
     // Each subtask is killed once: all of its work before a checkpoint, or after it.
     let work = "dd if=/dev/zero of=/dev/null bs=64M count=4 2>/dev/null";
-    let save = format!("echo state | {} save --step 1", built("dcspool").display());
+    let save = format!("echo state | {} save --step 1", built_path("dcspool").display());
     for (first, second) in [(work, &*save), (&*save, work)] {
         let kernel = format!("[ $DC_ATTEMPT = 2 ] || {{ {first}; {second}; kill -9 $$; }}");
-        out(&small, "dcrun", &["-n", "2", "--subtasks", "list", "--", "sh", "-c", &kernel]);
+        output_of(&cluster, "dcrun", &["-n", "2", "--subtasks", "list", "--", "sh", "-c", &kernel]);
     }
-    let [kept, lost] = &jobs(&small, &[])[..] else { panic!() };
+    let [kept, lost] = &accounting_rows(&cluster, &[])[..] else { panic!() };
     let facts = fields(kept, "state status subtasks cells restarts balance_permille cores");
     assert_eq!(facts, json!(["completed", 0, 3, 400, 3, 1500, 2]));
     assert!((64 << 20..128 << 20).contains(&number(kept, "peak_bytes")), "{kept}");
@@ -66,142 +66,164 @@ fn a_job_is_booked_with_what_it_used() {
     assert_eq!(number(kept, "saved_ms"), useful_ms / 2);
     assert!(["submitted_ms", "started_ms", "ended_ms"].map(|name| number(kept, name)).is_sorted());
 
-    out(&small, "dcbatch", &["-W", "-J", "=a|\"b", "--wrap", "true"]);
-    let shown = |form| out(&small, "dcacct", &["-j", "3", "--format=JobIDRaw,JobName%30,ExitCode", form]);
+    output_of(&cluster, "dcbatch", &["-W", "-J", "=a|\"b", "--wrap", "true"]);
+    let shown =
+        |form| output_of(&cluster, "dcacct", &["-j", "3", "--format=JobIDRaw,JobName%30,ExitCode", form]);
     assert_eq!(shown("-nP"), "3|=a\\u{7c}\"b|0:0\n");
     assert_eq!(shown("--csv"), "jobid,jobname,exitcode\n3,\"'=a|\"\"b\",0:0\n");
     for other in [["-s", "F,TO"], ["-A", "other"], ["-u", "54321"], ["-E", "now-30minutes"]] {
-        assert!(jobs(&small, &other).is_empty(), "{other:?}");
+        assert!(accounting_rows(&cluster, &other).is_empty(), "{other:?}");
     }
-    assert_eq!([["-j", "9"], ["-S", "soon"]].map(|args| small.said("dcacct", &args).0), [1, 125]);
+    assert_eq!([["-j", "9"], ["-S", "soon"]].map(|args| cluster.run_captured("dcacct", &args).0), [1, 125]);
 }
 
 #[test]
 fn a_script_is_charged_once_across_a_kill_of_the_scheduler() {
-    let mut small = Small::start();
-    let script = format!("{} -n 2 sleep 0.05; touch stepped; {WAITS}; exit 3", built("dcrun").display());
-    out(&small, "dcbatch", &["-n", "4", "-A", "sea", "--wrap", &script]);
-    until("the step", || small.path("stepped").exists().then_some(()));
-    assert_eq!(out(&small, "dcacct", &["-bnP", "-j", "1"]), "1|running|\n2|completed|0:0\n");
-    restart(&mut small);
-    fs::write(small.path("go"), "").unwrap();
-    let script = until("its end", || jobs(&small, &["-X", "-s", "failed"]).pop());
+    let mut cluster = OneHostCluster::start();
+    let script =
+        format!("{} -n 2 sleep 0.05; touch stepped; {WAIT_FOR_GO}; exit 3", built_path("dcrun").display());
+    output_of(&cluster, "dcbatch", &["-n", "4", "-A", "sea", "--wrap", &script]);
+    until("the step", || cluster.path("stepped").exists().then_some(()));
+    assert_eq!(output_of(&cluster, "dcacct", &["-bnP", "-j", "1"]), "1|running|\n2|completed|0:0\n");
+    restart_dcsched(&mut cluster);
+    fs::write(cluster.path("go"), "").unwrap();
+    let script = until("its end", || accounting_rows(&cluster, &["-X", "-s", "failed"]).pop());
     assert_eq!(fields(&script, "status cores nodes"), json!([3, 4, 2]));
     assert_eq!(number(&script, "core_ms") / 4, number(&script, "elapsed_ms"));
-    let sums = small.rows("dcacct", &["--by", "user,account"], "sums");
+    let sums = cluster.json_rows("dcacct", &["--by", "user,account"], "sums");
     assert_eq!(fields(&sums[0], "account jobs failed core_ms"), json!(["sea", 2, 1, script["core_ms"]]));
-    assert_eq!(out(&small, "dcacct", &["--by", "kernel", "-nPo", "kernel,jobs"]), "(script)|1\nsleep|1\n");
+    assert_eq!(
+        output_of(&cluster, "dcacct", &["--by", "kernel", "-nPo", "kernel,jobs"]),
+        "(script)|1\nsleep|1\n"
+    );
 }
 
 #[test]
 fn each_task_of_an_array_has_its_state_and_exit_code() {
-    let mut small = Small::start();
-    let task = format!("[ $DC_ARRAY_TASK_ID -lt 2 ] || {WAITS}; exit $DC_ARRAY_TASK_ID");
-    out(&small, "dcbatch", &["-H", "-a", "0-9%2", "--mem=90M", "--wrap", &task]);
-    let shown = |small: &Small, jobs| out(small, "dcacct", &["-bnP", "-j", jobs]).replace('\n', " ");
-    assert_eq!(shown(&small, "1"), "1|waiting| 1_[0-9]|waiting| ");
-    out(&small, "dcctl", &["release", "1"]);
+    let mut cluster = OneHostCluster::start();
+    let task = format!("[ $DC_ARRAY_TASK_ID -lt 2 ] || {WAIT_FOR_GO}; exit $DC_ARRAY_TASK_ID");
+    output_of(&cluster, "dcbatch", &["-H", "-a", "0-9%2", "--mem=90M", "--wrap", &task]);
+    let shown = |cluster: &OneHostCluster, jobs| {
+        output_of(cluster, "dcacct", &["-bnP", "-j", jobs]).replace('\n', " ")
+    };
+    assert_eq!(shown(&cluster, "1"), "1|waiting| 1_[0-9]|waiting| ");
+    output_of(&cluster, "dcctl", &["release", "1"]);
     let first = "1_0|completed|0:0 1_1|failed|1:0";
     let wanted = format!("1|running| {first} 1_2|running| 1_3|running| 1_[4-9]|waiting| ");
-    until("two running tasks", || (shown(&small, "1") == wanted).then_some(()));
-    out(&small, "dccancel", &["1_[2,9]"]);
-    until("the next task", || (shown(&small, "1_4") == "1_4|running| ").then_some(()));
-    out(&small, "dccancel", &["1"]);
-    until("the end", || shown(&small, "1").starts_with("1|cancelled").then_some(()));
-    restart(&mut small);
+    until("two running tasks", || (shown(&cluster, "1") == wanted).then_some(()));
+    output_of(&cluster, "dccancel", &["1_[2,9]"]);
+    until("the next task", || (shown(&cluster, "1_4") == "1_4|running| ").then_some(()));
+    output_of(&cluster, "dccancel", &["1"]);
+    until("the end", || shown(&cluster, "1").starts_with("1|cancelled").then_some(()));
+    restart_dcsched(&mut cluster);
     let rest = ["2", "3", "4", "[5-9]"].map(|tasks| format!("1_{tasks}|cancelled|0:15 ")).concat();
-    assert_eq!(shown(&small, "1"), format!("1|cancelled|0:15 {first} {rest}"));
-    assert_eq!(shown(&small, "1_[1,7]"), "1_1|failed|1:0 1_7|cancelled|0:15 ");
-    let failed = jobs(&small, &["-s", "failed"]).remove(0);
+    assert_eq!(shown(&cluster, "1"), format!("1|cancelled|0:15 {first} {rest}"));
+    assert_eq!(shown(&cluster, "1_[1,7]"), "1_1|failed|1:0 1_7|cancelled|0:15 ");
+    let failed = accounting_rows(&cluster, &["-s", "failed"]).remove(0);
     assert!(
         failed["tasks"] == "1" && number(&failed, "peak_bytes") > 0 && failed["nodelist"] != "",
         "{failed}"
     );
-    assert_eq!(out(&small, "dcacct", &["--by", "user", "-nPo", "jobs"]), "1\n");
+    assert_eq!(output_of(&cluster, "dcacct", &["--by", "user", "-nPo", "jobs"]), "1\n");
     assert_eq!(failed["asked_bytes"], 90 << 20);
-    assert_eq!(small.said("dcacct", &["-j", "1_10"]).0, 1);
+    assert_eq!(cluster.run_captured("dcacct", &["-j", "1_10"]).0, 1);
 }
 
 #[test]
 fn an_attempt_that_times_out_is_charged() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     assert_eq!(
-        small.said("dcrun", &["-c", "2", "--subtask-time", "1s", "--restarts", "0", "sleep", "60"]).0,
+        cluster
+            .run_captured("dcrun", &["-c", "2", "--subtask-time", "1s", "--restarts", "0", "sleep", "60"])
+            .0,
         124
     );
-    let job = jobs(&small, &[]).remove(0);
+    let job = accounting_rows(&cluster, &[]).remove(0);
     assert!(number(&job, "core_ms") >= 2000 && number(&job, "peak_bytes") > 0, "{job}");
     assert_eq!(job["lost_ms"], job["core_ms"]);
 }
 
 #[test]
-fn long_lists_and_reports_come_whole() {
-    let small = Small::without_nodes();
-    let count = 2 * PAGE_JOBS as u64;
-    let entry = |id| Entry { id, ended_ms: (count - id) / 7, kernel: format!("{id:04}"), ..Entry::default() };
-    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(entry))
-        .unwrap();
+fn long_accounting_lists_and_reports_are_complete() {
+    let cluster = OneHostCluster::without_nodes();
+    let count = 2 * JOBS_PER_PAGE as u64;
+    let entry = |id| AccountingEntry {
+        id,
+        ended_ms: (count - id) / 7,
+        kernel: format!("{id:04}"),
+        ..AccountingEntry::default()
+    };
+    dcsched_accounting::database::write_entries(
+        &cluster.path("scheduler/books.sqlite"),
+        (1..=count).map(entry),
+    )
+    .unwrap();
     let wanted: String = (1..=count).map(|id| format!("{id:04}\n")).collect();
     for [option, value] in [["-E", "now"], ["--by", "kernel"]] {
-        assert_eq!(out(&small, "dcacct", &["-anPo", "kernel", option, value]), wanted);
+        assert_eq!(output_of(&cluster, "dcacct", &["-anPo", "kernel", option, value]), wanted);
     }
-    let task = |position| Entry { id: count + 1, position, ..entry(position) };
-    dcsched_accounting::database::write(&small.path("scheduler/books.sqlite"), (1..=count).map(task))
-        .unwrap();
-    assert_eq!(out(&small, "dcacct", &["-nPo", "kernel", "-j", &(count + 1).to_string()]), wanted);
+    let task = |position| AccountingEntry { id: count + 1, position, ..entry(position) };
+    dcsched_accounting::database::write_entries(
+        &cluster.path("scheduler/books.sqlite"),
+        (1..=count).map(task),
+    )
+    .unwrap();
+    assert_eq!(output_of(&cluster, "dcacct", &["-nPo", "kernel", "-j", &(count + 1).to_string()]), wanted);
 }
 
 /// A mounted file system.
-struct Disk(std::path::PathBuf);
+struct MountedDisk(std::path::PathBuf);
 
-impl Drop for Disk {
+impl Drop for MountedDisk {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }
 
 #[test]
-fn jobs_outlast_a_full_disk_and_kills() {
-    let mut small = Small::start();
-    let (dir, filler) = (small.path("disk"), small.path("disk/filler"));
+fn job_accounting_survives_full_disk_and_kills() {
+    let mut cluster = OneHostCluster::start();
+    let (dir, filler) = (cluster.path("disk"), cluster.path("disk/filler"));
     fs::create_dir(&dir).unwrap();
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=256k", "tmpfs"]).arg(&dir).output();
-    let disk = mounted.is_ok_and(|it| it.status.success()).then(|| Disk(dir.clone()));
+    let disk = mounted.is_ok_and(|it| it.status.success()).then(|| MountedDisk(dir.clone()));
     if disk.is_some() {
         fs::write(&filler, vec![1; 1 << 20]).unwrap_err();
     } else {
         dc_test_support::skip!("no disk can be mounted here: a missing directory stands for the full one");
         fs::remove_dir(&dir).unwrap();
     }
-    small.configure("books = \"./disk/books\"\nmetrics = \"./metrics\"\nended_jobs_max = 1");
-    restart(&mut small);
-    (0..3).for_each(|_| drop(out(&small, "dcrun", &["true"])));
+    cluster.configure("books = \"./disk/books\"\nmetrics = \"./metrics\"\nended_jobs_max = 1");
+    restart_dcsched(&mut cluster);
+    (0..3).for_each(|_| drop(output_of(&cluster, "dcrun", &["true"])));
     let health =
-        until("the failed write", || Some(http(&small, "GET /health")).filter(|it| it.contains(" 503 ")));
+        until("the failed write", || Some(http(&cluster, "GET /health")).filter(|it| it.contains(" 503 ")));
     assert!(health.contains("cannot write the accounting database"), "{health}");
-    let before = jobs(&small, &[]);
+    let before = accounting_rows(&cluster, &[]);
     assert_eq!(before.len(), 3);
-    restart(&mut small);
-    assert_eq!(jobs(&small, &[]), before);
+    restart_dcsched(&mut cluster);
+    assert_eq!(accounting_rows(&cluster, &[]), before);
     if disk.is_some() { fs::remove_file(filler) } else { fs::create_dir(dir) }.unwrap();
-    until("the write", || http(&small, "GET /metrics").contains("\ndc_books_pending_jobs 0\n").then_some(()));
-    assert!(http(&small, "GET /health").starts_with("HTTP/1.1 200 OK\r\n"));
-    restart(&mut small);
-    assert_eq!(jobs(&small, &[]), before);
+    until("the write", || {
+        http(&cluster, "GET /metrics").contains("\ndc_books_pending_jobs 0\n").then_some(())
+    });
+    assert!(http(&cluster, "GET /health").starts_with("HTTP/1.1 200 OK\r\n"));
+    restart_dcsched(&mut cluster);
+    assert_eq!(accounting_rows(&cluster, &[]), before);
 }
 
 #[test]
 fn metrics_count_jobs_nodes_and_cores() {
-    let mut small = Small::start();
-    small.configure("metrics = \"0.0.0.0:9100\"");
-    assert!(small.said("dcsched", &["--check-config"]).2.contains("127.0.0.1:PORT"));
-    small.configure("metrics = \"./metrics\"");
-    restart(&mut small);
-    let _silent = UnixStream::connect(small.path("metrics")).unwrap();
-    out(&small, "dcrun", &["-N", "2", "true"]);
-    out(&small, "dcbatch", &["--wrap", WAITS]);
-    out(&small, "dcbatch", &["--hold", "--wrap", "true"]);
-    let text = http(&small, "GET /metrics");
+    let mut cluster = OneHostCluster::start();
+    cluster.configure("metrics = \"0.0.0.0:9100\"");
+    assert!(cluster.run_captured("dcsched", &["--check-config"]).2.contains("127.0.0.1:PORT"));
+    cluster.configure("metrics = \"./metrics\"");
+    restart_dcsched(&mut cluster);
+    let _silent = UnixStream::connect(cluster.path("metrics")).unwrap();
+    output_of(&cluster, "dcrun", &["-N", "2", "true"]);
+    output_of(&cluster, "dcbatch", &["--wrap", WAIT_FOR_GO]);
+    output_of(&cluster, "dcbatch", &["--hold", "--wrap", "true"]);
+    let text = http(&cluster, "GET /metrics");
     assert!(text.contains("application/openmetrics-text") && text.ends_with("\n# EOF\n"), "{text}");
     let counts = [
         ("jobs", "running", 1),
@@ -213,7 +235,7 @@ fn metrics_count_jobs_nodes_and_cores() {
     for (name, state, count) in counts {
         assert!(text.contains(&format!("\ndc_{name}{{state=\"{state}\"}} {count}\n")), "{name}: {text}");
     }
-    let page = fs::read_to_string(dc_integration::root().join("man/dcsched.8")).unwrap();
+    let page = fs::read_to_string(dc_integration::workspace_root().join("man/dcsched.8")).unwrap();
     for name in
         text.lines().filter(|line| line.starts_with("dc_")).filter_map(|it| it.split([' ', '{']).next())
     {
@@ -221,52 +243,62 @@ fn metrics_count_jobs_nodes_and_cores() {
             page.lines().filter(|line| line.starts_with(".It Li ")).flat_map(|line| line.split(' '));
         assert!(items.any(|word| word == name), "{name}");
     }
-    let statuses = ["GET /", "POST /health", "?"].map(|request| http(&small, request)[9..12].to_owned());
+    let statuses = ["GET /", "POST /health", "?"].map(|request| http(&cluster, request)[9..12].to_owned());
     assert_eq!(statuses, ["404", "405", "400"]);
 }
 
-const TELL: &str = "echo \"$DC_NOTIFY_JOB $DC_NOTIFY_NAME $DC_NOTIFY_STATE $DC_NOTIFY_STATUS\" >>told";
+const NOTIFY_COMMAND: &str =
+    "echo \"$DC_NOTIFY_JOB $DC_NOTIFY_NAME $DC_NOTIFY_STATE $DC_NOTIFY_STATUS\" >>told";
 
 #[test]
-fn each_end_is_notified_once() {
-    let mut small = Small::without_nodes();
-    out(&small, "dcbatch", &["-J", "$(id)", "--notify", &format!("{TELL}; echo oops >&2"), "--wrap", "true"]);
-    out(&small, "dccancel", &["1"]);
+fn each_job_end_is_notified_once() {
+    let mut cluster = OneHostCluster::without_nodes();
+    output_of(
+        &cluster,
+        "dcbatch",
+        &["-J", "$(id)", "--notify", &format!("{NOTIFY_COMMAND}; echo oops >&2"), "--wrap", "true"],
+    );
+    output_of(&cluster, "dccancel", &["1"]);
     // The command's usual time limit is more than this queue allows.
-    small.configure("[[queues]]\nname = 'main'\ntime_max = '59s'");
-    restart(&mut small);
-    small.spawn("dcd", &["--name", "n1"]);
-    let settle = || until("an empty queue", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));
+    cluster.configure("[[queues]]\nname = 'main'\ntime_max = '59s'");
+    restart_dcsched(&mut cluster);
+    cluster.spawn("dcd", &["--name", "n1"]);
+    let settle =
+        || until("an empty queue", || cluster.json_rows("dcqueue", &[], "jobs").is_empty().then_some(()));
     settle();
-    out(&small, "dcrun", &["--notify", TELL, "true"]);
-    out(&small, "dcrun", &["--detach", "--notify", TELL, "false"]);
+    output_of(&cluster, "dcrun", &["--notify", NOTIFY_COMMAND, "true"]);
+    output_of(&cluster, "dcrun", &["--detach", "--notify", NOTIFY_COMMAND, "false"]);
     settle();
-    let told = fs::read_to_string(small.path("told")).unwrap();
+    let told = fs::read_to_string(cluster.path("told")).unwrap();
     assert_eq!(told, "1 $(id) cancelled 143\n3 true completed 0\n4 false failed 1\n");
-    assert_eq!(fs::read_to_string(small.path("dc-1.notify")).unwrap(), "oops\n");
-    assert!(!small.path("dc-4.notify").exists());
+    assert_eq!(fs::read_to_string(cluster.path("dc-1.notify")).unwrap(), "oops\n");
+    assert!(!cluster.path("dc-4.notify").exists());
 }
 
 #[test]
 fn dcrun_notifies_on_one_machine() {
-    let scratch = Scratch::new();
-    let run = scratch.dcrun("-J here --notify").arg(format!("{TELL}; exit 9")).script("exit 3").run();
-    run.ends_with(3).says(&["--notify failed"]);
+    let scratch = TestDir::new();
+    let run = scratch
+        .dcrun("-J here --notify")
+        .arg(format!("{NOTIFY_COMMAND}; exit 9"))
+        .shell_kernel("exit 3")
+        .run();
+    run.assert_status(3).assert_stderr(&["--notify failed"]);
     assert_eq!(fs::read_to_string(scratch.path("told")).unwrap(), " here failed 3\n");
 }
 
 /// Installs a cron table whose jobs run in the cluster's directory. Returns dccron's status and messages.
-fn install(small: &Small, text: &str) -> (i32, String) {
-    fs::write(small.path("table"), text).unwrap();
-    let done = small.command("dccron", &["table"]).env("HOME", small.path("")).output().unwrap();
+fn install_cron_table(cluster: &OneHostCluster, text: &str) -> (i32, String) {
+    fs::write(cluster.path("table"), text).unwrap();
+    let done = cluster.command("dccron", &["table"]).env("HOME", cluster.path("")).output().unwrap();
     (done.status.code().unwrap(), String::from_utf8(done.stderr).unwrap())
 }
 
 #[test]
-fn a_table_is_edited_listed_and_removed() {
-    let mut small = Small::without_nodes();
+fn cron_table_is_edited_listed_and_removed() {
+    let mut cluster = OneHostCluster::without_nodes();
     let text = "CRON_TZ=Asia/Tokyo\n#DC -J leap\n30 9 29 2 * true\n";
-    assert_eq!(install(&small, text), (0, String::new()));
+    assert_eq!(install_cron_table(&cluster, text), (0, String::new()));
     for (bad, why) in [
         ("\n61 * * * * true", "line 2: 61"),
         ("", "dccron -r"),
@@ -277,56 +309,66 @@ fn a_table_is_edited_listed_and_removed() {
         ("#DC -t soon\n@daily true", "line 2: -t"),
         ("@daily true\n#DC -n 2", "line 2: no entry follows these options"),
     ] {
-        let (status, err) = install(&small, bad);
+        let (status, err) = install_cron_table(&cluster, bad);
         assert!(status == 125 && err.contains(why) && err.lines().count() == 1, "{bad}: {err}");
     }
     let edit = |editor| {
-        small.command("dccron", &["-e"]).env("VISUAL", editor).env("TMPDIR", small.path("")).output().unwrap()
+        cluster
+            .command("dccron", &["-e"])
+            .env("VISUAL", editor)
+            .env("TMPDIR", cluster.path(""))
+            .output()
+            .unwrap()
     };
     let err = String::from_utf8(edit("sed -i s/30/99/").stderr).unwrap();
     let kept = err.trim_end().rsplit_once("kept in ").unwrap().1;
     assert_eq!(fs::read_to_string(kept).unwrap(), text.replace("30", "99"));
     assert!(edit("sed -i s/30/45/").status.success());
-    restart(&mut small);
-    assert_eq!(out(&small, "dccron", &["-l"]), text.replace("30", "45"));
-    let runs = small.rows("dcqueue", &["--cron"], "runs");
+    restart_dcsched(&mut cluster);
+    assert_eq!(output_of(&cluster, "dccron", &["-l"]), text.replace("30", "45"));
+    let runs = cluster.json_rows("dcqueue", &["--cron"], "runs");
     assert!(runs[0]["next"].as_str().unwrap().ends_with("-02-29T00:45:00Z"), "{runs:?}");
-    assert!(out(&small, "dcqueue", &[]).contains("leap"));
-    out(&small, "dccron", &["-r"]);
-    assert_eq!(small.said("dccron", &["-l"]).0, 1);
-    assert!(small.rows("dcqueue", &["--cron"], "runs").is_empty());
+    assert!(output_of(&cluster, "dcqueue", &[]).contains("leap"));
+    output_of(&cluster, "dccron", &["-r"]);
+    assert_eq!(cluster.run_captured("dccron", &["-l"]).0, 1);
+    assert!(cluster.json_rows("dcqueue", &["--cron"], "runs").is_empty());
 }
 
 #[test]
-fn overlapping_runs_are_skipped_queued_or_replaced() {
-    let small = Small::start();
-    let entry = |mode| format!("#DC -J {mode} --overlap {mode}\n@every 1s echo $GIVEN >>{mode}; {WAITS}\n");
+fn overlapping_cron_runs_are_skipped_queued_or_replaced() {
+    let cluster = OneHostCluster::start();
+    let entry =
+        |mode| format!("#DC -J {mode} --overlap {mode}\n@every 1s echo $GIVEN >>{mode}; {WAIT_FOR_GO}\n");
     assert_eq!(
-        install(&small, &format!("GIVEN='a b'\n{}", ["skip", "queue", "replace"].map(entry).concat())).0,
+        install_cron_table(
+            &cluster,
+            &format!("GIVEN='a b'\n{}", ["skip", "queue", "replace"].map(entry).concat())
+        )
+        .0,
         0
     );
-    let states = |name| out(&small, "dcqueue", &["-a", "-n", name, "-h", "-o", "state"]);
+    let states = |name| output_of(&cluster, "dcqueue", &["-a", "-n", name, "-h", "-o", "state"]);
     until("two replaced runs", || states("replace").starts_with("cancelled\ncancelled\n").then_some(()));
     assert_eq!([states("skip"), states("queue")], ["running\n", "running\nwaiting\n"]);
-    assert!(out(&small, "dcqueue", &["--cron", "-n", "skip"]).contains("still running"));
-    out(&small, "dccron", &["-r"]);
-    fs::write(small.path("go"), "").unwrap();
+    assert!(output_of(&cluster, "dcqueue", &["--cron", "-n", "skip"]).contains("still running"));
+    output_of(&cluster, "dccron", &["-r"]);
+    fs::write(cluster.path("go"), "").unwrap();
     until("the queued run", || (states("queue") == "completed\ncompleted\n").then_some(()));
-    assert_eq!(fs::read_to_string(small.path("queue")).unwrap(), "a b\na b\n");
+    assert_eq!(fs::read_to_string(cluster.path("queue")).unwrap(), "a b\na b\n");
 }
 
 #[test]
-fn a_run_that_was_missed_is_made_up_for() {
-    let mut small = Small::without_nodes();
+fn missed_cron_run_is_caught_up() {
+    let mut cluster = OneHostCluster::without_nodes();
     let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
     // The only multiple of this period in decades is a moment ahead.
     let due_s = now_s() + 4;
     let entry = |mode| format!("#DC -J {mode} --catch-up {mode}\n@every {due_s}s true\n");
-    assert_eq!(install(&small, &["once", "none"].map(entry).concat()), (0, String::new()));
-    small.kill_dcsched();
+    assert_eq!(install_cron_table(&cluster, &["once", "none"].map(entry).concat()), (0, String::new()));
+    cluster.kill_dcsched();
     until("the time of the run", || (now_s() >= due_s).then_some(()));
-    small.start_dcsched();
-    restart(&mut small);
-    assert_eq!(out(&small, "dcqueue", &["-h", "-o", "name"]), "once\n");
-    assert!(out(&small, "dcqueue", &["--cron", "-n", "none"]).contains("missed"));
+    cluster.start_dcsched();
+    restart_dcsched(&mut cluster);
+    assert_eq!(output_of(&cluster, "dcqueue", &["-h", "-o", "name"]), "once\n");
+    assert!(output_of(&cluster, "dcqueue", &["--cron", "-n", "none"]).contains("missed"));
 }

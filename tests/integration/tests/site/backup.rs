@@ -2,19 +2,19 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::{Small, built, until};
+use dc_integration::{OneHostCluster, built_path, until};
 use nix::sys::signal::{Signal, kill};
 use std::fs;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Runs a shell command in the cluster's directory, which is also its TMPDIR. Returns status, stdout and stderr.
-fn shell(small: &Small, text: &str) -> (i32, String, String) {
-    let path = format!("{}:/usr/bin:/bin", built("dcsched").parent().unwrap().display());
+fn shell(cluster: &OneHostCluster, text: &str) -> (i32, String, String) {
+    let path = format!("{}:/usr/bin:/bin", built_path("dcsched").parent().unwrap().display());
     let mut command = Command::new("timeout");
-    command.args(["60", "sh", "-ec", text]).current_dir(small.path("")).env_clear().env("PATH", path);
+    command.args(["60", "sh", "-ec", text]).current_dir(cluster.path("")).env_clear().env("PATH", path);
     command.envs(
-        [("HOME", ""), ("TMPDIR", ""), ("DC_CONFIG", "dc.toml")].map(|(name, it)| (name, small.path(it))),
+        [("HOME", ""), ("TMPDIR", ""), ("DC_CONFIG", "dc.toml")].map(|(name, it)| (name, cluster.path(it))),
     );
     let ended = command.output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap().trim().to_owned();
@@ -22,23 +22,23 @@ fn shell(small: &Small, text: &str) -> (i32, String, String) {
 }
 
 #[track_caller]
-fn out(small: &Small, text: &str) -> String {
-    let (status, out, err) = shell(small, text);
+fn shell_output(cluster: &OneHostCluster, text: &str) -> String {
+    let (status, shell_output, err) = shell(cluster, text);
     assert_eq!(status, 0, "{text}: {err}");
-    out
+    shell_output
 }
 
 /// Asserts that the command fails with one line containing `words`, and neither adds nor removes a file.
 #[track_caller]
-fn refused(small: &Small, text: &str, words: &str) {
-    let before = out(small, "find . | sort");
-    let (status, _, err) = shell(small, text);
+fn assert_refused(cluster: &OneHostCluster, text: &str, words: &str) {
+    let before = shell_output(cluster, "find . | sort");
+    let (status, _, err) = shell(cluster, text);
     assert!(status == 125 && err.contains(words) && err.lines().count() == 1, "{text}: {status} {err}");
-    assert_eq!(out(small, "find . | sort"), before, "{text}");
+    assert_eq!(shell_output(cluster, "find . | sort"), before, "{text}");
 }
 
-fn submit(small: &Small, options: &str) -> u64 {
-    out(small, &format!("dcbatch --parsable {options}")).parse().unwrap()
+fn submit(cluster: &OneHostCluster, options: &str) -> u64 {
+    shell_output(cluster, &format!("dcbatch --parsable {options}")).parse().unwrap()
 }
 
 fn number_after(text: &str, words: &str) -> u64 {
@@ -50,206 +50,216 @@ fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-fn until_printed(small: &Small, text: &str, wanted: &str) {
-    until(text, || (shell(small, text).1 == wanted).then_some(()));
+fn wait_for_output(cluster: &OneHostCluster, text: &str, wanted: &str) {
+    until(text, || (shell(cluster, text).1 == wanted).then_some(()));
 }
 
-fn until_booked(small: &Small, writes: &str) {
-    until_printed(small, "dcsched dump --json scheduler | grep -c '\"type\":60'", writes);
+fn wait_for_accounting_writes(cluster: &OneHostCluster, writes: &str) {
+    wait_for_output(cluster, "dcsched dump --json scheduler | grep -c '\"type\":60'", writes);
 }
 
-fn lose_state(small: &mut Small) {
-    small.kill_dcsched();
-    fs::remove_dir_all(small.path("scheduler")).unwrap();
+fn lose_state(cluster: &mut OneHostCluster) {
+    cluster.kill_dcsched();
+    fs::remove_dir_all(cluster.path("scheduler")).unwrap();
 }
 
 #[test]
-fn a_restored_cluster_repeats_neither_work_nor_numbers() {
-    let mut small = Small::start();
-    submit(&small, "-W --wrap true");
-    until_booked(&small, "1");
-    submit(&small, "--wrap 'echo $DC_ATTEMPT >>ledger; until [ -e go ]; do sleep 0.05; done'");
-    submit(&small, "-d afterok:2 --wrap 'echo next >>ledger'");
-    until_printed(&small, "cat ledger", "1");
+fn restored_cluster_repeats_neither_work_nor_job_ids() {
+    let mut cluster = OneHostCluster::start();
+    submit(&cluster, "-W --wrap true");
+    wait_for_accounting_writes(&cluster, "1");
+    submit(&cluster, "--wrap 'echo $DC_ATTEMPT >>ledger; until [ -e go ]; do sleep 0.05; done'");
+    submit(&cluster, "-d afterok:2 --wrap 'echo next >>ledger'");
+    wait_for_output(&cluster, "cat ledger", "1");
     let taken_s = now_s();
-    out(&small, "dcsched backup saved; touch go");
-    until_printed(&small, "dcqueue -h", "");
+    shell_output(&cluster, "dcsched backup saved; touch go");
+    wait_for_output(&cluster, "dcqueue -h", "");
     // The nodes keep the directory of this job, which the backup does not know, for a resume.
     let kernel = "echo $DC_SPOOL >spool; echo state | dcspool save --step 1; exit 3";
-    assert_eq!(shell(&small, &format!("dcrun -n 1 --restarts 0 sh -c '{kernel}'")).0, 3);
+    assert_eq!(shell(&cluster, &format!("dcrun -n 1 --restarts 0 sh -c '{kernel}'")).0, 3);
 
     let (mut last_job, mut last_epoch) = (4, taken_s);
     for restore in ["dcsched restore saved", "cat saved | dcsched restore -"] {
-        let ledger = out(&small, "cat ledger");
-        lose_state(&mut small);
-        let report = out(&small, restore);
+        let ledger = shell_output(&cluster, "cat ledger");
+        lose_state(&mut cluster);
+        let report = shell_output(&cluster, restore);
         let (age_s, epoch) = (number_after(&report, "as it was "), number_after(&report, "epoch "));
         assert!((1..=now_s() - taken_s).contains(&age_s) && epoch > last_epoch, "{report}");
-        small.start_dcsched();
-        assert_eq!(number_after(&small.log(), "epoch="), epoch + 1);
-        until_printed(&small, "dcinfo -h -o state", "up\nup");
-        let job = submit(&small, "-W --wrap true");
+        cluster.start_dcsched();
+        assert_eq!(number_after(&cluster.dcsched_log(), "epoch="), epoch + 1);
+        wait_for_output(&cluster, "dcinfo -h -o state", "up\nup");
+        let job = submit(&cluster, "-W --wrap true");
         assert!(job == 3 + 1_000_000 + 100 * age_s + 1 && job > last_job, "{job}: {report}");
-        assert_eq!(out(&small, "dcacct -bnP -j 1"), "1|completed|0:0");
-        assert_eq!(out(&small, "dcqueue -h -j 2,3 | grep -c held"), "2");
-        assert_eq!(out(&small, "test -d \"$(cat spool)\"; cat ledger"), ledger);
-        out(&small, "dcctl release 2 3");
-        until_printed(&small, "dcqueue -h", "");
-        assert_eq!(out(&small, "cat ledger"), format!("{ledger}\n{}\nnext", 1 + 1000 + age_s + 1));
+        assert_eq!(shell_output(&cluster, "dcacct -bnP -j 1"), "1|completed|0:0");
+        assert_eq!(shell_output(&cluster, "dcqueue -h -j 2,3 | grep -c held"), "2");
+        assert_eq!(shell_output(&cluster, "test -d \"$(cat spool)\"; cat ledger"), ledger);
+        shell_output(&cluster, "dcctl release 2 3");
+        wait_for_output(&cluster, "dcqueue -h", "");
+        assert_eq!(shell_output(&cluster, "cat ledger"), format!("{ledger}\n{}\nnext", 1 + 1000 + age_s + 1));
         (last_job, last_epoch) = (job, epoch);
     }
 }
 
 #[test]
-fn keys_and_configuration_return_and_tokens_do_not() {
-    let mut small = Small::without_nodes();
-    small.kill_dcsched();
-    out(
-        &small,
+fn restore_recovers_keys_and_config_but_not_tokens() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    shell_output(
+        &cluster,
         "dcsched init --nodes n1; dcsched token; install -m 644 /dev/null saved; dcsched backup saved",
     );
     assert_eq!(
-        out(&small, "echo $(stat -c %a saved; tar tf saved)"),
+        shell_output(&cluster, "echo $(stat -c %a saved; tar tf saved)"),
         "600 dc-backup.json cluster journal.000001 running snapshot.000001 peers key tokens nodes/n1/key client/key dc.toml checksum"
     );
-    let said = out(&small, "mv scheduler old; cp dc.toml old; echo >>dc.toml; dcsched restore saved 2>&1");
+    let said = shell_output(
+        &cluster,
+        "mv scheduler old; cp dc.toml old; echo >>dc.toml; dcsched restore saved 2>&1",
+    );
     assert!(said.contains("revoked") && said.contains("another dc.toml"), "{said}");
-    out(&small, "for it in key peers nodes/n1/key client/key; do cmp old/$it scheduler/$it; done");
-    out(&small, "cmp old/dc.toml scheduler/dc.toml.restored; test ! -e scheduler/tokens");
-    assert_eq!(out(&small, "find scheduler -perm /077 -o -name '.tmp*'"), "");
-    out(&small, "test -e old/tokens; dcsched restore --in-place --state old; test ! -e old/tokens");
+    shell_output(&cluster, "for it in key peers nodes/n1/key client/key; do cmp old/$it scheduler/$it; done");
+    shell_output(&cluster, "cmp old/dc.toml scheduler/dc.toml.restored; test ! -e scheduler/tokens");
+    assert_eq!(shell_output(&cluster, "find scheduler -perm /077 -o -name '.tmp*'"), "");
+    shell_output(
+        &cluster,
+        "test -e old/tokens; dcsched restore --in-place --state old; test ! -e old/tokens",
+    );
 }
 
 #[test]
 fn files_outside_the_state_directory_are_kept_or_put_back() {
-    let mut small = Small::without_nodes();
-    small.kill_dcsched();
-    small.configure("books = \"books\"\nkey = \"keys/key\"\npeers = \"keys/peers\"");
-    out(&small, "dcsched init");
-    small.start_dcsched();
-    out(&small, "dccancel $(dcbatch --parsable --wrap true)");
-    until_booked(&small, "1");
-    out(&small, "dcsched backup - >saved; dccancel $(dcbatch --parsable --wrap true)");
-    until_booked(&small, "2");
-    lose_state(&mut small);
-    out(&small, "mv keys old; dcsched init keys");
-    refused(&small, "dcsched restore saved", "keys/peers belongs to cluster");
-    let said = out(
-        &small,
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    cluster.configure("books = \"books\"\nkey = \"keys/key\"\npeers = \"keys/peers\"");
+    shell_output(&cluster, "dcsched init");
+    cluster.start_dcsched();
+    shell_output(&cluster, "dccancel $(dcbatch --parsable --wrap true)");
+    wait_for_accounting_writes(&cluster, "1");
+    shell_output(&cluster, "dcsched backup - >saved; dccancel $(dcbatch --parsable --wrap true)");
+    wait_for_accounting_writes(&cluster, "2");
+    lose_state(&mut cluster);
+    shell_output(&cluster, "mv keys old; dcsched init keys");
+    assert_refused(&cluster, "dcsched restore saved", "keys/peers belongs to cluster");
+    let said = shell_output(
+        &cluster,
         "rm -r keys; dcsched restore --skip-jobs 10 --skip-attempts 5 saved 2>&1; cmp old/key keys/key",
     );
     assert!(said.contains("books exists, and is kept") && said.contains("; 5 attempt"), "{said}");
-    small.start_dcsched();
-    assert_eq!(submit(&small, "--wrap true"), 13);
-    assert_eq!(out(&small, "dcacct -nP -j 1,2 --format=state"), "cancelled\ncancelled");
+    cluster.start_dcsched();
+    assert_eq!(submit(&cluster, "--wrap true"), 13);
+    assert_eq!(shell_output(&cluster, "dcacct -nP -j 1,2 --format=state"), "cancelled\ncancelled");
 }
 
 #[test]
 fn cron_runs_since_the_backup_are_skipped() {
-    let mut small = Small::without_nodes();
+    let mut cluster = OneHostCluster::without_nodes();
     // The only multiple of this period in the next decades is a moment after the scheduler's end.
     let due_s = until("a table that was not due yet", || {
         let due_s = now_s() + 3;
-        out(&small, &format!("echo '@every {due_s}s true {due_s}' | dccron -; dcsched backup saved"));
+        shell_output(
+            &cluster,
+            &format!("echo '@every {due_s}s true {due_s}' | dccron -; dcsched backup saved"),
+        );
         (now_s() < due_s).then_some(due_s)
     });
-    lose_state(&mut small);
+    lose_state(&mut cluster);
     until("the time of the run", || (now_s() >= due_s).then_some(()));
-    out(&small, "dcsched restore saved");
-    small.start_dcsched();
-    assert_eq!(out(&small, "dcqueue --cron -h -o note"), "skipped: the scheduler was restored");
+    shell_output(&cluster, "dcsched restore saved");
+    cluster.start_dcsched();
+    assert_eq!(shell_output(&cluster, "dcqueue --cron -h -o note"), "skipped: the scheduler was restored");
 }
 
 #[test]
 fn a_failed_backup_or_restore_leaves_nothing() {
-    let mut small = Small::without_nodes();
-    out(&small, "dccancel $(dcbatch --parsable --wrap true)");
-    until_booked(&small, "1");
-    out(&small, "dcsched backup saved");
-    let good = fs::read(small.path("saved")).unwrap();
+    let mut cluster = OneHostCluster::without_nodes();
+    shell_output(&cluster, "dccancel $(dcbatch --parsable --wrap true)");
+    wait_for_accounting_writes(&cluster, "1");
+    shell_output(&cluster, "dcsched backup saved");
+    let good = fs::read(cluster.path("saved")).unwrap();
     // Writes fail in the journal's copy, in the accounting database's copy, and at the archive's end.
     for (blocks, words) in [(1, "too large"), (16, "TMPDIR"), (good.len() / 512 - 1, "too large")] {
-        refused(&small, &format!("ulimit -f {blocks}; dcsched backup saved"), words);
+        assert_refused(&cluster, &format!("ulimit -f {blocks}; dcsched backup saved"), words);
     }
-    assert!(fs::read(small.path("saved")).unwrap() == good);
-    refused(&small, "dcsched backup - >/dev/full", "No space left");
-    refused(&small, "dcsched backup scheduler/cluster", "in the state directory");
-    refused(&small, "dcsched backup --state none new", "not a state directory");
-    refused(&small, "dcsched restore saved", "still answers");
-    refused(&small, "dcsched restore --in-place --state scheduler", "in use");
-    small.kill_dcsched();
-    refused(&small, "dcsched restore saved", "not empty");
-    refused(&small, "ulimit -f 0; dcsched restore --in-place", "too large");
-    out(&small, "dd if=/dev/zero of=scheduler/books.sqlite bs=4096 seek=2 count=1 conv=notrunc");
-    refused(&small, "dcsched backup new", "books");
-    refused(&small, "dcsched restore --in-place", "books");
+    assert!(fs::read(cluster.path("saved")).unwrap() == good);
+    assert_refused(&cluster, "dcsched backup - >/dev/full", "No space left");
+    assert_refused(&cluster, "dcsched backup scheduler/cluster", "in the state directory");
+    assert_refused(&cluster, "dcsched backup --state none new", "not a state directory");
+    assert_refused(&cluster, "dcsched restore saved", "still answers");
+    assert_refused(&cluster, "dcsched restore --in-place --state scheduler", "in use");
+    cluster.kill_dcsched();
+    assert_refused(&cluster, "dcsched restore saved", "not empty");
+    assert_refused(&cluster, "ulimit -f 0; dcsched restore --in-place", "too large");
+    shell_output(&cluster, "dd if=/dev/zero of=scheduler/books.sqlite bs=4096 seek=2 count=1 conv=notrunc");
+    assert_refused(&cluster, "dcsched backup new", "books");
+    assert_refused(&cluster, "dcsched restore --in-place", "books");
 
-    out(&small, "rm -r scheduler");
+    shell_output(&cluster, "rm -r scheduler");
     let mut changed = good.clone();
     changed[good.len() / 2] ^= 1;
     for bad in [&changed, &good[..good.len() / 2], &good[..good.len() - 1]] {
-        fs::write(small.path("bad"), bad).unwrap();
-        refused(&small, "dcsched restore --state new/state bad", "bad: it is damaged or truncated");
+        fs::write(cluster.path("bad"), bad).unwrap();
+        assert_refused(&cluster, "dcsched restore --state new/state bad", "bad: it is damaged or truncated");
     }
-    refused(&small, "dcsched restore dc.toml", "not a backup");
-    refused(&small, "dcsched restore -", "standard input: it is not a backup");
-    refused(&small, "ulimit -f 16; dcsched restore saved", "too large");
+    assert_refused(&cluster, "dcsched restore dc.toml", "not a backup");
+    assert_refused(&cluster, "dcsched restore -", "standard input: it is not a backup");
+    assert_refused(&cluster, "ulimit -f 16; dcsched restore saved", "too large");
     let other_host = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    small.configure(&format!("listen = \"{}\"", other_host.local_addr().unwrap()));
-    refused(&small, "dcsched restore saved", "still answers at 127.0.0.1");
-    small.configure("");
+    cluster.configure(&format!("listen = \"{}\"", other_host.local_addr().unwrap()));
+    assert_refused(&cluster, "dcsched restore saved", "still answers at 127.0.0.1");
+    cluster.configure("");
 }
 
 #[test]
-fn a_directory_that_was_copied_back_is_refused_until_it_is_repaired() {
-    let mut small = Small::without_nodes();
-    submit(&small, "--wrap true");
-    out(&small, "cp -a scheduler copy; dcsched backup saved");
-    assert_eq!(submit(&small, "--wrap true"), 2);
-    lose_state(&mut small);
+fn stale_state_copy_is_refused_until_repaired() {
+    let mut cluster = OneHostCluster::without_nodes();
+    submit(&cluster, "--wrap true");
+    shell_output(&cluster, "cp -a scheduler copy; dcsched backup saved");
+    assert_eq!(submit(&cluster, "--wrap true"), 2);
+    lose_state(&mut cluster);
     for put_back in [
         "mkdir -m 700 scheduler; tar -C scheduler -xf saved; touch scheduler/lock",
         "rm -r scheduler; mv copy scheduler",
     ] {
-        out(&small, put_back);
-        refused(&small, "dcsched", "run dcsched restore --in-place");
+        shell_output(&cluster, put_back);
+        assert_refused(&cluster, "dcsched", "run dcsched restore --in-place");
     }
-    let report = out(&small, "touch -d '1 hour ago' scheduler/journal.*; dcsched restore --in-place");
+    let report =
+        shell_output(&cluster, "touch -d '1 hour ago' scheduler/journal.*; dcsched restore --in-place");
     let age_s = number_after(&report, "as it was ");
     assert!((3600..3700).contains(&age_s), "{report}");
-    small.start_dcsched();
-    assert!(out(&small, "dcqueue -h -j 1").contains("held"));
-    assert_eq!(submit(&small, "--wrap true"), 1 + 1_000_000 + 100 * age_s + 1);
+    cluster.start_dcsched();
+    assert!(shell_output(&cluster, "dcqueue -h -j 1").contains("held"));
+    assert_eq!(submit(&cluster, "--wrap true"), 1 + 1_000_000 + 100 * age_s + 1);
 }
 
 #[test]
-fn a_directory_that_was_moved_after_a_clean_stop_opens() {
-    let mut small = Small::without_nodes();
-    submit(&small, "--wrap true");
-    kill(small.pids()[0], Signal::SIGTERM).unwrap();
-    out(&small, "flock scheduler/lock cp -a scheduler moved");
-    lose_state(&mut small);
-    out(&small, "mv moved scheduler");
-    small.start_dcsched();
-    assert_eq!(submit(&small, "--wrap true"), 2);
+fn state_dir_moved_after_clean_stop_opens() {
+    let mut cluster = OneHostCluster::without_nodes();
+    submit(&cluster, "--wrap true");
+    kill(cluster.pids()[0], Signal::SIGTERM).unwrap();
+    shell_output(&cluster, "flock scheduler/lock cp -a scheduler moved");
+    lose_state(&mut cluster);
+    shell_output(&cluster, "mv moved scheduler");
+    cluster.start_dcsched();
+    assert_eq!(submit(&cluster, "--wrap true"), 2);
 }
 
 #[test]
-fn a_copy_that_only_nodes_notice_is_repaired_in_place() {
-    let mut small = Small::start();
-    kill(small.pids()[0], Signal::SIGTERM).unwrap();
-    out(&small, "flock scheduler/lock cp -a scheduler copy");
-    small.kill_dcsched();
-    small.start_dcsched();
-    until_printed(&small, "dcinfo -h -o state", "up\nup");
-    assert_eq!(submit(&small, "-W -N 2 --wrap true"), 1);
-    lose_state(&mut small);
-    out(&small, "mv copy scheduler");
-    small.spawn("dcsched", &[]);
-    until("the remedy", || small.log().contains("dcsched restore --in-place").then_some(()));
-    small.kill_dcsched();
-    out(&small, "dcsched restore --in-place --skip-jobs 10");
-    small.start_dcsched();
-    until_printed(&small, "dcinfo -h -o state", "up\nup");
-    assert_eq!(submit(&small, "-W -N 2 --wrap true"), 11);
+fn stale_state_detected_by_nodes_is_repaired_in_place() {
+    let mut cluster = OneHostCluster::start();
+    kill(cluster.pids()[0], Signal::SIGTERM).unwrap();
+    shell_output(&cluster, "flock scheduler/lock cp -a scheduler copy");
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    wait_for_output(&cluster, "dcinfo -h -o state", "up\nup");
+    assert_eq!(submit(&cluster, "-W -N 2 --wrap true"), 1);
+    lose_state(&mut cluster);
+    shell_output(&cluster, "mv copy scheduler");
+    cluster.spawn("dcsched", &[]);
+    until("the remedy", || cluster.dcsched_log().contains("dcsched restore --in-place").then_some(()));
+    cluster.kill_dcsched();
+    shell_output(&cluster, "dcsched restore --in-place --skip-jobs 10");
+    cluster.start_dcsched();
+    wait_for_output(&cluster, "dcinfo -h -o state", "up\nup");
+    assert_eq!(submit(&cluster, "-W -N 2 --wrap true"), 11);
 }

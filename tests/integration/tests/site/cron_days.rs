@@ -2,19 +2,19 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::Small;
+use dc_integration::OneHostCluster;
 use std::process::Command;
 
 #[test]
-fn a_step_in_one_day_field_restricts_the_other() {
-    let mut small = Small::without_nodes();
-    small.env.push(("TZ", "UTC".into()));
+fn cron_step_in_one_day_field_restricts_the_other() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("TZ", "UTC".into()));
     let table: String = (0..7).map(|weekday| format!("0 3 */2 * {weekday} true\n")).collect();
-    std::fs::write(small.path("table"), table).unwrap();
-    assert_eq!(small.said("dccron", &["table"]).0, 0);
-    small.kill_dcsched();
-    small.start_dcsched();
-    let rows = small.said("dcqueue", &["--cron", "-h", "-o", "next,schedule"]).1;
+    std::fs::write(cluster.path("table"), table).unwrap();
+    assert_eq!(cluster.run_captured("dccron", &["table"]).0, 0);
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    let rows = cluster.run_captured("dcqueue", &["--cron", "-h", "-o", "next,schedule"]).1;
     assert_eq!(rows.lines().count(), 7);
     for row in rows.lines() {
         let (next, weekday) = row.trim().split_once(" 0 3 */2 * ").unwrap();

@@ -1,14 +1,14 @@
 //! What a real site needs: chains that are safe unattended, old kernels, and GPUs of all vendors.
 
-use dc_integration::slurm::{By, Slurm};
-use dc_integration::{Ask, Scratch, Small, built, fixture, root};
+use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
+use dc_integration::{OneHostCluster, TestCommand, TestDir, built_path, fixture, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;
 
 #[test]
 fn continue_refuses_another_job() {
-    let place = Scratch::new();
-    place.script("model", "test -e input && echo $*");
+    let place = TestDir::new();
+    place.write_script("model", "test -e input && echo $*");
     for (name, text) in [("monday", "day\nmon\n"), ("tuesday", "day\ntue\n")] {
         place.write(&format!("{name}.csv"), text);
         place.write(&format!("{name}.pbm"), "P1\n2 1\n1 1\n");
@@ -26,32 +26,32 @@ fn continue_refuses_another_job() {
         ["--mpi=native ./model : ./model a", "--mpi=native ./model : ./model b", "./model b"],
     ];
     for (dir, [first, other, shown]) in table.iter().enumerate() {
-        run(dir, &format!("--oversubscribe {first}")).ends_with(1);
-        run(dir, other).ends_with(125).says_in_a_line(&[shown, "--force"]);
+        run(dir, &format!("--oversubscribe {first}")).assert_status(1);
+        run(dir, other).assert_status(125).assert_stderr_line(&[shown, "--force"]);
     }
     place.write("input", "");
-    assert_eq!(run(0, "--force ./model tuesday").ends_with(0).out(), "monday\n");
+    assert_eq!(run(0, "--force ./model tuesday").assert_status(0).stdout_text(), "monday\n");
     // Another spelling of the kernel, other ranks, and no kernel at all.
-    run(1, &format!("-n 5 {} a b", place.path("model").display())).ends_with(0);
-    run(2, "").ends_with(0);
-    table.iter().enumerate().skip(3).for_each(|(dir, [first, ..])| drop(run(dir, first).ends_with(0)));
+    run(1, &format!("-n 5 {} a b", place.path("model").display())).assert_status(0);
+    run(2, "").assert_status(0);
+    table.iter().enumerate().skip(3).for_each(|(dir, [first, ..])| drop(run(dir, first).assert_status(0)));
 }
 
 #[test]
-fn a_chain_ends_after_three_runs_without_a_gain() {
-    let place = Scratch::new();
+fn job_chain_ends_after_three_runs_without_progress() {
+    let place = TestDir::new();
     fs::create_dir(place.path("bin")).unwrap();
-    place.script("bin/scontrol", "echo asked >>asked");
+    place.write_script("bin/scontrol", "echo asked >>asked");
     let kernel = "test -z $STEP || echo | dcspool save --step $STEP; echo runs; exec sleep 600";
-    let tools = built("dcrun").with_file_name("");
+    let tools = built_path("dcrun").with_file_name("");
     let path = format!("{}:{}:/usr/bin:/bin", place.path("bin").display(), tools.display());
     let is_requeued = |step: &str, runs: &str| {
         let dcrun = place.dcrun("--continue job --requeue").env("PATH", &path).env("SLURM_JOB_ID", "7");
         let dcrun = if runs.is_empty() { dcrun } else { dcrun.env("DC_REQUEUE_RUNS", runs) };
-        let running = dcrun.env("STEP", step).env("DC_GRACE", "0.1").script(kernel).start();
-        running.prints("runs");
+        let running = dcrun.env("STEP", step).env("DC_GRACE", "0.1").shell_kernel(kernel).start();
+        running.wait_for_stdout("runs");
         running.signal(Signal::SIGUSR1);
-        let is_told = running.finish().ends_with(143).err().contains("not queued again");
+        let is_told = running.finish().assert_status(143).stderr_text().contains("not queued again");
         assert_eq!(fs::remove_file(place.path("asked")).is_ok(), !is_told);
         !is_told
     };
@@ -64,30 +64,33 @@ fn a_chain_ends_after_three_runs_without_a_gain() {
 #[test]
 #[ignore = "tools/trust"]
 fn an_mpi_job_that_lost_a_node_is_requeued() {
-    let Some(slurm) = Slurm::start("an MPI job that lost a node", By::Parents, 2, "") else { return };
-    slurm.script(
+    let Some(slurm) = SlurmCluster::start("an MPI job that lost a node", SlurmProctrack::Parents, 2, "")
+    else {
+        return;
+    };
+    slurm.write_script(
         "job",
         "exec dcrun --continue a.job --requeue --mpi=native -n 4 sh -c 'echo >>began; sleep 600'",
     );
     let job = slurm.submit("-N2 -n4 --no-kill --requeue -o out job");
-    slurm.until("test $(wc -l <began) = 4");
+    slurm.retry_until_ok("test $(wc -l <began) = 4");
     slurm.net.host(2).power_off();
     slurm.run("scontrol update NodeName=n3 State=DOWN Reason=off");
-    slurm.until("grep 'cannot run without n3' out");
-    slurm.until(&format!("squeue -h -j {job} -t PD | grep -q ."));
+    slurm.retry_until_ok("grep 'cannot run without n3' out");
+    slurm.retry_until_ok(&format!("squeue -h -j {job} -t PD | grep -q ."));
     println!("trust: an MPI job that lost a node: 1 job");
 }
 
 #[test]
 fn a_provider_refuses_what_it_can_never_serve() {
-    let mut small = Small::without_nodes();
-    small.kill_dcsched();
-    small.configure(
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    cluster.configure(
         "listen = \"127.0.0.1:0\"\naddress = \"127.0.0.1:1\"\n[[provider]]\ncores = 2\ntime = \"1h\"\nnodes_max = 2",
     );
     // Without Slurm's commands the provider only pauses.
-    small.env.push(("PATH", small.path("nothing")));
-    small.start_dcsched();
+    cluster.env.push(("PATH", cluster.path("nothing")));
+    cluster.start_dcsched();
     for (line, why) in [
         ("dcrun --detach -t 2h /bin/true", "its nodes end before the job's time limit"),
         ("dcbatch -t 2h --wrap true", "its nodes end before the job's time limit"),
@@ -96,7 +99,7 @@ fn a_provider_refuses_what_it_can_never_serve() {
         ("dcbatch -N 2 -t 30m --wrap true", ""),
     ] {
         let words: Vec<&str> = line.split(' ').collect();
-        let (status, _, err) = small.said(words[0], &words[1..]);
+        let (status, _, err) = cluster.run_captured(words[0], &words[1..]);
         assert!((status == 0) == why.is_empty() && err.contains(why), "{line}: {status} {err}");
     }
 }
@@ -107,39 +110,40 @@ const ESCAPE: &str = "setsid sleep 600 >/dev/null 2>&1 </dev/null & echo $! >>pi
 #[test]
 #[ignore = "jobs_run_on_old_kernels runs it"]
 fn jobs_run_here_and_on_nodes() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     for place in ["--local", "-N2"] {
         let line = [place, "-n", "6", "--result", "stdout", "--merge", "concat:all", "sh", "-c", ESCAPE];
-        let (status, _, err) = small.said("dcrun", &line);
+        let (status, _, err) = cluster.run_captured("dcrun", &line);
         assert_eq!(status, 0, "{err}");
-        assert_eq!(fs::read_to_string(small.path("all")).unwrap(), "0\n1\n2\n3\n4\n5\n");
-        fs::remove_file(small.path("all")).unwrap();
+        assert_eq!(fs::read_to_string(cluster.path("all")).unwrap(), "0\n1\n2\n3\n4\n5\n");
+        fs::remove_file(cluster.path("all")).unwrap();
     }
-    for pid in fs::read_to_string(small.path("pids")).unwrap().lines() {
+    for pid in fs::read_to_string(cluster.path("pids")).unwrap().lines() {
         dc_integration::until("an escaper's end", || {
-            (!dc_test_support::process::lives(pid.parse().unwrap())).then_some(())
+            (!dc_test_support::process::is_alive(pid.parse().unwrap())).then_some(())
         });
     }
-    assert!(small.said("dcd", &["doctor"]).1.contains("has no pidfd_open"));
+    assert!(cluster.run_captured("dcd", &["doctor"]).1.contains("has no pidfd_open"));
 }
 
 #[test]
 fn jobs_run_on_old_kernels() {
     for linux in ["4.18", "rhel8"] {
-        let this = Ask::new(fixture("old_linux")).arg(linux).arg(std::env::current_exe().unwrap());
-        let done = this.words("--ignored --exact real_sites::jobs_run_here_and_on_nodes").run().ends_with(0);
-        assert!(done.out().contains("1 passed"), "{done}");
+        let this = TestCommand::new(fixture("old_linux")).arg(linux).arg(std::env::current_exe().unwrap());
+        let done =
+            this.args("--ignored --exact real_sites::jobs_run_here_and_on_nodes").run().assert_status(0);
+        assert!(done.stdout_text().contains("1 passed"), "{done}");
     }
 }
 
 #[test]
 fn a_rank_sees_its_gpu_by_each_vendors_variable() {
-    let place = Scratch::new();
+    let place = TestDir::new();
     let show = "env | grep -E '^(CUDA|HIP|ROCR|ZE|GPU)_' | sort | xargs";
     let sees = |options: &str, vars: &str| {
-        let ask = place.dcrun(options).env("DC_GPU_ROOT", place.path("")).script(show);
+        let ask = place.dcrun(options).env("DC_GPU_ROOT", place.path("")).shell_kernel(show);
         let vars = vars.split(' ').map(|var| var.split_once('=').unwrap());
-        vars.fold(ask, |ask, (name, value)| ask.env(name, value)).run().ends_with(0).out()
+        vars.fold(ask, |ask, (name, value)| ask.env(name, value)).run().assert_status(0).stdout_text()
     };
     assert_eq!(sees("--gpus 1", "ZE_AFFINITY_MASK=4.0,4.1"), "CUDA_VISIBLE_DEVICES=0 ZE_AFFINITY_MASK=4.0\n");
     for (minor, model) in [(128, "mi100"), (129, "mi200"), (130, "mi300")] {
@@ -158,40 +162,47 @@ fn a_rank_sees_its_gpu_by_each_vendors_variable() {
 }
 
 #[test]
-fn the_check_of_an_archive_names_what_is_too_new() {
-    let place = Scratch::new();
-    let check = |version| place.ask(root().join("tools/needs-glibc")).arg(version).arg(place.path("")).run();
-    check("2.28").ends_with(1).says(&["no dynamically linked file"]);
+fn glibc_check_names_too_new_symbol_versions() {
+    let place = TestDir::new();
+    let check = |version| {
+        place.command(workspace_root().join("tools/needs-glibc")).arg(version).arg(place.path("")).run()
+    };
+    check("2.28").assert_status(1).assert_stderr(&["no dynamically linked file"]);
     fs::copy(fixture("old_linux"), place.path("plain")).unwrap();
-    check("2.999").ends_with(0);
-    check("2.1").ends_with(1).says(&["plain needs GLIBC_2."]);
-    fs::copy(built("dc-starter"), place.path("starter")).unwrap();
-    check("2.999").ends_with(1).says(&["starter needs [libgcc_s.so.1]"]);
+    check("2.999").assert_status(0);
+    check("2.1").assert_status(1).assert_stderr(&["plain needs GLIBC_2."]);
+    fs::copy(built_path("dc-starter"), place.path("starter")).unwrap();
+    check("2.999").assert_status(1).assert_stderr(&["starter needs [libgcc_s.so.1]"]);
 }
 
 #[test]
 fn jobs_run_with_large_pages() {
     for page_bytes in [16 << 10, 64 << 10] {
-        let place = Scratch::new();
-        let gcc = place.ask("gcc").words(&format!("-shared -fPIC -DPAGE={page_bytes} -o pages.so"));
-        gcc.arg(root().join("tests/integration/fixtures/large_pages.c")).arg("-ldl").run().ends_with(0);
+        let place = TestDir::new();
+        let gcc = place.command("gcc").args(&format!("-shared -fPIC -DPAGE={page_bytes} -o pages.so"));
+        gcc.arg(workspace_root().join("tests/integration/fixtures/large_pages.c"))
+            .arg("-ldl")
+            .run()
+            .assert_status(0);
         let dcrun = |line| place.dcrun(line).env("LD_PRELOAD", place.path("pages.so"));
-        assert_eq!(dcrun("-n 2 echo ran").run().ends_with(0).out(), "ran\nran\n");
+        assert_eq!(dcrun("-n 2 echo ran").run().assert_status(0).stdout_text(), "ran\nran\n");
         // More than the largest pipe holds, in both directions.
         let lines: String = (0..400_000).map(|number| format!("{number}\n")).collect();
-        assert!(dcrun("-n 1 cat").run_with(lines.as_bytes()).ends_with(0).out() == lines);
+        assert!(dcrun("-n 1 cat").run_with_stdin(lines.as_bytes()).assert_status(0).stdout_text() == lines);
     }
 }
 
 #[test]
-fn the_check_of_an_archive_names_what_needs_small_pages() {
-    let place = Scratch::new();
-    let check = || place.ask(root().join("tools/fits-pages")).arg("65536").arg(place.path("")).run();
-    check().ends_with(1).says(&["has no program"]);
+fn release_archive_check_names_small_page_requirements() {
+    let place = TestDir::new();
+    let check =
+        || place.command(workspace_root().join("tools/fits-pages")).arg("65536").arg(place.path("")).run();
+    check().assert_status(1).assert_stderr(&["has no program"]);
     place.write("main.c", "int main(void) { return 0; }");
-    let link = |bytes| place.ask("gcc").words(&format!("main.c -Wl,-z,max-page-size={bytes} -o for{bytes}"));
-    link(65536).run().ends_with(0);
-    check().ends_with(0);
-    link(4096).run().ends_with(0);
-    check().ends_with(1).says_in_a_line(&["for4096 is aligned to 4096 bytes"]);
+    let link =
+        |bytes| place.command("gcc").args(&format!("main.c -Wl,-z,max-page-size={bytes} -o for{bytes}"));
+    link(65536).run().assert_status(0);
+    check().assert_status(0);
+    link(4096).run().assert_status(0);
+    check().assert_status(1).assert_stderr_line(&["for4096 is aligned to 4096 bytes"]);
 }

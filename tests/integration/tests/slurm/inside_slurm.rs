@@ -1,63 +1,65 @@
 //! dc and a real Slurm, on hosts of one machine. Tests that wait for leases and time limits are run by tools/trust.
 
-use dc_integration::slurm::{By, Slurm};
-use dc_integration::{Scratch, linked_fixture, mpi_fixture, until};
+use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
+use dc_integration::{TestDir, linked_fixture, mpi_fixture, until};
 use nix::sys::signal::Signal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// sbatch arguments for a self-resuming job, with a rank on each of three nodes.
 const CHAIN: &str = "-N3 --ntasks-per-node=1 $SOURCE/contrib/slurm/chain.sbatch";
 /// sbatch option that leaves only the checkpoints which dc requests.
-const SELDOM: &str = "--export=ALL,DC_CHECKPOINT_INTERVAL=3600";
+const RARE_CHECKPOINTS: &str = "--export=ALL,DC_CHECKPOINT_INTERVAL=3600";
 
-fn start(what: &str, by: By, nodes: usize) -> Option<Slurm> {
-    let slurm = Slurm::start(what, by, nodes, "")?;
+fn start(what: &str, by: SlurmProctrack, nodes: usize) -> Option<SlurmCluster> {
+    let slurm = SlurmCluster::start(what, by, nodes, "")?;
     slurm.run(&format!("cp {} kernel; touch notes", linked_fixture("saver").display()));
     Some(slurm)
 }
 
-fn in_both_setups(what: &str, nodes: usize, test: impl Fn(&Slurm, By)) {
-    for by in [By::Parents, By::Groups] {
+fn in_both_setups(what: &str, nodes: usize, test: impl Fn(&SlurmCluster, SlurmProctrack)) {
+    for by in [SlurmProctrack::Parents, SlurmProctrack::Cgroups] {
         let Some(slurm) = start(what, by, nodes) else { return };
         println!("{by:?}");
         test(&slurm, by);
-        slurm.is_clean();
+        slurm.assert_clean();
     }
     println!("trust: {what}: 2 set-ups of Slurm");
 }
 
 /// Returns what follows `word` in each line that starts with it, sorted.
-fn after(word: &str, said: &str) -> String {
+fn values_after(word: &str, said: &str) -> String {
     let mut rests: Vec<&str> =
         said.lines().filter_map(|line| Some(line.strip_prefix(word)?.trim())).collect();
     rests.sort_unstable();
     rests.join(",")
 }
 
-fn until_noted(slurm: &Slurm, word: &str, subtasks: usize) {
-    slurm.until(&format!("test $(grep ^{word} notes | cut -d' ' -f2 | sort -u | wc -l) = {subtasks}"));
+fn wait_for_logged(slurm: &SlurmCluster, word: &str, subtasks: usize) {
+    slurm.retry_until_ok(&format!(
+        "test $(grep ^{word} notes | cut -d' ' -f2 | sort -u | wc -l) = {subtasks}"
+    ));
 }
 
-fn noted(slurm: &Slurm, word: &str) -> usize {
+fn logged_count(slurm: &SlurmCluster, word: &str) -> usize {
     slurm.run("cat notes").lines().filter(|line| line.starts_with(word)).count()
 }
 
 /// Lets a requeued job run to its end at once; Slurm would wait for two minutes.
-fn finish_requeued(slurm: &Slurm, job: &str) -> String {
-    slurm.until(&format!("squeue -h -j {job} -t PD | grep -q ."));
+fn finish_requeued(slurm: &SlurmCluster, job: &str) -> String {
+    slurm.retry_until_ok(&format!("squeue -h -j {job} -t PD | grep -q ."));
     // Slurm refuses a launch in the second in which it has revoked the last one.
     slurm.run(&format!("touch go; scontrol update JobId={job} StartTime=now+2"));
-    slurm.until(&format!(
+    slurm.retry_until_ok(&format!(
         "scontrol update PartitionName=all State=UP; ! squeue -h -j {job} -t PD | grep -q ."
     ));
-    slurm.output_of(job)
+    slurm.wait_for_output(job)
 }
 
 #[test]
 fn dcrun_uses_exactly_its_allocation() {
     in_both_setups("dcrun in an allocation", 3, |slurm, _| {
-        slurm.script("where", "echo $1 $(hostname)=$SLURMD_NODENAME");
-        slurm.script(
+        slurm.write_script("where", "echo $1 $(hostname)=$SLURMD_NODENAME");
+        slurm.write_script(
             "job",
             "dcrun -N 3 ./where on & dcrun -N 3 ./where too; wait\n\
              dcinfo -h -o name,cores,memory | xargs -L1 echo has\n\
@@ -65,30 +67,37 @@ fn dcrun_uses_exactly_its_allocation() {
              dcrun -n 1 --local ./where here\n\
              srun --overlap -n 2 -N 2 dcrun -n 1 ./where task",
         );
-        let said = slurm.output_of(&slurm.submit("-N3 -n5 --mem-per-cpu=300 job"));
+        let said = slurm.wait_for_output(&slurm.submit("-N3 -n5 --mem-per-cpu=300 job"));
         let all = "n2=n2,n3=n3,n4=n4";
         let expected = [all, all, "n2 0/2 600.0M,n3 0/2 600.0M,n4 0/1 300.0M", "batch,dc", "n2=n2"];
-        assert_eq!(["on", "too", "has", "step", "here"].map(|word| after(word, &said)), expected, "{said}");
-        assert_eq!(after("task", &said).split(',').count(), 2, "{said}");
+        assert_eq!(
+            ["on", "too", "has", "step", "here"].map(|word| values_after(word, &said)),
+            expected,
+            "{said}"
+        );
+        assert_eq!(values_after("task", &said).split(',').count(), 2, "{said}");
         assert_eq!(said.lines().filter(|line| !line.starts_with("dcrun: job ")).count(), 14, "{said}");
 
-        assert_eq!(after("on", &slurm.run("salloc -Q -N3 dcrun -N 3 ./where on")), all);
-        slurm.script("shell", "test ! -t 0 || dcrun -N 3 ./where on >pty.out; exit $?");
+        assert_eq!(values_after("on", &slurm.run("salloc -Q -N3 dcrun -N 3 ./where on")), all);
+        slurm.write_script("shell", "test ! -t 0 || dcrun -N 3 ./where on >pty.out; exit $?");
         assert_eq!(
-            after("on", &slurm.run("script -qec 'srun -Q -N3 --pty ./shell' /dev/null >&2; cat pty.out")),
+            values_after(
+                "on",
+                &slurm.run("script -qec 'srun -Q -N3 --pty ./shell' /dev/null >&2; cat pty.out")
+            ),
             all
         );
     });
 }
 
 /// Nodes with two GPUs each, and a task prolog that gives each node a value of its own.
-fn with_gpus_and_prolog() -> Option<Slurm> {
+fn with_gpus_and_prolog() -> Option<SlurmCluster> {
     let more = "GresTypes=gpu\nNodeName=DEFAULT Gres=gpu:2\nTaskProlog=%d/prolog";
     let files = [
         ("gres.conf", "Name=gpu File=/dev/null\nName=gpu File=/dev/zero\n"),
         ("prolog", "#!/bin/sh\necho export SLINGSHOT_SVC_IDS=of-$SLURMD_NODENAME\n"),
     ];
-    Slurm::start_with("what a header asks for", By::Parents, 3, more, &files)
+    SlurmCluster::start_with("what a header asks for", SlurmProctrack::Parents, 3, more, &files)
 }
 
 #[test]
@@ -96,7 +105,7 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     let Some(slurm) = with_gpus_and_prolog() else { return };
     let said = |header: &str, script: &str| {
         let ended = slurm.sh(&format!("salloc -Q {header} bash -c '{script}' 2>&1")).run();
-        (ended.out, ended.code)
+        (ended.stdout, ended.code)
     };
     let cores = "dcinfo -h -o name,cores | xargs";
     // Each of these variables would give dc's step one core per node, or the socket a path that is too long or
@@ -106,7 +115,7 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     assert_eq!(said("-N2 -n4", &format!("{strange}; {cores}")).0, "n2 0/2 n3 0/2\n");
     assert_eq!(said("-N1 -n1 : -N2 -n4", cores).0, "n2 0/1 n3 0/2 n4 0/2\n");
 
-    slurm.script("card", "echo card $(hostname) $SLINGSHOT_SVC_IDS $CUDA_VISIBLE_DEVICES");
+    slurm.write_script("card", "echo card $(hostname) $SLINGSHOT_SVC_IDS $CUDA_VISIBLE_DEVICES");
     for (header, cards) in [("-n3 --gpus-per-task=1", 3), ("--gpus=4 --ntasks-per-gpu=1", 4)] {
         let (out, _) = said(&format!("-N2 -w n2,n3 {header}"), "dcrun -N 2 ./card");
         let cards_seen = out.lines().map(|line| line.split(',').count()).sum::<usize>();
@@ -132,16 +141,16 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
         "{out}"
     );
     // Slurm 24.11 and later take the step's policy from this variable. Ranks keep the user's value.
-    slurm.script("bin/srun", "echo $SLURM_OOM_KILL_STEP >$0.policy; PATH=${PATH#*:}; exec srun \"$@\"");
+    slurm.write_script("bin/srun", "echo $SLURM_OOM_KILL_STEP >$0.policy; PATH=${PATH#*:}; exec srun \"$@\"");
     let script = "SLURM_OOM_KILL_STEP=1 PATH=$PWD/bin:$PATH dcrun -q -n 1 printenv SLURM_OOM_KILL_STEP";
     assert_eq!(said("-N2", &format!("{script}; cat bin/srun.policy")).0, "1\n0\n");
-    slurm.script("bin/srun", "echo srun: error: closed >&2; exit 1");
+    slurm.write_script("bin/srun", "echo srun: error: closed >&2; exit 1");
     let (out, status) = said("-N2", "PATH=$PWD/bin:$PATH dcrun -n 1 echo ran");
     assert!(
         status == 125 && out.contains("srun: error: closed; --local") && out.lines().count() == 1,
         "{out}"
     );
-    slurm.is_clean();
+    slurm.assert_clean();
 }
 
 #[test]
@@ -149,23 +158,27 @@ fn signals_of_the_step_reach_each_rank_once() {
     in_both_setups("signals of the step", 2, |slurm, _| {
         let traps =
             "for s in USR1 USR2; do trap \"echo $s >>notes\" $s; done; trap 'echo TERM >>notes; exit' TERM";
-        slurm.script(
+        slurm.write_script(
             "catch",
             &format!("{traps}; echo began >>notes; while :; do sleep 0.1; done 2>/dev/null"),
         );
-        slurm.script(
+        slurm.write_script(
             "job",
             "dcrun -N 2 ./catch; echo status $?; $DC_SLURM | head -n 1 >socket; dcrun -N 2 hostname",
         );
         let job = slurm.submit("-N2 job");
         for (word, signal) in [("began", "USR1"), ("USR1", "USR2"), ("USR2", "TERM")] {
-            slurm.until(&format!("test $(grep -c {word} notes) -ge 2"));
+            slurm.retry_until_ok(&format!("test $(grep -c {word} notes) -ge 2"));
             slurm.run(&format!("scancel -s {signal} {job}.0"));
         }
-        let said = slurm.output_of(&job);
-        assert_eq!(["began", "USR1", "USR2", "TERM"].map(|word| noted(slurm, word)), [2; 4], "{said}");
-        assert_eq!((after("status", &said).as_str(), after("n", &said).as_str()), ("143", "2,3"), "{said}");
-        slurm.until("test ! -e $(dirname $(cat socket))");
+        let said = slurm.wait_for_output(&job);
+        assert_eq!(["began", "USR1", "USR2", "TERM"].map(|word| logged_count(slurm, word)), [2; 4], "{said}");
+        assert_eq!(
+            (values_after("status", &said).as_str(), values_after("n", &said).as_str()),
+            ("143", "2,3"),
+            "{said}"
+        );
+        slurm.retry_until_ok("test ! -e $(dirname $(cat socket))");
     });
 }
 
@@ -175,21 +188,21 @@ fn a_preempted_job_saves_in_its_grace_time_and_is_requeued() {
     // The grace time is longer than a scheduler without nodes keeps running.
     let partitions = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\n\
                       PartitionName=low Nodes=ALL PriorityTier=0 GraceTime=35";
-    for by in [By::Parents, By::Groups] {
-        let Some(slurm) = Slurm::start("preemption", by, 3, partitions) else { return };
+    for by in [SlurmProctrack::Parents, SlurmProctrack::Cgroups] {
+        let Some(slurm) = SlurmCluster::start("preemption", by, 3, partitions) else { return };
         slurm.run(&format!("cp {} kernel; touch notes", linked_fixture("saver").display()));
-        let job = slurm.submit(&format!("-p low {SELDOM},CATCH=1 {CHAIN}"));
-        until_noted(&slurm, "began", 3);
+        let job = slurm.submit(&format!("-p low {RARE_CHECKPOINTS},CATCH=1 {CHAIN}"));
+        wait_for_logged(&slurm, "began", 3);
         let urgent = slurm.submit("-N3 -n6 --wrap true");
-        until_noted(&slurm, "terminated", 3);
+        wait_for_logged(&slurm, "terminated", 3);
         assert_eq!(
             slurm.run(&format!("squeue -h -j {job} -o %T; squeue -hs -o %j | sort | xargs")),
             "RUNNING\nbatch dc\n"
         );
-        slurm.output_of(&urgent);
+        slurm.wait_for_output(&urgent);
         let said = finish_requeued(&slurm, &job);
-        assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (3, 3), "{said}");
-        slurm.is_clean();
+        assert_eq!((logged_count(&slurm, "began"), logged_count(&slurm, "resumed")), (3, 3), "{said}");
+        slurm.assert_clean();
     }
     println!("trust: preemption: 2 set-ups of Slurm");
 }
@@ -197,23 +210,23 @@ fn a_preempted_job_saves_in_its_grace_time_and_is_requeued() {
 #[test]
 fn ranks_of_open_mpi_save_at_scancel() {
     let Some(kernel) = mpi_fixture("mpi_saves", "mpicc.openmpi") else { return };
-    let Some(slurm) = start("Open MPI at scancel", By::Parents, 2) else { return };
+    let Some(slurm) = start("Open MPI at scancel", SlurmProctrack::Parents, 2) else { return };
     let job = slurm.submit(&format!("-N2 --wrap 'exec dcrun -n 2 {}'", kernel.display()));
-    until_noted(&slurm, "began", 2);
+    wait_for_logged(&slurm, "began", 2);
     slurm.run(&format!("scancel {job}"));
-    let (_, said) = slurm.end_of(&job);
-    assert_eq!(noted(&slurm, "saved"), 2, "{said}");
-    slurm.is_clean();
+    let (_, said) = slurm.wait_for_job(&job);
+    assert_eq!(logged_count(&slurm, "saved"), 2, "{said}");
+    slurm.assert_clean();
 }
 
 /// Runs the scripts of contrib/slurm unchanged, except for fewer and smaller nodes.
-fn run_the_scripts_to_copy(by: By) {
+fn run_contrib_scripts(by: SlurmProctrack) {
     let Some(slurm) = start("the scripts of contrib/slurm", by, 3) else { return };
     let submit = |options: &str, script: &str| {
         slurm.submit(&format!("-N3 --ntasks-per-node=2 {options} $SOURCE/contrib/slurm/{script}.sbatch"))
     };
-    let runs = |options: &str, script: &str| slurm.output_of(&submit(options, script));
-    slurm.script("kernel", "echo ran x$*");
+    let runs = |options: &str, script: &str| slurm.wait_for_output(&submit(options, script));
+    slurm.write_script("kernel", "echo ran x$*");
     assert_eq!(runs("", "steps"), "ran x\n".repeat(6));
     let again = runs("", "steps");
     assert!(again.contains("succeeded already") && again.lines().count() == 1, "{again}");
@@ -233,58 +246,58 @@ fn run_the_scripts_to_copy(by: By) {
     ));
     runs("", "dcrun");
     slurm.run("dcrun -n 1 --domain sea-mask.pbm --merge grid:one.npy ./kernel && cmp one.npy sst.npy");
-    slurm.is_clean();
+    slurm.assert_clean();
 }
 
 #[test]
-fn the_scripts_to_copy_run() {
-    run_the_scripts_to_copy(By::Groups);
+fn contrib_slurm_scripts_run() {
+    run_contrib_scripts(SlurmProctrack::Cgroups);
 }
 
 #[test]
 #[ignore = "tools/trust"]
-fn the_scripts_to_copy_run_unconfined() {
-    run_the_scripts_to_copy(By::Parents);
+fn contrib_slurm_scripts_run_unconfined() {
+    run_contrib_scripts(SlurmProctrack::Parents);
 }
 
 #[test]
-fn ranks_save_at_scancel_and_the_next_job_goes_on() {
+fn ranks_checkpoint_at_scancel_and_next_job_resumes() {
     in_both_setups("scancel", 3, |slurm, _| {
         for (nodes, chain) in [(3, CHAIN.to_owned()), (1, CHAIN.replace("-N3", "-N1"))] {
-            let job = slurm.submit(&format!("{SELDOM},CATCH=1 {chain}"));
-            until_noted(slurm, "began", nodes);
+            let job = slurm.submit(&format!("{RARE_CHECKPOINTS},CATCH=1 {chain}"));
+            wait_for_logged(slurm, "began", nodes);
             slurm.run(&format!("scancel {job}"));
-            let (state, said) = slurm.end_of(&job);
+            let (state, said) = slurm.wait_for_job(&job);
             assert_eq!(state, "CANCELLED 143", "{said}");
-            assert!(noted(slurm, "terminated") >= nodes && !said.contains("attempt"), "{said}");
+            assert!(logged_count(slurm, "terminated") >= nodes && !said.contains("attempt"), "{said}");
             slurm.run("touch go; : >notes");
             let next = slurm.submit(&chain);
-            slurm.output_of(&next);
+            slurm.wait_for_output(&next);
             assert_eq!(slurm.run("cut -d' ' -f1,5 notes"), format!("resumed {next}\n").repeat(nodes));
             slurm.run("test ! -e ocean.job && rm go && : >notes");
         }
     });
 }
 
-fn requeue_by(slurm: &Slurm, command: &str) {
-    let job = slurm.submit(&format!("{SELDOM},CATCH=1 {CHAIN}"));
-    until_noted(slurm, "began", 3);
+fn requeue_by(slurm: &SlurmCluster, command: &str) {
+    let job = slurm.submit(&format!("{RARE_CHECKPOINTS},CATCH=1 {CHAIN}"));
+    wait_for_logged(slurm, "began", 3);
     slurm.run(&format!("{command} {job}"));
     let said = finish_requeued(slurm, &job);
-    assert!(noted(slurm, "began") == 3 && noted(slurm, "resumed") >= 3, "{said}");
+    assert!(logged_count(slurm, "began") == 3 && logged_count(slurm, "resumed") >= 3, "{said}");
     slurm.run("test ! -e ocean.job && rm go && : >notes");
 }
 
 #[test]
 fn a_warned_job_is_requeued() {
-    let Some(slurm) = start("requeue", By::Parents, 3) else { return };
+    let Some(slurm) = start("requeue", SlurmProctrack::Parents, 3) else { return };
     requeue_by(&slurm, "scancel --batch -s USR1");
-    slurm.is_clean();
+    slurm.assert_clean();
 }
 
 #[test]
 #[ignore = "tools/trust"]
-fn a_requeued_job_goes_on() {
+fn requeued_slurm_job_resumes() {
     in_both_setups("requeue", 3, |slurm, _| {
         requeue_by(slurm, "scancel --batch -s USR1");
         requeue_by(slurm, "scontrol requeue");
@@ -296,20 +309,20 @@ fn a_requeued_job_goes_on() {
 fn a_suspension_outlasts_the_lease() {
     in_both_setups("suspend", 3, |slurm, _| {
         let job = slurm.submit(CHAIN);
-        until_noted(slurm, "saved", 3);
+        wait_for_logged(slurm, "saved", 3);
         // Slurm stops processes 2 s after its warning; the lease is 15 s.
         slurm.run(&format!(
             "scontrol suspend {job}; sleep 5; : >notes; sleep 20; test ! -s notes && scontrol resume {job}"
         ));
-        slurm.until("test $(grep -c ^saved notes) -gt 75");
+        slurm.retry_until_ok("test $(grep -c ^saved notes) -gt 75");
         slurm.run("touch go");
-        let said = slurm.output_of(&job);
-        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (0, 0), "{said}");
+        let said = slurm.wait_for_output(&job);
+        assert_eq!((logged_count(slurm, "began"), logged_count(slurm, "resumed")), (0, 0), "{said}");
     });
 }
 
 /// Switches a node off, and spares the test the minutes in which Slurm notices that.
-fn lose(slurm: &Slurm, node: usize) {
+fn lose_node(slurm: &SlurmCluster, node: usize) {
     slurm.net.host(node - 1).power_off();
     slurm.run(&format!("scontrol update NodeName=n{node} State=DOWN Reason=off"));
 }
@@ -319,33 +332,33 @@ fn lose(slurm: &Slurm, node: usize) {
 fn the_work_of_a_lost_node_goes_to_the_others() {
     in_both_setups("a lost node", 3, |slurm, _| {
         // The second dcrun has to start daemons on fewer nodes than its variables name.
-        slurm.script(
+        slurm.write_script(
             "job",
             "set -e; dcrun --continue ocean.job -n 3 ./kernel; $DC_SLURM end; exec dcrun -N 2 hostname",
         );
         let job = slurm.submit("-N3 --no-kill job");
-        until_noted(slurm, "saved", 3);
-        lose(slurm, 4);
+        wait_for_logged(slurm, "saved", 3);
+        lose_node(slurm, 4);
         slurm.run("touch go");
-        let said = slurm.output_of(&job);
-        assert!(said.contains("n4, which is lost") && after("n", &said) == "2,3", "{said}");
-        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (3, 1), "{said}");
+        let said = slurm.wait_for_output(&job);
+        assert!(said.contains("n4, which is lost") && values_after("n", &said) == "2,3", "{said}");
+        assert_eq!((logged_count(slurm, "began"), logged_count(slurm, "resumed")), (3, 1), "{said}");
     });
 }
 
 #[test]
 #[ignore = "tools/trust"]
 fn checkpoints_outlive_a_node_without_any_option() {
-    let Some(slurm) = start("copies in an allocation", By::Groups, 3) else { return };
-    slurm.script("job", "DC_CHECKPOINT_INTERVAL=0.2 exec dcrun -n 3 ./kernel");
+    let Some(slurm) = start("copies in an allocation", SlurmProctrack::Cgroups, 3) else { return };
+    slurm.write_script("job", "DC_CHECKPOINT_INTERVAL=0.2 exec dcrun -n 3 ./kernel");
     let job = slurm.submit("-N3 --no-kill job");
-    slurm.until("test $(grep -c ^saved notes) -gt 30");
-    lose(&slurm, 4);
+    slurm.retry_until_ok("test $(grep -c ^saved notes) -gt 30");
+    lose_node(&slurm, 4);
     slurm.run("touch go");
-    let said = slurm.output_of(&job);
+    let said = slurm.wait_for_output(&job);
     assert!(said.contains("goes on from step"), "{said}");
-    assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (3, 1), "{said}");
-    slurm.is_clean();
+    assert_eq!((logged_count(&slurm, "began"), logged_count(&slurm, "resumed")), (3, 1), "{said}");
+    slurm.assert_clean();
 }
 
 #[test]
@@ -353,74 +366,74 @@ fn checkpoints_outlive_a_node_without_any_option() {
 fn a_job_survives_its_batch_host() {
     in_both_setups("a lost batch host", 4, |slurm, _| {
         let job = slurm.submit(CHAIN);
-        until_noted(slurm, "saved", 3);
-        lose(slurm, 2);
+        wait_for_logged(slurm, "saved", 3);
+        lose_node(slurm, 2);
         let said = finish_requeued(slurm, &job);
-        assert_eq!((noted(slurm, "began"), noted(slurm, "resumed")), (3, 3), "{said}");
+        assert_eq!((logged_count(slurm, "began"), logged_count(slurm, "resumed")), (3, 3), "{said}");
     });
 }
 
 #[test]
 #[ignore = "tools/trust"]
 fn jobs_stop_before_the_time_limit() {
-    let Some(slurm) = start("the time limit", By::Groups, 4) else { return };
+    let Some(slurm) = start("the time limit", SlurmProctrack::Cgroups, 4) else { return };
     // Ranks may compute for 45 s of the minute.
-    slurm.script(
+    slurm.write_script(
         "seldom",
         "DC_CHECKPOINT_INTERVAL=3600 exec dcrun --continue seldom.job --requeue -n 2 ./kernel",
     );
-    slurm.script(
+    slurm.write_script(
         "often",
         "NOTES=often.notes DC_CHECKPOINT_INTERVAL=25 dcrun --continue often.job -n 2 ./kernel",
     );
-    slurm.script("never", "exec dcrun --continue never.job -n 2 --commands list");
+    slurm.write_script("never", "exec dcrun --continue never.job -n 2 --commands list");
     slurm.run("yes 'echo began; sleep 25' | head -n 8 >list");
     let [seldom, often, never] =
         ["seldom", "often", "never"].map(|it| slurm.submit(&format!("-N2 -t 1 {it}")));
-    let (state, said) = slurm.end_of(&never);
+    let (state, said) = slurm.wait_for_job(&never);
     assert_eq!((state.as_str(), said.matches("began\n").count()), ("FAILED 124", 2), "{said}");
-    assert_eq!(slurm.end_of(&often).0, "FAILED 124");
+    assert_eq!(slurm.wait_for_job(&often).0, "FAILED 124");
     assert_eq!(slurm.run("grep -c ^saved often.notes"), "2\n");
     let said = finish_requeued(&slurm, &seldom);
-    assert_eq!((noted(&slurm, "began"), noted(&slurm, "resumed")), (2, 2), "{said}");
+    assert_eq!((logged_count(&slurm, "began"), logged_count(&slurm, "resumed")), (2, 2), "{said}");
     println!("trust: the time limit: 3 jobs");
 }
 
 #[test]
 #[ignore = "tools/trust"]
 fn idle_daemons_end_and_start_again() {
-    let Some(slurm) = start("idle daemons", By::Groups, 2) else { return };
-    slurm.script("job", "dcrun -N 2 hostname; while squeue -hs -o %j | grep -qx dc; do sleep 1; done; exec dcrun -N 2 hostname");
-    assert_eq!(after("n", &slurm.output_of(&slurm.submit("-N2 job"))), "2,2,3,3");
-    slurm.is_clean();
+    let Some(slurm) = start("idle daemons", SlurmProctrack::Cgroups, 2) else { return };
+    slurm.write_script("job", "dcrun -N 2 hostname; while squeue -hs -o %j | grep -qx dc; do sleep 1; done; exec dcrun -N 2 hostname");
+    assert_eq!(values_after("n", &slurm.wait_for_output(&slurm.submit("-N2 job"))), "2,2,3,3");
+    slurm.assert_clean();
 }
 
 #[test]
 #[ignore = "tools/trust"]
-fn ranks_save_when_the_time_is_up() {
-    let place = Scratch::new();
+fn ranks_checkpoint_before_slurm_end_time() {
+    let test_dir = TestDir::new();
     let end_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 16;
-    let dcrun = || place.dcrun("--continue job -n 1").arg(linked_fixture("saver")).env("NOTES", "notes");
+    let dcrun = || test_dir.dcrun("--continue job -n 1").arg(linked_fixture("saver")).env("NOTES", "notes");
     let stopped =
         dcrun().env("SLURM_JOB_END_TIME", end_s.to_string()).env("DC_CHECKPOINT_INTERVAL", "3600").run();
-    stopped.ends_with(124).says(&["no more work fits"]);
-    std::fs::write(place.path("go"), "").unwrap();
-    dcrun().run().ends_with(0);
-    assert!(std::fs::read_to_string(place.path("notes")).unwrap().contains("resumed"));
+    stopped.assert_status(124).assert_stderr(&["no more work fits"]);
+    std::fs::write(test_dir.path("go"), "").unwrap();
+    dcrun().run().assert_status(0);
+    assert!(std::fs::read_to_string(test_dir.path("notes")).unwrap().contains("resumed"));
 }
 
 #[test]
-fn a_warning_has_ranks_save_that_catch_no_signal() {
-    let place = Scratch::new();
+fn warning_checkpoints_ranks_without_signal_handler() {
+    let test_dir = TestDir::new();
     let has_noted =
-        |word| std::fs::read_to_string(place.path("notes")).is_ok_and(|notes| notes.contains(word));
-    let dcrun = place.dcrun("--continue job --requeue -n 1").arg(linked_fixture("saver"));
+        |word| std::fs::read_to_string(test_dir.path("notes")).is_ok_and(|notes| notes.contains(word));
+    let dcrun = test_dir.dcrun("--continue job --requeue -n 1").arg(linked_fixture("saver"));
     let running = dcrun.env("NOTES", "notes").env("DC_CHECKPOINT_INTERVAL", "3600").start();
     until("the kernel", || has_noted("began").then_some(()));
     running.signal(Signal::SIGUSR1);
-    running.finish().ends_with(143);
-    std::fs::write(place.path("go"), "").unwrap();
-    place.dcrun("--resume job").run().ends_with(0);
+    running.finish().assert_status(143);
+    std::fs::write(test_dir.path("go"), "").unwrap();
+    test_dir.dcrun("--resume job").run().assert_status(0);
     assert!(has_noted("resumed"));
 }
 
@@ -443,40 +456,40 @@ poll = "1s"
 options = ["--output=%j.out"]
 "#;
 
-fn borrow_nodes(by: By) {
+fn borrow_nodes(by: SlurmProctrack) {
     let Some(slurm) = start("nodes on demand", by, 2) else { return };
     slurm.run(&format!("mkdir -p .config/dc; echo '{PROVIDERS}' >.config/dc/dc.toml; dcsched init"));
     let scheduler = || {
         let started = slurm.sh("exec dcsched run 2>>dcsched.out").start();
-        slurm.until("dcctl ping");
+        slurm.retry_until_ok("dcctl ping");
         started
     };
     let first = scheduler();
     assert_eq!(slurm.run("dcinfo -h -t on-demand -o name | xargs"), "slurm+1 slurm+2 wrong+1\n");
-    slurm.until("dcctl explain wrong | grep -i 'pauses.*invalid partition'");
+    slurm.retry_until_ok("dcctl explain wrong | grep -i 'pauses.*invalid partition'");
     slurm.run("dcrun --detach -t 2h -n 1 true 2>&1 | grep 'no provider can serve it: its nodes end before'");
 
     slurm.run("scontrol update PartitionName=all State=DOWN");
     let dcrun = slurm.sh("dcrun -N 2 -c 2 --result stdout --merge concat:hosts hostname").start();
-    slurm.until("dcinfo -t requested -o reason | grep 'Slurm job'");
+    slurm.retry_until_ok("dcinfo -t requested -o reason | grep 'Slurm job'");
     first.kill();
     let second = scheduler();
     slurm.run("scontrol update PartitionName=all State=UP");
-    let _ = dcrun.finish().ends_with(0);
+    let _ = dcrun.finish().assert_status(0);
     assert_eq!(slurm.run("sort hosts"), "n2\nn3\n");
-    slurm.until("! { dcinfo; dcsched peers; } | grep slurm-j");
-    slurm.until("test \"$(squeue -h -t all -O State,Requeue | xargs)\" = 'CANCELLED 0'");
+    slurm.retry_until_ok("! { dcinfo; dcsched peers; } | grep slurm-j");
+    slurm.retry_until_ok("test \"$(squeue -h -t all -O State,Requeue | xargs)\" = 'CANCELLED 0'");
     second.kill();
-    slurm.is_clean();
+    slurm.assert_clean();
 }
 
 #[test]
 fn nodes_are_borrowed_and_given_back() {
-    borrow_nodes(By::Groups);
+    borrow_nodes(SlurmProctrack::Cgroups);
 }
 
 #[test]
 #[ignore = "tools/trust"]
 fn unconfined_nodes_are_borrowed_and_given_back() {
-    borrow_nodes(By::Parents);
+    borrow_nodes(SlurmProctrack::Parents);
 }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::Small;
-use dc_integration::{built, until};
+use dc_integration::small::OneHostCluster;
+use dc_integration::{built_path, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
@@ -15,69 +15,75 @@ use std::process::Command;
 /// A shell command that returns once the file `go` exists.
 const UNTIL_GO: &str = "until [ -e go ]; do sleep 0.05; done";
 
-fn command(small: &Small, args: &[&str]) -> Command {
-    let mut command = small.command("dcrun", args);
+fn command(cluster: &OneHostCluster, args: &[&str]) -> Command {
+    let mut command = cluster.command("dcrun", args);
     command.arg0("sbatch").env_remove("TMPDIR");
     command
 }
 
 /// Runs a command, and returns its status and the text of both streams.
-fn said(command: &mut Command) -> (i32, String) {
+fn status_and_output(command: &mut Command) -> (i32, String) {
     let done = command.output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
 /// Submits a command with these options, and returns the job id.
-fn submit(small: &Small, options: &str, wrapped: &str) -> String {
+fn submit(cluster: &OneHostCluster, options: &str, wrapped: &str) -> String {
     let args: Vec<&str> = options.split_whitespace().chain(["--parsable", "--wrap", wrapped]).collect();
-    let (status, text) = said(&mut command(small, &args));
-    assert!(status == 0 && text.trim().parse::<u64>().is_ok(), "{options}: {text}");
+    let (wait_for_status, text) = status_and_output(&mut command(cluster, &args));
+    assert!(wait_for_status == 0 && text.trim().parse::<u64>().is_ok(), "{options}: {text}");
     text.trim().to_owned()
 }
 
-fn status(small: &Small, id: &str) -> u64 {
-    until("the end of a job", || small.rows("dcqueue", &["-a", "-j", id], "jobs").first()?["status"].as_u64())
+fn wait_for_status(cluster: &OneHostCluster, id: &str) -> u64 {
+    until("the end of a job", || {
+        cluster.json_rows("dcqueue", &["-a", "-j", id], "jobs").first()?["status"].as_u64()
+    })
 }
 
-fn text(small: &Small, file: &str) -> String {
-    fs::read_to_string(small.path(file)).unwrap_or_default()
+fn text(cluster: &OneHostCluster, file: &str) -> String {
+    fs::read_to_string(cluster.path(file)).unwrap_or_default()
 }
 
-fn has_text(small: &Small, file: &str, wanted: &str) {
-    until(&format!("{wanted:?} in {file}"), || (text(small, file) == wanted).then_some(()));
+fn wait_for_file_text(cluster: &OneHostCluster, file: &str, wanted: &str) {
+    until(&format!("{wanted:?} in {file}"), || (text(cluster, file) == wanted).then_some(()));
 }
 
-fn dcctl(small: &Small, line: &str) -> (i32, String) {
-    said(&mut small.command("dcctl", &line.split(' ').collect::<Vec<_>>()))
+fn dcctl(cluster: &OneHostCluster, line: &str) -> (i32, String) {
+    status_and_output(&mut cluster.command("dcctl", &line.split(' ').collect::<Vec<_>>()))
 }
 
 #[test]
-fn options_names_messages_and_statuses_are_slurms() {
-    let small = Small::start();
+fn sbatch_options_messages_and_statuses_match_slurm() {
+    let cluster = OneHostCluster::start();
     let script = "#!/bin/sh\n  # indented\n#SBATCH --job=header --wait --qos= --comment a\\#b#c\n#SBATCH -i in\n\
                   echo $SLURM_JOB_NAME $SLURM_NNODES $1; cat; exit 7\n";
-    fs::write(small.path("job"), script).unwrap();
-    fs::write(small.path("in"), "input\n").unwrap();
-    let variable = |args: &[&str]| said(command(&small, args).env("SBATCH_JOB_NAME", "variable"));
+    fs::write(cluster.path("job"), script).unwrap();
+    fs::write(cluster.path("in"), "input\n").unwrap();
+    let variable =
+        |args: &[&str]| status_and_output(command(&cluster, args).env("SBATCH_JOB_NAME", "variable"));
     assert_eq!(variable(&["-w", "n1,n2", "job", "-n"]), (7, "Submitted batch job 1\n".into()));
-    assert_eq!(text(&small, "slurm-1.out"), "variable 2 -n\ninput\n");
+    assert_eq!(text(&cluster, "slurm-1.out"), "variable 2 -n\ninput\n");
     assert_eq!(
         variable(&["--parsable", "-Mdc", "-Jtyped", "-o", "%x.%J.%a.%q", "job"]),
         (7, "2;dc\n".into())
     );
-    assert_eq!(text(&small, "typed.2.4294967294.%q"), "typed 1\ninput\n");
+    assert_eq!(text(&cluster, "typed.2.4294967294.%q"), "typed 1\ninput\n");
     for file in [&[][..], &["/dev/stdin"]] {
-        let mut piped = command(&small, &[&["-Q", "-o", "piped"], file].concat());
-        assert_eq!(said(piped.stdin(fs::File::open(small.path("job")).unwrap())), (7, String::new()));
-        assert_eq!(text(&small, "piped"), "header 1\ninput\n");
+        let mut piped = command(&cluster, &[&["-Q", "-o", "piped"], file].concat());
+        assert_eq!(
+            status_and_output(piped.stdin(fs::File::open(cluster.path("job")).unwrap())),
+            (7, String::new())
+        );
+        assert_eq!(text(&cluster, "piped"), "header 1\ninput\n");
     }
 
     let wait = |options: &str, wrapped| {
         let args: Vec<&str> = options.split_whitespace().chain(["-QW", "--wrap", wrapped]).collect();
-        said(command(&small, &args).env("A", "a").env("B", "b"))
+        status_and_output(command(&cluster, &args).env("A", "a").env("B", "b"))
     };
     assert_eq!(wait("-a 2,4 --export=NIL,A,C='c,d'", "echo $A$B$C; exit $SLURM_ARRAY_TASK_ID").0, 4);
-    assert_eq!(text(&small, "slurm-5_2.out"), "a'c,d'\n");
+    assert_eq!(text(&cluster, "slurm-5_2.out"), "a'c,d'\n");
     assert_eq!([wait("", "kill -9 $$").0, wait("", "exit 137").0], [1, 137]);
     assert_eq!(wait("--nice=5", "true"), (0, "sbatch: Warning: without effect in dc: --nice\n".into()));
     for (options, wanted, why) in [
@@ -87,23 +93,23 @@ fn options_names_messages_and_statuses_are_slurms() {
         ("-M other", 1, "this is cluster dc"),
         ("-d afterburstbuffer:1", 1, "Batch job submission failed: -d afterburstbuffer:1"),
     ] {
-        let (status, text) = wait(options, "true");
+        let (wait_for_status, text) = wait(options, "true");
         assert!(
-            status == wanted && text.starts_with("sbatch: error: ") && text.contains(why),
+            wait_for_status == wanted && text.starts_with("sbatch: error: ") && text.contains(why),
             "{options}: {text}"
         );
     }
     assert_eq!(
-        said(&mut command(&small, &["none"])),
+        status_and_output(&mut command(&cluster, &["none"])),
         (1, "sbatch: error: Unable to open file none\n".into())
     );
 }
 
 #[test]
-fn jobs_wait_for_single_tasks() {
-    let small = Small::start();
+fn jobs_can_depend_on_single_array_tasks() {
+    let cluster = OneHostCluster::start();
     let array =
-        submit(&small, "-a 1-3", &format!("case $SLURM_ARRAY_TASK_ID in 2) exit 3;; 3) {UNTIL_GO};; esac"));
+        submit(&cluster, "-a 1-3", &format!("case $SLURM_ARRAY_TASK_ID in 2) exit 3;; 3) {UNTIL_GO};; esac"));
     let own = dc_model::slurm::job_id(1, Some(1));
     for (after, wanted) in [
         (format!("afterok:{own},1_2"), 0),
@@ -111,71 +117,76 @@ fn jobs_wait_for_single_tasks() {
         ("afterok:1_[1-2]".into(), 125),
         ("afterok:1?afterok:1_2?afterok:1_1".into(), 0),
     ] {
-        assert_eq!(status(&small, &submit(&small, &format!("-d {after}"), "true")), wanted, "{after}");
+        assert_eq!(
+            wait_for_status(&cluster, &submit(&cluster, &format!("-d {after}"), "true")),
+            wanted,
+            "{after}"
+        );
     }
-    let (refused, why) = said(&mut command(&small, &["-d", "afterok:1_4", "--wrap", "true"]));
+    let (refused, why) = status_and_output(&mut command(&cluster, &["-d", "afterok:1_4", "--wrap", "true"]));
     assert!(refused == 1 && why.contains("there is no task 1_4"), "{why}");
-    let last = submit(&small, "-d afterok:1_3", "test -e go");
-    let stays = submit(&small, "-d afterok:1_2 --kill-on-invalid-dep=no", "true");
-    fs::write(small.path("go"), "").unwrap();
-    assert_eq!([status(&small, &array), status(&small, &last)], [3, 0]);
+    let last = submit(&cluster, "-d afterok:1_3", "test -e go");
+    let stays = submit(&cluster, "-d afterok:1_2 --kill-on-invalid-dep=no", "true");
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!([wait_for_status(&cluster, &array), wait_for_status(&cluster, &last)], [3, 0]);
     assert_eq!(
-        status(&small, &submit(&small, "-d afterok:1_1,afternotok:1_2", "true")),
+        wait_for_status(&cluster, &submit(&cluster, "-d afterok:1_1,afternotok:1_2", "true")),
         0,
         "after the array's end"
     );
-    let row = &small.rows("dcqueue", &["-j", &stays], "jobs")[0];
+    let row = &cluster.json_rows("dcqueue", &["-j", &stays], "jobs")[0];
     assert!(row["reason"].as_str().unwrap().contains("job 1_2 has ended with status 3"), "{row}");
 }
 
 #[test]
 fn a_requeued_run_truncates_or_appends() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     let run = format!("echo run $DC_ATTEMPT; {UNTIL_GO}");
     for file in ["t1", "t2", "appended"] {
-        fs::write(small.path(file), "old\n").unwrap();
+        fs::write(cluster.path(file), "old\n").unwrap();
     }
-    let array = submit(&small, "-a 1,2 -o t%a --no-requeue", &run);
-    let single = submit(&small, "-o appended -e err --open-mode=append", &run);
+    let array = submit(&cluster, "-a 1,2 -o t%a --no-requeue", &run);
+    let single = submit(&cluster, "-o appended -e err --open-mode=append", &run);
     for (file, wanted) in [("t1", "run 1\n"), ("t2", "run 1\n"), ("appended", "old\nrun 1\n")] {
-        has_text(&small, file, wanted);
+        wait_for_file_text(&cluster, file, wanted);
     }
-    assert_eq!(dcctl(&small, "requeue 1_2"), (0, "1 task of job 1 is being stopped and requeued\n".into()));
-    assert_eq!(dcctl(&small, "requeue 2").0, 0);
-    has_text(&small, "t2", "run 2\n");
-    has_text(&small, "appended", "old\nrun 1\nrun 2\n");
+    assert_eq!(dcctl(&cluster, "requeue 1_2"), (0, "1 task of job 1 is being stopped and requeued\n".into()));
+    assert_eq!(dcctl(&cluster, "requeue 2").0, 0);
+    wait_for_file_text(&cluster, "t2", "run 2\n");
+    wait_for_file_text(&cluster, "appended", "old\nrun 1\nrun 2\n");
     for line in ["requeue 1_3", "hold 1_1", "requeue 2_1"] {
-        assert_eq!(dcctl(&small, line).0, 1, "{line}");
+        assert_eq!(dcctl(&cluster, line).0, 1, "{line}");
     }
-    fs::write(small.path("go"), "").unwrap();
-    assert_eq!([status(&small, &array), status(&small, &single)], [0, 0]);
-    assert_eq!(text(&small, "t1"), "run 1\n");
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!([wait_for_status(&cluster, &array), wait_for_status(&cluster, &single)], [0, 0]);
+    assert_eq!(text(&cluster, "t1"), "run 1\n");
 }
 
 /// The job's SIGTERM races with the scheduler's answer, so each command is typed by eight tasks.
 #[test]
 fn a_command_that_stops_its_own_job_gets_its_answer() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     for name in ["scontrol", "scancel", "dcctl", "dccancel"] {
-        std::os::unix::fs::symlink(built("dcrun"), small.path(name)).unwrap();
+        std::os::unix::fs::symlink(built_path("dcrun"), cluster.path(name)).unwrap();
         let verb = if name.ends_with("cancel") { "" } else { "requeue" };
         let script = format!(
             "[ $DC_ATTEMPT = 1 ] || exit 0; trap : TERM
              ./{name} {verb} ${{SLURM_ARRAY_JOB_ID}}_$SLURM_ARRAY_TASK_ID; echo $? >>{name}.statuses"
         );
-        status(&small, &submit(&small, "-a 1-8 -o /dev/null", &script));
-        assert_eq!(text(&small, &format!("{name}.statuses")), "0\n".repeat(8), "{name}");
+        wait_for_status(&cluster, &submit(&cluster, "-a 1-8 -o /dev/null", &script));
+        assert_eq!(text(&cluster, &format!("{name}.statuses")), "0\n".repeat(8), "{name}");
     }
 }
 
 #[test]
 fn the_signal_reaches_the_steps_or_the_script_and_progress_is_seen() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     let waits = |who: &str| {
         format!("trap 'echo {who}; exit 0' USR1; printf '1%%\\r'; while :; do sleep 0.05; done 2>/dev/null\n")
     };
-    fs::write(small.path("rank"), waits("rank")).unwrap();
-    let step = format!("trap 'echo script' USR1; {} -q -n 1 sh rank; echo end", built("dcrun").display());
+    fs::write(cluster.path("rank"), waits("rank")).unwrap();
+    let step =
+        format!("trap 'echo script' USR1; {} -q -n 1 sh rank; echo end", built_path("dcrun").display());
     for (options, wrapped, wanted) in [
         ("--signal=USR1@3000", &step, "1%\rrank\nend\n"),
         ("--signal=USR1@3000 -a 1", &step, "1%\rrank\nend\n"),
@@ -183,24 +194,24 @@ fn the_signal_reaches_the_steps_or_the_script_and_progress_is_seen() {
     ] {
         let args: Vec<&str> =
             options.split(' ').chain(["--parsable", "-t2h", "-o%A", "--wrap", wrapped]).collect();
-        let id = small.said("dcbatch", &args).1.trim().to_owned();
-        has_text(&small, &id, "1%\r");
+        let id = cluster.run_captured("dcbatch", &args).1.trim().to_owned();
+        wait_for_file_text(&cluster, &id, "1%\r");
         // The warning moves with the limit.
-        assert_eq!(dcctl(&small, &format!("update {id} time=3001s")).0, 0);
-        assert_eq!((status(&small, &id), text(&small, &id)), (0, wanted.into()), "{options}");
+        assert_eq!(dcctl(&cluster, &format!("update {id} time=3001s")).0, 0);
+        assert_eq!((wait_for_status(&cluster, &id), text(&cluster, &id)), (0, wanted.into()), "{options}");
     }
 }
 
 #[test]
 fn each_run_has_a_tmpdir_that_is_removed_however_it_ends() {
-    let small = Small::start();
-    let base = small.path("tmp");
+    let cluster = OneHostCluster::start();
+    let base = cluster.path("tmp");
     fs::create_dir(&base).unwrap();
-    small.configure("lease = \"60s\"\njob_tmp_dir = \"tmp\"");
-    assert_eq!(dcctl(&small, "reload").0, 0);
+    cluster.configure("lease = \"60s\"\njob_tmp_dir = \"tmp\"");
+    assert_eq!(dcctl(&cluster, "reload").0, 0);
     let is_empty = || until("an empty base", || fs::read_dir(&base).unwrap().next().is_none().then_some(()));
     let used = |file: &str| {
-        let line = until("a TMPDIR", || Some(text(&small, file)).filter(|text| text.ends_with('\n')));
+        let line = until("a TMPDIR", || Some(text(&cluster, file)).filter(|text| text.ends_with('\n')));
         let (dir, starter) = line.trim().split_once(' ').unwrap();
         assert!(Path::new(dir).starts_with(&base), "{line}");
         (Path::new(dir).to_owned(), Pid::from_raw(starter.parse().unwrap()))
@@ -208,60 +219,72 @@ fn each_run_has_a_tmpdir_that_is_removed_however_it_ends() {
     let fill = "mkdir $TMPDIR/a && touch $SLURM_TMPDIR/a/b && chmod 500 $TMPDIR/a && echo $TMPDIR $PPID";
 
     let array =
-        submit(&small, "-a 1,2 -o t%a", &format!("{fill}; [ $SLURM_ARRAY_TASK_ID = 1 ] || {UNTIL_GO}"));
+        submit(&cluster, "-a 1,2 -o t%a", &format!("{fill}; [ $SLURM_ARRAY_TASK_ID = 1 ] || {UNTIL_GO}"));
     let ((first, _), (second, _)) = (used("t1"), used("t2"));
     until("the first task's clean-up", || (!first.exists()).then_some(()));
     assert!(second.join("a/b").exists());
-    small.said("dccancel", &[&array]);
+    cluster.run_captured("dccancel", &[&array]);
     is_empty();
 
-    let killed = submit(&small, "--no-requeue -o killed", &format!("{fill}; {UNTIL_GO}"));
+    let killed = submit(&cluster, "--no-requeue -o killed", &format!("{fill}; {UNTIL_GO}"));
     kill(used("killed").1, Signal::SIGKILL).unwrap();
-    assert_ne!(status(&small, &killed), 0);
+    assert_ne!(wait_for_status(&cluster, &killed), 0);
     is_empty();
 
     // Without the script's directory, the other node behaves like one with its own disk.
-    let step = format!("{} -q -n 1 -w $other", built("dcrun").display());
+    let step = format!("{} -q -n 1 -w $other", built_path("dcrun").display());
     let steps = format!(
         "other=$(echo $DC_NODELIST | tr 12 21); rmdir $TMPDIR; {step} touch $TMPDIR/x; {step} ls $TMPDIR; ls $TMPDIR/.. | grep -c @"
     );
-    assert_eq!(status(&small, &submit(&small, "-N 2 -o steps", &steps)), 0);
-    assert_eq!(text(&small, "steps"), "x\n2\n");
+    assert_eq!(wait_for_status(&cluster, &submit(&cluster, "-N 2 -o steps", &steps)), 0);
+    assert_eq!(text(&cluster, "steps"), "x\n2\n");
     is_empty();
 
-    let inner = format!("{} -W -o inner --wrap '{fill}' >/dev/null; ls $TMPDIR", built("dcbatch").display());
+    let inner =
+        format!("{} -W -o inner --wrap '{fill}' >/dev/null; ls $TMPDIR", built_path("dcbatch").display());
     assert_eq!(
-        (status(&small, &submit(&small, "-o outer", &inner)), text(&small, "outer")),
+        (wait_for_status(&cluster, &submit(&cluster, "-o outer", &inner)), text(&cluster, "outer")),
         (0, String::new())
     );
     assert_eq!(used("inner").0.ancestors().nth(2), Some(&*base));
-    assert_eq!(status(&small, &submit(&small, "-o own --export=ALL,TMPDIR=/var", "echo $TMPDIR")), 0);
-    assert_eq!(text(&small, "own"), "/var\n");
+    assert_eq!(
+        wait_for_status(&cluster, &submit(&cluster, "-o own --export=ALL,TMPDIR=/var", "echo $TMPDIR")),
+        0
+    );
+    assert_eq!(text(&cluster, "own"), "/var\n");
     is_empty();
 }
 
 #[test]
-fn mails_go_to_the_sites_command() {
-    let small = Small::start();
-    let warning = |args: &[&str]| said(&mut command(&small, &[args, &["-QW", "--wrap", "true"]].concat())).1;
+fn job_mail_is_sent_through_mail_command() {
+    let cluster = OneHostCluster::start();
+    let warning = |args: &[&str]| {
+        status_and_output(&mut command(&cluster, &[args, &["-QW", "--wrap", "true"]].concat())).1
+    };
     assert!(warning(&["--mail-type=END"]).contains("no mail_command"));
     let program = format!(
         "#!/bin/sh\n{{ printf '%s|' \"$@\"; grep -c '^~'; }} >>{}\nexit 0\n",
-        small.path("sent").display()
+        cluster.path("sent").display()
     );
-    fs::write(small.path("mail"), program).unwrap();
-    fs::set_permissions(small.path("mail"), fs::Permissions::from_mode(0o755)).unwrap();
-    small.configure("lease = \"60s\"\nmail_command = \"mail\"");
-    assert_eq!(dcctl(&small, "reload").0, 0);
+    fs::write(cluster.path("mail"), program).unwrap();
+    fs::set_permissions(cluster.path("mail"), fs::Permissions::from_mode(0o755)).unwrap();
+    cluster.configure("lease = \"60s\"\nmail_command = \"mail\"");
+    assert_eq!(dcctl(&cluster, "reload").0, 0);
     assert!(warning(&["--mail-type=END", "--mail-user=-Sx"]).contains("-Sx is not an address"));
     assert_eq!(warning(&["--mail-type=FAIL", "--mail-user=a"]), "");
     assert_eq!(warning(&["--mail-type=all", "--mail-user=a@b.org,c", "-J", "$(x)\n~!y"]), "");
-    status(
-        &small,
-        &submit(&small, "--mail-type=FAIL,ARRAY_TASKS --mail-user=a -a 0,3", "exit $SLURM_ARRAY_TASK_ID"),
+    wait_for_status(
+        &cluster,
+        &submit(&cluster, "--mail-type=FAIL,ARRAY_TASKS --mail-user=a -a 0,3", "exit $SLURM_ARRAY_TASK_ID"),
     );
-    status(&small, &submit(&small, "--mail-type=INVALID_DEPEND --mail-user=a -d afterok:5", "true"));
-    status(&small, &submit(&small, "--mail-type=TIME_LIMIT_90,TIME_LIMIT --mail-user=a -t 0:2", UNTIL_GO));
+    wait_for_status(
+        &cluster,
+        &submit(&cluster, "--mail-type=INVALID_DEPEND --mail-user=a -d afterok:5", "true"),
+    );
+    wait_for_status(
+        &cluster,
+        &submit(&cluster, "--mail-type=TIME_LIMIT_90,TIME_LIMIT --mail-user=a -t 0:2", UNTIL_GO),
+    );
     let wanted = [
         "4 Name=$(x)\\n~!y Began|a@b.org|c",
         "4 Name=$(x)\\n~!y Ended, COMPLETED, ExitCode 0|a@b.org|c",
@@ -271,6 +294,6 @@ fn mails_go_to_the_sites_command() {
         "7 Name=wrap Reached 90% of time limit|a",
         "7 Name=wrap Failed, TIMEOUT, ExitCode 124|a",
     ];
-    until("all mails", || (text(&small, "sent").matches('\n').count() >= wanted.len()).then_some(()));
-    assert_eq!(text(&small, "sent"), wanted.map(|mail| format!("-s|dc Job_id={mail}|0\n")).concat());
+    until("all mails", || (text(&cluster, "sent").matches('\n').count() >= wanted.len()).then_some(()));
+    assert_eq!(text(&cluster, "sent"), wanted.map(|mail| format!("-s|dc Job_id={mail}|0\n")).concat());
 }

@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::Small;
-use dc_integration::{built, root, until};
+use dc_integration::small::OneHostCluster;
+use dc_integration::{built_path, until, workspace_root};
 use std::fs;
 use std::process::Command;
 
@@ -16,20 +16,20 @@ exec 2>&1
 "#;
 
 /// Writes `job` into a file of that name, runs bash commands with Slurm's commands in `PATH`, and returns their output.
-fn login(small: &Small, job: &str, commands: &str) -> String {
-    let mut links = Command::new(root().join("tools/slurm-links"));
-    assert!(links.arg(built("dcrun")).arg(small.path("bin")).status().unwrap().success());
-    fs::write(small.path("job"), format!("#!/bin/bash\n{job}")).unwrap();
+fn run_in_login_shell(cluster: &OneHostCluster, job: &str, commands: &str) -> String {
+    let mut links = Command::new(workspace_root().join("tools/slurm-links"));
+    assert!(links.arg(built_path("dcrun")).arg(cluster.path("bin")).status().unwrap().success());
+    fs::write(cluster.path("job"), format!("#!/bin/bash\n{job}")).unwrap();
     let path = format!(
         "{}:{}:/usr/bin:/bin",
-        small.path("bin").display(),
-        built("dcrun").parent().unwrap().display()
+        cluster.path("bin").display(),
+        built_path("dcrun").parent().unwrap().display()
     );
     let mut bash = Command::new("timeout");
     bash.args(["120", "bash", "-c", &format!("{FUNCTIONS}{commands}")])
-        .current_dir(small.path(""))
+        .current_dir(cluster.path(""))
         .env_clear();
-    bash.env("PATH", path).env("DC_CONFIG", small.path("dc.toml")).env("HOME", small.path(""));
+    bash.env("PATH", path).env("DC_CONFIG", cluster.path("dc.toml")).env("HOME", cluster.path(""));
     String::from_utf8(bash.output().unwrap().stdout).unwrap()
 }
 
@@ -55,7 +55,7 @@ fn steps_have_slurms_layouts_and_statuses() {
         kill -USR1 $!; wait $!; echo $?
     "#;
     assert_lines(
-        &login(&Small::start(), job, "sbatch -Q -W -N2 -n4 -o out job; cat out"),
+        &run_in_login_shell(&OneHostCluster::start(), job, "sbatch -Q -W -N2 -n4 -o out job; cat out"),
         "0 0 0 0,2 0 | 1 1 0 1,3 0 | 2 0 1 0,2 0 | 3 1 1 1,3 0 | [0]
          | goes on | srun: error: task 0: Exited with exit code 3 | [3] | 143 | once | 139 | 2
          | srun: error: Unable to create step for job 1: More processors requested than permitted | [1]
@@ -66,7 +66,7 @@ fn steps_have_slurms_layouts_and_statuses() {
 
 #[test]
 fn scripts_get_the_whole_environment_and_no_stale_variables() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     let job = r#"
         export OMP_NUM_THREADS=7 OMP_PLACES=cores OMP_PROC_BIND=true
         got srun -N1 -n1 bash -c 'got printenv a.b OMP_NUM_THREADS'
@@ -79,17 +79,17 @@ fn scripts_get_the_whole_environment_and_no_stale_variables() {
     // dcbatch finds no srun on its PATH.
     let commands = "PATH=${PATH#*:} env a.b=c dcbatch -W -N2 -c1 -o out job >/dev/null; cat out";
     assert_lines(
-        &login(&small, job, commands),
+        &run_in_login_shell(&cluster, job, commands),
         "7 | [0] | c | [0] | 7 | [0] | 2 | no daemons of a Slurm allocation | 1 no no no",
     );
     let real = "mkdir real; printf '#!/bin/sh\\necho real $*' >real/srun; chmod +x real/srun";
     let in_real_job = format!("{real}; SLURM_JOB_ID=5 PATH=$PWD/bin:$PWD/real srun -n2 x");
-    assert_lines(&login(&small, "", &in_real_job), "real -n2 x");
+    assert_lines(&run_in_login_shell(&cluster, "", &in_real_job), "real -n2 x");
 }
 
 #[test]
-fn the_steps_of_a_task_share_its_cores_outlast_the_scheduler_and_end_with_it() {
-    let mut small = Small::start();
+fn steps_share_task_cores_survive_scheduler_and_end_with_task() {
+    let mut cluster = OneHostCluster::start();
     let job = r#"
         hold() { srun -Q "$@" bash -c 'touch up.$SLURM_STEP_ID; after go; echo $SLURM_JOB_ID' & }
         hold -n2 -o 'step.%A_%a.%s'; after up.0
@@ -99,17 +99,17 @@ fn the_steps_of_a_task_share_its_cores_outlast_the_scheduler_and_end_with_it() {
         srun -n1 sh -c 'echo $$ >pid.new; mv pid.new pid; trap "" TERM; exec sleep 600' & after pid
         kill -9 $!
     "#;
-    login(&small, job, "sbatch -a 7 -n2 -o 'out.%j' job; after up.1");
-    small.kill_dcsched();
-    small.start_dcsched();
+    run_in_login_shell(&cluster, job, "sbatch -a 7 -n2 -o 'out.%j' job; after up.1");
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
     let commands = "touch restarted; after pid; while kill -0 $(cat pid) 2>/dev/null; do sleep 0.05; done
                     cat step.1_7.0 step.10000006188; grep -v ^srun: out.10000006188 | head -1";
-    assert_lines(&login(&small, "", commands), "10000006188 | 10000006188 | 10000006188 | 1");
+    assert_lines(&run_in_login_shell(&cluster, "", commands), "10000006188 | 10000006188 | 10000006188 | 1");
 }
 
 #[test]
 fn salloc_and_srun_hold_cores_while_their_commands_run() {
-    let small = Small::start();
+    let cluster = OneHostCluster::start();
     let commands = r#"
         salloc -N2 sh -c 'srun -l printenv SLURM_NODEID | sort; dcrun -q -n $DC_NTASKS echo rank; exit 3'; echo $?
         echo in | got srun -n3 cat
@@ -120,20 +120,20 @@ fn salloc_and_srun_hold_cores_while_their_commands_run() {
         scancel $held; sacct -X -n -P -j 1,4 -o state
     "#;
     assert_lines(
-        &login(&small, "", commands),
+        &run_in_login_shell(&cluster, "", commands),
         "salloc: Granted job allocation 1 | 0: 0 | 1: 1 | rank | rank | salloc: Relinquishing job allocation 1 | 3
          | in | in | in | [0] | held | [0] | srun: error: Unable to allocate resources: Requested nodes are busy | [1]
          | srun: error: Unable to confirm allocation for job 99: Invalid job id specified | [1] | FAILED | COMPLETED",
     );
-    until("the end of all jobs", || small.rows("dcqueue", &[], "jobs").is_empty().then_some(()));
+    until("the end of all jobs", || cluster.json_rows("dcqueue", &[], "jobs").is_empty().then_some(()));
 }
 
 #[test]
 fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
-    let mut small = Small::start();
-    small.kill_dcsched();
-    small.configure("lease = \"60s\"\nclient_lost = \"3s\"");
-    small.start_dcsched();
+    let mut cluster = OneHostCluster::start();
+    cluster.kill_dcsched();
+    cluster.configure("lease = \"60s\"\nclient_lost = \"3s\"");
+    cluster.start_dcsched();
     let commands = r#"
         until [ $(sinfo -h -N -t idle | wc -l) = 2 ]; do sleep 0.05; done
         srun -N2 --exclusive sh -c 'touch up; exec sleep 600' & runs=$!; after up
@@ -143,7 +143,7 @@ fn the_jobs_of_a_killed_srun_and_salloc_are_cancelled() {
         while [ "$(squeue -h)" ]; do sleep 0.1; done
         sacct -X -n -P -o state
     "#;
-    assert_lines(&login(&small, "", commands), "CANCELLED | CANCELLED");
+    assert_lines(&run_in_login_shell(&cluster, "", commands), "CANCELLED | CANCELLED");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_step_that_never_ran_names_its_job() {
     "#;
     let commands = "salloc -Q bash job; after over; grep failed said";
     assert_lines(
-        &login(&Small::start(), job, commands),
+        &run_in_login_shell(&OneHostCluster::start(), job, commands),
         "srun: error: the step of job 1 has failed: its allocation 1 has ended",
     );
 }

@@ -1,11 +1,11 @@
 //! Compares the ledger of a run under faults with the jobs' states, accounting and output.
 
-use crate::faults::{Absence, Kind, Submitted, TASKS};
+use crate::faults::{MixedJob, MixedJobKind, NodeAbsence, TASKS};
 use crate::site::LEASE_MS;
 use crate::{read, results};
 use dc_integration::cluster::field;
-use dc_integration::ledger::Entry;
-use dc_integration::{Cluster, DEADLINE, Ledger};
+use dc_integration::ledger::LedgerEntry;
+use dc_integration::{DEADLINE, Ledger, TestCluster};
 use serde_json::Value;
 
 const LEASE_NS: u64 = LEASE_MS * 1_000_000;
@@ -19,15 +19,15 @@ macro_rules! ensure {
     };
 }
 
-pub struct Audit<'a> {
-    cluster: &'a Cluster,
-    absences: &'a [Absence],
-    entries: Vec<Entry>,
-    books: Vec<Value>,
+pub struct LedgerAudit<'a> {
+    cluster: &'a TestCluster,
+    absences: &'a [NodeAbsence],
+    entries: Vec<LedgerEntry>,
+    accounting_rows: Vec<Value>,
 }
 
-impl<'a> Audit<'a> {
-    pub fn new(cluster: &'a Cluster, absences: &'a [Absence]) -> Self {
+impl<'a> LedgerAudit<'a> {
+    pub fn new(cluster: &'a TestCluster, absences: &'a [NodeAbsence]) -> Self {
         let (mut entries, jobs) = (cluster.ledger.entries(), cluster.jobs().unwrap());
         // The kernel in C logs its job's UUID, scripts log names.
         for entry in &mut entries {
@@ -35,22 +35,25 @@ impl<'a> Audit<'a> {
                 entry.job = field(job, "name");
             }
         }
-        Self { cluster, absences, entries, books: cluster.books().unwrap() }
+        Self { cluster, absences, entries, accounting_rows: cluster.accounting_rows().unwrap() }
     }
 
     /// Panics with all violations; otherwise returns counts of what happened.
-    pub fn check(&self, jobs: &[Submitted]) -> String {
-        let mut wrongs = dc_integration::ledger::wrongs(&self.entries);
+    pub fn check(&self, jobs: &[MixedJob]) -> String {
+        let mut wrongs = dc_integration::ledger::violations(&self.entries);
         let journal = self.cluster.journal();
         for job in jobs {
-            let Err(why) = self.job(job) else { continue };
+            let Err(why) = self.check_job(job) else { continue };
             let name = job.name.as_str();
             let entries = self.entries.iter().filter(|entry| entry.job.split('-').next() == Some(name));
             let entries: String = entries.map(|entry| format!("  {entry:?}\n")).collect();
             let records = journal.iter().filter(|row| row["fields"]["job"] == job.id);
             let records: String = records.map(|row| format!("  {row}\n")).collect();
             let out = read(self.cluster, &format!("{name}.0.out"));
-            wrongs.push(format!("{name}: {why}\n  {}\n  {out:?}\n{entries}{records}", self.booked(name)));
+            wrongs.push(format!(
+                "{name}: {why}\n  {}\n  {out:?}\n{entries}{records}",
+                self.accounting_row(name)
+            ));
         }
         let preemptions: usize = jobs.iter().map(|job| self.preemptions(&job.name)).sum();
         // The signal may come between a script's last line and its exit, but only within microseconds.
@@ -60,7 +63,7 @@ impl<'a> Audit<'a> {
             wrongs.extend(finished);
         }
         assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
-        let is_repeated = |entry: &&Entry| self.runs(&entry.job, entry.subtask).last() != Some(entry);
+        let is_repeated = |entry: &&LedgerEntry| self.runs(&entry.job, entry.subtask).last() != Some(entry);
         let repeated: Vec<_> = self.entries.iter().filter(is_repeated).collect();
         format!(
             "{} absences of nodes, {} processes, {} repeated, {} of these had finished, {} node failures, {preemptions} preemptions, {} scripts stopped for a lost step",
@@ -68,45 +71,45 @@ impl<'a> Audit<'a> {
             self.entries.len(),
             repeated.len(),
             repeated.iter().filter(|entry| entry.has_ended).count(),
-            self.books.iter().filter(|row| row["state"] == "node-failed").count(),
+            self.accounting_rows.iter().filter(|row| row["state"] == "node-failed").count(),
             jobs.iter()
                 .filter(|job| read(self.cluster, &format!("{}.0.out", job.name)).contains("step has lost"))
                 .count(),
         )
     }
 
-    fn booked(&self, name: &str) -> &Value {
+    fn accounting_row(&self, name: &str) -> &Value {
         let rows: Vec<_> =
-            self.books.iter().filter(|row| row["name"] == name && row["tasks"].is_null()).collect();
+            self.accounting_rows.iter().filter(|row| row["name"] == name && row["tasks"].is_null()).collect();
         assert_eq!(rows.len(), 1, "{name} in the books: {rows:?}");
         rows[0]
     }
 
     /// The preemptions of the job with this name; none for a step.
     fn preemptions(&self, name: &str) -> usize {
-        let row = self.books.iter().find(|row| row["name"] == name && row["tasks"].is_null());
+        let row = self.accounting_rows.iter().find(|row| row["name"] == name && row["tasks"].is_null());
         row.and_then(|row| row["preemptions"].as_u64()).unwrap_or(0) as usize
     }
 
-    fn has_finished_and_was_preempted(&self, run: &Entry) -> bool {
+    fn has_finished_and_was_preempted(&self, run: &LedgerEntry) -> bool {
         run.has_ended
             && self.preemptions(&run.job) > 0
             && self.runs(&run.job, run.subtask).last() != Some(&run)
             && !self.was_node_absent(run, u64::MAX)
     }
 
-    fn runs(&self, name: &str, task: u32) -> Vec<&Entry> {
+    fn runs(&self, name: &str, task: u32) -> Vec<&LedgerEntry> {
         self.entries.iter().filter(|entry| entry.job == name && entry.subtask == task).collect()
     }
 
     /// The first absence of a run's node that may have cut it short, or kept its end from the scheduler.
-    fn absence_of(&self, run: &Entry) -> Option<&Absence> {
+    fn absence_of(&self, run: &LedgerEntry) -> Option<&NodeAbsence> {
         let absence = self.absences.iter().find(|it| it.host == run.host && run.start_ns < it.to_ns)?;
         (!run.has_ended || absence.from_ns < run.alive_ns + LEASE_NS).then_some(absence)
     }
 
     /// Whether a fault before `until_ns` explains the repetition of a run.
-    fn was_node_absent(&self, run: &Entry, until_ns: u64) -> bool {
+    fn was_node_absent(&self, run: &LedgerEntry, until_ns: u64) -> bool {
         let nodes = read(self.cluster, &format!("{}.{}.nodes", run.job, run.attempt));
         // A result is lost if its node and that node's partner are both away.
         let has_result = run.digest.is_some() || run.job.contains("-step");
@@ -114,7 +117,7 @@ impl<'a> Audit<'a> {
         let steps = format!("{}-step{}-", run.job, run.attempt);
         let tasks = self.entries.iter().filter(|task| task.job.starts_with(&steps));
         let alive_ns = tasks.map(|task| task.alive_ns).fold(run.alive_ns, u64::max);
-        let is_cause = |it: &&Absence| match it.host == run.host {
+        let is_cause = |it: &&NodeAbsence| match it.host == run.host {
             true => has_result && run.start_ns < it.to_ns,
             // A script's nodes are fixed at its launch, which may be seconds before its first line.
             false => {
@@ -127,42 +130,42 @@ impl<'a> Audit<'a> {
         self.absence_of(run).into_iter().chain(causes.next()).any(|it| it.from_ns < until_ns)
     }
 
-    fn job(&self, job: &Submitted) -> Result<(), String> {
-        let (name, row) = (job.name.as_str(), self.booked(&job.name));
+    fn check_job(&self, job: &MixedJob) -> Result<(), String> {
+        let (name, row) = (job.name.as_str(), self.accounting_row(&job.name));
         let runs = self.runs(name, 0);
         let lived_ms = (Ledger::now_ns() - job.at_ns) / 1_000_000;
         ensure!(row["elapsed_ms"].as_u64() <= Some(lived_ms), "charged for more than its {lived_ms} ms");
         match &job.kind {
-            Kind::Script(status) => self.script(name, 1, *status),
-            Kind::Array => self.script(name, TASKS, 0),
-            Kind::NoRequeue => {
+            MixedJobKind::Script(status) => self.check_script(name, 1, *status),
+            MixedJobKind::Array => self.check_script(name, TASKS, 0),
+            MixedJobKind::NoRequeue => {
                 ensure!(runs.len() <= 1, "began twice in spite of --no-requeue");
                 if row["state"] == "preempted" && self.preemptions(name) == 1 {
                     return Ok(());
                 }
                 if row["state"] != "node-failed" {
-                    return self.script(name, 1, 0);
+                    return self.check_script(name, 1, 0);
                 }
                 let ended_ns = job.at_ns
                     + (row["ended_ms"].as_u64().unwrap() - row["submitted_ms"].as_u64().unwrap()) * 1_000_000;
-                let is_cause = |it: &Absence| {
+                let is_cause = |it: &NodeAbsence| {
                     row["nodelist"] == it.host && (it.from_ns..it.to_ns + LEASE_NS).contains(&ended_ns)
                 };
                 ensure!(self.absences.iter().any(is_cause), "a node failure, but its node was there");
                 Ok(())
             }
-            Kind::After(other) if self.booked(other)["status"] != 0 => {
+            MixedJobKind::After(other) if self.accounting_row(other)["status"] != 0 => {
                 ensure!(runs.is_empty() && row["status"] == 125, "released although {other} has failed");
                 Ok(())
             }
-            Kind::After(other) => {
-                self.script(name, 1, 0)?;
+            MixedJobKind::After(other) => {
+                self.check_script(name, 1, 0)?;
                 ensure!(self.is_over(other, runs[0].start_ns), "began before the end of {other}");
                 Ok(())
             }
-            Kind::Step => {
-                self.script(name, 1, 0)?;
-                let step = |run: &Entry| format!("{name}-step{}", run.attempt);
+            MixedJobKind::Step => {
+                self.check_script(name, 1, 0)?;
+                let step = |run: &LedgerEntry| format!("{name}-step{}", run.attempt);
                 for pair in runs.windows(2) {
                     ensure!(
                         self.is_over(&step(pair[0]), pair[1].start_ns),
@@ -172,11 +175,12 @@ impl<'a> Audit<'a> {
                 let last = step(runs[runs.len() - 1]);
                 let merged = read(self.cluster, &format!("{name}-step.merged"));
                 ensure!(merged == results(&last, 0..2), "its step has merged {merged:?}");
-                (0..2).try_for_each(|rank| self.repeats(&self.runs(&last, rank)))
+                (0..2).try_for_each(|rank| self.check_repeats(&self.runs(&last, rank)))
             }
-            Kind::SlurmSteps(tasks) => {
-                self.script(name, 1, 0)?;
-                let steps = |run: &Entry| [1, 2].map(|step| format!("{name}-step{}-{step}", run.attempt));
+            MixedJobKind::SlurmSteps(tasks) => {
+                self.check_script(name, 1, 0)?;
+                let steps =
+                    |run: &LedgerEntry| [1, 2].map(|step| format!("{name}-step{}-{step}", run.attempt));
                 for pair in runs.windows(2) {
                     let are_over = steps(pair[0]).iter().all(|step| self.is_over(step, pair[1].start_ns));
                     ensure!(are_over, "a rerun beside the earlier run's step");
@@ -189,16 +193,16 @@ impl<'a> Audit<'a> {
                 }
                 Ok(())
             }
-            Kind::Dcrun(job, dcrun) => {
+            MixedJobKind::Dcrun(job, dcrun) => {
                 ensure!(
-                    dcrun.ends_within(DEADLINE) == Some(0) && row["state"] == "completed",
+                    dcrun.wait_timeout(DEADLINE) == Some(0) && row["state"] == "completed",
                     "{}",
-                    dcrun.said()
+                    dcrun.diagnostics()
                 );
                 let merged = read(self.cluster, &format!("{name}.merged"));
-                let wrongs = Ledger::wrongs_of_merged(&merged, TASKS, |_| job.steps);
+                let wrongs = Ledger::merged_file_errors(&merged, TASKS, |_| job.steps);
                 ensure!(wrongs.is_empty(), "{wrongs:?}");
-                (0..TASKS).try_for_each(|subtask| self.repeats(&self.runs(name, subtask)))
+                (0..TASKS).try_for_each(|subtask| self.check_repeats(&self.runs(name, subtask)))
             }
         }
     }
@@ -208,7 +212,7 @@ impl<'a> Audit<'a> {
     }
 
     /// Checks that the last run of a task finished, and that each earlier one lost a node or was preempted.
-    fn repeats(&self, runs: &[&Entry]) -> Result<(), String> {
+    fn check_repeats(&self, runs: &[&LedgerEntry]) -> Result<(), String> {
         ensure!(runs.last().is_some_and(|run| run.has_ended), "its last run has not finished");
         let mut unexplained = runs.windows(2).filter(|pair| !self.was_node_absent(pair[0], pair[1].start_ns));
         if let Some(pair) = unexplained.nth(self.preemptions(&runs[0].job)) {
@@ -217,19 +221,19 @@ impl<'a> Audit<'a> {
         Ok(())
     }
 
-    fn script(&self, name: &str, tasks: u32, status: u64) -> Result<(), String> {
-        let (row, state) = (self.booked(name), if status == 0 { "completed" } else { "failed" });
+    fn check_script(&self, name: &str, tasks: u32, status: u64) -> Result<(), String> {
+        let (row, state) = (self.accounting_row(name), if status == 0 { "completed" } else { "failed" });
         ensure!(row["status"] == status && row["state"] == state, "has not {state} with status {status}");
         // An attempt may be lost between its launch and its first line in the ledger.
         let (mut least, mut most) = (0, 0);
         for task in 0..tasks {
             let runs = self.runs(name, task);
-            self.repeats(&runs)?;
+            self.check_repeats(&runs)?;
             for pair in runs.windows(2) {
                 let (run, next) = (pair[0], pair[1]);
                 // A node reports its ended attempts before it gets work: the next attempt must have been launched
                 // before that.
-                let is_late = |it: &Absence| next.host == run.host || next.start_ns > it.to_ns + LEASE_NS;
+                let is_late = |it: &NodeAbsence| next.host == run.host || next.start_ns > it.to_ns + LEASE_NS;
                 let was_known = self.absence_of(run).is_some_and(|it| it.exited.contains(run) && is_late(it));
                 let has_steps = !read(self.cluster, &format!("{name}.{}.nodes", run.attempt)).is_empty();
                 ensure!(

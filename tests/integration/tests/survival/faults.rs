@@ -2,22 +2,22 @@
 //! waits until all nodes are up again. `DC_JOBS` (56) is the number of jobs; `DC_TEST_SEED` repeats jobs and
 //! faults, though not their exact timing.
 
-use crate::audit::Audit;
+use crate::audit::LedgerAudit;
 use crate::site::{CORES, FaultCluster, LEASE_MS};
 use crate::steps::{MPIRUNS, TASK};
 use crate::{script, submit, two_ranks};
-use dc_integration::hosts::Inside;
-use dc_integration::ledger::Entry;
-use dc_integration::random::{Random, count};
+use dc_integration::hosts::HostProcess;
+use dc_integration::ledger::LedgerEntry;
+use dc_integration::random::{TestRng, count_from_env};
 use dc_integration::wait::within;
-use dc_integration::{Cluster, DEADLINE, Job, Ledger, until};
+use dc_integration::{DEADLINE, Ledger, LedgerJob, TestCluster, until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
 pub const TASKS: u32 = 3;
-const JOBS_A_ROUND: usize = 14;
+const JOBS_PER_ROUND: usize = 14;
 
-pub enum Kind {
+pub enum MixedJobKind {
     /// A script that exits with this status.
     Script(u64),
     NoRequeue,
@@ -29,17 +29,17 @@ pub enum Kind {
     /// A script of so many nodes. It runs two steps of srun or mpirun with a task on each, and ignores their statuses.
     SlurmSteps(u32),
     /// An attached dcrun with checkpoints.
-    Dcrun(Job, Inside),
+    Dcrun(LedgerJob, HostProcess),
 }
 
-pub struct Submitted {
+pub struct MixedJob {
     pub name: String,
     pub id: u64,
-    pub kind: Kind,
+    pub kind: MixedJobKind,
     pub at_ns: u64,
 }
 
-fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) -> Submitted {
+fn submit_next(cluster: &TestCluster, earlier: &[MixedJob], random: &mut TestRng) -> MixedJob {
     let (name, at_ns) = (format!("j{}", earlier.len()), Ledger::now_ns());
     // Some end before a fault, some within the last lease, and some are paused.
     let ticks = 1 + random.below(18);
@@ -47,22 +47,22 @@ fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) ->
     let batch = |options: &str, text: &str| submit(cluster, &name, &format!("{options} -t 1h"), text);
     let (id, kind) = match earlier.len() % 11 {
         0 => {
-            let (job, name) = (Job::new(&name, TASKS, 40 * ticks), name.as_str());
+            let (job, name) = (LedgerJob::new(&name, TASKS, 40 * ticks), name.as_str());
             let dcrun = job.start(cluster, 0, "-n 3");
             let id = until(name, || cluster.jobs()?.iter().find(|row| row["name"] == name)?["id"].as_u64());
-            (id, Kind::Dcrun(job, dcrun))
+            (id, MixedJobKind::Dcrun(job, dcrun))
         }
-        1 => (batch("--no-requeue", &text), Kind::NoRequeue),
-        2 => (batch(&format!("-a 0-{}", TASKS - 1), &text), Kind::Array),
+        1 => (batch("--no-requeue", &text), MixedJobKind::NoRequeue),
+        2 => (batch(&format!("-a 0-{}", TASKS - 1), &text), MixedJobKind::Array),
         3 => {
             let rank = format!("begin {name}-step$1 $DC_CPUS; work {ticks}; end");
             let step = two_ranks(cluster, &format!("{name}-step"), &rank);
             let text = format!("begin {name}; work {}; dcrun {step} $DC_ATTEMPT; end", random.below(6));
-            (batch(&format!("-n 2 -N {}", 1 + random.below(2)), &text), Kind::Step)
+            (batch(&format!("-n 2 -N {}", 1 + random.below(2)), &text), MixedJobKind::Step)
         }
         4 => {
             let other = &earlier[earlier.len().saturating_sub(1 + random.below(7) as usize)];
-            (batch(&format!("-d afterok:{}", other.id), &text), Kind::After(other.name.clone()))
+            (batch(&format!("-d afterok:{}", other.id), &text), MixedJobKind::After(other.name.clone()))
         }
         5 | 9 => {
             let task =
@@ -76,20 +76,20 @@ fn submit_next(cluster: &Cluster, earlier: &[Submitted], random: &mut Random) ->
                 random.below(4)
             );
             let nodes = 2 + random.below(2) as u32;
-            (batch(&format!("-N {nodes} -n {nodes}"), &text), Kind::SlurmSteps(nodes))
+            (batch(&format!("-N {nodes} -n {nodes}"), &text), MixedJobKind::SlurmSteps(nodes))
         }
         // A whole node, which is seldom free.
-        10 => (batch(&format!("-p urgent -c {CORES}"), &text), Kind::Script(0)),
+        10 => (batch(&format!("-p urgent -c {CORES}"), &text), MixedJobKind::Script(0)),
         _ => {
             let status = if random.below(4) == 0 { 1 + random.below(100) } else { 0 };
-            (batch("", &format!("{text}; exit {status}")), Kind::Script(status))
+            (batch("", &format!("{text}; exit {status}")), MixedJobKind::Script(status))
         }
     };
-    Submitted { name, id, kind, at_ns }
+    MixedJob { name, id, kind, at_ns }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+enum ClusterFault {
     SchedulerKilled,
     SchedulerDown,
     DcdKilled,
@@ -100,30 +100,32 @@ enum Fault {
     /// A handover to a head whose clock is two hours wrong.
     WrongClock,
 }
-use Fault::{DcdDown, DcdKilled, Handover, Partition, PowerOff, SchedulerDown, SchedulerKilled, WrongClock};
+use ClusterFault::{
+    DcdDown, DcdKilled, Handover, Partition, PowerOff, SchedulerDown, SchedulerKilled, WrongClock,
+};
 
 /// A period in which the scheduler may have declared a node lost: the only valid reason for running anything again.
-pub struct Absence {
+pub struct NodeAbsence {
     pub host: String,
     /// Time of the first fault of the round.
     pub from_ns: u64,
     /// When all nodes were up again.
     pub to_ns: u64,
     /// Processes that had exited by themselves before the node came back, so that it knows their ends.
-    pub exited: Vec<Entry>,
+    pub exited: Vec<LedgerEntry>,
 }
 
 /// The processes of a host that wrote their end between these times, and are gone.
-fn exited(cluster: &Cluster, index: usize, times: std::ops::Range<u64>) -> Vec<Entry> {
+fn exited(cluster: &TestCluster, index: usize, times: std::ops::Range<u64>) -> Vec<LedgerEntry> {
     let host = cluster.host(index);
     let mut entries = cluster.ledger.entries();
     entries.retain(|it| it.has_ended && it.host == host.name() && times.contains(&it.alive_ns));
-    entries.retain(|it| !host.outside(format!("/proc/{}", it.pid)).exists());
+    entries.retain(|it| !host.outside_path(format!("/proc/{}", it.pid)).exists());
     entries
 }
 
 /// Injects two faults, and repairs them. Faults of nodes spare the first one, which may be the scheduler's host.
-fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) -> Vec<Absence> {
+fn round(cluster: &mut FaultCluster, faults: [ClusterFault; 2], random: &mut TestRng) -> Vec<NodeAbsence> {
     let (nodes, first) = (cluster.node_hosts(), random.below(3) as usize);
     let mut events = Vec::new();
     for (fault, host) in faults.into_iter().zip([first, (first + 1) % 3].map(|at| nodes.start + 1 + at)) {
@@ -140,8 +142,8 @@ fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) ->
         std::thread::sleep(Duration::from_millis(at_ms).saturating_sub(began.elapsed()));
         let now_ns = Ledger::now_ns();
         let is_of_node = matches!(fault, DcdKilled | DcdDown | Partition | PowerOff);
-        let place = if is_of_node { cluster.host(host).name() } else { "the head" };
-        println!("{now_ns}: {fault:?} {} on {place}", if begins { "begins" } else { "ends" });
+        let location = if is_of_node { cluster.host(host).name() } else { "the head" };
+        println!("{now_ns}: {fault:?} {} on {location}", if begins { "begins" } else { "ends" });
         match (fault, begins) {
             (DcdDown | Partition, false) => absent.push((host, exited(cluster, host, 0..now_ns))),
             // The newest ends may not be on disk.
@@ -166,9 +168,9 @@ fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) ->
             (DcdKilled | DcdDown, true) => cluster.kill_dcd(host),
             (DcdKilled | DcdDown, false) => cluster.start_dcd(host),
             (Partition, true) => match random.below(3) {
-                0 => cluster.net.cut(host),
-                1 => cluster.net.cut_from(host),
-                _ => cluster.net.cut_to(host),
+                0 => cluster.net.isolate(host),
+                1 => cluster.net.drop_outgoing(host),
+                _ => cluster.net.drop_incoming(host),
             },
             (Partition, false) => cluster.net.heal(host),
             (PowerOff, true) => cluster.host(host).power_off(),
@@ -176,22 +178,22 @@ fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) ->
         }
     }
     // A node is still listed as up when a partition was short: only a job shows that it is back.
-    cluster.until_up(&nodes.collect::<Vec<_>>());
+    cluster.wait_until_up(&nodes.collect::<Vec<_>>());
     for (host, _) in &absent {
-        let dcbatch = cluster.ask(0, "dcbatch").words("-W -p urgent -J probe -o /dev/null --wrap true -w");
-        dcbatch.arg(cluster.host(*host).name()).run().ends_with(0);
+        let dcbatch = cluster.command(0, "dcbatch").args("-W -p urgent -J probe -o /dev/null --wrap true -w");
+        dcbatch.arg(cluster.host(*host).name()).run().assert_status(0);
     }
     let to_ns = Ledger::now_ns();
     let absence =
-        |(host, exited)| Absence { host: cluster.host(host).name().to_owned(), from_ns, to_ns, exited };
+        |(host, exited)| NodeAbsence { host: cluster.host(host).name().to_owned(), from_ns, to_ns, exited };
     absent.into_iter().map(absence).collect()
 }
 
 fn run(what: &str, mut site: FaultCluster) {
-    let (mut random, total) = (Random::of_this_run(what), count("DC_JOBS", 56) as usize);
+    let (mut random, total) = (TestRng::for_test(what), count_from_env("DC_JOBS", 56) as usize);
     let (mut jobs, mut absences, mut deck) = (Vec::new(), Vec::new(), Vec::new());
     while jobs.len() < total {
-        for _ in 0..JOBS_A_ROUND.min(total - jobs.len()) {
+        for _ in 0..JOBS_PER_ROUND.min(total - jobs.len()) {
             jobs.push(submit_next(&site, &jobs, &mut random));
         }
         // Four rounds have each fault once.
@@ -210,12 +212,12 @@ fn run(what: &str, mut site: FaultCluster) {
         let faults = [(); 2].map(|()| deck.swap_remove(random.below(deck.len() as u64) as usize));
         absences.extend(round(&mut site, faults, &mut random));
         let unfinished = |jobs: Vec<Value>| jobs.iter().filter(|job| job["status"].is_null()).count();
-        let has_room = within(2 * DEADLINE, || (unfinished(site.jobs()?) < 3 * JOBS_A_ROUND).then_some(()));
-        assert!(has_room.is_some(), "jobs pile up\n{}", site.ask(0, "dcqueue").run().out);
+        let has_room = within(2 * DEADLINE, || (unfinished(site.jobs()?) < 3 * JOBS_PER_ROUND).then_some(()));
+        assert!(has_room.is_some(), "jobs pile up\n{}", site.command(0, "dcqueue").run().stdout);
     }
-    site.all_end(total, 2 * DEADLINE);
-    let counts = Audit::new(&site, &absences).check(&jobs);
-    site.ends_clean();
+    site.wait_for_all_jobs(total, 2 * DEADLINE);
+    let counts = LedgerAudit::new(&site, &absences).check(&jobs);
+    site.assert_clean_shutdown();
     println!("trust: {what}, seed {}: {total} jobs, {counts}", random.seed());
 }
 

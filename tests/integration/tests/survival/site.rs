@@ -1,7 +1,7 @@
 //! The cluster of a run under random faults, with one scheduler or three heads, and the faults of its scheduler.
 
 use dc_integration::cluster::HEADS;
-use dc_integration::{Cluster, Heads, Plan};
+use dc_integration::{ClusterSpec, FailoverCluster, TestCluster};
 use std::ops::{Deref, DerefMut, Range};
 
 pub const LEASE_MS: u64 = 2000;
@@ -11,15 +11,15 @@ const QUEUES: &str = "[[queues]]\nname = \"main\"\npreempt_grace = \"1s\"\n[[que
 
 pub enum FaultCluster {
     /// One scheduler, whose host 0 is also a node.
-    Single(Cluster),
+    Single(TestCluster),
     /// Three heads, and the index of the head whose dcsched was killed last.
-    Heads(Heads, usize),
+    Heads(FailoverCluster, usize),
 }
 
 impl Deref for FaultCluster {
-    type Target = Cluster;
+    type Target = TestCluster;
 
-    fn deref(&self) -> &Cluster {
+    fn deref(&self) -> &TestCluster {
         match self {
             Self::Single(cluster) => cluster,
             Self::Heads(heads, _) => heads,
@@ -28,7 +28,7 @@ impl Deref for FaultCluster {
 }
 
 impl DerefMut for FaultCluster {
-    fn deref_mut(&mut self) -> &mut Cluster {
+    fn deref_mut(&mut self) -> &mut TestCluster {
         match self {
             Self::Single(cluster) => cluster,
             Self::Heads(heads, _) => heads,
@@ -36,17 +36,17 @@ impl DerefMut for FaultCluster {
     }
 }
 
-fn for_faults(plan: Plan) -> Plan {
-    Plan { tables: QUEUES.to_owned(), has_wrong_clocks: true, ..plan.lease_ms(LEASE_MS).keep("") }
+fn for_faults(plan: ClusterSpec) -> ClusterSpec {
+    ClusterSpec { tables: QUEUES.to_owned(), has_wrong_clocks: true, ..plan.lease_ms(LEASE_MS).keep("") }
 }
 
 impl FaultCluster {
     pub fn single(what: &str) -> Option<Self> {
-        Cluster::start(what, for_faults(Plan::new(NODES, CORES))).map(Self::Single)
+        TestCluster::start(what, for_faults(ClusterSpec::new(NODES, CORES))).map(Self::Single)
     }
 
     pub fn with_heads(what: &str) -> Option<Self> {
-        Heads::start(what, for_faults(Plan::with_heads(NODES, CORES)))
+        FailoverCluster::start(what, for_faults(ClusterSpec::with_heads(NODES, CORES)))
             .map(|heads| Self::Heads(heads, HEADS[0]))
     }
 
@@ -58,7 +58,7 @@ impl FaultCluster {
         match self {
             Self::Single(cluster) => cluster.kill_dcsched(),
             Self::Heads(heads, killed) => {
-                *killed = heads.until_settled();
+                *killed = heads.wait_until_settled();
                 heads.dcsched(*killed).kill();
             }
         }
@@ -75,16 +75,16 @@ impl FaultCluster {
     pub fn hand_over(&mut self, ahead_s: i64) {
         match self {
             Self::Single(cluster) => {
-                cluster.clock(0).set(ahead_s);
+                cluster.clock(0).set_offset(ahead_s);
                 cluster.clock(0).reboot();
                 cluster.restart_dcsched();
             }
             Self::Heads(heads, _) => {
-                let leader = heads.until_settled();
+                let leader = heads.wait_until_settled();
                 let next = HEADS[(leader - HEADS[0] + 1) % HEADS.len()];
-                heads.clock(next).set(ahead_s);
-                heads.until("the handover", || {
-                    heads.ask(0, "dcctl").arg("handover").arg(heads.host(next).name()).run();
+                heads.clock(next).set_offset(ahead_s);
+                heads.wait_for("the handover", || {
+                    heads.command(0, "dcctl").arg("handover").arg(heads.host(next).name()).run();
                     (heads.leader() == next).then_some(())
                 });
             }
@@ -92,13 +92,13 @@ impl FaultCluster {
     }
 
     pub fn correct_clocks(&self) {
-        (0..self.len()).for_each(|host| self.clock(host).set(0));
+        (0..self.len()).for_each(|host| self.clock(host).set_offset(0));
     }
 
-    pub fn ends_clean(self) {
+    pub fn assert_clean_shutdown(self) {
         match self {
-            Self::Single(cluster) => cluster.ends_clean(),
-            Self::Heads(heads, _) => heads.ends_clean(),
+            Self::Single(cluster) => cluster.assert_clean_shutdown(),
+            Self::Heads(heads, _) => heads.assert_clean_shutdown(),
         }
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::{read, submit};
 use dc_integration::cluster::field;
-use dc_integration::random::{Random, count};
-use dc_integration::{Cluster, DEADLINE, Plan, until};
+use dc_integration::random::{TestRng, count_from_env};
+use dc_integration::{ClusterSpec, DEADLINE, TestCluster, until};
 use std::fs;
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use std::time::Duration;
 pub const TASK: &str = "${OMPI_COMM_WORLD_RANK:-${PMI_RANK:-$SLURM_PROCID}}";
 pub const MPIRUNS: [&str; 2] = ["mpirun.mpich", "mpirun.openmpi --allow-run-as-root --bind-to none"];
 
-fn touch(cluster: &Cluster, file: &str) {
-    fs::write(cluster.net.shared().join(file), "").unwrap();
+fn touch(cluster: &TestCluster, file: &str) {
+    fs::write(cluster.net.shared_dir().join(file), "").unwrap();
 }
 
 /// Returns the state and rerun count of the named job, from the accounting.
-fn booked(cluster: &Cluster, name: &str) -> (String, u64) {
-    let rows = cluster.books().unwrap();
+fn accounted_state(cluster: &TestCluster, name: &str) -> (String, u64) {
+    let rows = cluster.accounting_rows().unwrap();
     let row = rows.iter().find(|row| row["name"] == name && row["tasks"].is_null()).unwrap();
     (field(row, "state"), row["restarts"].as_u64().unwrap())
 }
@@ -38,8 +38,8 @@ const LAUNCHERS: [(&str, usize); 8] = [
 #[test]
 fn restarts_of_daemons_fail_no_step() {
     let what = "steps under restarts";
-    let Some(mut cluster) = Cluster::start(what, Plan::new(3, 6).lease_ms(60_000)) else { return };
-    let mut random = Random::of_this_run(what);
+    let Some(mut cluster) = TestCluster::start(what, ClusterSpec::new(3, 6).lease_ms(60_000)) else { return };
+    let mut random = TestRng::for_test(what);
     let steps = |launchers: &[(&str, usize)]| {
         let step = |(launcher, tasks): &(&str, usize)| {
             format!(
@@ -54,7 +54,7 @@ fn restarts_of_daemons_fail_no_step() {
     submit(&cluster, "second", "-N 2 -n 4 -x n1", &steps(&LAUNCHERS[4..]));
     submit(&cluster, "task", "-a 0 -n 2 -x n1", &steps(&[("srun", 2)]));
 
-    let restarts = count("DC_RESTARTS", 8);
+    let restarts = count_from_env("DC_RESTARTS", 8);
     for _ in 0..restarts {
         // A step is on its way when its script has just asked for it.
         let file = ["first.asked", "second.asked", "task.asked"][random.below(3) as usize];
@@ -74,10 +74,10 @@ fn restarts_of_daemons_fail_no_step() {
                 cluster.start_dcd(node);
             }
         }
-        cluster.until_up(&[1, 2]);
+        cluster.wait_until_up(&[1, 2]);
     }
     touch(&cluster, "stop");
-    cluster.all_end(3, 2 * DEADLINE);
+    cluster.wait_for_all_jobs(3, 2 * DEADLINE);
 
     let mut all = 0;
     for name in ["first", "second", "task"] {
@@ -91,19 +91,20 @@ fn restarts_of_daemons_fail_no_step() {
         let out = read(&cluster, &format!("{name}.0.out"));
         let is_notice = |line: &&str| line.starts_with("srun: ") && !line.contains("error");
         let shown: String = out.lines().filter(|it| !is_notice(it)).map(|line| format!("{line}\n")).collect();
-        assert!(shown == printed, "{name}: {out}\n{}", cluster.said());
+        assert!(shown == printed, "{name}: {out}\n{}", cluster.daemon_logs());
         let mut found: Vec<_> = read(&cluster, &format!("{name}.ran")).lines().map(str::to_owned).collect();
         found.sort();
         ran.sort();
-        assert_eq!((found, booked(&cluster, name)), (ran, ("completed".to_owned(), 0)), "{name}");
+        assert_eq!((found, accounted_state(&cluster, name)), (ran, ("completed".to_owned(), 0)), "{name}");
     }
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
     println!("trust: {what}, seed {}: {restarts} restarts under {all} steps", random.seed());
 }
 
 #[test]
-fn steps_of_dcrun_go_on_with_the_nodes_that_are_left() {
-    let Some(cluster) = Cluster::start("dcrun -N on a lost node", Plan::new(3, 2).lease_ms(2500)) else {
+fn dcrun_steps_continue_on_remaining_nodes() {
+    let Some(cluster) = TestCluster::start("dcrun -N on a lost node", ClusterSpec::new(3, 2).lease_ms(2500))
+    else {
         return;
     };
     let waits = "sh -c 'echo >>plain.begun; until [ -e go ]; do sleep 0.1; done'";
@@ -111,14 +112,16 @@ fn steps_of_dcrun_go_on_with_the_nodes_that_are_left() {
     until("the ranks", || (read(&cluster, "plain.begun").len() == 2).then_some(()));
     cluster.host(2).power_off();
     touch(&cluster, "go");
-    cluster.all_end(1, DEADLINE);
-    assert_eq!(booked(&cluster, "plain"), ("completed".to_owned(), 0));
+    cluster.wait_for_all_jobs(1, DEADLINE);
+    assert_eq!(accounted_state(&cluster, "plain"), ("completed".to_owned(), 0));
     assert_eq!(read(&cluster, "plain.0.out").matches("later\n").count(), 2);
 }
 
 #[test]
 fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
-    let Some(mut cluster) = Cluster::start("steps on a lost node", Plan::new(3, 16).lease_ms(4000)) else {
+    let Some(mut cluster) =
+        TestCluster::start("steps on a lost node", ClusterSpec::new(3, 16).lease_ms(4000))
+    else {
         return;
     };
     let task = format!(
@@ -140,7 +143,7 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
         ("shrunk", "-k", format!("{pause}; {waits}; srun -n 1 {task}"), "completed", 0, "0", "status 0"),
         ("survivors", "-k", format!("srun -k {task}"), "completed", 0, "0", "status 1"),
     ];
-    cluster.ask(0, "dcctl").words("drain n1").run().ends_with(0);
+    cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
     for (name, options, text, ..) in &jobs {
         submit(&cluster, name, &format!("{options} -N 2 -n 2"), &format!("set +e; {text}; echo status $?"));
     }
@@ -150,16 +153,16 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
     // The node's processes die before its network does, so mpirun notices at once.
     cluster.kill_dcd(2);
     cluster.kill_starters(2);
-    cluster.host(2).kill_called("sh");
-    cluster.until_state(&[2], "lost");
-    cluster.ask(0, "dcctl").words("resume n1").run().ends_with(0);
+    cluster.host(2).kill_named("sh");
+    cluster.wait_for_node_state(&[2], "lost");
+    cluster.command(0, "dcctl").args("resume n1").run().assert_status(0);
     for name in ["srun", "array", "mpich", "openmpi"] {
         until(name, || (read(&cluster, &format!("{name}.begun")).len() == 4).then_some(()));
     }
     cluster.start_dcd(2);
-    cluster.until_up(&[2]);
+    cluster.wait_until_up(&[2]);
     touch(&cluster, "go");
-    cluster.all_end(jobs.len(), DEADLINE);
+    cluster.wait_for_all_jobs(jobs.len(), DEADLINE);
 
     for (name, _, _, state, reruns, done, last) in jobs {
         let out = read(&cluster, &format!("{name}.0.out"));
@@ -167,11 +170,11 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
             read(&cluster, &format!("{name}.done")).lines().map(str::to_owned).collect();
         finished.sort();
         let said = out.lines().rfind(|line| line.starts_with("status")).unwrap_or_default();
-        let found = (booked(&cluster, name), finished.join(" "), said);
+        let found = (accounted_state(&cluster, name), finished.join(" "), said);
         assert_eq!(found, ((state.to_owned(), reruns), done.to_owned(), last), "{name}: {out}");
         let is_stopped = out.contains("is stopped: an srun step has lost n3");
         assert!(is_stopped || !["srun", "later", "no-requeue"].contains(&name), "{name}: {out}");
         assert!(name != "survivors" || out.contains("srun: error: Node failure on n3\n"), "{out}");
     }
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }

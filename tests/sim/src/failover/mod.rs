@@ -5,27 +5,30 @@ mod etcd;
 mod member;
 
 use dc_model::Tick;
-use dcsched::sim::Random;
-use dcsched_core::failover::{self, Fault, Limits, Point, Report, Timing, Verdict};
-use etcd::{Answer, Etcd, Records, Request};
-use member::{Member, Role};
+use dcsched::sim::SimRng;
+use dcsched_core::failover::{
+    self, FailoverMemberReport, FailoverTiming, IsolationVerdict, LogPoint, LogRetentionLimits, StandbyFault,
+};
+use etcd::{SimEtcd, SimEtcdRequest, SimEtcdResponse, SimRecords};
+use member::{SimFailoverMember, SimMemberRole};
 use std::collections::BTreeMap;
 
 const MS: u64 = 1_000_000;
-const S: u64 = 1000 * MS;
-const TIMING: Timing = Timing { takeover_ns: 3 * S };
+const SECOND: u64 = 1000 * MS;
+const TIMING: FailoverTiming = FailoverTiming { takeover_ns: 3 * SECOND };
 /// Retention limits of the log, in records.
-const LIMITS: Limits = Limits { step: 20, kept: 40, lag: 400 };
+const LIMITS: LogRetentionLimits =
+    LogRetentionLimits { step_bytes: 20, retained_bytes_min: 40, lag_bytes_max: 400 };
 const STEP_NS: u64 = 20 * MS;
 /// Faults start until this time, and last for up to [`FAULT_DURATION_NS_MAX`].
-const FAULTS_END: Tick = 90 * S;
-const FAULT_NS: u64 = 12 * S;
+const FAULTS_END: Tick = 90 * SECOND;
+const FAULT_DURATION_NS_MAX: u64 = 12 * SECOND;
 /// After the last fault, a submission must be acknowledged within this time.
-const RECOVERY_NS: u64 = 15 * S;
+const RECOVERY_NS: u64 = 15 * SECOND;
 
 /// A bug planted in the fail-over model, which the checkers must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plant {
+pub enum PlantedFailoverBug {
     Nothing,
     /// The lease counts from a commit's answer, not from its first try.
     LeaseFromAnswer,
@@ -39,19 +42,19 @@ pub enum Plant {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Violation {
+pub enum FailoverViolation {
     /// A member acted after another had taken over.
     TwoLeaders,
     /// An acknowledged submission is not in the log exactly once.
-    Lost(u64),
+    SubmissionLost(u64),
     /// A member's journal is not a prefix of the log.
     Diverged,
-    Stopped(Fault),
+    Stopped(StandbyFault),
     NoLeader,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Counts {
+pub struct FailoverCounts {
     pub acknowledged: u64,
     pub takeovers: u64,
     pub hand_overs: u64,
@@ -60,7 +63,7 @@ pub struct Counts {
 
 /// The times until which a member's faults last.
 #[derive(Clone, Copy, Default)]
-struct Trouble {
+struct MemberFaults {
     frozen: Tick,
     down: Tick,
     without_etcd: Tick,
@@ -69,42 +72,50 @@ struct Trouble {
     without_nodes: Tick,
 }
 
-enum Packet {
-    Request(Request),
-    Answer(Answer),
+enum EtcdPacket {
+    Request(SimEtcdRequest),
+    Answer(SimEtcdResponse),
 }
 
-struct World {
-    real: Tick,
-    random: Random,
-    plant: Plant,
-    etcd: Etcd,
-    members: Vec<(Member, Trouble)>,
+struct FailoverSimulation {
+    true_time: Tick,
+    random: SimRng,
+    planted_bug: PlantedFailoverBug,
+    etcd: SimEtcd,
+    members: Vec<(SimFailoverMember, MemberFaults)>,
     /// Packets in transit with their member, by arrival time and number of the try.
-    packets: BTreeMap<(Tick, u64), (usize, Packet)>,
+    packets: BTreeMap<(Tick, u64), (usize, EtcdPacket)>,
     last_unique: u64,
-    acknowledged: Records,
+    acknowledged: SimRecords,
     last_acknowledged: Tick,
-    counts: Counts,
+    counts: FailoverCounts,
 }
 
 /// Runs one seed. For odd seeds one member never gets its nodes back.
-pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
-    let mut random = Random::new(seed);
+pub fn run(seed: u64, planted_bug: PlantedFailoverBug) -> Result<FailoverCounts, FailoverViolation> {
+    let mut random = SimRng::new(seed);
     let member = |nth: u64| {
-        let (name, speed) = (format!("head{nth}"), random.between(950, 1050));
-        let (journal, has) = (Vec::new(), Point::default());
-        let member =
-            Member { name, role: Role::Down, asked: None, journal, has, run: 0, is_member: nth > 0, speed };
+        let (name, clock_speed_permille) = (format!("head{nth}"), random.between(950, 1050));
+        let (journal, journal_end) = (Vec::new(), LogPoint::default());
+        let member = SimFailoverMember {
+            name,
+            role: SimMemberRole::Down,
+            pending_request: None,
+            journal,
+            journal_end,
+            run: 0,
+            is_member: nth > 0,
+            clock_speed_permille,
+        };
         // The first member starts the log.
-        (member, Trouble { down: if nth > 0 { S } else { 0 }, ..Trouble::default() })
+        (member, MemberFaults { down: if nth > 0 { SECOND } else { 0 }, ..MemberFaults::default() })
     };
     let members = (0..3).map(member).collect();
     let (etcd, packets, acknowledged, counts) = Default::default();
-    let mut world = World {
-        real: 0,
+    let mut world = FailoverSimulation {
+        true_time: 0,
         random,
-        plant,
+        planted_bug,
         etcd,
         members,
         packets,
@@ -113,10 +124,10 @@ pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
         last_acknowledged: 0,
         counts,
     };
-    let end = FAULTS_END + FAULT_NS + RECOVERY_NS;
-    while world.real < end {
-        world.real += STEP_NS;
-        if world.real == FAULTS_END && seed % 2 == 1 {
+    let end = FAULTS_END + FAULT_DURATION_NS_MAX + RECOVERY_NS;
+    while world.true_time < end {
+        world.true_time += STEP_NS;
+        if world.true_time == FAULTS_END && seed % 2 == 1 {
             let leader = world.leader();
             world.members[leader].1.without_nodes = Tick::MAX;
         }
@@ -125,8 +136,8 @@ pub fn run(seed: u64, plant: Plant) -> Result<Counts, Violation> {
     world.check_end()
 }
 
-impl World {
-    fn unique(&mut self) -> u64 {
+impl FailoverSimulation {
+    fn next_unique(&mut self) -> u64 {
         self.last_unique += 1;
         self.last_unique
     }
@@ -136,192 +147,209 @@ impl World {
         self.members.iter().position(|(it, _)| Some(&it.name) == name).unwrap_or(0)
     }
 
-    fn step(&mut self) -> Result<(), Violation> {
-        if (2 * S..FAULTS_END).contains(&self.real) && self.random.chance(4) {
-            self.break_something();
+    fn step(&mut self) -> Result<(), FailoverViolation> {
+        if (2 * SECOND..FAULTS_END).contains(&self.true_time) && self.random.chance(4) {
+            self.inject_random_fault();
         }
-        while let Some(entry) = self.packets.first_entry().filter(|it| it.key().0 <= self.real) {
+        while let Some(entry) = self.packets.first_entry().filter(|it| it.key().0 <= self.true_time) {
             let ((_, number), (nth, packet)) = entry.remove_entry();
             self.deliver(nth, number, packet)?;
         }
-        (0..self.members.len()).try_for_each(|nth| self.turn(nth))
+        (0..self.members.len()).try_for_each(|nth| self.run_member_turn(nth))
     }
 
-    fn break_something(&mut self) {
+    fn inject_random_fault(&mut self) {
         let nth = if self.random.chance(600) { self.leader() } else { self.random.below(3) as usize };
-        let (until, kind) = (self.real + self.random.below(FAULT_NS), self.random.below(8));
-        let trouble = &mut self.members[nth].1;
+        let (until, kind) = (self.true_time + self.random.below(FAULT_DURATION_NS_MAX), self.random.below(8));
+        let faults = &mut self.members[nth].1;
         match kind {
-            0 => trouble.frozen = until,
-            1 => trouble.without_etcd = until,
-            2 => trouble.without_answers = until,
-            3 => trouble.slow = until,
-            4 => trouble.without_nodes = trouble.without_nodes.max(until),
+            0 => faults.frozen = until,
+            1 => faults.without_etcd = until,
+            2 => faults.without_answers = until,
+            3 => faults.slow = until,
+            4 => faults.without_nodes = faults.without_nodes.max(until),
             5 => self.members.iter_mut().for_each(|(_, it)| it.without_etcd = until),
             _ => {
-                trouble.down = until;
-                self.members[nth].0.role = Role::Down;
+                faults.down = until;
+                self.members[nth].0.role = SimMemberRole::Down;
                 if kind == 7 {
-                    self.replace(nth);
+                    self.restore_from_backup(nth);
                 }
             }
         }
     }
 
     /// Restores a member from a backup of the most advanced other member.
-    fn replace(&mut self, nth: usize) {
+    fn restore_from_backup(&mut self, nth: usize) {
         let others = self.members.iter().enumerate().filter(|(other, _)| *other != nth);
-        let backup = others.map(|(_, (it, _))| (it.journal.clone(), it.has)).max_by_key(|(_, has)| has.at);
+        let backup = others
+            .map(|(_, (it, _))| (it.journal.clone(), it.journal_end))
+            .max_by_key(|(_, has)| has.position);
         let Some(backup) = backup else { return };
-        let last = self.etcd.entries.get(&backup.1.at.record).map_or(1, |(_, records)| records.len() as u64);
+        let last =
+            self.etcd.entries.get(&backup.1.position.record).map_or(1, |(_, records)| records.len() as u64);
         self.members[nth].0.restore(backup, self.random.below(last));
         self.etcd.reports.remove(&self.members[nth].0.name);
     }
 
-    fn send(&mut self, nth: usize, number: u64, packet: Packet) {
-        let trouble = self.members[nth].1;
-        let is_lost = self.real < trouble.without_etcd
-            || (self.real < trouble.without_answers && matches!(packet, Packet::Answer(_)));
-        let longest = if self.real < trouble.slow { 5 * S } else { 30 * MS };
+    fn send(&mut self, nth: usize, number: u64, packet: EtcdPacket) {
+        let faults = self.members[nth].1;
+        let is_lost = self.true_time < faults.without_etcd
+            || (self.true_time < faults.without_answers && matches!(packet, EtcdPacket::Answer(_)));
+        let longest = if self.true_time < faults.slow { 5 * SECOND } else { 30 * MS };
         if !is_lost {
-            self.packets.insert((self.real + self.random.below(longest), number), (nth, packet));
+            self.packets.insert((self.true_time + self.random.below(longest), number), (nth, packet));
         }
     }
 
-    fn deliver(&mut self, nth: usize, number: u64, packet: Packet) -> Result<(), Violation> {
-        let (unique, frozen) = (self.unique(), self.members[nth].1.frozen);
+    fn deliver(&mut self, nth: usize, number: u64, packet: EtcdPacket) -> Result<(), FailoverViolation> {
+        let (unique, frozen) = (self.next_unique(), self.members[nth].1.frozen);
         let member = &mut self.members[nth].0;
         match packet {
-            Packet::Request(request) => {
-                let epoch = self.etcd.head.as_ref().map(|head| head.end.at.epoch);
-                let answer = self.etcd.apply(&request, self.plant != Plant::NoCompare);
+            EtcdPacket::Request(request) => {
+                let epoch = self.etcd.head.as_ref().map(|head| head.end.position.epoch);
+                let answer = self.etcd.apply(&request, self.planted_bug != PlantedFailoverBug::NoCompare);
                 self.counts.takeovers +=
-                    u64::from(self.etcd.head.as_ref().map(|head| head.end.at.epoch) != epoch);
-                self.send(nth, number, Packet::Answer(answer));
+                    u64::from(self.etcd.head.as_ref().map(|head| head.end.position.epoch) != epoch);
+                self.send(nth, number, EtcdPacket::Answer(answer));
             }
-            packet if self.real < frozen => drop(self.packets.insert((frozen, number), (nth, packet))),
-            Packet::Answer(_) if matches!(member.role, Role::Down) => {}
-            Packet::Answer(answer) if member.asked.as_ref().is_some_and(|it| it.number == number) => {
-                match member.on_answer(member.now(self.real), answer, unique, self.plant) {
+            packet if self.true_time < frozen => drop(self.packets.insert((frozen, number), (nth, packet))),
+            EtcdPacket::Answer(_) if matches!(member.role, SimMemberRole::Down) => {}
+            EtcdPacket::Answer(answer)
+                if member.pending_request.as_ref().is_some_and(|it| it.number == number) =>
+            {
+                match member.on_answer(member.now(self.true_time), answer, unique, self.planted_bug) {
                     Ok(stored) => self.acknowledge(nth, stored)?,
                     // Only a member that the leader does not wait for may fall behind the log.
-                    Err(Fault::Gap) if !self.is_awaited(nth) => self.replace(nth),
-                    Err(fault) => return Err(Violation::Stopped(fault)),
+                    Err(StandbyFault::Gap) if !self.is_awaited(nth) => self.restore_from_backup(nth),
+                    Err(fault) => return Err(FailoverViolation::Stopped(fault)),
                 }
             }
-            Packet::Answer(_) => {}
+            EtcdPacket::Answer(_) => {}
         }
         Ok(())
     }
 
     fn is_awaited(&self, nth: usize) -> bool {
         let (report, head) = (self.etcd.reports.get(&self.members[nth].0.name), self.etcd.head.as_ref());
-        report.zip(head).is_some_and(|(report, head)| head.end.bytes - report.has.bytes <= LIMITS.lag)
+        report
+            .zip(head)
+            .is_some_and(|(report, head)| head.end.bytes - report.journal_end.bytes <= LIMITS.lag_bytes_max)
     }
 
     /// Whether a member may act; checks that no other has taken over.
-    fn acts(&self, nth: usize) -> Result<bool, Violation> {
+    fn can_act(&self, nth: usize) -> Result<bool, FailoverViolation> {
         let member = &self.members[nth].0;
-        let Role::Leader(it) = &member.role else { return Ok(false) };
-        let holds = it.lease.holds(member.now(self.real)) || self.plant == Plant::IgnoresLease;
+        let SimMemberRole::Leader(it) = &member.role else { return Ok(false) };
+        let holds = it.lease.is_valid(member.now(self.true_time))
+            || self.planted_bug == PlantedFailoverBug::IgnoresLease;
         if !holds || it.hands_over_to.is_some() {
             return Ok(false);
         }
-        let is_current = self.etcd.head.as_ref().is_some_and(|head| head.run == it.head.run);
-        if is_current { Ok(true) } else { Err(Violation::TwoLeaders) }
+        let is_current = self.etcd.head.as_ref().is_some_and(|head| head.run_id == it.head.run_id);
+        if is_current { Ok(true) } else { Err(FailoverViolation::TwoLeaders) }
     }
 
-    fn acknowledge(&mut self, nth: usize, submissions: Records) -> Result<(), Violation> {
-        if !submissions.is_empty() && self.acts(nth)? {
+    fn acknowledge(&mut self, nth: usize, submissions: SimRecords) -> Result<(), FailoverViolation> {
+        if !submissions.is_empty() && self.can_act(nth)? {
             self.acknowledged.extend(submissions);
-            self.last_acknowledged = self.real;
+            self.last_acknowledged = self.true_time;
         }
         Ok(())
     }
 
-    fn turn(&mut self, nth: usize) -> Result<(), Violation> {
-        let (unique, trouble) = (self.unique(), self.members[nth].1);
-        if self.real < trouble.frozen.max(trouble.down) {
+    fn run_member_turn(&mut self, nth: usize) -> Result<(), FailoverViolation> {
+        let (unique, faults) = (self.next_unique(), self.members[nth].1);
+        if self.true_time < faults.frozen.max(faults.down) {
             return Ok(());
         }
-        if matches!(self.members[nth].0.role, Role::Down) {
-            self.members[nth].0.begin(unique);
+        if matches!(self.members[nth].0.role, SimMemberRole::Down) {
+            self.members[nth].0.become_standby(unique);
         }
-        let hears = self.real >= trouble.without_nodes;
-        if self.acts(nth)? && hears && self.random.chance(400) {
-            if let Role::Leader(it) = &mut self.members[nth].0.role {
-                it.waiting.push(unique);
+        let hears_nodes = self.true_time >= faults.without_nodes;
+        if self.can_act(nth)? && hears_nodes && self.random.chance(400) {
+            if let SimMemberRole::Leader(it) = &mut self.members[nth].0.role {
+                it.uncommitted.push(unique);
             }
-            if self.plant == Plant::AcknowledgesEarly {
+            if self.planted_bug == PlantedFailoverBug::AcknowledgesEarly {
                 self.acknowledge(nth, vec![unique])?;
             }
         }
-        if self.real.is_multiple_of(TIMING.beat_ns()) && self.real >= trouble.without_etcd {
-            self.keep(nth, hears)?;
+        if self.true_time.is_multiple_of(TIMING.heartbeat_ns()) && self.true_time >= faults.without_etcd {
+            self.on_heartbeat(nth, hears_nodes)?;
         }
         let member = &mut self.members[nth].0;
-        if let Some(request) = member.next_request(member.now(self.real), unique) {
-            self.send(nth, unique, Packet::Request(request));
+        if let Some(request) = member.next_request(member.now(self.true_time), unique) {
+            self.send(nth, unique, EtcdPacket::Request(request));
         }
         Ok(())
     }
 
     /// Runs once per heartbeat: a member reports, and a leader trims the log and counts its nodes.
-    fn keep(&mut self, nth: usize, hears: bool) -> Result<(), Violation> {
-        let acts = self.acts(nth)?;
+    fn on_heartbeat(&mut self, nth: usize, hears_nodes: bool) -> Result<(), FailoverViolation> {
+        let can_act = self.can_act(nth)?;
         let (member, etcd) = (&mut self.members[nth].0, &mut self.etcd);
-        let (now, Some(head)) = (member.now(self.real), &etcd.head) else { return Ok(()) };
-        let is_in_log =
-            etcd.entries.values().next().is_none_or(|(span, _)| span.before.record <= member.has.at.record);
+        let (now, Some(head)) = (member.now(self.true_time), &etcd.head) else { return Ok(()) };
+        let is_in_log = etcd
+            .entries
+            .values()
+            .next()
+            .is_none_or(|(span, _)| span.before.record <= member.journal_end.position.record);
         if is_in_log {
             let (name, version) = (member.name.clone(), String::new());
-            let report = Report {
+            let report = FailoverMemberReport {
                 member: name.clone(),
-                has: member.has,
-                seen: head.end.tick,
+                journal_end: member.journal_end,
+                last_seen_tick: head.end.tick,
                 version,
-                settings: 0,
+                settings_digest: 0,
                 host: Default::default(),
             };
             etcd.reports.insert(name, report);
         }
-        let (true, Role::Leader(it)) = (acts, &mut member.role) else { return Ok(()) };
+        let (true, SimMemberRole::Leader(it)) = (can_act, &mut member.role) else { return Ok(()) };
         let reports: Vec<_> = etcd.reports.values().cloned().collect();
-        let heeded = if self.plant == Plant::IgnoresReports { &[][..] } else { &reports };
-        let retention = failover::retain(LIMITS, head, heeded, &etcd.steps);
+        let heeded = if self.planted_bug == PlantedFailoverBug::IgnoresReports { &[][..] } else { &reports };
+        let retention = failover::plan_retention(LIMITS, head, heeded, &etcd.steps);
         etcd.steps = retention.steps;
-        if let Some(up_to) = retention.delete {
+        if let Some(up_to) = retention.delete_through {
             etcd.entries = etcd.entries.split_off(&(up_to + 1));
             self.counts.deletions += 1;
         }
-        let members = failover::members(head, &reports);
-        let ready = failover::successors(&members, TIMING).into_iter().map(|it| it.name.as_str());
-        match it.hearing.on_count(now, TIMING, if hears { (5, 0) } else { (0, 5) }, &it.deaf, ready) {
-            Verdict::HandOver(to) if self.plant != Plant::NeverHandsOver => {
+        let members = failover::member_statuses(head, &reports);
+        let ready = failover::ready_successors(&members, TIMING).into_iter().map(|it| it.name.as_str());
+        match it.hearing.on_node_counts(
+            now,
+            TIMING,
+            if hears_nodes { (5, 0) } else { (0, 5) },
+            &it.deaf,
+            ready,
+        ) {
+            IsolationVerdict::HandOver(to) if self.planted_bug != PlantedFailoverBug::NeverHandsOver => {
                 it.deaf.push(member.name.clone());
                 it.hands_over_to = Some(to);
                 self.counts.hand_overs += 1;
             }
-            Verdict::Forgive => it.deaf.clear(),
+            IsolationVerdict::ClearIsolated => it.deaf.clear(),
             _ => {}
         }
         Ok(())
     }
 
-    fn check_end(self) -> Result<Counts, Violation> {
+    fn check_end(self) -> Result<FailoverCounts, FailoverViolation> {
         let mut history = self.etcd.history.clone();
         if !self.members.iter().all(|(it, _)| history.starts_with(&it.journal)) {
-            return Err(Violation::Diverged);
+            return Err(FailoverViolation::Diverged);
         }
         history.sort_unstable();
         let count =
             |id: u64| history.partition_point(|it| *it <= id) - history.partition_point(|it| *it < id);
         if let Some(id) = self.acknowledged.iter().find(|id| count(**id) != 1) {
-            return Err(Violation::Lost(*id));
+            return Err(FailoverViolation::SubmissionLost(*id));
         }
-        if self.real - self.last_acknowledged > S {
-            return Err(Violation::NoLeader);
+        if self.true_time - self.last_acknowledged > SECOND {
+            return Err(FailoverViolation::NoLeader);
         }
-        Ok(Counts { acknowledged: self.acknowledged.len() as u64, ..self.counts })
+        Ok(FailoverCounts { acknowledged: self.acknowledged.len() as u64, ..self.counts })
     }
 }

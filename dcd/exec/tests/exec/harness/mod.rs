@@ -4,7 +4,7 @@
 #![allow(dead_code)] // Each test file uses some of it.
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_exec::{Asked, Request, Stage, Told, Verb};
+use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, Stage};
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
@@ -19,7 +19,7 @@ pub const BOB: u32 = 4202;
 /// A user whose primary group is root's.
 pub const ZED: u32 = 4203;
 
-const SET_UP: &str = r#"
+const SETUP_SCRIPT: &str = r#"
 umask 022
 work=$1 program=$2 probe=$3
 cp /etc/ld.so.cache "$work/" 2>/dev/null || :
@@ -61,25 +61,25 @@ echo ready
 exec sleep 600
 "#;
 
-pub struct Host {
-    keeper: Child,
+pub struct DcExecTestHost {
+    namespace_holder: Child,
     started: std::cell::RefCell<Vec<nix::unistd::Pid>>,
     _work: tempfile::TempDir,
 }
 
-impl Drop for Host {
+impl Drop for DcExecTestHost {
     fn drop(&mut self) {
         for pid in self.started.borrow().iter() {
             let _ = nix::sys::signal::kill(*pid, nix::sys::signal::Signal::SIGKILL);
             let _ = nix::sys::wait::waitpid(*pid, None);
         }
-        let _ = self.keeper.kill();
-        let _ = self.keeper.wait();
+        let _ = self.namespace_holder.kill();
+        let _ = self.namespace_holder.wait();
     }
 }
 
 /// Creates a test host; without root, reports a skip and returns `None`.
-pub fn host() -> Option<Host> {
+pub fn host() -> Option<DcExecTestHost> {
     if !nix::unistd::geteuid().is_root() {
         dc_test_support::skip!("only root can make a host with accounts of its own and a setuid program");
         return None;
@@ -88,13 +88,13 @@ pub fn host() -> Option<Host> {
     let program = Path::new(env!("CARGO_BIN_EXE_dc-exec"));
     let probe = probe(program.parent().unwrap());
     let mut command = Command::new("unshare");
-    command.args(["--mount", "--propagation", "private", "sh", "-euc", SET_UP, "sh"]);
+    command.args(["--mount", "--propagation", "private", "sh", "-euc", SETUP_SCRIPT, "sh"]);
     command.arg(work.path()).args([program, &probe]).stdout(Stdio::piped()).stdin(Stdio::null());
-    let mut keeper = command.spawn().unwrap();
+    let mut namespace_holder = command.spawn().unwrap();
     let mut line = String::new();
-    BufReader::new(keeper.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(namespace_holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "ready\n", "the host could not be made");
-    Some(Host { keeper, started: Default::default(), _work: work })
+    Some(DcExecTestHost { namespace_holder, started: Default::default(), _work: work })
 }
 
 /// The stand-in for the starter. cargo builds it with the tests where all of them are built, else it is built here.
@@ -116,56 +116,56 @@ fn probe(directory: &Path) -> PathBuf {
 
 /// The outcome of a request.
 #[derive(Debug)]
-pub struct Came {
-    pub told: Told,
+pub struct DcExecResponse {
+    pub outcome: DcExecOutcome,
     /// The pid of dc-exec, which is not reaped if it became the starter.
     pub pid: nix::unistd::Pid,
 }
 
-impl Came {
+impl DcExecResponse {
     pub fn stage(&self) -> Stage {
-        match &self.told {
-            Told::Refused { stage, .. } => *stage,
+        match &self.outcome {
+            DcExecOutcome::Refused { stage, .. } => *stage,
             other => panic!("it was not refused: {other:?}"),
         }
     }
 
     pub fn text(&self) -> &str {
-        match &self.told {
-            Told::Refused { text, .. } => text,
+        match &self.outcome {
+            DcExecOutcome::Refused { text, .. } => text,
             other => panic!("it was not refused: {other:?}"),
         }
     }
 }
 
-impl Host {
+impl DcExecTestHost {
     /// Translates a path inside the test host into one for this process.
     pub fn path(&self, path: &str) -> PathBuf {
-        PathBuf::from(format!("/proc/{}/root{path}", self.keeper.id()))
+        PathBuf::from(format!("/proc/{}/root{path}", self.namespace_holder.id()))
     }
 
-    pub fn job_dir(&self, request: &Request) -> PathBuf {
-        self.path("/opt/node/jobs").join(request.job_text())
+    pub fn job_dir(&self, request: &DcExecRequest) -> PathBuf {
+        self.path("/opt/node/jobs").join(request.job_uuid_text())
     }
 
     /// The command prefix that runs a program inside the test host.
-    pub fn inside(&self) -> Vec<String> {
-        let namespace = format!("--mount=/proc/{}/ns/mnt", self.keeper.id());
+    pub fn enter_prefix(&self) -> Vec<String> {
+        let namespace = format!("--mount=/proc/{}/ns/mnt", self.namespace_holder.id());
         ["/usr/bin/nsenter".to_owned(), namespace, "--".into()].to_vec()
     }
 
     /// Runs a script as root.
     pub fn sh(&self, script: &str) {
-        let words = self.inside();
-        let output = Command::new(&words[0]).args(&words[1..]).args(["sh", "-euc", script]).output().unwrap();
+        let args = self.enter_prefix();
+        let output = Command::new(&args[0]).args(&args[1..]).args(["sh", "-euc", script]).output().unwrap();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// A process that runs a script as root.
     pub fn spawn_sh(&self, script: &str, user: Option<u32>) -> Child {
-        let words = self.inside();
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
+        let args = self.enter_prefix();
+        let mut command = Command::new(&args[0]);
+        command.args(&args[1..]);
         if let Some(user) = user {
             command.args(as_user(user, user));
         }
@@ -179,92 +179,92 @@ impl Host {
         fs::write(path, text).unwrap();
     }
 
-    pub fn ask(&self, request: &Request) -> Came {
-        self.ask_as(request, DC)
+    pub fn send(&self, request: &DcExecRequest) -> DcExecResponse {
+        self.send_as(request, DC)
     }
 
     /// Sends a request as another user, who is allowed to execute the file.
-    pub fn ask_as(&self, request: &Request, user: u32) -> Came {
-        self.ask_by(&as_user(user, DC), request, &[], None)
+    pub fn send_as(&self, request: &DcExecRequest, user: u32) -> DcExecResponse {
+        self.send_through(&as_user(user, DC), request, &[], None)
     }
 
     /// Sends a request through the command prefix `through`, with variables and a pidfd.
-    pub fn ask_by(
+    pub fn send_through(
         &self,
         through: &[String],
-        request: &Request,
+        request: &DcExecRequest,
         variables: &[String],
         pidfd: Option<BorrowedFd<'_>>,
-    ) -> Came {
-        let program = ["/opt/bin/dc-exec".to_owned(), request.verb.word().to_owned()];
-        let words = [&self.inside()[..], through, &program].concat();
-        let words: Vec<_> = words.into_iter().map(|word| CString::new(word).unwrap()).collect();
+    ) -> DcExecResponse {
+        let program = ["/opt/bin/dc-exec".to_owned(), request.verb.as_str().to_owned()];
+        let args = [&self.enter_prefix()[..], through, &program].concat();
+        let args: Vec<_> = args.into_iter().map(|word| CString::new(word).unwrap()).collect();
         let mut variables: Vec<_> =
             variables.iter().map(|word| CString::new(word.as_str()).unwrap()).collect();
         variables.push(c"PATH=/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
         let stderr = File::options().write(true).open("/dev/null").unwrap();
-        let asked = Asked::spawn(&words, &variables, request, stderr.as_fd(), pidfd).unwrap();
+        let asked = DcExecCall::spawn(&args, &variables, request, stderr.as_fd(), pidfd).unwrap();
         let pid = asked.pid;
-        let told = asked.wait().unwrap();
-        if matches!(told, Told::Started) {
+        let outcome = asked.wait().unwrap();
+        if matches!(outcome, DcExecOutcome::Started) {
             self.started.borrow_mut().push(pid);
         } else {
             nix::sys::wait::waitpid(pid, None).unwrap();
         }
-        Came { told, pid }
+        DcExecResponse { outcome, pid }
     }
 
     /// Starts a job, and waits until its stand-in starter has written its report.
-    pub fn start(&self, request: &Request) -> (Came, Seen) {
-        let came = self.ask(request);
-        assert!(matches!(came.told, Told::Started), "{came:?}");
-        (came, self.seen(request))
+    pub fn start(&self, request: &DcExecRequest) -> (DcExecResponse, ProbeReport) {
+        let response = self.send(request);
+        assert!(matches!(response.outcome, DcExecOutcome::Started), "{response:?}");
+        (response, self.probe_report(request))
     }
 
-    pub fn seen(&self, request: &Request) -> Seen {
+    pub fn probe_report(&self, request: &DcExecRequest) -> ProbeReport {
         let path = self.job_dir(request).join("seen");
-        let text = until("the starter to tell", || fs::read_to_string(&path).ok());
-        Seen(text.lines().map(str::to_owned).collect())
+        let text = wait_until("the starter to tell", || fs::read_to_string(&path).ok());
+        ProbeReport(text.lines().map(str::to_owned).collect())
     }
 
     /// Checks that no starter ever ran.
-    pub fn assert_nothing_started(&self, request: &Request) {
+    pub fn assert_nothing_started(&self, request: &DcExecRequest) {
         assert!(!self.job_dir(request).join("seen").exists());
     }
 }
 
-pub struct Seen(pub Vec<String>);
+pub struct ProbeReport(pub Vec<String>);
 
-impl Seen {
+impl ProbeReport {
     /// The rest of each line that starts with `prefix`.
-    pub fn all(&self, begin: &str) -> Vec<&str> {
+    pub fn values(&self, prefix: &str) -> Vec<&str> {
         let lines = self.0.iter();
-        lines.filter_map(|line| line.strip_prefix(begin)).map(str::trim).collect()
+        lines.filter_map(|line| line.strip_prefix(prefix)).map(str::trim).collect()
     }
 
-    pub fn one(&self, begin: &str) -> &str {
-        let all = self.all(begin);
-        assert_eq!(all.len(), 1, "{begin}: {all:?}");
+    pub fn single_value(&self, prefix: &str) -> &str {
+        let all = self.values(prefix);
+        assert_eq!(all.len(), 1, "{prefix}: {all:?}");
         all[0]
     }
 }
 
 /// The command prefix that switches to a user without supplementary groups.
 pub fn as_user(user: u32, group: u32) -> Vec<String> {
-    let words = format!("/usr/bin/setpriv --reuid {user} --regid {group} --clear-groups --");
-    words.split(' ').map(str::to_owned).collect()
+    let args = format!("/usr/bin/setpriv --reuid {user} --regid {group} --clear-groups --");
+    args.split(' ').map(str::to_owned).collect()
 }
 
 /// A start request for a user, whose starter ends by itself after a while.
-pub fn start(uid: u32) -> Request {
-    Request { first_lease_ms: 20_000, ..request(Verb::Start, uid, 1) }
+pub fn start(uid: u32) -> DcExecRequest {
+    DcExecRequest { first_lease_ms: 20_000, ..request(DcExecVerb::Start, uid, 1) }
 }
 
-pub fn request(verb: Verb, uid: u32, job: u8) -> Request {
-    Request::new(verb, uid, [job; 16])
+pub fn request(verb: DcExecVerb, uid: u32, job: u8) -> DcExecRequest {
+    DcExecRequest::new(verb, uid, [job; 16])
 }
 
-pub fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+pub fn wait_until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         if let Some(found) = ask() {
@@ -281,9 +281,9 @@ pub fn cgroup2() -> Option<String> {
     let mount = mounts
         .lines()
         .map(|line| line.split(' ').collect::<Vec<_>>())
-        .find(|words| words[2] == "cgroup2" && words[3].starts_with("rw"));
+        .find(|args| args[2] == "cgroup2" && args[3].starts_with("rw"));
     if mount.is_none() {
         dc_test_support::skip!("no control groups of version 2 that can be written");
     }
-    mount.map(|words| words[1].to_owned())
+    mount.map(|args| args[1].to_owned())
 }

@@ -1,17 +1,17 @@
 //! The end of a job on this node: requested, or detected.
 
-use super::{CLEANUP_RETRY_NS, Closing, Job, State, Want};
-use crate::daemon::agent::{Channel, Cleanup};
+use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobState};
+use crate::daemon::agent::{StarterChannel, StarterCleanup};
 use crate::daemon::blocking::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 use std::path::PathBuf;
 
-impl<C: Channel> Job<C> {
+impl<C: StarterChannel> NodeJob<C> {
     /// Handles dcsched's order to close the job.
     pub fn on_close(&mut self, remove: bool, now_ns: u64) {
         let is_new = self.closing.is_none();
-        let closing = self.closing.get_or_insert(Closing {
+        let closing = self.closing.get_or_insert(JobCloseRequest {
             remove,
             idle_since_ns: None,
             is_forced: false,
@@ -19,24 +19,28 @@ impl<C: Channel> Job<C> {
         });
         closing.is_silent = false;
         closing.remove |= remove;
-        if is_new && let State::Serving { control } = &mut self.state {
+        if is_new && let NodeJobState::Serving { control } = &mut self.state {
             control.send(&ToStarter::Bye);
-            self.look_idle(now_ns);
+            self.update_idle_since(now_ns);
         }
     }
 
-    pub(super) fn look_idle(&mut self, now_ns: u64) {
+    pub(super) fn update_idle_since(&mut self, now_ns: u64) {
         let is_idle = self.running.is_empty();
         if let Some(closing) = &mut self.closing {
             closing.idle_since_ns = is_idle.then(|| closing.idle_since_ns.unwrap_or(now_ns));
         }
     }
 
-    pub(super) fn clean_up(&mut self, by_force: bool, wants: &mut Vec<Want>) {
-        self.state = State::Cleaning;
-        self.wants.clear();
+    pub(super) fn clean_up(&mut self, by_force: bool, actions: &mut Vec<NodeJobAction>) {
+        self.state = NodeJobState::Cleaning;
+        self.input_requests.clear();
         let remove = self.closing.is_some_and(|closing| closing.remove);
-        wants.push(Want::CleanUp(Cleanup { job_dir: self.job_dir.clone(), by_force, remove }));
+        actions.push(NodeJobAction::CleanUp(StarterCleanup {
+            job_dir: self.job_dir.clone(),
+            by_force,
+            remove,
+        }));
     }
 
     /// Handles a finished cleanup: the starter's processes are killed, and the directory is removed if requested.
@@ -46,24 +50,27 @@ impl<C: Channel> Job<C> {
         did_remove: bool,
         ends: Vec<dc_model::wire::FromStarter>,
         now_ns: u64,
-        wants: &mut Vec<Want>,
+        actions: &mut Vec<NodeJobAction>,
     ) {
         match cleaned {
             Ok(left) => {
                 for path in left {
-                    wants.push(Want::Log(format!("did not remove {}: dc did not create it", escaped(&path))));
+                    actions.push(NodeJobAction::Log(format!(
+                        "did not remove {}: dc did not create it",
+                        escaped(&path)
+                    )));
                 }
                 self.running.clear();
-                self.seen.clear();
+                self.progress_tracker.clear();
                 // The removal was requested in the meantime.
                 if self.closing.is_some_and(|closing| closing.remove) && !did_remove {
-                    return self.clean_up(false, wants);
+                    return self.clean_up(false, actions);
                 }
-                self.state = State::Gone;
+                self.state = NodeJobState::Gone;
                 match self.closing {
-                    None => wants.push(Want::Leftovers(ends)),
-                    Some(Closing { is_silent: true, .. }) => {}
-                    Some(_) => wants.push(Want::Tell(FromNode::Closed {
+                    None => actions.push(NodeJobAction::Leftovers(ends)),
+                    Some(JobCloseRequest { is_silent: true, .. }) => {}
+                    Some(_) => actions.push(NodeJobAction::SendToScheduler(FromNode::Closed {
                         job: self.uuid,
                         asked: true,
                         is_unused: false,
@@ -71,8 +78,9 @@ impl<C: Channel> Job<C> {
                 }
             }
             Err(why) => {
-                wants.push(Want::Log(format!("cannot clean up after the job's starter: {why}")));
-                self.state = State::CleanupFailed { again_ns: now_ns.saturating_add(CLEANUP_RETRY_NS) };
+                actions.push(NodeJobAction::Log(format!("cannot clean up after the job's starter: {why}")));
+                self.state =
+                    NodeJobState::CleanupFailed { retry_at_ns: now_ns.saturating_add(CLEANUP_RETRY_NS) };
             }
         }
     }

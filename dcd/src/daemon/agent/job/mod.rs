@@ -6,18 +6,18 @@ mod progress;
 mod reconnect;
 mod serve;
 
-use super::{Channel, Cleanup};
+use super::{StarterChannel, StarterCleanup};
 use dc_model::cluster::node::FromNode;
 use dc_model::lease::LeaseTerms;
-use dc_model::wire::{FromStarter, Hello, ToStarter};
+use dc_model::wire::{FromStarter, StarterHello, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
-use dc_starter::client::JobDir;
+use dc_starter::client::NodeJobDir;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Delay before connecting again to a starter that does not answer yet, in ns.
-const AGAIN_NS: u64 = 20_000_000;
+const CONNECT_RETRY_NS: u64 = 20_000_000;
 /// A starter that does not answer for this long is killed with all its ranks, in ns.
-const MUTE_NS: u64 = 20_000_000_000;
+const STARTER_TIMEOUT_NS: u64 = 20_000_000_000;
 /// Delay before retrying a failed cleanup, in ns.
 const CLEANUP_RETRY_NS: u64 = 1_000_000_000;
 /// Limit of the send queue to a starter, in bytes: above what a working starter leaves unread.
@@ -27,50 +27,50 @@ const ORDERS_MAX: usize = 1 << 16;
 
 /// An action that a job asks of the agent.
 #[derive(Debug)]
-pub enum Want {
-    Tell(FromNode),
+pub enum NodeJobAction {
+    SendToScheduler(FromNode),
     /// The starter died unexpectedly, and saved these attempt-end reports.
     Leftovers(Vec<FromStarter>),
     /// Clean up after the starter outside the loop; then call [`NodeJob::on_cleaned_up`].
-    CleanUp(Cleanup),
+    CleanUp(StarterCleanup),
     /// Connect to the starter; then call [`NodeJob::on_starter_connected`].
-    Nodes(JobDir),
+    ConnectStarter(NodeJobDir),
     /// Forward a rank's input request to the attached command.
-    Input(FromStarter),
+    RequestInput(FromStarter),
     /// A part of an exchange about a gang's safe set, which may have to wait for copies.
-    SetPart(dc_model::wire::Fence),
+    SetPart(dc_model::wire::MpiFence),
     /// A line for the log.
     Log(String),
     /// One more subtask has succeeded.
-    Done,
+    CountSuccess,
     /// An attempt has ended with a result, or has failed: the starter's report.
-    Ended(Box<FromStarter>),
+    AttemptEnded(Box<FromStarter>),
     /// dcsched's view of this job may be wrong: reconnect to dcsched, so that everything is reported again.
-    Renew,
+    ReconnectScheduler,
 }
 
 #[derive(Debug)]
-enum State<C> {
+enum NodeJobState<C> {
     /// A worker thread creates the directory and starts the starter.
-    Opening(Pending),
+    Opening(QueuedStarterMessages),
     /// The starter is running; connect to it.
-    Reaching { pending: Pending, again_ns: u64, since_ns: u64 },
+    Connecting { pending: QueuedStarterMessages, retry_at_ns: u64, since_ns: u64 },
     /// Connected; waiting for the starter's state.
-    Asking { control: C, pending: Pending, since_ns: u64 },
+    AwaitingState { control: C, pending: QueuedStarterMessages, since_ns: u64 },
     /// The starter's state is known, and it has the job.
     Serving { control: C },
     /// The starter has ended: a worker thread kills what it left.
     Cleaning,
     /// The cleanup failed and will be retried.
-    CleanupFailed { again_ns: u64 },
+    CleanupFailed { retry_at_ns: u64 },
     /// Nothing of the job is left on this node.
     Gone,
 }
 
 /// Messages to send once the starter is connected.
 #[derive(Debug, Default)]
-struct Pending {
-    hello: Option<Box<Hello>>,
+struct QueuedStarterMessages {
+    hello: Option<Box<StarterHello>>,
     orders: Vec<ToStarter>,
 }
 
@@ -80,7 +80,7 @@ const READER_GONE_NS: u64 = 20_000_000_000;
 
 /// A requested end of the job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Closing {
+struct JobCloseRequest {
     remove: bool,
     /// Since when no rank is running, in ns; `None` while one is.
     idle_since_ns: Option<u64>,
@@ -91,29 +91,29 @@ struct Closing {
 }
 
 #[derive(Debug)]
-pub struct Job<C> {
+pub struct NodeJob<C> {
     uuid: JobUuid,
-    job_dir: JobDir,
+    job_dir: NodeJobDir,
     /// A worker thread is connecting to the starter.
     is_dialling: bool,
     /// Orders may have been lost: emit [`NodeJobAction::ReconnectScheduler`] once the starter is connected.
-    renews: bool,
+    needs_resync: bool,
     /// The starter's number, unique among all starters that the job had on this node.
-    number: u64,
-    state: State<C>,
+    starter_number: u64,
+    state: NodeJobState<C>,
     /// The connection that is being replaced. Without any, an idle starter whose lease has ended would exit, and
     /// dcsched could not tell a launch that never arrived from one that died with it.
-    replaced: Option<C>,
-    closing: Option<Closing>,
+    replaced_control: Option<C>,
+    closing: Option<JobCloseRequest>,
     running: BTreeSet<(SubtaskId, Attempt)>,
     /// Progress of the running ranks.
-    seen: progress::Seen,
+    progress_tracker: progress::RankProgressTracker,
     /// Sequence number of the newest report that was counted.
     counted_seq: u64,
     /// Input requests of ranks that are not answered yet.
-    wants: BTreeMap<(SubtaskId, Attempt), FromStarter>,
+    input_requests: BTreeMap<(SubtaskId, Attempt), FromStarter>,
     /// The starter's state has not been reported to dcsched yet.
-    is_untold: bool,
+    is_unreported: bool,
     /// The first heartbeat after that report. dcsched answers it after killing the attempts that it has abandoned.
     reconciled_by: Option<u64>,
     /// The lease terms; `None`: the starter keeps those from an earlier dcd.
@@ -122,50 +122,62 @@ pub struct Job<C> {
     had_reader: bool,
 }
 
-impl<C: Channel> Job<C> {
+impl<C: StarterChannel> NodeJob<C> {
     /// A new job: a worker thread creates its directory and starter. The starter then gets `hello`.
     #[must_use]
-    pub fn opening(job_dir: JobDir, number: u64, hello: Box<Hello>, terms: LeaseTerms) -> Self {
-        let pending = Pending { hello: Some(hello), orders: Vec::new() };
-        let mut job = Self::new(job_dir, number, State::Opening(pending));
+    pub fn opening(job_dir: NodeJobDir, number: u64, hello: Box<StarterHello>, terms: LeaseTerms) -> Self {
+        let pending = QueuedStarterMessages { hello: Some(hello), orders: Vec::new() };
+        let mut job = Self::new(job_dir, number, NodeJobState::Opening(pending));
         // dcsched has just ordered the job and knows that nothing runs yet.
-        job.is_untold = false;
+        job.is_unreported = false;
         job.terms = Some(terms);
         job
     }
 
     /// A job whose starter was found running.
     #[must_use]
-    pub fn found(job_dir: JobDir, number: u64, had_reader: bool, now_ns: u64) -> Self {
-        let state = State::Reaching { pending: Pending::default(), again_ns: now_ns, since_ns: now_ns };
+    pub fn with_running_starter(job_dir: NodeJobDir, number: u64, had_reader: bool, now_ns: u64) -> Self {
+        let state = NodeJobState::Connecting {
+            pending: QueuedStarterMessages::default(),
+            retry_at_ns: now_ns,
+            since_ns: now_ns,
+        };
         Self { had_reader, ..Self::new(job_dir, number, state) }
     }
 
     /// A job without a starter, only to be cleaned up.
     #[must_use]
-    pub fn dead(job_dir: JobDir, remove: Option<bool>, wants: &mut Vec<Want>) -> Self {
-        let mut job = Self::new(job_dir, 0, State::Gone);
-        job.closing =
-            remove.map(|remove| Closing { remove, idle_since_ns: None, is_forced: true, is_silent: false });
-        job.clean_up(false, wants);
+    pub fn without_starter(
+        job_dir: NodeJobDir,
+        remove: Option<bool>,
+        actions: &mut Vec<NodeJobAction>,
+    ) -> Self {
+        let mut job = Self::new(job_dir, 0, NodeJobState::Gone);
+        job.closing = remove.map(|remove| JobCloseRequest {
+            remove,
+            idle_since_ns: None,
+            is_forced: true,
+            is_silent: false,
+        });
+        job.clean_up(false, actions);
         job
     }
 
-    fn new(job_dir: JobDir, number: u64, state: State<C>) -> Self {
+    fn new(job_dir: NodeJobDir, starter_number: u64, state: NodeJobState<C>) -> Self {
         Self {
             uuid: job_dir.job(),
             job_dir,
             is_dialling: false,
-            renews: false,
-            number,
+            needs_resync: false,
+            starter_number,
             state,
-            replaced: None,
+            replaced_control: None,
             closing: None,
             running: BTreeSet::new(),
-            seen: progress::Seen::default(),
+            progress_tracker: progress::RankProgressTracker::default(),
             counted_seq: 0,
-            wants: BTreeMap::new(),
-            is_untold: true,
+            input_requests: BTreeMap::new(),
+            is_unreported: true,
             reconciled_by: None,
             terms: None,
             had_reader: false,
@@ -184,7 +196,7 @@ impl<C: Channel> Job<C> {
     /// Whether the job can be dropped from the table.
     #[must_use]
     pub fn is_gone(&self) -> bool {
-        matches!(self.state, State::Gone)
+        matches!(self.state, NodeJobState::Gone)
     }
 
     /// Whether the end was requested: an order to open the job then means a new one. (If a starter died by
@@ -196,24 +208,24 @@ impl<C: Channel> Job<C> {
 
     /// Whether the job must still be reported to dcsched before the node is settled.
     #[must_use]
-    pub fn is_untold(&self) -> bool {
-        self.is_untold && !matches!(self.state, State::Gone)
+    pub fn is_unreported(&self) -> bool {
+        self.is_unreported && !matches!(self.state, NodeJobState::Gone)
     }
 
-    pub fn job_dir(&self) -> &JobDir {
+    pub fn job_dir(&self) -> &NodeJobDir {
         &self.job_dir
     }
 
     pub fn control_mut(&mut self) -> Option<&mut C> {
         match &mut self.state {
-            State::Asking { control, .. } | State::Serving { control } => Some(control),
+            NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } => Some(control),
             _ => None,
         }
     }
 
     pub fn control(&self) -> Option<&C> {
         match &self.state {
-            State::Asking { control, .. } | State::Serving { control } => Some(control),
+            NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } => Some(control),
             _ => None,
         }
     }
@@ -228,38 +240,52 @@ impl<C: Channel> Job<C> {
 
     /// How long the last output is kept for a command: shorter if one was attached and left, as it will
     /// hardly return.
-    fn close_wait_ns(&self, of_unread_ns: u64) -> u64 {
-        if self.had_reader { READER_GONE_NS.min(of_unread_ns) } else { of_unread_ns }
+    fn close_wait_ns(&self, unread_wait_ns: u64) -> u64 {
+        if self.had_reader { READER_GONE_NS.min(unread_wait_ns) } else { unread_wait_ns }
     }
 
     /// Latest time to call [`NodeJob::on_time`], in ns.
     #[must_use]
     pub fn deadline_ns(&self, close_wait_ns: u64) -> Option<u64> {
         match &self.state {
-            State::Reaching { .. } if self.is_dialling => None,
-            State::Reaching { again_ns, .. } | State::CleanupFailed { again_ns } => Some(*again_ns),
-            State::Asking { since_ns, .. } => Some(since_ns.saturating_add(MUTE_NS)),
-            State::Serving { .. } => {
+            NodeJobState::Connecting { .. } if self.is_dialling => None,
+            NodeJobState::Connecting { retry_at_ns, .. } | NodeJobState::CleanupFailed { retry_at_ns } => {
+                Some(*retry_at_ns)
+            }
+            NodeJobState::AwaitingState { since_ns, .. } => Some(since_ns.saturating_add(STARTER_TIMEOUT_NS)),
+            NodeJobState::Serving { .. } => {
                 let closing = self.closing.filter(|closing| !closing.is_forced)?;
                 closing.idle_since_ns.map(|since| since.saturating_add(self.close_wait_ns(close_wait_ns)))
             }
-            State::Opening(_) | State::Cleaning | State::Gone => None,
+            NodeJobState::Opening(_) | NodeJobState::Cleaning | NodeJobState::Gone => None,
         }
     }
 
-    pub fn on_time(&mut self, now_ns: u64, close_wait_ns: u64, is_attached: bool, wants: &mut Vec<Want>) {
+    pub fn on_time(
+        &mut self,
+        now_ns: u64,
+        close_wait_ns: u64,
+        is_attached: bool,
+        actions: &mut Vec<NodeJobAction>,
+    ) {
         let close_wait_ns = self.close_wait_ns(close_wait_ns);
         match &mut self.state {
-            State::Reaching { again_ns, .. } if *again_ns <= now_ns && !self.is_dialling => {
+            NodeJobState::Connecting { retry_at_ns, .. } if *retry_at_ns <= now_ns && !self.is_dialling => {
                 self.is_dialling = true;
-                wants.push(Want::Nodes(self.job_dir.clone()));
+                actions.push(NodeJobAction::ConnectStarter(self.job_dir.clone()));
             }
-            State::Asking { since_ns, .. } if since_ns.saturating_add(MUTE_NS) <= now_ns => {
-                wants.push(Want::Log("its starter does not answer: killing it and its ranks".to_owned()));
-                self.clean_up(true, wants);
+            NodeJobState::AwaitingState { since_ns, .. }
+                if since_ns.saturating_add(STARTER_TIMEOUT_NS) <= now_ns =>
+            {
+                actions.push(NodeJobAction::Log(
+                    "its starter does not answer: killing it and its ranks".to_owned(),
+                ));
+                self.clean_up(true, actions);
             }
-            State::CleanupFailed { again_ns } if *again_ns <= now_ns => self.clean_up(true, wants),
-            State::Serving { control } => {
+            NodeJobState::CleanupFailed { retry_at_ns } if *retry_at_ns <= now_ns => {
+                self.clean_up(true, actions)
+            }
+            NodeJobState::Serving { control } => {
                 let Some(closing) = self.closing.as_mut().filter(|closing| !closing.is_forced) else {
                     return;
                 };
@@ -272,7 +298,7 @@ impl<C: Channel> Job<C> {
                     closing.is_forced = true;
                     let s = close_wait_ns / 1_000_000_000;
                     let text = format!("no command has fetched its last output for {s} s: it is dropped");
-                    wants.push(Want::Log(text));
+                    actions.push(NodeJobAction::Log(text));
                     control.send(&ToStarter::Close);
                 }
             }

@@ -1,69 +1,71 @@
 //! Traffic between dcsched and a job's starter: orders and input to the starter, reports from it.
 
-use super::{Closing, Job, ORDERS_MAX, State, WAITING_BYTES_MAX, Want};
-use crate::daemon::agent::{Channel, orders};
-use dc_model::cluster::node::{FromNode, Held};
-use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
+use super::{JobCloseRequest, NodeJob, NodeJobAction, NodeJobState, ORDERS_MAX, WAITING_BYTES_MAX};
+use crate::daemon::agent::{StarterChannel, orders};
+use dc_model::cluster::node::{FromNode, HeldAttempt};
+use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};
-use dc_starter::client::{Event, JobDir};
+use dc_starter::client::{NodeJobDir, StarterControlEvent};
 
-impl<C: Channel> Job<C> {
+impl<C: StarterChannel> NodeJob<C> {
     /// Handles decoded orders from dcsched.
-    pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, wants: &mut Vec<Want>) {
+    pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, actions: &mut Vec<NodeJobAction>) {
         for order in orders {
-            if let Some(launch) = orders::outside(&order, allowed) {
+            if let Some(launch) = orders::launch_outside_cpus(&order, allowed) {
                 let (subtask, attempt) = (launch.subtask, launch.attempt);
-                wants.push(Want::Log(format!(
+                actions.push(NodeJobAction::Log(format!(
                     "attempt {attempt} of subtask {subtask} is not launched: CPUs {} are not all this node's ({allowed})",
                     launch.cpus
                 )));
-                for refusal in orders::refusals(&order) {
-                    self.tell(0, &refusal, wants);
+                for refusal in orders::refusal_reports(&order) {
+                    self.send_report(0, &refusal, actions);
                 }
                 continue;
             }
-            self.seen.add_ordered(&order);
+            self.progress_tracker.add_ordered(&order);
             match &mut self.state {
-                State::Opening(pending) | State::Reaching { pending, .. } | State::Asking { pending, .. } => {
+                NodeJobState::Opening(pending)
+                | NodeJobState::Connecting { pending, .. }
+                | NodeJobState::AwaitingState { pending, .. } => {
                     if pending.orders.len() < ORDERS_MAX {
                         pending.orders.push(order);
                     }
                 }
-                State::Serving { control } => control.send(&order),
-                State::Cleaning | State::CleanupFailed { .. } | State::Gone => {}
+                NodeJobState::Serving { control } => control.send(&order),
+                NodeJobState::Cleaning | NodeJobState::CleanupFailed { .. } | NodeJobState::Gone => {}
             }
         }
-        if let State::Serving { control } = &self.state
+        if let NodeJobState::Serving { control } = &self.state
             && control.waiting_bytes() > WAITING_BYTES_MAX
         {
-            wants
-                .push(Want::Log("its starter does not accept messages: killing it and its ranks".to_owned()));
-            self.clean_up(true, wants);
+            actions.push(NodeJobAction::Log(
+                "its starter does not accept messages: killing it and its ranks".to_owned(),
+            ));
+            self.clean_up(true, actions);
         }
     }
 
     /// Forwards input from the attached command. Input that the rank has not requested is dropped.
     pub fn on_input(&mut self, input: &ToStarter) {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return };
-        let State::Serving { control } = &mut self.state else { return };
+        let NodeJobState::Serving { control } = &mut self.state else { return };
         let key = (*subtask, *attempt);
-        let is_wanted =
-            matches!(self.wants.get(&key), Some(FromStarter::WantInput { at: wanted, .. }) if wanted == at);
-        if is_wanted {
-            self.wants.remove(&key);
+        let is_requested = matches!(self.input_requests.get(&key), Some(FromStarter::WantInput { at: wanted, .. }) if wanted == at);
+        if is_requested {
+            self.input_requests.remove(&key);
             control.send(input);
         }
     }
 
     /// Input requests that are still open, for a command that has just attached.
-    pub fn wanted(&self) -> impl Iterator<Item = &FromStarter> {
-        self.wants.values()
+    pub fn open_input_requests(&self) -> impl Iterator<Item = &FromStarter> {
+        self.input_requests.values()
     }
 
     /// dcsched has received this starter's reports up to `seq`.
     pub fn on_acknowledged(&mut self, starter: u64, seq: u64) {
-        if starter == self.number
-            && let State::Serving { control } = &mut self.state
+        if starter == self.starter_number
+            && let NodeJobState::Serving { control } = &mut self.state
         {
             control.send(&ToStarter::Ack { seq });
         }
@@ -71,28 +73,30 @@ impl<C: Channel> Job<C> {
 
     /// The node's lease was extended.
     pub fn on_lease(&mut self, until_boottime_ns: u64) {
-        if let State::Asking { control, .. } | State::Serving { control } = &mut self.state {
+        if let NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } =
+            &mut self.state
+        {
             control.send(&ToStarter::Lease { until_boottime_ns });
         }
     }
 
     pub fn on_terms(&mut self, terms: dc_model::lease::LeaseTerms) {
         self.terms = Some(terms);
-        if let State::Serving { control } = &mut self.state {
-            control.send(&ToStarter::Terms(terms));
+        if let NodeJobState::Serving { control } = &mut self.state {
+            control.send(&ToStarter::LeaseTerms(terms));
         }
     }
 
     pub fn on_heartbeat(&mut self, number: u64) {
-        if !self.is_untold {
+        if !self.is_unreported {
             self.reconciled_by.get_or_insert(number);
         }
     }
 
     /// Handles dcsched's answer to a heartbeat.
-    pub fn on_answered(&mut self, number: u64) {
+    pub fn on_heartbeat_answered(&mut self, number: u64) {
         if self.reconciled_by.is_some_and(|first| first <= number)
-            && let State::Serving { control } = &mut self.state
+            && let NodeJobState::Serving { control } = &mut self.state
         {
             control.send(&ToStarter::Resume);
         }
@@ -101,87 +105,109 @@ impl<C: Channel> Job<C> {
     /// Handles the messages that have come from the starter.
     pub fn on_received(
         &mut self,
-        is_alive: impl FnOnce(&JobDir) -> bool,
+        is_alive: impl FnOnce(&NodeJobDir) -> bool,
         now_ns: u64,
-        wants: &mut Vec<Want>,
+        actions: &mut Vec<NodeJobAction>,
     ) {
         while let Some(control) = self.control_mut() {
             match control.next_event() {
-                Ok(Some(Event::State(state))) => self.on_state(&state, now_ns, wants),
-                Ok(Some(Event::Report { seq, report } | Event::Again { seq, report })) => {
-                    self.on_report(seq, report, now_ns, wants);
+                Ok(Some(StarterControlEvent::State(state))) => self.on_starter_state(&state, now_ns, actions),
+                Ok(Some(
+                    StarterControlEvent::Report { seq, report }
+                    | StarterControlEvent::RepeatedReport { seq, report },
+                )) => {
+                    self.on_report(seq, report, now_ns, actions);
                 }
-                Ok(Some(Event::Said(said))) => self.on_said(said, wants),
+                Ok(Some(StarterControlEvent::Transient(message))) => {
+                    self.on_starter_message(message, actions)
+                }
                 Ok(None) => return,
-                Err(lost) => return self.on_lost(&lost, is_alive, now_ns, wants),
+                Err(lost) => return self.on_starter_lost(&lost, is_alive, now_ns, actions),
             }
         }
     }
 
-    pub(super) fn on_state(&mut self, state: &StarterState, now_ns: u64, wants: &mut Vec<Want>) {
-        let State::Asking { control, mut pending, .. } = std::mem::replace(&mut self.state, State::Gone)
+    pub(super) fn on_starter_state(
+        &mut self,
+        state: &StarterState,
+        now_ns: u64,
+        actions: &mut Vec<NodeJobAction>,
+    ) {
+        let NodeJobState::AwaitingState { control, mut pending, .. } =
+            std::mem::replace(&mut self.state, NodeJobState::Gone)
         else {
             return;
         };
-        (self.state, self.replaced) = (State::Serving { control }, None);
+        (self.state, self.replaced_control) = (NodeJobState::Serving { control }, None);
         if state.job.is_some_and(|job| job != self.uuid) {
-            wants.push(Want::Log("its starter has another job".to_owned()));
-            return self.clean_up(true, wants);
+            actions.push(NodeJobAction::Log("its starter has another job".to_owned()));
+            return self.clean_up(true, actions);
         }
         // Only an answer shows that the starter lives: the socket of a dying one still accepts connections.
-        if std::mem::take(&mut self.renews) {
-            wants.push(Want::Renew);
+        if std::mem::take(&mut self.needs_resync) {
+            actions.push(NodeJobAction::ReconnectScheduler);
         }
-        self.wants.clear();
-        self.seen.clear();
-        for known in state.attempts.iter().filter(|known| known.phase != KnownPhase::Ended) {
-            self.seen.add(known.subtask, known.attempt, known.rank);
+        self.input_requests.clear();
+        self.progress_tracker.clear();
+        for known in state.attempts.iter().filter(|known| known.phase != StarterAttemptPhase::Ended) {
+            self.progress_tracker.add(known.subtask, known.attempt, known.rank);
         }
-        pending.orders.iter().for_each(|order| self.seen.add_ordered(order));
+        pending.orders.iter().for_each(|order| self.progress_tracker.add_ordered(order));
         self.running = state
             .attempts
             .iter()
-            .filter(|known| known.phase != KnownPhase::Ended)
+            .filter(|known| known.phase != StarterAttemptPhase::Ended)
             .map(|known| (known.subtask, known.attempt))
             .collect();
-        let State::Serving { control } = &mut self.state else { return };
+        let NodeJobState::Serving { control } = &mut self.state else { return };
         match (state.job, pending.hello.take()) {
             (None, Some(hello)) => control.send(&ToStarter::Hello(hello)),
             (Some(_), _) => {}
             // A dcd that was then killed started this starter without a job. dcsched will repeat the orders it needs.
             (None, None) => {
                 control.send(&ToStarter::Close);
-                self.closing =
-                    Some(Closing { remove: false, idle_since_ns: None, is_forced: true, is_silent: true });
-                self.is_untold = false;
+                self.closing = Some(JobCloseRequest {
+                    remove: false,
+                    idle_since_ns: None,
+                    is_forced: true,
+                    is_silent: true,
+                });
+                self.is_unreported = false;
                 return;
             }
         }
-        self.terms.iter().for_each(|terms| control.send(&ToStarter::Terms(*terms)));
-        if self.is_untold {
-            let held = state.attempts.iter().map(|known| Held {
+        self.terms.iter().for_each(|terms| control.send(&ToStarter::LeaseTerms(*terms)));
+        if self.is_unreported {
+            let held = state.attempts.iter().map(|known| HeldAttempt {
                 subtask: known.subtask,
                 attempt: known.attempt,
                 rank: known.rank,
                 cpus: known.cpus.clone(),
                 devices: known.devices.clone(),
-                ended: known.phase == KnownPhase::Ended,
+                ended: known.phase == StarterAttemptPhase::Ended,
                 from: known.from,
             });
-            let running = FromNode::Running { job: self.uuid, starter: self.number, held: held.collect() };
-            wants.push(Want::Tell(running));
+            let running =
+                FromNode::Running { job: self.uuid, starter: self.starter_number, attempts: held.collect() };
+            actions.push(NodeJobAction::SendToScheduler(running));
         }
-        self.is_untold = false;
+        self.is_unreported = false;
         for order in pending.orders.drain(..) {
             control.send(&order);
         }
         if self.closing.is_some() {
             control.send(&ToStarter::Bye);
-            self.look_idle(now_ns);
+            self.update_idle_since(now_ns);
         }
     }
 
-    pub(super) fn on_report(&mut self, seq: u64, report: FromStarter, now_ns: u64, wants: &mut Vec<Want>) {
+    pub(super) fn on_report(
+        &mut self,
+        seq: u64,
+        report: FromStarter,
+        now_ns: u64,
+        actions: &mut Vec<NodeJobAction>,
+    ) {
         let is_new = seq > self.counted_seq;
         self.counted_seq = self.counted_seq.max(seq);
         match &report {
@@ -190,42 +216,47 @@ impl<C: Channel> Job<C> {
             }
             FromStarter::Ended { subtask, attempt, outcome, result, .. } => {
                 self.running.remove(&(*subtask, *attempt));
-                self.wants.remove(&(*subtask, *attempt));
-                self.seen.remove(*subtask, *attempt);
+                self.input_requests.remove(&(*subtask, *attempt));
+                self.progress_tracker.remove(*subtask, *attempt);
                 if is_new && *outcome == Outcome::Exited(0) {
-                    wants.push(Want::Done);
+                    actions.push(NodeJobAction::CountSuccess);
                 }
-                if is_new && (result.is_some() || !outcome.success()) {
-                    wants.push(Want::Ended(Box::new(report.clone())));
+                if is_new && (result.is_some() || !outcome.is_success()) {
+                    actions.push(NodeJobAction::AttemptEnded(Box::new(report.clone())));
                 }
-                self.look_idle(now_ns);
+                self.update_idle_since(now_ns);
             }
             _ => {}
         }
-        self.tell(seq, &report, wants);
+        self.send_report(seq, &report, actions);
     }
 
-    pub fn tell(&self, seq: u64, report: &FromStarter, wants: &mut Vec<Want>) {
+    pub fn send_report(&self, seq: u64, report: &FromStarter, actions: &mut Vec<NodeJobAction>) {
         let mut frame = Vec::new();
         report.encode(&mut frame);
-        wants.push(Want::Tell(FromNode::Report { job: self.uuid, starter: self.number, seq, frame }));
+        actions.push(NodeJobAction::SendToScheduler(FromNode::Report {
+            job: self.uuid,
+            starter: self.starter_number,
+            seq,
+            frame,
+        }));
     }
 
-    pub(super) fn on_said(&mut self, said: FromStarter, wants: &mut Vec<Want>) {
-        match &said {
+    pub(super) fn on_starter_message(&mut self, message: FromStarter, actions: &mut Vec<NodeJobAction>) {
+        match &message {
             FromStarter::WantInput { subtask, attempt, .. } => {
-                self.wants.insert((*subtask, *attempt), said.clone());
-                wants.push(Want::Input(said));
+                self.input_requests.insert((*subtask, *attempt), message.clone());
+                actions.push(NodeJobAction::RequestInput(message));
             }
             // If this message is lost, the cores become free with the report of the attempt's end.
-            FromStarter::Vacated { .. } => self.tell(0, &said, wants),
+            FromStarter::Vacated { .. } => self.send_report(0, &message, actions),
             // If this message is lost, the attempt is stopped at the end of its grace.
-            FromStarter::Saved { .. } => self.tell(0, &said, wants),
-            FromStarter::Fence(part) if part.id.group == dc_starter::safe_sets::SAFE_SETS => {
-                wants.push(Want::SetPart(part.clone()));
+            FromStarter::Saved { .. } => self.send_report(0, &message, actions),
+            FromStarter::Fence(part) if part.id.group == dc_starter::safe_sets::SAFE_SET_FENCE_GROUP => {
+                actions.push(NodeJobAction::SetPart(part.clone()));
             }
             // If this message is lost, the starter repeats it.
-            FromStarter::Fence(_) | FromStarter::Paused { .. } => self.tell(0, &said, wants),
+            FromStarter::Fence(_) | FromStarter::Paused { .. } => self.send_report(0, &message, actions),
             _ => {}
         }
     }

@@ -3,51 +3,52 @@
 
 use crate::run::slurm;
 use crate::{signals, words};
-use dc_net::private::door::{self, Ready};
+use dc_net::private::door::{self, AllocationReady};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
 /// The connection to the allocation's daemons, which stay as long as any process holds one.
-static ENTERED: OnceLock<(UnixStream, Ready)> = OnceLock::new();
+static ALLOCATION_CONNECTION: OnceLock<(UnixStream, AllocationReady)> = OnceLock::new();
 
 /// Whether this process represents a Slurm allocation with cores on other hosts.
 pub fn has_other_hosts() -> bool {
-    slurm::nodes().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
+    slurm::node_count().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
 }
 
 /// Connects to the allocation's scheduler, starting it if necessary.
 ///
 /// # Errors
 /// If the allocation's daemons do not start.
-pub fn enter() -> Result<&'static Ready, String> {
-    if let Some((_, ready)) = ENTERED.get() {
+pub fn connect_or_start() -> Result<&'static AllocationReady, String> {
+    if let Some((_, ready)) = ALLOCATION_CONNECTION.get() {
         return Ok(ready);
     }
-    let entered = signals::let_end(door::enter);
+    let entered = signals::with_signals_unblocked(door::connect_or_start_scheduler);
     let entered = entered.map_err(|why| format!("dc's daemons do not start in this allocation: {why}"))?;
-    Ok(&ENTERED.get_or_init(|| entered).1)
+    Ok(&ALLOCATION_CONNECTION.get_or_init(|| entered).1)
 }
 
 /// The socket of the allocation's scheduler, for a job; `None` outside of an allocation, or where this process has
 /// one node to itself.
-pub fn find() -> Result<Option<String>, String> {
+pub fn scheduler_socket() -> Result<Option<String>, String> {
     if !has_other_hosts() {
         return Ok(None);
     }
-    let ready = enter().map_err(|why| format!("{why}; --local runs the job on this host alone"))?;
-    ready.notes.iter().for_each(|note| words::say(note));
+    let ready =
+        connect_or_start().map_err(|why| format!("{why}; --local runs the job on this host alone"))?;
+    ready.warnings.iter().for_each(|note| words::print_message(note));
     Ok(Some(ready.socket.to_string_lossy().into_owned()))
 }
 
 /// The cores of the nodes and their hardware threads, if this process uses the allocation's scheduler.
 pub fn cores_and_threads() -> Option<(u32, u32)> {
-    ENTERED.get().map(|(_, ready)| (ready.cores, ready.threads))
+    ALLOCATION_CONNECTION.get().map(|(_, ready)| (ready.cores, ready.threads))
 }
 
 /// Ends the allocation's daemons where this process is the batch script (`exec dcrun`). Slurm kills all
 /// processes of the job when the script ends, and daemons that are killed leave their files.
-pub fn leave() {
-    if ENTERED.get().is_some() && slurm::is_task() {
-        door::end();
+pub fn leave_allocation() {
+    if ALLOCATION_CONNECTION.get().is_some() && slurm::is_slurm_task() {
+        door::stop_scheduler();
     }
 }

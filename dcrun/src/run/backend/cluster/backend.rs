@@ -2,19 +2,21 @@
 //! `handlers.rs` handles updates, `results.rs` prepares the merge, `job_directory.rs` keeps the job's files.
 
 use super::descriptors;
-use super::home::Home;
+use super::home::ClusterJobDirectory;
 use crate::run::backend::journal;
-use crate::run::event_loop::{Backend, Drain, Due, Finish, Left, Results, Verdict};
-use crate::run::ui::reporter::{Driver, FollowerRole, Front};
-use dc_client::Target;
-use dc_client::fetch::NodeList;
-use dc_client::follow::Follower;
+use crate::run::event_loop::{
+    Backend, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
+};
+use crate::run::ui::reporter::{AttachRole, JobControl, Reporter};
+use dc_client::SchedulerTarget;
+use dc_client::fetch::SharedNodeList;
+use dc_client::follow::JobSubscription;
 use dc_client::mailbox::Mailbox;
-use dc_client::nodes::Reach;
-use dc_client::output::{self, Streams};
-use dc_merge::Part;
-use dc_model::cluster::client::{FromClient, WhichJob};
-use dc_model::job::Warning;
+use dc_client::nodes::NodeConnector;
+use dc_client::output::{self, OutputReaderHandle};
+use dc_merge::MergePart;
+use dc_model::cluster::client::{FromClient, JobRef};
+use dc_model::job::TimeLimitWarning;
 use dc_model::shell::quoted;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, StopReason, SubtaskId, exit};
@@ -28,180 +30,185 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// How often the scheduler is asked which nodes are alive, after the job's end.
-const ASK_NODES_NS: u64 = 1_000_000_000;
+const NODE_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// A message from another thread to the cluster back end.
-pub enum Notice {
-    Streams(output::Told),
+pub enum ClusterBackendMessage {
+    Streams(output::OutputReaderEvent),
     /// From the journal of the job's own directory.
-    Journal(journal::Told),
+    Journal(journal::JournalThreadEvent),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Merging {
-    No,
+pub enum ClusterMergeState {
+    NotStarted,
     Due,
-    Under,
+    Running,
     /// The merge has ended, and this verdict was sent to the scheduler.
-    Ended(Verdict),
+    Ended(MergeVerdict),
 }
 
-pub struct Parts {
-    pub follower: Follower,
-    pub target: Arc<Target>,
-    pub reach: Arc<dyn Reach>,
-    pub mailbox: Mailbox<Notice>,
+pub struct ClusterBackendSetup {
+    pub follower: JobSubscription,
+    pub target: Arc<SchedulerTarget>,
+    pub reach: Arc<dyn NodeConnector>,
+    pub mailbox: Mailbox<ClusterBackendMessage>,
     pub id: u64,
     /// Where results are copied to.
     pub results_dir: PathBuf,
     /// Whether the user named `results_dir`.
     pub named_spool: bool,
     /// The job's own directory, which already holds the results.
-    pub home: Option<crate::run::prepare::Home>,
+    pub home: Option<crate::run::prepare::OwnedJobDirectory>,
     /// How many of a rank's two output streams go to dcrun.
     pub streams: i8,
     /// Whether ranks may ask for standard input.
     pub has_input: bool,
-    pub role: FollowerRole,
+    pub role: AttachRole,
 }
 
-pub struct Remote {
-    pub(super) front: Front,
-    pub(super) follower: Follower,
-    pub(super) target: Arc<Target>,
+pub struct ClusterBackend {
+    pub(super) reporter: Reporter,
+    pub(super) follower: JobSubscription,
+    pub(super) target: Arc<SchedulerTarget>,
     pub(super) id: u64,
     pub(super) results_dir: PathBuf,
     pub(super) named_spool: bool,
-    pub(super) home: Option<Home>,
-    mailbox: Mailbox<Notice>,
+    pub(super) home: Option<ClusterJobDirectory>,
+    mailbox: Mailbox<ClusterBackendMessage>,
 
-    pub(super) asked_at_ns: u64,
+    pub(super) last_poll_ns: u64,
     /// The job's pending reason, as last printed.
-    pub(super) waits: Option<String>,
+    pub(super) pending_reason: Option<String>,
     /// Consecutive scheduler replies showing that the remaining nodes cannot run the job.
-    pub(super) stranded: u32,
+    pub(super) stranded_count: u32,
     pub(super) has_checkpoints: bool,
     /// Reports, with their nodes, about attempts whose launch record has not arrived yet.
-    pub(super) early: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
+    pub(super) early_reports: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
 
-    pub(super) reach: Arc<dyn Reach>,
-    pub(super) streams: Streams,
+    pub(super) reach: Arc<dyn NodeConnector>,
+    pub(super) streams: OutputReaderHandle,
     /// Whether every node is asked for output, including nodes listed later, because this process missed launches.
-    pub(super) asks_nodes: bool,
+    pub(super) queries_all_nodes: bool,
     /// Whether ranks' output comes here at all.
     pub(super) has_output: bool,
     /// Whether the user was told that dcrun is waiting for the ended job's output, and that Ctrl-C ends the wait.
-    pub(super) has_told_waits: bool,
-    pub(super) has_missed: bool,
+    pub(super) has_reported_output_wait: bool,
+    pub(super) has_missing_output: bool,
     /// The original limits of open files, if dcrun has raised them.
     files_max: Option<(u64, u64)>,
     /// The node of each rank that reads stdin.
-    pub(super) takers: BTreeMap<SubtaskId, u32>,
+    pub(super) stdin_nodes: BTreeMap<SubtaskId, u32>,
 
-    pub(super) merging: Merging,
-    pub(super) nodes: NodeList,
+    pub(super) merging: ClusterMergeState,
+    pub(super) nodes: SharedNodeList,
     /// Whether lost results are being, or have been, computed again.
     pub(super) has_recomputed: bool,
     /// How dcrun will exit, once that is known.
-    pub(super) finish: Option<Finish>,
+    pub(super) finish: Option<RunEnd>,
     /// Whether the job has ended.
     is_closed: bool,
 }
 
-impl Remote {
+impl ClusterBackend {
     /// Creates the back end and starts its threads.
-    pub fn new(mut front: Front, parts: Parts) -> io::Result<Self> {
-        let Parts { follower, target, reach, mailbox, id, results_dir, named_spool, home, .. } = parts;
-        let Parts { streams, has_input, role, .. } = parts;
-        let has_submitted = role == FollowerRole::Owner;
-        front.role = role;
-        let files_max = descriptors::raise();
+    pub fn new(mut reporter: Reporter, parts: ClusterBackendSetup) -> io::Result<Self> {
+        let ClusterBackendSetup {
+            follower, target, reach, mailbox, id, results_dir, named_spool, home, ..
+        } = parts;
+        let ClusterBackendSetup { streams: streams_per_attempt, has_input, role, .. } = parts;
+        let has_submitted = role == AttachRole::Owner;
+        reporter.role = role;
+        let files_max = descriptors::raise_open_file_limit();
         let (ours, consoles) = std::os::unix::net::UnixStream::pair()?;
-        front.attach(consoles);
-        let (job, is_gang) = (front.record.uuid, front.job.spec().is_gang());
-        let plan = output::Plan {
+        reporter.attach_output(consoles);
+        let (job, is_gang) = (reporter.record.uuid, reporter.job.spec().is_gang());
+        let plan = output::OutputReaderConfig {
             job,
-            streams,
+            streams_per_attempt,
             has_input,
             is_gang,
-            room: descriptors::room(),
+            connections_max: descriptors::connection_budget(),
             has_submitted,
             may_have_run_before: home.is_some(),
         };
-        let told = mailbox.clone();
-        let streams =
-            Streams::start(Arc::clone(&reach), plan, ours, move |what| told.push(Notice::Streams(what)))?;
+        let event = mailbox.clone();
+        let streams_per_attempt = OutputReaderHandle::start(Arc::clone(&reach), plan, ours, move |what| {
+            event.push(ClusterBackendMessage::Streams(what))
+        })?;
         let remote = Self {
-            front,
+            reporter,
             follower,
             target,
             id,
             results_dir,
             named_spool,
-            home: home.map(|home| Home::open(home, mailbox.clone())).transpose()?,
+            home: home.map(|home| ClusterJobDirectory::open(home, mailbox.clone())).transpose()?,
             mailbox,
-            asked_at_ns: 0,
-            waits: None,
-            stranded: 0,
+            last_poll_ns: 0,
+            pending_reason: None,
+            stranded_count: 0,
             has_checkpoints: false,
             reach,
-            streams,
-            has_output: plan.streams > 0,
-            asks_nodes: !has_submitted && plan.streams > 0,
-            has_told_waits: false,
-            has_missed: false,
+            streams: streams_per_attempt,
+            has_output: plan.streams_per_attempt > 0,
+            queries_all_nodes: !has_submitted && plan.streams_per_attempt > 0,
+            has_reported_output_wait: false,
+            has_missing_output: false,
             files_max,
-            takers: BTreeMap::new(),
-            early: BTreeMap::new(),
-            merging: Merging::No,
-            nodes: NodeList::default(),
+            stdin_nodes: BTreeMap::new(),
+            early_reports: BTreeMap::new(),
+            merging: ClusterMergeState::NotStarted,
+            nodes: SharedNodeList::default(),
             has_recomputed: false,
             finish: None,
             is_closed: false,
         };
-        remote.ask_nodes(remote.front.job.nodes());
+        remote.request_node_output(remote.reporter.job.nodes());
         Ok(remote)
     }
 
     /// How requests to the scheduler identify this job.
-    pub(super) fn which(&self) -> WhichJob {
-        WhichJob::Uuid(self.front.record.uuid)
+    pub(super) fn job_selector(&self) -> JobRef {
+        JobRef::Uuid(self.reporter.record.uuid)
     }
 
     /// Whether the job needs this dcrun. A watcher stays passive until the merge: while it is stopped or blocked, the
     /// scheduler must not wait for it.
     fn is_needed(&self) -> bool {
-        match self.front.job.durable().phase {
+        match self.reporter.job.durable().phase {
             JobPhase::Ended(_) => false,
-            JobPhase::Merging => self.front.role != FollowerRole::StepWatcher,
-            _ => !self.front.role.only_watches(),
+            JobPhase::Merging => self.reporter.role != AttachRole::StepWatcher,
+            _ => !self.reporter.role.is_watcher(),
         }
     }
 
-    fn take_in(&mut self) {
+    fn handle_pending(&mut self) {
         let mut notices = Vec::new();
         self.mailbox.drain(&mut notices);
         for notice in notices {
             match notice {
-                Notice::Streams(told) => self.on_streams(told),
-                Notice::Journal(told) => self.on_journal(told),
+                ClusterBackendMessage::Streams(event) => self.on_output_event(event),
+                ClusterBackendMessage::Journal(event) => self.on_journal(event),
             }
         }
-        for update in self.follower.turn() {
+        for update in self.follower.pump() {
             self.on_update(update);
         }
     }
 
     /// Sends stdin to the ranks that are waiting for it.
     fn serve_input(&mut self) {
-        let (Some(input), streams, takers) = (&mut self.front.input, &self.streams, &self.takers) else {
+        let (Some(input), streams, stdin_nodes) =
+            (&mut self.reporter.input, &self.streams, &self.stdin_nodes)
+        else {
             return;
         };
         input.serve(|message| {
             if let ToStarter::Input { subtask, .. } = message
-                && let Some(node) = takers.get(subtask)
+                && let Some(node) = stdin_nodes.get(subtask)
             {
-                streams.send(*node, message);
+                streams.send_input(*node, message);
             }
             true
         });
@@ -211,49 +218,49 @@ impl Remote {
         self.follower.signal(signal, false, wants_checkpoint);
     }
 
-    pub(super) fn send_verdict(&mut self, verdict: Verdict) {
-        let job = self.front.record.uuid;
+    pub(super) fn send_verdict(&mut self, verdict: MergeVerdict) {
+        let job = self.reporter.record.uuid;
         let is_old = self.follower.version().is_some_and(|version| version < dc_model::VERSION_6);
         self.follower.send(|_| match verdict {
-            Verdict::Merged(status) => FromClient::Merged { job, status },
-            Verdict::Refused(_) if is_old => FromClient::Merged { job, status: exit::DC_ERROR },
-            Verdict::Refused(subtasks) => FromClient::ResultsRefused { job, subtasks },
-            Verdict::Lost(subtasks) => FromClient::ResultsLost { job, subtasks },
+            MergeVerdict::Merged(status) => FromClient::Merged { job, status },
+            MergeVerdict::Refused(_) if is_old => FromClient::Merged { job, status: exit::DC_ERROR },
+            MergeVerdict::Refused(subtasks) => FromClient::ResultsRefused { job, subtasks },
+            MergeVerdict::Lost(subtasks) => FromClient::ResultsLost { job, subtasks },
         });
     }
 }
 
-impl Backend for Remote {
-    fn turn(&mut self) -> Option<Due> {
-        self.take_in();
+impl Backend for ClusterBackend {
+    fn turn(&mut self) -> Option<LoopAction> {
+        self.handle_pending();
         self.serve_input();
-        self.ask_how_it_stands();
-        if let Some(status) = self.front.leaves_with {
-            let farewell = self.front.role.farewell(self.id);
-            self.finish.get_or_insert(Finish::Abandoned(farewell, crate::error::outward(status)));
+        self.poll_job_status();
+        if let Some(status) = self.reporter.detach_status {
+            let farewell = self.reporter.role.detach_message(self.id);
+            self.finish.get_or_insert(RunEnd::Abandoned(farewell, crate::error::map_exit_status(status)));
         } else if self.is_needed() {
             self.follower.offer_merge();
         }
         self.follower.flush();
         if let Some(finish) = self.finish.take() {
-            return Some(Due::Finish(finish));
+            return Some(LoopAction::RunEnd(finish));
         }
-        (self.merging == Merging::Due).then(|| {
-            self.merging = Merging::Under;
-            Due::Merge
+        (self.merging == ClusterMergeState::Due).then(|| {
+            self.merging = ClusterMergeState::Running;
+            LoopAction::Merge
         })
     }
 
-    fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
-        let (connection, timeout) = self.follower.interest();
+    fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
+        let (connection, timeout) = self.follower.poll_interest();
         fds.extend([connection, PollFd::new(self.mailbox.as_fd(), PollFlags::POLLIN)]);
-        Some(self.front.now_ns().saturating_add(timeout.as_nanos() as u64))
+        Some(self.reporter.now_ns().saturating_add(timeout.as_nanos() as u64))
     }
 
-    fn results(&mut self, parts: &[Part]) -> Results {
+    fn results(&mut self, parts: &[MergePart]) -> ResultLocation {
         match &self.home {
-            Some(home) => Results::In(home.dir().clone()),
-            None => self.fetched(parts),
+            Some(home) => ResultLocation::InJobDirectory(home.dir().clone()),
+            None => self.fetch_results(parts),
         }
     }
 
@@ -261,25 +268,27 @@ impl Backend for Remote {
         self.files_max
     }
 
-    fn reach(&self) -> Option<Arc<dyn Reach>> {
+    fn reach(&self) -> Option<Arc<dyn NodeConnector>> {
         Some(Arc::clone(&self.reach))
     }
 
     /// An older scheduler would leave an MPI job waiting for its merge.
     fn recomputes_results(&mut self) -> bool {
-        !self.front.job.spec().is_gang() || self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7)
+        !self.reporter.job.spec().is_gang()
+            || self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7)
     }
 
-    fn on_merged(&mut self, verdict: Verdict) {
-        let is_lost = matches!(verdict, Verdict::Lost(_));
+    fn on_merged(&mut self, verdict: MergeVerdict) {
+        let is_lost = matches!(verdict, MergeVerdict::Lost(_));
         self.has_recomputed |= is_lost;
-        self.merging = if is_lost { Merging::No } else { Merging::Ended(verdict.clone()) };
+        self.merging =
+            if is_lost { ClusterMergeState::NotStarted } else { ClusterMergeState::Ended(verdict.clone()) };
         self.send_verdict(verdict);
     }
 
     fn resume_command(&self) -> String {
         match &self.home {
-            Some(home) if self.front.view.continues => {
+            Some(home) if self.reporter.run_options.continues => {
                 format!("dcrun --continue {}", quoted(home.dir().path()))
             }
             Some(home) => format!("dcrun --resume {}", quoted(home.dir().path())),
@@ -292,46 +301,46 @@ impl Backend for Remote {
     }
 
     fn close(&mut self, _: u8) {
-        self.streams.job_ended();
-        self.follower.limit_patience();
-        (self.is_closed, self.asked_at_ns) = (true, self.front.now_ns());
+        self.streams.on_job_ended();
+        self.follower.limit_reconnect_time();
+        (self.is_closed, self.last_poll_ns) = (true, self.reporter.now_ns());
     }
 
     /// Waits for the nodes' output as long as the scheduler reports them alive.
-    fn drain(&mut self) -> Drain {
-        let now_ns = self.front.now_ns();
-        if now_ns >= self.asked_at_ns + ASK_NODES_NS && self.follower.is_connected() {
-            self.asked_at_ns = now_ns;
+    fn drain(&mut self) -> DrainState {
+        let now_ns = self.reporter.now_ns();
+        if now_ns >= self.last_poll_ns + NODE_POLL_INTERVAL_NS && self.follower.is_connected() {
+            self.last_poll_ns = now_ns;
             self.follower.send(|request| FromClient::ListNodes { request });
         }
-        self.take_in();
+        self.handle_pending();
         self.follower.flush();
-        if matches!(self.finish.take(), Some(Finish::Abandoned(..))) && !self.follower.is_connected() {
-            self.streams.blind();
+        if matches!(self.finish.take(), Some(RunEnd::Abandoned(..))) && !self.follower.is_connected() {
+            self.streams.on_scheduler_gone();
         }
-        let is_merging = self.merging == Merging::Under && self.front.leaves_with.is_none();
-        if self.front.is_output_written() && !is_merging { Drain::Done } else { Drain::Busy }
+        let is_merging = self.merging == ClusterMergeState::Running && self.reporter.detach_status.is_none();
+        if self.reporter.is_output_written() && !is_merging { DrainState::Done } else { DrainState::Busy }
     }
 
-    fn has_offered_to_leave(&self) -> bool {
-        self.has_told_waits
+    fn has_announced_output_wait(&self) -> bool {
+        self.has_reported_output_wait
     }
 
-    fn finish(&mut self, status: Option<u8>) -> Left {
+    fn finish(&mut self, status: Option<u8>) -> RunExitSummary {
         self.follower.close();
-        self.leave_files(
-            status.map(|status| if self.has_missed && status == exit::OK { exit::DC_ERROR } else { status }),
-        )
+        self.keep_or_remove_files(status.map(|status| {
+            if self.has_missing_output && status == exit::OK { exit::DC_ERROR } else { status }
+        }))
     }
 
-    fn into_front(self) -> Front {
-        self.front
+    fn into_reporter(self) -> Reporter {
+        self.reporter
     }
 }
 
-impl Driver for Remote {
-    fn front(&mut self) -> &mut Front {
-        &mut self.front
+impl JobControl for ClusterBackend {
+    fn reporter(&mut self) -> &mut Reporter {
+        &mut self.reporter
     }
 
     /// Asks the scheduler to stop the job.
@@ -346,11 +355,11 @@ impl Driver for Remote {
             StopReason::BrokenPipe => (4, 0),
             StopReason::SubtaskFailed | StopReason::Error => (5, 0),
         };
-        let job = self.which();
+        let job = self.job_selector();
         self.follower.send(|request| FromClient::Stop { request, job, reason, signal });
-        self.follower.limit_patience();
+        self.follower.limit_reconnect_time();
         if !self.follower.is_connected() {
-            self.front.say(
+            self.reporter.print(
                 "cannot reach the scheduler to stop the job; Ctrl-C once more exits without stopping it",
             );
         }
@@ -359,11 +368,11 @@ impl Driver for Remote {
     fn kill_ranks(&mut self) {
         if !self.follower.is_connected() {
             let text = format!("dcrun exits; the job may go on: dcrun --attach {} follows it", self.id);
-            self.finish.get_or_insert(Finish::Abandoned(text, exit::SIGNAL_BASE + Signal::SIGINT as u8));
+            self.finish.get_or_insert(RunEnd::Abandoned(text, exit::SIGNAL_BASE + Signal::SIGINT as u8));
             return;
         }
-        self.front.say_if_not_quiet("killing all ranks");
-        self.tell_and_signal(Signal::SIGKILL as u8);
+        self.reporter.print_unless_quiet("killing all ranks");
+        self.forward_signal(Signal::SIGKILL as u8);
     }
 
     fn signal_ranks(&mut self, signal: u8) {
@@ -371,15 +380,15 @@ impl Driver for Remote {
     }
 
     /// The scheduler sends the warning itself, even without a dcrun.
-    fn warn_ranks(&mut self, _: Warning) {}
+    fn warn_ranks(&mut self, _: TimeLimitWarning) {}
 
     fn request_checkpoints(&mut self) {
         self.send_to_ranks(Signal::SIGCONT as u8, true);
     }
 
     fn set_horizon(&mut self, left_ns: u64) {
-        let job = self.front.record.uuid;
-        self.follower.send(|_| FromClient::Horizon { job, left_ns });
+        let job = self.reporter.record.uuid;
+        self.follower.send(|_| FromClient::TimeHorizon { job, left_ns });
     }
 
     fn flush(&mut self) {

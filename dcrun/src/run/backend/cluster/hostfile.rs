@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 /// Limit on hosts in a file: each needs a local process and three threads while the job runs.
 pub const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
-pub const BYTES_MAX: u64 = 4 << 20;
+pub const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
 const NAME_BYTES_MAX: usize = 64;
 const SLOTS_MAX: u32 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Host {
+pub struct HostfileEntry {
     /// The name passed to the remote shell: `n1` or `ada@n1`.
     pub name: String,
     /// Cores that may be used there; `None`: all.
@@ -20,9 +20,9 @@ pub struct Host {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Hostfile {
+pub struct ParsedHostfile {
     /// The distinct hosts, in file order.
-    pub hosts: Vec<Host>,
+    pub hosts: Vec<HostfileEntry>,
     /// Ignored keywords, each with the line of its first occurrence.
     pub ignored: BTreeMap<String, usize>,
 }
@@ -31,8 +31,8 @@ pub struct Hostfile {
 ///
 /// # Errors
 /// A message with the line number and the problem.
-pub fn parse(text: &str) -> Result<Hostfile, String> {
-    let mut file = Hostfile::default();
+pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
+    let mut file = ParsedHostfile::default();
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
     let mut index = 0;
     for (number, line) in (1..).zip(text.lines()) {
@@ -43,16 +43,19 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
         let Some(first) = words.next() else { continue };
         let at = |why: String| format!("line {number}: {why}");
         let (name, mut slots) = match first.split_once(':') {
-            Some((name, count)) => (name, Some(slots_of(count).map_err(at)?)),
+            Some((name, count)) => (name, Some(parse_slots(count).map_err(at)?)),
             None => (first, None),
         };
         check_name(name).map_err(at)?;
         for word in words {
             match word.split_once('=') {
-                Some(("slots", count)) => slots = Some(slots_of(count).map_err(at)?),
+                Some(("slots", count)) => slots = Some(parse_slots(count).map_err(at)?),
                 Some((other, _)) => drop(file.ignored.entry(other.to_owned()).or_insert(number)),
                 None => {
-                    return Err(at(format!("{}: one host a line, then words such as slots=4", shown(word))));
+                    return Err(at(format!(
+                        "{}: one host a line, then words such as slots=4",
+                        quote_truncated(word)
+                    )));
                 }
             }
         }
@@ -66,14 +69,14 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
             }
             // A repeated name is one more slot.
             Some(place) => {
-                let host: &mut Host = &mut file.hosts[*place];
+                let host: &mut HostfileEntry = &mut file.hosts[*place];
                 let sum = host.slots.unwrap_or(1).saturating_add(slots.unwrap_or(1));
                 host.slots = Some(sum.min(SLOTS_MAX));
             }
             None if file.hosts.len() == HOSTS_MAX => return Err(format!("more than {HOSTS_MAX} hosts")),
             None => {
                 places.insert(node.to_owned(), file.hosts.len());
-                file.hosts.push(Host { name: name.to_owned(), slots, index });
+                file.hosts.push(HostfileEntry { name: name.to_owned(), slots, index });
             }
         }
         index += 1;
@@ -81,13 +84,13 @@ pub fn parse(text: &str) -> Result<Hostfile, String> {
     if file.hosts.is_empty() { Err("the file lists no hosts".to_owned()) } else { Ok(file) }
 }
 
-fn slots_of(text: &str) -> Result<u32, String> {
+fn parse_slots(text: &str) -> Result<u32, String> {
     let slots = text.parse().ok().filter(|slots| (1..=SLOTS_MAX).contains(slots));
-    slots.ok_or_else(|| format!("{}: slots must be a number, 1 or more", shown(text)))
+    slots.ok_or_else(|| format!("{}: slots must be a number, 1 or more", quote_truncated(text)))
 }
 
 /// Quotes the start of a word, which may be very long if the file is not a host file.
-fn shown(word: &str) -> String {
+fn quote_truncated(word: &str) -> String {
     const SHOWN_MAX: usize = 40;
     format!("{:?}", word.chars().take(SHOWN_MAX).collect::<String>())
 }
@@ -102,7 +105,7 @@ fn check_name(name: &str) -> Result<(), String> {
     if name.split('@').all(is_good) {
         return Ok(());
     }
-    let name = shown(name);
+    let name = quote_truncated(name);
     Err(format!(
         "{name} is not a valid host name: [USER@]HOST, each 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens"
     ))
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_all_launchers_are_read() {
+    fn hostfile_formats_of_all_launchers_are_parsed() {
         let text = "# the lab\r\nn1\r\n\r\n n2.lab slots=4 # big\n10.0.0.3:2\nn4\tslots = 3 max_slots = 8\n";
         let wanted = [host("n1", None), host("n2.lab", 4), host("10.0.0.3", 2), host("n4", 3)];
         assert_eq!(hosts(text), wanted);
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_name_is_one_more_slot() {
+    fn repeated_host_adds_a_slot() {
         assert_eq!(hosts("a\na\nb\na\nb slots=2\nc"), [host("a", 3), host("b", 3), host("c", None)]);
         assert_eq!(hosts("ada@a:2\nada@a"), [host("ada@a", 3)]);
         let indexes: Vec<_> = parse("a\na\n\nb\nc").unwrap().hosts.iter().map(|host| host.index).collect();
@@ -137,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_line() {
+    fn hostfile_errors_name_their_line() {
         for (text, part) in [
             ("", "lists no hosts"),
             ("# all\n", "lists no hosts"),

@@ -2,12 +2,12 @@
 //! scheduler for this dcrun alone, and a node on each host. These daemons exit whenever dcrun does, because dcrun holds
 //! the write end of their stdin.
 
-use super::hostfile::{self, BYTES_MAX, Hostfile};
+use super::hostfile::{self, HOSTFILE_BYTES_MAX, ParsedHostfile};
 use super::pbs;
-use crate::run::prepare::{Surroundings, kernel};
-use crate::run::request::NewJob;
+use crate::run::prepare::{ProcessEnv, kernel};
+use crate::run::request::NewJobRequest;
 use crate::{signals, words};
-use dc_model::cluster::{NodeRow, NodeWants};
+use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::JobRecord;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -17,44 +17,48 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 /// The default remote shell, called as `AGENT HOST COMMAND...`.
-const AGENT: &str = "ssh -o BatchMode=yes -x -T";
+const DEFAULT_AGENT: &str = "ssh -o BatchMode=yes -x -T";
 /// PBS's remote shells, which run a command on a host of the job.
 const PBS_AGENTS: [&str; 2] = ["pbs_tmrsh", "pbsdsh"];
 
 /// Describes two hosts that cannot connect to each other, if there are any.
-static GAP: OnceLock<String> = OnceLock::new();
+static UNREACHABLE_HOST_PAIR: OnceLock<String> = OnceLock::new();
 /// The cores of a PBS job of several hosts.
 static PBS_CORES: OnceLock<u32> = OnceLock::new();
 
 /// The hosts that the command line asks for.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Hosts {
+pub struct HostfileRequest {
     pub file: PathBuf,
     /// The remote shell given with `--agent`, which overrides `DC_AGENT`.
     pub agent: Option<String>,
     /// The minimum number of hosts that must start; 0 means all.
-    pub min: u32,
+    pub hosts_min: u32,
 }
 
 /// Starts the daemons on the hosts of a file, and returns the scheduler's socket. An error says why they do
 /// not run.
-pub fn start(hosts: &Hosts, job: Option<&NewJob>, at: &Surroundings) -> Result<String, String> {
+pub fn start_from_hostfile(
+    hosts: &HostfileRequest,
+    job: Option<&NewJobRequest>,
+    at: &ProcessEnv,
+) -> Result<String, String> {
     let file = read(&at.cwd.join(&hosts.file))?;
     let shown = hosts.file.display();
     for (word, line) in &file.ignored {
-        words::say(&format!("{shown}:{line}: {word} is ignored"));
+        words::print_message(&format!("{shown}:{line}: {word} is ignored"));
     }
     let count = file.hosts.len();
-    let min = if hosts.min == 0 { count } else { hosts.min as usize };
+    let min = if hosts.hosts_min == 0 { count } else { hosts.hosts_min as usize };
     if min > count {
         return Err(format!("-N asks for {min} nodes, and {shown} names {count}"));
     }
-    let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(AGENT);
-    launch(&file, agent, min, &needs(job, at)).map_err(|why| format!("the job cannot start: {why}"))
+    let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(DEFAULT_AGENT);
+    launch_daemons(&file, agent, min, &needs(job, at)).map_err(|why| format!("the job cannot start: {why}"))
 }
 
 /// Like [`start_from_hostfile`], on the hosts of a PBS job. Returns `None` outside PBS, or with a single host.
-pub fn start_in_pbs(job: Option<&NewJob>, at: &Surroundings) -> Result<Option<String>, String> {
+pub fn start_in_pbs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Result<Option<String>, String> {
     let Some(path) = pbs::node_file(at) else { return Ok(None) };
     let failed = |why| {
         format!("the hosts of this PBS job cannot be used: {why}; --local runs the job on this host alone")
@@ -63,33 +67,33 @@ pub fn start_in_pbs(job: Option<&NewJob>, at: &Surroundings) -> Result<Option<St
     if file.hosts.len() < 2 {
         return Ok(None);
     }
-    pbs::count_cores(&mut file, at);
-    let _ = PBS_CORES.set(cores_of(&file));
+    pbs::set_slots_to_cores(&mut file, at);
+    let _ = PBS_CORES.set(total_cores(&file));
     let is_there = |name: &&str| {
         at.var("PATH").is_some_and(|path| std::env::split_paths(path).any(|dir| dir.join(name).is_file()))
     };
     let named = at.var("DC_AGENT").and_then(|agent| agent.to_str());
     let agent = named.or_else(|| PBS_AGENTS.into_iter().find(is_there));
     let agent = agent.ok_or_else(|| failed(format!("{} is not on PATH", PBS_AGENTS.join(" or "))))?;
-    launch(&file, agent, 1, &needs(job, at)).map(Some).map_err(failed)
+    launch_daemons(&file, agent, 1, &needs(job, at)).map(Some).map_err(failed)
 }
 
 /// The cores of the PBS job that this process runs in.
-pub fn pbs_cores(at: &Surroundings) -> Option<u32> {
+pub fn pbs_cores(at: &ProcessEnv) -> Option<u32> {
     PBS_CORES.get().copied().or_else(|| {
-        let mut file = read(pbs::node_file(at).filter(|_| pbs::threads(at) > 1)?).ok()?;
-        pbs::count_cores(&mut file, at);
-        Some(cores_of(&file))
+        let mut file = read(pbs::node_file(at).filter(|_| pbs::threads_per_rank(at) > 1)?).ok()?;
+        pbs::set_slots_to_cores(&mut file, at);
+        Some(total_cores(&file))
     })
 }
 
-fn cores_of(file: &Hostfile) -> u32 {
+fn total_cores(file: &ParsedHostfile) -> u32 {
     file.hosts.iter().fold(0, |sum, host| sum.saturating_add(host.slots.unwrap_or(1)))
 }
 
 /// The working directory and kernel that each host must have, if they exist here. Missing ones are reported when the
 /// job is prepared.
-fn needs(job: Option<&NewJob>, at: &Surroundings) -> Vec<PathBuf> {
+fn needs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
     let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));
     let name = job.kernel.first().filter(|_| job.nodes.bcast.is_empty());
@@ -98,10 +102,10 @@ fn needs(job: Option<&NewJob>, at: &Surroundings) -> Vec<PathBuf> {
 }
 
 /// Refuses an MPI job that needs hosts which cannot connect to each other: its messages do not pass through dc.
-pub fn check_mpi(record: &JobRecord, wants: &NodeWants, nodes: &[NodeRow]) -> Result<(), String> {
-    let may_spread = record.options.ranks > 1 && wants.nodes_max != 1 && wants.only.len() != 1;
+pub fn check_mpi(record: &JobRecord, request: &NodeRequest, nodes: &[NodeRow]) -> Result<(), String> {
+    let may_spread = record.options.ranks > 1 && request.nodes_max != 1 && request.only.len() != 1;
     let is_mpi = record.options.mpi.is_some_and(|family| family.is_native());
-    let Some(gap) = GAP.get().filter(|_| is_mpi && may_spread) else {
+    let Some(gap) = UNREACHABLE_HOST_PAIR.get().filter(|_| is_mpi && may_spread) else {
         return Ok(());
     };
     let most = nodes.iter().map(|node| node.cores).max().unwrap_or(0);
@@ -111,12 +115,12 @@ pub fn check_mpi(record: &JobRecord, wants: &NodeWants, nodes: &[NodeRow]) -> Re
     ))
 }
 
-fn read(path: &Path) -> Result<Hostfile, String> {
+fn read(path: &Path) -> Result<ParsedHostfile, String> {
     let mut bytes = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
+    let read = File::open(path).and_then(|file| file.take(HOSTFILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let why = match read {
         Err(error) => error.to_string(),
-        Ok(_) if bytes.len() as u64 > BYTES_MAX => format!("longer than {BYTES_MAX} bytes"),
+        Ok(_) if bytes.len() as u64 > HOSTFILE_BYTES_MAX => format!("longer than {HOSTFILE_BYTES_MAX} bytes"),
         // A comment may be in any code page; a name is ASCII.
         Ok(_) => match hostfile::parse(&String::from_utf8_lossy(&dc_lists::decoded(&bytes))) {
             Ok(file) => return Ok(file),
@@ -126,8 +130,13 @@ fn read(path: &Path) -> Result<Hostfile, String> {
     Err(format!("{}: {why}", path.display()))
 }
 
-fn launch(file: &Hostfile, agent: &str, min: usize, needs: &[PathBuf]) -> Result<String, String> {
-    let program = dc_net::private::program("dcsched");
+fn launch_daemons(
+    file: &ParsedHostfile,
+    agent: &str,
+    min: usize,
+    needs: &[PathBuf],
+) -> Result<String, String> {
+    let program = dc_net::private::find_dc_program("dcsched");
     let mut command = Command::new(&program);
     command.args(["private", "hosts"]);
     for path in needs {
@@ -143,21 +152,21 @@ fn launch(file: &Hostfile, agent: &str, min: usize, needs: &[PathBuf]) -> Result
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| format!("cannot run {}: {error}", program.display()))?;
     // The child's stdin stays open until this process ends.
-    let (life, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let (lifeline, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     // The child closes both outputs once the nodes are up. Until then a signal ends dcrun, and so the daemons.
-    let answer = signals::let_end(|| {
+    let answer = signals::with_signals_unblocked(|| {
         let lines = err.into_iter().flat_map(|err| BufReader::new(err).lines().map_while(Result::ok));
-        lines.for_each(|line| words::say(&line));
+        lines.for_each(|line| words::print_message(&line));
         out.and_then(|out| std::io::read_to_string(out).ok()).unwrap_or_default()
     });
     let mut lines = answer.lines().map(str::to_owned);
     let answer = lines.next().unwrap_or_default();
     if answer.starts_with('/') && answer.ends_with("/socket") {
-        let _ = lines.next().map(|gap| GAP.set(gap));
-        std::mem::forget(life);
+        let _ = lines.next().map(|gap| UNREACHABLE_HOST_PAIR.set(gap));
+        std::mem::forget(lifeline);
         return Ok(answer);
     }
-    drop(life);
+    drop(lifeline);
     let _ = child.wait();
     Err(if answer.is_empty() { "dcsched exited without an error message".to_owned() } else { answer })
 }

@@ -1,18 +1,19 @@
 //! Warns when a Slurm or PBS job reserved several cores per task, but single-core ranks leave them idle.
 
 use super::{allocation, hosts, pbs};
-use crate::run::prepare::Surroundings;
-use crate::run::request::NewJob;
+use crate::run::prepare::ProcessEnv;
+use crate::run::request::NewJobRequest;
 use crate::run::slurm;
 use dc_model::CpuSet;
 
 /// Returns the idle-cores warning for a job about to run in the batch job's own cores, if it applies.
-pub fn line(job: &NewJob, at: &Surroundings) -> Option<String> {
-    let (cores, each, asked_by) = of_slurm(at).or_else(|| {
+pub fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option<String> {
+    let (cores, each, asked_by) = slurm_core_counts(at).or_else(|| {
         pbs::node_file(at)?;
-        Some((hosts::pbs_cores(at)?, pbs::threads(at), "NCPUS"))
+        Some((hosts::pbs_cores(at)?, pbs::threads_per_rank(at), "NCPUS"))
     })?;
-    let ranks = job.ranks.filter(|_| job.options.cores == 1 && !job.auto_cores && job.parts.is_empty())?;
+    let ranks =
+        job.ranks.filter(|_| job.options.cores == 1 && !job.auto_cores && job.other_programs.is_empty())?;
     let each = each.min(cores / ranks.max(1));
     (each > 1).then(|| {
         let idle = cores - ranks;
@@ -21,9 +22,9 @@ pub fn line(job: &NewJob, at: &Surroundings) -> Option<String> {
 }
 
 /// The Slurm allocation's cores, the cores per task, and the option that requested them.
-fn of_slurm(at: &Surroundings) -> Option<(u32, u32, &'static str)> {
+fn slurm_core_counts(at: &ProcessEnv) -> Option<(u32, u32, &'static str)> {
     let number = |name| at.var(name)?.to_str()?.parse::<u32>().ok();
-    let cpus_each = slurm::nodes().and(number("SLURM_CPUS_PER_TASK"))?;
+    let cpus_each = slurm::node_count().and(number("SLURM_CPUS_PER_TASK"))?;
     // Slurm's CPUs are hardware threads on most machines that have these.
     let (cores, threads) = allocation::cores_and_threads().or_else(|| {
         let siblings = std::fs::read_to_string("/sys/devices/system/cpu/cpu0/topology/thread_siblings_list");

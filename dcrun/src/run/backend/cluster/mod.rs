@@ -19,69 +19,84 @@ mod stranded;
 mod submit;
 mod target;
 
-pub use allocation::leave as leave_allocation;
-pub use hosts::Hosts;
-pub use pbs::forget_threads as without_pbs_threads;
+pub use allocation::leave_allocation;
+pub use hosts::HostfileRequest;
+pub use pbs::without_pbs_threads;
 pub use resume::{resume_directory, resume_job};
-pub use submit::{offer, submit, submit_step};
-pub use target::{find, find_for_directory, find_for_job, private, socket_of_allocation};
+pub use submit::{query_offer, submit, submit_step};
+pub use target::{
+    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, private_target, socket_of_allocation,
+};
 
-use crate::error::Error;
-use crate::run::event_loop::{Session, Start};
-use crate::run::prepare::cluster::ClusterJob;
-use crate::run::prepare::{SetupError, cluster};
-use crate::run::ui::reporter::FollowerRole;
+use crate::error::DcrunError;
+use crate::run::event_loop::{DcrunSession, RunSetup};
+use crate::run::prepare::cluster::PreparedClusterJob;
+use crate::run::prepare::{JobSetupError, cluster};
+use crate::run::ui::reporter::AttachRole;
 use crate::run::{event_loop, prepare};
 use crate::signals::has_terminal;
 use crate::words;
-use backend::{Notice, Parts, Remote};
-use dc_client::follow::{Attached, Follower};
+use backend::{ClusterBackend, ClusterBackendMessage, ClusterBackendSetup};
+use dc_client::follow::{JobAttachment, JobSubscription};
 use dc_client::mailbox::Mailbox;
-use dc_client::nodes::Nodes;
-use dc_client::replica::Replica;
-use dc_client::{ClusterError, Connection, PATIENCE, PATIENCE_BEFORE, Target, enrol_for};
+use dc_client::nodes::SocketNodeConnector;
+use dc_client::replica::JobReplica;
+use dc_client::{
+    ClusterError, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget,
+    enrol_for_nodes,
+};
 use dc_model::cluster::NodeRow;
-use dc_model::cluster::client::WhichJob;
-use dc_model::job::{JobRecord, OutputTo, RunInputs, Source};
-use dc_model::pattern::Pattern;
-use dc_model::wire::{Hello, Sink};
+use dc_model::cluster::client::JobRef;
+use dc_model::job::{JobRecord, OutputTarget, RunInputs, StdinSource};
+use dc_model::pattern::FilePattern;
+use dc_model::wire::{OutputSink, StarterHello};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A connection to the scheduler, and the nodes that a job may get there.
-struct Scheduler {
-    target: Target,
-    connection: Connection,
+struct SchedulerSession {
+    target: SchedulerTarget,
+    connection: SchedulerConnection,
     nodes: Vec<NodeRow>,
 }
 
-impl Scheduler {
+impl SchedulerSession {
     /// Connects and fetches the current nodes, which may be none.
-    fn dial(target: Target, session: &Session<'_>) -> Result<Self, ClusterError> {
-        let nodes = |connection: &mut Connection| connection.nodes(&session.signals);
-        let (connection, nodes) =
-            Connection::until_answered(None, &target, PATIENCE_BEFORE, &session.signals, nodes)?;
+    fn dial(target: SchedulerTarget, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
+        let nodes = |connection: &mut SchedulerConnection| connection.usable_nodes(&session.signals);
+        let (connection, nodes) = SchedulerConnection::retry_until_answered(
+            None,
+            &target,
+            PRE_SUBMIT_RETRY_TIMEOUT,
+            &session.signals,
+            nodes,
+        )?;
         Ok(Self { target, connection, nodes })
     }
 
     /// Retries a request until it is answered, reconnecting if necessary.
-    fn ask<T>(
+    fn request_with_retry<T>(
         self,
         patience: Duration,
-        session: &Session<'_>,
-        ask: impl Fn(&mut Connection) -> Result<T, ClusterError>,
+        session: &DcrunSession<'_>,
+        ask: impl Fn(&mut SchedulerConnection) -> Result<T, ClusterError>,
     ) -> Result<(Self, T), ClusterError> {
         let Self { target, connection, nodes } = self;
-        let (connection, answer) =
-            Connection::until_answered(Some(connection), &target, patience, &session.signals, ask)?;
+        let (connection, answer) = SchedulerConnection::retry_until_answered(
+            Some(connection),
+            &target,
+            patience,
+            &session.signals,
+            ask,
+        )?;
         Ok((Self { target, connection, nodes }, answer))
     }
 
     /// Enrols this user's key, if the nodes need it.
-    fn enrolled(mut self) -> Result<Self, ClusterError> {
-        enrol_for(&self.nodes, &mut self.connection, &self.target)?;
+    fn ensure_enrolled(mut self) -> Result<Self, ClusterError> {
+        enrol_for_nodes(&self.nodes, &mut self.connection, &self.target)?;
         Ok(self)
     }
 }
@@ -90,50 +105,61 @@ impl Scheduler {
 ///
 /// # Errors
 /// If there is no such job, or it cannot be followed.
-pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result<u8, Error> {
-    let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
+pub fn attach(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRef) -> Result<u8, DcrunError> {
+    let scheduler = SchedulerSession::dial(target, &session)?.ensure_enrolled()?;
     let own_allocation = scheduler.target.allocation;
-    let attach = |connection: &mut Connection| {
+    let attach = |connection: &mut SchedulerConnection| {
         let attached = connection.attach_passively(job, &session.signals)?;
         let mut runs = |id| -> Result<bool, ClusterError> {
-            Ok(connection.jobs(vec![id], false, &session.signals)?.iter().any(|row| row.status.is_none()))
+            Ok(connection
+                .list_jobs(vec![id], false, &session.signals)?
+                .iter()
+                .any(|row| row.status.is_none()))
         };
-        let wants = &attached.wants;
-        let role = match wants.allocation {
-            _ if wants.detached => FollowerRole::Watcher,
-            _ if wants.holds.is_some() || wants.step.is_some() => FollowerRole::StepWatcher,
+        let node_request = &attached.resource_request;
+        let role = match node_request.allocation {
+            _ if node_request.detached => AttachRole::Watcher,
+            _ if node_request.own_allocation.is_some() || node_request.step.is_some() => {
+                AttachRole::StepWatcher
+            }
             // Only the allocation of a script is a job.
-            Some(script) if own_allocation != Some(script) && runs(script)? => FollowerRole::StepWatcher,
-            _ => FollowerRole::Substitute,
+            Some(script) if own_allocation != Some(script) && runs(script)? => AttachRole::StepWatcher,
+            _ => AttachRole::Substitute,
         };
         Ok((runs(attached.id)?, attached, role))
     };
-    let (scheduler, (is_open, attached, role)) = scheduler.ask(PATIENCE, &session, attach)?;
-    let invalid = |error| scheduler.connection.invalid(error);
+    let (scheduler, (is_open, attached, role)) =
+        scheduler.request_with_retry(REQUEST_RETRY_TIMEOUT, &session, attach)?;
+    let invalid = |error| scheduler.connection.invalid_answer(error);
     let record = attached.record().map_err(invalid)?;
-    let inputs = RunInputs::decode(&attached.wants.inputs).map_err(invalid)?;
-    let (wants, state) = (attached.wants.nodes.clone(), attached.wants.state.clone());
-    let before = cluster::spec(&record).going_on(&state).map_err(invalid)?.before;
-    let prepared = cluster::attached(record, inputs, before.as_deref(), &mut session.view)?;
-    if session.view.verbosity > crate::run::request::Verbosity::Quiet {
-        role.greeting(attached.id, has_terminal())
+    let inputs = RunInputs::decode(&attached.resource_request.inputs).map_err(invalid)?;
+    let (node_request, state) =
+        (attached.resource_request.nodes.clone(), attached.resource_request.resume_state.clone());
+    let before = cluster::spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
+    let prepared = cluster::prepare_attach(record, inputs, before.as_deref(), &mut session.run_options)?;
+    if session.run_options.verbosity > crate::run::request::Verbosity::Quiet {
+        role.attach_message(attached.id, has_terminal())
             .iter()
             .filter(|_| is_open)
-            .for_each(|text| words::say(text));
+            .for_each(|text| words::print_message(text));
         // A user who did not submit the job may not know where its output is.
-        if role == FollowerRole::StepWatcher {
-            words::say("its output stays with the command that has started it");
+        if role == AttachRole::StepWatcher {
+            words::print_message("its output stays with the command that has started it");
         }
-        output_files(&prepared.record, attached.id).iter().for_each(|text| words::say(text));
+        output_files_message(&prepared.record, attached.id)
+            .iter()
+            .for_each(|text| words::print_message(text));
     }
-    let job = ClusterJob { prepared, wants, state, home: None, files: Vec::new() };
-    follow(session, scheduler, (job, attached), None, role)
+    let job = PreparedClusterJob { prepared, node_request, state, home: None, files: Vec::new() };
+    follow_job(session, scheduler, (job, attached), None, role)
 }
 
 /// A message that names the job's output files, if its output does not go to a dcrun.
-fn output_files(record: &JobRecord, id: u64) -> Option<String> {
-    let name = |to: &Option<OutputTo>| match to {
-        Some(OutputTo::File(pattern)) => Pattern::parse(pattern).ok().map(|pattern| pattern.of_job(id)),
+fn output_files_message(record: &JobRecord, id: u64) -> Option<String> {
+    let name = |to: &Option<OutputTarget>| match to {
+        Some(OutputTarget::File(pattern)) => {
+            FilePattern::parse(pattern).ok().map(|pattern| pattern.display_for_job(id))
+        }
         _ => None,
     };
     let streams = &record.options.streams;
@@ -148,16 +174,16 @@ fn output_files(record: &JobRecord, id: u64) -> Option<String> {
 
 /// Follows a submitted job until it ends. `spool`: the directory that the user named. Only an owner has the job's
 /// stdin.
-fn follow(
-    session: Session<'_>,
-    scheduler: Scheduler,
-    (job, attached): (ClusterJob, Attached),
+fn follow_job(
+    session: DcrunSession<'_>,
+    scheduler: SchedulerSession,
+    (job, attached): (PreparedClusterJob, JobAttachment),
     spool: Option<&Path>,
-    role: FollowerRole,
-) -> Result<u8, Error> {
-    let has_submitted = role == FollowerRole::Owner;
-    let Scheduler { target, connection, nodes } = scheduler;
-    let ClusterJob { mut prepared, state, home, .. } = job;
+    role: AttachRole,
+) -> Result<u8, DcrunError> {
+    let has_submitted = role == AttachRole::Owner;
+    let SchedulerSession { target, connection, nodes } = scheduler;
+    let PreparedClusterJob { mut prepared, state, home, .. } = job;
     let (record, at) = (&prepared.record, session.at);
     let default =
         || prepare::default_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned));
@@ -166,36 +192,44 @@ fn follow(
         Err(_) if record.options.merges.is_empty() => PathBuf::new(),
         found => found?,
     };
-    let spec = cluster::spec(record).going_on(&state).map_err(|error| connection.invalid(error))?;
-    let mut replica = Replica::new(Arc::new(spec), prepared.outlook.seed());
+    let spec =
+        cluster::spec(record).resuming_from(&state).map_err(|error| connection.invalid_answer(error))?;
+    let mut replica = JobReplica::new(Arc::new(spec), prepared.prediction.initial_cost_model());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);
     let is_resumable = !target.is_private || home.is_some();
-    if !is_resumable && has_submitted && session.view.verbosity > crate::run::request::Verbosity::Quiet {
-        spool.map(home::spool_warning).iter().for_each(|text| words::say(text));
-        stranded::warning(record, replica.spec(), &nodes).iter().for_each(|text| words::say(text));
+    if !is_resumable && has_submitted && session.run_options.verbosity > crate::run::request::Verbosity::Quiet
+    {
+        spool.map(home::spool_warning).iter().for_each(|text| words::print_message(text));
+        stranded::no_spare_node_warning(record, replica.spec(), &nodes)
+            .iter()
+            .for_each(|text| words::print_message(text));
     }
     replica.on_nodes(nodes);
-    let has_streams = role != FollowerRole::StepWatcher;
-    let has_input = has_streams && matches!(prepared.inputs.stdin, Source::Relay { .. });
+    let has_streams = role != AttachRole::StepWatcher;
+    let has_input = has_streams && matches!(prepared.inputs.stdin, StdinSource::Relay { .. });
     if !has_submitted {
-        prepared.inputs.stdin = Source::Null;
+        prepared.inputs.stdin = StdinSource::Null;
     }
-    let hello = Hello::of(record, &results_dir, &prepared.inputs);
+    let hello = StarterHello::from_record(record, &results_dir, &prepared.inputs);
     let streams = [&hello.streams.stdout, &hello.streams.stderr]
-        .map(|sink| i8::from(has_streams && *sink == Sink::Dcrun))
+        .map(|sink| i8::from(has_streams && *sink == OutputSink::Dcrun))
         .iter()
         .sum();
 
     let (id, place, target) = (attached.id, connection.place().to_owned(), Arc::new(target));
-    let mailbox = Mailbox::new().map_err(SetupError::system("create an event queue"))?;
-    let told = mailbox.clone();
-    let relayed = move |at: &str| told.push(Notice::Streams(dc_client::output::Told::Relayed(at.to_owned())));
-    let reach = Arc::new(Nodes::of(&target, relayed)?);
-    let follower = Follower::new(connection, Arc::clone(&target), record.uuid, attached)?;
+    let mailbox = Mailbox::new().map_err(JobSetupError::system("create an event queue"))?;
+    let relay_mailbox = mailbox.clone();
+    let relayed = move |at: &str| {
+        relay_mailbox.push(ClusterBackendMessage::Streams(dc_client::output::OutputReaderEvent::Relayed(
+            at.to_owned(),
+        )))
+    };
+    let reach = Arc::new(SocketNodeConnector::new(&target, relayed)?);
+    let follower = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
     let directory = home.as_ref().map(|home| home.spool.path().to_owned());
     let named_spool = spool.is_some();
-    let parts = Parts {
+    let parts = ClusterBackendSetup {
         follower,
         target,
         reach,
@@ -208,7 +242,14 @@ fn follow(
         has_input,
         role,
     };
-    let start =
-        Start { prepared, replica, slots, hello, directory, at_scheduler: Some((id, place)), is_resumable };
-    event_loop::run(session, start, |front| Remote::new(front, parts))
+    let start = RunSetup {
+        prepared,
+        replica,
+        slots,
+        hello,
+        directory,
+        at_scheduler: Some((id, place)),
+        is_resumable,
+    };
+    event_loop::run(session, start, |reporter| ClusterBackend::new(reporter, parts))
 }

@@ -1,28 +1,28 @@
 //! The hosts and cores of a PBS job.
 
-use super::hostfile::Hostfile;
-use crate::run::prepare::Surroundings;
+use super::hostfile::ParsedHostfile;
+use crate::run::prepare::ProcessEnv;
 use std::process::{Command, Stdio};
 
-fn number(at: &Surroundings, name: &str) -> Option<u32> {
+fn number(at: &ProcessEnv, name: &str) -> Option<u32> {
     at.var(name)?.to_str()?.parse().ok().filter(|number| *number > 0)
 }
 
 /// The path of the PBS node file, if this process represents the whole job. The batch script is task 1; a process
 /// started by pbsdsh or MPI stays on its host.
-pub fn node_file(at: &Surroundings) -> Option<&std::path::Path> {
+pub fn node_file(at: &ProcessEnv) -> Option<&std::path::Path> {
     let is_task =
         ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
     at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
 }
 
 /// The threads that the job has asked for with each rank.
-pub fn threads(at: &Surroundings) -> u32 {
+pub fn threads_per_rank(at: &ProcessEnv) -> u32 {
     number(at, "NCPUS").unwrap_or(1)
 }
 
 /// PBS sets OMP_NUM_THREADS to NCPUS. That is not the user's choice, and ranks get the number of their own cores.
-pub fn forget_threads(mut at: Surroundings) -> Surroundings {
+pub fn without_pbs_threads(mut at: ProcessEnv) -> ProcessEnv {
     if at.var("PBS_NODEFILE").is_some() && at.var("OMP_NUM_THREADS") == at.var("NCPUS") {
         at.vars.retain(|(name, _)| name != "OMP_NUM_THREADS");
     }
@@ -30,9 +30,9 @@ pub fn forget_threads(mut at: Surroundings) -> Surroundings {
 }
 
 /// Sets each host's slots to the job's cores there. The node file lists a host once per rank.
-pub fn count_cores(file: &mut Hostfile, at: &Surroundings) {
+pub fn set_slots_to_cores(file: &mut ParsedHostfile, at: &ProcessEnv) {
     // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
-    let is_unclear = threads(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
+    let is_unclear = threads_per_rank(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
     let status = is_unclear.then(|| status(at)).flatten().unwrap_or_default();
     for host in &mut file.hosts {
         let ranks = host.slots.unwrap_or(1);
@@ -40,18 +40,18 @@ pub fn count_cores(file: &mut Hostfile, at: &Surroundings) {
             Some(threads) => Some(ranks.saturating_mul(threads)),
             None => host.slots.max(number(at, "PBS_NUM_PPN")),
         };
-        host.slots = cores_in(&status, &host.name).map(|cores| cores.max(ranks)).or(by_variables);
+        host.slots = host_cores(&status, &host.name).map(|cores| cores.max(ranks)).or(by_variables);
     }
 }
 
-fn status(at: &Surroundings) -> Option<String> {
+fn status(at: &ProcessEnv) -> Option<String> {
     let ask = Command::new("qstat").arg("-f").arg(at.var("PBS_JOBID")?).stdin(Stdio::null()).output();
     // Long values continue on lines that start with a tab.
     Some(String::from_utf8_lossy(&ask.ok()?.stdout).replace("\n\t", ""))
 }
 
 /// A host's cores by `exec_host = n1/0*8+n2/0*8`, where names may lack their domain.
-fn cores_in(status: &str, host: &str) -> Option<u32> {
+fn host_cores(status: &str, host: &str) -> Option<u32> {
     let chunks = status.lines().find_map(|line| line.trim().strip_prefix("exec_host = "))?.split('+');
     let is_here = |chunk: &&str| chunk.split(['/', '.']).next() == host.split('.').next();
     let cores = |chunk: &str| chunk.split_once('*').map_or(Some(1), |(_, cores)| cores.parse::<u32>().ok());
@@ -63,9 +63,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_chunks_of_a_host_are_added() {
+    fn pbs_chunks_of_a_host_are_summed() {
         let status = "Job Id: 7\n    exec_host = n1/0*8+n10/0*4+n1/1*8+n2/0+n3/0*x\n    Hold_Types = n\n";
-        let cores = ["n1.lab", "n10", "n2", "n3", "n4"].map(|host| cores_in(status, host));
+        let cores = ["n1.lab", "n10", "n2", "n3", "n4"].map(|host| host_cores(status, host));
         assert_eq!(cores, [Some(16), Some(4), Some(1), None, None]);
     }
 }

@@ -1,18 +1,20 @@
 //! Estimates the core time that placement by cost saves, for accounting.
 
-use crate::run::prepare::Offer;
-use crate::run::prepare::cluster::ClusterJob;
+use crate::run::prepare::ClusterOffer;
+use crate::run::prepare::cluster::PreparedClusterJob;
 use dc_domain::Domain;
-use dc_model::Block;
+use dc_model::GridBlock;
 use dc_model::cluster::NodeRow;
 use dcsched_core::cost::makespan;
 
 /// Estimates the savings, in thousandths of the work, if the job gets all the cores it may use on these nodes.
-pub fn of(job: &ClusterJob, nodes: &[NodeRow]) -> u32 {
+pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
     let made = &job.prepared;
-    let Some(offer) = Offer::of(nodes, &job.wants).ok().filter(|_| made.has_costs) else { return 0 };
+    let Some(offer) = ClusterOffer::new(nodes, &job.node_request).ok().filter(|_| made.has_costs) else {
+        return 0;
+    };
     let options = &made.record.options;
-    let cores = offer.machine(job.wants.ranks_per_node, options.cores).cores.len() as u32;
+    let cores = offer.combined_topology(job.node_request.ranks_per_node, options.cores).cores.len() as u32;
     let cells = made.record.subtasks.iter().map(|subtask| subtask.cells).collect();
     permille(
         cells,
@@ -26,7 +28,7 @@ pub fn of(job: &ClusterJob, nodes: &[NodeRow]) -> u32 {
 fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
     let slots = slots.min(cells.len() as u32);
     let plain = match domain {
-        Some(domain) => makespan(equal_blocks(domain, cells.len() as u64), slots),
+        Some(domain) => makespan(equal_area_block_costs(domain, cells.len() as u64), slots),
         None => makespan(cells.iter().copied(), slots),
     };
     let work: u128 = cells.iter().copied().map(u128::from).sum();
@@ -36,13 +38,13 @@ fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
 }
 
 /// The costs of `count` blocks, in the grid of blocks that is nearest to a square.
-fn equal_blocks(domain: &Domain, count: u64) -> impl Iterator<Item = u64> {
+fn equal_area_block_costs(domain: &Domain, count: u64) -> impl Iterator<Item = u64> {
     let few = (1..=count.isqrt()).rfind(|few| count.is_multiple_of(*few)).unwrap_or(1);
     let (columns, rows) = if domain.nx() >= domain.ny() { (count / few, few) } else { (few, count / few) };
     (0..count).map(move |at| {
         let [x0, x1] = [0, 1].map(|next| ((at % columns + next) * u64::from(domain.nx()) / columns) as u32);
         let [y0, y1] = [0, 1].map(|next| ((at / columns + next) * u64::from(domain.ny()) / rows) as u32);
-        if x0 < x1 { domain.cost_in(Block { x0, y0, x1, y1 }) } else { 0 }
+        if x0 < x1 { domain.cost_in(GridBlock { x0, y0, x1, y1 }) } else { 0 }
     })
 }
 
@@ -51,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_cores_that_are_avoided_count() {
+    fn avoided_idle_time_counts_as_savings() {
         // Two cores for 3 units of time instead of 2, for 4 of work.
         assert_eq!(permille(vec![1, 1, 2], None, 2), 500);
         assert_eq!([permille(vec![2, 1, 1], None, 2), permille(vec![1, 1, 2], None, 1)], [0, 0]);
         let half_land = Domain::from_mask(8, 4, |x, _| x < 4).unwrap();
         assert_eq!(permille(vec![4; 4], Some(&half_land), 64), 1000);
-        assert_eq!(equal_blocks(&half_land, 13).sum::<u64>(), 16);
+        assert_eq!(equal_area_block_costs(&half_land, 13).sum::<u64>(), 16);
     }
 }

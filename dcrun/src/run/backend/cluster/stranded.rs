@@ -1,29 +1,29 @@
 //! A private cluster gets no new nodes. A job that cannot run on those that remain after a loss is stopped, so that
 //! it does not keep them idle until the time limit.
 
-use super::backend::Remote;
-use crate::run::ui::reporter::Driver;
+use super::backend::ClusterBackend;
+use crate::run::ui::reporter::JobControl;
 use dc_client::JobState;
 use dc_model::StopReason;
 use dc_model::cluster::client::FromClient;
 use dc_model::cluster::{JobRow, NodeRow, NodeState};
 use dc_model::job::JobRecord;
-use dcsched_core::job::{JobSpec, gang_spread};
+use dcsched_core::job::{JobSpec, min_gang_shape};
 
 /// Answers of the scheduler in a row, a second apart, that must show the job stranded.
-const ANSWERS: u32 = 3;
+const STRANDED_REPLIES_MIN: u32 = 3;
 /// Words that mark a pending reason as being about nodes, rather than a time, a hold or another job.
-const OF_NODES: [&str; 4] = ["cores", "node", "memory", "resources"];
+const NODE_REASON_WORDS: [&str; 4] = ["cores", "node", "memory", "resources"];
 
 /// Warns if losing one node would strand the job, whose checkpoints would then end with the private cluster.
-pub fn warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
+pub fn no_spare_node_warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
     let cores =
         || nodes.iter().filter(|node| node.state != NodeState::Lost).map(|node| u64::from(node.cores));
     if !record.has_work_to_keep() || !spec.is_gang() || spec.options.oversubscribe || cores().count() < 2 {
         return None;
     }
     let needed: u64 =
-        gang_spread(spec)?.ranks.iter().map(|(ranks, each)| u64::from(*ranks) * u64::from(*each)).sum();
+        min_gang_shape(spec)?.ranks.iter().map(|(ranks, each)| u64::from(*ranks) * u64::from(*each)).sum();
     (needed > cores().sum::<u64>() - cores().max()?).then(|| {
         "the job cannot spare a node, so the loss of one ends it and its checkpoints: with -n MIN-MAX it goes on, and \
          --continue DIR keeps them"
@@ -31,32 +31,32 @@ pub fn warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<
     })
 }
 
-impl Remote {
+impl ClusterBackend {
     pub(super) fn stop_if_stranded(&mut self, row: &JobRow) {
-        if !self.target.is_private || self.front.job.is_stopping() {
+        if !self.target.is_private || self.reporter.job.is_stopping() {
             return;
         }
         // The list of nodes is fresh at the next answer.
         self.follower.send(|request| FromClient::ListNodes { request });
-        let job = &self.front.job;
+        let job = &self.reporter.job;
         let (lost, others): (Vec<_>, Vec<_>) = job.nodes().partition(|node| node.state == NodeState::Lost);
-        let is_stranded = JobState::of(row) == JobState::Waiting
-            && OF_NODES.iter().any(|word| row.reason.contains(word))
+        let is_stranded = JobState::from_row(row) == JobState::Waiting
+            && NODE_REASON_WORDS.iter().any(|word| row.reason.contains(word))
             && !job.is_any_running()
             && !lost.is_empty()
             && others.iter().all(|node| node.cores_used == 0 && node.state != NodeState::Suspect);
-        self.stranded = if is_stranded { self.stranded + 1 } else { 0 };
-        if self.stranded != ANSWERS {
+        self.stranded_count = if is_stranded { self.stranded_count + 1 } else { 0 };
+        if self.stranded_count != STRANDED_REPLIES_MIN {
             return;
         }
         let names: Vec<&str> = lost.iter().map(|node| &*node.name).collect();
         let remedy =
             if job.spec().is_gang() { "; with -n MIN-MAX an MPI job can go on with fewer ranks" } else { "" };
-        self.front.say(format!(
+        self.reporter.print(format!(
             "the job cannot run without {}, and no node replaces a lost one here: it is stopped{remedy}",
             names.join(" ")
         ));
-        self.front.is_requeue_due |= self.front.view.requeues;
+        self.reporter.is_requeue_due |= self.reporter.run_options.requeues;
         self.stop(StopReason::Error);
     }
 }

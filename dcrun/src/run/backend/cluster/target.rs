@@ -2,31 +2,36 @@
 //! the job runs on this machine; in an allocation of several hosts, on all of them.
 
 use super::{allocation, hosts, idle};
-use crate::run::prepare::Surroundings;
-use crate::run::request::{NewJob, Sched, Verbosity, View};
+use crate::run::prepare::ProcessEnv;
+use crate::run::request::{NewJobRequest, RunOptions, SchedulerChoice, Verbosity};
 use crate::words;
-use dc_client::{ALLOCATION_VARIABLE, ClusterError, Named, Target};
-use dc_config::Surroundings as ConfigSurroundings;
+use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerAddressSource, SchedulerTarget};
+use dc_config::UserDirs as ConfigSurroundings;
 use std::ffi::OsStr;
 use std::path::Path;
 
 /// The scheduler to ask; `None`: the job runs on this machine.
-pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+pub fn find_scheduler(
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<SchedulerTarget>, ClusterError> {
     find_with(None, sched, at)
 }
 
 /// Like [`find_scheduler`], for a new job: checks that the hosts have its files, and warns of idle cores.
-pub fn find_for_job(
-    job: &NewJob,
-    sched: &Sched,
-    view: &View,
-    at: &Surroundings,
-) -> Result<Option<Target>, ClusterError> {
+pub fn find_scheduler_for_job(
+    job: &NewJobRequest,
+    sched: &SchedulerChoice,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<Option<SchedulerTarget>, ClusterError> {
     let target = find_with(Some(job), sched, at)?;
-    let is_in_own_cores = *sched == Sched::AsFound && at.var("DC_JOB_UUID").is_none();
-    if is_in_own_cores && target.as_ref().is_none_or(|it| it.is_private) && view.verbosity > Verbosity::Quiet
+    let is_in_own_cores = *sched == SchedulerChoice::Auto && at.var("DC_JOB_UUID").is_none();
+    if is_in_own_cores
+        && target.as_ref().is_none_or(|it| it.is_private)
+        && run_options.verbosity > Verbosity::Quiet
     {
-        idle::line(job, at).iter().for_each(|line| words::say(line));
+        idle::idle_cores_warning(job, at).iter().for_each(|line| words::print_message(line));
     }
     Ok(target)
 }
@@ -34,38 +39,55 @@ pub fn find_for_job(
 /// The socket of the scheduler of the Slurm allocation that this process is in, for the commands that show and
 /// cancel jobs.
 pub fn socket_of_allocation() -> Result<Option<String>, String> {
-    let ready = allocation::has_other_hosts().then(allocation::enter).transpose()?;
+    let ready = allocation::has_other_hosts().then(allocation::connect_or_start).transpose()?;
     Ok(ready.map(|ready| ready.socket.to_string_lossy().into_owned()))
 }
 
 /// Marks a scheduler as private to this user. The client key is kept beside its socket, because the user's own key
 /// files belong to the permanent cluster.
-pub fn private(target: Target, socket: &Path) -> Target {
+pub fn private_target(target: SchedulerTarget, socket: &Path) -> SchedulerTarget {
     let (key, peers) = (socket.with_file_name("client/key"), socket.with_file_name("client/peers"));
-    Target { key, peers, key_of_job: None, is_private: true, ..target }
+    SchedulerTarget { key, peers, key_of_job: None, is_private: true, ..target }
 }
 
-fn find_with(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
+fn find_with(
+    job: Option<&NewJobRequest>,
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<SchedulerTarget>, ClusterError> {
     let var = |name: &str| at.var(name).map(OsStr::to_owned);
-    let look = |named: Named<'_>| Target::find(named, &ConfigSurroundings::of(var), var, &at.cwd);
-    let own = |socket: &str| Ok(look(Named::Option(socket))?.map(|target| private(target, socket.as_ref())));
+    let look = |named: SchedulerAddressSource<'_>| {
+        SchedulerTarget::find(named, &ConfigSurroundings::from_variables(var), var, &at.cwd)
+    };
+    let own = |socket: &str| {
+        Ok(look(SchedulerAddressSource::FromOption(socket))?
+            .map(|target| private_target(target, socket.as_ref())))
+    };
     match sched {
-        Sched::Local => Ok(None),
-        Sched::At(given) => look(Named::Option(given)),
-        Sched::On(given) => own(&hosts::start(given, job, at).map_err(ClusterError::Hosts)?),
+        SchedulerChoice::Local => Ok(None),
+        SchedulerChoice::Address(given) => look(SchedulerAddressSource::FromOption(given)),
+        SchedulerChoice::Hostfile(given) => {
+            own(&hosts::start_from_hostfile(given, job, at).map_err(ClusterError::Hosts)?)
+        }
         // A dcrun inside of a rank uses that rank's cores; one in a batch script uses the script's allocation.
         _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
-        Sched::AsFound | Sched::Lasting => match look(Named::Elsewhere)? {
-            Some(target) => Ok(Some(target)),
-            None => {
-                of_allocation(job, sched, at).map_err(ClusterError::Hosts)?.map_or(Ok(None), |it| own(&it))
+        SchedulerChoice::Auto | SchedulerChoice::Persistent => {
+            match look(SchedulerAddressSource::FromEnvOrConfig)? {
+                Some(target) => Ok(Some(target)),
+                None => allocation_scheduler_socket(job, sched, at)
+                    .map_err(ClusterError::Hosts)?
+                    .map_or(Ok(None), |it| own(&it)),
             }
-        },
+        }
     }
 }
 
 /// The socket of a scheduler for the allocation that this process is in.
-fn of_allocation(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Result<Option<String>, String> {
+fn allocation_scheduler_socket(
+    job: Option<&NewJobRequest>,
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<String>, String> {
     if job.is_some_and(|job| job.nodes.detach) && allocation::has_other_hosts() {
         return Err(
             "--detach: the job would be killed when this Slurm allocation ends; run dcrun in the background \
@@ -73,21 +95,24 @@ fn of_allocation(job: Option<&NewJob>, sched: &Sched, at: &Surroundings) -> Resu
                 .to_owned(),
         );
     }
-    match allocation::find()? {
+    match allocation::scheduler_socket()? {
         // The daemons of a PBS job end with this dcrun.
-        None if *sched == Sched::AsFound => hosts::start_in_pbs(job, at),
+        None if *sched == SchedulerChoice::Auto => hosts::start_in_pbs(job, at),
         found => Ok(found),
     }
 }
 
 /// The scheduler for `--resume DIR`: one that the command line names, or that of the allocation that this process is in.
 /// Elsewhere nodes may not see the directory.
-pub fn find_for_directory(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterError> {
-    if matches!(sched, Sched::At(_) | Sched::On(_)) {
-        return find(sched, at);
+pub fn find_scheduler_for_resume(
+    sched: &SchedulerChoice,
+    at: &ProcessEnv,
+) -> Result<Option<SchedulerTarget>, ClusterError> {
+    if matches!(sched, SchedulerChoice::Address(_) | SchedulerChoice::Hostfile(_)) {
+        return find_scheduler(sched, at);
     }
-    let is_in_allocation = crate::run::slurm::nodes().is_some()
+    let is_in_allocation = crate::run::slurm::node_count().is_some()
         || [ALLOCATION_VARIABLE, "PBS_NODEFILE"].iter().any(|name| at.var(name).is_some());
-    let found = if is_in_allocation { find(sched, at)? } else { None };
+    let found = if is_in_allocation { find_scheduler(sched, at)? } else { None };
     Ok(found.filter(|target| target.is_private || target.allocation.is_some()))
 }

@@ -1,13 +1,13 @@
 //! Measurements of a run, for its report and the next run's prediction. No decision depends on them.
 
-use super::Local;
+use super::LocalBackend;
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_spool::layout;
-use dcsched_core::job::Event;
+use dcsched_core::job::JobEvent;
 
-impl Local {
+impl LocalBackend {
     /// Queues the measurement of an ended attempt, ahead of its `Ended` event.
-    pub(super) fn measure(
+    pub(super) fn measure_attempt(
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
@@ -18,27 +18,34 @@ impl Local {
         if matches!(outcome, Outcome::NotLaunched { .. }) {
             return;
         }
-        let is_done = outcome.success() && !stopped;
-        let kept_ns = if is_done { 0 } else { self.kept_ns(subtask, attempt, ran_ns) };
-        self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns });
+        let is_done = outcome.is_success() && !stopped;
+        let checkpointed_ns = if is_done { 0 } else { self.kept_ns(subtask, attempt, ran_ns) };
+        self.events.push_back(JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns });
     }
 
     /// Measures the ranks of a lost starter by dcrun's own clock.
-    pub(super) fn measure_lost(&mut self) {
-        let now_ns = self.front.now_ns();
+    pub(super) fn measure_lost_attempts(&mut self) {
+        let now_ns = self.reporter.now_ns();
         for running in self.job.all_running() {
-            let Some(started_ns) = self.front.tally.started_ns(running.subtask) else { continue };
+            let Some(started_ns) = self.reporter.counters.started_ns(running.subtask) else { continue };
             let (subtask, attempt) = (running.subtask, running.attempt);
             let ran_ns = now_ns.saturating_sub(started_ns);
-            let kept_ns = self.kept_ns(subtask, attempt, ran_ns);
-            self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns: 0 });
+            let checkpointed_ns = self.kept_ns(subtask, attempt, ran_ns);
+            self.events.push_back(JobEvent::Measured {
+                subtask,
+                attempt,
+                ran_ns,
+                checkpointed_ns,
+                worked_ns: 0,
+            });
         }
     }
 
     /// The part of an ended attempt's run time that its newest checkpoint preserves. Reads files, but is called only
     /// after a failure or stop.
     fn kept_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
-        let dir = self.dir.subdir(layout::CKPT).and_then(|dir| dir.subdir(layout::subtask_dir(subtask)));
+        let dir =
+            self.dir.subdir(layout::CHECKPOINT_DIR).and_then(|dir| dir.subdir(layout::subtask_dir(subtask)));
         let Ok((dir, entries)) = dir.and_then(|dir| dir.list().map(|entries| (dir, entries))) else {
             return 0;
         };

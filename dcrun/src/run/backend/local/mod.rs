@@ -9,100 +9,112 @@ mod perform;
 pub mod starter;
 
 use super::journal;
-use super::journal::Journal;
-use crate::error::Error;
+use super::journal::JournalThread;
+use crate::error::DcrunError;
 use crate::run::event_loop;
-use crate::run::event_loop::{Backend, Drain, Due, Finish, Left, Results, Session, Start, Verdict};
-use crate::run::input::Input;
-use crate::run::prepare::plan::Cores;
-use crate::run::prepare::{Claimed, Home, Ready};
-use crate::run::ui::reporter::{Driver, Front};
-use crate::signals::Wish;
+use crate::run::event_loop::{
+    Backend, DcrunSession, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
+    RunSetup,
+};
+use crate::run::input::StdinForwarder;
+use crate::run::prepare::plan::PredictionCores;
+use crate::run::prepare::{HostClaim, OwnedJobDirectory, ReadyLocalJob};
+use crate::run::ui::reporter::{JobControl, Reporter};
+use crate::signals::SignalAction;
 use dc_client::mailbox::Mailbox;
-use dc_client::replica::Replica;
-use dc_merge::Part;
+use dc_client::replica::JobReplica;
+use dc_merge::MergePart;
 use dc_model::job::GangLauncher;
 use dc_model::shell::quoted;
-use dc_model::wire::{FromStarter, Hello};
+use dc_model::wire::{FromStarter, StarterHello};
 use dc_model::{Record, exit};
-use dc_spool::progress::Slots;
+use dc_spool::progress::ProgressSlots;
 use dc_spool::spool::Spool;
-use dc_sys::files::Dir;
-use dcsched_core::job::{Action, Event, Job};
-use dcsched_core::window::Window;
+use dc_sys::files::OpenDir;
+use dcsched_core::job::{Job, JobAction, JobEvent};
+use dcsched_core::window::GrantWindow;
 use nix::poll::{PollFd, PollFlags};
-use starter::{Link, Program};
+use starter::{StarterConnection, StarterExecutable};
 use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::AsFd;
 use std::time::Instant;
 
 /// A message queued for the local back end's next turn.
 #[derive(Debug)]
-enum Notice {
-    Journal(journal::Told),
+enum LocalBackendMessage {
+    Journal(journal::JournalThreadEvent),
     /// A synthetic starter report for a launch that dcrun refused.
     Refused(Box<FromStarter>),
 }
 
-impl From<journal::Told> for Notice {
-    fn from(told: journal::Told) -> Self {
-        Self::Journal(told)
+impl From<journal::JournalThreadEvent> for LocalBackendMessage {
+    fn from(event: journal::JournalThreadEvent) -> Self {
+        Self::Journal(event)
     }
 }
 
-struct Local {
-    front: Front,
+struct LocalBackend {
+    reporter: Reporter,
     job: Job,
-    hello: Hello,
+    hello: StarterHello,
     /// `None` once the directory is removed.
     spool: Option<Spool>,
-    dir: Dir,
+    dir: OpenDir,
     named_spool: bool,
     /// The launcher for a gang's ranks.
     launcher: Option<GangLauncher>,
 
-    events: VecDeque<Event>,
-    actions: Vec<Action>,
+    events: VecDeque<JobEvent>,
+    actions: Vec<JobAction>,
     records: Vec<(u64, Record)>,
     sync_now: bool,
     /// The job has succeeded, and its directory is to be removed.
-    discards: bool,
+    discards_journal: bool,
     is_merge_due: bool,
-    finish: Option<u8>,
+    exit_status: Option<u8>,
     /// When the job ended.
-    closed: Option<Instant>,
+    ended_at: Option<Instant>,
 
     /// `None` once the journal is closed.
-    journal: Option<Journal>,
+    journal: Option<JournalThread>,
     /// Whether the journal has failed. Nothing more is accepted, and the job ends once nothing is running.
     journal_failed: bool,
-    program: Program,
-    slots: Slots,
-    link: Option<Link>,
+    program: StarterExecutable,
+    slots: ProgressSlots,
+    starter: Option<StarterConnection>,
     /// The control group that the starter reported.
-    group: Option<dc_host::cgroup::group::Group>,
+    cgroup: Option<dc_host::cgroup::group::JobCgroup>,
     messages: Vec<FromStarter>,
-    mailbox: Mailbox<Notice>,
-    notices: Vec<Notice>,
+    mailbox: Mailbox<LocalBackendMessage>,
+    notices: Vec<LocalBackendMessage>,
 
-    window: Window,
+    window: GrantWindow,
     time_limit_ns: Option<u64>,
     /// When to kill a starter that has not obeyed the order to kill its ranks.
-    starter_dies_ns: Option<u64>,
+    starter_kill_deadline_ns: Option<u64>,
     /// When a stopping job should have ended. A signal after that makes dcrun exit, whatever it is waiting for.
-    stopped_by_ns: Option<u64>,
-    rebound: BTreeSet<u32>,
-    claimed: Claimed,
-    telling: neighbours::Telling,
+    stop_deadline_ns: Option<u64>,
+    rebound_ranks: BTreeSet<u32>,
+    claimed: HostClaim,
+    neighbour_warning: neighbours::NeighbourWarningState,
 }
 
 /// Runs a job on this machine and returns dcrun's exit status.
-pub fn run(session: Session<'_>, ready: Ready) -> Result<u8, Error> {
-    let Ready { prepared, job, home: Home { spool, writer }, crew, hello, named_spool, claimed } = ready;
-    let (slots, launcher) = (Cores::here(job.spec()).slots(), prepared.inputs.launcher.clone());
-    let replica = Replica::here(job.shared_spec(), job.durable().clone(), job.cost().clone());
+pub fn run(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<u8, DcrunError> {
+    let ReadyLocalJob {
+        prepared,
+        job,
+        home: OwnedJobDirectory { spool, writer },
+        starter,
+        hello,
+        named_spool,
+        claimed,
+    } = ready;
+    let (slots, launcher) = (PredictionCores::local(job.spec()).slots(), prepared.inputs.launcher.clone());
+    let replica =
+        JobReplica::for_local_job(job.shared_spec(), job.durable().clone(), job.cost_model().clone());
     let directory = Some(spool.path().to_owned());
-    let start = Start {
+    let start = RunSetup {
         prepared,
         replica,
         slots,
@@ -111,103 +123,104 @@ pub fn run(session: Session<'_>, ready: Ready) -> Result<u8, Error> {
         at_scheduler: None,
         is_resumable: true,
     };
-    event_loop::run(session, start, |mut front| {
+    event_loop::run(session, start, |mut reporter| {
         let mailbox = Mailbox::new()?;
-        front.attach(crew.output);
-        front.input = front.input.take().map(Input::leaving_rest);
-        let journal = Journal::start(writer, mailbox.clone())?;
-        let mut link = crew.link;
-        link.greet(hello.clone());
+        reporter.attach_output(starter.output);
+        reporter.input = reporter.input.take().map(StdinForwarder::leave_unread_in_pipe);
+        let journal = JournalThread::start(writer, mailbox.clone())?;
+        let mut link = starter.link;
+        link.send_hello(hello.clone());
         link.flush();
         let spec = job.spec();
-        let node = Event::Node {
+        let node = JobEvent::HostInfo {
             host: spec.topology.host.clone(),
             cores: spec.topology.cores.len() as u32,
             usable: slots.saturating_mul(spec.needs.iter().map(|need| need.cores).max().unwrap_or(1)),
-            predicted_ns: front.predicted_ns,
+            predicted_ns: reporter.predicted_ns,
         };
-        Ok(Local {
-            window: Window::new(journal::GROUP_AGE.as_nanos() as u64, slots),
-            time_limit_ns: front
-                .view
+        Ok(LocalBackend {
+            window: GrantWindow::new(journal::GROUP_COMMIT_DELAY.as_nanos() as u64, slots),
+            time_limit_ns: reporter
+                .run_options
                 .time_limit
                 .map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
-            front,
+            reporter,
             job,
             hello,
             dir: spool.dir().clone(),
             spool: Some(spool),
             named_spool,
             launcher,
-            events: [Event::Begin, node].into(),
+            events: [JobEvent::Begin, node].into(),
             actions: Vec::new(),
             records: Vec::new(),
             sync_now: false,
-            discards: false,
+            discards_journal: false,
             is_merge_due: false,
-            finish: None,
-            closed: None,
+            exit_status: None,
+            ended_at: None,
             journal: Some(journal),
             journal_failed: false,
-            program: crew.program,
-            slots: crew.slots,
-            link: Some(link),
-            group: None,
+            program: starter.program,
+            slots: starter.slots,
+            starter: Some(link),
+            cgroup: None,
             messages: Vec::new(),
             mailbox,
             notices: Vec::new(),
-            starter_dies_ns: None,
-            stopped_by_ns: None,
-            rebound: BTreeSet::new(),
+            starter_kill_deadline_ns: None,
+            stop_deadline_ns: None,
+            rebound_ranks: BTreeSet::new(),
             claimed,
-            telling: neighbours::Telling::default(),
+            neighbour_warning: neighbours::NeighbourWarningState::default(),
         })
     })
 }
 
-impl Backend for Local {
-    fn turn(&mut self) -> Option<Due> {
+impl Backend for LocalBackend {
+    fn turn(&mut self) -> Option<LoopAction> {
         // Start the job before handling any input for it.
-        self.decide();
-        self.on_all();
-        self.settle();
-        if let Some(status) = self.finish {
-            return Some(Due::Finish(Finish::Job(status)));
+        self.process_events();
+        self.handle_pending();
+        self.step_and_flush();
+        if let Some(status) = self.exit_status {
+            return Some(LoopAction::RunEnd(RunEnd::Job(status)));
         }
-        self.maybe_tell_neighbours();
-        std::mem::take(&mut self.is_merge_due).then_some(Due::Merge)
+        self.warn_of_neighbours_if_due();
+        std::mem::take(&mut self.is_merge_due).then_some(LoopAction::Merge)
     }
 
-    fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
+    fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
         fds.push(PollFd::new(self.mailbox.as_fd(), PollFlags::POLLIN));
-        if let Some(link) = &self.link {
+        if let Some(link) = &self.starter {
             let out = if link.has_unsent() { PollFlags::POLLOUT } else { PollFlags::empty() };
             fds.push(PollFd::new(link.as_fd(), PollFlags::POLLIN | out));
         }
-        self.time_limit_ns.into_iter().chain(self.starter_dies_ns).min()
+        self.time_limit_ns.into_iter().chain(self.starter_kill_deadline_ns).min()
     }
 
-    fn on_wish(&mut self, wish: Wish, signal: u8) {
-        let ends = matches!(wish, Wish::Interrupt | Wish::End(_) | Wish::KillNow);
-        if !ends || self.stopped_by_ns.is_none_or(|due| self.front.now_ns() < due) {
-            self.obey(wish);
-        } else if self.link.is_some() && self.starter_dies_ns.is_none() {
+    fn on_signal_action(&mut self, action: SignalAction, signal: u8) {
+        let ends =
+            matches!(action, SignalAction::Interrupt | SignalAction::Terminate(_) | SignalAction::KillNow);
+        if !ends || self.stop_deadline_ns.is_none_or(|due| self.reporter.now_ns() < due) {
+            self.apply_signal_action(action);
+        } else if self.starter.is_some() && self.starter_kill_deadline_ns.is_none() {
             self.kill_now();
         } else {
-            self.front.say("the job did not stop in time; dcrun exits");
-            self.finish = Some(exit::SIGNAL_BASE.saturating_add(signal));
+            self.reporter.print("the job did not stop in time; dcrun exits");
+            self.exit_status = Some(exit::SIGNAL_BASE.saturating_add(signal));
         }
     }
 
-    fn results(&mut self, _: &[Part]) -> Results {
-        Results::In(self.dir.clone())
+    fn results(&mut self, _: &[MergePart]) -> ResultLocation {
+        ResultLocation::InJobDirectory(self.dir.clone())
     }
 
-    fn on_merged(&mut self, verdict: Verdict) {
+    fn on_merged(&mut self, verdict: MergeVerdict) {
         self.events.push_back(match verdict {
-            Verdict::Merged(status) => Event::MergeEnded { status },
-            Verdict::Refused(subtasks) => Event::ResultsRefused { subtasks },
-            Verdict::Lost(subtasks) => Event::ResultsLost { subtasks },
+            MergeVerdict::Merged(status) => JobEvent::MergeEnded { status },
+            MergeVerdict::Refused(subtasks) => JobEvent::ResultsRefused { subtasks },
+            MergeVerdict::Lost(subtasks) => JobEvent::ResultsLost { subtasks },
         });
     }
 
@@ -223,25 +236,25 @@ impl Backend for Local {
         self.on_job_ended(status);
     }
 
-    fn drain(&mut self) -> Drain {
-        self.on_rest()
+    fn drain(&mut self) -> DrainState {
+        self.drain_after_end()
     }
 
-    fn finish(&mut self, status: Option<u8>) -> Left {
-        self.left(status.unwrap_or(exit::DC_ERROR))
+    fn finish(&mut self, status: Option<u8>) -> RunExitSummary {
+        self.exit_summary(status.unwrap_or(exit::DC_ERROR))
     }
 
-    fn into_front(self) -> Front {
-        self.front
+    fn into_reporter(self) -> Reporter {
+        self.reporter
     }
 }
 
-impl Local {
+impl LocalBackend {
     /// Runs the state machine on all queued events, then flushes to the starter and the journal, in one write each.
-    fn settle(&mut self) {
-        self.decide();
+    fn step_and_flush(&mut self) {
+        self.process_events();
         self.serve_input();
-        if let Some(link) = &mut self.link {
+        if let Some(link) = &mut self.starter {
             link.flush();
         }
         if let Some(journal) = self.journal.as_ref().filter(|_| !self.journal_failed) {
@@ -250,21 +263,21 @@ impl Local {
     }
 
     /// Runs the state machine on all queued events and performs its actions.
-    fn decide(&mut self) {
+    fn process_events(&mut self) {
         while let Some(event) = self.events.pop_front() {
-            let now = self.front.now_ns();
+            let now = self.reporter.now_ns();
             tracing::debug!(now, ?event);
             let mut actions = std::mem::take(&mut self.actions);
             self.job.step(now, event, &mut actions);
             for action in actions.drain(..) {
                 tracing::trace!(?action);
-                self.perform(action);
+                self.perform_action(action);
             }
             self.actions = actions;
         }
-        if self.journal_failed && self.finish.is_none() && self.job.all_running().is_empty() {
+        if self.journal_failed && self.exit_status.is_none() && self.job.all_running().is_empty() {
             // The core waits for a record that will never be durable.
-            self.finish = Some(exit::DC_ERROR);
+            self.exit_status = Some(exit::DC_ERROR);
         }
     }
 }

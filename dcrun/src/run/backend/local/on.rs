@@ -1,68 +1,70 @@
 //! Handles the local back end's input: starter messages, journal events and deadlines.
 
-use super::starter::Closed;
-use super::{Local, Notice};
+use super::starter::StarterDisconnect;
+use super::{LocalBackend, LocalBackendMessage};
 use crate::run::backend::journal;
 use crate::run::ui::events;
-use crate::run::ui::reporter::{Driver, Front};
-use dc_host::process::calls::{End, affinity};
-use dc_model::job::Warning;
+use crate::run::ui::reporter::{JobControl, Reporter};
+use dc_host::process::calls::{ProcessTermination, cpu_affinity};
+use dc_model::job::TimeLimitWarning;
 use dc_model::wire::{FileFootprint, FromStarter, ToStarter};
 use dc_model::{CpuSet, StopReason};
-use dc_spool::progress::Progress;
-use dcsched_core::job::Event;
+use dc_spool::progress::SlotProgress;
+use dcsched_core::job::JobEvent;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::unistd::Pid;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 
 /// How long the starter may take to kill everything before it is killed itself.
-pub(super) const KILL_PATIENCE_NS: u64 = 3_000_000_000;
+pub(super) const KILL_TIMEOUT_NS: u64 = 3_000_000_000;
 /// How long the starter may take to read the order to stop all ranks, before dcrun stops anyway.
-const HOLD_PATIENCE_MS: u16 = 1000;
+const SUSPEND_TIMEOUT_MS: u16 = 1000;
 
-impl Local {
+impl LocalBackend {
     /// Handles all pending messages and deadlines.
-    pub(super) fn on_all(&mut self) {
+    pub(super) fn handle_pending(&mut self) {
         let mut notices = std::mem::take(&mut self.notices);
         self.mailbox.drain(&mut notices);
         for notice in notices.drain(..) {
             self.on_notice(notice);
         }
         self.notices = notices;
-        self.on_starter();
-        self.on_time();
+        self.receive_from_starter();
+        self.check_deadlines();
     }
 
-    fn on_notice(&mut self, notice: Notice) {
+    fn on_notice(&mut self, notice: LocalBackendMessage) {
         match notice {
-            Notice::Journal(journal::Told::Durable { seq, sync }) => {
-                self.events.push_back(Event::Durable { seq });
-                if let Some(grants) = self.window.on_sync(self.front.now_ns(), sync.as_nanos() as u64) {
-                    self.events.push_back(Event::Window { grants });
+            LocalBackendMessage::Journal(journal::JournalThreadEvent::Durable { seq, sync }) => {
+                self.events.push_back(JobEvent::Durable { seq });
+                if let Some(grants) = self.window.on_sync(self.reporter.now_ns(), sync.as_nanos() as u64) {
+                    self.events.push_back(JobEvent::GrantWindow { grants });
                 }
             }
-            Notice::Journal(journal::Told::Full(error)) => {
-                self.front.console.say(format!("{error}; the job is stopped: free disk space, then resume"));
-                self.events.push_back(Event::Stop { reason: StopReason::Error });
+            LocalBackendMessage::Journal(journal::JournalThreadEvent::Full(error)) => {
+                self.reporter
+                    .console
+                    .print_message(format!("{error}; the job is stopped: free disk space, then resume"));
+                self.events.push_back(JobEvent::Stop { reason: StopReason::Error });
             }
-            Notice::Journal(journal::Told::Failed(error)) => {
-                self.front.say(format!(
+            LocalBackendMessage::Journal(journal::JournalThreadEvent::Failed(error)) => {
+                self.reporter.print(format!(
                     "the journal: {error}; the job is stopped, and further progress is not recorded"
                 ));
                 self.journal_failed = true;
-                self.events.push_back(Event::Stop { reason: StopReason::Error });
+                self.events.push_back(JobEvent::Stop { reason: StopReason::Error });
             }
-            Notice::Refused(message) => self.on_message(*message),
+            LocalBackendMessage::Refused(message) => self.on_starter_message(*message),
         }
     }
 
-    fn on_starter(&mut self) {
-        let Some(link) = &mut self.link else { return };
+    fn receive_from_starter(&mut self) {
+        let Some(link) = &mut self.starter else { return };
         let mut messages = std::mem::take(&mut self.messages);
         let received = link.receive(&mut messages);
         for message in messages.drain(..) {
-            self.on_message(message);
+            self.on_starter_message(message);
         }
         self.messages = messages;
         if let Err(closed) = received {
@@ -70,21 +72,21 @@ impl Local {
         }
     }
 
-    fn on_message(&mut self, message: FromStarter) {
+    fn on_starter_message(&mut self, message: FromStarter) {
         match message {
             FromStarter::Ready { pid } => {
-                self.front.tell_detail(|| format!("the starter is process {pid}"));
-                self.front.event(|| events::Event::Starter { pid });
+                self.reporter.print_verbose(|| format!("the starter is process {pid}"));
+                self.reporter.emit_event(|| events::JsonEvent::Starter { pid });
             }
             FromStarter::Started { subtask, attempt, from, .. } => {
-                self.front.on_report(0, &message);
-                self.events.push_back(Event::Started { subtask, attempt, from });
+                self.reporter.on_report(0, &message);
+                self.events.push_back(JobEvent::Started { subtask, attempt, from });
             }
-            FromStarter::Vacated { subtask, attempt, stays: true } => {
-                self.events.push_back(Event::Asks { subtask, attempt });
+            FromStarter::Vacated { subtask, attempt, is_persistent: true } => {
+                self.events.push_back(JobEvent::NextRequested { subtask, attempt });
             }
             FromStarter::Vacated { subtask, attempt, .. } => {
-                self.events.push_back(Event::Vacated { subtask, attempt });
+                self.events.push_back(JobEvent::SlotVacated { subtask, attempt });
             }
             FromStarter::Ended {
                 subtask,
@@ -98,16 +100,20 @@ impl Local {
                 usage,
                 ..
             } => {
-                self.front.on_report(0, &message);
+                self.reporter.on_report(0, &message);
                 self.on_input_ended(Some(subtask));
-                self.measure(subtask, attempt, outcome, (ran_ns, usage.worked_ns), stopped);
-                if outcome.success() && !stopped {
-                    self.events.push_back(Event::Peak { subtask, attempt, bytes: usage.peak_bytes });
+                self.measure_attempt(subtask, attempt, outcome, (ran_ns, usage.worked_ns), stopped);
+                if outcome.is_success() && !stopped {
+                    self.events.push_back(JobEvent::PeakMemory { subtask, attempt, bytes: usage.peak_bytes });
                 }
                 if usage.footprint != FileFootprint::default() {
-                    self.events.push_back(Event::Footprint { subtask, attempt, footprint: usage.footprint });
+                    self.events.push_back(JobEvent::Footprint {
+                        subtask,
+                        attempt,
+                        footprint: usage.footprint,
+                    });
                 }
-                self.events.push_back(Event::Ended {
+                self.events.push_back(JobEvent::Ended {
                     subtask,
                     attempt,
                     outcome,
@@ -118,28 +124,29 @@ impl Local {
                     result,
                 });
                 // Process at once, so that the starter's notices are printed with the result.
-                self.decide();
+                self.process_events();
             }
-            FromStarter::Rebound { subtask, rank, wanted, found } => {
-                if self.rebound.insert(rank.0) {
-                    let why = self.why_rebound(&wanted);
-                    self.front.say_if_not_quiet(format!(
+            FromStarter::BindingChanged { subtask, rank, wanted, found } => {
+                if self.rebound_ranks.insert(rank.0) {
+                    let why = self.rebind_reason(&wanted);
+                    self.reporter.print_unless_quiet(format!(
                         "rank {rank} (subtask {subtask}) was given CPUs {wanted}, but runs on {found}: {why}"
                     ));
                 }
             }
             FromStarter::WantInput { subtask, attempt, at, room } => {
                 let runs = self.job.running(subtask).is_some_and(|running| running.attempt == attempt);
-                if let Some(input) = self.front.input.as_mut().filter(|_| runs) {
-                    input.on_want(subtask, attempt, at, room);
+                if let Some(input) = self.reporter.input.as_mut().filter(|_| runs) {
+                    input.on_input_request(subtask, attempt, at, room);
                 }
             }
-            FromStarter::Grouped { dir } => {
-                self.group =
-                    Some(dc_host::cgroup::group::Group::at(std::ffi::OsString::from_vec(dir).into()));
+            FromStarter::CgroupCreated { dir } => {
+                self.cgroup = Some(dc_host::cgroup::group::JobCgroup::from_dir(
+                    std::ffi::OsString::from_vec(dir).into(),
+                ));
             }
-            FromStarter::Notice { .. } => self.front.on_report(0, &message),
-            FromStarter::Refused { text } => self.front.say(text),
+            FromStarter::Notice { .. } => self.reporter.on_report(0, &message),
+            FromStarter::Refused { text } => self.reporter.print(text),
             // The starter connection unwraps numbered reports; the others occur only in a cluster.
             FromStarter::State(_)
             | FromStarter::Numbered { .. }
@@ -151,8 +158,8 @@ impl Local {
     }
 
     /// Why a rank does not run on the CPUs that it was given.
-    fn why_rebound(&self, wanted: &CpuSet) -> &'static str {
-        match affinity(Pid::from_raw(0)) {
+    fn rebind_reason(&self, wanted: &CpuSet) -> &'static str {
+        match cpu_affinity(Pid::from_raw(0)) {
             Ok(allowed)
                 if !wanted.is_subset(&allowed) && wanted.is_subset(&self.job.spec().topology.cpus()) =>
             {
@@ -163,77 +170,83 @@ impl Local {
     }
 
     /// Cleans up after a starter that died or sent invalid data. All its attempts have ended.
-    fn on_starter_lost(&mut self, closed: Closed) {
-        let Some(link) = self.link.take() else { return };
+    fn on_starter_lost(&mut self, closed: StarterDisconnect) {
+        let Some(link) = self.starter.take() else { return };
         let pid = link.pid();
-        let end = link.bury();
-        self.starter_dies_ns = None;
+        let end = link.kill_and_reap();
+        self.starter_kill_deadline_ns = None;
         self.on_input_ended(None);
-        let keep: Vec<_> = self.front.leash.pid().into_iter().chain(crate::run::web::pid()).collect();
+        let keep: Vec<_> =
+            self.reporter.merge_stopper.pid().into_iter().chain(crate::run::web::pid()).collect();
         if let Err(error) = dc_host::sweep::kill_descendants(&keep) {
-            self.front.say(format!("not all processes of the job could be ended: {error}"));
+            self.reporter.print(format!("not all processes of the job could be ended: {error}"));
         }
         // The starter may have died before reporting its cgroup.
-        self.group = None;
-        if let Err(error) = dc_host::sweep::kill_groups(self.front.record.uuid) {
-            self.front.say(format!("not all processes of the job could be ended: {error}"));
+        self.cgroup = None;
+        if let Err(error) = dc_host::sweep::kill_job_cgroups(self.reporter.record.uuid) {
+            self.reporter.print(format!("not all processes of the job could be ended: {error}"));
         }
         let how = match (closed, end) {
-            (Closed::Foreign(error), _) => format!("sent an invalid message ({error})"),
-            (Closed::Ended, Some(End::Signalled(signal))) => format!("was killed by signal {signal}"),
-            (Closed::Ended, Some(End::Exited(status))) => format!("ended with status {status}"),
-            (Closed::Ended, None) => "closed its socket".to_owned(),
+            (StarterDisconnect::InvalidMessage(error), _) => format!("sent an invalid message ({error})"),
+            (StarterDisconnect::Ended, Some(ProcessTermination::Signalled(signal))) => {
+                format!("was killed by signal {signal}")
+            }
+            (StarterDisconnect::Ended, Some(ProcessTermination::Exited(status))) => {
+                format!("ended with status {status}")
+            }
+            (StarterDisconnect::Ended, None) => "closed its socket".to_owned(),
         };
-        self.front.say_unsaid();
+        self.reporter.print_held_notices();
         let mut uses_dc = false;
-        for lane in self.job.all_running() {
-            let Some(slot) = self.slots.read(lane.rank) else { continue };
-            let (subtask, attempt) = (lane.subtask, lane.attempt);
-            let footprint = FileFootprint::of_slot(slot.checkpoints.try_into().unwrap_or(u32::MAX));
+        for rank_slot in self.job.all_running() {
+            let Some(slot) = self.slots.read(rank_slot.rank) else { continue };
+            let (subtask, attempt) = (rank_slot.subtask, rank_slot.attempt);
+            let footprint =
+                FileFootprint::from_progress_slot(slot.checkpoints.try_into().unwrap_or(u32::MAX));
             uses_dc |= self.job.spec().is_gang() || footprint == FileFootprint::Checkpointed;
-            self.events.push_back(Event::Footprint { subtask, attempt, footprint });
+            self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
         }
-        self.front.tell_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
-        self.measure_lost();
-        self.events.push_back(Event::StarterLost);
+        self.reporter.report_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
+        self.measure_lost_attempts();
+        self.events.push_back(JobEvent::StarterLost);
     }
 
-    fn on_time(&mut self) {
-        let now_ns = self.front.now_ns();
+    fn check_deadlines(&mut self) {
+        let now_ns = self.reporter.now_ns();
         if self.time_limit_ns.is_some_and(|limit| now_ns >= limit) {
             self.time_limit_ns = None;
-            self.events.push_back(Event::Stop { reason: StopReason::TimeLimit });
+            self.events.push_back(JobEvent::Stop { reason: StopReason::TimeLimit });
         }
-        if self.starter_dies_ns.is_some_and(|due| now_ns >= due) {
-            self.starter_dies_ns = None;
-            if let Some(link) = &self.link {
+        if self.starter_kill_deadline_ns.is_some_and(|due| now_ns >= due) {
+            self.starter_kill_deadline_ns = None;
+            if let Some(link) = &self.starter {
                 link.kill();
             }
         }
     }
 
     fn send_to_ranks(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
-        if let Some(link) = &mut self.link {
+        if let Some(link) = &mut self.starter {
             link.send(&ToStarter::Signal { signal, only: None, leaders_only, wants_checkpoint });
             link.flush();
         }
     }
 }
 
-impl Driver for Local {
-    fn front(&mut self) -> &mut Front {
-        &mut self.front
+impl JobControl for LocalBackend {
+    fn reporter(&mut self) -> &mut Reporter {
+        &mut self.reporter
     }
 
     fn stop(&mut self, reason: StopReason) {
-        self.events.push_back(Event::Stop { reason });
+        self.events.push_back(JobEvent::Stop { reason });
     }
 
     fn kill_ranks(&mut self) {
-        self.front.say_if_not_quiet("killing all ranks");
-        if let Some(link) = &mut self.link {
+        self.reporter.print_unless_quiet("killing all ranks");
+        if let Some(link) = &mut self.starter {
             link.send(&ToStarter::KillAll);
-            self.starter_dies_ns.get_or_insert(self.front.now_ns() + KILL_PATIENCE_NS);
+            self.starter_kill_deadline_ns.get_or_insert(self.reporter.now_ns() + KILL_TIMEOUT_NS);
         }
     }
 
@@ -241,7 +254,7 @@ impl Driver for Local {
         self.send_to_ranks(signal, false, false);
     }
 
-    fn warn_ranks(&mut self, warning: Warning) {
+    fn warn_ranks(&mut self, warning: TimeLimitWarning) {
         self.send_to_ranks(warning.signal, warning.leaders_only, true);
     }
 
@@ -250,24 +263,24 @@ impl Driver for Local {
     }
 
     fn set_horizon(&mut self, left_ns: u64) {
-        self.events.push_back(Event::Horizon { left_ns });
+        self.events.push_back(JobEvent::Horizon { left_ns });
     }
 
     fn flush(&mut self) {
-        while let Some(link) = self.link.as_ref().filter(|link| link.has_unsent()) {
+        while let Some(link) = self.starter.as_ref().filter(|link| link.has_unsent()) {
             let mut fds = [PollFd::new(link.as_fd(), PollFlags::POLLOUT)];
-            if !matches!(poll(&mut fds, HOLD_PATIENCE_MS), Ok(1)) {
+            if !matches!(poll(&mut fds, SUSPEND_TIMEOUT_MS), Ok(1)) {
                 break;
             }
-            self.link.iter_mut().for_each(super::starter::Link::flush);
+            self.starter.iter_mut().for_each(super::starter::StarterConnection::flush);
         }
     }
 
-    fn look(&mut self) {
-        for lane in self.front.job.all_running() {
-            let said = self.slots.read(lane.rank).filter(|said| said.subtask == lane.subtask);
-            if let Some(Progress { subtask, attempt, cells, checkpoints, .. }) = said {
-                self.front.on_progress(dc_model::cluster::RankProgress {
+    fn refresh_progress(&mut self) {
+        for rank_slot in self.reporter.job.all_running() {
+            let said = self.slots.read(rank_slot.rank).filter(|said| said.subtask == rank_slot.subtask);
+            if let Some(SlotProgress { subtask, attempt, cells, checkpoints, .. }) = said {
+                self.reporter.on_progress(dc_model::cluster::RankProgress {
                     subtask,
                     attempt,
                     cells,

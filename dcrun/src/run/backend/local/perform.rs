@@ -1,86 +1,109 @@
 //! Performs the actions of the job's state machine on this machine.
 
-use super::neighbours::Telling;
-use super::on::KILL_PATIENCE_NS;
-use super::starter::Link;
-use super::{Local, Notice};
+use super::neighbours::NeighbourWarningState;
+use super::on::KILL_TIMEOUT_NS;
+use super::starter::StarterConnection;
+use super::{LocalBackend, LocalBackendMessage};
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Record, Restart, StopReason, SubtaskId, exit};
-use dcsched_core::job::order::launch;
-use dcsched_core::job::{Action, Event, Member};
+use dcsched_core::job::order::attempt_launch_order;
+use dcsched_core::job::{GangMember, JobAction, JobEvent};
 use std::os::fd::AsFd;
 
 /// Limit on stdin bytes queued for the starter, because commands queue behind them.
 const INPUT_UNSENT_BYTES_MAX: usize = 1 << 20;
 
-impl Local {
-    pub(super) fn perform(&mut self, action: Action) {
+impl LocalBackend {
+    pub(super) fn perform_action(&mut self, action: JobAction) {
         match action {
-            Action::Append { seq, record } => self.append(seq, record),
-            Action::Sync => self.sync_now = !self.discards,
-            Action::Launch { subtask, attempt, rank, placement, before, after } => {
-                let launch = launch(&self.front.record, subtask, attempt, rank, &placement, before, after);
+            JobAction::Append { seq, record } => self.append_record(seq, record),
+            JobAction::Sync => self.sync_now = !self.discards_journal,
+            JobAction::Launch { subtask, attempt, rank, placement, before, after } => {
+                let launch = attempt_launch_order(
+                    &self.reporter.record,
+                    subtask,
+                    attempt,
+                    rank,
+                    &placement,
+                    before,
+                    after,
+                );
                 let Some(launch) = launch else { return };
                 self.on_launching();
                 if self.refuse_without_input(subtask, attempt) {
                     return;
                 }
-                self.send(&ToStarter::Launch(Box::new(launch)));
+                self.send_to_starter(&ToStarter::Launch(Box::new(launch)));
             }
-            Action::LaunchGang { attempt, members, nodes, before } => {
+            JobAction::LaunchGang { attempt, members, nodes, before } => {
                 self.on_launching();
                 self.launch_gang(attempt, &members, &nodes, before);
             }
-            Action::Stop { subtask, attempt, signal, .. } => {
-                self.send(&ToStarter::Stop { subtask, attempt, signal });
+            JobAction::Stop { subtask, attempt, signal, .. } => {
+                self.send_to_starter(&ToStarter::Stop { subtask, attempt, signal });
             }
-            Action::Dismiss { subtask, attempt, .. } => self.send(&ToStarter::Dismiss { subtask, attempt }),
-            Action::StartStarter => self.start_starter(),
+            JobAction::DismissWorker { subtask, attempt, .. } => {
+                self.send_to_starter(&ToStarter::Dismiss { subtask, attempt })
+            }
+            JobAction::StartStarter => self.spawn_starter(),
             // On one machine, no other job can use the released cores.
-            Action::Released { .. } | Action::Interrupted { .. } | Action::TasksLost { .. } => {}
-            Action::Merge => self.is_merge_due = true,
-            Action::Finish { status } => self.finish = Some(status),
+            JobAction::CoresReleased { .. } | JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {
+            }
+            JobAction::Merge => self.is_merge_due = true,
+            JobAction::Finish { status } => self.exit_status = Some(status),
         }
     }
 
     fn on_launching(&mut self) {
         self.window.on_launch();
-        if self.telling == Telling::NotYet {
-            self.telling = Telling::Due;
+        if self.neighbour_warning == NeighbourWarningState::NotYet {
+            self.neighbour_warning = NeighbourWarningState::Due;
         }
     }
 
-    fn launch_gang(&mut self, attempt: Attempt, members: &[Member], nodes: &[u32], before: Option<Restart>) {
+    fn launch_gang(
+        &mut self,
+        attempt: Attempt,
+        members: &[GangMember],
+        nodes: &[u32],
+        before: Option<Restart>,
+    ) {
         let Some(launcher) = &self.launcher else { return };
-        let gang =
-            dcsched_core::job::order::gang(&self.front.record, launcher, attempt, members, nodes, before);
-        self.send(&ToStarter::Gang(Box::new(gang)));
+        let gang = dcsched_core::job::order::gang_launch_order(
+            &self.reporter.record,
+            launcher,
+            attempt,
+            members,
+            nodes,
+            before,
+        );
+        self.send_to_starter(&ToStarter::Gang(Box::new(gang)));
     }
 
-    fn send(&mut self, message: &ToStarter) {
-        if let Some(link) = &mut self.link {
+    fn send_to_starter(&mut self, message: &ToStarter) {
+        if let Some(link) = &mut self.starter {
             link.send(message);
         }
     }
 
-    fn append(&mut self, seq: u64, record: Record) {
-        let shown = self.front.on_record(&record);
+    fn append_record(&mut self, seq: u64, record: Record) {
+        let shown = self.reporter.on_record(&record);
         debug_assert!(shown.is_ok(), "the core decided it: {record:?}");
         if let Record::Stopping { .. } = &record {
-            let grace_ns = u64::try_from(self.front.view.grace().as_nanos()).unwrap_or(u64::MAX);
-            let patience_ns = grace_ns.saturating_add(KILL_PATIENCE_NS);
-            self.stopped_by_ns = Some(self.front.now_ns().saturating_add(patience_ns));
-            self.link.iter().for_each(Link::wake);
+            let grace_ns = u64::try_from(self.reporter.run_options.grace().as_nanos()).unwrap_or(u64::MAX);
+            let patience_ns = grace_ns.saturating_add(KILL_TIMEOUT_NS);
+            self.stop_deadline_ns = Some(self.reporter.now_ns().saturating_add(patience_ns));
+            self.starter.iter().for_each(StarterConnection::resume);
         }
         // With --web the page reads the last records from the open file.
         if matches!(record, Record::Ended { status: exit::OK })
-            && !self.front.view.keep
-            && !self.front.view.web
+            && !self.reporter.run_options.keep
+            && !self.reporter.run_options.web
         {
             // The directory and its journal are removed next, so skip the sync.
             self.records.clear();
-            self.discards = true;
-            self.events.push_back(Event::Durable { seq });
+            self.discards_journal = true;
+            self.events.push_back(JobEvent::Durable { seq });
             return;
         }
         self.records.push((seq, record));
@@ -88,17 +111,17 @@ impl Local {
 
     /// Refuses to start a subtask whose input is not kept from its beginning: it would get different input.
     fn refuse_without_input(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(input) = self.front.input.as_ref().filter(|input| input.is_lost_for(subtask)) else {
+        let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_lost_for(subtask)) else {
             return false;
         };
-        self.front.say(format!(
+        self.reporter.print(format!(
             "the standard input of subtask {subtask} was longer than the {} bytes that are kept, and \
              cannot be given again: DC_STDIN_KEEP keeps more, and a file (-i FILE or < FILE) has no such \
              limit",
-            input.kept_bytes_max()
+            input.buffer_bytes_max()
         ));
         let outcome = Outcome::NotLaunched { stage: LaunchStage::Input, errno: nix::libc::ENODATA };
-        self.mailbox.push(Notice::Refused(Box::new(FromStarter::Ended {
+        self.mailbox.push(LocalBackendMessage::Refused(Box::new(FromStarter::Ended {
             subtask,
             attempt,
             outcome,
@@ -107,7 +130,7 @@ impl Local {
             checkpoint: None,
             progress_cells: 0,
             result: None,
-            memory_short: false,
+            oom_seen: false,
             usage: Default::default(),
         })));
         true
@@ -115,7 +138,7 @@ impl Local {
 
     /// Sends stdin to waiting ranks until the socket is full. The event loop wakes when it is writable again.
     pub(super) fn serve_input(&mut self) {
-        let (Some(input), Some(link)) = (&mut self.front.input, &mut self.link) else { return };
+        let (Some(input), Some(link)) = (&mut self.reporter.input, &mut self.starter) else { return };
         loop {
             let is_cut = input.serve(|message| {
                 link.send(message);
@@ -130,23 +153,23 @@ impl Local {
 
     /// Stops forwarding stdin to a rank that has ended; `None` means all ranks.
     pub(super) fn on_input_ended(&mut self, subtask: Option<SubtaskId>) {
-        self.front.input.iter_mut().for_each(|input| input.on_ended(subtask));
+        self.reporter.input.iter_mut().for_each(|input| input.on_ended(subtask));
     }
 
-    fn start_starter(&mut self) {
+    fn spawn_starter(&mut self) {
         // The previous starter may have opened any of the files.
-        self.hello.streams.fresh = false;
-        match Link::start(&self.program, self.slots.as_fd(), self.front.record.uuid) {
+        self.hello.streams.is_first_open = false;
+        match StarterConnection::spawn(&self.program, self.slots.as_fd(), self.reporter.record.uuid) {
             Ok((mut link, output)) => {
-                link.greet(self.hello.clone());
-                self.front.attach(output);
-                self.link = Some(link);
+                link.send_hello(self.hello.clone());
+                self.reporter.attach_output(output);
+                self.starter = Some(link);
             }
             Err(error) => {
-                self.front.say(format!("{error}; the job is stopped"));
-                self.events.push_back(Event::Stop { reason: StopReason::Error });
+                self.reporter.print(format!("{error}; the job is stopped"));
+                self.events.push_back(JobEvent::Stop { reason: StopReason::Error });
                 // Launches made in the meantime reached no starter.
-                self.events.push_back(Event::StarterLost);
+                self.events.push_back(JobEvent::StarterLost);
             }
         }
     }

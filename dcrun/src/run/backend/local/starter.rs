@@ -1,10 +1,10 @@
 //! dcrun's connection to its local starter: batched messages in both directions, and the starter's exit.
 
-use dc_host::process::calls::{End, signal_process};
+use dc_host::process::calls::{ProcessTermination, signal_process};
 use dc_model::JobUuid;
 use dc_model::codec::DecodeError;
-use dc_model::wire::{FrameBuffer, FromStarter, Hello, ToStarter};
-use dc_starter::spawn::{SpawnError, Starter};
+use dc_model::wire::{FrameBuffer, FromStarter, StarterHello, ToStarter};
+use dc_starter::spawn::{StarterProcess, StarterSpawnError};
 use nix::sys::signal::Signal;
 use std::fs::{File, Metadata};
 use std::io::{ErrorKind, Read, Write};
@@ -15,16 +15,16 @@ use std::path::PathBuf;
 
 const READ_BYTES: usize = 64 << 10;
 /// Reports are acknowledged in batches of this size, so that acknowledgements rarely wake the starter.
-const ACK_BATCH: u64 = 256;
+const ACK_BATCH_SIZE: u64 = 256;
 
 /// The starter's executable, held open so that a new starter can be spawned after dc was upgraded or removed.
 #[derive(Debug)]
-pub struct Program {
+pub struct StarterExecutable {
     path: PathBuf,
     file: Option<File>,
 }
 
-impl Program {
+impl StarterExecutable {
     /// Opens the file. One that cannot be read can still be executed, as long as it is there.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
@@ -47,59 +47,59 @@ impl Program {
 
 /// A running starter, and the messages to and from it.
 #[derive(Debug)]
-pub struct Link {
-    starter: Starter,
-    out: Vec<u8>,
-    sent: usize,
+pub struct StarterConnection {
+    starter: StarterProcess,
+    send_buffer: Vec<u8>,
+    sent_bytes: usize,
     frames: FrameBuffer,
     buffer: Box<[u8]>,
     /// The number of the last report received.
     seq: u64,
     /// After Bye the starter exits as soon as all its reports are acknowledged.
-    is_leaving: bool,
+    has_sent_bye: bool,
 }
 
 #[derive(Debug)]
-pub enum Closed {
+pub enum StarterDisconnect {
     /// The starter has exited, or is exiting.
     Ended,
     /// The starter sent a message that cannot be decoded.
-    Foreign(DecodeError),
+    InvalidMessage(DecodeError),
 }
 
-impl Link {
+impl StarterConnection {
     /// Spawns a starter. Returns the connection and the socket that carries its ranks' output.
-    pub fn start(
-        program: &Program,
+    pub fn spawn(
+        program: &StarterExecutable,
         progress: BorrowedFd<'_>,
         job: JobUuid,
-    ) -> Result<(Self, UnixStream), SpawnError> {
-        let starter = Starter::spawn(&program.path(), progress, job)?;
-        let output = starter.output.try_clone().map_err(SpawnError::Sockets)?;
-        starter.control.set_nonblocking(true).map_err(SpawnError::Sockets)?;
+    ) -> Result<(Self, UnixStream), StarterSpawnError> {
+        let starter = StarterProcess::spawn(&program.path(), progress, job)?;
+        let output = starter.output.try_clone().map_err(StarterSpawnError::Sockets)?;
+        starter.control.set_nonblocking(true).map_err(StarterSpawnError::Sockets)?;
         let buffer = vec![0; READ_BYTES].into_boxed_slice();
         Ok((
             Self {
                 starter,
-                out: Vec::new(),
-                sent: 0,
+                send_buffer: Vec::new(),
+                sent_bytes: 0,
                 frames: FrameBuffer::default(),
                 buffer,
                 seq: 0,
-                is_leaving: false,
+                has_sent_bye: false,
             },
             output,
         ))
     }
 
     /// Queues the first message, which describes the job.
-    pub fn greet(&mut self, hello: Hello) {
+    pub fn send_hello(&mut self, hello: StarterHello) {
         self.send(&ToStarter::Hello(Box::new(hello)));
     }
 
     /// Asks the starter to exit when it has delivered everything.
-    pub fn say_bye(&mut self) {
-        self.is_leaving = true;
+    pub fn send_bye(&mut self) {
+        self.has_sent_bye = true;
         self.send(&ToStarter::Bye);
         self.acknowledge();
     }
@@ -111,58 +111,62 @@ impl Link {
 
     /// Queues a message.
     pub fn send(&mut self, message: &ToStarter) {
-        message.encode(&mut self.out);
+        message.encode(&mut self.send_buffer);
     }
 
     /// Sends queued messages, as far as the socket takes them.
     pub fn flush(&mut self) {
-        while self.sent < self.out.len() {
-            match self.starter.control.write(&self.out[self.sent..]) {
-                Ok(n) => self.sent += n,
+        while self.sent_bytes < self.send_buffer.len() {
+            match self.starter.control.write(&self.send_buffer[self.sent_bytes..]) {
+                Ok(n) => self.sent_bytes += n,
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return,
                 Err(_) => break, // It is gone; reading tells.
             }
         }
-        self.out.clear();
-        self.sent = 0;
+        self.send_buffer.clear();
+        self.sent_bytes = 0;
     }
 
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
-        self.out.len() - self.sent
+        self.send_buffer.len() - self.sent_bytes
     }
 
     #[must_use]
     pub fn has_unsent(&self) -> bool {
-        !self.out.is_empty()
+        !self.send_buffer.is_empty()
     }
 
     /// Receives all pending messages.
     ///
     /// # Errors
     /// If the connection is closed. Earlier messages are still in `messages`.
-    pub fn receive(&mut self, messages: &mut Vec<FromStarter>) -> Result<(), Closed> {
+    pub fn receive(&mut self, messages: &mut Vec<FromStarter>) -> Result<(), StarterDisconnect> {
         loop {
             let n = match self.starter.control.read(&mut self.buffer) {
-                Ok(0) => return Err(Closed::Ended),
+                Ok(0) => return Err(StarterDisconnect::Ended),
                 Ok(n) => n,
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
-                Err(_) => return Err(Closed::Ended),
+                Err(_) => return Err(StarterDisconnect::Ended),
             };
             self.frames.push(&self.buffer[..n]);
-            while let Some((kind, body)) = self.frames.next_frame().map_err(Closed::Foreign)? {
-                messages.push(match FromStarter::decode(kind, body).map_err(Closed::Foreign)? {
-                    FromStarter::Numbered { seq, report } => {
-                        self.seq = seq;
-                        if self.is_leaving || seq % ACK_BATCH == 0 {
-                            self.acknowledge();
+            while let Some((kind, body)) =
+                self.frames.next_frame().map_err(StarterDisconnect::InvalidMessage)?
+            {
+                messages.push(
+                    match FromStarter::decode(kind, body).map_err(StarterDisconnect::InvalidMessage)? {
+                        FromStarter::Numbered { seq, report } => {
+                            self.seq = seq;
+                            if self.has_sent_bye || seq % ACK_BATCH_SIZE == 0 {
+                                self.acknowledge();
+                            }
+                            *report
                         }
-                        *report
-                    }
-                    other => other,
-                });
+                        other => other,
+                    },
+                );
             }
             if n < self.buffer.len() {
                 return Ok(());
@@ -171,8 +175,8 @@ impl Link {
     }
 
     /// Kills and reaps the starter. Returns how it had ended, if that is still known.
-    pub fn bury(self) -> Option<End> {
-        let ended = self.starter.peek();
+    pub fn kill_and_reap(self) -> Option<ProcessTermination> {
+        let ended = self.starter.peek_exit();
         let _ = self.starter.kill();
         let _ = self.starter.wait();
         ended
@@ -184,7 +188,7 @@ impl Link {
     }
 
     /// Sends SIGCONT, in case the starter is suspended.
-    pub fn wake(&self) {
+    pub fn resume(&self) {
         let _ = signal_process(self.starter.pid, Signal::SIGCONT as u8); // Gone already: its socket tells.
     }
 
@@ -199,7 +203,7 @@ impl Link {
     }
 }
 
-impl AsFd for Link {
+impl AsFd for StarterConnection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.starter.control.as_fd()
     }

@@ -1,32 +1,34 @@
 //! The times of single subtasks in the last runs of a kernel on one domain or list.
 
-use super::{arguments, directory, kernel};
-use crate::run::prepare::Surroundings;
-use dc_client::report::{Place, Took};
+use super::{arguments, cost_directory, kernel};
+use crate::run::prepare::ProcessEnv;
+use dc_client::report::{AttemptLocation, SubtaskTiming};
 use dc_domain::Domain;
-use dc_model::cost::{Measurements, TIMINGS_MAX, Timing};
+use dc_model::cost::{KernelMeasurements, RankTiming, TIMINGS_MAX};
 use dc_model::job::{ContentHash, DomainIdentity, JobRecord};
-use dc_model::{Block, Subtask};
-use dc_spool::cost::{CostDir, CostError};
-use dc_sys::hash::{identify_bytes, short};
+use dc_model::{GridBlock, Subtask};
+use dc_spool::cost::{CostDir, CostStoreError};
+use dc_sys::hash::{hash64, identify_bytes};
 use dcsched_core::field;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
 /// The file that stores a job's per-subtask timings.
 #[derive(Debug)]
-pub struct Times {
+pub struct SubtaskTimesFile {
     dir: Option<CostDir>,
     name: ContentHash,
 }
 
-impl Times {
+impl SubtaskTimesFile {
     /// Returns `None` for a job that is too large.
-    pub fn of(record: &JobRecord, at: &Surroundings) -> Option<Self> {
+    pub fn for_job(record: &JobRecord, at: &ProcessEnv) -> Option<Self> {
         let mut key = kernel(record).0.to_le_bytes().to_vec();
         match grid(record) {
             _ if record.subtasks.len() as usize > TIMINGS_MAX => return None,
-            Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > field::CELLS_MAX => return None,
+            Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > field::COST_FIELD_CELLS_MAX => {
+                return None;
+            }
             Some(grid) => {
                 key.extend(grid.file.hash.0.to_le_bytes());
                 key.push(grid.kind as u8);
@@ -47,21 +49,21 @@ impl Times {
                 );
             }
         }
-        Some(Self { dir: directory(at), name: identify_bytes(&record.kernel.path, &key).hash })
+        Some(Self { dir: cost_directory(at), name: identify_bytes(&record.kernel.path, &key).hash })
     }
 
     /// Reads the timings; empty if nothing was measured.
-    pub fn read(&self) -> Result<Measurements, CostError> {
+    pub fn read(&self) -> Result<KernelMeasurements, CostStoreError> {
         Ok(self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(self.name))?.unwrap_or_default())
     }
 
-    pub fn write(&self, known: &Measurements) -> Result<(), CostError> {
-        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(self.name, known))
+    pub fn write(&self, measurements: &KernelMeasurements) -> Result<(), CostStoreError> {
+        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(self.name, measurements))
     }
 }
 
 /// Whether a later run can tell the subtasks apart.
-pub fn are_distinct(record: &JobRecord) -> bool {
+pub fn has_distinct_subtasks(record: &JobRecord) -> bool {
     let first = record.subtasks.iter().next();
     record.options.mpi.is_some() || record.domain.is_some() || first.is_some_and(|it| !is_anonymous(it))
 }
@@ -72,11 +74,11 @@ fn is_anonymous(subtask: &Subtask) -> bool {
 
 /// The grid, if all subtasks are cut from it.
 pub fn grid(record: &JobRecord) -> Option<&DomainIdentity> {
-    let is_whole = record.of_first_program() == record.subtasks.len() as usize;
-    record.domain.as_ref().filter(|domain| is_whole && !crate::run::prepare::work::is_mesh(domain))
+    let is_complete = record.first_program_subtask_count() == record.subtasks.len() as usize;
+    record.domain.as_ref().filter(|domain| is_complete && !crate::run::prepare::work::is_mesh(domain))
 }
 
-pub fn blocks(record: &JobRecord) -> Vec<Block> {
+pub fn blocks(record: &JobRecord) -> Vec<GridBlock> {
     record.subtasks.iter().filter_map(|subtask| subtask.block).collect()
 }
 
@@ -91,15 +93,19 @@ fn key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
     let name =
         name.filter(|name| subtask.args.iter().next().is_none() || !name.iter().all(u8::is_ascii_digit));
     name.into_iter().chain(subtask.args.iter()).for_each(|word| bytes.extend([word, b"\0"].concat()));
-    short(&bytes)
+    hash64(&bytes)
 }
 
 /// Each subtask's predicted time, in ns; `None` if less than half of them were measured.
-pub fn predict(known: &Measurements, record: &JobRecord, domain: Option<&Domain>) -> Option<Vec<u64>> {
-    known.runs.last()?;
+pub fn predict(
+    measurements: &KernelMeasurements,
+    record: &JobRecord,
+    domain: Option<&Domain>,
+) -> Option<Vec<u64>> {
+    measurements.runs.last()?;
     let on_one_core = match grid(record) {
-        Some(_) => field::predict(known, domain?, &blocks(record))?,
-        None => of_list(known, record)?,
+        Some(_) => field::predict_block_times(measurements, domain?, &blocks(record))?,
+        None => predict_list(measurements, record)?,
     };
     let each = |(ns, subtask): (u64, &Subtask)| {
         if subtask.cells == 0 { 0 } else { ns / u64::from(subtask.cores.max(1)) }
@@ -108,9 +114,9 @@ pub fn predict(known: &Measurements, record: &JobRecord, domain: Option<&Domain>
 }
 
 /// Predicts the times of a list's subtasks. A new subtask is assumed to take as long per cell as the others.
-fn of_list(known: &Measurements, record: &JobRecord) -> Option<Vec<u64>> {
+fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option<Vec<u64>> {
     let newest: BTreeMap<u64, u64> =
-        known.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
+        measurements.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
     let find =
         |(id, subtask): (usize, &Subtask)| (newest.get(&key(record, id, subtask)).copied(), subtask.cells);
     let all: Vec<(Option<u64>, u64)> = record.subtasks.iter().enumerate().map(find).collect();
@@ -121,18 +127,23 @@ fn of_list(known: &Measurements, record: &JobRecord) -> Option<Vec<u64>> {
 }
 
 /// Converts a run's times to their stored form. The blocks of one MPI rank share one time.
-pub fn timings(record: &JobRecord, took: &[Took], host: &dyn Fn(u32) -> String) -> Vec<Timing> {
+pub fn timings(record: &JobRecord, took: &[SubtaskTiming], host: &dyn Fn(u32) -> String) -> Vec<RankTiming> {
     let has_blocks = grid(record).is_some();
-    let mut all: BTreeMap<u32, Timing> = BTreeMap::new();
+    let mut all: BTreeMap<u32, RankTiming> = BTreeMap::new();
     for (one, subtask) in took.iter().filter_map(|it| Some((it, record.subtasks.get(it.subtask)?))) {
-        let core = match one.place {
-            Place::Cpu { node, cpu } => short(format!("{} {cpu}", host(node)).as_bytes()),
-            Place::Rank(_) => 0,
+        let core_key = match one.place {
+            AttemptLocation::Cpu { node, cpu } => hash64(format!("{} {cpu}", host(node)).as_bytes()),
+            AttemptLocation::Rank(_) => 0,
         };
         let key = if has_blocks { 0 } else { key(record, one.subtask.index(), subtask) };
         let group = if has_blocks && record.options.mpi.is_some() { one.rank.0 } else { one.subtask.0 };
-        let timing =
-            all.entry(group).or_insert(Timing { key, blocks: Vec::new(), ns: 0, core, is_doubted: false });
+        let timing = all.entry(group).or_insert(RankTiming {
+            key,
+            blocks: Vec::new(),
+            ns: 0,
+            core_key,
+            may_be_slow_core: false,
+        });
         timing.blocks.extend(subtask.block.filter(|_| has_blocks));
         timing.ns = timing.ns.saturating_add(one.ns.saturating_mul(subtask.cores.max(1).into()));
     }

@@ -12,11 +12,11 @@ const STRINGS_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the dynamic section entries examined.
 const DYNAMIC_MAX: usize = 4096;
 
-const SPAWN: &[u8] = b"comm_spawn";
+const SPAWN_SYMBOL: &[u8] = b"comm_spawn";
 
 /// Dynamic linking information of a program or library.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Facts {
+pub struct ElfLinkInfo {
     /// Whether the file is 64-bit.
     pub is_64: bool,
     /// DT_NEEDED: the names of the needed libraries.
@@ -26,11 +26,11 @@ pub struct Facts {
     /// DT_RUNPATH: directories searched for the needed libraries.
     pub runpath: Vec<String>,
     /// Whether the file imports MPI_Comm_spawn, under its name in any language.
-    pub names_spawn: bool,
+    pub imports_spawn: bool,
 }
 
 /// Reads the dynamic linking information; `None` if the data is not a readable ELF file.
-pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<Facts> {
+pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
     match FileKind::parse(data).ok()? {
         FileKind::Elf32 => read::<FileHeader32<Endianness>, R>(data),
         FileKind::Elf64 => read::<FileHeader64<Endianness>, R>(data),
@@ -39,7 +39,7 @@ pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<Facts> {
 }
 
 /// The first of these functions that is defined in the file itself.
-pub fn defines<'d, R: ReadRef<'d>>(data: R, names: &[&'static str]) -> Option<&'static str> {
+pub fn first_defined_function<'d, R: ReadRef<'d>>(data: R, names: &[&'static str]) -> Option<&'static str> {
     match FileKind::parse(data).ok()? {
         FileKind::Elf32 => symbols::<FileHeader32<Endianness>, R>(data, names),
         FileKind::Elf64 => symbols::<FileHeader64<Endianness>, R>(data, names),
@@ -47,11 +47,11 @@ pub fn defines<'d, R: ReadRef<'d>>(data: R, names: &[&'static str]) -> Option<&'
     }
 }
 
-fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Option<Facts> {
+fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
     let header = E::parse(data).ok()?;
     let endian = header.endian().ok()?;
     let segments = header.program_headers(endian, data).ok()?;
-    let mut facts = Facts { is_64: header.is_type_64(), ..Facts::default() };
+    let mut facts = ElfLinkInfo { is_64: header.is_type_64(), ..ElfLinkInfo::default() };
     // A program without a dynamic section is linked statically.
     let Some(dynamic) = segments.iter().find_map(|segment| segment.dynamic(endian, data).ok().flatten())
     else {
@@ -68,26 +68,27 @@ fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Opti
     let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRINGS_BYTES_MAX));
     let strings =
         segments.iter().find_map(|segment| segment.data_range(endian, data, address, size).ok().flatten())?;
-    facts.names_spawn = strings.windows(SPAWN.len()).any(|name| name.eq_ignore_ascii_case(SPAWN));
-    let text = |offset: u64| string(strings, offset);
+    facts.imports_spawn =
+        strings.windows(SPAWN_SYMBOL.len()).any(|name| name.eq_ignore_ascii_case(SPAWN_SYMBOL));
+    let text = |offset: u64| string_at(strings, offset);
     for (tag, offset) in entries() {
         match u32::try_from(tag) {
             Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_MAX => facts.needed.extend(text(offset)),
-            Ok(elf::DT_RPATH) => facts.rpath = text(offset).map(paths).unwrap_or_default(),
-            Ok(elf::DT_RUNPATH) => facts.runpath = text(offset).map(paths).unwrap_or_default(),
+            Ok(elf::DT_RPATH) => facts.rpath = text(offset).map(split_paths).unwrap_or_default(),
+            Ok(elf::DT_RUNPATH) => facts.runpath = text(offset).map(split_paths).unwrap_or_default(),
             _ => {}
         }
     }
     Some(facts)
 }
 
-fn string(strings: &[u8], offset: u64) -> Option<String> {
+fn string_at(strings: &[u8], offset: u64) -> Option<String> {
     let rest = strings.get(usize::try_from(offset).ok()?..)?;
     let len = rest.iter().take(4096).position(|byte| *byte == 0)?;
     String::from_utf8(rest[..len].to_vec()).ok()
 }
 
-fn paths(text: String) -> Vec<String> {
+fn split_paths(text: String) -> Vec<String> {
     text.split(':').filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 

@@ -1,7 +1,7 @@
 //! Resolves a program's libraries as its loader would, far enough to recognise an MPI. The numbers of files and levels
 //! are bounded. Missing libraries are skipped, as they may be found in ways that no file shows.
 
-use super::elf::{Facts, facts};
+use super::elf::{ElfLinkInfo, facts};
 use object::ReadCache;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 
 const LEVELS_MAX: u32 = 4;
 const FILES_MAX: usize = 64;
-const CACHE: &str = "/etc/ld.so.cache";
+const LD_CACHE_PATH: &str = "/etc/ld.so.cache";
 const CACHE_BYTES_MAX: u64 = 64 << 20;
 const CACHE_MAGIC: &[u8] = b"glibc-ld.so.cache1.1";
 const CACHE_HEADER_BYTES: usize = 48;
 const CACHE_ENTRY_BYTES: usize = 24;
 /// The directories that every loader searches last.
-const DEFAULT: [&str; 4] = ["/lib64", "/usr/lib64", "/lib", "/usr/lib"];
+const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib64", "/usr/lib64", "/lib", "/usr/lib"];
 /// System libraries that never need an MPI, and so are not opened.
-const PLAIN: &[&str] = &[
+const NON_MPI_LIBRARIES: &[&str] = &[
     "ld-linux",
     "libc.so",
     "libm.so",
@@ -37,7 +37,7 @@ const PLAIN: &[&str] = &[
 
 /// Resolves and inspects shared libraries.
 #[derive(Debug)]
-pub struct Libraries<'a> {
+pub struct LibraryResolver<'a> {
     library_path: Vec<&'a str>,
     /// The contents of ld.so.cache, by name; read on first use.
     cache: Option<BTreeMap<String, PathBuf>>,
@@ -45,7 +45,7 @@ pub struct Libraries<'a> {
     opened: usize,
 }
 
-impl<'a> Libraries<'a> {
+impl<'a> LibraryResolver<'a> {
     /// For a program that runs with this `LD_LIBRARY_PATH`.
     #[must_use]
     pub fn new(library_path: &'a str) -> Self {
@@ -58,14 +58,14 @@ impl<'a> Libraries<'a> {
     pub fn find<T>(
         &mut self,
         program: &Path,
-        own: &Facts,
+        own: &ElfLinkInfo,
         wanted: impl Fn(&str) -> Option<T>,
     ) -> Option<(T, String, Option<PathBuf>)> {
         let mut queue = VecDeque::from([(program.to_owned(), own.clone(), 0)]);
         while let Some((path, facts, level)) = queue.pop_front() {
             for name in &facts.needed {
                 if let Some(answer) = wanted(name) {
-                    let file = self.open(name, &path, &facts, own).map(|(file, _)| file);
+                    let file = self.resolve(name, &path, &facts, own).map(|(file, _)| file);
                     return Some((answer, name.clone(), file));
                 }
             }
@@ -73,10 +73,12 @@ impl<'a> Libraries<'a> {
                 continue;
             }
             for name in &facts.needed {
-                if PLAIN.iter().any(|plain| name.starts_with(plain)) || !self.seen.insert(name.clone()) {
+                if NON_MPI_LIBRARIES.iter().any(|plain| name.starts_with(plain))
+                    || !self.seen.insert(name.clone())
+                {
                     continue;
                 }
-                if let Some((path, facts)) = self.open(name, &path, &facts, own) {
+                if let Some((path, facts)) = self.resolve(name, &path, &facts, own) {
                     queue.push_back((path, facts, level + 1));
                 }
             }
@@ -85,13 +87,19 @@ impl<'a> Libraries<'a> {
     }
 
     /// The link information of a library, if it can be found.
-    pub fn facts_of(&mut self, name: &str, program: &Path, own: &Facts) -> Option<Facts> {
-        self.open(name, program, own, own).map(|(_, facts)| facts)
+    pub fn link_info(&mut self, name: &str, program: &Path, own: &ElfLinkInfo) -> Option<ElfLinkInfo> {
+        self.resolve(name, program, own, own).map(|(_, facts)| facts)
     }
 
-    fn open(&mut self, name: &str, by: &Path, facts: &Facts, own: &Facts) -> Option<(PathBuf, Facts)> {
+    fn resolve(
+        &mut self,
+        name: &str,
+        by: &Path,
+        facts: &ElfLinkInfo,
+        own: &ElfLinkInfo,
+    ) -> Option<(PathBuf, ElfLinkInfo)> {
         if name.contains('/') {
-            return self.look(Path::new(name), own.is_64);
+            return self.read_library(Path::new(name), own.is_64);
         }
         let expand = |path: &String| {
             let origin = by.parent().map(|dir| dir.to_string_lossy().into_owned()).unwrap_or_default();
@@ -104,18 +112,21 @@ impl<'a> Libraries<'a> {
         places.extend(self.library_path.iter().map(|path| (*path).to_owned()));
         places.extend(facts.runpath.iter().map(expand));
         for place in places {
-            if let Some(found) = self.look(&Path::new(&place).join(name), own.is_64) {
+            if let Some(found) = self.read_library(&Path::new(&place).join(name), own.is_64) {
                 return Some(found);
             }
         }
-        let cached = self.cache.get_or_insert_with(|| read_cache(Path::new(CACHE))).get(name).cloned();
-        if let Some(found) = cached.and_then(|path| self.look(&path, own.is_64)) {
+        let cached =
+            self.cache.get_or_insert_with(|| read_cache(Path::new(LD_CACHE_PATH))).get(name).cloned();
+        if let Some(found) = cached.and_then(|path| self.read_library(&path, own.is_64)) {
             return Some(found);
         }
-        DEFAULT.iter().find_map(|place| self.look(&Path::new(place).join(name), own.is_64))
+        DEFAULT_LIBRARY_DIRS
+            .iter()
+            .find_map(|place| self.read_library(&Path::new(place).join(name), own.is_64))
     }
 
-    fn look(&mut self, path: &Path, is_64: bool) -> Option<(PathBuf, Facts)> {
+    fn read_library(&mut self, path: &Path, is_64: bool) -> Option<(PathBuf, ElfLinkInfo)> {
         if self.opened >= FILES_MAX {
             return None;
         }
@@ -130,9 +141,9 @@ impl<'a> Libraries<'a> {
 
 /// Whether the loader finds a library of this name.
 #[must_use]
-pub fn is_there(name: &str) -> bool {
-    read_cache(Path::new(CACHE)).contains_key(name)
-        || DEFAULT.iter().any(|place| Path::new(place).join(name).exists())
+pub fn is_installed(name: &str) -> bool {
+    read_cache(Path::new(LD_CACHE_PATH)).contains_key(name)
+        || DEFAULT_LIBRARY_DIRS.iter().any(|place| Path::new(place).join(name).exists())
 }
 
 /// The loader's list of libraries by name, as ldconfig(8) writes it; empty where there is none that can be read.
@@ -175,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_loaders_list_is_read_and_what_is_damaged_says_nothing() {
+    fn ld_cache_is_parsed_and_damage_is_tolerated() {
         let mut list = CACHE_MAGIC.to_vec();
         list.extend(1_u32.to_ne_bytes());
         list.resize(CACHE_HEADER_BYTES, 0);

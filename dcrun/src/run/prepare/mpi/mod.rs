@@ -12,35 +12,35 @@ mod room;
 mod shell_variables;
 mod wrapped;
 
-use super::{SetupError, Surroundings, kernel};
-use crate::error::Error;
-use crate::run::request::{Mpi, NewJob, Part, Work, split_parts};
-use dc_host::draw::amount::{count, counted};
-use dc_model::job::NodeMpi;
+use super::{JobSetupError, ProcessEnv, kernel};
+use crate::error::DcrunError;
+use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_parts};
+use dc_host::draw::amount::{count_with_noun, format_count};
+use dc_model::job::NodeMpiHint;
 use dc_model::{MpiFamily, exit, size};
-pub use programs::make as make_programs;
+pub use programs::make_programs;
 pub use protection::FileProtection;
-use recognise::{Kind, recognise};
+use recognise::{DetectedMpi, recognise};
 pub use room::check_gang;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use thiserror::Error;
 
-const PMIX: &str = "libpmix.so.2";
+const PMIX_LIBRARY: &str = "libpmix.so.2";
 /// Default time for all ranks to start; `DC_MPI_TIMEOUT` overrides it.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const DEFAULT_MPI_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `DC_MPI_TIMEOUT`, in seconds.
 const TIMEOUT_S_MAX: u64 = 86_400;
 
 /// Why an MPI kernel cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
-pub enum MpiError {
+pub enum MpiSetupError {
     /// The MPI's launcher is not on PATH.
     #[error(
         "{kernel} is an MPI program ({by}: {}), and its launcher {} is not on PATH: install {}, or add it to PATH; \
          --mpi=none starts N programs that know nothing of each other",
-        family.name(), wanted(*family), package(*family)
+        family.display_name(), launcher_description(*family), debian_package(*family)
     )]
     NoLauncher {
         /// The kernel, escaped.
@@ -50,17 +50,17 @@ pub enum MpiError {
     },
     #[error(
         "--mpi=exec: neither mpirun.openmpi nor mpiexec.hydra nor an mpirun of these is on PATH: install {} or {}",
-        package(MpiFamily::OpenMpi),
-        package(MpiFamily::Mpich)
+        debian_package(MpiFamily::OpenMpi),
+        debian_package(MpiFamily::Mpich)
     )]
-    NoneAtAll,
+    NoLauncherInstalled,
     /// An MPI that dc cannot launch.
     #[error(
         "{kernel} is an MPI program ({by}), of an MPI that dc does not know: --mpi=native works if it speaks PMI-1 or PMIx, \
          --mpi=exec:openmpi or --mpi=exec:mpich if that launcher starts it; --mpi=none starts N programs that know nothing \
          of each other"
     )]
-    Foreign {
+    UnknownMpi {
         /// The kernel, escaped.
         kernel: String,
         by: String,
@@ -69,9 +69,9 @@ pub enum MpiError {
     #[error(
         "an MPI job of {}{} needs {} cores at once, but this process may use \
          {allowed}; ask for fewer with -n or -c, or let ranks share cores with --oversubscribe",
-        counted(u64::from(*ranks), "rank", "ranks"),
-        cores.map_or(String::new(), |cores| format!(" with {} each", counted(u64::from(cores), "core", "cores"))),
-        count(*needed)
+        count_with_noun(u64::from(*ranks), "rank", "ranks"),
+        cores.map_or(String::new(), |cores| format!(" with {} each", count_with_noun(u64::from(cores), "core", "cores"))),
+        format_count(*needed)
     )]
     Cores {
         ranks: u32,
@@ -83,16 +83,16 @@ pub enum MpiError {
     /// Programs of different MPIs.
     #[error(
         "{first} is a program of {}, and {other} of {}: one job cannot mix MPI libraries; build both with the same",
-        families[0].name(), families[1].name()
+        families[0].display_name(), families[1].display_name()
     )]
-    Mixed {
+    MixedLibraries {
         /// Two of the programs, escaped.
         first: String,
         other: String,
         families: [MpiFamily; 2],
     },
     #[error("--domain {path}: the domain of a program after `:` must be a regular file; write it into one")]
-    LaterDomain { path: String },
+    ProgramDomainNotFile { path: String },
     #[error(
         "-N {nodes}: {ranks} ranks do not fit on so many nodes like this machine, with work for each; change -N or -n"
     )]
@@ -101,12 +101,12 @@ pub enum MpiError {
     #[error(
         "the {ranks} ranks of an MPI job run at once, and with {} of memory do not fit together on a node \
          that has {}; ask for less with --mem, or for fewer with -n",
-        size::shown(*wanted), size::shown(*node >> 20 << 20)
+        size::format_size(*wanted), size::format_size(*node >> 20 << 20)
     )]
     Memory {
         ranks: u32,
         /// Total memory requested, in bytes.
-        wanted: u64,
+        launcher_description: u64,
         /// Memory available, in bytes.
         node: u64,
     },
@@ -118,7 +118,7 @@ pub enum MpiError {
     Bind { ranks: u32 },
     #[error(
         "an MPI job of {ranks} ranks has only {} with cells: each rank needs one; give -n {subtasks}",
-        counted(*subtasks as u64, "subtask", "subtasks")
+        count_with_noun(*subtasks as u64, "subtask", "subtasks")
     )]
     IdleRanks { ranks: u32, subtasks: usize },
     /// `DC_MPI_TIMEOUT` is not a valid number.
@@ -126,17 +126,17 @@ pub enum MpiError {
     Timeout { given: String },
 }
 
-impl MpiError {
+impl MpiSetupError {
     #[must_use]
     pub fn status(&self) -> u8 {
         match self {
-            Self::NoLauncher { .. } | Self::NoneAtAll => exit::NOT_FOUND,
+            Self::NoLauncher { .. } | Self::NoLauncherInstalled => exit::NOT_FOUND,
             _ => exit::DC_ERROR,
         }
     }
 }
 
-fn wanted(family: MpiFamily) -> &'static str {
+fn launcher_description(family: MpiFamily) -> &'static str {
     match family {
         MpiFamily::OpenMpi => "mpirun.openmpi (or an mpirun of Open MPI)",
         _ => "mpiexec.hydra (or an mpiexec of MPICH)",
@@ -144,7 +144,7 @@ fn wanted(family: MpiFamily) -> &'static str {
 }
 
 /// The Debian package of this MPI.
-fn package(family: MpiFamily) -> &'static str {
+fn debian_package(family: MpiFamily) -> &'static str {
     match family {
         MpiFamily::OpenMpi => "openmpi-bin",
         _ => "mpich",
@@ -153,7 +153,7 @@ fn package(family: MpiFamily) -> &'static str {
 
 /// How an MPI job's ranks are launched.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Launcher {
+pub struct MpiLauncher {
     pub family: MpiFamily,
     /// The launcher's file. If dc launches the ranks itself: their MPI's libpmix, or empty.
     pub path: PathBuf,
@@ -163,9 +163,9 @@ pub struct Launcher {
 
 /// How a kernel is launched, with or without MPI.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Decision {
+pub struct MpiLaunchDecision {
     /// The MPI launcher; `None` for an ordinary program.
-    pub launcher: Option<Launcher>,
+    pub launcher: Option<MpiLauncher>,
     /// A warning for the user.
     pub warning: Option<String>,
     /// Whether the kernel is known not to call MPI_Comm_spawn.
@@ -173,14 +173,16 @@ pub struct Decision {
     pub protection: FileProtection,
 }
 
-impl Decision {
+impl MpiLaunchDecision {
     #[must_use]
-    pub fn for_nodes(&self, job: &NewJob, ranks: u32) -> NodeMpi {
+    pub fn node_mpi_mode(&self, job: &NewJobRequest, ranks: u32) -> NodeMpiHint {
         match self.launcher {
-            Some(_) if self.cannot_spawn && job.parts.is_empty() => NodeMpi::WithoutSpawn,
-            Some(_) if job.options.oversubscribe => NodeMpi::Oversubscribed,
-            None if job.mpi == Mpi::Auto && self.warning.is_none() && ranks > 1 => NodeMpi::Unexpected,
-            _ => NodeMpi::Nothing,
+            Some(_) if self.cannot_spawn && job.other_programs.is_empty() => NodeMpiHint::WithoutSpawn,
+            Some(_) if job.options.oversubscribe => NodeMpiHint::Oversubscribed,
+            None if job.mpi == MpiLaunchMode::Auto && self.warning.is_none() && ranks > 1 => {
+                NodeMpiHint::Unexpected
+            }
+            _ => NodeMpiHint::Unspecified,
         }
     }
 }
@@ -188,19 +190,24 @@ impl Decision {
 /// Decides how a job's kernel is run. `behind`: the program that the kernel runs; `cwd`: the ranks'
 /// directory.
 pub fn decide_job(
-    job: &NewJob,
+    job: &NewJobRequest,
     program: &Path,
     behind: Option<&Path>,
-    at: &Surroundings,
+    at: &ProcessEnv,
     cwd: &Path,
-) -> Result<Decision, MpiError> {
+) -> Result<MpiLaunchDecision, MpiSetupError> {
     let mut decision = decide_command(job, program, at, cwd)?;
-    let is_alone = job.work == Work::Plain && job.ranks.unwrap_or(1) == 1;
+    let is_alone = job.work == SubtaskSource::Plain && job.ranks.unwrap_or(1) == 1;
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
+    let paths = wrapped::ProgramSearchPaths {
+        path: at.var("PATH"),
+        library_path: &library_path,
+        cwd,
+        vars: &at.vars,
+    };
     let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
     let wrapped = std::cell::LazyCell::new(|| wrapped::find(&job.kernel, &scripts, paths));
-    if decision == Decision::default() && job.mpi == Mpi::Auto && !is_alone {
+    if decision == MpiLaunchDecision::default() && job.mpi == MpiLaunchMode::Auto && !is_alone {
         decision.warning = wrapped.as_ref().map(|wrapped| {
             format!(
                 "{} is an MPI program ({}), and each of its ranks is rank 0 of 1 here: --mpi=native starts them as one MPI \
@@ -211,25 +218,31 @@ pub fn decide_job(
         });
     }
     let is_mpi = decision.launcher.is_some();
-    decision.protection = protection::decide(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
+    decision.protection =
+        protection::decide_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)
 }
 
 /// Whether a job of `--commands` protects its files. `cwd`: the ranks' directory.
 pub fn protection_of_commands(
-    job: &NewJob,
-    commands: &dc_model::job::Subtasks,
-    at: &Surroundings,
+    job: &NewJobRequest,
+    commands: &dc_model::job::JobSubtasks,
+    at: &ProcessEnv,
     cwd: &Path,
 ) -> FileProtection {
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    let paths = wrapped::Paths { path: at.var("PATH"), library_path: &library_path, cwd, vars: &at.vars };
-    protection::decide_commands(job, commands, paths)
+    let paths = wrapped::ProgramSearchPaths {
+        path: at.var("PATH"),
+        library_path: &library_path,
+        cwd,
+        vars: &at.vars,
+    };
+    protection::decide_commands_protection(job, commands, paths)
 }
 
 /// Finds the programs of an MPMD job: as in mpirun, `:` starts another one. For a non-MPI kernel `:` is an argument. A
 /// plan accepts programs that do not exist yet.
-pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<(), Error> {
+pub fn find_mpmd_programs(job: &mut NewJobRequest, at: &ProcessEnv, is_plan: bool) -> Result<(), DcrunError> {
     let find = |name: &OsString| kernel::find(name, at.var("PATH"), &at.cwd);
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
     // A kernel that is missing or cannot be run is reported later.
@@ -239,37 +252,39 @@ pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<
         return Ok(());
     }
     split_parts(job)?;
-    for part in &mut job.parts {
-        if let Work::Domain { file, .. } = &mut part.work {
+    for part in &mut job.other_programs {
+        if let SubtaskSource::Domain { file, .. } = &mut part.work {
             *file = at.cwd.join(&file);
             if file.metadata().is_ok_and(|meta| !meta.is_file()) {
                 let path = file.to_string_lossy().escape_debug().to_string();
-                return Err(SetupError::from(MpiError::LaterDomain { path }).into());
+                return Err(JobSetupError::from(MpiSetupError::ProgramDomainNotFile { path }).into());
             }
         }
         let name = &part.kernel[0];
-        kernel::check_arguments(&part.kernel[1..]).map_err(SetupError::from)?;
+        kernel::check_arguments(&part.kernel[1..]).map_err(JobSetupError::from)?;
         part.file = match find(name) {
             Err(_) if is_plan => at.cwd.join(name),
-            found => found.map_err(SetupError::from)?,
+            found => found.map_err(JobSetupError::from)?,
         };
     }
-    check_one_mpi(&first, &job.parts, at).map_err(SetupError::from)?;
+    check_same_mpi(&first, &job.other_programs, at).map_err(JobSetupError::from)?;
     Ok(())
 }
 
 /// Programs of MPICH and of Open MPI would wait for each other for ever.
-fn check_one_mpi(first: &Path, parts: &[Part], at: &Surroundings) -> Result<(), MpiError> {
+fn check_same_mpi(first: &Path, parts: &[MpmdProgram], at: &ProcessEnv) -> Result<(), MpiSetupError> {
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let files = std::iter::once(first).chain(parts.iter().map(|part| &*part.file));
     let known = files.filter_map(|file| match recognise(file, &library_path) {
-        Kind::Mpi { family: family @ (MpiFamily::Mpich | MpiFamily::OpenMpi), .. } => Some((file, family)),
+        DetectedMpi::Mpi { family: family @ (MpiFamily::Mpich | MpiFamily::OpenMpi), .. } => {
+            Some((file, family))
+        }
         _ => None,
     });
     let known: Vec<_> = known.collect();
     let shown = |file: &Path| file.to_string_lossy().escape_debug().to_string();
     match known.windows(2).find(|pair| pair[0].1 != pair[1].1) {
-        Some(pair) => Err(MpiError::Mixed {
+        Some(pair) => Err(MpiSetupError::MixedLibraries {
             first: shown(pair[0].0),
             other: shown(pair[1].0),
             families: [pair[0].1, pair[1].1],
@@ -280,13 +295,17 @@ fn check_one_mpi(first: &Path, parts: &[Part], at: &Surroundings) -> Result<(), 
 
 /// Decides by the kernel's file, or by the program that it runs if it is a known wrapper.
 pub fn decide_command(
-    job: &NewJob,
+    job: &NewJobRequest,
     kernel: &Path,
-    at: &Surroundings,
+    at: &ProcessEnv,
     cwd: &Path,
-) -> Result<Decision, MpiError> {
-    let (argv, program) = wrapped::unwrap(&job.kernel, kernel, at.var("PATH"), cwd);
-    let asked = if job.mpi == Mpi::Auto && wrapped::runs_mpi4py(argv) { Mpi::Native } else { job.mpi };
+) -> Result<MpiLaunchDecision, MpiSetupError> {
+    let (argv, program) = wrapped::strip_wrappers(&job.kernel, kernel, at.var("PATH"), cwd);
+    let asked = if job.mpi == MpiLaunchMode::Auto && wrapped::runs_mpi4py(argv) {
+        MpiLaunchMode::Native
+    } else {
+        job.mpi
+    };
     decide(asked, &program, at)
 }
 
@@ -294,118 +313,136 @@ pub fn decide_command(
 ///
 /// # Errors
 /// If the kernel is an MPI program but cannot be launched as one.
-fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, MpiError> {
+fn decide(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLaunchDecision, MpiSetupError> {
     let kernel = || program.to_string_lossy().escape_debug().to_string();
     let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
-    let places = launcher::Places { library: None, path: at.var("PATH"), cwd: &at.cwd };
+    let places = launcher::LauncherSearchPath { library: None, path: at.var("PATH"), cwd: &at.cwd };
     let find = |family, by: String| {
-        let path = launcher::find(family, launcher::Places { library: kind.library(family), ..places });
-        path.map(|path| (family, path)).ok_or_else(|| MpiError::NoLauncher { kernel: kernel(), by, family })
+        let path =
+            launcher::find(family, launcher::LauncherSearchPath { library: kind.library(family), ..places });
+        path.map(|path| (family, path)).ok_or_else(|| MpiSetupError::NoLauncher {
+            kernel: kernel(),
+            by,
+            family,
+        })
     };
-    let pmix = || own_pmix(program, &kind, at);
+    let pmix = || find_pmix_library(program, &kind, at);
     let (family, path) = match (asked, kind.clone()) {
-        (Mpi::Auto, Kind::Plain) => return Ok(Decision::default()),
-        (Mpi::None, Kind::Plain) => return Ok(Decision::default()),
-        (Mpi::None, Kind::Mpi { by, .. } | Kind::Foreign { by }) => {
+        (MpiLaunchMode::Auto, DetectedMpi::NotMpi) => return Ok(MpiLaunchDecision::default()),
+        (MpiLaunchMode::None, DetectedMpi::NotMpi) => return Ok(MpiLaunchDecision::default()),
+        (MpiLaunchMode::None, DetectedMpi::Mpi { by, .. } | DetectedMpi::Foreign { by }) => {
             let warning = format!(
                 "{} is an MPI program ({by}): with --mpi=none its ranks know nothing of each other",
                 kernel()
             );
-            return Ok(Decision { warning: Some(warning), ..Decision::default() });
+            return Ok(MpiLaunchDecision { warning: Some(warning), ..MpiLaunchDecision::default() });
         }
-        (Mpi::Native | Mpi::Auto, Kind::Mpi { family: MpiFamily::Mpich, .. }) => {
+        (MpiLaunchMode::Native | MpiLaunchMode::Auto, DetectedMpi::Mpi { family: MpiFamily::Mpich, .. }) => {
             (MpiFamily::Pmi, PathBuf::new())
         }
-        (Mpi::Native, _) | (Mpi::Auto, Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
+        (MpiLaunchMode::Native, _)
+        | (MpiLaunchMode::Auto, DetectedMpi::Mpi { family: MpiFamily::Pmix, .. }) => {
             (MpiFamily::Pmix, pmix().unwrap_or_default())
         }
-        (Mpi::Auto, Kind::Mpi { family: MpiFamily::OpenMpi, .. })
-            if pmix().is_some() || libraries::is_there(PMIX) =>
+        (MpiLaunchMode::Auto, DetectedMpi::Mpi { family: MpiFamily::OpenMpi, .. })
+            if pmix().is_some() || libraries::is_installed(PMIX_LIBRARY) =>
         {
             (MpiFamily::Pmix, pmix().unwrap_or_default())
         }
-        (Mpi::Exec(None), Kind::Plain | Kind::Mpi { family: MpiFamily::Pmix, .. }) => {
-            launcher::usual(places).ok_or(MpiError::NoneAtAll)?
+        (
+            MpiLaunchMode::Exec(None),
+            DetectedMpi::NotMpi | DetectedMpi::Mpi { family: MpiFamily::Pmix, .. },
+        ) => launcher::usual(places).ok_or(MpiSetupError::NoLauncherInstalled)?,
+        (MpiLaunchMode::Auto | MpiLaunchMode::Exec(None), DetectedMpi::Mpi { family, by, .. }) => {
+            find(family, by)?
         }
-        (Mpi::Auto | Mpi::Exec(None), Kind::Mpi { family, by, .. }) => find(family, by)?,
-        (Mpi::Auto | Mpi::Exec(None), Kind::Foreign { by }) => {
-            return Err(MpiError::Foreign { kernel: kernel(), by });
+        (MpiLaunchMode::Auto | MpiLaunchMode::Exec(None), DetectedMpi::Foreign { by }) => {
+            return Err(MpiSetupError::UnknownMpi { kernel: kernel(), by });
         }
-        (Mpi::Exec(Some(family)), _) => find(family, format!("--mpi=exec:{}", family.word()))?,
+        (MpiLaunchMode::Exec(Some(family)), _) => find(family, format!("--mpi=exec:{}", family.keyword()))?,
     };
-    let cannot_spawn = asked == Mpi::Auto && recognise::cannot_spawn(program);
-    Ok(Decision {
-        launcher: Some(Launcher { family, path, timeout: timeout(at)? }),
+    let cannot_spawn = asked == MpiLaunchMode::Auto && recognise::cannot_spawn(program);
+    Ok(MpiLaunchDecision {
+        launcher: Some(MpiLauncher { family, path, timeout: timeout(at)? }),
         cannot_spawn,
-        ..Decision::default()
+        ..MpiLaunchDecision::default()
     })
 }
 
 /// How the tasks of a step find each other, and whether their program is known to use MPI.
-pub fn of_step(
+pub fn launcher_for_step(
     argv: &[OsString],
     kernel: &Path,
-    at: &Surroundings,
+    at: &ProcessEnv,
     cwd: &Path,
-) -> Result<(Launcher, bool), MpiError> {
-    let (argv, program) = wrapped::unwrap(argv, kernel, at.var("PATH"), cwd);
+) -> Result<(MpiLauncher, bool), MpiSetupError> {
+    let (argv, program) = wrapped::strip_wrappers(argv, kernel, at.var("PATH"), cwd);
     let kind = recognise(&program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
     let (family, path) = match kind {
-        Kind::Mpi { family: MpiFamily::Mpich, .. } => (MpiFamily::Pmi, None),
-        _ => (MpiFamily::Pmix, own_pmix(&program, &kind, at)),
+        DetectedMpi::Mpi { family: MpiFamily::Mpich, .. } => (MpiFamily::Pmi, None),
+        _ => (MpiFamily::Pmix, find_pmix_library(&program, &kind, at)),
     };
-    let is_mpi = !matches!(kind, Kind::Plain) || wrapped::runs_mpi4py(argv);
-    Ok((Launcher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
+    let is_mpi = !matches!(kind, DetectedMpi::NotMpi) || wrapped::runs_mpi4py(argv);
+    Ok((MpiLauncher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
 }
 
 /// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.
-fn own_pmix(program: &Path, kind: &Kind, at: &Surroundings) -> Option<PathBuf> {
-    let Kind::Mpi { library, .. } = kind else { return None };
-    let beside = library.as_ref().map(|library| library.with_file_name(PMIX)).filter(|file| file.exists());
+fn find_pmix_library(program: &Path, kind: &DetectedMpi, at: &ProcessEnv) -> Option<PathBuf> {
+    let DetectedMpi::Mpi { library, .. } = kind else { return None };
+    let beside =
+        library.as_ref().map(|library| library.with_file_name(PMIX_LIBRARY)).filter(|file| file.exists());
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    beside.or_else(|| recognise::needed(program, PMIX, &library_path)).map(|file| at.cwd.join(file))
+    beside.or_else(|| recognise::needed(program, PMIX_LIBRARY, &library_path)).map(|file| at.cwd.join(file))
 }
 
 /// The launcher of a resumed job.
-pub fn again(family: MpiFamily, program: &Path, at: &Surroundings) -> Result<Launcher, MpiError> {
+pub fn launcher_for_resume(
+    family: MpiFamily,
+    program: &Path,
+    at: &ProcessEnv,
+) -> Result<MpiLauncher, MpiSetupError> {
     if family.is_native() {
-        let path =
-            decide(Mpi::Native, program, at)?.launcher.map(|launcher| launcher.path).unwrap_or_default();
-        return Ok(Launcher { family, path, timeout: timeout(at)? });
+        let path = decide(MpiLaunchMode::Native, program, at)?
+            .launcher
+            .map(|launcher| launcher.path)
+            .unwrap_or_default();
+        return Ok(MpiLauncher { family, path, timeout: timeout(at)? });
     }
-    decide(Mpi::Exec(Some(family)), program, at)?.launcher.ok_or(MpiError::NoneAtAll)
+    decide(MpiLaunchMode::Exec(Some(family)), program, at)?.launcher.ok_or(MpiSetupError::NoLauncherInstalled)
 }
 
-fn timeout(at: &Surroundings) -> Result<Duration, MpiError> {
-    timeout_of(at.var("DC_MPI_TIMEOUT"))
+fn timeout(at: &ProcessEnv) -> Result<Duration, MpiSetupError> {
+    parse_mpi_timeout(at.var("DC_MPI_TIMEOUT"))
 }
 
 /// Parses a value of `DC_MPI_TIMEOUT`.
-pub fn timeout_of(given: Option<&OsStr>) -> Result<Duration, MpiError> {
-    let Some(given) = given.filter(|given| !given.is_empty()) else { return Ok(TIMEOUT) };
+pub fn parse_mpi_timeout(given: Option<&OsStr>) -> Result<Duration, MpiSetupError> {
+    let Some(given) = given.filter(|given| !given.is_empty()) else { return Ok(DEFAULT_MPI_TIMEOUT) };
     let seconds = given.to_str().and_then(|text| text.parse().ok());
     match seconds.filter(|seconds| (1..=TIMEOUT_S_MAX).contains(seconds)) {
         Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => Err(MpiError::Timeout { given: given.to_string_lossy().into_owned() }),
+        None => Err(MpiSetupError::Timeout { given: given.to_string_lossy().into_owned() }),
     }
 }
 
 /// The lines of `--mpi=list`: the MPIs on this machine, and what the kernel was recognised as.
 #[must_use]
-pub fn list(program: Option<&Path>, at: &Surroundings) -> Vec<String> {
+pub fn describe_installed_mpis(program: Option<&Path>, at: &ProcessEnv) -> Vec<String> {
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let kind = program.map(|program| recognise(program, &library_path));
     let mut lines: Vec<String> = MpiFamily::WITH_LAUNCHER
         .into_iter()
         .map(|family| {
             let library = kind.as_ref().and_then(|kind| kind.library(family));
-            let path =
-                launcher::find(family, launcher::Places { library, path: at.var("PATH"), cwd: &at.cwd });
+            let path = launcher::find(
+                family,
+                launcher::LauncherSearchPath { library, path: at.var("PATH"), cwd: &at.cwd },
+            );
             let found = path.map_or_else(
-                || format!("not found (install {})", package(family)),
+                || format!("not found (install {})", debian_package(family)),
                 |path| path.to_string_lossy().escape_debug().to_string(),
             );
-            format!("exec:{}  {}: {found}", family.word(), family.name())
+            format!("exec:{}  {}: {found}", family.keyword(), family.display_name())
         })
         .collect();
     lines.insert(0, "native  dc itself".to_owned());
@@ -413,9 +450,11 @@ pub fn list(program: Option<&Path>, at: &Surroundings) -> Vec<String> {
     if let (Some(program), Some(kind)) = (program, kind) {
         let shown = program.to_string_lossy().escape_debug().to_string();
         lines.push(match kind {
-            Kind::Plain => format!("{shown} is not recognised as an MPI program"),
-            Kind::Mpi { family, by, .. } => format!("{shown} is an MPI program ({by}: {})", family.name()),
-            Kind::Foreign { by } => format!("{shown} is an MPI program ({by}) that dc cannot launch"),
+            DetectedMpi::NotMpi => format!("{shown} is not recognised as an MPI program"),
+            DetectedMpi::Mpi { family, by, .. } => {
+                format!("{shown} is an MPI program ({by}: {})", family.display_name())
+            }
+            DetectedMpi::Foreign { by } => format!("{shown} is an MPI program ({by}) that dc cannot launch"),
         });
     }
     lines

@@ -1,10 +1,10 @@
 //! Whether a job protects its files from restarts: it runs an MPI program that shows no sign of using dc, and the user
 //! has not asked for restarts. A use of dc that no file shows is noticed when the kernel runs.
 
-use super::elf::{defines, facts};
-use super::wrapped::{self, Paths};
-use crate::run::request::{Mpi, NewJob, Work};
-use dc_model::job::Subtasks;
+use super::elf::{facts, first_defined_function};
+use super::wrapped::{self, ProgramSearchPaths};
+use crate::run::request::{MpiLaunchMode, NewJobRequest, SubtaskSource};
+use dc_model::job::JobSubtasks;
 use object::ReadCache;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// A program with dc's library linked in statically defines one of these functions.
-const FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
+const DC_LIBRARY_FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
 /// Beside `dcspool`, these show a script that may have checkpoints: by that command, or by the Python module.
 const CHECKPOINT_WORDS: [&str; 3] = ["save", "restore", "import"];
 /// Only this many bytes of a command list are searched.
@@ -29,17 +29,20 @@ pub enum FileProtection {
 
 /// `argv`: the command that is searched. `scripts`: the kernel's file, and that of the program that it is given.
 /// `is_mpi`: its ranks are one MPI job. `wraps_mpi`: whether these name an MPI program.
-pub fn decide(
-    job: &NewJob,
+pub fn decide_protection(
+    job: &NewJobRequest,
     argv: &[OsString],
     scripts: &[&Path],
     is_mpi: bool,
     wraps_mpi: impl Fn() -> bool,
-    paths: Paths<'_>,
+    paths: ProgramSearchPaths<'_>,
 ) -> FileProtection {
     // The kernel of a domain reads its block from dc, and workers and filters write answers only.
-    let is_any_program = matches!(job.work, Work::Plain | Work::List { .. } | Work::Commands { .. });
-    let may_wrap_mpi = is_any_program && job.mpi == Mpi::Auto && job.options.items.is_none();
+    let is_any_program = matches!(
+        job.work,
+        SubtaskSource::Plain | SubtaskSource::List { .. } | SubtaskSource::Commands { .. }
+    );
+    let may_wrap_mpi = is_any_program && job.mpi == MpiLaunchMode::Auto && job.options.items.is_none();
     if job.wants_restarts || !is_mpi && !may_wrap_mpi {
         return FileProtection::Never;
     }
@@ -51,7 +54,7 @@ pub fn decide(
     let links_library = || {
         let named = words.iter().filter(|word| word.contains('/'));
         let mut named = named.filter_map(|word| wrapped::program(word, scripts, paths));
-        scripts.iter().copied().chain(job.parts.iter().map(|part| &*part.file)).any(links_dc)
+        scripts.iter().copied().chain(job.other_programs.iter().map(|part| &*part.file)).any(links_dc)
             || named.any(|file| links_dc(&file))
     };
     let names_dcspool = words.iter().any(|word| Path::new(word).ends_with("dcspool"));
@@ -69,7 +72,11 @@ pub fn decide(
 }
 
 /// Like [`decide_protection`], for the lines of `--commands`. One line that runs such a program protects all.
-pub fn decide_commands(job: &NewJob, commands: &Subtasks, paths: Paths<'_>) -> FileProtection {
+pub fn decide_commands_protection(
+    job: &NewJobRequest,
+    commands: &JobSubtasks,
+    paths: ProgramSearchPaths<'_>,
+) -> FileProtection {
     let mut bytes = 0;
     let lines = commands.iter().flat_map(|command| command.args.iter()).take_while(|line| {
         let is_read = bytes < COMMAND_BYTES_MAX;
@@ -78,11 +85,11 @@ pub fn decide_commands(job: &NewJob, commands: &Subtasks, paths: Paths<'_>) -> F
     });
     let argv: Vec<_> =
         job.kernel.iter().cloned().chain(lines.map(|line| OsStr::from_bytes(line).into())).collect();
-    decide(job, &argv, &[], false, || wrapped::find(&argv, &[], paths).is_some(), paths)
+    decide_protection(job, &argv, &[], false, || wrapped::find(&argv, &[], paths).is_some(), paths)
 }
 
 fn links_dc(program: &Path) -> bool {
     let Ok(data) = File::open(program).map(ReadCache::new) else { return false };
     facts(&data).is_some_and(|own| own.needed.iter().any(|name| name.starts_with("libdcspool.so")))
-        || defines(&data, &FUNCTIONS).is_some()
+        || first_defined_function(&data, &DC_LIBRARY_FUNCTIONS).is_some()
 }

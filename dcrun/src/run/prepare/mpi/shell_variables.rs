@@ -6,7 +6,7 @@ use std::ffi::OsString;
 /// Longer values are lists or data, and name no program.
 const VALUE_BYTES_MAX: usize = 512;
 
-pub struct ShellVariables<'a> {
+pub struct ShellVariableExpander<'a> {
     environment: &'a [(OsString, OsString)],
     assigned: BTreeMap<String, String>,
 }
@@ -16,7 +16,7 @@ fn split_name(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
 }
 
-impl<'a> ShellVariables<'a> {
+impl<'a> ShellVariableExpander<'a> {
     pub fn new(environment: &'a [(OsString, OsString)]) -> Self {
         Self { environment, assigned: BTreeMap::new() }
     }
@@ -35,7 +35,7 @@ impl<'a> ShellVariables<'a> {
         let mut expanded = String::new();
         for command in line.split_inclusive([';', '\n']) {
             let command = self.substitute(command);
-            self.note_assignment(command.trim_end_matches([';', '\n']));
+            self.record_assignment(command.trim_end_matches([';', '\n']));
             expanded += &command;
         }
         expanded
@@ -57,7 +57,7 @@ impl<'a> ShellVariables<'a> {
         expanded
     }
 
-    fn note_assignment(&mut self, command: &str) {
+    fn record_assignment(&mut self, command: &str) {
         let command = command.trim();
         let (name, rest) = split_name(command.strip_prefix("export ").unwrap_or(command));
         let Some(value) = rest.strip_prefix('=') else { return };
@@ -76,9 +76,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_values_are_put_in_and_the_rest_stays() {
+    fn known_variables_are_expanded_and_others_kept() {
         let environment = [("RUN".into(), "mpirun -n 2".into())];
-        let mut variables = ShellVariables::new(&environment);
+        let mut variables = ShellVariableExpander::new(&environment);
         for (line, expanded) in [
             ("$RUN ${RUN}x $RUNS $1 $(pwd)/a ${", "mpirun -n 2 mpirun -n 2x $RUNS $1 $(pwd)/a ${"),
             ("export BIN=\"/my dir\"; $BIN/lmp", "export BIN=\"/my dir\"; /my dir/lmp"),

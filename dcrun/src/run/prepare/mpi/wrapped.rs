@@ -1,8 +1,8 @@
 //! Detects MPI programs that the kernel starts. Behind a known wrapper such as `nice` they form one MPI job. In a
 //! script or shell command each rank would be rank 0 of 1, so the user is warned.
 
-use super::recognise::{Kind, links_mpi, recognise};
-use super::shell_variables::ShellVariables;
+use super::recognise::{DetectedMpi, links_mpi, recognise};
+use super::shell_variables::ShellVariableExpander;
 use crate::run::prepare::kernel;
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -15,7 +15,7 @@ const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 /// Limit on the distinct words that are looked up as programs.
 const WORDS_MAX: usize = 64;
 /// Words at the beginning of a script's command that may name a program, without options and numbers: `exec nice ./ocean`.
-const WORDS_OF_COMMAND: usize = 4;
+const COMMAND_WORDS_MAX: usize = 4;
 /// A kernel that uses one of these starts MPI ranks without dcrun.
 const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
 /// Programs that run the first program among their arguments, once.
@@ -31,14 +31,14 @@ const MODULES_MAX: usize = 32;
 
 /// A wrapped MPI program, and what it was recognised by.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wrapped {
+pub struct WrappedMpiProgram {
     pub program: String,
     pub by: String,
 }
 
 /// Where programs are looked for.
 #[derive(Clone, Copy, Debug)]
-pub struct Paths<'a> {
+pub struct ProgramSearchPaths<'a> {
     pub path: Option<&'a OsStr>,
     pub library_path: &'a str,
     pub cwd: &'a Path,
@@ -51,7 +51,7 @@ fn file_name(word: &OsStr) -> &str {
 }
 
 /// The command behind the wrappers at the beginning of `argv`, and its file. `file` is that of `argv`.
-pub fn unwrap<'a>(
+pub fn strip_wrappers<'a>(
     argv: &'a [OsString],
     file: &Path,
     path: Option<&OsStr>,
@@ -106,9 +106,16 @@ fn imports_mpi4py(script: &Path) -> bool {
 }
 
 /// Looks for an MPI program among the kernel's arguments and in the scripts that are run.
-pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wrapped> {
+pub fn find(
+    argv: &[OsString],
+    scripts: &[&Path],
+    paths: ProgramSearchPaths<'_>,
+) -> Option<WrappedMpiProgram> {
     if let Some(script) = scripts.iter().find(|script| imports_mpi4py(script)) {
-        return Some(Wrapped { program: script.to_string_lossy().into_owned(), by: "mpi4py".to_owned() });
+        return Some(WrappedMpiProgram {
+            program: script.to_string_lossy().into_owned(),
+            by: "mpi4py".to_owned(),
+        });
     }
     let words = words(argv, scripts, paths)?;
     if words.iter().any(|word| is_launcher(word)) {
@@ -121,9 +128,9 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
             return None;
         }
         match recognise(&file, paths.library_path) {
-            Kind::Plain => None,
-            Kind::Mpi { by, .. } | Kind::Foreign { by } => {
-                Some(Wrapped { program: file.to_string_lossy().into_owned(), by })
+            DetectedMpi::NotMpi => None,
+            DetectedMpi::Mpi { by, .. } | DetectedMpi::Foreign { by } => {
+                Some(WrappedMpiProgram { program: file.to_string_lossy().into_owned(), by })
             }
         }
     })
@@ -131,10 +138,10 @@ pub fn find(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Wr
 
 /// The distinct words that may name a program: of the kernel's arguments, of its scripts, and of the scripts that these
 /// name. `None` if one of the first scripts is unreadable.
-pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<Vec<String>> {
-    let (mut variables, mut words) = (ShellVariables::new(paths.vars), Vec::new());
+pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<Vec<String>> {
+    let (mut variables, mut words) = (ShellVariableExpander::new(paths.vars), Vec::new());
     for arg in argv.get(1..).unwrap_or_default() {
-        words.extend(split(&variables.expand(&arg.to_string_lossy())).map(str::to_owned));
+        words.extend(split_words(&variables.expand(&arg.to_string_lossy())).map(str::to_owned));
     }
     let mut seen = BTreeSet::new();
     words.retain(|word| !word.starts_with('-') && seen.insert(word.clone()));
@@ -143,13 +150,14 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<V
         for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
             let line = variables.expand(line);
             let is_utility = |command: &&str| {
-                split(command).next().is_some_and(|it| {
+                split_words(command).next().is_some_and(|it| {
                     UTILITIES.contains(&it.trim_start_matches("/usr").trim_start_matches("/bin/"))
                 })
             };
             let commands =
                 line.split([';', '&', '|', '(', ')', '{', '`']).filter(|command| !is_utility(command));
-            let named = commands.flat_map(|command| split(command).filter(is_name).take(WORDS_OF_COMMAND));
+            let named =
+                commands.flat_map(|command| split_words(command).filter(is_name).take(COMMAND_WORDS_MAX));
             words.extend(named.map(str::to_owned).filter(|word| seen.insert(word.clone())));
         }
     };
@@ -168,7 +176,7 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: Paths<'_>) -> Option<V
 }
 
 /// The file of a word that names a script by its path, or as `NAME.sh`.
-fn inner_script(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBuf> {
+fn inner_script(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
     if word.ends_with(".sh") {
         return Some(paths.cwd.join(word))
             .filter(|file| file.is_file())
@@ -185,7 +193,7 @@ pub fn is_launcher(word: &str) -> bool {
 }
 
 /// The file of the program that a word of these scripts names.
-pub fn program(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBuf> {
+pub fn program(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
     if word.starts_with("/dev/") || word.contains('$') && !word.contains('/') {
         return None;
     }
@@ -196,7 +204,7 @@ pub fn program(word: &str, scripts: &[&Path], paths: Paths<'_>) -> Option<PathBu
 }
 
 /// The words of a shell's command, roughly; without assignments and the keywords before a command.
-fn split(command: &str) -> impl Iterator<Item = &str> {
+fn split_words(command: &str) -> impl Iterator<Item = &str> {
     const KEYWORDS: [&str; 8] = ["do", "then", "else", "elif", "if", "while", "until", "!"];
     let words = command.split(|c: char| c.is_whitespace() || ";&|()<>\"'`".contains(c));
     words.filter(|word| !word.is_empty() && !word.contains('=') && !KEYWORDS.contains(word))
@@ -215,16 +223,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_taken_apart() {
-        let words: Vec<&str> = split("do A=1 nice -n 5 './my ocean' >out").collect();
+    fn shell_command_is_split_into_words() {
+        let words: Vec<&str> = split_words("do A=1 nice -n 5 './my ocean' >out").collect();
         assert_eq!(words, ["nice", "-n", "5", "./my", "ocean", "out"]);
     }
 
     #[test]
-    fn scripts_that_use_mpi4py_or_a_launcher_are_told_apart() {
+    fn mpi4py_imports_are_detected_in_scripts() {
         let dir = tempfile::tempdir().unwrap();
         let script = dir.path().join("k");
-        let paths = Paths { path: None, library_path: "", cwd: dir.path(), vars: &[] };
+        let paths = ProgramSearchPaths { path: None, library_path: "", cwd: dir.path(), vars: &[] };
         let argv = ["python3", "k"].map(OsString::from);
         let by = |text: &str| {
             std::fs::write(&script, text).unwrap();
@@ -241,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn wrappers_are_seen_through() {
+    fn known_wrappers_are_stripped() {
         let path = std::env::var_os("PATH");
         for (line, behind, is_mpi4py) in [
             ("env A=1 nice -n 5 sh -c env", "sh", false),
@@ -251,7 +259,7 @@ mod tests {
             ("python3 a.py -m mpi4py", "python3", false),
         ] {
             let argv: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let (found, _) = unwrap(&argv, Path::new(""), path.as_deref(), Path::new("/"));
+            let (found, _) = strip_wrappers(&argv, Path::new(""), path.as_deref(), Path::new("/"));
             assert_eq!((found[0].to_str().unwrap(), runs_mpi4py(found)), (behind, is_mpi4py), "{line}");
         }
     }

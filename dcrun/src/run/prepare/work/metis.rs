@@ -4,13 +4,13 @@
 #![allow(unsafe_code)]
 
 use dc_domain::DomainError;
-use dc_domain::file::library::{LibraryDependency, Wanted};
-use dc_domain::mesh::Mesh;
+use dc_domain::file::library::{LibraryDependency, LibrarySpec};
+use dc_domain::mesh::MeshGraph;
 use nix::libc::{self, c_int, c_void};
 use std::os::fd::AsFd;
 use std::ptr::null_mut;
 
-const LIBRARY: Wanted = Wanted {
+const METIS_LIBRARY: LibrarySpec = LibrarySpec {
     purpose: "splitting a mesh",
     name: "libmetis",
     versions: &[5, 0],
@@ -20,52 +20,59 @@ const LIBRARY: Wanted = Wanted {
     dependency: Some(LibraryDependency {
         name: "libGKlib",
         versions: &[0],
-        signs: &["gk_", "libGKlib"],
+        error_markers: &["gk_", "libGKlib"],
         remedy: "install GKlib beside it as a shared library (make config shared=1)",
     }),
 };
-const OK: c_int = 1;
-const OPTIONS: usize = 40;
+const METIS_OK: c_int = 1;
+const METIS_OPTION_COUNT: usize = 40;
 /// METIS adds weights in its own integers.
-const SUM_MAX: u64 = 1 << 29;
+const WEIGHT_SUM_MAX: u64 = 1 << 29;
 
-type List = *mut c_void;
+type MetisArrayPtr = *mut c_void;
 
 dc_domain::functions! {
-    struct Api {
-        METIS_SetDefaultOptions: unsafe extern "C" fn(List) -> c_int,
+    struct MetisApi {
+        METIS_SetDefaultOptions: unsafe extern "C" fn(MetisArrayPtr) -> c_int,
         METIS_PartGraphKway:
-            unsafe extern "C" fn(List, List, List, List, List, List, List, List, List, List, List, List, List) -> c_int,
+            unsafe extern "C" fn(MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr, MetisArrayPtr) -> c_int,
     }
 }
 
 /// The part of each cell, from 0. `parts` is at most the number of effective cells, and each part gets one.
-pub fn partition(mesh: &Mesh, parts: u32) -> Result<Vec<u32>, DomainError> {
+pub fn partition(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> {
     if parts == 1 {
         return Ok(vec![0; mesh.weights.len()]);
     }
-    let api = Api::load(&LIBRARY)?;
+    let api = MetisApi::load(&METIS_LIBRARY)?;
     // METIS's integer width is chosen at build time, and shows in how many bytes the options take.
-    let mut options = [0i64; OPTIONS];
+    let mut options = [0i64; METIS_OPTION_COUNT];
     // SAFETY: there is room for the options in either width.
     unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
-    let found =
-        if options[OPTIONS - 1] == 0 { run::<u32>(&api, mesh, parts) } else { run::<u64>(&api, mesh, parts) };
+    let found = if options[METIS_OPTION_COUNT - 1] == 0 {
+        partition_kway::<u32>(&api, mesh, parts)
+    } else {
+        partition_kway::<u64>(&api, mesh, parts)
+    };
     let failed =
         || DomainError::Mesh(format!("METIS could not make {parts} parts of the mesh: it may lack memory"));
-    found.map(|part_of| without_empty(mesh, part_of, parts)).ok_or_else(failed)
+    found.map(|part_of| fill_empty_parts(mesh, part_of, parts)).ok_or_else(failed)
 }
 
 /// `T` has the width of the library's integers.
-fn run<T: From<u32> + Into<u64>>(api: &Api, mesh: &Mesh, parts: u32) -> Option<Vec<u32>> {
+fn partition_kway<T: From<u32> + Into<u64>>(
+    api: &MetisApi,
+    mesh: &MeshGraph,
+    parts: u32,
+) -> Option<Vec<u32>> {
     let of = |numbers: &[u32]| numbers.iter().copied().map(T::from).collect::<Vec<T>>();
     let mut lists = [
         of(&[mesh.weights.len() as u32]),
         of(&[1]),
-        of(&mesh.begins),
+        of(&mesh.neighbour_offsets),
         of(&mesh.neighbours),
-        of(&within_sum(&mesh.weights)),
-        of(&within_sum(&mesh.edge_weights)),
+        of(&scale_weights(&mesh.weights)),
+        of(&scale_weights(&mesh.edge_weights)),
         of(&[parts]),
         of(&[0]),
         of(&vec![0; mesh.weights.len()]),
@@ -74,37 +81,37 @@ fn run<T: From<u32> + Into<u64>>(api: &Api, mesh: &Mesh, parts: u32) -> Option<V
         lists.each_mut().map(|list| if list.is_empty() { null_mut() } else { list.as_mut_ptr().cast() });
     let none = null_mut();
     // SAFETY: the lists have the lengths that METIS documents, and are a graph with each edge at both its ends.
-    let status = silently(|| unsafe {
+    let status = with_stdout_discarded(|| unsafe {
         (api.METIS_PartGraphKway)(
             cells, kinds, begins, neighbours, weights, none, edges, count, none, none, none, cut, part_of,
         )
     });
     let [.., part_of] = lists;
-    let part = |part: T| u32::try_from(part.into()).ok().filter(|part| *part < parts && status == OK);
+    let part = |part: T| u32::try_from(part.into()).ok().filter(|part| *part < parts && status == METIS_OK);
     part_of.into_iter().map(part).collect()
 }
 
 /// Weights in the same proportions whose sum METIS can hold.
-fn within_sum(weights: &[u32]) -> Vec<u32> {
-    let divisor = weights.iter().copied().map(u64::from).sum::<u64>().div_ceil(SUM_MAX).max(1);
+fn scale_weights(weights: &[u32]) -> Vec<u32> {
+    let divisor = weights.iter().copied().map(u64::from).sum::<u64>().div_ceil(WEIGHT_SUM_MAX).max(1);
     weights.iter().map(|weight| u64::from(*weight).div_ceil(divisor) as u32).collect()
 }
 
 /// Runs `call` with stdout discarded: METIS prints remarks there, where the plan goes.
-fn silently<T>(call: impl FnOnce() -> T) -> T {
-    let kept = std::io::stdout().as_fd().try_clone_to_owned();
-    if let (Ok(_), Ok(null)) = (&kept, std::fs::File::create("/dev/null")) {
+fn with_stdout_discarded<T>(call: impl FnOnce() -> T) -> T {
+    let saved_stdout = std::io::stdout().as_fd().try_clone_to_owned();
+    if let (Ok(_), Ok(null)) = (&saved_stdout, std::fs::File::create("/dev/null")) {
         let _ = nix::unistd::dup2_stdout(null);
     }
     let done = call();
     // SAFETY: null means all of C's streams.
     unsafe { libc::fflush(null_mut()) };
-    let _ = kept.map(nix::unistd::dup2_stdout);
+    let _ = saved_stdout.map(nix::unistd::dup2_stdout);
     done
 }
 
 /// Fills the parts that METIS leaves empty when cells are few: each gets a cell from a part that has several.
-fn without_empty(mesh: &Mesh, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
+fn fill_empty_parts(mesh: &MeshGraph, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
     let mut counts = vec![0u32; parts as usize];
     let mut cells: Vec<usize> = (0..part_of.len()).filter(|cell| mesh.weights[*cell] > 0).collect();
     cells.iter().for_each(|cell| counts[part_of[*cell] as usize] += 1);

@@ -1,27 +1,27 @@
 //! The terminal progress bar. This is the only file that uses indicatif.
 
-use crate::run::ui::show::progress::Progress;
+use crate::run::ui::show::progress::JobProgress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A bar on standard error, which must be a terminal.
 #[derive(Debug)]
-pub struct Bar(ProgressBar);
+pub struct TerminalProgressBar(ProgressBar);
 
-impl Bar {
+impl TerminalProgressBar {
     #[must_use]
-    pub fn new(progress: &Progress) -> Self {
+    pub fn new(progress: &JobProgress) -> Self {
         let bar = ProgressBar::with_draw_target(Some(progress.cells_total), ProgressDrawTarget::stderr());
         if let Ok(style) = ProgressStyle::with_template("[{bar:24}] {msg}") {
             bar.set_style(style.progress_chars("=> "));
         }
         let bar = Self(bar);
-        bar.show(progress);
+        bar.update(progress);
         bar
     }
 
     /// Redraws the bar with the current progress.
-    pub fn show(&self, progress: &Progress) {
-        self.0.set_message(progress.beside_bar());
+    pub fn update(&self, progress: &JobProgress) {
+        self.0.set_message(progress.bar_message());
         // The number of items may be unknown, and then the bar stays empty.
         self.0.set_length(progress.cells_total.max(1));
         self.0.set_position(progress.cells_done.min(progress.cells_total));
@@ -29,7 +29,7 @@ impl Bar {
     }
 
     /// Hides the bar while something else is written to its terminal.
-    pub fn aside<T>(&self, write: impl FnOnce() -> T) -> T {
+    pub fn suspend<T>(&self, write: impl FnOnce() -> T) -> T {
         self.0.suspend(write)
     }
 

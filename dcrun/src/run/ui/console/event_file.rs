@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Limit on events buffered for a slow or absent reader.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// How long dcrun waits for a reader after the job ends. A reader started together with dcrun may be late.
-const LATE: Duration = Duration::from_secs(1);
-const PAUSE: Duration = Duration::from_millis(10);
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub struct EventFile {
@@ -24,32 +24,32 @@ pub struct EventFile {
     /// Whether the path is a named pipe, which stays unopened until it has a reader.
     is_pipe: bool,
     file: Option<File>,
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl EventFile {
     /// Creates or truncates the file, or opens the pipe.
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let is_pipe = std::fs::metadata(&path).is_ok_and(|meta| meta.file_type().is_fifo())
-            && !matches!(own_stream::number(&path), Some(1 | 2));
-        let file = if is_pipe { open_pipe(&path)? } else { Some(own_stream::create(&path)?) };
-        Ok(Self { path, is_pipe, file, bytes: Vec::new() })
+            && !matches!(own_stream::resolve_descriptor(&path), Some(1 | 2));
+        let file = if is_pipe { open_pipe(&path)? } else { Some(own_stream::open_for_writing(&path)?) };
+        Ok(Self { path, is_pipe, file, buffer: Vec::new() })
     }
 
     #[must_use]
     pub fn name(&self) -> String {
-        dc_sys::files::shown(&self.path).to_string()
+        dc_sys::files::escaped(&self.path).to_string()
     }
 
     /// Queues an event.
     pub fn push(&mut self, line: &[u8]) {
-        self.bytes.extend_from_slice(line);
+        self.buffer.extend_from_slice(line);
     }
 
     /// The descriptor to poll until a slow reader has made room.
     #[must_use]
-    pub fn waits(&self) -> Option<BorrowedFd<'_>> {
-        self.file.as_ref().filter(|_| !self.bytes.is_empty()).map(AsFd::as_fd)
+    pub fn blocked_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.file.as_ref().filter(|_| !self.buffer.is_empty()).map(AsFd::as_fd)
     }
 
     /// Writes as much as possible without blocking; at the end everything, if there is a reader.
@@ -57,15 +57,15 @@ impl EventFile {
     /// # Errors
     /// If the write fails, or the pipe has no reader.
     pub fn flush(&mut self, is_end: bool) -> io::Result<()> {
-        if self.bytes.is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let late = Instant::now() + LATE;
+        let late = Instant::now() + READER_TIMEOUT;
         while self.file.is_none() {
             self.file = open_pipe(&self.path)?;
             match &self.file {
-                None if is_end && Instant::now() < late => std::thread::park_timeout(PAUSE),
-                None if is_end || self.bytes.len() > WAITING_BYTES_MAX => {
+                None if is_end && Instant::now() < late => std::thread::park_timeout(READER_POLL_INTERVAL),
+                None if is_end || self.buffer.len() > BUFFERED_BYTES_MAX => {
                     return Err(io::Error::other("this pipe has no reader"));
                 }
                 None => return Ok(()),
@@ -74,15 +74,15 @@ impl EventFile {
         }
         let Some(file) = &self.file else { return Ok(()) };
         if !self.is_pipe || is_end {
-            write_all(file.as_fd(), &self.bytes)?;
-            self.bytes.clear();
+            write_all(file.as_fd(), &self.buffer)?;
+            self.buffer.clear();
             return Ok(());
         }
-        while !self.bytes.is_empty() {
-            match nix::unistd::write(file, &self.bytes) {
-                Ok(count) => drop(self.bytes.drain(..count)),
+        while !self.buffer.is_empty() {
+            match nix::unistd::write(file, &self.buffer) {
+                Ok(count) => drop(self.buffer.drain(..count)),
                 Err(Errno::EINTR) => {}
-                Err(Errno::EAGAIN) if self.bytes.len() > WAITING_BYTES_MAX => {
+                Err(Errno::EAGAIN) if self.buffer.len() > BUFFERED_BYTES_MAX => {
                     return Err(io::Error::other("its reader does not read"));
                 }
                 Err(Errno::EAGAIN) => return Ok(()),

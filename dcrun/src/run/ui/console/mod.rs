@@ -8,7 +8,7 @@ mod streams;
 
 pub use event_file::EventFile;
 
-use super::show::progress::Progress;
+use super::show::progress::JobProgress;
 use dc_client::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
@@ -21,13 +21,13 @@ use std::time::{Duration, Instant};
 
 /// A command to the console thread. Commands run in order.
 #[derive(Debug)]
-enum Command {
-    Say(String),
+enum ConsoleCommand {
+    PrintMessage(String),
     Event(Vec<u8>),
-    Attach(UnixStream),
-    Show(Progress),
+    AttachOutput(UnixStream),
+    ShowProgress(JobProgress),
     /// Write raw bytes to stdout or stderr, after all rank output received so far.
-    Pass {
+    WriteRaw {
         stderr: bool,
         bytes: Vec<u8>,
         /// Receives whether the write succeeded.
@@ -38,7 +38,7 @@ enum Command {
 
 /// A message from the console thread to its owner.
 #[derive(Debug)]
-pub enum Told {
+pub enum ConsoleEvent {
     /// Standard output cannot be written; nothing more is written there.
     StdoutFailed(io::Error),
     /// All output of one starter is written.
@@ -46,7 +46,7 @@ pub enum Told {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
+pub enum ProgressDisplay {
     None,
     /// Print a progress line periodically.
     Lines,
@@ -54,25 +54,25 @@ pub enum Style {
 }
 
 #[derive(Debug)]
-pub enum Events {
+pub enum EventSink {
     None,
     Stderr,
     File(EventFile),
 }
 
 #[derive(Debug)]
-pub struct Setup {
+pub struct ConsoleOptions {
     /// The number of ranks, if each line is to be prefixed with its rank.
     pub label: Option<u32>,
-    pub style: Style,
-    pub events: Events,
-    pub began: Instant,
+    pub style: ProgressDisplay,
+    pub events: EventSink,
+    pub started_at: Instant,
 }
 
 /// Handle to the console thread.
 #[derive(Debug)]
-pub struct Console {
-    commands: Mailbox<Command>,
+pub struct ConsoleHandle {
+    commands: Mailbox<ConsoleCommand>,
     thread: JoinHandle<()>,
     has_events: bool,
     /// Whether anything but ranks' output was ever written.
@@ -81,21 +81,21 @@ pub struct Console {
 
 /// Lets another thread write to stdout through the console, blocking until the bytes are written.
 #[derive(Clone, Debug)]
-pub struct Pass(Mailbox<Command>);
+pub struct ConsoleWriter(Mailbox<ConsoleCommand>);
 
-impl Pass {
+impl ConsoleWriter {
     /// Writes the bytes. While waiting, calls `check` every `check_interval`, and returns its error if it fails.
     pub fn write(
         &self,
         stderr: bool,
         bytes: &[u8],
-        look: Duration,
+        check_interval: Duration,
         check: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         let (written, answer) = sync_channel(1);
-        self.0.push(Command::Pass { stderr, bytes: bytes.to_owned(), written });
+        self.0.push(ConsoleCommand::WriteRaw { stderr, bytes: bytes.to_owned(), written });
         loop {
-            match answer.recv_timeout(look) {
+            match answer.recv_timeout(check_interval) {
                 Ok(true) => return Ok(()),
                 Err(RecvTimeoutError::Timeout) => check()?,
                 Ok(false) | Err(RecvTimeoutError::Disconnected) => {
@@ -106,28 +106,31 @@ impl Pass {
     }
 }
 
-impl Console {
+impl ConsoleHandle {
     /// Starts the console thread, which reports its events through the callback.
     ///
     /// # Errors
     /// If the thread or a descriptor cannot be created.
-    pub fn start(setup: Setup, told: impl Fn(Told) + Send + 'static) -> io::Result<Self> {
+    pub fn start(
+        setup: ConsoleOptions,
+        on_event: impl Fn(ConsoleEvent) + Send + 'static,
+    ) -> io::Result<Self> {
         let commands = Mailbox::new()?;
-        let has_events = !matches!(setup.events, Events::None);
+        let has_events = !matches!(setup.events, EventSink::None);
         let theirs = commands.clone();
-        let screen = screen::Screen::new(setup, theirs, told);
+        let screen = screen::ConsoleThread::new(setup, theirs, on_event);
         let thread = std::thread::Builder::new().name("console".to_owned()).spawn(move || screen.run())?;
         Ok(Self { commands, thread, has_events, is_used: AtomicBool::new(false) })
     }
 
-    fn ask(&self, command: Command) {
+    fn send_command(&self, command: ConsoleCommand) {
         self.is_used.store(true, Ordering::Relaxed);
         self.commands.push(command);
     }
 
     /// Prints a dcrun message.
-    pub fn say(&self, text: impl Into<String>) {
-        self.ask(Command::Say(text.into()));
+    pub fn print_message(&self, text: impl Into<String>) {
+        self.send_command(ConsoleCommand::PrintMessage(text.into()));
     }
 
     #[must_use]
@@ -136,38 +139,38 @@ impl Console {
     }
 
     /// Writes one JSON event, which must be a whole line.
-    pub fn event(&self, line: Vec<u8>) {
-        self.ask(Command::Event(line));
+    pub fn write_event(&self, line: Vec<u8>) {
+        self.send_command(ConsoleCommand::Event(line));
     }
 
     /// Starts showing a starter's output, after all output of the previous starter.
-    pub fn attach(&self, output: UnixStream) {
-        self.commands.push(Command::Attach(output));
+    pub fn attach_output(&self, output: UnixStream) {
+        self.commands.push(ConsoleCommand::AttachOutput(output));
     }
 
     /// Returns a writer for results that are merged to stdout.
     #[must_use]
-    pub fn pass(&self) -> Pass {
-        Pass(self.commands.clone())
+    pub fn writer(&self) -> ConsoleWriter {
+        ConsoleWriter(self.commands.clone())
     }
 
-    pub fn show(&self, progress: Progress) {
-        self.ask(Command::Show(progress));
+    pub fn show_progress(&self, progress: JobProgress) {
+        self.send_command(ConsoleCommand::ShowProgress(progress));
     }
 
     /// Flushes, removes the progress bar and ends the thread. Call this once all rank output is reported as written; if
     /// there was no other output, it does not wait. `timeout` limits the wait for a slow reader.
-    pub fn finish(self, patience: Option<Duration>) {
+    pub fn finish(self, timeout: Option<Duration>) {
         if !self.is_used.load(Ordering::Relaxed) {
             return;
         }
-        self.commands.push(Command::Finish);
-        let began = Instant::now();
-        while let Some(patience) = patience.filter(|_| !self.thread.is_finished()) {
-            if began.elapsed() >= patience {
+        self.commands.push(ConsoleCommand::Finish);
+        let started_at = Instant::now();
+        while let Some(timeout) = timeout.filter(|_| !self.thread.is_finished()) {
+            if started_at.elapsed() >= timeout {
                 return;
             }
-            std::thread::park_timeout(patience / 100);
+            std::thread::park_timeout(timeout / 100);
         }
         // A panic in the thread has already been printed to stderr.
         let _ = self.thread.join();
@@ -176,14 +179,14 @@ impl Console {
 
 /// Whether standard error is a terminal that a bar can be drawn on.
 #[must_use]
-pub fn can_draw() -> bool {
+pub fn can_draw_bar() -> bool {
     let dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
     !dumb && nix::unistd::isatty(std::io::stderr()).unwrap_or(false)
 }
 
 /// Whether standard output is a pipe or a terminal whose other end is closed.
 #[must_use]
-pub fn is_stdout_gone() -> bool {
+pub fn is_stdout_closed() -> bool {
     let stdout = io::stdout();
     matches!(poll(&mut [PollFd::new(stdout.as_fd(), PollFlags::empty())], PollTimeout::ZERO), Ok(1))
 }
@@ -195,16 +198,16 @@ pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
 
 /// An unbuffered [`io::Write`] for stdout.
 #[derive(Debug)]
-pub struct Stdout;
+pub struct RawStdout;
 
-impl Stdout {
+impl RawStdout {
     /// Returns a buffered stdout, for many small writes.
-    pub fn pieces() -> io::BufWriter<Self> {
+    pub fn buffered() -> io::BufWriter<Self> {
         io::BufWriter::with_capacity(1 << 16, Self)
     }
 }
 
-impl io::Write for Stdout {
+impl io::Write for RawStdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         write_stdout(bytes).map(|()| bytes.len())
     }

@@ -1,15 +1,15 @@
 //! The console thread's loop: reads commands and rank output, and writes them out.
 
-use super::bar::Bar;
-use super::streams::Streams;
-use super::{Command, Events, Setup, Style, Told};
+use super::bar::TerminalProgressBar;
+use super::streams::ConsoleStreams;
+use super::{ConsoleCommand, ConsoleEvent, ConsoleOptions, EventSink, ProgressDisplay};
 use crate::run::ui::events;
-use crate::run::ui::events::Event;
-use crate::run::ui::show::progress::Progress;
+use crate::run::ui::events::JsonEvent;
+use crate::run::ui::show::progress::JobProgress;
 use crate::words;
-use dc_cli::times::Now;
+use dc_cli::times::ListingTime;
 use dc_client::mailbox::Mailbox;
-use dc_model::wire::{FrameBuffer, Output};
+use dc_model::wire::{FrameBuffer, OutputFrame};
 use dc_starter::label;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::VecDeque;
@@ -21,39 +21,39 @@ use std::time::{Duration, Instant};
 
 const READ_BYTES: usize = 256 << 10;
 /// Messages have no timestamp during the first minute.
-const UNSTAMPED: Duration = Duration::from_secs(60);
+const TIMESTAMP_DELAY: Duration = Duration::from_secs(60);
 
-pub struct Screen<F> {
-    commands: Mailbox<Command>,
-    told: F,
-    streams: Streams,
-    style: Style,
-    bar: Option<Bar>,
-    events: Events,
-    began: Instant,
+pub struct ConsoleThread<F> {
+    commands: Mailbox<ConsoleCommand>,
+    on_event: F,
+    streams: ConsoleStreams,
+    style: ProgressDisplay,
+    bar: Option<TerminalProgressBar>,
+    events: EventSink,
+    started_at: Instant,
     /// Whether messages have timestamps, because they go to a file or a mail and are read later.
-    has_stamps: bool,
+    has_timestamps: bool,
     /// Starters' outputs, the oldest first; only the first one is read.
-    sources: VecDeque<Source>,
+    sources: VecDeque<StarterOutputStream>,
 }
 
-struct Source {
+struct StarterOutputStream {
     socket: UnixStream,
     frames: FrameBuffer,
 }
 
-impl<F: Fn(Told)> Screen<F> {
-    pub(super) fn new(setup: Setup, commands: Mailbox<Command>, told: F) -> Self {
+impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
+    pub(super) fn new(setup: ConsoleOptions, commands: Mailbox<ConsoleCommand>, on_event: F) -> Self {
         let (out, err): (BorrowedFd<'static>, BorrowedFd<'static>) = stdio();
         Self {
             commands,
-            told,
-            streams: Streams::new(out, err, setup.label.map(label::width)),
+            on_event,
+            streams: ConsoleStreams::new(out, err, setup.label.map(label::label_width)),
             style: setup.style,
             bar: None,
             events: setup.events,
-            began: setup.began,
-            has_stamps: !super::can_draw(),
+            started_at: setup.started_at,
+            has_timestamps: !super::can_draw_bar(),
             sources: VecDeque::new(),
         }
     }
@@ -68,13 +68,13 @@ impl<F: Fn(Told)> Screen<F> {
             for command in commands.drain(..) {
                 finish |= self.on_command(command, &mut buffer);
             }
-            let ended = self.read(&mut buffer);
+            let ended = self.read_starter_output(&mut buffer);
             if finish {
-                self.bar.take().iter().for_each(Bar::clear);
+                self.bar.take().iter().for_each(TerminalProgressBar::clear);
             }
             self.flush();
             if ended {
-                (self.told)(Told::OutputEnded);
+                (self.on_event)(ConsoleEvent::OutputEnded);
             }
             if finish {
                 self.flush_events(true);
@@ -84,28 +84,32 @@ impl<F: Fn(Told)> Screen<F> {
     }
 
     /// Queues a dcrun message after the rank output.
-    fn say(&mut self, text: &str) {
-        if matches!(self.events, Events::Stderr) {
+    fn print_message(&mut self, text: &str) {
+        if matches!(self.events, EventSink::Stderr) {
             let t_ns = self.t_ns();
-            return self.streams.lines(|out| words::append_events(out, text, t_ns));
+            return self.streams.push_messages(|out| words::append_events(out, text, t_ns));
         }
-        let stamp = if self.has_stamps { stamp(self.began.elapsed(), &Now::here()) } else { String::new() };
-        self.streams.lines(|out| words::append(out, text, &stamp));
+        let stamp = if self.has_timestamps {
+            timestamp_prefix(self.started_at.elapsed(), &ListingTime::now_local())
+        } else {
+            String::new()
+        };
+        self.streams.push_messages(|out| words::append_message(out, text, &stamp));
     }
 
     /// The timestamp for an event created by this thread.
     fn t_ns(&self) -> Option<u64> {
-        u64::try_from(self.began.elapsed().as_nanos()).ok()
+        u64::try_from(self.started_at.elapsed().as_nanos()).ok()
     }
 
     /// Writes raw bytes after all rank output that has arrived.
-    fn pass(&mut self, stderr: bool, bytes: Vec<u8>, written: &SyncSender<bool>, buffer: &mut [u8]) {
-        while self.is_ready() {
-            if self.read(buffer) {
-                (self.told)(Told::OutputEnded);
+    fn write_raw(&mut self, stderr: bool, bytes: Vec<u8>, written: &SyncSender<bool>, buffer: &mut [u8]) {
+        while self.has_starter_output() {
+            if self.read_starter_output(buffer) {
+                (self.on_event)(ConsoleEvent::OutputEnded);
             }
         }
-        self.streams.pass(stderr, bytes);
+        self.streams.push_raw(stderr, bytes);
         self.flush();
         // The sender may have stopped waiting.
         let _ = written.send(self.streams.is_open(stderr));
@@ -114,48 +118,50 @@ impl<F: Fn(Told)> Screen<F> {
     fn wait(&self) {
         let mut fds = vec![PollFd::new(self.commands.as_fd(), PollFlags::POLLIN)];
         fds.extend(self.sources.front().map(|source| PollFd::new(source.socket.as_fd(), PollFlags::POLLIN)));
-        if let Events::File(file) = &self.events {
-            fds.extend(file.waits().map(|fd| PollFd::new(fd, PollFlags::POLLOUT)));
+        if let EventSink::File(file) = &self.events {
+            fds.extend(file.blocked_fd().map(|fd| PollFd::new(fd, PollFlags::POLLOUT)));
         }
         // Errors such as EINTR are ignored: readiness is checked below.
-        let _ = poll(&mut fds, dc_client::mailbox::look_again());
+        let _ = poll(&mut fds, dc_client::mailbox::mailbox_poll_timeout());
     }
 
     /// Runs a command. Returns true if it was `Finish`.
-    fn on_command(&mut self, command: Command, buffer: &mut [u8]) -> bool {
+    fn on_command(&mut self, command: ConsoleCommand, buffer: &mut [u8]) -> bool {
         match command {
-            Command::Say(text) => self.say(&text),
-            Command::Event(line) => match self.events {
-                Events::Stderr => self.streams.lines(|out| out.extend_from_slice(&line)),
-                Events::File(ref mut file) => file.push(&line),
-                Events::None => {}
+            ConsoleCommand::PrintMessage(text) => self.print_message(&text),
+            ConsoleCommand::Event(line) => match self.events {
+                EventSink::Stderr => self.streams.push_messages(|out| out.extend_from_slice(&line)),
+                EventSink::File(ref mut file) => file.push(&line),
+                EventSink::None => {}
             },
-            Command::Attach(socket) => {
-                self.sources.push_back(Source { socket, frames: FrameBuffer::default() });
+            ConsoleCommand::AttachOutput(socket) => {
+                self.sources.push_back(StarterOutputStream { socket, frames: FrameBuffer::default() });
             }
-            Command::Show(progress) => self.on_show(&progress),
-            Command::Pass { stderr, bytes, written } => self.pass(stderr, bytes, &written, buffer),
-            Command::Finish => return true,
+            ConsoleCommand::ShowProgress(progress) => self.show_progress(&progress),
+            ConsoleCommand::WriteRaw { stderr, bytes, written } => {
+                self.write_raw(stderr, bytes, &written, buffer)
+            }
+            ConsoleCommand::Finish => return true,
         }
         false
     }
 
-    fn on_show(&mut self, progress: &Progress) {
+    fn show_progress(&mut self, progress: &JobProgress) {
         match (self.style, &self.bar) {
-            (Style::None, _) => {}
-            (Style::Lines, _) => self.say(&progress.line()),
-            (Style::Bar, Some(bar)) => bar.show(progress),
-            (Style::Bar, None) => {
+            (ProgressDisplay::None, _) => {}
+            (ProgressDisplay::Lines, _) => self.print_message(&progress.line()),
+            (ProgressDisplay::Bar, Some(bar)) => bar.update(progress),
+            (ProgressDisplay::Bar, None) => {
                 // An open line on the terminal must be ended before the bar is drawn below it.
-                self.streams.lines(|_| {});
+                self.streams.push_messages(|_| {});
                 self.streams.flush(false);
-                self.bar = Some(Bar::new(progress));
+                self.bar = Some(TerminalProgressBar::new(progress));
             }
         }
     }
 
     /// Whether the oldest starter's socket has data or is closed.
-    fn is_ready(&self) -> bool {
+    fn has_starter_output(&self) -> bool {
         self.sources.front().is_some_and(|source| {
             let mut fds = [PollFd::new(source.socket.as_fd(), PollFlags::POLLIN)];
             matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1))
@@ -163,17 +169,17 @@ impl<F: Fn(Told)> Screen<F> {
     }
 
     /// Reads the oldest starter's output. Returns true at its end.
-    fn read(&mut self, buffer: &mut [u8]) -> bool {
-        if !self.is_ready() {
+    fn read_starter_output(&mut self, buffer: &mut [u8]) -> bool {
+        if !self.has_starter_output() {
             return false;
         }
-        let event_ns = if matches!(self.events, Events::Stderr) { self.t_ns() } else { None };
+        let event_ns = if matches!(self.events, EventSink::Stderr) { self.t_ns() } else { None };
         let Some(source) = self.sources.front_mut() else { return false };
         match source.socket.read(buffer) {
             Ok(0) => {}
             Ok(n) => {
                 source.frames.push(&buffer[..n]);
-                if drain(&mut source.frames, &mut self.streams, event_ns) {
+                if drain_frames(&mut source.frames, &mut self.streams, event_ns) {
                     return false;
                 }
             }
@@ -186,53 +192,53 @@ impl<F: Fn(Told)> Screen<F> {
 
     fn flush(&mut self) {
         match &self.bar {
-            Some(bar) if self.streams.touches_terminal() => {
+            Some(bar) if self.streams.has_terminal_output() => {
                 let streams = &mut self.streams;
-                bar.aside(|| streams.flush(true));
+                bar.suspend(|| streams.flush(true));
             }
             bar => self.streams.flush(bar.is_some()),
         }
         if let Some(error) = self.streams.take_failure() {
-            (self.told)(Told::StdoutFailed(error));
+            (self.on_event)(ConsoleEvent::StdoutFailed(error));
         }
         self.flush_events(false);
     }
 
     fn flush_events(&mut self, is_end: bool) {
-        let Events::File(file) = &mut self.events else { return };
+        let EventSink::File(file) = &mut self.events else { return };
         if let Err(error) = file.flush(is_end) {
             let text = format!("cannot write {}: {error}; no more events are written", file.name());
-            self.events = Events::None;
-            self.say(&text);
+            self.events = EventSink::None;
+            self.print_message(&text);
             self.streams.flush(self.bar.is_some());
         }
     }
 }
 
 /// Returns the timestamp prefix for a message: empty during the first minute of a run.
-fn stamp(elapsed: Duration, now: &Now) -> String {
-    if elapsed < UNSTAMPED { String::new() } else { now.long() + " " }
+fn timestamp_prefix(elapsed: Duration, now: &ListingTime) -> String {
+    if elapsed < TIMESTAMP_DELAY { String::new() } else { now.format_date_time() + " " }
 }
 
 /// Appends a rank's stderr as JSON `output` events.
-fn as_events(out: &mut Vec<u8>, piece: &Output, t_ns: u64) {
+fn append_output_events(out: &mut Vec<u8>, piece: &OutputFrame, t_ns: u64) {
     for line in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
         let (subtask, attempt, rank) = (piece.subtask.0, piece.attempt.0, piece.rank.0);
         let text = &String::from_utf8_lossy(line);
-        out.extend(events::line(&Event::Output { subtask, attempt, rank, text }, Some(t_ns)));
+        out.extend(events::json_line(&JsonEvent::Output { subtask, attempt, rank, text }, Some(t_ns)));
     }
 }
 
 /// Consumes all complete frames. Returns false on a malformed frame. With `event_ns`, stderr becomes events with that
 /// timestamp.
-fn drain(frames: &mut FrameBuffer, streams: &mut Streams, event_ns: Option<u64>) -> bool {
+fn drain_frames(frames: &mut FrameBuffer, streams: &mut ConsoleStreams, event_ns: Option<u64>) -> bool {
     loop {
         match frames.next_frame() {
             Ok(None) => return true,
-            Ok(Some((kind, body))) => match Output::decode(kind, body) {
-                Ok(piece) => match event_ns.filter(|_| piece.stderr) {
-                    Some(t_ns) => streams.lines(|out| as_events(out, &piece, t_ns)),
-                    None => streams.piece(&piece),
+            Ok(Some((kind, body))) => match OutputFrame::decode(kind, body) {
+                Ok(piece) => match event_ns.filter(|_| piece.is_stderr) {
+                    Some(t_ns) => streams.push_messages(|out| append_output_events(out, &piece, t_ns)),
+                    None => streams.push_rank_output(&piece),
                 },
                 Err(_) => return false,
             },
@@ -254,19 +260,25 @@ mod tests {
     use dc_model::{Attempt, Rank, SubtaskId};
 
     #[test]
-    fn messages_after_the_first_minute_have_the_date() {
-        assert_eq!(stamp(Duration::from_secs(59), &Now::here()), "");
-        let stamp = stamp(Duration::from_secs(60), &Now::here());
+    fn messages_are_timestamped_after_first_minute() {
+        assert_eq!(timestamp_prefix(Duration::from_secs(59), &ListingTime::now_local()), "");
+        let stamp = timestamp_prefix(Duration::from_secs(60), &ListingTime::now_local());
         assert!(stamp.starts_with("20") && stamp.len() == "2026-03-01 22:59:00 ".len(), "{stamp}");
     }
 
     #[test]
-    fn each_line_of_a_rank_is_an_event() {
+    fn each_rank_stderr_line_becomes_an_event() {
         let (subtask, attempt, rank) = (SubtaskId(1), Attempt(2), Rank(3));
-        let piece =
-            Output { subtask, attempt, rank, stderr: true, last: true, bytes: b"a \"b\"\n\xff".to_vec() };
+        let piece = OutputFrame {
+            subtask,
+            attempt,
+            rank,
+            is_stderr: true,
+            is_last: true,
+            bytes: b"a \"b\"\n\xff".to_vec(),
+        };
         let mut out = Vec::new();
-        as_events(&mut out, &piece, 4);
+        append_output_events(&mut out, &piece, 4);
         let said = String::from_utf8(out).unwrap();
         let own = r#"{"v":1,"event":"output","subtask":1,"attempt":2,"rank":3,"text":"#;
         assert_eq!(said, format!("{own}\"a \\\"b\\\"\\n\",\"t_ns\":4}}\n{own}\"\u{fffd}\",\"t_ns\":4}}\n"));

@@ -1,7 +1,7 @@
 //! dcrun's standard output and standard error: few, large writes, in order also where both are the same file.
 
-use dc_model::wire::Output;
-use dc_starter::label::Cursor;
+use dc_model::wire::OutputFrame;
+use dc_starter::label::LineCursor;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::stat::fstat;
@@ -9,14 +9,14 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// An unterminated last line up to this length is held back while the progress bar is drawn.
-const HELD_BYTES_MAX: usize = 256 << 10;
+const PARTIAL_LINE_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
-pub struct Streams {
-    out: Stream,
-    err: Stream,
+pub struct ConsoleStreams {
+    out: BufferedStdStream,
+    err: BufferedStdStream,
     /// Whether stdout and stderr are the same file. Then one descriptor is used for both, to keep the order.
-    one_file: bool,
+    is_same_file: bool,
     /// Width of the rank label before each line; `None` for no label.
     label: Option<usize>,
     /// The first failure to write standard output, until it is taken.
@@ -24,63 +24,69 @@ pub struct Streams {
 }
 
 #[derive(Debug)]
-struct Stream {
+struct BufferedStdStream {
     fd: BorrowedFd<'static>,
     terminal: bool,
     buffer: Vec<u8>,
-    cursor: Cursor,
+    cursor: LineCursor,
     closed: bool,
 }
 
-impl Streams {
+impl ConsoleStreams {
     #[must_use]
     pub fn new(out: BorrowedFd<'static>, err: BorrowedFd<'static>, label: Option<usize>) -> Self {
         let file = |fd: BorrowedFd<'_>| fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
-        let one_file = file(out).is_some() && file(out) == file(err);
+        let is_same_file = file(out).is_some() && file(out) == file(err);
         let failure = None;
-        Self { out: Stream::new(out), err: Stream::new(err), one_file, label, failure }
+        Self {
+            out: BufferedStdStream::new(out),
+            err: BufferedStdStream::new(err),
+            is_same_file,
+            label,
+            failure,
+        }
     }
 
     /// Appends a piece of a rank's output.
-    pub fn piece(&mut self, piece: &Output) {
+    pub fn push_rank_output(&mut self, piece: &OutputFrame) {
         let label = self.label;
-        let (buffer, cursor) = self.turn_to(piece.stderr);
+        let (buffer, cursor) = self.buffer_for(piece.is_stderr);
         match label {
-            Some(width) => cursor.labelled(buffer, piece, width),
-            None => cursor.plain(buffer, piece),
+            Some(width) => cursor.append_labelled(buffer, piece, width),
+            None => cursor.append_plain(buffer, piece),
         }
     }
 
     /// Appends raw bytes that are not rank output.
-    pub fn pass(&mut self, stderr: bool, bytes: Vec<u8>) {
-        let (buffer, cursor) = self.turn_to(stderr);
+    pub fn push_raw(&mut self, is_stderr: bool, bytes: Vec<u8>) {
+        let (buffer, cursor) = self.buffer_for(is_stderr);
         let (subtask, attempt, rank) = Default::default();
-        cursor.plain(buffer, &Output { subtask, attempt, rank, stderr, last: true, bytes });
+        cursor.append_plain(buffer, &OutputFrame { subtask, attempt, rank, is_stderr, is_last: true, bytes });
     }
 
     /// Whether the stream is still writable.
     #[must_use]
     pub fn is_open(&self, stderr: bool) -> bool {
-        let stream = if stderr && !self.one_file { &self.err } else { &self.out };
+        let stream = if stderr && !self.is_same_file { &self.err } else { &self.out };
         !stream.closed
     }
 
     /// Appends dcrun's messages to standard error.
-    pub fn lines(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
-        let (buffer, cursor) = self.turn_to(true);
-        cursor.close(buffer);
+    pub fn push_messages(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let (buffer, cursor) = self.buffer_for(true);
+        cursor.terminate_line(buffer);
         write(buffer);
     }
 
     /// Returns the buffer and cursor for stdout or stderr.
-    fn turn_to(&mut self, stderr: bool) -> (&mut Vec<u8>, &mut Cursor) {
-        let stream = if stderr && !self.one_file { &mut self.err } else { &mut self.out };
+    fn buffer_for(&mut self, stderr: bool) -> (&mut Vec<u8>, &mut LineCursor) {
+        let stream = if stderr && !self.is_same_file { &mut self.err } else { &mut self.out };
         (&mut stream.buffer, &mut stream.cursor)
     }
 
     /// Whether any queued output goes to a terminal.
     #[must_use]
-    pub fn touches_terminal(&self) -> bool {
+    pub fn has_terminal_output(&self) -> bool {
         [&self.out, &self.err].iter().any(|stream| stream.terminal && !stream.buffer.is_empty())
     }
 
@@ -88,7 +94,7 @@ impl Streams {
     pub fn flush(&mut self, bar: bool) {
         for i in 0..2 {
             let stream = if i == 0 { &mut self.out } else { &mut self.err };
-            let held = if bar && stream.terminal { stream.open_bytes() } else { 0 };
+            let held = if bar && stream.terminal { stream.partial_line_len() } else { 0 };
             let result = stream.write(held);
             // Failures of standard error are ignored.
             if let (Err(error), true) = (result, i == 0) {
@@ -103,16 +109,16 @@ impl Streams {
     }
 }
 
-impl Stream {
+impl BufferedStdStream {
     fn new(fd: BorrowedFd<'static>) -> Self {
         let terminal = nix::unistd::isatty(fd).unwrap_or(false);
-        Self { fd, terminal, buffer: Vec::new(), cursor: Cursor::default(), closed: false }
+        Self { fd, terminal, buffer: Vec::new(), cursor: LineCursor::default(), closed: false }
     }
 
     /// Length of the last line, if it is unterminated.
-    fn open_bytes(&self) -> usize {
+    fn partial_line_len(&self) -> usize {
         let open = self.buffer.iter().rev().take_while(|b| **b != b'\n').count();
-        if open <= HELD_BYTES_MAX { open } else { 0 }
+        if open <= PARTIAL_LINE_BYTES_MAX { open } else { 0 }
     }
 
     /// Writes all but the last `held` bytes.
@@ -157,9 +163,9 @@ mod tests {
         leaked.as_fd()
     }
 
-    fn piece(rank: u32, stderr: bool, bytes: &[u8]) -> Output {
+    fn piece(rank: u32, is_stderr: bool, bytes: &[u8]) -> OutputFrame {
         let (subtask, attempt) = (SubtaskId(rank), Attempt(1));
-        Output { subtask, attempt, rank: Rank(rank), stderr, last: true, bytes: bytes.to_vec() }
+        OutputFrame { subtask, attempt, rank: Rank(rank), is_stderr, is_last: true, bytes: bytes.to_vec() }
     }
 
     fn read(pipe: OwnedFd, len: usize) -> String {
@@ -169,31 +175,31 @@ mod tests {
     }
 
     #[test]
-    fn one_file_keeps_the_order_and_own_words_their_line() {
+    fn shared_file_keeps_order_and_messages_start_a_line() {
         let (read_end, write_end) = nix::unistd::pipe().unwrap();
         let other = write_end.try_clone().unwrap();
-        let mut streams = Streams::new(leaked(write_end), leaked(other), Some(1));
-        streams.piece(&piece(0, false, b"a\nb"));
-        streams.piece(&piece(1, true, b"c\n"));
-        streams.piece(&piece(2, false, b"d"));
-        streams.lines(|out| out.extend_from_slice(b"dcrun: e\n"));
+        let mut streams = ConsoleStreams::new(leaked(write_end), leaked(other), Some(1));
+        streams.push_rank_output(&piece(0, false, b"a\nb"));
+        streams.push_rank_output(&piece(1, true, b"c\n"));
+        streams.push_rank_output(&piece(2, false, b"d"));
+        streams.push_messages(|out| out.extend_from_slice(b"dcrun: e\n"));
         streams.flush(false);
         let want = "0: a\n0: b\n1: c\n2: d\ndcrun: e\n";
         assert_eq!(read(read_end, want.len()), want);
     }
 
     #[test]
-    fn a_closed_reader_is_told_once_and_only_for_standard_output() {
+    fn broken_pipe_is_reported_once_and_only_for_stdout() {
         let (out_read, out) = nix::unistd::pipe().unwrap();
         let (err_read, err) = nix::unistd::pipe().unwrap();
-        let mut streams = Streams::new(leaked(out), leaked(err), None);
+        let mut streams = ConsoleStreams::new(leaked(out), leaked(err), None);
         drop(err_read);
-        streams.piece(&piece(0, true, b"x\n"));
+        streams.push_rank_output(&piece(0, true, b"x\n"));
         streams.flush(false);
         assert!(streams.take_failure().is_none());
         drop(out_read);
         for _ in 0..2 {
-            streams.piece(&piece(0, false, b"x\n"));
+            streams.push_rank_output(&piece(0, false, b"x\n"));
             streams.flush(false);
         }
         assert_eq!(streams.take_failure().map(|e| e.kind()), Some(io::ErrorKind::BrokenPipe));
@@ -201,11 +207,11 @@ mod tests {
     }
 
     #[test]
-    fn bytes_come_out_as_they_are() {
+    fn binary_output_is_unchanged() {
         let (read_end, out) = nix::unistd::pipe().unwrap();
         let null = File::options().write(true).open("/dev/null").unwrap();
-        let mut streams = Streams::new(leaked(out), leaked(null.into()), None);
-        streams.piece(&piece(0, false, b"a\0\xffb"));
+        let mut streams = ConsoleStreams::new(leaked(out), leaked(null.into()), None);
+        streams.push_rank_output(&piece(0, false, b"a\0\xffb"));
         streams.flush(false);
         let mut bytes = [0; 4];
         File::from(read_end).read_exact(&mut bytes).unwrap();

@@ -1,15 +1,15 @@
 //! Warns when a node makes no checkpoint copies, and when a restart cannot use the newest checkpoint.
 
-use dc_client::replica::{Lane, Replica};
-use dc_model::cluster::data::NOT_COPIED;
+use dc_client::replica::{JobReplica, PlacedAttempt};
+use dc_model::cluster::data::NO_REPLICATION_NOTICE;
 use dc_model::wire::FromStarter;
 use dc_model::{Restart, SubtaskId};
-use dcsched_core::job::Entry;
+use dcsched_core::job::DurableSubtaskState;
 use std::collections::BTreeMap;
 
 /// Tracks the checkpoints of unfinished attempts until their subtasks restart.
 #[derive(Default, Debug)]
-pub struct LostCheckpoints {
+pub struct LostCheckpointTracker {
     /// The checkpoint that each running attempt resumed from.
     started_from: BTreeMap<SubtaskId, Restart>,
     /// The newest checkpoint of each subtask whose end was reported.
@@ -19,22 +19,22 @@ pub struct LostCheckpoints {
     has_warned_not_copied: bool,
 }
 
-impl LostCheckpoints {
-    pub fn on_node_lost(&mut self, lane: Lane) {
-        self.lost_on.insert(lane.subtask, lane.node);
+impl LostCheckpointTracker {
+    pub fn on_node_lost(&mut self, rank_slot: PlacedAttempt) {
+        self.lost_on.insert(rank_slot.subtask, rank_slot.node);
     }
 
     /// Returns the warning to print for a starter's report, if any.
-    pub fn on_report(&mut self, job: &Replica, node: u32, report: &FromStarter) -> Option<String> {
+    pub fn on_report(&mut self, job: &JobReplica, node: u32, report: &FromStarter) -> Option<String> {
         match *report {
             // Every node of the job may send this notice.
-            FromStarter::Notice { ref text } if text.starts_with(NOT_COPIED) => {
+            FromStarter::Notice { ref text } if text.starts_with(NO_REPLICATION_NOTICE) => {
                 let is_first = !std::mem::replace(&mut self.has_warned_not_copied, true);
-                is_first.then(|| format!("{}: {text}", job.host(node)))
+                is_first.then(|| format!("{}: {text}", job.node_name(node)))
             }
             FromStarter::Ended { subtask, outcome, checkpoint, .. } => {
                 let from = self.started_from.remove(&subtask);
-                if !outcome.success() {
+                if !outcome.is_success() {
                     self.newest.insert(subtask, checkpoint.max(from));
                 }
                 None
@@ -44,7 +44,7 @@ impl LostCheckpoints {
         }
     }
 
-    fn on_started(&mut self, job: &Replica, subtask: SubtaskId, from: Option<Restart>) -> Option<String> {
+    fn on_started(&mut self, job: &JobReplica, subtask: SubtaskId, from: Option<Restart>) -> Option<String> {
         let before = match from {
             Some(from) => self.started_from.insert(subtask, from),
             None => self.started_from.remove(&subtask),
@@ -58,10 +58,10 @@ impl LostCheckpoints {
             }
             None => (self.newest.remove(&subtask).flatten().max(before), self.lost_on.remove(&subtask)),
         };
-        let entry = state.gang.as_ref().or_else(|| state.entries.get(subtask.index()));
+        let entry = state.gang.as_ref().or_else(|| state.subtasks.get(subtask.index()));
         // After failed restarts an older checkpoint is chosen on purpose.
-        let newest = newest.filter(|_| entry.and_then(Entry::before).is_none());
-        let why = reason(from, newest, lost_on.map(|node| job.host(node)))?;
+        let newest = newest.filter(|_| entry.and_then(DurableSubtaskState::restart_before).is_none());
+        let why = lost_checkpoint_reason(from, newest, lost_on.map(|node| job.node_name(node)))?;
         let who = if state.gang.is_some() { "the job".to_owned() } else { format!("subtask {subtask}") };
         Some(match from {
             Some(from) => format!("{who} goes on from step {}: {why}", from.step),
@@ -71,7 +71,11 @@ impl LostCheckpoints {
 }
 
 /// Explains why a restart uses this checkpoint; `None` if none was lost. The last checkpoint of a lost node is unknown.
-fn reason(from: Option<Restart>, newest: Option<Restart>, lost_host: Option<&str>) -> Option<String> {
+fn lost_checkpoint_reason(
+    from: Option<Restart>,
+    newest: Option<Restart>,
+    lost_host: Option<&str>,
+) -> Option<String> {
     let step = |restart: Option<Restart>| restart.map(|it| it.step);
     Some(match (step(newest).filter(|newest| Some(*newest) > step(from)), lost_host) {
         (Some(step), Some(host)) => format!("its checkpoint of step {step} is lost with {host}"),
@@ -90,12 +94,21 @@ mod tests {
     use dc_model::Attempt;
 
     #[test]
-    fn a_restart_says_what_it_lacks() {
+    fn restart_message_names_the_lost_checkpoint() {
         let at = |step| Some(Restart { attempt: Attempt(1), step });
-        assert_eq!(reason(at(8), at(8), None), None);
-        assert_eq!(reason(None, None, None), None);
-        assert_eq!(reason(None, at(8), None).unwrap(), "its checkpoint of step 8 was not found");
-        assert_eq!(reason(at(4), at(8), Some("n2")).unwrap(), "its checkpoint of step 8 is lost with n2");
-        assert_eq!(reason(None, None, Some("n2")).unwrap(), "no checkpoint of it has outlived n2");
+        assert_eq!(lost_checkpoint_reason(at(8), at(8), None), None);
+        assert_eq!(lost_checkpoint_reason(None, None, None), None);
+        assert_eq!(
+            lost_checkpoint_reason(None, at(8), None).unwrap(),
+            "its checkpoint of step 8 was not found"
+        );
+        assert_eq!(
+            lost_checkpoint_reason(at(4), at(8), Some("n2")).unwrap(),
+            "its checkpoint of step 8 is lost with n2"
+        );
+        assert_eq!(
+            lost_checkpoint_reason(None, None, Some("n2")).unwrap(),
+            "no checkpoint of it has outlived n2"
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! Timers for the progress display and for `progress` events.
 
-use crate::run::ui::console::Style;
+use crate::run::ui::console::ProgressDisplay;
 
-const MS: u64 = 1_000_000;
-const S: u64 = 1000 * MS;
+const NS_PER_MS: u64 = 1_000_000;
+const NS_PER_S: u64 = 1000 * NS_PER_MS;
 
 /// A periodic timer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Beat {
+struct PeriodicTimer {
     due_ns: u64,
     period_ns: u64,
     /// Whether the period grows with the time that has passed.
@@ -15,11 +15,11 @@ struct Beat {
 }
 
 /// Upper limit of a growing period.
-const PERIOD_NS_MAX: u64 = 3600 * S;
+const PERIOD_NS_MAX: u64 = 3600 * NS_PER_S;
 
-impl Beat {
+impl PeriodicTimer {
     /// Whether the timer is due; if so, sets the next time.
-    fn take(&mut self, now_ns: u64) -> bool {
+    fn take_tick(&mut self, now_ns: u64) -> bool {
         let is_due = now_ns >= self.due_ns;
         if is_due {
             let grown_ns = if self.grows { (now_ns / 4).min(PERIOD_NS_MAX) } else { 0 };
@@ -31,7 +31,7 @@ impl Beat {
 
 /// Which progress outputs are due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Due {
+pub struct ProgressDue {
     /// The progress bar or a progress line is due.
     pub display: bool,
     pub event: bool,
@@ -39,21 +39,32 @@ pub struct Due {
 
 /// The timers of the display and of the events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Pulse {
-    display: Option<Beat>,
-    event: Option<Beat>,
+pub struct ProgressTimers {
+    display: Option<PeriodicTimer>,
+    event: Option<PeriodicTimer>,
 }
 
-impl Pulse {
+impl ProgressTimers {
     /// Creates the timers. The first tick is delayed, so short runs show no progress.
     #[must_use]
-    pub fn new(style: Style, has_events: bool) -> Self {
+    pub fn new(style: ProgressDisplay, has_events: bool) -> Self {
         let display = match style {
-            Style::None => None,
-            Style::Bar => Some(Beat { due_ns: 400 * MS, period_ns: 200 * MS, grows: false }),
-            Style::Lines => Some(Beat { due_ns: 10 * S, period_ns: 30 * S, grows: true }),
+            ProgressDisplay::None => None,
+            ProgressDisplay::Bar => {
+                Some(PeriodicTimer { due_ns: 400 * NS_PER_MS, period_ns: 200 * NS_PER_MS, grows: false })
+            }
+            ProgressDisplay::Lines => {
+                Some(PeriodicTimer { due_ns: 10 * NS_PER_S, period_ns: 30 * NS_PER_S, grows: true })
+            }
         };
-        Self { display, event: has_events.then_some(Beat { due_ns: S, period_ns: 5 * S, grows: false }) }
+        Self {
+            display,
+            event: has_events.then_some(PeriodicTimer {
+                due_ns: NS_PER_S,
+                period_ns: 5 * NS_PER_S,
+                grows: false,
+            }),
+        }
     }
 
     /// The earlier deadline of the two timers.
@@ -67,9 +78,10 @@ impl Pulse {
         (self.display, self.event) = (None, None);
     }
 
-    pub fn take(&mut self, now_ns: u64) -> Due {
-        let take = |beat: &mut Option<Beat>| beat.as_mut().is_some_and(|beat| beat.take(now_ns));
-        Due { display: take(&mut self.display), event: take(&mut self.event) }
+    pub fn take_due(&mut self, now_ns: u64) -> ProgressDue {
+        let take =
+            |beat: &mut Option<PeriodicTimer>| beat.as_mut().is_some_and(|beat| beat.take_tick(now_ns));
+        ProgressDue { display: take(&mut self.display), event: take(&mut self.event) }
     }
 }
 
@@ -78,33 +90,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_after_ten_seconds_then_every_thirty() {
-        let mut pulse = Pulse::new(Style::Lines, false);
-        assert_eq!(pulse.due_ns(), Some(10 * S));
-        assert!(!pulse.take(9 * S).display);
-        assert!(pulse.take(10 * S).display);
-        assert!(!pulse.take(39 * S).display);
-        assert!(pulse.take(41 * S).display);
-        assert_eq!(pulse.due_ns(), Some(71 * S));
+    fn progress_line_after_10_s_then_every_30_s() {
+        let mut pulse = ProgressTimers::new(ProgressDisplay::Lines, false);
+        assert_eq!(pulse.due_ns(), Some(10 * NS_PER_S));
+        assert!(!pulse.take_due(9 * NS_PER_S).display);
+        assert!(pulse.take_due(10 * NS_PER_S).display);
+        assert!(!pulse.take_due(39 * NS_PER_S).display);
+        assert!(pulse.take_due(41 * NS_PER_S).display);
+        assert_eq!(pulse.due_ns(), Some(71 * NS_PER_S));
     }
 
     #[test]
-    fn lines_come_more_and_more_seldom() {
+    fn progress_line_interval_grows() {
         let lines_in = |hours: u64| {
-            let mut pulse = Pulse::new(Style::Lines, false);
+            let mut pulse = ProgressTimers::new(ProgressDisplay::Lines, false);
             let dues = std::iter::from_fn(|| {
                 let due_ns = pulse.due_ns()?;
-                pulse.take(due_ns).display.then_some(due_ns)
+                pulse.take_due(due_ns).display.then_some(due_ns)
             });
-            dues.take_while(|due_ns| *due_ns < hours * 3600 * S).count()
+            dues.take_while(|due_ns| *due_ns < hours * 3600 * NS_PER_S).count()
         };
         assert_eq!((lines_in(1), lines_in(8), lines_in(24)), (19, 30, 46));
     }
 
     #[test]
-    fn nothing_wakes_a_quiet_run() {
-        assert_eq!(Pulse::new(Style::None, false).due_ns(), None);
-        let mut pulse = Pulse::new(Style::None, true);
-        assert_eq!(pulse.take(S), Due { display: false, event: true });
+    fn quiet_run_has_no_timer() {
+        assert_eq!(ProgressTimers::new(ProgressDisplay::None, false).due_ns(), None);
+        let mut pulse = ProgressTimers::new(ProgressDisplay::None, true);
+        assert_eq!(pulse.take_due(NS_PER_S), ProgressDue { display: false, event: true });
     }
 }

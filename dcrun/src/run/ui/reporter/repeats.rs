@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use dc_host::draw::amount::counted;
+use dc_host::draw::amount::count_with_noun;
 
 /// Counts messages that differ only in their digits.
 #[derive(Debug, Default)]
-pub struct Repeats(BTreeMap<String, (String, u64)>);
+pub struct RepeatedMessages(BTreeMap<String, (String, u64)>);
 
-impl Repeats {
+impl RepeatedMessages {
     /// Whether this is the first line of its kind; later ones are counted.
     pub fn is_first(&mut self, text: &str) -> bool {
         let alike = text.chars().filter(|c| !c.is_ascii_digit()).collect();
@@ -19,10 +19,10 @@ impl Repeats {
     }
 
     /// Summaries of the lines that were only counted.
-    pub fn lines(&self) -> impl Iterator<Item = String> {
+    pub fn summaries(&self) -> impl Iterator<Item = String> {
         let more = self.0.values().filter(|(_, count)| *count > 1);
         more.map(|(first, count)| {
-            format!("{}: {first}", counted(count - 1, "similar message", "similar messages"))
+            format!("{}: {first}", count_with_noun(count - 1, "similar message", "similar messages"))
         })
     }
 }
@@ -32,12 +32,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_alike_are_told_once_and_counted() {
-        let mut repeats = Repeats::default();
+    fn similar_messages_are_printed_once_and_counted() {
+        let mut repeats = RepeatedMessages::default();
         let said =
             (0..2930).filter(|rank| repeats.is_first(&format!("rank {rank}: no file {rank}.out"))).count();
         assert!(repeats.is_first("another") && said == 1);
-        let lines: Vec<_> = repeats.lines().collect();
+        let lines: Vec<_> = repeats.summaries().collect();
         assert_eq!(lines, ["2,929 similar messages: rank 0: no file 0.out"]);
     }
 }

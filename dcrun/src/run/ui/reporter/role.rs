@@ -1,10 +1,10 @@
 //! The role of a dcrun for its job, which decides whether the job ends when dcrun does (docs/design/cluster-states.md).
 
-use crate::signals::Wish;
+use crate::signals::SignalAction;
 use nix::libc::{SIGCONT, SIGHUP, SIGTERM};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum FollowerRole {
+pub enum AttachRole {
     /// This dcrun started the job.
     #[default]
     Owner,
@@ -17,33 +17,35 @@ pub enum FollowerRole {
     StepWatcher,
 }
 
-impl FollowerRole {
+impl AttachRole {
     #[must_use]
-    pub fn only_watches(self) -> bool {
+    pub fn is_watcher(self) -> bool {
         matches!(self, Self::Watcher | Self::StepWatcher)
     }
 
     /// Adapts the owner's action for a signal to this role.
     #[must_use]
-    pub fn adapt(self, wish: Wish, dies_with_parent: bool) -> Wish {
+    pub fn adapt_signal_action(self, action: SignalAction, dies_with_parent: bool) -> SignalAction {
         let is = |signal: u8, number: i32| i32::from(signal) == number;
-        match (self, wish) {
-            (Self::Owner, _) => wish,
+        match (self, action) {
+            (Self::Owner, _) => action,
             // `--die-with-parent` asks for the job to be stopped.
-            (_, Wish::End(signal)) if dies_with_parent && is(signal, SIGTERM) => wish,
-            (Self::Substitute, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
-            (Self::Substitute, _) => wish,
-            (_, Wish::End(signal)) => Wish::Leave(signal),
-            (_, Wish::Hold) => Wish::HoldSelf,
+            (_, SignalAction::Terminate(signal)) if dies_with_parent && is(signal, SIGTERM) => action,
+            (Self::Substitute, SignalAction::Terminate(signal)) if is(signal, SIGHUP) => {
+                SignalAction::Detach(signal)
+            }
+            (Self::Substitute, _) => action,
+            (_, SignalAction::Terminate(signal)) => SignalAction::Detach(signal),
+            (_, SignalAction::Suspend) => SignalAction::SuspendSelf,
             // SIGCONT follows Ctrl-Z and a hang-up. Forwarding it would resume a job that somebody else suspended.
-            (_, Wish::Pass(signal)) if is(signal, SIGCONT) => Wish::Nothing,
-            _ => wish,
+            (_, SignalAction::Forward(signal)) if is(signal, SIGCONT) => SignalAction::Ignore,
+            _ => action,
         }
     }
 
     /// The first line of `--attach` for a job that has not ended.
     #[must_use]
-    pub fn greeting(self, id: u64, has_terminal: bool) -> Option<String> {
+    pub fn attach_message(self, id: u64, has_terminal: bool) -> Option<String> {
         let twice = if has_terminal { " twice" } else { "" };
         let leaves = if has_terminal { "Ctrl-\\ or closing the terminal" } else { "SIGTERM or SIGHUP" };
         match self {
@@ -60,7 +62,7 @@ impl FollowerRole {
 
     /// The message printed when dcrun detaches from its job.
     #[must_use]
-    pub fn farewell(self, id: u64) -> String {
+    pub fn detach_message(self, id: u64) -> String {
         let until = match self {
             Self::Watcher | Self::StepWatcher => "",
             Self::Owner | Self::Substitute => " unless no dcrun follows it for client_lost (dc.toml)",

@@ -1,18 +1,18 @@
 //! Counts finished work, and combines it with the ranks' reports into the job's progress.
 
-use crate::run::ui::show::progress::Progress;
-use crate::run::ui::show::state::Row;
-use dc_client::replica::{Lane, Replica};
+use crate::run::ui::show::progress::JobProgress;
+use crate::run::ui::show::state::RunningRankRow;
+use dc_client::replica::{JobReplica, PlacedAttempt};
 use dc_model::job::JobRecord;
 use dc_model::{Record, SubtaskId};
-use dcsched_core::job::{Durable, JobSpec, Phase};
+use dcsched_core::job::{DurableJobState, JobSpec, SubtaskPhase};
 use std::collections::HashMap;
 
 /// Above this number of subtasks, their predicted times are not added up one by one.
-const PREDICTED_MAX: usize = 200_000;
+const PREDICTED_SUBTASKS_MAX: usize = 200_000;
 
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
+pub struct ProgressCounters {
     /// Subtasks done, including those without cells.
     pub done: u64,
     /// Subtasks that failed permanently in this run.
@@ -32,15 +32,16 @@ pub struct Tally {
     started_ns: HashMap<SubtaskId, u64>,
 }
 
-impl Tally {
+impl ProgressCounters {
     /// Initializes the counters from the job's current state.
     #[must_use]
-    pub fn new(spec: &JobSpec, durable: &Durable, slots: u32) -> Self {
+    pub fn new(spec: &JobSpec, durable: &DurableJobState, slots: u32) -> Self {
         let needs = &spec.needs;
-        let is_done = |phase| matches!(phase, Phase::Computed | Phase::Merging | Phase::Completed);
+        let is_done =
+            |phase| matches!(phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed);
         // An MPI job that lacks a result computes all of them again.
-        let repeats = spec.is_gang() && !durable.entries.iter().all(|entry| is_done(entry.phase));
-        let entries = || durable.entries.iter().zip(needs);
+        let repeats = spec.is_gang() && !durable.subtasks.iter().all(|entry| is_done(entry.phase));
+        let entries = || durable.subtasks.iter().zip(needs);
         let done = || entries().filter(|(entry, need)| is_done(entry.phase) && (!repeats || need.cells == 0));
         let cells_done = done().map(|(_, need)| need.cells).sum();
         Self {
@@ -56,7 +57,7 @@ impl Tally {
     }
 
     /// Recounts after the job's state was replaced.
-    pub fn restart(&mut self, spec: &JobSpec, durable: &Durable) {
+    pub fn recount(&mut self, spec: &JobSpec, durable: &DurableJobState) {
         *self = Self::new(spec, durable, self.slots);
     }
 
@@ -95,15 +96,15 @@ impl Tally {
 
     /// Computes the job's current progress.
     #[must_use]
-    pub fn progress(&self, job: &Replica, now_ns: u64) -> Progress {
+    pub fn progress(&self, job: &JobReplica, now_ns: u64) -> JobProgress {
         let running = job.all_running();
         let mut reached: HashMap<SubtaskId, u64> = HashMap::with_capacity(running.len());
         for running in &running {
-            reached.insert(running.subtask, cells_of(job, running).unwrap_or(0));
+            reached.insert(running.subtask, reported_cells(job, running).unwrap_or(0));
         }
         let cells_done = self.cells_done + reached.values().sum::<u64>();
-        Progress {
-            one_each: self.one_each,
+        JobProgress {
+            has_one_subtask_per_rank: self.one_each,
             counts_items: false,
             done: self.done,
             total: self.total,
@@ -121,14 +122,16 @@ impl Tally {
     /// Predicts the remaining time from the kernel's learned cost, or else from the speed so far.
     fn left_ns(
         &self,
-        job: &Replica,
+        job: &JobReplica,
         reached: &HashMap<SubtaskId, u64>,
         cells_done: u64,
         now_ns: u64,
     ) -> Option<u64> {
-        let entries = job.durable().entries.iter();
-        if entries.len() <= PREDICTED_MAX {
-            let is_left = |phase| matches!(phase, Phase::Waiting | Phase::Granted | Phase::Computing);
+        let entries = job.durable().subtasks.iter();
+        if entries.len() <= PREDICTED_SUBTASKS_MAX {
+            let is_left = |phase| {
+                matches!(phase, SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing)
+            };
             let left = entries.zip(&job.spec().needs).enumerate().filter(|(_, (e, _))| is_left(e.phase));
             let remaining = left.map(|(id, (_, need))| {
                 let subtask = SubtaskId(id as u32);
@@ -137,7 +140,7 @@ impl Tally {
                     // A rank that reports no progress is assumed to be on schedule.
                     (0, Some(started_ns)) => {
                         let expected_ns = job.cost().predict_end_ns([cells], 1).unwrap_or(0);
-                        still_cells(cells, expected_ns, now_ns.saturating_sub(started_ns))
+                        estimate_cells_left(cells, expected_ns, now_ns.saturating_sub(started_ns))
                     }
                     (reached, _) => need.cells.saturating_sub(reached) / u64::from(need.cores.max(1)),
                 }
@@ -152,13 +155,13 @@ impl Tally {
     }
 
     #[must_use]
-    pub fn rows(&self, job: &Replica, record: &JobRecord, now_ns: u64) -> Vec<Row> {
-        let row = |running: Lane| Row {
+    pub fn rank_rows(&self, job: &JobReplica, record: &JobRecord, now_ns: u64) -> Vec<RunningRankRow> {
+        let row = |running: PlacedAttempt| RunningRankRow {
             rank: running.rank,
             subtask: running.subtask,
-            name: name_of(record, running.subtask),
+            name: subtask_name(record, running.subtask),
             attempt: running.attempt,
-            cells_done: cells_of(job, &running),
+            cells_done: reported_cells(job, &running),
             cells: job.spec().needs.get(running.subtask.index()).map_or(0, |need| need.cells),
             ran_ns: now_ns.saturating_sub(self.started_ns.get(&running.subtask).copied().unwrap_or(now_ns)),
         };
@@ -168,32 +171,32 @@ impl Tally {
 
 /// Cells left of `cells` that should take `expected_ns`, after `ran_ns`. A late attempt is assumed to need
 /// another tenth of its time so far.
-fn still_cells(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
+fn estimate_cells_left(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
     let left_ns = expected_ns.saturating_sub(ran_ns).max(ran_ns / 10);
     let left = u128::from(cells) * u128::from(left_ns) / u128::from(expected_ns.max(1));
     u64::try_from(left).unwrap_or(u64::MAX)
 }
 
 /// Cells that a running attempt reports as done, capped at its subtask's cells.
-fn cells_of(job: &Replica, running: &Lane) -> Option<u64> {
+fn reported_cells(job: &JobReplica, running: &PlacedAttempt) -> Option<u64> {
     let cells = job.spec().needs.get(running.subtask.index())?.cells;
     job.cells_reported(running).map(|said| said.min(cells))
 }
 
 /// A subtask's name, where the user gave it one.
 #[must_use]
-pub fn name_of(record: &JobRecord, subtask: SubtaskId) -> Option<String> {
+pub fn subtask_name(record: &JobRecord, subtask: SubtaskId) -> Option<String> {
     record.subtasks.get(subtask)?.name.as_deref().map(str::to_owned)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::still_cells;
+    use super::estimate_cells_left;
 
     #[test]
-    fn a_rank_that_tells_nothing_gets_on_with_the_time() {
-        let left = |ran_s| still_cells(1000, 100, ran_s);
+    fn progress_of_silent_rank_is_estimated_from_time() {
+        let left = |ran_s| estimate_cells_left(1000, 100, ran_s);
         assert_eq!([0, 25, 80, 100, 200].map(left), [1000, 750, 200, 100, 200]);
-        assert_eq!(still_cells(1000, 0, 5), 0, "nothing is known of it");
+        assert_eq!(estimate_cells_left(1000, 0, 5), 0, "nothing is known of it");
     }
 }

@@ -1,19 +1,19 @@
 //! How balanced a job is, in one or two lines.
 
-use super::amount::{count, counted};
-use crate::run::prepare::plan::Plan;
+use super::amount::{count_with_noun, format_count};
+use crate::run::prepare::plan::JobPlan;
 
 /// For a job with costs: balance, predicted efficiency, and a better number of blocks if there is one.
 #[must_use]
-pub fn lines(plan: &Plan, subtasks: u32) -> Vec<String> {
-    let runs = plan.seats.iter().flatten().count() as u64;
-    let mut head = counted(u64::from(subtasks), "subtask", "subtasks");
+pub fn lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
+    let runs = plan.assignments.iter().flatten().count() as u64;
+    let mut head = count_with_noun(u64::from(subtasks), "subtask", "subtasks");
     if runs < u64::from(subtasks) {
-        head.push_str(&format!(" ({} without cells, never run)", count(u64::from(subtasks) - runs)));
+        head.push_str(&format!(" ({} without cells, never run)", format_count(u64::from(subtasks) - runs)));
     }
     let mut lines = vec![format!(
         "{head}, {}, balance {:.3} (max/mean{}), predicted efficiency {:.1} % at {} at a time",
-        counted(plan.cells_total, "cell", "cells"),
+        count_with_noun(plan.cells_total, "cell", "cells"),
         plan.balance,
         if plan.is_by_time { " of measured times" } else { "" },
         plan.efficiency * 100.0,
@@ -30,10 +30,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_lines_at_most() {
-        let mut plan = Plan {
+    fn balance_summary_has_at_most_two_lines() {
+        let mut plan = JobPlan {
             cores: 48,
-            lanes: 64,
+            ranks: 64,
             slots: 48,
             cells_total: 660_000,
             balance: 1.0071,
@@ -41,8 +41,8 @@ mod tests {
             efficiency: 0.6666,
             better_split: Some(96),
             forecast: None,
-            seats: vec![Some((0, 0)); 64],
-            ..Plan::default()
+            assignments: vec![Some((0, 0)); 64],
+            ..JobPlan::default()
         };
         assert_eq!(
             lines(&plan, 64),
@@ -52,7 +52,7 @@ mod tests {
             ]
         );
         plan.better_split = None;
-        plan.seats[0] = None;
+        plan.assignments[0] = None;
         assert!(lines(&plan, 64)[0].starts_with("64 subtasks (1 without cells, never run), "));
         assert_eq!(lines(&plan, 64).len(), 1);
     }

@@ -1,13 +1,13 @@
 //! Formats the one-line message about a failed rank: which, how, and whether it is retried.
 
-use dc_model::{Attempt, LaunchStage, Outcome, Rank, RestartOn, SubtaskId};
-use dcsched_core::job::NextStart;
+use dc_model::{Attempt, LaunchStage, Outcome, Rank, RestartCauseSet, SubtaskId};
+use dcsched_core::job::NextRestartPoint;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
 /// The contents of the message about a failed rank.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Failure {
+pub struct RankFailureMessage {
     pub rank: Rank,
     pub subtask: SubtaskId,
     /// The subtask's name, where it has one.
@@ -18,20 +18,20 @@ pub struct Failure {
     pub outcome: Outcome,
     /// Whether the OOM killer ended any process during the attempt.
     pub memory_short: bool,
-    pub then: Then,
+    pub then: AfterFailure,
     /// Whether the other ranks are stopped because of this failure.
     pub stops_others: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Then {
-    Restart(NextStart),
+pub enum AfterFailure {
+    Restart(NextRestartPoint),
     /// All restarts, this many, are used up.
     NoRestartsLeft(u32),
     /// A status without a new checkpoint or progress: another attempt would end the same way.
-    NoAdvance,
+    NoProgress,
     /// `--restart-on` does not include this kind of failure.
-    NotAsked(RestartOn),
+    NotInRestartOn(RestartCauseSet),
     /// The program does not use dc's checkpoints, and a restart could overwrite its files.
     FilesProtected,
     /// The program could not be executed, and a retry would not help.
@@ -41,7 +41,7 @@ pub enum Then {
 }
 
 #[must_use]
-pub fn line(f: &Failure) -> String {
+pub fn line(f: &RankFailureMessage) -> String {
     let name = f.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
     let mut line = format!(
         "rank {} (subtask {}{name}, attempt {}) on {}: {}; {}",
@@ -59,7 +59,7 @@ pub fn line(f: &Failure) -> String {
 }
 
 /// Describes how the attempt ended, naming the program if it could not be executed.
-fn how(f: &Failure) -> String {
+fn how(f: &RankFailureMessage) -> String {
     let Outcome::NotLaunched { stage: LaunchStage::Exec, errno } = f.outcome else {
         let how = outcome(f.outcome);
         return match (f.outcome, f.memory_short) {
@@ -104,21 +104,23 @@ pub fn signal_name(signal: u8) -> String {
     }
 }
 
-fn then(then: Then) -> String {
+fn then(then: AfterFailure) -> String {
     match then {
-        Then::Restart(NextStart::From(from)) => format!("resumes from {from}"),
-        Then::Restart(NextStart::OlderThan(before)) => {
+        AfterFailure::Restart(NextRestartPoint::From(from)) => format!("resumes from {from}"),
+        AfterFailure::Restart(NextRestartPoint::OlderThan(before)) => {
             format!("resumes from a checkpoint before {before}, from which it failed twice")
         }
-        Then::Restart(NextStart::Beginning) => "starts again from the beginning".to_owned(),
-        Then::NoRestartsLeft(0) => "not started again (--restarts 0)".to_owned(),
-        Then::NoRestartsLeft(1) => "not started again: its 1 restart is used up".to_owned(),
-        Then::NoRestartsLeft(restarts) => format!("not started again: its {restarts} restarts are used up"),
-        Then::NoAdvance => "not started again: it left no new checkpoint and no progress".to_owned(),
-        Then::NotAsked(restart_on) => format!("not started again (--restart-on {restart_on})"),
-        Then::FilesProtected => dc_model::restart_on::FILES_PROTECTED.to_owned(),
-        Then::CannotExecute => "not started again".to_owned(),
-        Then::Stopping => "not started again: the job is being stopped".to_owned(),
+        AfterFailure::Restart(NextRestartPoint::Beginning) => "starts again from the beginning".to_owned(),
+        AfterFailure::NoRestartsLeft(0) => "not started again (--restarts 0)".to_owned(),
+        AfterFailure::NoRestartsLeft(1) => "not started again: its 1 restart is used up".to_owned(),
+        AfterFailure::NoRestartsLeft(restarts) => {
+            format!("not started again: its {restarts} restarts are used up")
+        }
+        AfterFailure::NoProgress => "not started again: it left no new checkpoint and no progress".to_owned(),
+        AfterFailure::NotInRestartOn(restart_on) => format!("not started again (--restart-on {restart_on})"),
+        AfterFailure::FilesProtected => dc_model::restart_on::FILES_PROTECTED_MESSAGE.to_owned(),
+        AfterFailure::CannotExecute => "not started again".to_owned(),
+        AfterFailure::Stopping => "not started again: the job is being stopped".to_owned(),
     }
 }
 
@@ -128,7 +130,7 @@ pub const RESUME_OVERWRITES: &str =
 
 /// Explains that a status which dcrun uses itself is the kernel's this time.
 #[must_use]
-pub fn whose_status(status: u8, rank: Rank) -> Option<String> {
+pub fn kernel_status_note(status: u8, rank: Rank) -> Option<String> {
     (124..=127)
         .contains(&status)
         .then(|| format!("status {status} comes from the kernel (rank {rank}), not from dcrun"))
@@ -139,8 +141,8 @@ mod tests {
     use super::*;
     use dc_model::Restart;
 
-    fn failure(outcome: Outcome, then: Then) -> Failure {
-        Failure {
+    fn failure(outcome: Outcome, then: AfterFailure) -> RankFailureMessage {
+        RankFailureMessage {
             rank: Rank(3),
             subtask: SubtaskId(7),
             name: None,
@@ -155,54 +157,60 @@ mod tests {
     }
 
     #[test]
-    fn lines() {
+    fn failure_messages_have_expected_text() {
         let from = Restart { attempt: Attempt(1), step: 40 };
         let cases = [
             (
-                failure(Outcome::Signalled(9), Then::Restart(NextStart::From(from))),
+                failure(Outcome::Signalled(9), AfterFailure::Restart(NextRestartPoint::From(from))),
                 "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL); resumes from step 40 of attempt 1",
             ),
             (
-                Failure {
+                RankFailureMessage {
                     name: Some("tile".to_owned()),
-                    ..failure(Outcome::Signalled(40), Then::Restart(NextStart::Beginning))
+                    ..failure(Outcome::Signalled(40), AfterFailure::Restart(NextRestartPoint::Beginning))
                 },
                 "rank 3 (subtask 7 tile, attempt 2) on n1: killed by signal 40; starts again from the beginning",
             ),
             (
-                Failure { stops_others: true, ..failure(Outcome::Exited(3), Then::NoAdvance) },
+                RankFailureMessage {
+                    stops_others: true,
+                    ..failure(Outcome::Exited(3), AfterFailure::NoProgress)
+                },
                 "rank 3 (subtask 7, attempt 2) on n1: exit status 3; not started again: it left no new checkpoint and \
                  no progress; the other ranks are stopped",
             ),
             (
-                failure(Outcome::Signalled(11), Then::Restart(NextStart::OlderThan(from))),
+                failure(Outcome::Signalled(11), AfterFailure::Restart(NextRestartPoint::OlderThan(from))),
                 "rank 3 (subtask 7, attempt 2) on n1: killed by signal 11 (SIGSEGV); resumes from a \
                  checkpoint before step 40 of attempt 1, from which it failed twice",
             ),
             (
-                Failure {
+                RankFailureMessage {
                     memory_short: true,
-                    ..failure(Outcome::Signalled(9), Then::Restart(NextStart::Beginning))
+                    ..failure(Outcome::Signalled(9), AfterFailure::Restart(NextRestartPoint::Beginning))
                 },
                 "rank 3 (subtask 7, attempt 2) on n1: killed by signal 9 (SIGKILL) (the Linux out-of-memory killer \
                  ran on this node meanwhile); starts again from the beginning",
             ),
             (
-                failure(Outcome::OutOfMemory, Then::NotAsked(RestartOn::NONE)),
+                failure(Outcome::OutOfMemory, AfterFailure::NotInRestartOn(RestartCauseSet::NONE)),
                 "rank 3 (subtask 7, attempt 2) on n1: out of memory; not started again (--restart-on none)",
             ),
             (
-                failure(Outcome::Exited(139), Then::Restart(NextStart::Beginning)),
+                failure(Outcome::Exited(139), AfterFailure::Restart(NextRestartPoint::Beginning)),
                 "rank 3 (subtask 7, attempt 2) on n1: exit status 139, which a shell returns when its \
                  command was killed by signal 11 (SIGSEGV); starts again from the beginning",
             ),
             (
-                failure(Outcome::Signalled(11), Then::NoRestartsLeft(3)),
+                failure(Outcome::Signalled(11), AfterFailure::NoRestartsLeft(3)),
                 "rank 3 (subtask 7, attempt 2) on n1: killed by signal 11 (SIGSEGV); not started again: its 3 restarts are \
                  used up",
             ),
             (
-                failure(Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 }, Then::CannotExecute),
+                failure(
+                    Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 },
+                    AfterFailure::CannotExecute,
+                ),
                 "rank 3 (subtask 7, attempt 2) on n1: cannot execute /bin/k: No such file or directory (os error 2): it, or \
                  its interpreter, is not there; not started again",
             ),
@@ -210,7 +218,7 @@ mod tests {
         for (failure, wanted) in cases {
             assert_eq!(line(&failure), wanted);
         }
-        assert_eq!(whose_status(123, Rank(1)), None);
-        assert!(whose_status(126, Rank(1)).is_some());
+        assert_eq!(kernel_status_note(123, Rank(1)), None);
+        assert!(kernel_status_note(126, Rank(1)).is_some());
     }
 }

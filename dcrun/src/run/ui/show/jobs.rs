@@ -1,29 +1,29 @@
 //! Formats `dcrun --list`: a user's jobs on this machine, as a table or as JSON events.
 
-use crate::run::history::Past;
+use crate::run::history::LoggedJob;
 use crate::run::ui::events;
-use crate::run::ui::events::Event;
-use dc_cli::columns::Column;
-use dc_cli::table::draw;
-use dc_cli::times::Now;
-use dc_client::report::Standing;
+use crate::run::ui::events::JsonEvent;
+use dc_cli::columns::TableColumn;
+use dc_cli::table::render_table;
+use dc_cli::times::ListingTime;
+use dc_client::report::JobRunProgress;
 use dc_model::shell::quoted;
 
 /// The name of a job's state.
-fn state(past: &Past) -> &'static str {
-    past.standing.map_or("unknown", |standing| standing.state.word())
+fn state_name(past: &LoggedJob) -> &'static str {
+    past.progress.map_or("unknown", |standing| standing.state.word())
 }
 
 /// The progress of a cluster's job is logged at its end only.
-fn counts(past: &Past) -> Option<Standing> {
-    past.standing.filter(|_| past.id.is_none() || past.ended_unix_s.is_some())
+fn counts(past: &LoggedJob) -> Option<JobRunProgress> {
+    past.progress.filter(|_| past.id.is_none() || past.ended_unix_s.is_some())
 }
 
-fn done(past: &Past) -> String {
+fn done_column(past: &LoggedJob) -> String {
     counts(past).map(|standing| format!("{}/{}", standing.done, standing.total)).unwrap_or_default()
 }
 
-fn files(past: &Past) -> String {
+fn files_column(past: &LoggedJob) -> String {
     match past.id {
         Some(id) => format!("job {id}"),
         None if past.has_files => quoted(&past.spool),
@@ -32,39 +32,40 @@ fn files(past: &Past) -> String {
 }
 
 /// A table row: a job, and when its last run started.
-type Row<'a> = (&'a Past, String);
+type JobListRow<'a> = (&'a LoggedJob, String);
 
 #[must_use]
-pub fn table(jobs: &[Past], now: &Now) -> String {
-    let columns: [Column<Row<'_>>; 6] = [
-        Column::word("state", |row| state(row.0).to_owned()),
-        Column::number("done", |row| done(row.0)),
-        Column::word("began", |row| row.1.clone()),
-        Column::word("directory", |row| quoted(&row.0.cwd)),
-        Column::word("files", |row| files(row.0)),
-        Column::word("command", |row| row.0.command.clone()),
+pub fn table(jobs: &[LoggedJob], now: &ListingTime) -> String {
+    let columns: [TableColumn<JobListRow<'_>>; 6] = [
+        TableColumn::left_aligned("state", |row| state_name(row.0).to_owned()),
+        TableColumn::numeric("done", |row| done_column(row.0)),
+        TableColumn::left_aligned("began", |row| row.1.clone()),
+        TableColumn::left_aligned("directory", |row| quoted(&row.0.cwd)),
+        TableColumn::left_aligned("files", |row| files_column(row.0)),
+        TableColumn::left_aligned("command", |row| row.0.command.clone()),
     ];
-    let rows: Vec<Row<'_>> = jobs.iter().map(|past| (past, now.clock_at(past.began_unix_s))).collect();
-    draw(&columns.iter().collect::<Vec<_>>(), &rows, true)
+    let rows: Vec<JobListRow<'_>> =
+        jobs.iter().map(|past| (past, now.clock_at(past.started_unix_s))).collect();
+    render_table(&columns.iter().collect::<Vec<_>>(), &rows, true)
 }
 
 #[must_use]
-pub fn events(jobs: &[Past]) -> Vec<u8> {
-    let line = |past: &Past| {
+pub fn events(jobs: &[LoggedJob]) -> Vec<u8> {
+    let line = |past: &LoggedJob| {
         let spool = past.has_files.then(|| past.spool.to_string_lossy());
-        let event = Event::Past {
+        let event = JsonEvent::Past {
             uuid: &past.uuid,
-            state: state(past),
+            state: state_name(past),
             done: counts(past).map(|standing| standing.done),
             subtasks_total: counts(past).map(|standing| standing.total),
-            began_unix_s: past.began_unix_s,
+            began_unix_s: past.started_unix_s,
             ended_unix_s: past.ended_unix_s,
             directory: &past.cwd.to_string_lossy(),
             spool: spool.as_deref(),
             command: &past.command,
             id: past.id,
         };
-        events::line(&event, None)
+        events::json_line(&event, None)
     };
     jobs.iter().flat_map(line).collect()
 }

@@ -1,24 +1,24 @@
 //! A plan as a page of text, or as events. Both are written piece by piece: a plan may have millions of lines.
 
-use super::amount::{count, counted, measured, plural};
-use super::canvas::Canvas;
+use super::amount::{count_with_noun, format_count, format_precise_duration, plural};
+use super::canvas::TextCanvas;
 use super::{balance, map};
-use crate::run::prepare::learned::Source;
-use crate::run::prepare::plan::{Forecast, Plan};
+use crate::run::prepare::learned::PredictionSource;
+use crate::run::prepare::plan::{JobPlan, TimeForecast};
 use crate::run::ui::events;
-use crate::run::ui::events::{Event, Predicted};
-use dc_host::topology::Found;
+use crate::run::ui::events::{JsonEvent, PredictionJson};
+use dc_host::topology::DiscoveredTopology;
 use dc_model::job::JobRecord;
-use dc_model::{Bind, CpuSet, Subtask, SubtaskId, Topology, args};
-use dc_sys::files::shown;
+use dc_model::{CpuBind, CpuSet, Subtask, SubtaskId, Topology, args};
+use dc_sys::files::escaped;
 use std::io::{self, Write};
 
 /// Writes the plan as text: header, machine, one line per subtask, and summary.
-pub fn page(
+pub fn write_page(
     record: &JobRecord,
-    plan: &Plan,
-    found: &Found,
-    canvas: Canvas,
+    plan: &JobPlan,
+    found: &DiscoveredTopology,
+    canvas: TextCanvas,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let cpus =
@@ -28,25 +28,25 @@ pub fn page(
         "job {} on {}: {} allowed{cpus}, {}, {} at a time",
         record.name,
         plan.host.escape_debug(),
-        counted(u64::from(plan.cores), "core", "cores"),
-        counted(u64::from(plan.lanes), "rank", "ranks"),
+        count_with_noun(u64::from(plan.cores), "core", "cores"),
+        count_with_noun(u64::from(plan.ranks), "rank", "ranks"),
         plan.slots
     )?;
     if let Some(family) = record.options.mpi {
-        writeln!(out, "an MPI job, {}: all ranks run at once", family.name())?;
+        writeln!(out, "an MPI job, {}: all ranks run at once", family.display_name())?;
     }
     for (program, ranks) in programs(record) {
         writeln!(out, "{ranks}: {program}")?;
     }
-    let is_bound = record.options.bind != Some(Bind::None);
+    let is_bound = record.options.bind != Some(CpuBind::None);
     let nodes = if plan.nodes.is_empty() { plan.node_count() } else { 0 };
     cluster_lines(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     for node in 0..nodes {
         writeln!(out)?;
         let packages = packages(record, plan, node, found);
         if nodes > 1 {
-            let cells = map::cells(packages.iter().flat_map(map::Package::seats));
-            writeln!(out, "node {node} of {nodes}: {}", counted(cells, "cell", "cells"))?;
+            let cells = map::cells(packages.iter().flat_map(map::LoadedPackage::cores));
+            writeln!(out, "node {node} of {nodes}: {}", count_with_noun(cells, "cell", "cells"))?;
         }
         map::draw(found, &packages, is_bound, canvas).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     }
@@ -60,8 +60,8 @@ pub fn page(
         if plan.nodes.is_empty() { "cpus" } else { "node" },
         "block"
     )?;
-    for (id, (subtask, seat)) in record.subtasks.iter().zip(plan.seats()).enumerate() {
-        let (rank, cpus) = match seat {
+    for (id, (subtask, slot)) in record.subtasks.iter().zip(plan.assignments()).enumerate() {
+        let (rank, cpus) = match slot {
             Some((rank, cpus)) => (rank.to_string(), shown_cpus(cpus)),
             None => ("-".to_owned(), "-".to_owned()),
         };
@@ -71,7 +71,7 @@ pub fn page(
             _ => cpus,
         };
         let block = subtask.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
-        let name = subtask.shown(SubtaskId(id as u32));
+        let name = subtask.display_name(SubtaskId(id as u32));
         let seconds = predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", seconds(ns)));
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
@@ -79,28 +79,28 @@ pub fn page(
     summary(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
-fn summary(record: &JobRecord, plan: &Plan) -> Vec<String> {
+fn summary(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
     let mut lines = balance::lines(plan, record.subtasks.len());
-    lines.extend(largest(record));
-    lines.push(format!("predicted makespan {} a core", counted(plan.makespan, "cell", "cells")));
-    lines.extend(plan.forecast.as_ref().map(in_time));
+    lines.extend(largest_block_line(record));
+    lines.push(format!("predicted makespan {} a core", count_with_noun(plan.makespan, "cell", "cells")));
+    lines.extend(plan.forecast.as_ref().map(forecast_line));
     lines
 }
 
 /// Describes the largest rectangle: a kernel that allocates its whole block needs memory for that.
-fn largest(record: &JobRecord) -> Option<String> {
+fn largest_block_line(record: &JobRecord) -> Option<String> {
     let areas = || record.subtasks.iter().filter_map(|subtask| subtask.block).map(|block| block.area());
     let most = areas().max()?;
     let ratio = most as f64 * areas().count() as f64 / areas().sum::<u64>() as f64;
     let advice = if ratio >= 4.0 { "; --max-area CELLS bounds it" } else { "" };
     Some(format!(
         "largest rectangle {}, {ratio:.1} times the mean area{advice}",
-        counted(most, "cell", "cells")
+        count_with_noun(most, "cell", "cells")
     ))
 }
 
 /// The load of each node of a cluster, after an empty line.
-fn cluster_lines(record: &JobRecord, plan: &Plan) -> Vec<String> {
+fn cluster_lines(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
     let mut loads = vec![(0, 0); plan.nodes.len()];
     for (id, subtask) in (0..).map(SubtaskId).zip(record.subtasks.iter()) {
         if let Some((subtasks, cells)) = plan.node_of(id).and_then(|node| loads.get_mut(node as usize)) {
@@ -111,9 +111,9 @@ fn cluster_lines(record: &JobRecord, plan: &Plan) -> Vec<String> {
         format!(
             "node {}: {}, {}, {}",
             node.host.escape_debug(),
-            counted(node.cores.len() as u64, "core", "cores"),
-            counted(subtasks, "subtask", "subtasks"),
-            counted(cells, "cell", "cells")
+            count_with_noun(node.cores.len() as u64, "core", "cores"),
+            count_with_noun(subtasks, "subtask", "subtasks"),
+            count_with_noun(cells, "cell", "cells")
         )
     };
     plan.nodes
@@ -132,7 +132,7 @@ fn programs(record: &JobRecord) -> Vec<(String, String)> {
         ranks.chunk_by(|a, b| a.0 == b.0).filter(|_| ranks.last().is_some_and(|last| last.0 > 0)).collect();
     let line = |ranks: &[(u32, u32)]| {
         let (first, last) = (ranks[0].1, ranks[ranks.len() - 1].1);
-        let program = shown(record.program_of(SubtaskId(first))).to_string();
+        let program = escaped(record.program_of(SubtaskId(first))).to_string();
         let ranks = if first == last { format!("rank {first}") } else { format!("ranks {first}-{last}") };
         (program, ranks)
     };
@@ -140,12 +140,12 @@ fn programs(record: &JobRecord) -> Vec<(String, String)> {
 }
 
 /// The plan as JSON events: one for the job, then one per subtask.
-pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<Item = Event<'a>> {
-    let head = Event::Plan {
+pub fn all_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterator<Item = JsonEvent<'a>> {
+    let head = JsonEvent::Plan {
         name: &record.name,
         host: &plan.host,
         cores: plan.cores,
-        lanes: plan.lanes,
+        lanes: plan.ranks,
         slots: plan.slots,
         subtasks_total: record.subtasks.len(),
         cells_total: plan.cells_total,
@@ -153,19 +153,19 @@ pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<It
         makespan: plan.makespan,
         efficiency: plan.efficiency,
         better_split: plan.better_split,
-        predicted: plan.forecast.as_ref().map(|forecast| Predicted {
+        predicted: plan.forecast.as_ref().map(|forecast| PredictionJson {
             makespan_ns: forecast.makespan_ns,
             core_ns: forecast.core_ns,
-            source: forecast.known.source.word(),
-            observations: forecast.known.observations,
-            last_unix_s: forecast.known.last_s,
+            source: forecast.timings.source.json_name(),
+            observations: forecast.timings.observations,
+            last_unix_s: forecast.timings.last_s,
         }),
     };
-    let subtasks = record.subtasks.iter().zip(plan.seats()).enumerate().map(|(id, (subtask, seat))| {
-        let (rank, cpus) = seat.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus(cpus)));
-        Event::Subtask {
+    let subtasks = record.subtasks.iter().zip(plan.assignments()).enumerate().map(|(id, (subtask, slot))| {
+        let (rank, cpus) = slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus(cpus)));
+        JsonEvent::Subtask {
             id: id as u32,
-            name: subtask.shown(SubtaskId(id as u32)),
+            name: subtask.display_name(SubtaskId(id as u32)),
             cells: subtask.cells,
             block: subtask.block.map(events::block),
             rank,
@@ -178,52 +178,68 @@ pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<It
 }
 
 /// Writes the plan's events without timestamps. The `machine` events follow the `plan` event.
-pub fn events(record: &JobRecord, plan: &Plan, found: &Found, out: &mut dyn Write) -> io::Result<()> {
+pub fn events(
+    record: &JobRecord,
+    plan: &JobPlan,
+    found: &DiscoveredTopology,
+    out: &mut dyn Write,
+) -> io::Result<()> {
     let mut all = all_events(record, plan);
-    all.next().into_iter().try_for_each(|event| out.write_all(&events::line(&event, None)))?;
+    all.next().into_iter().try_for_each(|event| out.write_all(&events::json_line(&event, None)))?;
     for node in 0..plan.node_count().max(plan.nodes.len() as u32) {
         let of_cluster = plan.nodes.get(node as usize).map(cluster_node);
         let found = of_cluster.as_ref().unwrap_or(found);
-        out.write_all(&events::line(&map::event(found, &packages(record, plan, node, found)), None))?;
+        out.write_all(&events::json_line(&map::event(found, &packages(record, plan, node, found)), None))?;
     }
-    all.try_for_each(|event| out.write_all(&events::line(&event, None)))
+    all.try_for_each(|event| out.write_all(&events::json_line(&event, None)))
 }
 
 /// A cluster's node, whose CPU numbers are not known.
-fn cluster_node(node: &Topology) -> Found {
+fn cluster_node(node: &Topology) -> DiscoveredTopology {
     let mut topology = node.clone();
     topology.cores.iter_mut().for_each(|core| core.cpus = CpuSet::new());
-    Found { topology, described_by: None, cache: None, memory_only: Vec::new(), left_out: CpuSet::new() }
+    DiscoveredTopology {
+        topology,
+        described_by: None,
+        cache_level: None,
+        memory_only: Vec::new(),
+        unused_cpus: CpuSet::new(),
+    }
 }
 
-fn packages<'a>(record: &JobRecord, plan: &Plan, node: u32, found: &'a Found) -> Vec<map::Package<'a>> {
+fn packages<'a>(
+    record: &JobRecord,
+    plan: &JobPlan,
+    node: u32,
+    found: &'a DiscoveredTopology,
+) -> Vec<map::LoadedPackage<'a>> {
     map::packages(found, plan, node, |subtask| {
         record.subtasks.get(subtask).map_or(0, |subtask| subtask.cells)
     })
 }
 
 /// The prediction from earlier runs, and what it is based on.
-fn in_time(forecast: &Forecast) -> String {
-    let known = &forecast.known;
-    let whose = match known.source {
-        Source::Same => "",
-        Source::OtherArguments => ", which had other arguments",
-        Source::OtherNode => ", which ran on another node",
+fn forecast_line(forecast: &TimeForecast) -> String {
+    let timings = &forecast.timings;
+    let whose = match timings.source {
+        PredictionSource::Same => "",
+        PredictionSource::OtherArguments => ", which had other arguments",
+        PredictionSource::OtherNode => ", which ran on another node",
     };
     let dearest = forecast.subtask_ns.iter().copied().max().unwrap_or(0);
     format!(
         "predicted {}, {:.5} core-hours, the longest subtask {}: from {} {} of this kernel{whose}, the last {}",
-        measured(forecast.makespan_ns),
+        format_precise_duration(forecast.makespan_ns),
         forecast.core_ns as f64 / 3.6e12,
-        measured(dearest),
-        count(known.observations),
-        plural(known.observations, "subtask", "subtasks"),
-        ago(known.last_s),
+        format_precise_duration(dearest),
+        format_count(timings.observations),
+        plural(timings.observations, "subtask", "subtasks"),
+        format_age(timings.last_s),
     )
 }
 
 /// Formats a Unix time as "… ago".
-fn ago(then_s: u64) -> String {
+fn format_age(then_s: u64) -> String {
     let now_s =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |now| now.as_secs());
     match now_s.saturating_sub(then_s) {
@@ -234,7 +250,7 @@ fn ago(then_s: u64) -> String {
     }
 }
 
-fn predicted_ns(plan: &Plan, id: usize) -> Option<u64> {
+fn predicted_ns(plan: &JobPlan, id: usize) -> Option<u64> {
     plan.forecast.as_ref()?.subtask_ns.get(id).copied()
 }
 

@@ -1,12 +1,12 @@
 //! A job's progress, as numbers and as text.
 
-use super::amount::{count, counted, duration, percent, plural};
+use super::amount::{count_with_noun, format_count, format_duration, percent, plural};
 
 /// A snapshot of a job's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Progress {
+pub struct JobProgress {
     /// Whether each rank has one subtask.
-    pub one_each: bool,
+    pub has_one_subtask_per_rank: bool,
     /// Whether the numbers are of items; then a total of 0 is unknown.
     pub counts_items: bool,
     pub done: u64,
@@ -27,10 +27,10 @@ pub struct Progress {
     pub elapsed_ns: u64,
 }
 
-impl Progress {
+impl JobProgress {
     /// The unit that is shown: ranks, or subtasks where a rank takes several.
     fn unit(&self) -> &'static str {
-        if self.one_each {
+        if self.has_one_subtask_per_rank {
             plural(self.total, "rank", "ranks")
         } else {
             plural(self.total, "subtask", "subtasks")
@@ -42,11 +42,11 @@ impl Progress {
         self.cells_total != self.total
     }
 
-    fn tail(&self, out: &mut String) {
+    fn append_time_and_failures(&self, out: &mut String) {
         if let Some(left) = self.left_ns.filter(|_| self.done < self.total) {
-            out.push_str(&format!(", about {} left", duration(left)));
+            out.push_str(&format!(", about {} left", format_duration(left)));
             if let Some(limit) = self.limit_ns.filter(|limit| *limit < left) {
-                out.push_str(&format!(", but the time limit is in {}", duration(limit)));
+                out.push_str(&format!(", but the time limit is in {}", format_duration(limit)));
             }
         }
         if self.restarts > 0 {
@@ -57,46 +57,46 @@ impl Progress {
         }
     }
 
-    fn of_items(&self) -> String {
+    fn items_line(&self) -> String {
         let mut out = match self.total {
-            0 => format!("{} answered", counted(self.done, "item", "items")),
+            0 => format!("{} answered", count_with_noun(self.done, "item", "items")),
             total => {
                 format!(
                     "{} %, {} of {} items answered",
                     percent(self.done, total),
-                    count(self.done),
-                    count(total)
+                    format_count(self.done),
+                    format_count(total)
                 )
             }
         };
-        self.tail(&mut out);
+        self.append_time_and_failures(&mut out);
         out
     }
 
     #[must_use]
     pub fn line(&self) -> String {
         if self.counts_items {
-            return self.of_items();
+            return self.items_line();
         }
         let mut out = format!("{} of {} {} done", self.done, self.total, self.unit());
         if self.has_cells() {
             let (done, total) = (self.cells_done, self.cells_total);
             out.push_str(&format!(
                 ", {} of {} cells ({} %)",
-                count(done),
-                count(total),
+                format_count(done),
+                format_count(total),
                 percent(done, total)
             ));
         }
-        self.tail(&mut out);
+        self.append_time_and_failures(&mut out);
         out
     }
 
     /// The text beside the bar.
     #[must_use]
-    pub fn beside_bar(&self) -> String {
+    pub fn bar_message(&self) -> String {
         if self.counts_items {
-            return self.of_items();
+            return self.items_line();
         }
         let mut out = format!(
             "{} %, {}/{} {}",
@@ -106,9 +106,13 @@ impl Progress {
             self.unit()
         );
         if self.has_cells() {
-            out.push_str(&format!(", {}/{} cells", count(self.cells_done), count(self.cells_total)));
+            out.push_str(&format!(
+                ", {}/{} cells",
+                format_count(self.cells_done),
+                format_count(self.cells_total)
+            ));
         }
-        self.tail(&mut out);
+        self.append_time_and_failures(&mut out);
         out
     }
 }
@@ -118,17 +122,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_say_what_is_known() {
-        let mut p = Progress {
+    fn progress_line_shows_only_known_figures() {
+        let mut p = JobProgress {
             done: 1,
             total: 4,
             cells_done: 1,
             cells_total: 4,
-            one_each: true,
-            ..Progress::default()
+            has_one_subtask_per_rank: true,
+            ..JobProgress::default()
         };
         assert_eq!(p.line(), "1 of 4 ranks done");
-        p = Progress {
+        p = JobProgress {
             cells_done: 1_500,
             cells_total: 3_000,
             left_ns: Some(65_000_000_000),
@@ -136,12 +140,13 @@ mod tests {
             ..p
         };
         assert_eq!(p.line(), "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart");
-        assert_eq!(p.beside_bar(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
-        let limited = |s: u64| Progress { limit_ns: Some(s * 1_000_000_000), ..p }.beside_bar();
+        assert_eq!(p.bar_message(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
+        let limited = |s: u64| JobProgress { limit_ns: Some(s * 1_000_000_000), ..p }.bar_message();
         assert!(
-            limited(64).contains("1:05 left, but the time limit is in 1:04") && limited(65) == p.beside_bar()
+            limited(64).contains("1:05 left, but the time limit is in 1:04")
+                && limited(65) == p.bar_message()
         );
-        p = Progress { one_each: false, failed: 2, restarts: 0, done: 4, ..p };
+        p = JobProgress { has_one_subtask_per_rank: false, failed: 2, restarts: 0, done: 4, ..p };
         assert_eq!(p.line(), "4 of 4 subtasks done, 1,500 of 3,000 cells (50 %), 2 failed");
     }
 }

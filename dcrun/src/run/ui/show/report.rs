@@ -1,26 +1,29 @@
 //! Formats a job's report, as text and as a JSON event.
 
-use super::amount::{count, counted, measured, plural};
-use crate::run::prepare::learned::Saving;
-use crate::run::ui::events::{Event, SlowestObject};
-use dc_client::report::{Place, Report, Resized, Slowest, Standing, State, Why};
-use dc_model::job::Subtasks;
+use super::amount::{count_with_noun, format_count, format_precise_duration, plural};
+use crate::run::prepare::learned::LearnedSplitSaving;
+use crate::run::ui::events::{JsonEvent, SlowestSubtaskJson};
+use dc_client::report::{
+    AttemptLocation, JobRunProgress, JobRunReport, JobRunState, RequestResizeSummary, SlowestSubtask,
+    SlownessCause,
+};
+use dc_model::job::JobSubtasks;
 use dc_model::size;
 
 /// The report as text lines. `host` names a cluster's node.
 #[must_use]
-pub fn lines(subtasks: &Subtasks, report: &Report, host: &dyn Fn(u32) -> String) -> Vec<String> {
-    let mut lines = vec![first(report), second(report)];
-    lines.extend(report.slowest.as_ref().map(|slowest| of_slowest(subtasks, slowest, host)));
+pub fn lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -> String) -> Vec<String> {
+    let mut lines = vec![timing_line(report), core_time_line(report)];
+    lines.extend(report.slowest.as_ref().map(|slowest| slowest_line(subtasks, slowest, host)));
     lines.extend(resized(&report.resized));
     lines
 }
 
 /// A line about memory and one about time, where they changed.
-pub fn resized(resized: &Resized) -> impl Iterator<Item = String> {
+pub fn resized(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     let line = |what: &str, raises: u64, most: String, later: Option<String>| {
-        let raised =
-            (raises > 0).then(|| format!("{} got more, up to {most}", counted(raises, "retry", "retries")));
+        let raised = (raises > 0)
+            .then(|| format!("{} got more, up to {most}", count_with_noun(raises, "retry", "retries")));
         let later = later.map(|later| format!("later subtasks got {later}, based on what earlier ones used"));
         let parts: Vec<String> = raised.into_iter().chain(later).collect();
         (!parts.is_empty()).then(|| format!("{what}: {}", parts.join("; ")))
@@ -28,48 +31,57 @@ pub fn resized(resized: &Resized) -> impl Iterator<Item = String> {
     let memory =
         (resized.later_mem_factor > 0.0).then(|| format!("{} times their request", resized.later_mem_factor));
     let time = (resized.later_time_s > 0).then(|| format!("{} s", resized.later_time_s));
-    let memory = line("memory", resized.mem_raises, size::shown(resized.mem_most_bytes), memory);
+    let memory = line("memory", resized.mem_raises, size::format_size(resized.mem_most_bytes), memory);
     memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
 }
 
 /// Describes what a learned split would save.
 #[must_use]
-pub fn saving(Saving { split, predicted_ns, saved_ns }: &Saving) -> String {
+pub fn saving_line(LearnedSplitSaving { split, predicted_ns, saved_ns }: &LearnedSplitSaving) -> String {
     let share = *saved_ns as f64 / (saved_ns + predicted_ns) as f64;
     format!(
         "the next run with --split {split} would save {:.0} % and take about {}",
         share * 100.0,
-        measured(*predicted_ns)
+        format_precise_duration(*predicted_ns)
     )
 }
 
 /// Describes the job's state and how many subtasks are done.
 #[must_use]
-pub fn standing(standing: &Standing) -> String {
-    let Standing { state, done, failed, total } = *standing;
+pub fn status(status: &JobRunProgress) -> String {
+    let JobRunProgress { state, done, failed, total } = *status;
     let subtasks = plural(total, "subtask", "subtasks");
     match state {
-        State::Running => format!("running, {} of {} {subtasks} done", count(done), count(total)),
-        State::Done => format!("done, {} {subtasks}", count(total)),
-        State::Interrupted => format!("interrupted at {} of {} {subtasks}", count(done), count(total)),
-        State::Failed if failed == 0 => {
-            format!("failed with {} of {} {subtasks} done", count(done), count(total))
+        JobRunState::Running => {
+            format!("running, {} of {} {subtasks} done", format_count(done), format_count(total))
         }
-        State::Failed => {
-            format!("failed: {} of {} {subtasks}; {} done", count(failed), count(total), count(done))
+        JobRunState::Done => format!("done, {} {subtasks}", format_count(total)),
+        JobRunState::Interrupted => {
+            format!("interrupted at {} of {} {subtasks}", format_count(done), format_count(total))
+        }
+        JobRunState::Failed if failed == 0 => {
+            format!("failed with {} of {} {subtasks} done", format_count(done), format_count(total))
+        }
+        JobRunState::Failed => {
+            format!(
+                "failed: {} of {} {subtasks}; {} done",
+                format_count(failed),
+                format_count(total),
+                format_count(done)
+            )
         }
     }
 }
 
 /// Times, and how well the cores were used.
-fn first(report: &Report) -> String {
-    let mut line = format!("took {}", measured(report.wall_ns));
+fn timing_line(report: &JobRunReport) -> String {
+    let mut line = format!("took {}", format_precise_duration(report.wall_ns));
     if report.runs > 1 {
         line.push_str(&format!(" in {} runs", report.runs));
     }
     line.push_str(&match report.predicted_ns {
         Some(ns) => {
-            format!(", predicted {} ({})", measured(ns), off(report.wall_ns, ns))
+            format!(", predicted {} ({})", format_precise_duration(ns), percent_deviation(report.wall_ns, ns))
         }
         None => ", nothing was predicted".to_owned(),
     });
@@ -85,7 +97,7 @@ fn first(report: &Report) -> String {
     line
 }
 
-fn off(found: u64, predicted: u64) -> String {
+fn percent_deviation(found: u64, predicted: u64) -> String {
     if predicted == 0 {
         return "-".to_owned();
     }
@@ -93,7 +105,7 @@ fn off(found: u64, predicted: u64) -> String {
 }
 
 /// The core time, and how much of it was wasted.
-fn second(report: &Report) -> String {
+fn core_time_line(report: &JobRunReport) -> String {
     let mut line = format!("{} core-hours", core_hours(report.core_ns));
     if report.attempts_lost == 0 {
         line.push_str(", nothing lost");
@@ -101,14 +113,14 @@ fn second(report: &Report) -> String {
     }
     line.push_str(&format!(
         "; work lost: {} of {} {} ({} {})",
-        measured(report.lost_ns),
-        count(report.attempts_lost),
+        format_precise_duration(report.lost_ns),
+        format_count(report.attempts_lost),
         plural(report.attempts_lost, "attempt", "attempts"),
-        count(report.restarts),
+        format_count(report.restarts),
         plural(report.restarts, "restart", "restarts"),
     ));
     if report.unmeasured > 0 {
-        line.push_str(&format!(", {} of them not measured", count(report.unmeasured)));
+        line.push_str(&format!(", {} of them not measured", format_count(report.unmeasured)));
     }
     line
 }
@@ -123,7 +135,7 @@ fn core_hours(core_ns: u64) -> String {
     }
 }
 
-fn of_slowest(subtasks: &Subtasks, slowest: &Slowest, host: &dyn Fn(u32) -> String) -> String {
+fn slowest_line(subtasks: &JobSubtasks, slowest: &SlowestSubtask, host: &dyn Fn(u32) -> String) -> String {
     let name = subtasks.get(slowest.subtask).and_then(|subtask| subtask.name.clone());
     let name = name.map(|name| format!(" {name}")).unwrap_or_default();
     let ratio = |per_mille: u64| format!("{}.{:02}", per_mille / 1000, per_mille / 10 % 100);
@@ -131,18 +143,20 @@ fn of_slowest(subtasks: &Subtasks, slowest: &Slowest, host: &dyn Fn(u32) -> Stri
         let per_mille = (u128::from(slowest.ran_ns) * 1000).checked_div(u128::from(ns)).unwrap_or(0);
         ratio(u64::try_from(per_mille).unwrap_or(u64::MAX))
     });
-    let why = match (slowest.why, own, slowest.core_per_mille) {
-        (Why::Cells, Some(own), _) => format!("{own} times the usual time for its cells: as it should be"),
-        (Why::Core, Some(own), Some(core)) => format!(
+    let why = match (slowest.cause, own, slowest.core_per_mille) {
+        (SlownessCause::Cells, Some(own), _) => {
+            format!("{own} times the usual time for its cells: as it should be")
+        }
+        (SlownessCause::Core, Some(own), Some(core)) => format!(
             "{own} times the usual time for its cells: its core was slow (others on that core: {} times)",
             ratio(core)
         ),
-        (Why::Subtask, Some(own), Some(core)) => format!(
+        (SlownessCause::Subtask, Some(own), Some(core)) => format!(
             "{own} times the usual time for its cells: the subtask is slow, not its core (others on that \
              core: {} times)",
             ratio(core)
         ),
-        (Why::Alone, Some(own), _) => {
+        (SlownessCause::Alone, Some(own), _) => {
             format!(
                 "{own} times the usual time for its cells: cause unknown, no other subtask ran on its \
                      core"
@@ -151,17 +165,21 @@ fn of_slowest(subtasks: &Subtasks, slowest: &Slowest, host: &dyn Fn(u32) -> Stri
         _ => "too few other subtasks to tell why".to_owned(),
     };
     let place = match slowest.place {
-        Place::Cpu { node: 0, cpu } => format!("CPU {cpu}"),
-        Place::Cpu { node, cpu } => format!("CPU {cpu} of {}", host(node)),
-        Place::Rank(rank) => format!("rank {rank}"),
+        AttemptLocation::Cpu { node: 0, cpu } => format!("CPU {cpu}"),
+        AttemptLocation::Cpu { node, cpu } => format!("CPU {cpu} of {}", host(node)),
+        AttemptLocation::Rank(rank) => format!("rank {rank}"),
     };
-    format!("slowest: subtask {}{name}, {} on {place}: {why}", slowest.subtask, measured(slowest.ran_ns))
+    format!(
+        "slowest: subtask {}{name}, {} on {place}: {why}",
+        slowest.subtask,
+        format_precise_duration(slowest.ran_ns)
+    )
 }
 
 #[must_use]
-pub fn event<'a>(subtasks: &Subtasks, report: &'a Report) -> Event<'a> {
-    Event::Report {
-        state: report.standing.state.word(),
+pub fn event<'a>(subtasks: &JobSubtasks, report: &'a JobRunReport) -> JsonEvent<'a> {
+    JsonEvent::Report {
+        state: report.progress.state.word(),
         host: &report.host,
         runs: report.runs,
         subtasks_total: report.subtasks_total,
@@ -179,14 +197,14 @@ pub fn event<'a>(subtasks: &Subtasks, report: &'a Report) -> Event<'a> {
         attempts_lost: report.attempts_lost,
         unmeasured: report.unmeasured,
         restarts: report.restarts,
-        resized: Some(report.resized).filter(|resized| *resized != Resized::default()),
-        slowest: report.slowest.map(|slowest| SlowestObject {
+        resized: Some(report.resized).filter(|resized| *resized != RequestResizeSummary::default()),
+        slowest: report.slowest.map(|slowest| SlowestSubtaskJson {
             subtask: slowest.subtask.0,
-            name: subtasks.get(slowest.subtask).map(|subtask| subtask.shown(slowest.subtask)),
+            name: subtasks.get(slowest.subtask).map(|subtask| subtask.display_name(slowest.subtask)),
             ran_ns: slowest.ran_ns,
             expected_ns: slowest.expected_ns,
             core_ratio: slowest.core_per_mille.map(|per_mille| per_mille as f64 / 1000.0),
-            why: slowest.why.word(),
+            why: slowest.cause.word(),
         }),
     }
 }
@@ -196,9 +214,9 @@ mod tests {
     use super::*;
     use dc_model::{Subtask, SubtaskId};
 
-    fn report() -> Report {
-        Report {
-            standing: Standing { state: State::Done, done: 64, failed: 0, total: 64 },
+    fn report() -> JobRunReport {
+        JobRunReport {
+            progress: JobRunProgress { state: JobRunState::Done, done: 64, failed: 0, total: 64 },
             runs: 1,
             host: "n1".to_owned(),
             subtasks_total: 64,
@@ -215,7 +233,7 @@ mod tests {
             efficiency: 0.9712,
             core_ns: 573_000_000_000,
             lost_ns: 0,
-            resized: Resized::default(),
+            resized: RequestResizeSummary::default(),
             slowest: None,
         }
     }
@@ -225,20 +243,20 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_says_what_became_of_the_job() {
-        let said = |state, done, failed| standing(&Standing { state, done, failed, total: 1200 });
-        assert_eq!(said(State::Running, 43, 0), "running, 43 of 1,200 subtasks done");
-        assert_eq!(said(State::Done, 1200, 0), "done, 1,200 subtasks");
-        assert_eq!(said(State::Interrupted, 43, 0), "interrupted at 43 of 1,200 subtasks");
-        assert_eq!(said(State::Failed, 43, 2), "failed: 2 of 1,200 subtasks; 43 done");
-        assert_eq!(said(State::Failed, 1200, 0), "failed with 1,200 of 1,200 subtasks done");
+    fn status_line_describes_each_job_state() {
+        let said = |state, done, failed| status(&JobRunProgress { state, done, failed, total: 1200 });
+        assert_eq!(said(JobRunState::Running, 43, 0), "running, 43 of 1,200 subtasks done");
+        assert_eq!(said(JobRunState::Done, 1200, 0), "done, 1,200 subtasks");
+        assert_eq!(said(JobRunState::Interrupted, 43, 0), "interrupted at 43 of 1,200 subtasks");
+        assert_eq!(said(JobRunState::Failed, 43, 2), "failed: 2 of 1,200 subtasks; 43 done");
+        assert_eq!(said(JobRunState::Failed, 1200, 0), "failed with 1,200 of 1,200 subtasks done");
     }
 
     #[test]
-    fn three_lines_at_most() {
-        let mut named = Subtask::plain(9, 1);
+    fn report_has_at_most_three_lines() {
+        let mut named = Subtask::unnamed(9, 1);
         named.name = Some("tile".into());
-        let subtasks = Subtasks::from_list([named]).unwrap();
+        let subtasks = JobSubtasks::from_list([named]).unwrap();
         let mut report = report();
         assert_eq!(
             lines(&subtasks, &report, &name),
@@ -247,7 +265,7 @@ mod tests {
                 "0.15917 core-hours, nothing lost",
             ]
         );
-        report = Report {
+        report = JobRunReport {
             runs: 2,
             predicted_ns: None,
             usable: 1,
@@ -255,13 +273,13 @@ mod tests {
             attempts_lost: 2,
             unmeasured: 1,
             lost_ns: 3_000_000_000,
-            slowest: Some(Slowest {
+            slowest: Some(SlowestSubtask {
                 subtask: SubtaskId(0),
                 ran_ns: 4_000_000_000,
                 expected_ns: Some(2_000_000_000),
-                place: Place::Cpu { node: 0, cpu: 3 },
+                place: AttemptLocation::Cpu { node: 0, cpu: 3 },
                 core_per_mille: Some(1900),
-                why: Why::Core,
+                cause: SlownessCause::Core,
             }),
             ..report
         };
@@ -273,13 +291,14 @@ mod tests {
                 "slowest: subtask 0 tile, 4.000 s on CPU 3: 2.00 times the usual time for its cells: its core was slow (others on that core: 1.90 times)",
             ]
         );
-        let why = |why| of_slowest(&subtasks, &Slowest { why, ..report.slowest.unwrap() }, &name);
+        let cause =
+            |cause| slowest_line(&subtasks, &SlowestSubtask { cause, ..report.slowest.unwrap() }, &name);
         assert!(
-            why(Why::Subtask)
+            cause(SlownessCause::Subtask)
                 .ends_with("the subtask is slow, not its core (others on that core: 1.90 times)")
         );
-        assert!(why(Why::Alone).ends_with(": cause unknown, no other subtask ran on its core"));
-        assert!(why(Why::Cells).ends_with("as it should be"));
-        assert!(why(Why::Unknown).ends_with("too few other subtasks to tell why"));
+        assert!(cause(SlownessCause::Alone).ends_with(": cause unknown, no other subtask ran on its core"));
+        assert!(cause(SlownessCause::Cells).ends_with("as it should be"));
+        assert!(cause(SlownessCause::Unknown).ends_with("too few other subtasks to tell why"));
     }
 }

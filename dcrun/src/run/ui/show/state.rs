@@ -1,14 +1,14 @@
 //! Formats the status shown at the first Ctrl-C: the job's progress and its running ranks.
 
-use super::amount::{count, duration};
-use super::progress::Progress;
+use super::amount::{format_count, format_duration};
+use super::progress::JobProgress;
 use dc_model::{Attempt, Rank, SubtaskId};
 
 /// Limit on the running ranks that are listed.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Row {
+pub struct RunningRankRow {
     pub rank: Rank,
     pub subtask: SubtaskId,
     /// The subtask's name, where it has one.
@@ -22,25 +22,27 @@ pub struct Row {
 }
 
 #[must_use]
-pub fn lines(progress: &Progress, rows: &[Row]) -> Vec<String> {
+pub fn lines(progress: &JobProgress, rows: &[RunningRankRow]) -> Vec<String> {
     let mut lines = vec![format!(
         "{}, {} running, after {}",
         progress.line(),
         progress.running,
-        duration(progress.elapsed_ns)
+        format_duration(progress.elapsed_ns)
     )];
     for row in rows.iter().take(ROWS_MAX) {
         let name = row.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
         let cells = match row.cells_done {
-            Some(done) => format!("{} of {} cells", count(done), count(row.cells)),
-            None => format!("{} {}", count(row.cells), super::amount::plural(row.cells, "cell", "cells")),
+            Some(done) => format!("{} of {} cells", format_count(done), format_count(row.cells)),
+            None => {
+                format!("{} {}", format_count(row.cells), super::amount::plural(row.cells, "cell", "cells"))
+            }
         };
         lines.push(format!(
             "rank {}: subtask {}{name}, attempt {}, {cells}, for {}",
             row.rank,
             row.subtask,
             row.attempt,
-            duration(row.ran_ns)
+            format_duration(row.ran_ns)
         ));
     }
     if rows.len() > ROWS_MAX {
@@ -55,10 +57,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn not_every_rank_is_listed() {
-        let progress =
-            Progress { total: 30, cells_total: 30, running: 25, one_each: true, ..Progress::default() };
-        let row = |rank| Row {
+    fn status_lists_at_most_twenty_ranks() {
+        let progress = JobProgress {
+            total: 30,
+            cells_total: 30,
+            running: 25,
+            has_one_subtask_per_rank: true,
+            ..JobProgress::default()
+        };
+        let row = |rank| RunningRankRow {
             rank: Rank(rank),
             subtask: SubtaskId(rank),
             name: None,

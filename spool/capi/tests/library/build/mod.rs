@@ -6,12 +6,12 @@ use std::process::{Command, Output};
 /// The directory with `libdcspool.a` and `libdcspool.so`.
 pub use dc_test_support::commands::directory as library;
 
-pub fn source() -> &'static Path {
+pub fn crate_dir() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Runs the command and asserts that it succeeds.
-pub fn good(command: &mut Command) -> Output {
+pub fn run_ok(command: &mut Command) -> Output {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {}\n{text}", output.status);

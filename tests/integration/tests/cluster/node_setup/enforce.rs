@@ -1,41 +1,42 @@
 //! Control groups hold ranks to their cores and memory.
 
-use super::{add_node, can_enforce, dcrun, node_in};
+use super::{add_node, can_enforce, dcrun, wait_for_node_state};
 use dc_host::cgroup::homes;
-use dc_integration::{Scratch, Small, until};
+use dc_integration::{OneHostCluster, TestDir, until};
 use std::fs;
 
 /// A script that tries to use all CPUs, and prints how many it then has and how many it was assigned.
 const WIDEN: &str = "unset OMP_NUM_THREADS; echo $(taskset -c 0-1023 nproc) $(nproc)";
 const TAKE_40M: &str = "dd if=/dev/zero of=/dev/null bs=40M count=1 status=none";
 
-fn is_held(out: &str) -> bool {
+fn is_confined(out: &str) -> bool {
     out.trim().split_once(' ').map(|(now, given)| now == given).unwrap()
 }
 
 fn groups_of(uuid: &str) -> usize {
-    let homes = homes::prepare(&["cpuset", "memory"], None);
+    let homes = homes::prepare_parents(&["cpuset", "memory"], None);
     let entries = homes.iter().flat_map(|home| fs::read_dir(&home.dir).unwrap()).flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().contains(uuid)).count()
 }
 
 #[test]
-fn a_node_holds_ranks_to_their_cores_and_memory() {
+fn node_confines_ranks_to_their_cores_and_memory() {
     if !can_enforce() {
         return;
     }
-    let mut small = Small::without_nodes();
-    add_node(&mut small, "held", "topology = \"auto\"\nenforce = \"all\"");
-    add_node(&mut small, "loose", "topology = \"auto\"\nenforce = \"none\"");
-    let (held, loose) = (node_in(&small, "held", "up"), node_in(&small, "loose", "up"));
+    let mut cluster = OneHostCluster::without_nodes();
+    add_node(&mut cluster, "held", "topology = \"auto\"\nenforce = \"all\"");
+    add_node(&mut cluster, "loose", "topology = \"auto\"\nenforce = \"none\"");
+    let (held, loose) =
+        (wait_for_node_state(&cluster, "held", "up"), wait_for_node_state(&cluster, "loose", "up"));
     assert_eq!([&held["enforced"], &loose["enforced"]], ["all", "none"]);
-    assert!(small.said("dcinfo", &[]).1.contains("not enforced on 1"));
-    let bound = dcrun(&small, "-w held", WIDEN).1;
-    assert!(is_held(&bound), "{bound}");
-    assert_eq!(dcrun(&small, "-w held --bind none", WIDEN).1, bound);
-    assert_eq!(is_held(&dcrun(&small, "-w loose", WIDEN).1), loose["cores"] == 1);
-    add_node(&mut small, "usual", "topology = \"auto\"");
-    assert_eq!(node_in(&small, "usual", "up")["enforced"], "batch");
+    assert!(cluster.run_captured("dcinfo", &[]).1.contains("not enforced on 1"));
+    let bound = dcrun(&cluster, "-w held", WIDEN).1;
+    assert!(is_confined(&bound), "{bound}");
+    assert_eq!(dcrun(&cluster, "-w held --bind none", WIDEN).1, bound);
+    assert_eq!(is_confined(&dcrun(&cluster, "-w loose", WIDEN).1), loose["cores"] == 1);
+    add_node(&mut cluster, "usual", "topology = \"auto\"");
+    assert_eq!(wait_for_node_state(&cluster, "usual", "up")["enforced"], "batch");
     // The script hides the signal, as a driver of worker processes does.
     let greedy = format!("{TAKE_40M} || exit 1");
     for (options, status) in [
@@ -44,14 +45,14 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
         ("-w loose --mem 20M", 0),
         ("-w usual --mem 20M", 0),
     ] {
-        let said = dcrun(&small, &format!("{options} --restarts 0"), &greedy);
+        let said = dcrun(&cluster, &format!("{options} --restarts 0"), &greedy);
         assert_eq!(said.0, status, "{options}: {said:?}");
     }
     for (node, status) in [("usual", 253), ("loose", 0)] {
-        let said = small.said("dcbatch", &["-W", "-w", node, "--mem", "20M", "--wrap", &greedy]);
+        let said = cluster.run_captured("dcbatch", &["-W", "-w", node, "--mem", "20M", "--wrap", &greedy]);
         assert_eq!(said.0, status, "{node}: {said:?}");
     }
-    let (status, uuid, err) = dcrun(&small, "-w held --mem 20M", KILL_STARTER);
+    let (status, uuid, err) = dcrun(&cluster, "-w held --mem 20M", KILL_STARTER);
     assert_eq!(status, 0, "{err}");
     until("the groups' removal", || (groups_of(uuid.trim()) == 0).then_some(()));
 }
@@ -59,15 +60,20 @@ fn a_node_holds_ranks_to_their_cores_and_memory() {
 const KILL_STARTER: &str = "if [ $DC_ATTEMPT = 1 ]; then kill -9 $PPID; else echo $DC_JOB_UUID; fi";
 
 #[test]
-fn one_machine_enforces_on_request() {
-    let place = Scratch::new();
-    place.dcrun("--mem 20M").script(TAKE_40M).run().ends_with(0);
-    place.dcrun("true").env("DC_ENFORCE", "yes").run().ends_with(125).says(&["DC_ENFORCE=yes"]);
+fn local_run_enforces_limits_on_request() {
+    let test_dir = TestDir::new();
+    test_dir.dcrun("--mem 20M").shell_kernel(TAKE_40M).run().assert_status(0);
+    test_dir
+        .dcrun("true")
+        .env("DC_ENFORCE", "yes")
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["DC_ENFORCE=yes"]);
     if !can_enforce() {
         return;
     }
-    let run = |options, script| place.dcrun(options).script(script).env("DC_ENFORCE", "all").run();
-    run("--mem 20M --restarts 0", TAKE_40M).ends_with(253);
-    assert!(run("-n 20", WIDEN).ends_with(0).out().lines().all(is_held));
-    assert_eq!(groups_of(run("--mem 20M", KILL_STARTER).ends_with(0).out().trim()), 0);
+    let run = |options, script| test_dir.dcrun(options).shell_kernel(script).env("DC_ENFORCE", "all").run();
+    run("--mem 20M --restarts 0", TAKE_40M).assert_status(253);
+    assert!(run("-n 20", WIDEN).assert_status(0).stdout_text().lines().all(is_confined));
+    assert_eq!(groups_of(run("--mem 20M", KILL_STARTER).assert_status(0).stdout_text().trim()), 0);
 }

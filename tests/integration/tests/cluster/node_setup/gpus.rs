@@ -1,7 +1,7 @@
 //! GPUs and other counted resources. The files of drivers are imitated.
 
-use super::{add_node, can_enforce, dcrun, node_in, read, sorted};
-use dc_integration::{Scratch, Small, until};
+use super::{add_node, can_enforce, dcrun, read, sorted, wait_for_node_state};
+use dc_integration::{OneHostCluster, TestDir, until};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -15,7 +15,7 @@ fn write(path: PathBuf, text: &str) {
 }
 
 /// Fakes two NVIDIA cards, GPU-a on NUMA node 1 and GPU-b on node 0, with harmless device files.
-fn nvidia(root: &Path) {
+fn fake_nvidia_cards(root: &Path) {
     write(root.join("dev/nvidiactl"), "");
     for (minor, (name, numa, file)) in
         [("a", "1", "/dev/zero"), ("b", "0", "/dev/full")].into_iter().enumerate()
@@ -31,72 +31,86 @@ fn nvidia(root: &Path) {
 
 #[test]
 fn ranks_of_one_machine_take_turns_at_its_gpus() {
-    let place = Scratch::new();
-    nvidia(&place.path("host"));
-    let ask =
-        |options, script: &str| place.dcrun(options).script(script).env("DC_GPU_ROOT", place.path("host"));
+    let test_dir = TestDir::new();
+    fake_nvidia_cards(&test_dir.path("host"));
+    let ask = |options, script: &str| {
+        test_dir.dcrun(options).shell_kernel(script).env("DC_GPU_ROOT", test_dir.path("host"))
+    };
     let alone = "mkdir $CUDA_VISIBLE_DEVICES && echo $CUDA_VISIBLE_DEVICES && rmdir $CUDA_VISIBLE_DEVICES";
-    let done = ask("-n 12 --oversubscribe --gpus 1", alone).run().ends_with(0);
-    assert!(done.out().contains("GPU-a\n") && done.out().contains("GPU-b\n"), "{done}");
+    let done = ask("-n 12 --oversubscribe --gpus 1", alone).run().assert_status(0);
+    assert!(done.stdout_text().contains("GPU-a\n") && done.stdout_text().contains("GPU-b\n"), "{done}");
     let both = ask("--gpus 2 --gres fpga", "echo $CUDA_VISIBLE_DEVICES $DC_GRES_GPU $DC_GRES_FPGA");
-    assert_eq!(both.env("DC_RESOURCES", "fpga:2").run().ends_with(0).out(), "GPU-a,GPU-b 0,1 0\n");
-    assert_eq!(ask("-n 2 --gpus 1", alone).env("CUDA_VISIBLE_DEVICES", "1").run().out(), "1\n1\n");
-    assert_eq!(ask("-n 1", alone).env("CUDA_VISIBLE_DEVICES", "7").run().out(), "7\n");
-    assert_eq!(ask("-n 2 --gpus b10:1", alone).run().out(), "GPU-b\nGPU-b\n");
-    assert_eq!(ask("--gpus own:1", alone).env("DC_RESOURCES", "gpu:own:1").run().out(), "GPU-a\n");
-    ask("--gpus 3", alone).run().ends_with(125).says(&["needs gpu:3", "may use gpu:card_a10_x:1,"]);
-    ask("-n 3 --oversubscribe --mpi=native --gpus 1", alone).run().ends_with(125).says(&["3 MPI ranks"]);
+    assert_eq!(
+        both.env("DC_RESOURCES", "fpga:2").run().assert_status(0).stdout_text(),
+        "GPU-a,GPU-b 0,1 0\n"
+    );
+    assert_eq!(ask("-n 2 --gpus 1", alone).env("CUDA_VISIBLE_DEVICES", "1").run().stdout_text(), "1\n1\n");
+    assert_eq!(ask("-n 1", alone).env("CUDA_VISIBLE_DEVICES", "7").run().stdout_text(), "7\n");
+    assert_eq!(ask("-n 2 --gpus b10:1", alone).run().stdout_text(), "GPU-b\nGPU-b\n");
+    assert_eq!(ask("--gpus own:1", alone).env("DC_RESOURCES", "gpu:own:1").run().stdout_text(), "GPU-a\n");
+    ask("--gpus 3", alone)
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["needs gpu:3", "may use gpu:card_a10_x:1,"]);
+    ask("-n 3 --oversubscribe --mpi=native --gpus 1", alone)
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["3 MPI ranks"]);
     // The inner dcrun does not know that it is in a job, and so is a neighbour.
     let two = format!("{alone}; env -u DC_JOB_UUID -u CUDA_VISIBLE_DEVICES dcrun --gpus 1 sh -c '{alone}'");
-    let neighbours = ask("--gpus 1", &two).env("DC_CLAIMS", place.path("."));
-    assert_eq!(sorted(&neighbours.run().ends_with(0).out()), ["GPU-a", "GPU-b"]);
-    if can_enforce() && !dc_host::cgroup::homes::prepare(&["devices"], None).is_empty() {
+    let neighbours = ask("--gpus 1", &two).env("DC_CLAIMS", test_dir.path("."));
+    assert_eq!(sorted(&neighbours.run().assert_status(0).stdout_text()), ["GPU-a", "GPU-b"]);
+    if can_enforce() && !dc_host::cgroup::homes::prepare_parents(&["devices"], None).is_empty() {
         let opens = "for n in 0 1; do head -c 0 host/dev/nvidia$n && echo $n of $DC_GRES_GPU; done; true";
         let done = ask("-n 2 --oversubscribe --gpus 1", opens).env("DC_ENFORCE", "cores").run();
-        assert_eq!(sorted(&done.out()), ["0 of 0", "1 of 1"]);
+        assert_eq!(sorted(&done.stdout_text()), ["0 of 0", "1 of 1"]);
     } else {
         dc_test_support::skip!("no control group can restrict devices here");
     }
 }
 
 #[test]
-fn cards_of_amd_are_found() {
-    let place = Scratch::new();
+fn amd_gpus_are_detected() {
+    let test_dir = TestDir::new();
     for (name, vendor) in [("renderD128", "0x8086\n"), ("renderD129", "0x1002\n")] {
-        write(place.path(format!("sys/class/drm/{name}/device/vendor")), vendor);
-        write(place.path(format!("dev/dri/{name}")), "");
+        write(test_dir.path(format!("sys/class/drm/{name}/device/vendor")), vendor);
+        write(test_dir.path(format!("dev/dri/{name}")), "");
     }
-    write(place.path("sys/class/drm/renderD129/device/unique_id"), "9f00\n");
-    let ask = place.dcrun("-n 2 --gpus 1 printenv ROCR_VISIBLE_DEVICES").env("DC_GPU_ROOT", place.path("."));
-    assert_eq!(ask.run().ends_with(0).out(), "GPU-9f00\nGPU-9f00\n");
+    write(test_dir.path("sys/class/drm/renderD129/device/unique_id"), "9f00\n");
+    let ask =
+        test_dir.dcrun("-n 2 --gpus 1 printenv ROCR_VISIBLE_DEVICES").env("DC_GPU_ROOT", test_dir.path("."));
+    assert_eq!(ask.run().assert_status(0).stdout_text(), "GPU-9f00\nGPU-9f00\n");
 }
 
 /// A node `plain`, and a node `g` with both cards and two domains of two cores.
-fn cluster() -> Small {
-    let mut small = Small::without_nodes();
-    small.env.push(("DC_GPU_ROOT", small.path("host")));
-    add_node(&mut small, "plain", "");
-    node_in(&small, "plain", "up");
-    nvidia(&small.path("host"));
-    add_node(&mut small, "g", "resources = \"gpu:2,fpga:1\"\ntopology = \"synthetic:numa:2 core:2 pu:1\"");
+fn cluster() -> OneHostCluster {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("host")));
+    add_node(&mut cluster, "plain", "");
+    wait_for_node_state(&cluster, "plain", "up");
+    fake_nvidia_cards(&cluster.path("host"));
+    add_node(&mut cluster, "g", "resources = \"gpu:2,fpga:1\"\ntopology = \"synthetic:numa:2 core:2 pu:1\"");
     assert_eq!(
-        node_in(&small, "g", "up")["resources"],
+        wait_for_node_state(&cluster, "g", "up")["resources"],
         json!({"fpga": 1, "gpu:card_a10_x": 1, "gpu:card_b10_x": 1})
     );
-    small
+    cluster
 }
 
 #[test]
-fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
-    let mut small = cluster();
+fn cluster_assigns_each_gpu_once_and_near_the_cores() {
+    let mut one_host = cluster();
     let show = "echo $CUDA_VISIBLE_DEVICES on $((DC_CPUS / 2))";
     for options in ["-n 2 --gpus 1", "-n 2 --gpus 1 --mpi=native", "-n 2 --gpus 1 --exclusive"] {
-        assert_eq!(sorted(&dcrun(&small, options, show).1), ["GPU-a on 1", "GPU-b on 0"], "{options}");
+        assert_eq!(sorted(&dcrun(&one_host, options, show).1), ["GPU-a on 1", "GPU-b on 0"], "{options}");
     }
-    assert_eq!(dcrun(&small, "-n 2 --gpus A10-x:1", show).1, "GPU-a on 1\n".repeat(2));
-    assert_eq!(small.said("dcbatch", &["-W", "--gres=gpu:b10:1", "-o", "typed", "--wrap", show]).0, 0);
-    assert_eq!(read(&small, "typed"), "GPU-b on 0\n");
-    assert_eq!(dcrun(&small, "-w g", "echo \"[${CUDA_VISIBLE_DEVICES-all}]\"").1, "[]\n");
+    assert_eq!(dcrun(&one_host, "-n 2 --gpus A10-x:1", show).1, "GPU-a on 1\n".repeat(2));
+    assert_eq!(
+        one_host.run_captured("dcbatch", &["-W", "--gres=gpu:b10:1", "-o", "typed", "--wrap", show]).0,
+        0
+    );
+    assert_eq!(read(&one_host, "typed"), "GPU-b on 0\n");
+    assert_eq!(dcrun(&one_host, "-w g", "echo \"[${CUDA_VISIBLE_DEVICES-all}]\"").1, "[]\n");
     for options in [
         "--gpus 3",
         "-w plain --gpus 1",
@@ -106,43 +120,44 @@ fn a_cluster_gives_each_gpu_once_and_near_the_cores() {
         "--gpus a1:1",
         "--gpus a10:2",
     ] {
-        let (status, _, err) = dcrun(&small, options, "true");
+        let (status, _, err) = dcrun(&one_host, options, "true");
         assert!(status == 125 && err.contains("name,resources"), "{options}: {err}");
     }
     // The rank on GPU-a ends at once; its job keeps only the other card, also over a restart.
     let tail = format!("[ $DC_GRES_GPU = 0 ] || {{ {show} >kept; {WAIT}; }}");
-    assert_eq!(dcrun(&small, "--detach -n 2 --gpus 1", &tail).0, 0);
-    until("the rank", || (read(&small, "kept") == "GPU-b on 0\n").then_some(()));
-    assert_eq!(dcrun(&small, "--gpus 1", show).1, "GPU-a on 1\n");
-    small.kill_dcsched();
-    small.start_dcsched();
-    assert_eq!(dcrun(&small, "-n 3 --gpus 1", show).1, "GPU-a on 1\n".repeat(3));
-    assert_eq!(node_in(&small, "g", "up")["resources_used"], json!({"gpu:card_b10_x": 1}));
-    assert_eq!(dcrun(&small, "--detach -J both --gpus 2", "echo $DC_GRES_GPU >both").0, 0);
-    let reason = &small.rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"];
+    assert_eq!(dcrun(&one_host, "--detach -n 2 --gpus 1", &tail).0, 0);
+    until("the rank", || (read(&one_host, "kept") == "GPU-b on 0\n").then_some(()));
+    assert_eq!(dcrun(&one_host, "--gpus 1", show).1, "GPU-a on 1\n");
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    assert_eq!(dcrun(&one_host, "-n 3 --gpus 1", show).1, "GPU-a on 1\n".repeat(3));
+    assert_eq!(wait_for_node_state(&one_host, "g", "up")["resources_used"], json!({"gpu:card_b10_x": 1}));
+    assert_eq!(dcrun(&one_host, "--detach -J both --gpus 2", "echo $DC_GRES_GPU >both").0, 0);
+    let reason = &one_host.json_rows("dcqueue", &["-n", "both"], "jobs")[0]["reason"];
     assert!(reason.as_str().unwrap().starts_with("waits for resources: gpu:2"), "{reason}");
-    fs::write(small.path("go"), "").unwrap();
-    until("both cards", || (read(&small, "both") == "0,1\n").then_some(()));
+    fs::write(one_host.path("go"), "").unwrap();
+    until("both cards", || (read(&one_host, "both") == "0,1\n").then_some(()));
 }
 
 #[test]
 fn a_script_holds_gpus_for_its_steps() {
-    let mut small = cluster();
+    let mut one_host = cluster();
     let show = "printenv CUDA_VISIBLE_DEVICES";
     let steps = format!("{show}; {WAIT}; dcrun {show}; dcrun -n 2 --mpi=native --gpus 1 {show} | sort");
-    write(small.path("job"), &format!("#!/bin/sh\n#SBATCH -n 2 --gres=gpu:2 --mem=50M -o out\n{steps}\n"));
-    assert_eq!(small.said("dcbatch", &["job"]).0, 0);
-    until("the script", || (!read(&small, "out").is_empty()).then_some(()));
-    small.kill_dcsched();
-    small.start_dcsched();
+    write(one_host.path("job"), &format!("#!/bin/sh\n#SBATCH -n 2 --gres=gpu:2 --mem=50M -o out\n{steps}\n"));
+    assert_eq!(one_host.run_captured("dcbatch", &["job"]).0, 0);
+    until("the script", || (!read(&one_host, "out").is_empty()).then_some(()));
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
     assert_eq!(
-        node_in(&small, "g", "up")["resources_used"],
+        wait_for_node_state(&one_host, "g", "up")["resources_used"],
         json!({"gpu:card_a10_x": 1, "gpu:card_b10_x": 1})
     );
-    fs::write(small.path("go"), "").unwrap();
+    fs::write(one_host.path("go"), "").unwrap();
     let task = "mkdir $DC_GRES_GPU && sleep 0.1 && rmdir $DC_GRES_GPU";
-    let (status, _, err) = small.said("dcbatch", &["--wait", "-a", "1-4", "-G", "1", "--wrap", task]);
+    let (status, _, err) =
+        one_host.run_captured("dcbatch", &["--wait", "-a", "1-4", "-G", "1", "--wrap", task]);
     assert_eq!(status, 0, "{err}");
-    let out = read(&small, "out");
-    assert_eq!(out, "GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n", "{}", read(&small, "dcd--nameg.log"));
+    let out = read(&one_host, "out");
+    assert_eq!(out, "GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n", "{}", read(&one_host, "dcd--nameg.log"));
 }

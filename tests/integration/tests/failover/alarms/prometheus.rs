@@ -1,8 +1,8 @@
 //! contrib/prometheus, checked by promtool and run by a real Prometheus.
 
-use super::{has, text};
-use dc_integration::cluster::{Etcd, HEADS};
-use dc_integration::{Cluster, Heads, Plan, root, until};
+use super::{is_installed, text};
+use dc_integration::cluster::{EtcdCluster, HEADS};
+use dc_integration::{ClusterSpec, FailoverCluster, TestCluster, until, workspace_root};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ const METRICS: &str = "metrics = \"127.0.0.1:9771\"";
 const PROXY: &str = "/usr/lib/systemd/systemd-socket-proxyd";
 
 fn rules() -> String {
-    text(root().join("contrib/prometheus/dc-rules.yml"))
+    text(workspace_root().join("contrib/prometheus/dc-rules.yml"))
 }
 
 fn words_of_rules(begin: &str) -> BTreeSet<String> {
@@ -23,13 +23,13 @@ fn words_of_rules(begin: &str) -> BTreeSet<String> {
 
 #[test]
 fn promtool_accepts_the_rules_and_their_tests() {
-    if !has("/usr/bin/promtool", "the rules for Prometheus") {
+    if !is_installed("/usr/bin/promtool", "the rules for Prometheus") {
         return;
     }
     for words in [["check", "rules", "dc-rules.yml"], ["test", "rules", "dc-rules.test.yml"]] {
         let ended = Command::new("promtool")
             .args(words)
-            .current_dir(root().join("contrib/prometheus"))
+            .current_dir(workspace_root().join("contrib/prometheus"))
             .output()
             .unwrap();
         assert!(
@@ -41,24 +41,26 @@ fn promtool_accepts_the_rules_and_their_tests() {
 }
 
 #[test]
-fn the_metrics_that_the_rules_name_exist() {
+fn metrics_named_in_alert_rules_exist() {
     let what = "the metrics of the rules";
-    if !Etcd::is_installed(what) {
+    if !EtcdCluster::is_installed(what) {
         return;
     }
-    let plan = Plan { scheduler: METRICS.to_owned(), ..Plan::new(1, 1) };
-    let Some(mut cluster) = Cluster::make(what, plan) else { return };
-    let mut etcd = Etcd::new(&cluster.net, &[0]);
+    let plan = ClusterSpec { scheduler: METRICS.to_owned(), ..ClusterSpec::new(1, 1) };
+    let Some(mut cluster) = TestCluster::create(what, plan) else { return };
+    let mut etcd = EtcdCluster::new(&cluster.net, &[0]);
     etcd.start_all(&cluster.net);
-    fs::write(cluster.config(), text(cluster.config()) + &etcd.table(&cluster.net)).unwrap();
+    fs::write(cluster.config_path(), text(cluster.config_path()) + &etcd.failover_table(&cluster.net))
+        .unwrap();
     cluster.start_dcsched();
-    let curl =
-        |words: &str| cluster.ask(0, "curl").dir(Etcd::certificates(&cluster.net)).words(words).run().out;
+    let curl = |words: &str| {
+        cluster.command(0, "curl").dir(EtcdCluster::certificate_dir(&cluster.net)).args(words).run().stdout
+    };
     let ours = until("the leader's metrics", || {
         Some(curl("-s http://127.0.0.1:9771/metrics")).filter(|page| page.contains("dc_leader 1"))
     });
     let theirs = curl("-s --cacert ca.pem --cert member.pem --key member.key https://n1:7702/metrics");
-    let manual = text(root().join("man/dcsched.8"));
+    let manual = text(workspace_root().join("man/dcsched.8"));
     for (begin, page) in [("dc_", ours), ("etcd_", theirs)] {
         assert!(words_of_rules(begin).len() >= 2);
         for name in words_of_rules(begin) {
@@ -90,10 +92,10 @@ scrape_configs:
 "#;
 
 /// The names of the alerts in the answer to a query.
-fn alerts(heads: &Heads, query: &str) -> BTreeSet<String> {
-    let curl = heads.ask(0, "curl").words("-s http://127.0.0.1:9090/api/v1/query --data-urlencode");
+fn alerts(heads: &FailoverCluster, query: &str) -> BTreeSet<String> {
+    let curl = heads.command(0, "curl").args("-s http://127.0.0.1:9090/api/v1/query --data-urlencode");
     let answer: Value =
-        serde_json::from_str(&curl.arg(format!("query={query}")).run().out).unwrap_or_default();
+        serde_json::from_str(&curl.arg(format!("query={query}")).run().stdout).unwrap_or_default();
     let series = answer["data"]["result"].as_array().into_iter().flatten();
     series.map(|it| it["metric"]["alertname"].as_str().unwrap().to_owned()).collect()
 }
@@ -102,36 +104,38 @@ fn alerts(heads: &Heads, query: &str) -> BTreeSet<String> {
 #[ignore = "three heads and a Prometheus for a minute or two; tools/trust runs it"]
 fn a_real_prometheus_fires_each_rule_once() {
     let what = "a real Prometheus";
-    if !has("/usr/bin/prometheus", what) || !has(PROXY, what) {
+    if !is_installed("/usr/bin/prometheus", what) || !is_installed(PROXY, what) {
         return;
     }
     let tables = "[alarms]\ncommand = \"false\"\nhold = \"0s\"\n".to_owned();
-    let plan = Plan::with_heads(3, 1).lease_ms(10_000).disk(3, 300 << 20).disk(4, 300 << 20);
-    let Some(mut heads) = Heads::start(what, Plan { scheduler: METRICS.to_owned(), tables, ..plan }) else {
+    let plan = ClusterSpec::with_heads(3, 1).lease_ms(10_000).disk(3, 300 << 20).disk(4, 300 << 20);
+    let Some(mut heads) =
+        FailoverCluster::start(what, ClusterSpec { scheduler: METRICS.to_owned(), tables, ..plan })
+    else {
         return;
     };
     let proxy = format!("-l 0.0.0.0:9770 {PROXY} 127.0.0.1:9771");
-    let _proxies = HEADS.map(|head| heads.ask(head, "systemd-socket-activate").words(&proxy).start());
-    fs::write(heads.net.shared().join("rules.yml"), quick_rules()).unwrap();
-    fs::write(heads.net.shared().join("prometheus.yml"), CONFIGURATION).unwrap();
+    let _proxies = HEADS.map(|head| heads.command(head, "systemd-socket-activate").args(&proxy).start());
+    fs::write(heads.net.shared_dir().join("rules.yml"), quick_rules()).unwrap();
+    fs::write(heads.net.shared_dir().join("prometheus.yml"), CONFIGURATION).unwrap();
     let words = "--config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-address 127.0.0.1:9090";
-    let _prometheus = heads.ask(0, "prometheus").words(words).start();
+    let _prometheus = heads.command(0, "prometheus").args(words).start();
     let mut expected = BTreeSet::new();
-    let mut fire = |heads: &Heads, names: &str| {
+    let mut fire = |heads: &FailoverCluster, names: &str| {
         expected.extend(names.split(' ').map(str::to_owned));
         let fired = || alerts(heads, "max_over_time(ALERTS{alertstate=\"firing\"}[1h])");
-        heads.until(names, || fired().is_superset(&expected).then_some(()));
+        heads.wait_for(names, || fired().is_superset(&expected).then_some(()));
         // A takeover may last longer than the shortened `for`.
         assert!(fired().difference(&expected).all(|name| name == "DcNoLeader"), "{:?}", fired());
     };
     fire(&heads, "DcBackupOld DcEtcdLogLarge DcEtcdSpace");
 
-    heads.ask(0, "dcctl").words("drain n6").run().ends_with(0);
-    heads.ask(0, "dcbatch").words("-w n6 --wrap true").run().ends_with(0);
+    heads.command(0, "dcctl").args("drain n6").run().assert_status(0);
+    heads.command(0, "dcbatch").args("-w n6 --wrap true").run().assert_status(0);
     heads.host(6).power_off();
     for host in [3, 4] {
         let fill = "fallocate -l $(($(df --output=avail . | tail -n 1) - 20000))K filler";
-        heads.host(host).sh(fill).run().ends_with(0);
+        heads.host(host).sh(fill).run().assert_status(0);
     }
     fire(&heads, "DcNodeDrained DcIdleCores DcNodeLost DcNodeDiskFull DcSchedulerDiskFull DcCommandFailed");
 
@@ -146,7 +150,7 @@ fn a_real_prometheus_fires_each_rule_once() {
     heads.etcd.kill(1);
     heads.etcd.kill(2);
     fire(&heads, "DcNoQuorum DcUnhealthy DcNoLeader");
-    heads.until("no leader", || alerts(&heads, "ALERTS{alertstate=\"firing\"}").take("DcNoLeader"));
+    heads.wait_for("no leader", || alerts(&heads, "ALERTS{alertstate=\"firing\"}").take("DcNoLeader"));
     assert_eq!(expected, words_of_rules("Dc"));
     println!("trust: rules fired by Prometheus: {}", expected.len());
 }

@@ -1,8 +1,8 @@
 //! "Backups at another site" of dcsched(8) and an alarm, on hosts with systemd and dc's Debian package.
 
 use super::text;
-use crate::manual_page::booted::Booted;
-use dc_integration::{root, until};
+use crate::manual_page::booted::SystemdHosts;
+use dc_integration::{until, workspace_root};
 
 const ALARMS: &str = r#"[alarms]
 command = 'curl -fsS file:///etc/hostname && logger -t dc-alarm "$DC_ALARM_SUMMARY"'
@@ -11,7 +11,7 @@ hold = "0s"
 
 /// The section's examples, each as its lines without the prompt.
 fn examples() -> Vec<Vec<String>> {
-    let page = text(root().join("man/dcsched.8"));
+    let page = text(workspace_root().join("man/dcsched.8"));
     let section = page.split_once(".Sh BACKUPS AT ANOTHER SITE").unwrap().1.split_once(".Sh ").unwrap().0;
     let lines = |example: &str| {
         let lines = example.lines().skip(1).take_while(|line| *line != ".Ed");
@@ -22,8 +22,10 @@ fn examples() -> Vec<Vec<String>> {
 
 #[test]
 #[ignore = "boots four hosts; tools/trust runs it"]
-fn the_units_carry_a_backup_away_and_a_new_head_restores_it() {
-    let Some(mut hosts) = Booted::start("the backup's unit", &["old", "new", "n1", "vault"]) else { return };
+fn systemd_units_send_backup_offsite_and_new_head_restores_it() {
+    let Some(mut hosts) = SystemdHosts::start("the backup's unit", &["old", "new", "n1", "vault"]) else {
+        return;
+    };
     let examples = examples();
     for name in ["old", "new", "n1"] {
         hosts.run(name, "dpkg -i dcrun.deb && sed -i '/^limit.memlock/d' /etc/dc/exec.conf");
@@ -36,9 +38,9 @@ fn the_units_carry_a_backup_away_and_a_new_head_restores_it() {
     until("the node", || hosts.run("old", "dcinfo -h -t up").contains("n1").then_some(()));
     hosts
         .run_as("ann", "old", "dcbatch -W -J booked --wrap true && dcbatch -H -J waits --wrap true")
-        .ends_with(0);
+        .assert_status(0);
     hosts.run("old", "dcctl drain n1");
-    let has_alarm = |hosts: &Booted, name: &str, summary: &str| {
+    let has_alarm = |hosts: &SystemdHosts, name: &str, summary: &str| {
         until(summary, || hosts.run(name, "journalctl -q -t dc-alarm").contains(summary).then_some(()));
     };
     has_alarm(&hosts, "old", "node-drained begins: n1");

@@ -1,26 +1,26 @@
 //! The examples of dc-failover(7): commands behind a prompt such as `head[1-3]#` or `ann@login$`, and their output.
 
-use super::booted::Booted;
-use dc_integration::installed::blocks;
+use super::booted::SystemdHosts;
+use dc_integration::installed::man_page_blocks;
 use dc_model::hostlist;
 use std::collections::BTreeSet;
 
 const PAGE: &str = "dc-failover.7";
 
-struct Command {
+struct PromptCommand {
     user: String,
     hosts: Vec<String>,
     line: String,
     shown: Vec<String>,
 }
 
-fn commands(block: &str) -> Vec<Command> {
-    let mut found: Vec<Command> = Vec::new();
+fn commands(block: &str) -> Vec<PromptCommand> {
+    let mut found: Vec<PromptCommand> = Vec::new();
     for line in block.replace("\\\n", "").lines() {
         let (prompt, rest) = line.split_once(' ').unwrap_or_default();
         let login = prompt.strip_suffix('#').map(|hosts| ("root", hosts));
         match login.or_else(|| prompt.strip_suffix('$')?.split_once('@')) {
-            Some((user, hosts)) => found.push(Command {
+            Some((user, hosts)) => found.push(PromptCommand {
                 user: user.to_owned(),
                 hosts: hostlist::parse(hosts, 9).unwrap(),
                 line: rest.to_owned(),
@@ -33,7 +33,7 @@ fn commands(block: &str) -> Vec<Command> {
 }
 
 /// Whether a printed line is the shown one, in which TOKEN stands for a word, and `...` for the rest.
-fn fits(shown: &str, printed: &str) -> bool {
+fn matches_shown(shown: &str, printed: &str) -> bool {
     let mut printed = printed.split_whitespace();
     for word in shown.split_whitespace() {
         if word == "..." {
@@ -47,41 +47,41 @@ fn fits(shown: &str, printed: &str) -> bool {
 }
 
 #[derive(Default)]
-pub struct Page {
+pub struct FailoverPage {
     typed: BTreeSet<String>,
     token: String,
 }
 
-impl Page {
+impl FailoverPage {
     /// Types an example of a section, and compares the output. A command succeeds unless an error is shown.
-    pub fn types(&mut self, hosts: &Booted, section: &str, example: usize) {
-        self.types_on(hosts, section, example, |_| true);
+    pub fn run_example(&mut self, hosts: &SystemdHosts, section: &str, example: usize) {
+        self.run_example_on(hosts, section, example, |_| true);
     }
 
     /// Like [`FailoverPage::run_example`], on the chosen hosts only.
-    pub fn types_on(
+    pub fn run_example_on(
         &mut self,
-        hosts: &Booted,
+        hosts: &SystemdHosts,
         section: &str,
         example: usize,
         is_chosen: impl Fn(&str) -> bool,
     ) {
-        let block = blocks(PAGE, Some(section)).remove(example).text;
-        for Command { user, hosts: names, line, shown } in commands(&block) {
+        let block = man_page_blocks(PAGE, Some(section)).remove(example).text;
+        for PromptCommand { user, hosts: names, line, shown } in commands(&block) {
             let program = line.split(' ').next().unwrap();
             let fails = shown.iter().any(|it| it.starts_with(&format!("{program}: ")));
             for name in names.iter().filter(|name| is_chosen(name)) {
                 let done = hosts.run_as(&user, name, &line.replace("TOKEN", &self.token));
                 eprintln!(
                     "{user}@{name}: {line}\n{}{}",
-                    if shown.is_empty() { "" } else { &done.out },
-                    done.err
+                    if shown.is_empty() { "" } else { &done.stdout },
+                    done.stderr
                 );
-                let done = done.ends_with(if fails { 125 } else { 0 });
-                let printed = if fails { &done.err } else { &done.out };
+                let done = done.assert_status(if fails { 125 } else { 0 });
+                let printed = if fails { &done.stderr } else { &done.stdout };
                 assert!(!fails || printed.lines().count() == 1);
                 for wanted in &shown {
-                    let found = printed.lines().find(|it| fits(wanted, it));
+                    let found = printed.lines().find(|it| matches_shown(wanted, it));
                     let found = found.unwrap_or_else(|| panic!("{line} does not print {wanted}"));
                     if wanted.ends_with("TOKEN") {
                         found.rsplit(' ').next().unwrap().clone_into(&mut self.token);
@@ -93,8 +93,8 @@ impl Page {
     }
 
     /// Asserts that every example was typed; returns the number of their commands.
-    pub fn is_finished(&self) -> usize {
-        for block in blocks(PAGE, None) {
+    pub fn assert_all_examples_run(&self) -> usize {
+        for block in man_page_blocks(PAGE, None) {
             assert!(self.typed.contains(&block.text), "not typed: {}", block.text);
         }
         self.typed.iter().map(|block| commands(block).len()).sum()

@@ -1,8 +1,8 @@
 //! Compares the members' files with each other, and the daemons' logs with the rule of one leader in an epoch.
 
-use dc_integration::Heads;
+use dc_integration::FailoverCluster;
 use dc_integration::cluster::HEADS;
-use dcsched_store::{Described, DumpFormat};
+use dcsched_store::{DumpFormat, RecordDescription};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::hash::{DefaultHasher, Hasher};
@@ -12,20 +12,20 @@ for row in sqlite3.connect(f'file:{sys.argv[1]}?mode=ro', uri=True).execute('sel
 
 /// Every record that was seen in any member's journal: epoch, type and a hash of the payload, by number.
 #[derive(Default)]
-pub struct Audit {
+pub struct JournalAudit {
     records: BTreeMap<u64, (String, usize)>,
 }
 
-impl Audit {
+impl JournalAudit {
     /// Reads a head's journal, which must agree with all that were read. Returns the number of its last record.
     #[track_caller]
-    pub fn read(&mut self, heads: &Heads, head: usize) -> u64 {
+    pub fn read(&mut self, heads: &FailoverCluster, head: usize) -> u64 {
         let describe = |kind: u16, payload: &[u8]| {
             let mut hash = DefaultHasher::new();
             hash.write(payload);
-            Described { name: format!("type={kind} hash={:x}", hash.finish()), fields: Vec::new() }
+            RecordDescription { name: format!("type={kind} hash={:x}", hash.finish()), fields: Vec::new() }
         };
-        let (state, mut text) = (heads.host(head).outside(heads.state()), Vec::new());
+        let (state, mut text) = (heads.host(head).outside_path(heads.state_dir()), Vec::new());
         // A running member may remove a file meanwhile; the records that were read are still valid.
         let _ = dcsched_store::dump(&state, &describe, DumpFormat::Text, &mut text).unwrap();
         let mut last = 0;
@@ -37,7 +37,7 @@ impl Audit {
             };
             let (known, from) = self.records.entry(number).or_insert_with(|| (record.to_owned(), head));
             let both = || format!("record {number} is {known} on head {from}, and {record} on head {head}");
-            assert!(known == record, "{}\n{}", both(), heads.said());
+            assert!(known == record, "{}\n{}", both(), heads.daemon_logs());
             last = last.max(number);
         }
         last
@@ -45,17 +45,17 @@ impl Audit {
 
     /// Waits until each member has all records, accounting rows and keys that any member has.
     #[track_caller]
-    pub fn members_agree(&mut self, heads: &Heads) {
-        self.journals_agree(heads);
-        Self::files_agree(heads);
+    pub fn assert_members_agree(&mut self, heads: &FailoverCluster) {
+        self.assert_journals_agree(heads);
+        Self::assert_files_agree(heads);
     }
 
     #[track_caller]
-    pub fn journals_agree(&mut self, heads: &Heads) {
+    pub fn assert_journals_agree(&mut self, heads: &FailoverCluster) {
         let mut lasts = HEADS.map(|head| self.read(heads, head));
         let newest = *self.records.keys().last().unwrap();
         for (head, last) in HEADS.into_iter().zip(&mut lasts) {
-            heads.until(&format!("record {newest} on head {head}"), || {
+            heads.wait_for(&format!("record {newest} on head {head}"), || {
                 if *last < newest {
                     *last = self.read(heads, head);
                 }
@@ -66,27 +66,31 @@ impl Audit {
 
     /// Compares the accounting databases, the keys, and the epochs in the logs.
     #[track_caller]
-    pub fn files_agree(heads: &Heads) {
-        let mut books = HEADS.map(|head| books(heads, head));
+    pub fn assert_files_agree(heads: &FailoverCluster) {
+        let mut books = HEADS.map(|head| accounting_rows(heads, head));
         let all: BTreeSet<_> = books.iter().flatten().cloned().collect();
         for (head, rows) in HEADS.into_iter().zip(&mut books) {
             let is_whole = dc_integration::wait::within(dc_integration::DEADLINE, || {
                 if !rows.is_superset(&all) {
-                    *rows = self::books(heads, head);
+                    *rows = self::accounting_rows(heads, head);
                 }
                 rows.is_superset(&all).then_some(())
             });
             let missing: Vec<_> = all.difference(rows).take(5).collect();
-            assert!(is_whole.is_some(), "the books of head {head} lack {missing:#?}\n{}", heads.said());
+            assert!(
+                is_whole.is_some(),
+                "the books of head {head} lack {missing:#?}\n{}",
+                heads.daemon_logs()
+            );
         }
 
         for name in ["key", "peers", "tokens"] {
             let texts = || HEADS.map(|head| lines(heads, head, name));
             let are_equal = || Some(texts()).filter(|[a, b, c]| !a.is_empty() && a == b && b == c);
             let equal = dc_integration::wait::within(dc_integration::DEADLINE, are_equal);
-            assert!(equal.is_some(), "the files {name} differ: {:#?}\n{}", texts(), heads.said());
+            assert!(equal.is_some(), "the files {name} differ: {:#?}\n{}", texts(), heads.daemon_logs());
         }
-        epochs_have_one_leader(heads);
+        assert_one_leader_per_epoch(heads);
     }
 
     /// The epoch of a record that was read.
@@ -101,8 +105,8 @@ impl Audit {
 }
 
 /// The sorted lines of a file in a head's state directory.
-fn lines(heads: &Heads, head: usize, name: &str) -> Vec<String> {
-    let bytes = fs::read(heads.host(head).outside(heads.state().join(name))).unwrap_or_default();
+fn lines(heads: &FailoverCluster, head: usize, name: &str) -> Vec<String> {
+    let bytes = fs::read(heads.host(head).outside_path(heads.state_dir().join(name))).unwrap_or_default();
     let mut lines: Vec<_> =
         bytes.split_inclusive(|byte| *byte == b'\n').map(|it| it.escape_ascii().to_string()).collect();
     lines.sort();
@@ -110,9 +114,9 @@ fn lines(heads: &Heads, head: usize, name: &str) -> Vec<String> {
 }
 
 /// All columns of all rows in a head's database; none while it is missing or locked.
-fn books(heads: &Heads, head: usize) -> BTreeSet<String> {
-    let python = heads.ask(head, "/usr/bin/python3").words("-S -c").arg(ROWS);
-    python.arg(heads.state().join("books.sqlite")).run().out.lines().map(str::to_owned).collect()
+fn accounting_rows(heads: &FailoverCluster, head: usize) -> BTreeSet<String> {
+    let python = heads.command(head, "/usr/bin/python3").args("-S -c").arg(ROWS);
+    python.arg(heads.state_dir().join("books.sqlite")).run().stdout.lines().map(str::to_owned).collect()
 }
 
 /// The epochs in the lines of a log that have these words.
@@ -123,14 +127,18 @@ fn epochs(log: &str, words: &str) -> Vec<u64> {
 
 /// Asserts that no epoch had two leaders, and that no node went back to an earlier epoch.
 #[track_caller]
-fn epochs_have_one_leader(heads: &Heads) {
-    let of_node = |node| epochs(&heads.dcd(node).err(), "registered");
+fn assert_one_leader_per_epoch(heads: &FailoverCluster) {
+    let of_node = |node| epochs(&heads.dcd(node).stderr_text(), "registered");
     let seen: Vec<_> = heads.node_hosts().map(of_node).collect();
     let mut led: Vec<_> = HEADS.into_iter().flat_map(|head| epochs(&heads.log(head), " runs")).collect();
     led.sort_unstable();
-    assert!(!led.is_empty() && led.is_sorted_by(|a, b| a < b), "epochs led: {led:?}\n{}", heads.said());
+    assert!(
+        !led.is_empty() && led.is_sorted_by(|a, b| a < b),
+        "epochs led: {led:?}\n{}",
+        heads.daemon_logs()
+    );
     for seen in seen {
         let is_right = seen.is_sorted() && seen.iter().all(|epoch| led.contains(epoch));
-        assert!(is_right, "a node has seen the epochs {seen:?} of {led:?}\n{}", heads.said());
+        assert!(is_right, "a node has seen the epochs {seen:?} of {led:?}\n{}", heads.daemon_logs());
     }
 }

@@ -1,17 +1,19 @@
 //! Debian's LAMMPS and GROMACS keep their restart files and get their grace, as under mpirun. The scripts and inputs are
 //! in `applications/`.
 
-use dc_integration::{Scratch, root};
+use dc_integration::{TestDir, workspace_root};
 use std::time::Duration;
 
 fn run(script: &str, program: &str) {
-    let place = Scratch::new();
-    if place.ask("sh").arg("-c").arg(format!("command -v {program}")).run().code() != 0 {
+    let test_dir = TestDir::new();
+    if test_dir.command("sh").arg("-c").arg(format!("command -v {program}")).run().code() != 0 {
         return dc_test_support::skip!("needs {program}: apt-get install lammps gromacs");
     }
-    let bash = place.ask("bash").arg(root().join("tests/integration/tests/mpi/applications").join(script));
-    print!("{}", bash.start().finish_within(Duration::from_secs(900)).ends_with(0).out());
-    place.nothing_runs();
+    let bash = test_dir
+        .command("bash")
+        .arg(workspace_root().join("tests/integration/tests/mpi/applications").join(script));
+    print!("{}", bash.start().finish_within(Duration::from_secs(900)).assert_status(0).stdout_text());
+    test_dir.assert_no_processes();
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! A program that checkpoints on a signal gets its grace period, whatever wraps it. The grace period is longer than a
 //! test's deadline, so each test also shows that the wait ends with the last process.
 
-use super::own_files::{cluster, place_with};
+use super::own_files::{cluster, test_dir_with_program};
 use dc_integration::wait::until;
-use dc_integration::{Scratch, built, root};
+use dc_integration::{TestDir, built_path, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;
 
@@ -11,23 +11,24 @@ const GRACE: &str = "3000";
 
 /// Runs the script with dcrun, stops dcrun with the signal, and asserts that both ranks saved and reported it.
 #[track_caller]
-fn both_save(place: &Scratch, options: &str, script: &str, signal: Signal) {
-    let dcrun = place.dcrun(&format!("--oversubscribe {options} bash -c")).arg(script).env("DC_GRACE", GRACE);
+fn assert_both_ranks_save(test_dir: &TestDir, options: &str, script: &str, signal: Signal) {
+    let dcrun =
+        test_dir.dcrun(&format!("--oversubscribe {options} bash -c")).arg(script).env("DC_GRACE", GRACE);
     let dcrun = dcrun.env("OMPI_ALLOW_RUN_AS_ROOT", "1").env("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1").start();
-    dcrun.prints("attempt 1 runs");
+    dcrun.wait_for_stdout("attempt 1 runs");
     dcrun.signal(signal);
-    let out = dcrun.finish().ends_with(128 + signal as i32).out();
+    let out = dcrun.finish().assert_status(128 + signal as i32).stdout_text();
     assert!(!out.contains("next line"), "{script}");
     for rank in 0..2 {
         assert!(out.contains(&format!("rank {rank} has saved")), "{options} {script}: {out}");
-        fs::remove_file(place.path(format!("saved.{rank}"))).unwrap();
+        fs::remove_file(test_dir.path(format!("saved.{rank}"))).unwrap();
     }
-    place.nothing_runs();
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn behind_wrappers_and_in_pipelines() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
+fn grace_applies_behind_wrappers_and_in_pipelines() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     for (options, script, signal) in [
         ("--mpi=native", "./wrapper saves; exit", Signal::SIGTERM),
         ("--mpi=native", "ALONE=1 ./wrapper saves; exit", Signal::SIGTERM),
@@ -42,39 +43,42 @@ fn behind_wrappers_and_in_pipelines() {
             Signal::SIGTERM,
         ),
     ] {
-        both_save(&place, &format!("-n 2 {options}"), script, signal);
+        assert_both_ranks_save(&test_dir, &format!("-n 2 {options}"), script, signal);
     }
 }
 
 #[test]
 fn a_compressor_behind_the_program_finishes_its_file() {
-    let place = Scratch::new();
+    let test_dir = TestDir::new();
     for (trap, all) in [("trap 'echo saved; exit' TERM", "begun\nsaved\n"), (":", "begun\n")] {
         // gzip sets its handlers before it reads.
         let fills_pipe = "head -c 200000 /dev/zero";
-        place.script("model", &format!("{trap}; {fills_pipe}; echo begun; echo ready >&2; sleep 999 & wait"));
-        let dcrun = place.dcrun("-n 1 sh -c").arg("./model | gzip >log.gz").env("DC_GRACE", GRACE).start();
-        dcrun.says("ready");
+        test_dir.write_script(
+            "model",
+            &format!("{trap}; {fills_pipe}; echo begun; echo ready >&2; sleep 999 & wait"),
+        );
+        let dcrun = test_dir.dcrun("-n 1 sh -c").arg("./model | gzip >log.gz").env("DC_GRACE", GRACE).start();
+        dcrun.wait_for_stderr("ready");
         dcrun.signal(Signal::SIGTERM);
-        let _ = dcrun.finish().ends_with(143);
-        let log = place.ask("gzip").words("-dc log.gz").run().ends_with(0).out();
+        let _ = dcrun.finish().assert_status(143);
+        let log = test_dir.command("gzip").args("-dc log.gz").run().assert_status(0).stdout_text();
         assert_eq!(log.trim_start_matches('\0'), all);
     }
 }
 
 #[test]
-fn under_the_launchers_of_both_mpis() {
+fn grace_applies_under_both_mpi_launchers() {
     for (mpicc, mpirun) in
         [("mpicc.mpich", "mpiexec.hydra"), ("mpicc.openmpi", "mpirun.openmpi --oversubscribe")]
     {
-        let Some(place) = place_with(mpicc) else { continue };
+        let Some(test_dir) = test_dir_with_program(mpicc) else { continue };
         // Open MPI's mpirun would kill its ranks after a second.
         let script = format!("SAVE_MS=700 {mpirun} -n 2 ./wrapper saves | tee log; exit");
-        both_save(&place, "-n 1 -c 1 --bind none", &script, Signal::SIGTERM);
-        place.write("Makefile", format!("all:\n\t{mpirun} -n 2 ./unaware saves\n"));
+        assert_both_ranks_save(&test_dir, "-n 1 -c 1 --bind none", &script, Signal::SIGTERM);
+        test_dir.write("Makefile", format!("all:\n\t{mpirun} -n 2 ./unaware saves\n"));
         for wrapper in ["make".to_owned(), format!("timeout 999 {mpirun} -n 2 ./unaware saves")] {
-            both_save(
-                &place,
+            assert_both_ranks_save(
+                &test_dir,
                 "-n 1 -c 1 --bind none",
                 &format!("SAVE_MS=700 {wrapper}; exit"),
                 Signal::SIGTERM,
@@ -84,25 +88,27 @@ fn under_the_launchers_of_both_mpis() {
 }
 
 #[test]
-fn a_rank_that_ends_first_at_its_time_limit_does_not_cut_the_others_grace() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
-    let dcrun = place.dcrun("-n 2 --oversubscribe --subtask-time 2s --mpi=native sh -c");
+fn first_rank_to_exit_does_not_shorten_grace_of_others() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    let dcrun = test_dir.dcrun("-n 2 --oversubscribe --subtask-time 2s --mpi=native sh -c");
     let script =
         r#"sh -c 'trap "sleep 0.$((DC_RANK * 5)); : >saved.$DC_RANK; exit" TERM; sleep 999 & wait'; exit"#;
-    let _ = dcrun.arg(script).env("DC_GRACE", GRACE).run().ends_with(124);
-    assert!(place.path("saved.1").exists());
+    let _ = dcrun.arg(script).env("DC_GRACE", GRACE).run().assert_status(124);
+    assert!(test_dir.path("saved.1").exists());
 }
 
 #[test]
-fn in_batch_scripts_and_their_steps() {
+fn grace_applies_in_batch_scripts_and_steps() {
     let Some(cluster) = cluster("the grace of steps", 20_000) else { return };
-    let shared = cluster.net.shared();
-    let links =
-        cluster.ask(0, root().join("tools/slurm-links")).arg(built("dcrun")).arg(shared.join("slurm"));
-    let _ = links.run().ends_with(0);
+    let shared = cluster.net.shared_dir();
+    let links = cluster
+        .command(0, workspace_root().join("tools/slurm-links"))
+        .arg(built_path("dcrun"))
+        .arg(shared.join("slurm"));
+    let _ = links.run().assert_status(0);
     let sh = |line: &str| {
         let line = format!("PATH=$PWD/slurm:$PATH; {line}");
-        cluster.ask(0, "sh").arg("-c").arg(line).env("DC_GRACE", GRACE).run().ends_with(0).out
+        cluster.command(0, "sh").arg("-c").arg(line).env("DC_GRACE", GRACE).run().assert_status(0).stdout
     };
     let output = || fs::read_to_string(shared.join("out")).unwrap_or_default();
     for launcher in ["srun", "mpiexec.hydra", "dcrun --mpi=native -n 2"] {

@@ -5,37 +5,37 @@ mod applications;
 mod grace;
 mod own_files;
 
-use dc_integration::run::Ask;
-use dc_integration::{Scratch, mpi_fixture, process, wait};
+use dc_integration::run::TestCommand;
+use dc_integration::{TestDir, mpi_fixture, process, wait};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// An installed MPI implementation, with the test kernel built for it and its launcher's name.
-struct Mpi {
+struct InstalledMpi {
     name: &'static str,
     kernel: PathBuf,
     launcher: &'static str,
 }
 
 /// The installed MPIs; prints a message for each missing one.
-fn each() -> Vec<Mpi> {
+fn installed_mpis() -> Vec<InstalledMpi> {
     let known = [("openmpi", "mpicc.openmpi", "mpirun.openmpi"), ("mpich", "mpicc.mpich", "mpiexec.hydra")];
     let found = known.into_iter().filter_map(|(name, mpicc, launcher)| {
-        Some(Mpi { name, kernel: mpi_fixture("mpi_ring", mpicc)?, launcher })
+        Some(InstalledMpi { name, kernel: mpi_fixture("mpi_ring", mpicc)?, launcher })
     });
     found.collect()
 }
 
 /// Builds a dcrun command for two MPI ranks on any cores.
-fn gang(place: &Scratch, mpi: &Mpi, options: &str) -> Ask {
-    place.dcrun(&format!("-n 2 --oversubscribe {options}")).env("DC_GRACE", "2").arg(&mpi.kernel)
+fn gang_command(test_dir: &TestDir, mpi: &InstalledMpi, options: &str) -> TestCommand {
+    test_dir.dcrun(&format!("-n 2 --oversubscribe {options}")).env("DC_GRACE", "2").arg(&mpi.kernel)
 }
 
 /// Rank, size, attempt and step of each start.
-fn starts(place: &Scratch) -> Vec<(u32, u32, u32, u32)> {
+fn starts(test_dir: &TestDir) -> Vec<(u32, u32, u32, u32)> {
     let number = |text: &String| text.parse().unwrap();
-    let mut all: Vec<_> = place
-        .noted("start")
+    let mut all: Vec<_> = test_dir
+        .logged("start")
         .iter()
         .map(|line| (number(&line[3]), number(&line[1]), number(&line[2]), number(&line[4])))
         .collect();
@@ -52,11 +52,11 @@ fn total(out: &str) -> String {
 
 #[test]
 fn ranks_see_each_other_and_are_pinned_apart() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let done = place.dcrun("-n 2 -l --oversubscribe").arg(&mpi.kernel).run().ends_with(0);
-        let out = done.out();
-        assert_eq!(starts(&place), [(1, 0, 2, 0), (1, 1, 2, 0)], "{}: {out}", mpi.name);
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let done = test_dir.dcrun("-n 2 -l --oversubscribe").arg(&mpi.kernel).run().assert_status(0);
+        let out = done.stdout_text();
+        assert_eq!(starts(&test_dir), [(1, 0, 2, 0), (1, 1, 2, 0)], "{}: {out}", mpi.name);
         assert!(out.contains("0: total ") && out.contains(" of 2"), "{}: {out}", mpi.name);
         let cpus = |rank: &str| {
             out.lines().find_map(|line| line.strip_prefix(rank)?.strip_prefix(": cpus ")).map(str::to_owned)
@@ -67,133 +67,138 @@ fn ranks_see_each_other_and_are_pinned_apart() {
         } else {
             dc_test_support::skip!("ranks on different CPUs: there is one CPU");
         }
-        place.nothing_is_left();
-        place.nothing_runs();
+        test_dir.assert_no_leftovers();
+        test_dir.assert_no_processes();
     }
 }
 
 #[test]
-fn a_killed_rank_takes_all_back_to_one_set() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
-        let place = Scratch::new();
+fn killed_rank_restarts_gang_from_one_checkpoint_set() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let whole = total(&gang_command(&test_dir, &mpi, "").run().assert_status(0).stdout_text());
+        let test_dir = TestDir::new();
         // Rank 1 dies after step 9, which rank 0 may not have finished: all restart from the same step.
-        let done = gang(&place, &mpi, "").env("DIES", "1:1:10:9").run().ends_with(0);
-        assert_eq!(total(&done.out()), whole, "{}", mpi.name);
-        let starts = starts(&place);
+        let done = gang_command(&test_dir, &mpi, "").env("DIES", "1:1:10:9").run().assert_status(0);
+        assert_eq!(total(&done.stdout_text()), whole, "{}", mpi.name);
+        let starts = starts(&test_dir);
         assert_eq!(starts.len(), 4, "{}: {starts:?}", mpi.name);
         assert_eq!(starts[2].3, starts[3].3, "{}: one step for all: {starts:?}", mpi.name);
         assert!(starts[2].3 >= 6, "{}: {starts:?}", mpi.name);
-        done.says_in_a_line(&["rank 1", "signal 9", "resumes from step"]);
-        place.nothing_is_left();
+        done.assert_stderr_line(&["rank 1", "signal 9", "resumes from step"]);
+        test_dir.assert_no_leftovers();
     }
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).map(|entries| entries.flatten().collect::<Vec<_>>()).unwrap_or_default();
-    let each = entries.into_iter().map(|entry| entry.path());
-    each.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+    let installed_mpis = entries.into_iter().map(|entry| entry.path());
+    installed_mpis.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 #[test]
-fn a_set_with_a_missing_part_is_none() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
-        let place = Scratch::new();
-        let dir = place.path("job");
+fn incomplete_checkpoint_set_is_ignored() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let whole = total(&gang_command(&test_dir, &mpi, "").run().assert_status(0).stdout_text());
+        let test_dir = TestDir::new();
+        let dir = test_dir.path("job");
         let options = format!("--restarts 0 --spool {}", dir.display());
-        let _ = gang(&place, &mpi, &options).env("DIES", "1:0:10:9").run().ends_with(137);
+        let _ = gang_command(&test_dir, &mpi, &options).env("DIES", "1:0:10:9").run().assert_status(137);
         let mut newest: Vec<_> = files(&dir.join("ckpt"));
         newest.sort();
         assert!(newest.len() >= 3, "{newest:?}");
         // Removes the newest checkpoint of the last subtask.
         fs::remove_file(newest.last().unwrap()).unwrap();
-        let done = place.dcrun(&format!("--resume {}", dir.display())).run().ends_with(0);
-        assert_eq!(total(&done.out()), whole, "{}", mpi.name);
-        let starts = starts(&place);
+        let done = test_dir.dcrun(&format!("--resume {}", dir.display())).run().assert_status(0);
+        assert_eq!(total(&done.stdout_text()), whole, "{}", mpi.name);
+        let starts = starts(&test_dir);
         assert_eq!((starts[2].3, starts[3].3), (6, 6), "{}: {starts:?}", mpi.name);
     }
 }
 
 #[test]
-fn the_status_is_that_of_the_rank_that_failed_first() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let three = gang(&place, &mpi, "").env("EXITS", "1:1:0:3").run().ends_with(3);
-        three.says_in_a_line(&["rank 1", "exit status 3", "not started again"]);
-        let place = Scratch::new();
-        let _ = gang(&place, &mpi, "--restarts 0").env("DIES", "1:0:0:9").run().ends_with(137);
-        place.nothing_runs();
+fn gang_exit_status_is_from_first_failed_rank() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let three = gang_command(&test_dir, &mpi, "").env("EXITS", "1:1:0:3").run().assert_status(3);
+        three.assert_stderr_line(&["rank 1", "exit status 3", "not started again"]);
+        let test_dir = TestDir::new();
+        let _ = gang_command(&test_dir, &mpi, "--restarts 0").env("DIES", "1:0:0:9").run().assert_status(137);
+        test_dir.assert_no_processes();
     }
 }
 
 #[test]
-fn without_its_launcher_it_is_refused_and_with_none_it_is_alone() {
-    for mpi in each() {
-        let place = Scratch::new();
+fn missing_launcher_is_refused_and_mpi_none_runs_singletons() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
         // The launcher of an MPI kernel is beside its library: one that is no MPI program has PATH alone.
-        let ask = place.dcrun(&format!("-n 2 --oversubscribe --mpi=exec:{} /bin/true", mpi.name));
-        let refused = ask.env("PATH", "/nowhere").run().ends_with(127);
-        refused.says_in_a_line(&["is an MPI program", mpi.launcher, "install", "--mpi=none"]);
-        place.nothing_is_left();
-        let alone = gang(&place, &mpi, "--mpi=none").run().ends_with(0);
-        assert_eq!(alone.out().lines().filter(|line| line.ends_with(" of 1")).count(), 2, "{}", mpi.name);
-        alone.says_in_a_line(&["is an MPI program", "know nothing of each other"]);
-        let crowd = place.dcrun("-n 4096").arg(&mpi.kernel).run().ends_with(125);
-        crowd.says_in_a_line(&["4,096 ranks", "4,096 cores at once", "--oversubscribe"]);
+        let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe --mpi=exec:{} /bin/true", mpi.name));
+        let refused = ask.env("PATH", "/nowhere").run().assert_status(127);
+        refused.assert_stderr_line(&["is an MPI program", mpi.launcher, "install", "--mpi=none"]);
+        test_dir.assert_no_leftovers();
+        let alone = gang_command(&test_dir, &mpi, "--mpi=none").run().assert_status(0);
+        assert_eq!(
+            alone.stdout_text().lines().filter(|line| line.ends_with(" of 1")).count(),
+            2,
+            "{}",
+            mpi.name
+        );
+        alone.assert_stderr_line(&["is an MPI program", "know nothing of each other"]);
+        let crowd = test_dir.dcrun("-n 4096").arg(&mpi.kernel).run().assert_status(125);
+        crowd.assert_stderr_line(&["4,096 ranks", "4,096 cores at once", "--oversubscribe"]);
     }
 }
 
 #[test]
-fn a_launcher_that_fails_is_told_and_leaves_nothing() {
+fn failing_launcher_is_reported_and_leaves_nothing() {
     let path = std::env::var("PATH").unwrap();
-    for mpi in each() {
+    for mpi in installed_mpis() {
         for (script, says) in [
             ("sleep 1000", "0 of 2 ranks in 1 s"),
             ("echo no luck; exit 0", "status 0 when 0 of 2 ranks"),
             ("kill -9 $$", "killed by signal 9 when 0 of 2"),
         ] {
-            let place = Scratch::new();
-            let fake = place.script(mpi.launcher, &format!("{script}\n"));
+            let test_dir = TestDir::new();
+            let fake = test_dir.write_script(mpi.launcher, &format!("{script}\n"));
             let first = format!("{}:{path}", fake.parent().unwrap().display());
             let options = format!("-n 2 --oversubscribe --restarts 0 --mpi=exec:{}", mpi.name);
-            let asked = place.dcrun(&options).env("PATH", first).env("DC_MPI_TIMEOUT", "1");
-            let failed = asked.script(r#"echo start >>"$NOTES""#).run().ends_with(125);
-            failed.says_in_a_line(&[says]);
-            assert!(place.log().is_empty(), "{}: {script}", mpi.name);
-            place.nothing_runs();
+            let asked = test_dir.dcrun(&options).env("PATH", first).env("DC_MPI_TIMEOUT", "1");
+            let failed = asked.shell_kernel(r#"echo start >>"$NOTES""#).run().assert_status(125);
+            failed.assert_stderr_line(&[says]);
+            assert!(test_dir.log().is_empty(), "{}: {script}", mpi.name);
+            test_dir.assert_no_processes();
         }
     }
 }
 
 #[test]
-fn a_kernel_that_is_no_mpi_program_can_be_launched_as_one() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let done = place
+fn non_mpi_kernel_can_be_launched_as_a_gang() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let done = test_dir
             .dcrun(&format!("-n 2 --oversubscribe --mpi=exec:{}", mpi.name))
-            .script(r#"echo "$DC_RANK of $DC_NTASKS""#)
+            .shell_kernel(r#"echo "$DC_RANK of $DC_NTASKS""#)
             .run()
-            .ends_with(0);
-        let mut lines: Vec<_> = done.out().lines().map(str::to_owned).collect();
+            .assert_status(0);
+        let mut lines: Vec<_> = done.stdout_text().lines().map(str::to_owned).collect();
         lines.sort();
         assert_eq!(lines, ["0 of 2", "1 of 2"], "{}", mpi.name);
     }
 }
 
 #[test]
-fn a_gang_of_more_subtasks_than_ranks_has_lists() {
-    for mpi in each() {
-        let place = Scratch::new();
-        let list = place.write("list", "a 5\nb 9 1 x\nc 3\n");
+fn gang_ranks_get_subtask_lists_when_subtasks_exceed_ranks() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let list = test_dir.write("list", "a 5\nb 9 1 x\nc 3\n");
         let options = format!("-n 2 --oversubscribe --mpi=exec:{} --subtasks {}", mpi.name, list.display());
-        let done = place
+        let done = test_dir
             .dcrun(&options)
-            .script(r#"cut -f1,2 "${DC_SUBTASK_FILE:-/dev/null}"; echo "rank $DC_RANK $DC_SUBTASK""#);
-        let done = done.run().ends_with(0);
-        let mut lines: Vec<_> = done.out().lines().map(str::to_owned).collect();
+            .shell_kernel(r#"cut -f1,2 "${DC_SUBTASK_FILE:-/dev/null}"; echo "rank $DC_RANK $DC_SUBTASK""#);
+        let done = done.run().assert_status(0);
+        let mut lines: Vec<_> = done.stdout_text().lines().map(str::to_owned).collect();
         lines.sort();
         assert_eq!(lines, ["0\t5", "2\t3", "rank 0 0", "rank 1 1"], "{}", mpi.name);
     }
@@ -201,62 +206,64 @@ fn a_gang_of_more_subtasks_than_ranks_has_lists() {
 
 /// An MPI program in a script is not recognised: a message names the option that makes it one job.
 #[test]
-fn an_mpi_program_behind_a_wrapper_is_told() {
-    for mpi in each() {
-        let place = Scratch::new();
+fn mpi_program_behind_a_wrapper_gets_a_hint() {
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
         let option = "--mpi=native ";
-        place.script("wrap", &format!("set -e; A=1 exec {}", mpi.kernel.display()));
-        fs::create_dir(place.path("bin")).unwrap();
-        std::os::unix::fs::symlink(&mpi.kernel, place.path("bin/model")).unwrap();
-        place.script("bin/beside", r#"exec "$(dirname "$0")/model""#);
+        test_dir.write_script("wrap", &format!("set -e; A=1 exec {}", mpi.kernel.display()));
+        fs::create_dir(test_dir.path("bin")).unwrap();
+        std::os::unix::fs::symlink(&mpi.kernel, test_dir.path("bin/model")).unwrap();
+        test_dir.write_script("bin/beside", r#"exec "$(dirname "$0")/model""#);
         let kernel = mpi.kernel.to_str().unwrap();
-        let wrapped = place.dcrun("-n 2 --oversubscribe env A=1 nice -n 1").arg(kernel).run().ends_with(0);
-        assert!(wrapped.out().contains(" of 2"), "{}", wrapped.err());
+        let wrapped =
+            test_dir.dcrun("-n 2 --oversubscribe env A=1 nice -n 1").arg(kernel).run().assert_status(0);
+        assert!(wrapped.stdout_text().contains(" of 2"), "{}", wrapped.stderr_text());
         for words in [vec!["./wrap"], vec!["./bin/beside"], vec!["sh", "-c", kernel]] {
             let run = |options: &str| {
-                let ask = place.dcrun(&format!("-n 2 --oversubscribe {options}"));
-                words.iter().fold(ask, |ask, word| ask.arg(word)).run().ends_with(0)
+                let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe {options}"));
+                words.iter().fold(ask, |ask, word| ask.arg(word)).run().assert_status(0)
             };
-            run("").says_in_a_line(&["dcrun: ", "rank 0 of 1", option, "--mpi=none"]);
-            assert!(!run("--mpi=none").err().contains("rank 0 of 1"), "{words:?}");
-            assert!(run(option).out().contains(" of 2"), "{words:?}");
+            run("").assert_stderr_line(&["dcrun: ", "rank 0 of 1", option, "--mpi=none"]);
+            assert!(!run("--mpi=none").stderr_text().contains("rank 0 of 1"), "{words:?}");
+            assert!(run(option).stdout_text().contains(" of 2"), "{words:?}");
         }
     }
 }
 
 #[test]
 fn without_a_pmix_server_mpich_runs_behind_a_wrapper_and_open_mpi_fails() {
-    for mpi in each() {
-        let place = Scratch::new();
-        fs::write(place.path("libpmix.so.2"), "").unwrap();
-        let ask = place
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        fs::write(test_dir.path("libpmix.so.2"), "").unwrap();
+        let ask = test_dir
             .dcrun("-n 2 --oversubscribe --mpi=native sh -c")
             .arg(r#"env -u LD_LIBRARY_PATH "$0""#)
             .arg(&mpi.kernel);
-        let done = ask.env("LD_LIBRARY_PATH", place.path("")).run();
+        let done = ask.env("LD_LIBRARY_PATH", test_dir.path("")).run();
         if mpi.name == "mpich" {
-            assert!(done.ends_with(0).out().contains(" of 2"));
+            assert!(done.assert_status(0).stdout_text().contains(" of 2"));
         } else {
-            done.ends_with(1).says_in_a_line(&["libpmix.so.2", "--mpi=exec"]);
+            done.assert_status(1).assert_stderr_line(&["libpmix.so.2", "--mpi=exec"]);
         }
     }
 }
 
 #[test]
-fn only_a_gang_has_a_budget_for_checkpoints_unless_the_user_sets_one() {
-    let place = Scratch::new();
-    let ask = |mpi: &str| place.dcrun(&format!("-n 1 --mpi={mpi} sh -c")).arg("echo $DC_CHECKPOINT_PERCENT");
+fn only_gangs_have_a_default_checkpoint_budget() {
+    let test_dir = TestDir::new();
+    let ask =
+        |mpi: &str| test_dir.dcrun(&format!("-n 1 --mpi={mpi} sh -c")).arg("echo $DC_CHECKPOINT_PERCENT");
     let asks = [ask("none"), ask("native"), ask("native").env("DC_CHECKPOINT_PERCENT", "3")];
-    assert_eq!(asks.map(|ask| ask.run().ends_with(0).out()), ["\n", "1\n", "3\n"]);
+    assert_eq!(asks.map(|ask| ask.run().assert_status(0).stdout_text()), ["\n", "1\n", "3\n"]);
 }
 
 #[test]
 fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
-    if each().iter().any(|mpi| mpi.name == "openmpi") {
-        let place = Scratch::new();
+    if installed_mpis().iter().any(|mpi| mpi.name == "openmpi") {
+        let test_dir = TestDir::new();
         let told = |ranks: usize| {
-            let ask = place.dcrun(&format!("-n {ranks} --oversubscribe --mpi=native sh -c"));
-            ask.arg("echo $OMPI_MCA_mpi_yield_when_idle").run().ends_with(0).out()
+            let ask = test_dir.dcrun(&format!("-n {ranks} --oversubscribe --mpi=native sh -c"));
+            ask.arg("echo $OMPI_MCA_mpi_yield_when_idle").run().assert_status(0).stdout_text()
         };
         let cpus = fs::read_to_string("/proc/stat").unwrap().matches("\ncpu").count();
         assert_eq!([told(1), told(cpus + 1)], ["\n".to_owned(), "1\n".repeat(cpus + 1)]);
@@ -264,10 +271,10 @@ fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
 }
 
 /// Returns two copies, under different names, of the fixture that prints its program number.
-fn two_programs(place: &Scratch, mpicc: &str) -> Option<[PathBuf; 2]> {
+fn two_programs(test_dir: &TestDir, mpicc: &str) -> Option<[PathBuf; 2]> {
     let kernel = mpi_fixture("mpi_parts", mpicc)?;
     let copy = |name: &str| {
-        let path = place.path(name);
+        let path = test_dir.path(name);
         fs::copy(&kernel, &path).unwrap();
         path
     };
@@ -284,11 +291,11 @@ fn sorted(out: &str) -> Vec<&str> {
 #[test]
 fn several_programs_are_one_job() {
     for mpicc in ["mpicc.openmpi", "mpicc.mpich"] {
-        let place = Scratch::new();
-        let Some([ocean, atm]) = two_programs(&place, mpicc) else { continue };
+        let test_dir = TestDir::new();
+        let Some([ocean, atm]) = two_programs(&test_dir, mpicc) else { continue };
         let ask = |options: &str| {
-            let first = place.dcrun(&format!("--oversubscribe -n 2 {options}")).arg(&ocean);
-            first.words("a b : -n 1 -c 2").arg(&atm).words("x :").arg(&ocean)
+            let first = test_dir.dcrun(&format!("--oversubscribe -n 2 {options}")).arg(&ocean);
+            first.args("a b : -n 1 -c 2").arg(&atm).args("x :").arg(&ocean)
         };
         let wanted = [
             "rank 0 of 4 program 0 ocean threads 1: a b",
@@ -297,33 +304,33 @@ fn several_programs_are_one_job() {
             "rank 3 of 4 program 2 ocean threads 1:",
         ];
         for how in ["--mpi=native", "--mpi=exec"] {
-            assert_eq!(sorted(&ask(how).run().ends_with(0).out()), wanted, "{mpicc} {how}");
+            assert_eq!(sorted(&ask(how).run().assert_status(0).stdout_text()), wanted, "{mpicc} {how}");
         }
-        let dir = place.path("job");
-        let failed = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().ends_with(3);
-        failed.says_in_a_line(&["rank 2", "exit status 3"]);
-        let resume = place.dcrun(&format!("--resume {}", dir.display()));
-        assert_eq!(sorted(&resume.run().ends_with(0).out()), wanted, "{mpicc}");
-        let _ = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().ends_with(3);
+        let dir = test_dir.path("job");
+        let failed = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().assert_status(3);
+        failed.assert_stderr_line(&["rank 2", "exit status 3"]);
+        let resume = test_dir.dcrun(&format!("--resume {}", dir.display()));
+        assert_eq!(sorted(&resume.run().assert_status(0).stdout_text()), wanted, "{mpicc}");
+        let _ = ask(&format!("--spool {}", dir.display())).env("FAILS", "2").run().assert_status(3);
         fs::copy("/bin/true", &atm).unwrap();
-        let changed = place.dcrun(&format!("--resume {}", dir.display())).run().ends_with(125);
-        changed.says_in_a_line(&["atm has changed", "--force"]);
-        place.nothing_runs();
+        let changed = test_dir.dcrun(&format!("--resume {}", dir.display())).run().assert_status(125);
+        changed.assert_stderr_line(&["atm has changed", "--force"]);
+        test_dir.assert_no_processes();
     }
 }
 
 #[test]
 fn each_program_has_its_own_domain() {
-    let place = Scratch::new();
-    place.write("sea.pbm", "P1 4 1 1 1 1 1\n");
-    place.write("air.pbm", "P1 1 2 1 1\n");
-    place.script(
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", "P1 4 1 1 1 1 1\n");
+    test_dir.write("air.pbm", "P1 1 2 1 1\n");
+    test_dir.write_script(
         "k",
         r#"echo "$DC_RANK ${DC_DOMAIN##*/} $(printenv DC_GRID), $DC_BLOCK"
         [ "$DC_MERGE" != grid ] || printf $DC_RANK$DC_RANK | dcspool result --dtype u1 --layout block"#,
     );
     let programs = "-n 2 --domain sea.pbm ./k : -n 2 --domain air.pbm ./k : ./k";
-    let ask = |options: &str| place.dcrun(&format!("--oversubscribe {options} {programs}"));
+    let ask = |options: &str| test_dir.dcrun(&format!("--oversubscribe {options} {programs}"));
     let wanted = [
         "0 sea.pbm 4 1, 0 0 2 1",
         "1 sea.pbm 4 1, 2 0 4 1",
@@ -331,22 +338,25 @@ fn each_program_has_its_own_domain() {
         "3 air.pbm 1 2, 0 1 1 2",
         "4  , ",
     ];
-    for how in ["native", "exec"].into_iter().take(1 + each().len()) {
-        let done = ask(&format!("--mpi={how} --fill 0 --merge grid:{how}.raw")).run().ends_with(0);
-        assert_eq!(done.sorted(), wanted, "{how}");
-        assert_eq!(fs::read(place.path(format!("{how}.raw"))).unwrap(), b"0011");
+    for how in ["native", "exec"].into_iter().take(1 + installed_mpis().len()) {
+        let done = ask(&format!("--mpi={how} --fill 0 --merge grid:{how}.raw")).run().assert_status(0);
+        assert_eq!(done.sorted_lines(), wanted, "{how}");
+        assert_eq!(fs::read(test_dir.path(format!("{how}.raw"))).unwrap(), b"0011");
     }
-    ask("--mpi=native --split 4").run().ends_with(125).says_in_a_line(&["--split and several programs"]);
-    ask("--mpi=native --spool job").words(": false").run().ends_with(1);
-    place.write("air.pbm", "P1 1 2 1 0\n");
-    place.dcrun("--resume job").run().ends_with(125).says_in_a_line(&["air.pbm has changed"]);
-    ask("--mpi=native").run().ends_with(125).says_in_a_line(&["2 ranks", "only 1 subtask"]);
+    ask("--mpi=native --split 4")
+        .run()
+        .assert_status(125)
+        .assert_stderr_line(&["--split and several programs"]);
+    ask("--mpi=native --spool job").args(": false").run().assert_status(1);
+    test_dir.write("air.pbm", "P1 1 2 1 0\n");
+    test_dir.dcrun("--resume job").run().assert_status(125).assert_stderr_line(&["air.pbm has changed"]);
+    ask("--mpi=native").run().assert_status(125).assert_stderr_line(&["2 ranks", "only 1 subtask"]);
 }
 
 /// The last columns of a plan's table for two NUMA domains of four cores: rank, CPUs and block.
-fn planned(place: &Scratch, options: &str) -> Vec<String> {
-    let ask = place.dcrun(&format!("--plan --mpi=native {options}"));
-    let out = ask.env("HWLOC_SYNTHETIC", "numa:2 core:4 pu:1").run().ends_with(0).out();
+fn planned_rows(test_dir: &TestDir, options: &str) -> Vec<String> {
+    let ask = test_dir.dcrun(&format!("--plan --mpi=native {options}"));
+    let out = ask.env("HWLOC_SYNTHETIC", "numa:2 core:4 pu:1").run().assert_status(0).stdout_text();
     let rows = out.lines().skip_while(|line| !line.starts_with(" subtask")).skip(1);
     let rows = rows.take_while(|row| !row.is_empty()).map(|row| row.split_whitespace().collect::<Vec<_>>());
     rows.map(|row| row[2..row.len() - 1].join(" ")).collect()
@@ -354,29 +364,35 @@ fn planned(place: &Scratch, options: &str) -> Vec<String> {
 
 #[test]
 fn a_plan_shows_cores_by_cost_and_neighbours_together() {
-    let place = Scratch::new();
-    place.write("weights", "40\n20\n10\n10\n");
-    assert_eq!(planned(&place, "-c auto --weights weights"), ["0 0-3 -", "1 4,5 -", "2 6 -", "3 7 -"]);
-    assert_eq!(planned(&place, "-c 4 true : -n 2 -c auto true"), ["0 0-3 -", "1 4,5 -", "2 6,7 -"]);
-    place.write("weights", "9\n9\n1\n1\n");
-    assert_eq!(planned(&place, "-N 2 --weights weights"), ["0 1:0 -", "1 0:0 -", "2 0:1 -", "3 1:1 -"]);
-    place
+    let test_dir = TestDir::new();
+    test_dir.write("weights", "40\n20\n10\n10\n");
+    assert_eq!(
+        planned_rows(&test_dir, "-c auto --weights weights"),
+        ["0 0-3 -", "1 4,5 -", "2 6 -", "3 7 -"]
+    );
+    assert_eq!(planned_rows(&test_dir, "-c 4 true : -n 2 -c auto true"), ["0 0-3 -", "1 4,5 -", "2 6,7 -"]);
+    test_dir.write("weights", "9\n9\n1\n1\n");
+    assert_eq!(
+        planned_rows(&test_dir, "-N 2 --weights weights"),
+        ["0 1:0 -", "1 0:0 -", "2 0:1 -", "3 1:1 -"]
+    );
+    test_dir
         .dcrun("--plan --mpi=native -N 2 -n 99999")
         .run()
-        .ends_with(125)
-        .says_in_a_line(&["-N 2", "do not fit"]);
-    place.write("sea.pbm", format!("P1 8 4 {}", "1 ".repeat(32)));
+        .assert_status(125)
+        .assert_stderr_line(&["-N 2", "do not fit"]);
+    test_dir.write("sea.pbm", format!("P1 8 4 {}", "1 ".repeat(32)));
     // Each domain has a square half of the grid.
-    for row in planned(&place, "-n 8 --split 16 --domain sea.pbm") {
+    for row in planned_rows(&test_dir, "-n 8 --split 16 --domain sea.pbm") {
         let numbers: Vec<u32> = row.split(' ').map(|word| word.parse().unwrap()).collect();
         assert!(numbers[0] == numbers[1] && numbers[1] / 4 == numbers[2] / 4, "{row}");
     }
 }
 
 #[test]
-fn what_is_wrong_with_a_later_program_is_told_in_a_line() {
-    let place = Scratch::new();
-    let found = ["mpicc.mpich", "mpicc.openmpi"].into_iter().find_map(|mpicc| two_programs(&place, mpicc));
+fn error_in_a_later_program_is_reported_in_one_line() {
+    let test_dir = TestDir::new();
+    let found = ["mpicc.mpich", "mpicc.openmpi"].into_iter().find_map(|mpicc| two_programs(&test_dir, mpicc));
     let Some([ocean, atm]) = found else { return };
     let atm = atm.to_str().unwrap();
     for (words, status, says) in [
@@ -391,23 +407,27 @@ fn what_is_wrong_with_a_later_program_is_told_in_a_line() {
         (": ./nothing", 127, "./nothing: no such file"),
         (": -c 4096 ATM", 125, "4,097 cores at once"),
     ] {
-        let ask = place.dcrun("-n 1").arg(&ocean).words(&words.replace("ATM", atm));
-        ask.run().ends_with(status).says_in_a_line(&["dcrun: ", says]);
-        place.nothing_is_left();
+        let ask = test_dir.dcrun("-n 1").arg(&ocean).args(&words.replace("ATM", atm));
+        ask.run().assert_status(status).assert_stderr_line(&["dcrun: ", says]);
+        test_dir.assert_no_leftovers();
     }
     // After `--`, and for a kernel that is not an MPI program, `:` is an ordinary argument.
     for (options, words) in [("--", ""), ("", ": -n 1 -- ATM"), ("", "a")] {
         let first = if words == "a" { Path::new("/bin/echo") } else { &ocean };
-        let ask = place.dcrun(&format!("-n 1 --oversubscribe {options}")).arg(first);
-        let done = ask.words(&words.replace("ATM", atm)).words(": b").run().ends_with(0);
-        assert!(done.out().lines().any(|line| line.ends_with(" : b")), "{words}: {}", done.out());
+        let ask = test_dir.dcrun(&format!("-n 1 --oversubscribe {options}")).arg(first);
+        let done = ask.args(&words.replace("ATM", atm)).args(": b").run().assert_status(0);
+        assert!(
+            done.stdout_text().lines().any(|line| line.ends_with(" : b")),
+            "{words}: {}",
+            done.stdout_text()
+        );
     }
 }
 
 /// dcrun, its starter, the launcher, a shim or a kernel is killed at a random moment; then the job is resumed
 /// until it ends: the result is the same, and no process is left. `DC_SEED=n` reproduces a run.
 #[test]
-fn whoever_is_killed_the_result_is_the_same() {
+fn mpi_result_is_the_same_after_random_kills() {
     let seed = std::env::var("DC_SEED").ok().and_then(|text| text.parse().ok());
     let seed: u64 = seed.unwrap_or_else(|| u64::from(std::process::id()));
     println!("DC_SEED={seed}");
@@ -416,18 +436,18 @@ fn whoever_is_killed_the_result_is_the_same() {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % below
     };
-    for mpi in each() {
-        let place = Scratch::new();
-        let whole = total(&gang(&place, &mpi, "").run().ends_with(0).out());
+    for mpi in installed_mpis() {
+        let test_dir = TestDir::new();
+        let whole = total(&gang_command(&test_dir, &mpi, "").run().assert_status(0).stdout_text());
         for round in 0..6 {
-            let place = Scratch::new();
-            let dir = place.path("job");
+            let test_dir = TestDir::new();
+            let dir = test_dir.path("job");
             let first = format!("--keep --spool {}", dir.display());
-            let running = gang(&place, &mpi, &first).env("SLOW_MS", "40").start();
+            let running = gang_command(&test_dir, &mpi, &first).env("SLOW_MS", "40").start();
             // From before the launcher's start up to the last steps.
             let moment = std::time::Duration::from_millis(random(600));
-            let _ = wait::within(moment, || (!process::lives(running.pid())).then_some(()));
-            let mut family = place.alive();
+            let _ = wait::within(moment, || (!process::is_alive(running.pid())).then_some(()));
+            let mut family = test_dir.live_processes();
             family.retain(|process| process.pid != std::process::id() as i32);
             let victim = family.get(random(family.len().max(1) as u64) as usize).cloned();
             println!("{} round {round}: {victim:?} of {}", mpi.name, family.len());
@@ -435,7 +455,7 @@ fn whoever_is_killed_the_result_is_the_same() {
                 process::signal(victim.pid, nix::sys::signal::Signal::SIGKILL);
             }
             let ended = running.finish();
-            let mut out = ended.out();
+            let mut out = ended.stdout_text();
             let mut status = ended.code();
             for _ in 0..3 {
                 if status == 0 {
@@ -444,27 +464,27 @@ fn whoever_is_killed_the_result_is_the_same() {
                 if !dir.join("job").exists() {
                     break; // Killed before the job was there.
                 }
-                let again = place.dcrun(&format!("--resume {}", dir.display())).env("DC_GRACE", "2").run();
+                let again = test_dir.dcrun(&format!("--resume {}", dir.display())).env("DC_GRACE", "2").run();
                 status = again.code();
-                out.push_str(&again.out());
+                out.push_str(&again.stdout_text());
             }
             if dir.join("job").exists() {
                 assert_eq!(status, 0, "{}: DC_SEED={seed}, round {round}\n{out}", mpi.name);
                 assert_eq!(total(&out), whole, "{}: DC_SEED={seed}, round {round}", mpi.name);
             }
-            place.nothing_runs();
+            test_dir.assert_no_processes();
         }
     }
 }
 
 #[test]
 fn concatenated_blocks_of_an_mpi_job_come_row_by_row() {
-    let place = Scratch::new();
-    place.write("sea.pbm", format!("P1\n8 8\n{}", "11111111\n".repeat(8)));
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", format!("P1\n8 8\n{}", "11111111\n".repeat(8)));
     let corners = |merge: &str| -> Vec<(u64, u64)> {
-        let plan =
-            place.dcrun(&format!("--plan --json --mpi=native -n 16 --domain sea.pbm --merge {merge} true"));
-        let plan = plan.env("HWLOC_SYNTHETIC", "core:16 pu:1").run().ends_with(0).out();
+        let plan = test_dir
+            .dcrun(&format!("--plan --json --mpi=native -n 16 --domain sea.pbm --merge {merge} true"));
+        let plan = plan.env("HWLOC_SYNTHETIC", "core:16 pu:1").run().assert_status(0).stdout_text();
         let events = plan.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         events.filter_map(|event| event["block"][1].as_u64().zip(event["block"][0].as_u64())).collect()
     };

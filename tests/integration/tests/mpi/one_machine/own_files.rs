@@ -1,7 +1,7 @@
 //! An MPI program that knows nothing of dc is not run again over the files that it has written.
 
 use dc_integration::wait::until;
-use dc_integration::{Cluster, Plan, Scratch, mpi_fixture};
+use dc_integration::{ClusterSpec, TestCluster, TestDir, mpi_fixture};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
@@ -10,31 +10,33 @@ const REFUSED: [&str; 2] = ["not started again", "--restarts"];
 const QUEUES: &str = "[[queues]]\nname = 'main'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n";
 
 /// A directory with the program, compiled by this `mpicc`, and a script `wrapper` that runs it without exec.
-pub fn place_with(mpicc: &str) -> Option<Scratch> {
-    let place = Scratch::new();
-    fs::copy(mpi_fixture("unaware", mpicc)?, place.path("unaware")).unwrap();
-    place.write("wrapper", "#!/bin/sh\n./unaware \"$@\"\nexit $?\n");
-    let _ = place.ask("chmod").words("+x wrapper").run().ends_with(0);
-    Some(place)
+pub fn test_dir_with_program(mpicc: &str) -> Option<TestDir> {
+    let test_dir = TestDir::new();
+    fs::copy(mpi_fixture("unaware", mpicc)?, test_dir.path("unaware")).unwrap();
+    test_dir.write("wrapper", "#!/bin/sh\n./unaware \"$@\"\nexit $?\n");
+    let _ = test_dir.command("chmod").args("+x wrapper").run().assert_status(0);
+    Some(test_dir)
 }
 
 /// Two hosts of two cores with the same two files in their shared directory, and a queue that preempts.
-pub fn cluster(what: &str, lease_ms: u64) -> Option<Cluster> {
-    let place = place_with("mpicc.mpich")?;
-    let cluster =
-        Cluster::start(what, Plan { tables: QUEUES.to_owned(), ..Plan::new(2, 2).lease_ms(lease_ms) })?;
+pub fn cluster(what: &str, lease_ms: u64) -> Option<TestCluster> {
+    let test_dir = test_dir_with_program("mpicc.mpich")?;
+    let cluster = TestCluster::start(
+        what,
+        ClusterSpec { tables: QUEUES.to_owned(), ..ClusterSpec::new(2, 2).lease_ms(lease_ms) },
+    )?;
     for name in ["unaware", "wrapper"] {
-        fs::copy(place.path(name), cluster.net.shared().join(name)).unwrap();
+        fs::copy(test_dir.path(name), cluster.net.shared_dir().join(name)).unwrap();
     }
     Some(cluster)
 }
 
 #[test]
-fn any_change_of_a_file_ends_the_job() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
-    let in_memory = dc_test_support::dir_in_memory();
+fn file_change_by_unaware_mpi_program_prevents_restart() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    let in_memory = dc_test_support::tempdir_in_memory();
     let in_memory = format!("echo 1 >{}/state", in_memory.path().display());
-    place.write("old", "0\n");
+    test_dir.write("old", "0\n");
     for (command, writes) in [
         ("./unaware", "echo 1 >../elsewhere"),
         ("./unaware", &in_memory),
@@ -48,36 +50,38 @@ fn any_change_of_a_file_ends_the_job() {
         ("--mpi=native ./wrapper", "echo 1 >../wrapped"),
         ("--mpi=exec ./unaware", "echo 1 >../launched"),
     ] {
-        let dcrun = place.dcrun(&format!("-n 2 --oversubscribe {command} dies")).arg(writes);
-        let done = dcrun.run().ends_with(137).says_in_a_line(&REFUSED);
-        assert!(!done.out().contains("attempt 2"), "{command}: {writes}");
+        let dcrun = test_dir.dcrun(&format!("-n 2 --oversubscribe {command} dies")).arg(writes);
+        let done = dcrun.run().assert_status(137).assert_stderr_line(&REFUSED);
+        assert!(!done.stdout_text().contains("attempt 2"), "{command}: {writes}");
     }
-    place.nothing_runs();
+    test_dir.assert_no_processes();
 }
 
 #[test]
-fn a_plain_job_that_starts_an_mpi_program_is_protected_too() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
-    place.script("outer", "./wrapper \"$@\"");
-    place.script("assigned", "MODEL=./unaware\n\"$MODEL\" \"$@\"");
-    place.script("exported", "${PROGRAM} \"$@\"");
+fn plain_job_that_starts_mpi_program_is_not_rerun_over_files() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    test_dir.write_script("outer", "./wrapper \"$@\"");
+    test_dir.write_script("assigned", "MODEL=./unaware\n\"$MODEL\" \"$@\"");
+    test_dir.write_script("exported", "${PROGRAM} \"$@\"");
     for script in ["./wrapper", "./outer", "./assigned", "./exported"] {
-        let dcrun = place.dcrun(&format!("{script} dies")).arg("echo 1 >state").env("PROGRAM", "./unaware");
-        let _ = dcrun.run().ends_with(137).says_in_a_line(&REFUSED);
+        let dcrun =
+            test_dir.dcrun(&format!("{script} dies")).arg("echo 1 >state").env("PROGRAM", "./unaware");
+        let _ = dcrun.run().assert_status(137).assert_stderr_line(&REFUSED);
     }
 }
 
 #[test]
 fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
-    place.script("model", "./unaware dies 'echo 1 >state'");
-    place.script("reports", "./model && echo 1 | dcspool result");
-    place.script("pipes", "./unaware dies 'echo 1 >state' | dcspool result; exit 137");
-    place.script("progress", "dcspool progress 1; ./model");
-    place.script("inner", "dcrun -q --oversubscribe -n 2 ./unaware dies 'echo 1 >state' 2>/dev/null");
-    place.write("list", "a 1\n");
-    place.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
-    place.write("nested", "./model\n");
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    test_dir.write_script("model", "./unaware dies 'echo 1 >state'");
+    test_dir.write_script("reports", "./model && echo 1 | dcspool result");
+    test_dir.write_script("pipes", "./unaware dies 'echo 1 >state' | dcspool result; exit 137");
+    test_dir.write_script("progress", "dcspool progress 1; ./model");
+    test_dir
+        .write_script("inner", "dcrun -q --oversubscribe -n 2 ./unaware dies 'echo 1 >state' 2>/dev/null");
+    test_dir.write("list", "a 1\n");
+    test_dir.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
+    test_dir.write("nested", "./model\n");
     for options in [
         "--subtasks list ./model",
         "--commands direct",
@@ -88,87 +92,93 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
         "./progress",
         "./inner",
     ] {
-        let done = place.dcrun(options).run().ends_with(137).says_in_a_line(&REFUSED);
-        assert!(!done.out().contains("attempt 2"), "{options}");
+        let done = test_dir.dcrun(options).run().assert_status(137).assert_stderr_line(&REFUSED);
+        assert!(!done.stdout_text().contains("attempt 2"), "{options}");
     }
 
-    place.script("saves", "./model && echo 1 | dcspool save --step 1");
-    place.write("serial", "echo 1 >state; [ $DC_ATTEMPT = 2 ] || kill -9 $$; echo attempt 2 runs\n");
+    test_dir.write_script("saves", "./model && echo 1 | dcspool save --step 1");
+    test_dir.write("serial", "echo 1 >state; [ $DC_ATTEMPT = 2 ] || kill -9 $$; echo attempt 2 runs\n");
     for options in ["./saves", "--commands serial", "--restarts 1 --commands direct"] {
-        assert!(place.dcrun(options).run().ends_with(0).out().contains("attempt 2 runs"), "{options}");
+        assert!(
+            test_dir.dcrun(options).run().assert_status(0).stdout_text().contains("attempt 2 runs"),
+            "{options}"
+        );
     }
 }
 
 #[test]
-fn a_launcher_that_no_file_names_is_noticed_while_it_runs() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
+fn hidden_mpi_launcher_is_detected_at_run_time() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     // The starter's first search comes after 0.1 s.
-    place.write("hidden", "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; sleep 2'");
-    place.script("k", "eval \"$(cat hidden)\" || exit 137");
-    let done = place.dcrun("./k").run().ends_with(137).says_in_a_line(&REFUSED);
-    assert!(!done.out().contains("attempt 2"));
-    assert!(place.dcrun("--restarts 1 ./k").run().ends_with(0).out().contains("attempt 2 runs"));
+    test_dir.write("hidden", "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; sleep 2'");
+    test_dir.write_script("k", "eval \"$(cat hidden)\" || exit 137");
+    let done = test_dir.dcrun("./k").run().assert_status(137).assert_stderr_line(&REFUSED);
+    assert!(!done.stdout_text().contains("attempt 2"));
+    assert!(
+        test_dir.dcrun("--restarts 1 ./k").run().assert_status(0).stdout_text().contains("attempt 2 runs")
+    );
 }
 
 #[test]
-fn the_user_and_a_kernel_that_uses_dc_get_restarts() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
+fn explicit_option_or_dc_aware_kernel_enables_restarts() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     // No file shows that this wrapper uses dcspool.
     let hidden = r#"echo 1 >state; "dcsp""ool" progress 0"#;
     for (options, command) in
         [("--restarts 3", "echo 1 >state"), ("--restart-on signal", "echo 1 >state"), ("", hidden)]
     {
-        let dcrun = place.dcrun(&format!("-n 2 --oversubscribe {options} ./unaware dies")).arg(command);
-        assert!(dcrun.run().ends_with(0).out().contains("attempt 2 runs"), "{options} {command}");
+        let dcrun = test_dir.dcrun(&format!("-n 2 --oversubscribe {options} ./unaware dies")).arg(command);
+        assert!(dcrun.run().assert_status(0).stdout_text().contains("attempt 2 runs"), "{options} {command}");
     }
 }
 
 #[test]
-fn a_dead_starter_is_doubt() {
-    let Some(place) = place_with("mpicc.mpich") else { return };
-    let dcrun = place.dcrun("-n 2 --oversubscribe ./unaware saves").start();
-    dcrun.prints("attempt 1 runs");
-    kill(Pid::from_raw(dcrun.child_called("dc-starter").pid), Signal::SIGKILL).unwrap();
-    let done = dcrun.finish().ends_with(125).says_in_a_line(&["its starter died", "--restarts"]);
-    assert!(!done.err().contains("restarting"), "{}", done.err());
-    place.nothing_runs();
+fn starter_death_prevents_restart_of_unaware_program() {
+    let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
+    let dcrun = test_dir.dcrun("-n 2 --oversubscribe ./unaware saves").start();
+    dcrun.wait_for_stdout("attempt 1 runs");
+    kill(Pid::from_raw(dcrun.wait_for_child("dc-starter").pid), Signal::SIGKILL).unwrap();
+    let done = dcrun.finish().assert_status(125).assert_stderr_line(&["its starter died", "--restarts"]);
+    assert!(!done.stderr_text().contains("restarting"), "{}", done.stderr_text());
+    test_dir.assert_no_processes();
 }
 
 /// Hosts have a /dev/shm of their own, in which no other test writes.
 #[test]
 fn in_a_cluster_only_an_attempt_without_files_is_repeated() {
     let Some(mut cluster) = cluster("an MPI program's own files", 3000) else { return };
-    let sh = |cluster: &Cluster, line: &str| cluster.ask(0, "sh").arg("-c").arg(line).run();
-    let books = |cluster: &Cluster, job: &str| {
+    let sh = |cluster: &TestCluster, line: &str| cluster.command(0, "sh").arg("-c").arg(line).run();
+    let books = |cluster: &TestCluster, job: &str| {
         let columns = format!("dcacct -nPX -j {} -o state,exitcode,restarts", job.trim());
-        until("the job's end", || sh(cluster, "dcqueue -h").out.is_empty().then_some(()));
-        sh(cluster, &columns).out
+        until("the job's end", || sh(cluster, "dcqueue -h").stdout.is_empty().then_some(()));
+        sh(cluster, &columns).stdout
     };
-    let begun = |cluster: &Cluster, name: &str| {
-        until(name, || cluster.net.shared().join(name).exists().then_some(()));
+    let begun = |cluster: &TestCluster, name: &str| {
+        until(name, || cluster.net.shared_dir().join(name).exists().then_some(()));
     };
 
     // On some file systems a first read of a library counts as a write, for its access time.
     for options in ["--local --oversubscribe -n 2", "-n 4", "-n 2 -o all.out"] {
         let line = format!("mkdir -p empty && cd empty && dcrun {options} ../unaware dies");
         let _ = sh(&cluster, &line);
-        let done = sh(&cluster, &line).ends_with(0);
-        assert!(done.err.contains("starts again from the beginning"), "{options}: {}", done.err);
+        let done = sh(&cluster, &line).assert_status(0);
+        assert!(done.stderr.contains("starts again from the beginning"), "{options}: {}", done.stderr);
     }
     // The rank that writes and the one that dies are on different nodes.
-    let done = sh(&cluster, "dcrun -n 4 ./unaware dies 'echo 1 >state'").ends_with(137);
-    assert!(REFUSED.iter().all(|part| done.err.contains(part)), "{}", done.err);
+    let done = sh(&cluster, "dcrun -n 4 ./unaware dies 'echo 1 >state'").assert_status(137);
+    assert!(REFUSED.iter().all(|part| done.stderr.contains(part)), "{}", done.stderr);
 
-    let job = sh(&cluster, "dcrun --detach -n 4 --mpi=native ./wrapper saves 'touch low'").ends_with(0).out;
+    let job =
+        sh(&cluster, "dcrun --detach -n 4 --mpi=native ./wrapper saves 'touch low'").assert_status(0).stdout;
     begun(&cluster, "low");
-    let _ = sh(&cluster, "dcrun -p urgent -n 1 true").ends_with(0);
+    let _ = sh(&cluster, "dcrun -p urgent -n 1 true").assert_status(0);
     assert!(books(&cluster, &job).starts_with("preempted|0:15"), "{}", books(&cluster, &job));
-    assert!(cluster.net.shared().join("saved.3").exists(), "the slowest rank had its grace");
+    assert!(cluster.net.shared_dir().join("saved.3").exists(), "the slowest rank had its grace");
 
-    let job = sh(&cluster, "dcrun --detach -n 4 ./unaware saves 'touch lost'").ends_with(0).out;
+    let job = sh(&cluster, "dcrun --detach -n 4 ./unaware saves 'touch lost'").assert_status(0).stdout;
     begun(&cluster, "lost");
-    cluster.net.cut(1);
+    cluster.net.isolate(1);
     assert!(books(&cluster, &job).starts_with("node-failed|125"), "{}", books(&cluster, &job));
-    let explained = sh(&cluster, &format!("dcctl explain {job}")).out;
+    let explained = sh(&cluster, &format!("dcctl explain {job}")).stdout;
     assert!(REFUSED.iter().all(|part| explained.contains(part)), "{explained}");
 }

@@ -2,10 +2,10 @@
 
 use dc_integration::cluster::field;
 use dc_integration::commands::directory;
-use dc_integration::hosts::{Inside, Order};
-use dc_integration::random::{Random, count};
+use dc_integration::hosts::{HostCommand, HostProcess};
+use dc_integration::random::{TestRng, count_from_env};
 use dc_integration::wait::until;
-use dc_integration::{Cluster, Plan, mpi_fixture, process};
+use dc_integration::{ClusterSpec, TestCluster, mpi_fixture, process};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
@@ -19,34 +19,34 @@ const KERNEL: &str =
     "echo on $(hostname) $DC_SUBTASK >&2; yes $DC_SUBTASK | head -c $((DC_SUBTASK % 2 ? 0 : BYTES))";
 const BYTES: usize = 9_000_000;
 
-fn start(what: &str) -> Option<(Cluster, [PathBuf; 2])> {
+fn start(what: &str) -> Option<(TestCluster, [PathBuf; 2])> {
     start_hosts(what, 2, 2)
 }
 
-fn start_hosts(what: &str, hosts: usize, cores: usize) -> Option<(Cluster, [PathBuf; 2])> {
+fn start_hosts(what: &str, hosts: usize, cores: usize) -> Option<(TestCluster, [PathBuf; 2])> {
     let programs = ["mpich", "openmpi"].map(|mpi| directory().join(format!("dcgather-{mpi}")));
     if programs.iter().any(|program| !program.exists()) {
         dc_test_support::skip!("{what}: tools/gather --debug builds dcgather");
         return None;
     }
     // From a shared directory the receiver would read all results itself.
-    Some((Cluster::start(what, Plan::new(hosts, cores).keep("local").lease_ms(60_000))?, programs))
+    Some((TestCluster::start(what, ClusterSpec::new(hosts, cores).keep("local").lease_ms(60_000))?, programs))
 }
 
-fn job<'a>(cluster: &'a Cluster, program: &Path, bytes: usize) -> Order<'a> {
+fn job<'a>(cluster: &'a TestCluster, program: &Path, bytes: usize) -> HostCommand<'a> {
     let options = "--mpi=native -n 4 -N 2 -m block --gather=mpi --result=stdout --merge concat:merged sh -c";
     cluster
-        .ask(0, "dcrun")
-        .words(options)
+        .command(0, "dcrun")
+        .args(options)
         .arg(KERNEL)
         .env("DC_GATHER", program)
         .env("BYTES", bytes.to_string())
 }
 
 /// Checks the merged file, and returns dcrun's messages.
-fn finish(cluster: &Cluster, dcrun: Inside) -> String {
-    let said = dcrun.finish().ends_with(0).err;
-    let merged = cluster.net.shared().join("merged");
+fn finish(cluster: &TestCluster, dcrun: HostProcess) -> String {
+    let said = dcrun.finish().assert_status(0).stderr;
+    let merged = cluster.net.shared_dir().join("merged");
     assert!(
         fs::read_to_string(&merged).unwrap() == ["0\n", "2\n"].map(|line| line.repeat(BYTES / 2)).concat(),
         "{said}"
@@ -65,14 +65,14 @@ fn assert_both_hosts_had_data(said: &str) {
 }
 
 /// The event `gathered` of the last run with `--json=events`.
-fn gathered(cluster: &Cluster) -> Value {
-    let events = fs::read_to_string(cluster.net.shared().join("events")).unwrap();
+fn gathered(cluster: &TestCluster) -> Value {
+    let events = fs::read_to_string(cluster.net.shared_dir().join("events")).unwrap();
     let mut events = events.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     events.find(|event| event["event"] == "gathered").unwrap()
 }
 
 /// Waits until the latest job of this name is in this state, and returns its id.
-fn until_job(cluster: &Cluster, name: &str, state: &str) -> String {
+fn wait_for_job_state(cluster: &TestCluster, name: &str, state: &str) -> String {
     until(&format!("{name} is {state}"), || {
         let job = cluster
             .jobs()?
@@ -87,38 +87,43 @@ fn until_job(cluster: &Cluster, name: &str, state: &str) -> String {
 fn an_mpi_job_gathers_by_its_mpi_while_the_next_job_has_all_cores() {
     let Some((cluster, programs)) = start_hosts("a gather on a full cluster", 2, 1) else { return };
     let endless = |name: &str| {
-        let dcrun = cluster.ask(0, "dcrun").words("-q --detach -n 2 -o /dev/null -e /dev/null -J").arg(name);
-        dcrun.words("tail -f /dev/null").run().ends_with(0);
+        let dcrun =
+            cluster.command(0, "dcrun").args("-q --detach -n 2 -o /dev/null -e /dev/null -J").arg(name);
+        dcrun.args("tail -f /dev/null").run().assert_status(0);
     };
     let cancel = |name: &str| {
-        cluster.ask(0, "dccancel").arg(until_job(&cluster, name, "running")).run().ends_with(0);
+        cluster
+            .command(0, "dccancel")
+            .arg(wait_for_job_state(&cluster, name, "running"))
+            .run()
+            .assert_status(0);
     };
     let mut before = "first";
     endless(before);
     for (mpicc, program) in ["mpicc.mpich", "mpicc.openmpi"].into_iter().zip(programs) {
         let Some(kernel) = mpi_fixture("mpi_ring", mpicc) else { continue };
         let options = "-v --json=events -J ring -n 2 --result=stdout --merge concat:merged";
-        let dcrun = cluster.ask(0, "dcrun").words(options).arg(kernel).start();
-        until_job(&cluster, "ring", "waiting");
+        let dcrun = cluster.command(0, "dcrun").args(options).arg(kernel).start();
+        wait_for_job_state(&cluster, "ring", "waiting");
         endless(mpicc);
         cancel(std::mem::replace(&mut before, mpicc));
-        let said = dcrun.finish().ends_with(0).err;
+        let said = dcrun.finish().assert_status(0).stderr;
         assert!(said.contains(&format!("came from 2 nodes by MPI ({})", program.display())), "{said}");
         let event = gathered(&cluster);
         assert!(event["how"] == "mpi" && event["results"] == 2 && event["why"].is_null(), "{event}");
-        assert!(fs::read_to_string(cluster.net.shared().join("merged")).unwrap().contains("total"));
+        assert!(fs::read_to_string(cluster.net.shared_dir().join("merged")).unwrap().contains("total"));
     }
     cancel(before);
     until("the end of all jobs", || {
         cluster.jobs()?.iter().all(|job| job["state"] != "running").then_some(())
     });
-    let listed = cluster.ask(0, "dcrun").arg("--list").run().ends_with(0).out;
+    let listed = cluster.command(0, "dcrun").arg("--list").run().assert_status(0).stdout;
     assert!(!listed.contains("dcgather"), "--resume would take it for the latest job: {listed}");
 }
 
 /// dcrun's host has no results, and only it sees dcrun's directory.
 #[test]
-fn results_of_all_sizes_come_to_another_node_or_directly() {
+fn results_of_all_sizes_are_gathered_via_a_node_or_directly() {
     let Some((cluster, _)) = start_hosts("a gather to a node without results", 3, 1) else { return };
     // The first result of each node ends within the head of the next, at the end of a round.
     let kernel = "yes $DC_SUBTASK | head -c $((DC_SUBTASK < 2 ? 1048576 - 8 - 3 : DC_SUBTASK % 5 * 30011))";
@@ -128,9 +133,15 @@ fn results_of_all_sizes_come_to_another_node_or_directly() {
         let options = format!(
             "-q --json=events -w n2,n3 -N 2 -n {subtasks} --result=stdout --merge concat:merged {options}"
         );
-        let said =
-            cluster.ask(0, "dcrun").words(options.trim()).words("sh -c").arg(kernel).run().ends_with(0).err;
-        let merged = fs::read(cluster.net.shared().join("merged")).unwrap();
+        let said = cluster
+            .command(0, "dcrun")
+            .args(options.trim())
+            .args("sh -c")
+            .arg(kernel)
+            .run()
+            .assert_status(0)
+            .stderr;
+        let merged = fs::read(cluster.net.shared_dir().join("merged")).unwrap();
         assert!(
             merged.into_iter().eq((0..subtasks).flat_map(result)) && said.is_empty(),
             "{options}: {said}"
@@ -141,20 +152,21 @@ fn results_of_all_sizes_come_to_another_node_or_directly() {
     assert_eq!(run("--gather=mpi", 40), ["mpi", ""]);
     assert_eq!(run("", 2), ["direct", ""], "small results of a job without MPI");
     assert_eq!(run("--mpi=native --gather=direct", 2), ["direct", ""]);
-    cluster.ask(0, "dcctl").words("drain n1").run().ends_with(0);
+    cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
     let [how, why] = run("--mpi=native", 2);
     assert!(how == "direct" && why.contains("no node sees"), "{how}: {why}");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
-fn large_results_of_a_batch_script_come_by_mpi() {
+fn large_batch_script_results_are_gathered_by_mpi() {
     let Some((cluster, _)) = start_hosts("a gather in a batch script", 2, 1) else { return };
     let dcrun = "dcrun --json=events -N 2 -n 2 --result=stdout --merge 'exec:wc -c' head -c 128M /dev/zero";
-    cluster.ask(0, "dcbatch").words("-W -N 2 --exclusive -o out --wrap").arg(dcrun).run().ends_with(0);
-    let (event, out) = (gathered(&cluster), fs::read_to_string(cluster.net.shared().join("out")).unwrap());
+    cluster.command(0, "dcbatch").args("-W -N 2 --exclusive -o out --wrap").arg(dcrun).run().assert_status(0);
+    let (event, out) =
+        (gathered(&cluster), fs::read_to_string(cluster.net.shared_dir().join("out")).unwrap());
     assert!(event["how"] == "mpi" && out.contains(&format!("{}\n", 256 << 20)), "{event}: {out}");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
@@ -162,29 +174,29 @@ fn a_gather_that_fails_or_hangs_costs_no_result() {
     let Some((mut cluster, _)) = start("a gather that fails") else { return };
     let said = finish(&cluster, job(&cluster, Path::new("/bin/false"), BYTES).start());
     assert!(said.contains(FALLBACK), "{said}");
-    let hangs = cluster.net.shared().join("hangs");
+    let hangs = cluster.net.shared_dir().join("hangs");
     fs::write(&hangs, "#!/bin/sh\ntrap '' TERM\nsleep 1000\n").unwrap();
     fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
     let said = finish(&cluster, job(&cluster, &hangs, BYTES).env("DC_MPI_TIMEOUT", "1").start());
     assert!(said.contains(FALLBACK) && said.contains("DC_MPI_TIMEOUT"), "{said}");
     let dcrun = job(&cluster, &hangs, BYTES).start();
     until("the gather", || {
-        cluster.net.hosts().iter().all(|host| !host.called("sleep").is_empty()).then_some(())
+        cluster.net.hosts().iter().all(|host| !host.processes_named("sleep").is_empty()).then_some(())
     });
     cluster.restart_dcsched();
     let said = finish(&cluster, dcrun);
     assert!(said.contains(FALLBACK) && !said.contains("DC_MPI_TIMEOUT"), "{said}");
     until("the end of the gather", || {
-        cluster.net.hosts().iter().all(|host| host.called("sleep").is_empty()).then_some(())
+        cluster.net.hosts().iter().all(|host| host.processes_named("sleep").is_empty()).then_some(())
     });
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 /// A script in front of dcgather damages a result on the sender's host.
 #[test]
 fn a_result_that_arrives_damaged_is_fetched_again() {
     let Some((cluster, [program, _])) = start("a damaged result") else { return };
-    let damages = cluster.net.shared().join("damages");
+    let damages = cluster.net.shared_dir().join("damages");
     let script = format!(
         r#"#!/bin/sh -e
         mkdir -p copy$DC_RANK && cp -r "$(dirname $DC_SPOOL)/$2" copy$DC_RANK
@@ -198,14 +210,14 @@ fn a_result_that_arrives_damaged_is_fetched_again() {
     fs::set_permissions(&damages, fs::Permissions::from_mode(0o755)).unwrap();
     let said = finish(&cluster, job(&cluster, &damages, BYTES).start());
     assert!(said.contains(FALLBACK) && said.contains("wrong checksum"), "{said}");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 /// The first gather with each MPI is undisturbed; in `DC_KILLS` more a process is killed at a random moment.
 #[test]
-fn results_come_home_although_a_process_is_killed() {
+fn gather_completes_despite_a_killed_process() {
     let Some((cluster, programs)) = start("results that come by MPI") else { return };
-    let mut random = Random::of_this_run("killed gathers");
+    let mut random = TestRng::for_test("killed gathers");
     let running = || -> Vec<i32> {
         let all = cluster.net.hosts().iter().flat_map(|host| host.processes());
         all.filter(|one| one.name.starts_with("dcgather")).map(|one| one.pid).collect()
@@ -222,9 +234,9 @@ fn results_come_home_although_a_process_is_killed() {
         let said = finish(&cluster, dcrun);
         assert!(!said.contains(FALLBACK), "{said}");
         let (mut kills, mut fallbacks) = (0, 0);
-        while kills < count("DC_KILLS", 1) {
+        while kills < count_from_env("DC_KILLS", 1) {
             let dcrun = gathering();
-            let _ = dcrun.ends_within(lasts * random.below(1000) as u32 / 1000);
+            let _ = dcrun.wait_timeout(lasts * random.below(1000) as u32 / 1000);
             let victims = running();
             match victims.get(random.below(victims.len().max(1) as u64) as usize) {
                 Some(pid) => kills += u64::from(process::signal(*pid, Signal::SIGKILL)),
@@ -241,7 +253,7 @@ fn results_come_home_although_a_process_is_killed() {
         // A peer of the killed process may fail first; then the results are fetched directly.
         assert!(fallbacks <= kills.div_ceil(10), "a killed gather is tried again");
     }
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }
 
 #[test]
@@ -250,12 +262,12 @@ fn a_process_sends_more_than_2_gib() {
     let Some((cluster, programs)) = start("large results by MPI") else { return };
     let (bytes, limit) = ((2 << 30) + 1000, Duration::from_secs(900));
     for program in &programs {
-        let said = job(&cluster, program, bytes).start().finish_within(limit).ends_with(0).err;
+        let said = job(&cluster, program, bytes).start().finish_within(limit).assert_status(0).stderr;
         assert!(!said.contains(FALLBACK), "{said}");
         assert_both_hosts_had_data(&said);
         let same = format!("for i in 0 2; do yes $i | head -c {bytes}; done | cmp - merged && rm merged");
-        cluster.ask(0, "sh").arg("-c").arg(same).start().finish_within(limit).ends_with(0);
+        cluster.command(0, "sh").arg("-c").arg(same).start().finish_within(limit).assert_status(0);
     }
     println!("trust: a result sent by MPI to another host: {bytes} bytes");
-    cluster.ends_clean();
+    cluster.assert_clean_shutdown();
 }

@@ -1,45 +1,45 @@
 //! A cluster on this host whose queue `urgent` preempts `main` without a grace, and leaves `safe` alone.
 
-use dc_integration::small::Small;
+use dc_integration::small::OneHostCluster;
 use dc_integration::wait::within;
-use dc_integration::{DEADLINE, built};
+use dc_integration::{DEADLINE, built_path};
 use std::fs;
 
 const QUEUES: &str = "[[queues]]\nname = 'main'\npreempt_grace = '0s'\n[[queues]]\nname = 'safe'\n\
                       [[queues]]\nname = 'urgent'\npreempts = ['main']\n";
 
-pub struct OneHost(pub Small);
+pub struct OneHostPreemptionSite(pub OneHostCluster);
 
-impl OneHost {
+impl OneHostPreemptionSite {
     /// Starts the cluster. `keys` are extra lines of `[node]`.
     pub fn start(nodes: usize, cores: usize, keys: &str) -> Self {
-        let mut small = Small::without_nodes();
-        small.kill_dcsched();
+        let mut cluster = OneHostCluster::without_nodes();
+        cluster.kill_dcsched();
         let config =
-            fs::read_to_string(small.path("dc.toml")).unwrap().replace("core:2", &format!("core:{cores}"));
-        fs::write(small.path("dc.toml"), format!("{config}retry_max = '200ms'\n{keys}\n{QUEUES}")).unwrap();
-        fs::create_dir(small.path("bin")).unwrap();
+            fs::read_to_string(cluster.path("dc.toml")).unwrap().replace("core:2", &format!("core:{cores}"));
+        fs::write(cluster.path("dc.toml"), format!("{config}retry_max = '200ms'\n{keys}\n{QUEUES}")).unwrap();
+        fs::create_dir(cluster.path("bin")).unwrap();
         for name in ["srun", "dcrun", "dcbatch", "dcctl", "dccancel", "dcqueue", "dcacct", "dcinfo"] {
-            std::os::unix::fs::symlink(built("dcrun"), small.path("bin").join(name)).unwrap();
+            std::os::unix::fs::symlink(built_path("dcrun"), cluster.path("bin").join(name)).unwrap();
         }
-        let path = format!("{}:{}", small.path("bin").display(), std::env::var("PATH").unwrap());
-        small.env.push(("PATH", path.into()));
-        small.start_dcsched();
-        (1..=nodes).for_each(|node| small.spawn("dcd", &["--name", &format!("n{node}")]));
-        let site = Self(small);
-        site.until("all nodes", || site.ask("dcinfo -h -t up -o name").lines().count() == nodes);
+        let path = format!("{}:{}", cluster.path("bin").display(), std::env::var("PATH").unwrap());
+        cluster.env.push(("PATH", path.into()));
+        cluster.start_dcsched();
+        (1..=nodes).for_each(|node| cluster.spawn("dcd", &["--name", &format!("n{node}")]));
+        let site = Self(cluster);
+        site.wait_for("all nodes", || site.run_line("dcinfo -h -t up -o name").lines().count() == nodes);
         site
     }
 
     /// Runs a dc command, asserts success, and returns its output.
     #[track_caller]
-    pub fn ask(&self, line: &str) -> String {
+    pub fn run_line(&self, line: &str) -> String {
         self.run(&line.split_whitespace().collect::<Vec<_>>())
     }
 
     #[track_caller]
     fn run(&self, words: &[&str]) -> String {
-        let (status, out, err) = self.0.said(words[0], &words[1..]);
+        let (status, out, err) = self.0.run_captured(words[0], &words[1..]);
         assert_eq!(status, 0, "{words:?}: {err}");
         out.trim().to_owned()
     }
@@ -60,17 +60,17 @@ impl OneHost {
     }
 
     #[track_caller]
-    pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
+    pub fn wait_for(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let came = within(DEADLINE, || holds().then_some(()));
-        assert!(came.is_some(), "{what}: not in time\n{}", self.ask("dcqueue --all"));
+        assert!(came.is_some(), "{what}: not in time\n{}", self.run_line("dcqueue --all"));
     }
 
     /// Waits for a job to end, and returns these columns of its accounting.
     #[track_caller]
-    pub fn books(&self, job: &str, columns: &str) -> String {
-        self.until(&format!("the end of job {job}"), || {
-            !self.0.rows("dcqueue", &["-a", "-j", job], "jobs")[0]["status"].is_null()
+    pub fn accounting(&self, job: &str, columns: &str) -> String {
+        self.wait_for(&format!("the end of job {job}"), || {
+            !self.0.json_rows("dcqueue", &["-a", "-j", job], "jobs")[0]["status"].is_null()
         });
-        self.ask(&format!("dcacct -nPX -j {job} -o {columns}"))
+        self.run_line(&format!("dcacct -nPX -j {job} -o {columns}"))
     }
 }

@@ -1,6 +1,6 @@
 //! Scripts that end while their node's dcd is stopped, so that every stop request comes too late for them.
 
-use super::one_host::OneHost;
+use super::one_host::OneHostPreemptionSite;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::Path;
@@ -14,22 +14,27 @@ impl Drop for StoppedDaemon {
     }
 }
 
-struct Case {
+struct LateStopCase {
     options: &'static str,
     /// The rest of the script's first run; a later run does nothing.
     script: &'static str,
     /// The command that stops job J; none in a queue that is preempted.
     stop: &'static str,
     /// State, preemptions and restarts.
-    books: &'static str,
+    accounting: &'static str,
 }
 
-const fn case(options: &'static str, script: &'static str, stop: &'static str, books: &'static str) -> Case {
-    Case { options, script, stop, books }
+const fn case(
+    options: &'static str,
+    script: &'static str,
+    stop: &'static str,
+    accounting: &'static str,
+) -> LateStopCase {
+    LateStopCase { options, script, stop, accounting }
 }
 
 /// Scripts that end before they are stopped.
-const FINISHED: &[Case] = &[
+const FINISHED: &[LateStopCase] = &[
     case("", "true", "", "completed|0|0"),
     case("", "exit 3", "", "failed|0|0"),
     case("--no-requeue", "true", "", "completed|0|0"),
@@ -49,7 +54,7 @@ const FINISHED: &[Case] = &[
 ];
 
 /// Scripts that exit with 0 after the stop has killed one of their steps, and before their own signal.
-const CUT_SHORT: &[Case] = &[
+const CUT_SHORT: &[LateStopCase] = &[
     case("-N 2", "srun -N 1 -n 1 -w n2 sh -c 'echo >>steps; exec sleep 999'; true", "", "completed|1|1"),
     case(
         "-N 2 --no-requeue",
@@ -65,10 +70,10 @@ const CUT_SHORT: &[Case] = &[
     ),
 ];
 
-fn ends_before_all_signals(is_restarted: bool) {
+fn check_late_stops(is_restarted: bool) {
     let cases: Vec<_> = FINISHED.iter().chain(CUT_SHORT).collect();
-    let mut site = OneHost::start(2, cases.len(), "");
-    let submit = |(at, case): (usize, &&Case)| {
+    let mut site = OneHostPreemptionSite::start(2, cases.len(), "");
+    let submit = |(at, case): (usize, &&LateStopCase)| {
         let script = format!(
             "echo $$ >>runs-{at}; [ $(wc -l <runs-{at}) = 1 ] || exit 0\nuntil [ -e go ]; do sleep 0.1; done\n{}",
             case.script
@@ -78,29 +83,34 @@ fn ends_before_all_signals(is_restarted: bool) {
     };
     let jobs: Vec<_> = cases.iter().enumerate().map(submit).collect();
     let after = site.submit(&format!("-p safe -w n2 -d afterok:{}:{}", jobs[2], jobs[8]), "true");
-    let runs = |site: &OneHost, at: usize| site.lines(&format!("runs-{at}"));
-    let has_ended = |site: &OneHost, at: usize| !Path::new("/proc").join(&runs(site, at)[0]).exists();
-    site.until("all starts", || (0..jobs.len()).all(|at| runs(&site, at).len() == 1));
+    let runs = |site: &OneHostPreemptionSite, at: usize| site.lines(&format!("runs-{at}"));
+    let has_ended =
+        |site: &OneHostPreemptionSite, at: usize| !Path::new("/proc").join(&runs(site, at)[0]).exists();
+    site.wait_for("all starts", || (0..jobs.len()).all(|at| runs(&site, at).len() == 1));
 
     let dcd = StoppedDaemon(site.0.pids()[1]);
     kill(dcd.0, Signal::SIGSTOP).unwrap();
     site.touch("go");
-    site.until("the first ends", || (0..FINISHED.len()).all(|at| has_ended(&site, at)));
-    site.until("the steps", || site.lines("steps").len() == 2);
-    let is_victim = |case: &Case| !case.options.contains("safe");
+    site.wait_for("the first ends", || (0..FINISHED.len()).all(|at| has_ended(&site, at)));
+    site.wait_for("the steps", || site.lines("steps").len() == 2);
+    let is_victim = |case: &LateStopCase| !case.options.contains("safe");
     let cores = cases.iter().filter(|case| is_victim(case)).count();
     let urgent = site.submit(&format!("-p urgent -w n1 -c {cores}"), "true");
     for (case, job) in cases.iter().zip(&jobs) {
         if !case.stop.is_empty() {
-            site.ask(&case.stop.replace('J', job));
+            site.run_line(&case.stop.replace('J', job));
         }
         if case.stop.contains("time=") {
-            site.until("the time limit", || site.ask(&format!("dcqueue -h -j {job} -o state")) == "stopping");
+            site.wait_for("the time limit", || {
+                site.run_line(&format!("dcqueue -h -j {job} -o state")) == "stopping"
+            });
         }
     }
-    site.until("the preemption", || site.ask(&format!("dcctl explain {urgent}")).contains("there to stop"));
+    site.wait_for("the preemption", || {
+        site.run_line(&format!("dcctl explain {urgent}")).contains("there to stop")
+    });
     site.touch("stopped");
-    site.until("all ends", || (0..jobs.len()).all(|at| has_ended(&site, at)));
+    site.wait_for("all ends", || (0..jobs.len()).all(|at| has_ended(&site, at)));
     if is_restarted {
         site.0.kill_dcsched();
         site.0.start_dcsched();
@@ -109,37 +119,37 @@ fn ends_before_all_signals(is_restarted: bool) {
 
     for (at, (case, job)) in cases.iter().zip(&jobs).enumerate() {
         let (what, books) =
-            ((case.options, case.script, case.stop), site.books(job, "state,preemptions,restarts"));
-        assert!(!books.is_empty() && books.lines().all(|line| line == case.books), "{what:?}: {books}");
-        assert_eq!(runs(&site, at).len(), if case.books.ends_with('1') { 2 } else { 1 }, "{what:?}");
+            ((case.options, case.script, case.stop), site.accounting(job, "state,preemptions,restarts"));
+        assert!(!books.is_empty() && books.lines().all(|line| line == case.accounting), "{what:?}: {books}");
+        assert_eq!(runs(&site, at).len(), if case.accounting.ends_with('1') { 2 } else { 1 }, "{what:?}");
     }
     assert_eq!(site.lines(&format!("dc-{}.out", jobs[0])), [""; 0], "no line says that it was preempted");
-    assert_eq!([&after, &urgent].map(|job| site.books(job, "state")), ["completed"; 2]);
+    assert_eq!([&after, &urgent].map(|job| site.accounting(job, "state")), ["completed"; 2]);
 }
 
 #[test]
 fn a_script_that_ended_before_any_signal_keeps_its_status() {
-    ends_before_all_signals(false);
+    check_late_stops(false);
 }
 
 #[test]
 fn a_restarted_scheduler_knows_which_scripts_ended_before_any_signal() {
-    ends_before_all_signals(true);
+    check_late_stops(true);
 }
 
 #[test]
-fn a_stop_reaches_what_a_script_has_left_behind_only_if_that_works() {
-    let mut site = OneHost::start(1, 2, "");
+fn stop_reaches_script_leftovers_only_if_they_are_busy() {
+    let mut site = OneHostPreemptionSite::start(1, 2, "");
     site.0.env.push(("DC_GRACE", "100".into()));
     for (name, left, state) in [
         ("monitor", "while sleep 0.9; do :; done", "completed"),
         ("worker", "while :; do :; done", "cancelled"),
     ] {
         let job = site.submit("", &format!("({left}) & echo $$ >{name}"));
-        site.until("the script's end", || {
+        site.wait_for("the script's end", || {
             site.lines(name).first().is_some_and(|pid| !Path::new("/proc").join(pid).exists())
         });
-        site.ask(&format!("dccancel {job}"));
-        assert_eq!(site.books(&job, "state"), state);
+        site.run_line(&format!("dccancel {job}"));
+        assert_eq!(site.accounting(&job, "state"), state);
     }
 }

@@ -8,62 +8,68 @@ fn jobs_are_held_while_their_queue_or_account_is_missing() {
         [("queue", "-p", ""), ("account", "-A", &format!("users = [\"{}\"]", nix::unistd::getuid()))]
     {
         let table = |name| format!("[[{what}s]]\nname = \"{name}\"\n{users}\n");
-        let mut small = cluster(&(table("stays") + &table("goes")));
-        let running = submit(&small, &format!("-c 2 {option} goes"), WAITS);
-        let [moved, kept] = [(); 2].map(|()| submit(&small, &format!("{option} goes"), "true"));
-        pid_in(&small, "began", 1);
-        small.configure(&table("stays"));
-        assert!(ok(&small, "dcctl", "reload").contains(&format!("are held: {what} goes is not in dc.toml")));
-        small.kill_dcsched();
-        small.start_dcsched();
-        go(&small);
-        assert_eq!(end_of(&small, &running), "completed|0");
-        ok(&small, "dcctl", &format!("update {moved} {what}=stays"));
-        assert_eq!(end_of(&small, &moved), "completed|0");
-        assert!(ok(&small, "dcqueue", &format!("-h -j {kept} -o reason")).starts_with("held"));
-        small.configure(&(table("stays") + &table("goes")));
-        ok(&small, "dcctl", "reload");
-        assert_eq!(end_of(&small, &kept), "completed|0");
+        let mut one_host = cluster(&(table("stays") + &table("goes")));
+        let running = submit(&one_host, &format!("-c 2 {option} goes"), WAITS);
+        let [moved, kept] = [(); 2].map(|()| submit(&one_host, &format!("{option} goes"), "true"));
+        wait_for_pid(&one_host, "began", 1);
+        one_host.configure(&table("stays"));
+        assert!(
+            run_ok(&one_host, "dcctl", "reload")
+                .contains(&format!("are held: {what} goes is not in dc.toml"))
+        );
+        one_host.kill_dcsched();
+        one_host.start_dcsched();
+        release_jobs(&one_host);
+        assert_eq!(wait_for_job_end(&one_host, &running), "completed|0");
+        run_ok(&one_host, "dcctl", &format!("update {moved} {what}=stays"));
+        assert_eq!(wait_for_job_end(&one_host, &moved), "completed|0");
+        assert!(run_ok(&one_host, "dcqueue", &format!("-h -j {kept} -o reason")).starts_with("held"));
+        one_host.configure(&(table("stays") + &table("goes")));
+        run_ok(&one_host, "dcctl", "reload");
+        assert_eq!(wait_for_job_end(&one_host, &kept), "completed|0");
     }
 }
 
 #[test]
 fn a_running_script_and_a_running_task_are_extended() {
-    let mut small = cluster("");
-    add_node(&mut small, "n2");
-    let jobs = ["-t 6s", "-t 6s -a 1-2%1"].map(|options| submit(&small, options, WAITS));
-    pid_in(&small, "began", 2);
-    ok(&small, "dcctl", "update 1,2 time=1h");
-    assert_eq!(end_of(&small, &submit(&small, "-t 7s", WAITS)), "timeout|0");
-    go(&small);
-    assert!(jobs.iter().all(|job| end_of(&small, job).starts_with("completed|0")));
-    assert_eq!(small.rows("dcacct", &["-j", "2"], "jobs")[2]["limit_ms"], 3_600_000);
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
+    let jobs = ["-t 6s", "-t 6s -a 1-2%1"].map(|options| submit(&one_host, options, WAITS));
+    wait_for_pid(&one_host, "began", 2);
+    run_ok(&one_host, "dcctl", "update 1,2 time=1h");
+    assert_eq!(wait_for_job_end(&one_host, &submit(&one_host, "-t 7s", WAITS)), "timeout|0");
+    release_jobs(&one_host);
+    assert!(jobs.iter().all(|job| wait_for_job_end(&one_host, job).starts_with("completed|0")));
+    assert_eq!(one_host.json_rows("dcacct", &["-j", "2"], "jobs")[2]["limit_ms"], 3_600_000);
 }
 
 #[test]
-fn a_raised_job_passes_its_owners_others() {
-    let small = cluster("");
-    submit(&small, "-c 2", WAITS);
-    (2..=4).for_each(|_| _ = submit(&small, "-c 2", "echo $DC_JOB_ID >>order"));
-    ok(&small, "dcctl", "update 4 priority=100000");
-    assert!(ok(&small, "dcctl", "explain 4").contains("100000 by an operator"));
-    go(&small);
-    end_of(&small, "3");
-    assert_eq!(read(&small, "order"), "4\n2\n3\n");
+fn raised_job_overtakes_other_jobs_of_its_owner() {
+    let one_host = cluster("");
+    submit(&one_host, "-c 2", WAITS);
+    (2..=4).for_each(|_| _ = submit(&one_host, "-c 2", "echo $DC_JOB_ID >>order"));
+    run_ok(&one_host, "dcctl", "update 4 priority=100000");
+    assert!(run_ok(&one_host, "dcctl", "explain 4").contains("100000 by an operator"));
+    release_jobs(&one_host);
+    wait_for_job_end(&one_host, "3");
+    assert_eq!(read(&one_host, "order"), "4\n2\n3\n");
 }
 
 #[test]
 fn a_held_array_finishes_its_running_task_and_frees_its_nodes() {
     for nodes in ["", "-N 2"] {
-        let mut small = cluster("");
-        add_node(&mut small, "n2");
-        let job = submit(&small, &format!("-a 1-3%1 {nodes}"), WAITS);
-        pid_in(&small, "began", 1);
-        ok(&small, "dcctl", "hold 1");
-        go(&small);
-        assert_eq!(end_of(&small, &submit(&small, "-N 2 --exclusive", "true")), "completed|0");
-        assert_eq!(["began", "ended"].map(|name| read(&small, name).lines().count()), [1, 1]);
-        ok(&small, "dcctl", "release 1");
-        assert_eq!(end_of(&small, &job), ["completed|0"; 4].join(" "));
+        let mut one_host = cluster("");
+        add_node(&mut one_host, "n2");
+        let job = submit(&one_host, &format!("-a 1-3%1 {nodes}"), WAITS);
+        wait_for_pid(&one_host, "began", 1);
+        run_ok(&one_host, "dcctl", "hold 1");
+        release_jobs(&one_host);
+        assert_eq!(
+            wait_for_job_end(&one_host, &submit(&one_host, "-N 2 --exclusive", "true")),
+            "completed|0"
+        );
+        assert_eq!(["began", "ended"].map(|name| read(&one_host, name).lines().count()), [1, 1]);
+        run_ok(&one_host, "dcctl", "release 1");
+        assert_eq!(wait_for_job_end(&one_host, &job), ["completed|0"; 4].join(" "));
     }
 }

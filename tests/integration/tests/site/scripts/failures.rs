@@ -1,7 +1,7 @@
 //! Checks the behaviour that dc-failures(7) describes.
 
 use super::*;
-use dc_integration::process::{self, Process};
+use dc_integration::process::{self, ProcessSnapshot};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -19,110 +19,117 @@ pub fn is_paused(pid: i32) -> bool {
         || ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].into_iter().any(is_frozen)
 }
 
-pub fn outage_lasts(seconds: u64) {
+pub fn wait_out_outage(seconds: u64) {
     let end = Instant::now() + Duration::from_secs(seconds);
     until("the outage's end", || (Instant::now() >= end).then_some(()));
 }
 
 fn kill_starter_of(pid: i32) {
-    assert!(process::signal(Process::of(pid).unwrap().parent, Signal::SIGKILL));
+    assert!(process::signal(ProcessSnapshot::from_pid(pid).unwrap().parent, Signal::SIGKILL));
 }
 
 #[test]
 fn paused_time_is_not_limited_or_charged_with_and_without_a_control_group() {
-    let mut small = cluster(LEASE);
-    small.env.push(("DC_CGROUP", "0".into()));
-    add_node(&mut small, "n2");
+    let mut one_host = cluster(LEASE);
+    one_host.env.push(("DC_CGROUP", "0".into()));
+    add_node(&mut one_host, "n2");
     let jobs = ["-w n1", "-w n2", "-w n1 -a 1", "-w n2 -a 1"]
-        .map(|it| submit(&small, &format!("{it} -t 12s"), WAITS));
-    let pids = [1, 2, 3, 4].map(|count| pid_in(&small, "began", count));
+        .map(|it| submit(&one_host, &format!("{it} -t 12s"), WAITS));
+    let pids = [1, 2, 3, 4].map(|count| wait_for_pid(&one_host, "began", count));
     // A suspended head node is the harder outage: the scheduler wakes up to leases that have ended.
-    let scheduler = small.pids()[0].as_raw();
+    let scheduler = one_host.pids()[0].as_raw();
     process::signal(scheduler, Signal::SIGSTOP);
     let are_paused = dc_integration::wait::within(dc_integration::DEADLINE, || {
         pids.into_iter().all(is_paused).then_some(())
     });
-    go(&small);
-    outage_lasts(13);
-    let ended = read(&small, "ended");
+    release_jobs(&one_host);
+    wait_out_outage(13);
+    let ended = read(&one_host, "ended");
     process::signal(scheduler, Signal::SIGCONT);
     assert_eq!((are_paused, &*ended), (Some(()), ""));
     for job in jobs {
-        assert!(end_of(&small, &job).starts_with("completed|0"));
-        assert!(booked(&small, &job, "core_ms").iter().all(|ms| (1000..12_000).contains(ms)));
+        assert!(wait_for_job_end(&one_host, &job).starts_with("completed|0"));
+        assert!(accounted_values(&one_host, &job, "core_ms").iter().all(|ms| (1000..12_000).contains(ms)));
     }
-    assert_eq!(read(&small, "began").lines().count(), 4);
+    assert_eq!(read(&one_host, "began").lines().count(), 4);
 }
 
 #[test]
-fn ranks_run_on_if_configured_and_the_books_get_the_true_end() {
-    let mut small = cluster(&format!("{LEASE}\non_lease_end = \"run\""));
-    let job = submit(&small, "-a 1", WAITS);
-    pid_in(&small, "began", 1);
-    small.kill_dcsched();
-    outage_lasts(4);
-    go(&small);
-    pid_in(&small, "ended", 1);
+fn ranks_keep_running_if_configured_and_true_end_is_accounted() {
+    let mut one_host = cluster(&format!("{LEASE}\non_lease_end = \"run\""));
+    let job = submit(&one_host, "-a 1", WAITS);
+    wait_for_pid(&one_host, "began", 1);
+    one_host.kill_dcsched();
+    wait_out_outage(4);
+    release_jobs(&one_host);
+    wait_for_pid(&one_host, "ended", 1);
     let ended_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-    outage_lasts(6);
-    small.start_dcsched();
-    assert_eq!(end_of(&small, &job), "completed|0 completed|0");
-    assert!(booked(&small, &job, "ended_ms").iter().all(|ms| ms.abs_diff(ended_ms) < 4000));
+    wait_out_outage(6);
+    one_host.start_dcsched();
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0 completed|0");
+    assert!(accounted_values(&one_host, &job, "ended_ms").iter().all(|ms| ms.abs_diff(ended_ms) < 4000));
 }
 
 #[test]
 fn ranks_are_killed_if_configured_or_after_the_longest_outage() {
     for setting in ["on_lease_end = \"kill\"", "outage_max = \"1s\""] {
-        let mut small = cluster(&format!("{LEASE}\n{setting}"));
-        let (again, once) = (submit(&small, "", WAITS), submit(&small, "--no-requeue", WAITS));
-        let pids = [1, 2].map(|count| pid_in(&small, "began", count));
-        small.kill_dcsched();
-        until("the kills", || (!pids.into_iter().any(process::lives)).then_some(()));
-        go(&small);
-        small.start_dcsched();
-        assert_eq!([end_of(&small, &again), end_of(&small, &once)], ["completed|1", "node-failed|0"]);
-        assert!(
-            read(&small, "dc-1.out").ends_with("dc: rerun 1 of job 1 on n1: the run on n1 was interrupted\n")
+        let mut one_host = cluster(&format!("{LEASE}\n{setting}"));
+        let (again, once) = (submit(&one_host, "", WAITS), submit(&one_host, "--no-requeue", WAITS));
+        let pids = [1, 2].map(|count| wait_for_pid(&one_host, "began", count));
+        one_host.kill_dcsched();
+        until("the kills", || (!pids.into_iter().any(process::is_alive)).then_some(()));
+        release_jobs(&one_host);
+        one_host.start_dcsched();
+        assert_eq!(
+            [wait_for_job_end(&one_host, &again), wait_for_job_end(&one_host, &once)],
+            ["completed|1", "node-failed|0"]
         );
-        assert_eq!(ok(&small, "dcqueue", "-h -t failed -o id"), once);
+        assert!(
+            read(&one_host, "dc-1.out")
+                .ends_with("dc: rerun 1 of job 1 on n1: the run on n1 was interrupted\n")
+        );
+        assert_eq!(run_ok(&one_host, "dcqueue", "-h -t failed -o id"), once);
     }
 }
 
 #[test]
-fn a_paused_script_that_was_given_up_never_resumes() {
-    let mut small = cluster(LEASE);
-    let job = submit(&small, "", &format!("setsid -w sh -c '{WAITS}'; true"));
-    let first = pid_in(&small, "began", 1);
-    add_node(&mut small, "n2");
-    small.kill("dcd");
-    let second = pid_in(&small, "began", 2);
+fn abandoned_paused_script_never_resumes() {
+    let mut one_host = cluster(LEASE);
+    let job = submit(&one_host, "", &format!("setsid -w sh -c '{WAITS}'; true"));
+    let first = wait_for_pid(&one_host, "began", 1);
+    add_node(&mut one_host, "n2");
+    one_host.kill("dcd");
+    let second = wait_for_pid(&one_host, "began", 2);
     assert!(is_paused(first));
-    go(&small);
-    assert_eq!(end_of(&small, &job), "completed|1");
-    add_node(&mut small, "n1");
-    until("the kill", || (!process::lives(first)).then_some(()));
-    assert_eq!(read(&small, "ended"), format!("{second}\n"));
+    release_jobs(&one_host);
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|1");
+    add_node(&mut one_host, "n1");
+    until("the kill", || (!process::is_alive(first)).then_some(()));
+    assert_eq!(read(&one_host, "ended"), format!("{second}\n"));
 }
 
 #[test]
-fn an_end_outlives_the_lease_dcd_and_the_starter() {
-    let mut small = cluster(LEASE);
-    let jobs = [submit(&small, "", WAITS), submit(&small, "-a 1", &format!("{WAITS}; exit 3"))];
-    let pids = [1, 2].map(|count| pid_in(&small, "began", count));
-    let found =
-        pids.map(|pid| (Process::of(pid).unwrap().parent, process::variable(pid, "DC_SPOOL").unwrap()));
-    small.kill("dcd");
-    go(&small);
+fn exit_status_survives_lease_expiry_dcd_and_starter() {
+    let mut one_host = cluster(LEASE);
+    let jobs = [submit(&one_host, "", WAITS), submit(&one_host, "-a 1", &format!("{WAITS}; exit 3"))];
+    let pids = [1, 2].map(|count| wait_for_pid(&one_host, "began", count));
+    let found = pids.map(|pid| {
+        (ProcessSnapshot::from_pid(pid).unwrap().parent, process::variable(pid, "DC_SPOOL").unwrap())
+    });
+    one_host.kill("dcd");
+    release_jobs(&one_host);
     for (starter, dir) in found {
         until("the saved end", || std::path::Path::new(&dir).join("ends").exists().then_some(()));
         process::signal(starter, Signal::SIGKILL);
     }
-    node_is(&small, "n1", "lost");
-    add_node(&mut small, "n1");
-    assert_eq!(jobs.map(|job| end_of(&small, &job)), ["completed|0", "failed|0 failed|0"]);
-    assert_eq!(read(&small, "began").lines().count(), 2);
-    assert_eq!(booked(&small, "1", "lost_ms"), [0]);
-    until("the clean-up", || (fs::read_dir(small.path("node-n1/jobs")).unwrap().count() == 0).then_some(()));
+    wait_for_node_state(&one_host, "n1", "lost");
+    add_node(&mut one_host, "n1");
+    assert_eq!(jobs.map(|job| wait_for_job_end(&one_host, &job)), ["completed|0", "failed|0 failed|0"]);
+    assert_eq!(read(&one_host, "began").lines().count(), 2);
+    assert_eq!(accounted_values(&one_host, "1", "lost_ms"), [0]);
+    until("the clean-up", || {
+        (fs::read_dir(one_host.path("node-n1/jobs")).unwrap().count() == 0).then_some(())
+    });
 }
 
 #[test]
@@ -131,16 +138,17 @@ fn only_the_lost_task_of_an_array_fails_or_is_rerun() {
         ("--requeue", "completed|1 completed|1 completed|0"),
         ("", "node-failed|0 node-failed|0 completed|0"),
     ] {
-        let small = cluster("");
-        fs::write(small.path("job"), format!("#!/bin/sh\n#SBATCH --no-requeue -a 1-2%1\n{WAITS}\n")).unwrap();
-        ok(&small, "dcbatch", &format!("{option} job"));
-        let pid = pid_in(&small, "began", 1);
+        let one_host = cluster("");
+        fs::write(one_host.path("job"), format!("#!/bin/sh\n#SBATCH --no-requeue -a 1-2%1\n{WAITS}\n"))
+            .unwrap();
+        run_ok(&one_host, "dcbatch", &format!("{option} job"));
+        let pid = wait_for_pid(&one_host, "began", 1);
         kill_starter_of(pid);
-        pid_in(&small, "began", 2);
-        go(&small);
-        assert_eq!(end_of(&small, "1"), books);
+        wait_for_pid(&one_host, "began", 2);
+        release_jobs(&one_host);
+        assert_eq!(wait_for_job_end(&one_host, "1"), books);
         assert_eq!(
-            ["dc-1_1.out", "dc-1_2.out"].map(|name| read(&small, name).contains("rerun")),
+            ["dc-1_1.out", "dc-1_2.out"].map(|name| read(&one_host, name).contains("rerun")),
             [!option.is_empty(), false]
         );
     }
@@ -148,25 +156,25 @@ fn only_the_lost_task_of_an_array_fails_or_is_rerun() {
 
 #[test]
 fn jobs_leave_a_node_where_their_files_cannot_be_opened() {
-    let mut small = cluster("");
-    add_node(&mut small, "n2");
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
     // A directory stands in the place of the output file on n1.
-    fs::create_dir(small.path("n1.out")).unwrap();
+    fs::create_dir(one_host.path("n1.out")).unwrap();
     for options in ["", "", "-a 1-6", "--no-requeue"] {
-        let job = submit(&small, &format!("-o %N.out {options}"), "true");
-        assert!(end_of(&small, &job).starts_with("completed|0"));
+        let job = submit(&one_host, &format!("-o %N.out {options}"), "true");
+        assert!(wait_for_job_end(&one_host, &job).starts_with("completed|0"));
     }
     // The first run replaces an earlier job's output, whatever the number of its attempt.
-    fs::create_dir(small.path("n1.1")).unwrap();
-    fs::write(small.path("n2.1"), "old\n").unwrap();
-    fs::File::open(small.path("n2.1")).unwrap().set_modified(UNIX_EPOCH).unwrap();
-    end_of(&small, &submit(&small, "-o %N.%a -a 1", "echo $DC_ATTEMPT"));
-    assert_eq!(read(&small, "n2.1"), "2\n");
-    ok(&small, "dcrun", "-n 6 -e %N.out true");
-    fs::remove_file(small.path("n2.out")).unwrap();
-    fs::create_dir(small.path("n2.out")).unwrap();
-    let job = submit(&small, "-o %N.out", "true");
-    assert_eq!(end_of(&small, &job), "failed|0");
-    assert!(ok(&small, "dcqueue", &format!("-j {job} -o reason")).contains(".out"));
-    assert_eq!(small.rows("dcinfo", &["-t", "up"], "nodes").len(), 2);
+    fs::create_dir(one_host.path("n1.1")).unwrap();
+    fs::write(one_host.path("n2.1"), "old\n").unwrap();
+    fs::File::open(one_host.path("n2.1")).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    wait_for_job_end(&one_host, &submit(&one_host, "-o %N.%a -a 1", "echo $DC_ATTEMPT"));
+    assert_eq!(read(&one_host, "n2.1"), "2\n");
+    run_ok(&one_host, "dcrun", "-n 6 -e %N.out true");
+    fs::remove_file(one_host.path("n2.out")).unwrap();
+    fs::create_dir(one_host.path("n2.out")).unwrap();
+    let job = submit(&one_host, "-o %N.out", "true");
+    assert_eq!(wait_for_job_end(&one_host, &job), "failed|0");
+    assert!(run_ok(&one_host, "dcqueue", &format!("-j {job} -o reason")).contains(".out"));
+    assert_eq!(one_host.json_rows("dcinfo", &["-t", "up"], "nodes").len(), 2);
 }

@@ -1,27 +1,31 @@
 //! A job's state names the cause of its end.
 
 use super::*;
-use dc_model::wire::Enforced;
+use dc_model::wire::EnforcedLimits;
 
 /// A grandchild takes 20 MB and 0.3 s of CPU time, and is never waited for.
 const WORKS: &str = "python3 -c \"import time; a = b'x' * 20000000\nwhile time.process_time() < 0.3: pass\n\
                      print(1, file=open('began', 'a'), flush=True); time.sleep(600)\"; true";
 
 #[test]
-fn a_scripts_own_status_is_a_failure() {
-    let mut small = cluster("");
+fn nonzero_script_status_always_means_failed() {
+    let mut one_host = cluster("");
     for script in ["exit 124", "exit 143", "exit 253", "kill -TERM $$"] {
-        assert_eq!(end_of(&small, &submit(&small, "", script)), "failed|0", "{script}");
-        assert_eq!(end_of(&small, &submit(&small, "-a 1", script)), "failed|0 failed|0", "{script}");
-    }
-    small.kill_dcsched();
-    small.start_dcsched();
-    assert_eq!(ok(&small, "dcqueue", "-h -t failed").lines().count(), 8);
-    for place in ["--local", "-q"] {
-        let told = format!("echo $DC_NOTIFY_STATE >told{place}");
-        small.run("dcrun", &[place, "-n", "1", "--notify", &told, "sh", "-c", "exit 124"]);
+        assert_eq!(wait_for_job_end(&one_host, &submit(&one_host, "", script)), "failed|0", "{script}");
         assert_eq!(
-            until("the notification", || Some(read(&small, &format!("told{place}")))
+            wait_for_job_end(&one_host, &submit(&one_host, "-a 1", script)),
+            "failed|0 failed|0",
+            "{script}"
+        );
+    }
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    assert_eq!(run_ok(&one_host, "dcqueue", "-h -t failed").lines().count(), 8);
+    for location in ["--local", "-q"] {
+        let told = format!("echo $DC_NOTIFY_STATE >told{location}");
+        one_host.run("dcrun", &[location, "-n", "1", "--notify", &told, "sh", "-c", "exit 124"]);
+        assert_eq!(
+            until("the notification", || Some(read(&one_host, &format!("told{location}")))
                 .filter(|it| !it.is_empty())),
             "failed\n"
         );
@@ -30,7 +34,7 @@ fn a_scripts_own_status_is_a_failure() {
 
 #[test]
 fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
-    let small = cluster("");
+    let one_host = cluster("");
     let stops = [
         ("", "dcctl", "update 1 time=1s", "timeout"),
         ("-a 1", "dcctl", "update 2 time=1s", "timeout"),
@@ -39,35 +43,42 @@ fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
         ("-a 1", "dccancel", "5_1", "cancelled"),
     ];
     for (count, (options, command, args, state)) in (1..).zip(stops) {
-        let job = submit(&small, &format!("-o out{count} {options}"), WORKS);
-        pid_in(&small, "began", count);
-        ok(&small, command, args);
+        let job = submit(&one_host, &format!("-o out{count} {options}"), WORKS);
+        wait_for_pid(&one_host, "began", count);
+        run_ok(&one_host, command, args);
         assert_eq!(
-            end_of(&small, &job),
+            wait_for_job_end(&one_host, &job),
             vec![format!("{state}|0"); 1 + usize::from(!options.is_empty())].join(" ")
         );
-        assert!(booked(&small, &job, "cpu_ms").iter().all(|ms| *ms >= 250), "{args}");
-        assert!(booked(&small, &job, "peak_bytes").iter().all(|bytes| *bytes >= 20_000_000), "{args}");
-        assert_eq!(read(&small, &format!("out{count}")).contains("time limit"), state == "timeout", "{args}");
+        assert!(accounted_values(&one_host, &job, "cpu_ms").iter().all(|ms| *ms >= 250), "{args}");
+        assert!(
+            accounted_values(&one_host, &job, "peak_bytes").iter().all(|bytes| *bytes >= 20_000_000),
+            "{args}"
+        );
+        assert_eq!(
+            read(&one_host, &format!("out{count}")).contains("time limit"),
+            state == "timeout",
+            "{args}"
+        );
     }
 }
 
 #[test]
 fn a_memory_kill_inside_a_script_does_not_release_afterok() {
-    if !dc_host::cgroup::homes::of_node(Enforced::ALL, false).scripts {
+    if !dc_host::cgroup::homes::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
-    let small = cluster("");
+    let one_host = cluster("");
     for (options, by) in [("", ""), ("-a 1", ""), ("", "dcrun -n 1")] {
         let job = submit(
-            &small,
+            &one_host,
             &format!("--mem 60M {options}"),
             &format!("{by} dd if=/dev/zero of=/dev/null bs=200M count=1; true"),
         );
-        let next = submit(&small, &format!("-d afterok:{job}"), "true");
-        assert!(end_of(&small, &job).starts_with("out-of-memory"), "{options} {by}");
-        assert_eq!(end_of(&small, &next), "failed|0");
+        let next = submit(&one_host, &format!("-d afterok:{job}"), "true");
+        assert!(wait_for_job_end(&one_host, &job).starts_with("out-of-memory"), "{options} {by}");
+        assert_eq!(wait_for_job_end(&one_host, &next), "failed|0");
     }
-    assert!(read(&small, "dc-1.out").contains("dc: out of memory"));
+    assert!(read(&one_host, "dc-1.out").contains("dc: out of memory"));
 }

@@ -9,27 +9,27 @@ mod site;
 mod visits;
 
 use dc_integration::cluster::{field, rows};
-use dc_integration::hosts::{Ended, Inside};
+use dc_integration::hosts::{HostOutput, HostProcess};
 use dc_integration::until;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_net::{Endpoint, Fingerprint, KeyPair};
-use dc_node_client::client::{NodeAt, Stream};
-use dc_node_client::fetch::{Outcome, Patience, Wanted, fetch_results};
-use dc_spool::result::Results;
-use dc_sys::files::Dir;
-use site::Site;
+use dc_net::{KeyFingerprint, KeyPair, TlsEndpoint};
+use dc_node_client::client::{JobStreamClient, NodeDialTarget};
+use dc_node_client::fetch::{FetchRetryTimeout, ResultFetchOutcome, ResultToFetch, fetch_results};
+use dc_spool::result::ResultStore;
+use dc_sys::files::OpenDir;
+use site::MultiUserSite;
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
 /// A script that prints the user, groups and privileges it runs with.
-const WHO: &str = r"echo uid $(id -u) gid $(id -g) groups $(id -G)
+const PRINT_IDENTITY: &str = r"echo uid $(id -u) gid $(id -g) groups $(id -G)
 sed -n 's/^\(Cap[A-Z][a-z]*\|NoNewPrivs\):[[:space:]]*/\1 /p' /proc/self/status";
 
 const NO_CAPABILITIES: &str = "0000000000000000";
 
 /// A script that logs its pid, and runs until the file `go` exists in the home directory.
-const LONG: &str =
+const LONG_RUNNING_SCRIPT: &str =
     "echo $$ >~/pid; echo begins $DC_RANK; while ! test -e ~/go; do sleep 0.02; done; echo ends $DC_RANK";
 
 fn sorted(text: &str) -> Vec<&str> {
@@ -38,61 +38,61 @@ fn sorted(text: &str) -> Vec<&str> {
     lines
 }
 
-impl Site {
-    fn dcrun(&self, user: &str, line: &str, script: &str) -> Inside {
-        self.as_user(user, "dcrun").words(line).words("-- sh -c").arg(script).arg("sh").start()
+impl MultiUserSite {
+    fn dcrun(&self, user: &str, line: &str, script: &str) -> HostProcess {
+        self.as_user(user, "dcrun").args(line).args("-- sh -c").arg(script).arg("sh").start()
     }
 
-    fn runs(&self, user: &str, line: &str, script: &str) -> Ended {
+    fn run_job(&self, user: &str, line: &str, script: &str) -> HostOutput {
         self.dcrun(user, line, script).finish()
     }
 
     /// The process id of a user's rank, in the host.
-    fn rank(&self, user: &str) -> String {
-        let path = self.host().outside(format!("/home/{user}/pid"));
+    fn rank_pid(&self, user: &str) -> String {
+        let path = self.host().outside_path(format!("/home/{user}/pid"));
         let whole = || fs::read_to_string(&path).ok()?.strip_suffix('\n').map(str::to_owned);
         until("a rank", whole)
     }
 
-    fn lives(&self, pid: &str) -> bool {
-        self.host().outside("/proc").join(pid).exists()
+    fn is_alive(&self, pid: &str) -> bool {
+        self.host().outside_path("/proc").join(pid).exists()
     }
 
     /// Lets a user's waiting jobs continue.
-    fn go(&self, user: &str) {
-        fs::write(self.host().outside(format!("/home/{user}/go")), "").unwrap();
+    fn release_jobs(&self, user: &str) {
+        fs::write(self.host().outside_path(format!("/home/{user}/go")), "").unwrap();
     }
 }
 
 #[test]
 fn recurring_jobs_and_notifications_run_as_their_user() {
-    let Some(site) = Site::start("recurring jobs of two users") else { return };
-    let file = |name: &str| site.host().outside(format!("/home/ann/{name}"));
-    let run = |user, program, words| site.as_user(user, program).words(words).start().finish();
+    let Some(site) = MultiUserSite::start("recurring jobs of two users") else { return };
+    let file = |name: &str| site.host().outside_path(format!("/home/ann/{name}"));
+    let run = |user, program, words| site.as_user(user, program).args(words).start().finish();
     fs::write(file("table"), "#DC --notify 'id -u >>notified'\n@every 1s id -u >>ran\n").unwrap();
-    run("ann", "dccron", "/home/ann/table").ends_with(0);
+    run("ann", "dccron", "/home/ann/table").assert_status(0);
     for name in ["ran", "notified"] {
         let uid = until(name, || Some(fs::read_to_string(file(name)).ok()?.split_once('\n')?.0.to_owned()));
         assert_eq!(uid, "4201");
     }
     for words in ["-u ann -l", "-u ann -r"] {
-        assert_eq!(run("bob", "dccron", words).ends_with(125).out, "");
+        assert_eq!(run("bob", "dccron", words).assert_status(125).stdout, "");
     }
-    run("ann", "dccron", "-r").ends_with(0);
-    assert_eq!(run("bob", "dcacct", "-n").ends_with(0).out, "");
-    assert_eq!(run("bob", "dcacct", "--by user -no user").ends_with(0).out, "ann\n");
+    run("ann", "dccron", "-r").assert_status(0);
+    assert_eq!(run("bob", "dcacct", "-n").assert_status(0).stdout, "");
+    assert_eq!(run("bob", "dcacct", "--by user -no user").assert_status(0).stdout, "ann\n");
 }
 
 #[test]
 fn each_job_runs_as_its_user_and_comes_home() {
-    let Some(site) = Site::start("jobs of two users") else { return };
+    let Some(site) = MultiUserSite::start("jobs of two users") else { return };
     let both = [("ann", 4201, "4201 4300 4301"), ("bob", 4202, "4202 4300")];
-    let running = both.map(|(user, ..)| site.dcrun(user, "-n 2", WHO));
+    let running = both.map(|(user, ..)| site.dcrun(user, "-n 2", PRINT_IDENTITY));
     for ((user, id, groups), running) in both.into_iter().zip(running) {
-        let ended = running.finish().ends_with(0);
+        let ended = running.finish().assert_status(0);
         let who = format!("uid {id} gid {id} groups {groups}");
-        assert_eq!(ended.out.lines().filter(|line| *line == who).count(), 2, "{user}: {}", ended.out);
-        let rights: Vec<_> = ended.out.lines().filter(|line| !line.starts_with("uid")).collect();
+        assert_eq!(ended.stdout.lines().filter(|line| *line == who).count(), 2, "{user}: {}", ended.stdout);
+        let rights: Vec<_> = ended.stdout.lines().filter(|line| !line.starts_with("uid")).collect();
         assert_eq!(rights.len(), 2 * 6, "{rights:?}");
         for line in rights {
             // Only the bounding set is not empty: with no_new_privs it grants nothing.
@@ -105,17 +105,17 @@ fn each_job_runs_as_its_user_and_comes_home() {
         }
         // dcrun merges the results, into a file owned by the user.
         let ended =
-            site.runs(user, "-n 3 --result stdout --merge concat:merged", "echo $DC_SUBTASK $(id -u)");
-        let _ = ended.ends_with(0);
-        let merged = fs::read_to_string(site.host().outside(format!("/home/{user}/merged"))).unwrap();
+            site.run_job(user, "-n 3 --result stdout --merge concat:merged", "echo $DC_SUBTASK $(id -u)");
+        let _ = ended.assert_status(0);
+        let merged = fs::read_to_string(site.host().outside_path(format!("/home/{user}/merged"))).unwrap();
         assert_eq!(merged, (0..3).map(|subtask| format!("{subtask} {id}\n")).collect::<String>());
     }
-    site.ends_clean();
+    site.assert_clean_shutdown();
 }
 
 #[test]
-fn the_same_output_and_status_as_on_one_machine() {
-    let Some(site) = Site::start("a user's commands with and without the cluster") else { return };
+fn multi_user_output_and_status_match_local_run() {
+    let Some(site) = MultiUserSite::start("a user's commands with and without the cluster") else { return };
     for (line, script) in [
         ("-n 2", "echo out $DC_RANK; echo err $DC_RANK >&2"),
         ("-n 2 --keep-going", "exit $DC_RANK"),
@@ -124,27 +124,28 @@ fn the_same_output_and_status_as_on_one_machine() {
         ("-n 1", "pwd; umask"),
         ("-n 1", "exec /nonexistent/kernel"),
     ] {
-        let [there, here] = ["", "--local "].map(|local| site.runs("ann", &format!("{local}{line}"), script));
-        assert_eq!(there.code, here.code, "{line} {script}: {}", there.err);
-        assert_eq!(sorted(&there.out), sorted(&here.out), "{line} {script}");
+        let [there, here] =
+            ["", "--local "].map(|local| site.run_job("ann", &format!("{local}{line}"), script));
+        assert_eq!(there.code, here.code, "{line} {script}: {}", there.stderr);
+        assert_eq!(sorted(&there.stdout), sorted(&here.stdout), "{line} {script}");
         // Only a local job has a directory that can be resumed.
         let told = |text: &str| -> Vec<String> {
             let lines = sorted(text).into_iter().filter(|line| !line.contains("dcrun --resume"));
             lines.map(str::to_owned).collect()
         };
-        assert_eq!(told(&there.err), told(&here.err), "{line} {script}");
+        assert_eq!(told(&there.stderr), told(&here.stderr), "{line} {script}");
     }
-    site.ends_clean();
+    site.assert_clean_shutdown();
 }
 
 #[test]
-fn neither_reaches_what_is_the_others() {
-    let Some(site) = Site::start("what a user may do to another's job") else { return };
-    let attached = site.dcrun("ann", "-n 1", LONG);
-    let _ = attached.prints("begins 0");
-    let id = site.as_user("ann", "dcqueue").words("-h -o id").run().ends_with(0).out.trim().to_owned();
-    let job = until("ann's job", || site.jobs("node").pop());
-    let rank = site.rank("ann");
+fn users_cannot_access_each_others_jobs() {
+    let Some(site) = MultiUserSite::start("what a user may do to another's job") else { return };
+    let attached = site.dcrun("ann", "-n 1", LONG_RUNNING_SCRIPT);
+    let _ = attached.wait_for_stdout("begins 0");
+    let id = site.as_user("ann", "dcqueue").args("-h -o id").run().assert_status(0).stdout.trim().to_owned();
+    let job = until("ann's job", || site.job_dirs("node").pop());
+    let rank = site.rank_pid("ann");
 
     // dcsched refuses bob.
     for (program, words, why) in [
@@ -153,16 +154,16 @@ fn neither_reaches_what_is_the_others() {
         ("dcrun", format!("--attach {id}"), "4202 may not attach to this job"),
         ("dcctl", "drain n1 --reason no".to_owned(), "4202 may not drain, resume or forget nodes"),
     ] {
-        let ended = site.as_user("bob", program).words(&words).run();
-        assert!(ended.code != 0 && ended.err.contains(why), "{program} {words}: {ended:?}");
-        assert!(!ended.out.contains("begins"), "{ended:?}");
+        let ended = site.as_user("bob", program).args(&words).run();
+        assert!(ended.code != 0 && ended.stderr.contains(why), "{program} {words}: {ended:?}");
+        assert!(!ended.stdout.contains("begins"), "{ended:?}");
     }
     // The operating system refuses bob too.
     for script in [
         format!("kill -9 {rank}"),
         format!("ls {}", job.display()),
         format!("cat {}/result/*", job.display()),
-        format!("ls {}", Site::jobs_dir("node").display()),
+        format!("ls {}", MultiUserSite::jobs_dir("node").display()),
         "ls /var/lib/dc/node/starters".to_owned(),
         "ls /var/lib/dc/scheduler".to_owned(),
         "/usr/local/libexec/dc/dc-exec check".to_owned(),
@@ -170,19 +171,19 @@ fn neither_reaches_what_is_the_others() {
         let ended = site.as_user("bob", "sh").arg("-c").arg(&script).run();
         assert!(ended.code != 0, "{script}: {ended:?}");
         let why = ["Permission denied", "Operation not permitted", "not permitted"];
-        assert!(why.iter().any(|why| ended.err.contains(why)), "{script}: {ended:?}");
+        assert!(why.iter().any(|why| ended.stderr.contains(why)), "{script}: {ended:?}");
     }
     // The node refuses bob too, if he bypasses the scheduler.
     let words = "--exact --nocapture two_users::asks_the_node_for_anothers_job";
     let uuid = job.file_name().unwrap();
     let asked = site.as_user("bob", "env").arg(format!("JOB={}", uuid.display())).arg("this-test");
-    let asked = asked.words(words).run().ends_with(0);
-    assert!(asked.out.contains("twice refused"), "{asked:?}");
-    assert!(site.lives(&rank), "ann's rank");
-    site.go("ann");
+    let asked = asked.args(words).run().assert_status(0);
+    assert!(asked.stdout.contains("twice refused"), "{asked:?}");
+    assert!(site.is_alive(&rank), "ann's rank");
+    site.release_jobs("ann");
     // The attached command was not displaced.
-    assert_eq!(attached.finish().ends_with(0).out, "begins 0\nends 0\n");
-    site.ends_clean();
+    assert_eq!(attached.finish().assert_status(0).stdout, "begins 0\nends 0\n");
+    site.assert_clean_shutdown();
 }
 
 /// Run as bob by the test above; does nothing otherwise.
@@ -192,118 +193,125 @@ fn asks_the_node_for_anothers_job() {
     let node = match std::env::var("NODE_KEY") {
         Ok(key) => {
             let pair = KeyPair::read(".local/state/dc/client/key".as_ref()).unwrap();
-            let (endpoint, key) = (Endpoint::new(&pair).unwrap(), Fingerprint::parse(&key).unwrap());
-            NodeAt::Tls { to: site::NODE.parse().unwrap(), endpoint, key }
+            let (endpoint, key) = (TlsEndpoint::new(&pair).unwrap(), KeyFingerprint::parse(&key).unwrap());
+            NodeDialTarget::Tls { to: site::NODE.parse().unwrap(), endpoint, key }
         }
-        Err(_) => NodeAt::Local("/var/lib/dc/node/peer.sock".into(), vec![4100]),
+        Err(_) => NodeDialTarget::Local("/var/lib/dc/node/peer.sock".into(), vec![4100]),
     };
-    let mut stream = Stream::dial(&node, job, None).unwrap();
+    let mut stream = JobStreamClient::dial(&node, job, None).unwrap();
     let streams = until("an answer", || stream.wait(Duration::from_secs(1)).err()).to_string();
     assert!(streams.contains("another user's"), "{streams}");
 
     let spool = tempfile::tempdir_in(".").unwrap();
     fs::create_dir(spool.path().join("result")).unwrap();
-    let into = Results::open(&Dir::open(spool.path()).unwrap(), job).unwrap();
+    let into = ResultStore::open(&OpenDir::open(spool.path()).unwrap(), job).unwrap();
     let meta = ResultMeta { len: 1, crc: 1 };
-    let wanted = [Wanted { node: 1, subtask: SubtaskId(0), attempt: Attempt(1), meta }];
-    let patience = Patience(Duration::from_secs(5));
+    let wanted = [ResultToFetch { node: 1, subtask: SubtaskId(0), attempt: Attempt(1), meta }];
+    let patience = FetchRetryTimeout(Duration::from_secs(5));
     let mut outcomes = Vec::new();
     fetch_results(job, &wanted, &BTreeMap::from([(1, node)]), &into, patience, |_, outcome| {
         outcomes.push(outcome);
     })
     .unwrap();
-    assert!(matches!(&outcomes[..], [Outcome::Lost(why)] if why.contains("another user")), "{outcomes:?}");
+    assert!(
+        matches!(&outcomes[..], [ResultFetchOutcome::Lost(why)] if why.contains("another user")),
+        "{outcomes:?}"
+    );
     println!("twice refused");
 }
 
 /// Each user's key has the other user's name: only the recorded owner counts.
 #[test]
-fn a_key_stands_for_its_owner_at_every_door() {
-    let Some(site) = Site::start_with_keys("keys that are called after others") else { return };
+fn key_authenticates_its_recorded_owner_everywhere() {
+    let Some(site) = MultiUserSite::start_with_keys("keys that are called after others") else { return };
     let by_key = |user: &str, program: &str, words: &str| {
         let order = site.as_user(user, "env").arg(format!("DC_SCHED={}", site::BY_KEY)).arg(program);
-        order.words(words)
+        order.args(words)
     };
     for user in ["ann", "bob"] {
-        fs::write(site.host().outside(format!("/home/{user}/data")), format!("of {user}\n")).unwrap();
+        fs::write(site.host().outside_path(format!("/home/{user}/data")), format!("of {user}\n")).unwrap();
         // Streams and broadcast files, then results.
         let script = "id -un; stat -c %U $DC_BCAST_DIR/data; cat $DC_BCAST_DIR/data";
-        let ended = by_key(user, "dcrun", "-n 1 --bcast data -- sh -c").arg(script).run().ends_with(0);
-        assert_eq!(ended.out, format!("{user}\n{user}\nof {user}\n"), "{}", ended.err);
-        let _ = by_key(user, "dcrun", "-n 2 --result stdout --merge concat:merged id -un").run().ends_with(0);
-        let merged = fs::read_to_string(site.host().outside(format!("/home/{user}/merged"))).unwrap();
+        let ended = by_key(user, "dcrun", "-n 1 --bcast data -- sh -c").arg(script).run().assert_status(0);
+        assert_eq!(ended.stdout, format!("{user}\n{user}\nof {user}\n"), "{}", ended.stderr);
+        let _ =
+            by_key(user, "dcrun", "-n 2 --result stdout --merge concat:merged id -un").run().assert_status(0);
+        let merged = fs::read_to_string(site.host().outside_path(format!("/home/{user}/merged"))).unwrap();
         assert_eq!(merged, format!("{user}\n{user}\n"));
     }
     // Broadcast files are stored separately for each owner.
-    let blobs = site.host().sh("ls /var/lib/dc/node/blobs").run().ends_with(0).out;
+    let blobs = site.host().sh("ls /var/lib/dc/node/blobs").run().assert_status(0).stdout;
     let mut owners: Vec<_> = blobs.lines().filter_map(|name| name.split('-').next()).collect();
     owners.sort_unstable();
     assert_eq!(owners, ["4201", "4202"], "{blobs}");
 
-    let attached = by_key("ann", "dcrun", "-n 1 -- sh -c").arg(LONG).start();
-    let _ = attached.prints("begins 0");
-    let job = until("ann's job", || site.jobs("node").pop());
+    let attached = by_key("ann", "dcrun", "-n 1 -- sh -c").arg(LONG_RUNNING_SCRIPT).start();
+    let _ = attached.wait_for_stdout("begins 0");
+    let job = until("ann's job", || site.job_dirs("node").pop());
     let uuid = job.file_name().unwrap().to_str().unwrap().to_owned();
-    let id = by_key("ann", "dcqueue", "-h -o id").run().ends_with(0).out.trim().to_owned();
+    let id = by_key("ann", "dcqueue", "-h -o id").run().assert_status(0).stdout.trim().to_owned();
     // At the scheduler's port, and directly at the node's.
     for (program, words, why) in [
         ("dcrun", format!("--attach {uuid}"), "4202 may not attach to this job"),
         ("dccancel", id, "4202 may not stop this job"),
     ] {
         let ended = by_key("bob", program, &words).run();
-        assert!(ended.code != 0 && ended.err.contains(why), "{program}: {ended:?}");
+        assert!(ended.code != 0 && ended.stderr.contains(why), "{program}: {ended:?}");
     }
-    let peers = site.as_user("dc", "dcsched").words("peers --json").run().ends_with(0).out;
+    let peers = site.as_user("dc", "dcsched").args("peers --json").run().assert_status(0).stdout;
     let key =
         rows(&peers, "").iter().find(|row| field(row, "role") == "node").map(|row| field(row, "fingerprint"));
     let words = format!("JOB={uuid} NODE_KEY={} this-test --exact --nocapture", key.unwrap());
-    let asked = site.as_user("bob", "env").words(&words).arg("two_users::asks_the_node_for_anothers_job");
-    let asked = asked.run().ends_with(0);
-    assert!(asked.out.contains("twice refused"), "{asked:?}");
-    site.go("ann");
-    assert_eq!(attached.finish().ends_with(0).out, "begins 0\nends 0\n");
-    site.ends_clean();
+    let asked = site.as_user("bob", "env").args(&words).arg("two_users::asks_the_node_for_anothers_job");
+    let asked = asked.run().assert_status(0);
+    assert!(asked.stdout.contains("twice refused"), "{asked:?}");
+    site.release_jobs("ann");
+    assert_eq!(attached.finish().assert_status(0).stdout, "begins 0\nends 0\n");
+    site.assert_clean_shutdown();
 }
 
 #[test]
 fn root_and_system_users_run_no_jobs() {
-    let Some(site) = Site::start("jobs of root and of system users") else { return };
+    let Some(site) = MultiUserSite::start("jobs of root and of system users") else { return };
     for (user, why) in
         [("root", "user 0 runs no jobs"), ("low", "user 500 runs no jobs: below uid_min, 1000")]
     {
-        let ended = site.runs(user, "-n 1", "id");
-        assert!(ended.code == 125 && ended.err.contains(why) && ended.out.is_empty(), "{user}: {ended:?}");
+        let ended = site.run_job(user, "-n 1", "id");
+        assert!(
+            ended.code == 125 && ended.stderr.contains(why) && ended.stdout.is_empty(),
+            "{user}: {ended:?}"
+        );
     }
-    site.ends_clean();
+    site.assert_clean_shutdown();
 }
 
 #[test]
 fn dcd_is_killed_and_no_status_is_lost() {
-    let Some(mut site) = Site::start("a dcd that is killed under jobs of others") else { return };
+    let Some(mut site) = MultiUserSite::start("a dcd that is killed under jobs of others") else { return };
     let running = [("ann", "exit 0"), ("bob", "exit 7")].map(|(user, end)| {
-        let running = site.dcrun(user, "-n 1 --restarts 0", &format!("{LONG}; {end}"));
-        let _ = running.prints("begins 0");
+        let running = site.dcrun(user, "-n 1 --restarts 0", &format!("{LONG_RUNNING_SCRIPT}; {end}"));
+        let _ = running.wait_for_stdout("begins 0");
         running
     });
     site.kill_dcd("node");
     // Bob's rank ends while no dcd runs, ann's after the restart.
-    let rank = site.rank("bob");
-    site.go("bob");
-    until("the end of bob's rank", || (!site.lives(&rank)).then_some(()));
+    let rank = site.rank_pid("bob");
+    site.release_jobs("bob");
+    until("the end of bob's rank", || (!site.is_alive(&rank)).then_some(()));
     site.start_dcd("node");
-    site.is_up(1);
-    site.go("ann");
+    site.wait_for_nodes(1);
+    site.release_jobs("ann");
     let [ann, bob] = running;
-    let (ann, bob) = (ann.finish().ends_with(0), bob.finish().ends_with(7));
-    assert_eq!((ann.out.as_str(), bob.out.as_str()), ("begins 0\nends 0\n", "begins 0\nends 0\n"));
-    site.ends_clean();
+    let (ann, bob) = (ann.finish().assert_status(0), bob.finish().assert_status(7));
+    assert_eq!((ann.stdout.as_str(), bob.stdout.as_str()), ("begins 0\nends 0\n", "begins 0\nends 0\n"));
+    site.assert_clean_shutdown();
 }
 
 /// A user's broadcast files belong to that user on each node.
 #[test]
-fn files_are_handed_out_to_a_users_jobs() {
-    let Some(site) = Site::start_two("files that are handed out to a user's jobs") else { return };
-    let home = site.host().outside("/home/ann");
+fn broadcast_files_belong_to_the_job_user() {
+    let Some(site) = MultiUserSite::start_two("files that are handed out to a user's jobs") else { return };
+    let home = site.host().outside_path("/home/ann");
     fs::write(home.join("data"), "of ann\n").unwrap();
     fs::write(home.join("kernel"), "#!/bin/sh\nstat -c %U:%a $DC_BCAST_DIR/data\ncat $DC_BCAST_DIR/data\n")
         .unwrap();
@@ -311,53 +319,53 @@ fn files_are_handed_out_to_a_users_jobs() {
         site.host().sh("chmod 755 /home/ann/kernel; chmod 600 /home/ann/data; chown ann: /home/ann/*").run();
     for node in ["n1", "n2"] {
         let line = format!("-n 1 -w {node} --bcast data --bcast kernel ./kernel");
-        let ended = site.as_user("ann", "dcrun").words(&line).run().ends_with(0);
-        assert_eq!(ended.out, "ann:500\nof ann\n", "{}", ended.err);
+        let ended = site.as_user("ann", "dcrun").args(&line).run().assert_status(0);
+        assert_eq!(ended.stdout, "ann:500\nof ann\n", "{}", ended.stderr);
     }
-    site.ends_clean();
+    site.assert_clean_shutdown();
 }
 
 /// A node is lost with its disk: the other node resumes from its copy of the checkpoints.
 #[test]
-fn a_result_s_copy_is_given_to_its_user() {
-    let Some(mut site) = Site::start_two("copies of other users' results") else { return };
+fn result_copy_is_delivered_to_its_user() {
+    let Some(mut site) = MultiUserSite::start_two("copies of other users' results") else { return };
     let options = "-q --detach -n 1 -w n1 -e /dev/null --result=stdout --merge concat:all";
-    let id = site.dcrun("ann", options, "echo attempt $DC_ATTEMPT").finish().ends_with(0).out;
+    let id = site.dcrun("ann", options, "echo attempt $DC_ATTEMPT").finish().assert_status(0).stdout;
     let is_copied = || site.host().sh("ls /var/lib/dc/n2/copies/*/result/*.result").run().code == 0;
     until("a copy on the other node", || is_copied().then_some(()));
-    let owner = site.host().sh("cat /var/lib/dc/n2/copies/*/owner").run().out;
-    assert_eq!(owner, site.as_user("ann", "id").arg("-u").run().out);
+    let owner = site.host().sh("cat /var/lib/dc/n2/copies/*/owner").run().stdout;
+    assert_eq!(owner, site.as_user("ann", "id").arg("-u").run().stdout);
     site.kill_dcd("n1");
     let merge = format!("dcrun --attach {} && cat all", id.trim());
-    assert_eq!(site.as_user("ann", "sh").arg("-c").arg(merge).run().ends_with(0).out, "attempt 1\n");
+    assert_eq!(site.as_user("ann", "sh").arg("-c").arg(merge).run().assert_status(0).stdout, "attempt 1\n");
     site.start_dcd("n1");
-    site.is_up(2);
-    site.ends_clean();
+    site.wait_for_nodes(2);
+    site.assert_clean_shutdown();
 }
 
 #[test]
-fn a_lost_nodes_checkpoints_are_gone_on_with_elsewhere() {
-    let Some(mut site) = Site::start_two("copies of other users' checkpoints") else { return };
+fn job_resumes_elsewhere_from_lost_node_checkpoints() {
+    let Some(mut site) = MultiUserSite::start_two("copies of other users' checkpoints") else { return };
     let script = "if step=$(dcspool restore); then echo goes on from $step; exit; fi; echo seven | dcspool save --step 7; \
                   echo $$ >~/pid; echo saved; exec sleep 1000";
     let running = site.dcrun("ann", "-n 1 -w n1,n2", script);
-    let _ = running.prints("saved");
-    let (lost, other) = if site.jobs("n1").is_empty() { ("n2", "n1") } else { ("n1", "n2") };
-    let copies = site.host().outside(format!("/var/lib/dc/{other}/copies"));
+    let _ = running.wait_for_stdout("saved");
+    let (lost, other) = if site.job_dirs("n1").is_empty() { ("n2", "n1") } else { ("n1", "n2") };
+    let copies = site.host().outside_path(format!("/var/lib/dc/{other}/copies"));
     until("a copy on the other node", || {
         let job = fs::read_dir(&copies).ok()?.next()?.ok()?;
         let subtask = fs::read_dir(job.path().join("ckpt")).ok()?.next()?.ok()?;
         let mut names = fs::read_dir(subtask.path()).ok()?.flatten().map(|entry| entry.file_name());
         names.any(|name| !name.to_string_lossy().starts_with('.')).then_some(())
     });
-    let rank = site.rank("ann");
+    let rank = site.rank_pid("ann");
     site.kill_dcd(lost);
     let _ = site.host().sh(&format!("kill -9 {rank}")).run();
-    let _ = site.host().kill_called("dc-starter");
-    let _ = site.host().sh(&format!("rm -r /var/lib/dc/{lost}/jobs/*")).run().ends_with(0);
-    let ended = running.finish().ends_with(0);
-    assert_eq!(ended.out, "saved\ngoes on from seven\n", "{}\n{}", ended.err, site.said());
+    let _ = site.host().kill_named("dc-starter");
+    let _ = site.host().sh(&format!("rm -r /var/lib/dc/{lost}/jobs/*")).run().assert_status(0);
+    let ended = running.finish().assert_status(0);
+    assert_eq!(ended.stdout, "saved\ngoes on from seven\n", "{}\n{}", ended.stderr, site.daemon_logs());
     site.start_dcd(lost);
-    site.is_up(2);
-    site.ends_clean();
+    site.wait_for_nodes(2);
+    site.assert_clean_shutdown();
 }

@@ -1,6 +1,6 @@
 //! Batch scripts of two users on four hosts. No user has a key on a node.
 
-use super::site::Site;
+use super::site::MultiUserSite;
 use dc_integration::{mpi_fixture, until};
 use std::fs;
 
@@ -16,15 +16,18 @@ while [ ! -e go ]; do sleep 0.05; done
 
 #[test]
 fn nodes_vouch_for_the_users_of_scripts() {
-    let Some(site) = Site::start_four_hosts("batch scripts of two users on four hosts") else { return };
-    let file =
-        |index: usize, user: &str, name: &str| site.net.host(index).outside(format!("/home/{user}/{name}"));
+    let Some(site) = MultiUserSite::start_four_hosts("batch scripts of two users on four hosts") else {
+        return;
+    };
+    let file = |index: usize, user: &str, name: &str| {
+        site.net.host(index).outside_path(format!("/home/{user}/{name}"))
+    };
     // Waits for a file on any node; returns that node and the text.
     let written = |user: &str, name: &str, end: &str| {
         let read = |index| Some((index, fs::read_to_string(file(index, user, name)).ok()?));
         until(name, || (1..4).filter_map(read).find(|(_, text)| text.ends_with(end) || text.contains(": ")))
     };
-    let keys = || site.as_user("root", "dcsched").words("peers").run().ends_with(0).out;
+    let keys = || site.as_user("root", "dcsched").args("peers").run().assert_status(0).stdout;
     for (user, other, mpicc) in [("ann", "bob", "mpicc.mpich"), ("bob", "ann", "mpicc.openmpi")] {
         let mut wanted: String =
             (1..4).map(|index| format!("{user} {}\n", site.net.host(index).name())).collect();
@@ -34,10 +37,10 @@ fn nodes_vouch_for_the_users_of_scripts() {
         }
         fs::write(file(0, user, "job.sh"), SCRIPT).unwrap();
         // Without a terminal and with an empty environment, which is less than cron gives.
-        let submitted = site.as_user(user, "env").words("-i /usr/local/bin/dcbatch --parsable job.sh").run();
-        let id = submitted.ends_with(0).out.trim().to_owned();
+        let submitted = site.as_user(user, "env").args("-i /usr/local/bin/dcbatch --parsable job.sh").run();
+        let id = submitted.assert_status(0).stdout.trim().to_owned();
         let (node, out) = written(user, "out", "waits\n");
-        assert_eq!(out, wanted + "waits\n", "{}", site.said());
+        assert_eq!(out, wanted + "waits\n", "{}", site.daemon_logs());
         assert!(keys().contains(&format!("_job.{id}.")), "{}", keys());
 
         // The job's variables give no key to another user, nor does the number of a step that has ended.
@@ -45,12 +48,13 @@ fn nodes_vouch_for_the_users_of_scripts() {
         let step = (id.parse::<u64>().unwrap() + 1).to_string();
         for (index, user, id) in [(node, other, &id), (node % 3 + 1, user, &step)] {
             let words = format!("DC_JOB_ID={id} DC_SPOOL=/home/{user} dcqueue");
-            let refused = site.as_user_on(index, user, "env").arg(&vouch).words(&words).run().ends_with(125);
-            assert!(refused.err.contains("has no running job"), "{refused:?}");
+            let refused =
+                site.as_user_on(index, user, "env").arg(&vouch).args(&words).run().assert_status(125);
+            assert!(refused.stderr.contains("has no running job"), "{refused:?}");
         }
         for (program, words) in [("dcctl", format!("requeue {id}")), ("dccancel", format!("{id}_1"))] {
-            let refused = site.as_user(other, program).words(&words).run().ends_with(1);
-            assert!(refused.err.contains("may not"), "{refused:?}");
+            let refused = site.as_user(other, program).args(&words).run().assert_status(1);
+            assert!(refused.stderr.contains("may not"), "{refused:?}");
         }
 
         fs::write(file(node, user, "go"), "").unwrap();
@@ -61,19 +65,20 @@ fn nodes_vouch_for_the_users_of_scripts() {
     resumes_on_another_node(&site);
     until("the removal of the jobs' keys", || (!keys().contains("_job.")).then_some(()));
     for index in 1..4 {
-        let jobs = site.net.host(index).outside(Site::jobs_dir("node"));
+        let jobs = site.net.host(index).outside_path(MultiUserSite::jobs_dir("node"));
         until("the removal of the jobs' files", || (fs::read_dir(&jobs).unwrap().count() == 0).then_some(()));
     }
 }
 
 /// The checkpoint is in a directory that only its user can read.
-fn resumes_on_another_node(site: &Site) {
+fn resumes_on_another_node(site: &MultiUserSite) {
     let kernel =
         "dcspool restore || { echo saved | dcspool save --step 1; echo $DC_JOB_ID $(uname -n); exit 3; }";
-    let first = site.as_user("ann", "dcrun").words("--restarts 0 sh -c").arg(kernel).run().ends_with(3).out;
+    let first =
+        site.as_user("ann", "dcrun").args("--restarts 0 sh -c").arg(kernel).run().assert_status(3).stdout;
     let (id, node) = first.trim().split_once(' ').unwrap_or_default();
-    let _ = site.as_user("root", "dcctl").words("drain").arg(node).run().ends_with(0);
-    let resume = |user| site.as_user(user, "dcrun").words("--resume").arg(id).run();
-    assert!(resume("bob").ends_with(125).err.contains("may not"));
-    assert_eq!(resume("ann").ends_with(0).out, "saved\n");
+    let _ = site.as_user("root", "dcctl").args("drain").arg(node).run().assert_status(0);
+    let resume = |user| site.as_user(user, "dcrun").args("--resume").arg(id).run();
+    assert!(resume("bob").assert_status(125).stderr.contains("may not"));
+    assert_eq!(resume("ann").assert_status(0).stdout, "saved\n");
 }

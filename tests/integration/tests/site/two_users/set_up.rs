@@ -1,8 +1,8 @@
 //! A site as dc-setup makes it, with GPUs; and a site on an old kernel.
 
-use super::site::Site;
+use super::site::MultiUserSite;
 use dc_host::cgroup::homes;
-use dc_integration::{Ask, fixture, root, until};
+use dc_integration::{TestCommand, fixture, until, workspace_root};
 use std::fs;
 
 /// Installs dc-setup, and a systemctl that only logs its arguments: the test starts the daemons.
@@ -36,43 +36,43 @@ const OPENS: &str =
     "echo $DC_GRES_GPU: $(for n in 0 1; do head -c 0 /run/gpus/dev/nvidia$n 2>&- && echo $n; done)";
 
 #[test]
-fn one_command_on_each_host_makes_a_site_that_enforces() {
-    if homes::prepare(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
+fn dc_setup_creates_a_site_that_enforces_limits() {
+    if homes::prepare_parents(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
         return dc_test_support::skip!("dc-setup without systemd takes control groups of version 1");
     }
-    let Some(mut site) = Site::installed("dc-setup", 2) else { return };
+    let Some(mut site) = MultiUserSite::installed("dc-setup", 2) else { return };
     for index in 0..2 {
-        let script = root().join("contrib/systemd/dc-setup");
-        let _ = site.net.host(index).sh(PREPARE).arg("sh").arg(script).run().ends_with(0);
+        let script = workspace_root().join("contrib/systemd/dc-setup");
+        let _ = site.net.host(index).sh(PREPARE).arg("sh").arg(script).run().assert_status(0);
     }
-    let head = site.as_user("root", "dc-setup").words("head --nodes 2").start();
-    let asked = || fs::read_to_string(site.host().outside("/run/systemctl")).unwrap_or_default();
+    let head = site.as_user("root", "dc-setup").args("head --nodes 2").start();
+    let asked = || fs::read_to_string(site.host().outside_path("/run/systemctl")).unwrap_or_default();
     until("the scheduler's start", || asked().contains("--now dcsched.service").then_some(()));
     site.start_dcsched();
-    let lines = head.finish().ends_with(0).out;
+    let lines = head.finish().assert_status(0).stdout;
     assert_eq!(lines.lines().count(), 2, "{lines}");
     let line = lines.lines().next().unwrap();
     let on_node = |user, line: &str| site.as_user_on(1, user, "sh").arg("-c").arg(line).run();
-    let _ = on_node("ann", line).ends_with(125);
-    let _ = on_node("root", &line.replace(":7700", ":7799")).ends_with(125);
-    (0..2).for_each(|_| drop(on_node("root", line).ends_with(0)));
+    let _ = on_node("ann", line).assert_status(125);
+    let _ = on_node("root", &line.replace(":7700", ":7799")).assert_status(125);
+    (0..2).for_each(|_| drop(on_node("root", line).assert_status(0)));
 
-    let has_gpus = site.net.host(1).outside("/sys/fs/cgroup/unified/cgroup.procs").exists();
+    let has_gpus = site.net.host(1).outside_path("/sys/fs/cgroup/unified/cgroup.procs").exists();
     if has_gpus {
-        let _ = on_node("root", GPUS).ends_with(0);
+        let _ = on_node("root", GPUS).assert_status(0);
     }
-    let dcd = || site.as_user_on(1, "dc", "env").words("DC_GPU_ROOT=/run/gpus dcd").start();
+    let dcd = || site.as_user_on(1, "dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start();
     let first = dcd();
-    site.is_up(1);
-    assert_eq!(site.as_user("ann", "dcinfo").words("-h -o enforced").run().out, "batch\n");
+    site.wait_for_nodes(1);
+    assert_eq!(site.as_user("ann", "dcinfo").args("-h -o enforced").run().stdout, "batch\n");
     if !has_gpus {
         return dc_test_support::skip!("GPUs under dc-exec: no control groups of version 2");
     }
     let dcrun =
-        |user, options, script: &str| site.as_user(user, "dcrun").words(options).words("sh -c").arg(script);
-    let file = |name: &str| site.net.host(1).outside(format!("/home/ann/{name}"));
-    assert_eq!(dcrun("bob", "-n 1", OPENS).run().ends_with(0).out, ":\n");
-    assert_eq!(dcrun("bob", "--gpus 2", OPENS).run().ends_with(0).out, "0,1: 0 1\n");
+        |user, options, script: &str| site.as_user(user, "dcrun").args(options).args("sh -c").arg(script);
+    let file = |name: &str| site.net.host(1).outside_path(format!("/home/ann/{name}"));
+    assert_eq!(dcrun("bob", "-n 1", OPENS).run().assert_status(0).stdout, ":\n");
+    assert_eq!(dcrun("bob", "--gpus 2", OPENS).run().assert_status(0).stdout, "0,1: 0 1\n");
     // The job loses the card of its rank that ends, and keeps the other one over a restart of dcd.
     let waits = format!(
         "[ $DC_GRES_GPU = 1 ] || exit 0; until [ \"$({OPENS})\" = '1: 1' ]; do sleep 0.05; done; touch alone
@@ -83,7 +83,7 @@ fn one_command_on_each_host_makes_a_site_that_enforces() {
     first.kill();
     let _second = dcd();
     fs::write(file("go"), "").unwrap();
-    assert_eq!(anns.finish().ends_with(0).out, "1: 1\n");
+    assert_eq!(anns.finish().assert_status(0).stdout, "1: 1\n");
 }
 
 #[test]
@@ -91,7 +91,8 @@ fn jobs_run_as_their_users_on_linux_4_18() {
     if !nix::unistd::geteuid().is_root() {
         return dc_test_support::skip!("dc-exec under a filter of system calls takes root");
     }
-    let this = Ask::new(fixture("old_linux")).arg("4.18").arg(std::env::current_exe().unwrap());
-    let done = this.words("--exact two_users::each_job_runs_as_its_user_and_comes_home").run().ends_with(0);
-    assert!(done.out().contains("1 passed"), "{done}");
+    let this = TestCommand::new(fixture("old_linux")).arg("4.18").arg(std::env::current_exe().unwrap());
+    let done =
+        this.args("--exact two_users::each_job_runs_as_its_user_and_comes_home").run().assert_status(0);
+    assert!(done.stdout_text().contains("1 passed"), "{done}");
 }

@@ -3,8 +3,8 @@
 //! root.
 
 use dc_integration::cluster::{field, rows};
-use dc_integration::hosts::{Host, Inside, Net, Order};
-use dc_integration::{built, root, until};
+use dc_integration::hosts::{HostCommand, HostProcess, VirtualHost, VirtualNetwork};
+use dc_integration::{built_path, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::fs;
@@ -91,13 +91,13 @@ sed "s,^jobs = .*,jobs = /var/lib/dc/$1/jobs," /etc/dc/exec.conf >"/etc/dc/exec-
 "#;
 
 /// A host with a dcsched and one or two dcds.
-pub struct Site {
-    pub net: Net,
-    dcsched: Option<Inside>,
-    dcds: BTreeMap<&'static str, Inside>,
+pub struct MultiUserSite {
+    pub net: VirtualNetwork,
+    dcsched: Option<HostProcess>,
+    dcds: BTreeMap<&'static str, HostProcess>,
 }
 
-impl Site {
+impl MultiUserSite {
     /// Starts a site. Without root, prints in one line that `what` is not tested.
     pub fn start(what: &str) -> Option<Self> {
         Self::start_with(what, CONFIG, &["node"])
@@ -117,18 +117,20 @@ impl Site {
 
     /// Starts a scheduler host and three nodes, with the dc.toml and the steps of the README. Homes are not shared.
     pub fn start_four_hosts(what: &str) -> Option<Self> {
-        let mut site = Self { net: Net::of_hosts(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
-        let page = fs::read_to_string(root().join("contrib/systemd/README.md")).unwrap();
+        let mut site =
+            Self { net: VirtualNetwork::with_host_count(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
+        let page = fs::read_to_string(workspace_root().join("contrib/systemd/README.md")).unwrap();
         let config = page.split("\n\n").find(|block| block.starts_with("    [scheduler]")).unwrap();
         let config = config.replace("head", site.host().name());
         (0..4).for_each(|index| site.install(index, &config));
         site.start_dcsched();
         for (index, label) in [(1, "first"), (2, "second"), (3, "third")] {
-            let token = site.as_user("root", "dcsched").words("token").run().ends_with(0).out;
-            let _ = site.as_user_on(index, "root", "dcd").words("join").arg(token.trim()).run().ends_with(0);
-            site.dcds.insert(label, site.service(index, "dcd", ""));
+            let token = site.as_user("root", "dcsched").args("token").run().assert_status(0).stdout;
+            let _ =
+                site.as_user_on(index, "root", "dcd").args("join").arg(token.trim()).run().assert_status(0);
+            site.dcds.insert(label, site.start_service(index, "dcd", ""));
         }
-        site.is_up(3);
+        site.wait_for_nodes(3);
         Some(site)
     }
 
@@ -138,13 +140,13 @@ impl Site {
             ("ann", "token --role client --owner ann", "join --client --name bob"),
             ("bob", "token --role client --owner bob", "join --client --name ann"),
         ] {
-            let token = self.as_user("dc", "dcsched").words(token).run().ends_with(0).out;
-            let _ = self.as_user(user, "dcd").words(join).arg(token.trim()).run().ends_with(0);
+            let token = self.as_user("dc", "dcsched").args(token).run().assert_status(0).stdout;
+            let _ = self.as_user(user, "dcd").args(join).arg(token.trim()).run().assert_status(0);
         }
     }
 
     fn start_with(what: &str, config: &str, nodes: &[&'static str]) -> Option<Self> {
-        let net = Net::of_hosts(what, 1)?;
+        let net = VirtualNetwork::with_host_count(what, 1)?;
         let mut site = Self { net, dcsched: None, dcds: BTreeMap::new() };
         site.install(0, config);
         site.start_dcsched();
@@ -153,48 +155,49 @@ impl Site {
         }
         for node in nodes {
             if *node != "node" {
-                let _ = site.host().sh(SECOND).arg("second").arg(node).run().ends_with(0);
+                let _ = site.host().sh(SECOND).arg("second").arg(node).run().assert_status(0);
             }
             site.start_dcd(node);
         }
-        site.is_up(nodes.len());
+        site.wait_for_nodes(nodes.len());
         Some(site)
     }
 
     /// Creates hosts in the state after the installation of the package.
     pub fn installed(what: &str, hosts: usize) -> Option<Self> {
-        let site = Self { net: Net::of_hosts(what, hosts)?, dcsched: None, dcds: BTreeMap::new() };
+        let site =
+            Self { net: VirtualNetwork::with_host_count(what, hosts)?, dcsched: None, dcds: BTreeMap::new() };
         (0..hosts).for_each(|index| site.install_files(index));
         Some(site)
     }
 
     fn install_files(&self, index: usize) {
         let host = self.net.host(index);
-        let built = built("dc-exec");
-        let contrib = root().join("contrib/systemd");
-        let order = host.sh(INSTALL).arg("install").arg(built.parent().unwrap()).arg(host.own());
-        let said = order.arg(contrib).arg(std::env::current_exe().unwrap()).run().ends_with(0);
-        assert!(said.out.contains("dc-exec: well: for user 4100"), "{}", said.out);
+        let built = built_path("dc-exec");
+        let contrib = workspace_root().join("contrib/systemd");
+        let order = host.sh(INSTALL).arg("install").arg(built.parent().unwrap()).arg(host.private_dir());
+        let said = order.arg(contrib).arg(std::env::current_exe().unwrap()).run().assert_status(0);
+        assert!(said.stdout.contains("dc-exec: well: for user 4100"), "{}", said.stdout);
     }
 
     fn install(&self, index: usize, config: &str) {
         self.install_files(index);
-        fs::write(self.net.host(index).outside("/etc/dc/dc.toml"), config).unwrap();
+        fs::write(self.net.host(index).outside_path("/etc/dc/dc.toml"), config).unwrap();
         if index == 0 {
-            let _ = self.as_user("dc", "dcsched").words("init /var/lib/dc/scheduler").run().ends_with(0);
+            let _ = self.as_user("dc", "dcsched").args("init /var/lib/dc/scheduler").run().assert_status(0);
         }
     }
 
-    pub fn host(&self) -> &Host {
+    pub fn host(&self) -> &VirtualHost {
         self.net.host(0)
     }
 
     /// A command in a fresh login of a user, in the user's home.
-    pub fn as_user(&self, user: &str, program: &str) -> Order<'_> {
+    pub fn as_user(&self, user: &str, program: &str) -> HostCommand<'_> {
         self.as_user_on(0, user, program)
     }
 
-    pub fn as_user_on(&self, index: usize, user: &str, program: &str) -> Order<'_> {
+    pub fn as_user_on(&self, index: usize, user: &str, program: &str) -> HostCommand<'_> {
         let home = match user {
             "dc" => "/var/lib/dc".to_owned(),
             user => format!("/home/{user}"),
@@ -203,12 +206,13 @@ impl Site {
             "-i PATH=/usr/local/bin:/usr/bin:/bin HOME={home} USER={user} LANG=C.UTF-8 setpriv --reuid {user} --regid {user} \
              --init-groups --"
         );
-        self.net.host(index).ask("env").dir(home).words(&line).arg(program)
+        self.net.host(index).command("env").dir(home).args(&line).arg(program)
     }
 
     /// Starts a daemon as its unit does, with additional arguments.
-    fn service(&self, index: usize, name: &str, words: &str) -> Inside {
-        let unit = fs::read_to_string(root().join(format!("contrib/systemd/{name}.service"))).unwrap();
+    fn start_service(&self, index: usize, name: &str, words: &str) -> HostProcess {
+        let unit =
+            fs::read_to_string(workspace_root().join(format!("contrib/systemd/{name}.service"))).unwrap();
         let value = |key: &str| {
             let found = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
             found.unwrap_or_else(|| panic!("{name}.service has no {key}")).to_owned()
@@ -221,7 +225,7 @@ impl Site {
         let own = words.strip_prefix("--name ").map_or_else(String::new, |node| {
             format!("mount --bind /etc/dc/exec-{node}.conf /etc/dc/exec.conf; ")
         });
-        let order = self.as_user_on(index, "root", "unshare").words("--mount --propagation private -- sh -c");
+        let order = self.as_user_on(index, "root", "unshare").args("--mount --propagation private -- sh -c");
         order
             .arg(format!("{own}export HOME=/var/lib/dc USER=dc; exec {become_dc}"))
             .arg(name)
@@ -230,7 +234,7 @@ impl Site {
     }
 
     pub fn start_dcsched(&mut self) {
-        let _ = self.dcsched.insert(self.service(0, "dcsched", "")).says("listens at");
+        let _ = self.dcsched.insert(self.start_service(0, "dcsched", "")).wait_for_stderr("listens at");
     }
 
     pub fn kill_dcsched(&mut self) {
@@ -240,7 +244,7 @@ impl Site {
     /// Starts a node's dcd; "node" is the name of a single node.
     pub fn start_dcd(&mut self, node: &'static str) {
         let words = if node == "node" { String::new() } else { format!("--name {node}") };
-        self.dcds.insert(node, self.service(0, "dcd", &words));
+        self.dcds.insert(node, self.start_service(0, "dcd", &words));
     }
 
     /// Kills only the dcd with SIGKILL.
@@ -250,19 +254,24 @@ impl Site {
 
     /// Waits until this many nodes accept jobs.
     #[track_caller]
-    pub fn is_up(&self, count: usize) {
+    pub fn wait_for_nodes(&self, count: usize) {
         until("the nodes", || {
-            let nodes = self.as_user("ann", "dcinfo").words("--json").run();
-            assert!(self.dcds.values().all(|dcd| dcd.status().is_none()), "{}", self.said());
+            let nodes = self.as_user("ann", "dcinfo").args("--json").run();
+            assert!(self.dcds.values().all(|dcd| dcd.status().is_none()), "{}", self.daemon_logs());
             let is_up = |node: &serde_json::Value| field(node, "state") == "up";
-            (nodes.code == 0 && rows(&nodes.out, "nodes").iter().filter(|node| is_up(node)).count() == count)
+            (nodes.code == 0
+                && rows(&nodes.stdout, "nodes").iter().filter(|node| is_up(node)).count() == count)
                 .then_some(())
         });
     }
 
     /// The daemons' logs, for failure messages.
-    pub fn said(&self) -> String {
-        self.dcsched.iter().chain(self.dcds.values()).map(|daemon| format!("{}\n", daemon.said())).collect()
+    pub fn daemon_logs(&self) -> String {
+        self.dcsched
+            .iter()
+            .chain(self.dcds.values())
+            .map(|daemon| format!("{}\n", daemon.diagnostics()))
+            .collect()
     }
 
     /// The directory of a node's jobs.
@@ -271,27 +280,27 @@ impl Site {
     }
 
     /// The job directories on a node.
-    pub fn jobs(&self, node: &str) -> Vec<PathBuf> {
+    pub fn job_dirs(&self, node: &str) -> Vec<PathBuf> {
         let dir = Self::jobs_dir(node);
-        let entries = fs::read_dir(self.host().outside(&dir)).unwrap();
+        let entries = fs::read_dir(self.host().outside_path(&dir)).unwrap();
         entries.map(|entry| dir.join(entry.unwrap().file_name())).collect()
     }
 
     /// Asserts that no process or file of any job is left, and that the daemons end on SIGTERM.
     #[track_caller]
-    pub fn ends_clean(mut self) {
-        self.host().nothing_runs(&["dcsched", "dcd"]);
+    pub fn assert_clean_shutdown(mut self) {
+        self.host().assert_no_processes(&["dcsched", "dcd"]);
         for node in self.dcds.keys() {
-            until("the jobs' directories to be removed", || self.jobs(node).is_empty().then_some(()));
+            until("the jobs' directories to be removed", || self.job_dirs(node).is_empty().then_some(()));
             for name in ["starters", "copies"] {
-                let left = self.host().outside(format!("/var/lib/dc/{node}/{name}"));
+                let left = self.host().outside_path(format!("/var/lib/dc/{node}/{name}"));
                 let left = || fs::read_dir(&left).map_or(0, Iterator::count);
                 until(&format!("nothing in {name} of {node}"), || (left() == 0).then_some(()));
             }
         }
         for daemon in std::mem::take(&mut self.dcds).into_values().chain(self.dcsched.take()) {
             daemon.signal(Signal::SIGTERM);
-            let _ = daemon.finish().ends_with(0);
+            let _ = daemon.finish().assert_status(0);
         }
     }
 }

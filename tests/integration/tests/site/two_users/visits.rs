@@ -1,36 +1,40 @@
 //! `dcctl stacks` and `dcrun --overlap` work as the job's user, and not for other users.
 
-use super::{LONG, Site};
+use super::{LONG_RUNNING_SCRIPT, MultiUserSite};
 
 #[test]
-fn only_its_user_visits_a_job() {
+fn exec_sessions_are_limited_to_the_job_owner() {
     if !std::path::Path::new("/usr/bin/eu-stack").exists() {
         return dc_test_support::skip!("eu-stack is not installed");
     }
-    let Some(site) = Site::start("visits of two users") else { return };
-    let run = |user, program, words: &str| site.as_user(user, program).words(words).run();
+    let Some(site) = MultiUserSite::start("visits of two users") else { return };
+    let run = |user, program, words: &str| site.as_user(user, program).args(words).run();
     for options in ["", "--local --spool job"] {
-        let job = site.dcrun("ann", &format!("-n 1 {options}"), LONG);
-        job.prints("begins");
-        let rank = site.rank("ann");
+        let job = site.dcrun("ann", &format!("-n 1 {options}"), LONG_RUNNING_SCRIPT);
+        job.wait_for_stdout("begins");
+        let rank = site.rank_pid("ann");
         let environment =
-            std::fs::read_to_string(site.host().outside(format!("/proc/{rank}/environ"))).unwrap();
+            std::fs::read_to_string(site.host().outside_path(format!("/proc/{rank}/environ"))).unwrap();
         let uuid = environment.split('\0').find_map(|it| it.strip_prefix("DC_JOB_UUID=")).unwrap();
         let (stacks, overlap) = (format!("stacks {uuid}"), format!("--overlap {uuid} id -u"));
-        assert_eq!(run("ann", "dcrun", &overlap).ends_with(0).out, "4201\n");
+        assert_eq!(run("ann", "dcrun", &overlap).assert_status(0).stdout, "4201\n");
         for user in ["ann", "root"] {
-            let out = run(user, "dcctl", &stacks).out;
+            let out = run(user, "dcctl", &stacks).stdout;
             assert!(out.contains(&format!("pid {rank}")) && out.contains("__libc_start_main"), "{out}");
         }
         let refusals =
             [("bob", "dcctl", &stacks, 1), ("bob", "dcrun", &overlap, 125), ("root", "dcrun", &overlap, 125)];
         for (user, program, words, status) in refusals {
-            let ended = run(user, program, words).ends_with(status);
-            assert!(ended.out.is_empty() && ended.err.contains("belongs to another user"), "{}", ended.err);
+            let ended = run(user, program, words).assert_status(status);
+            assert!(
+                ended.stdout.is_empty() && ended.stderr.contains("belongs to another user"),
+                "{}",
+                ended.stderr
+            );
         }
-        site.go("ann");
-        let _ = job.finish().ends_with(0);
-        let _ = run("ann", "rm", "go pid").ends_with(0);
+        site.release_jobs("ann");
+        let _ = job.finish().assert_status(0);
+        let _ = run("ann", "rm", "go pid").assert_status(0);
     }
-    site.ends_clean();
+    site.assert_clean_shutdown();
 }

@@ -5,21 +5,21 @@
 
 mod outage;
 
-use dc_integration::small::Small;
+use dc_integration::small::OneHostCluster;
 use dc_integration::wait::within;
-use dc_integration::{DEADLINE, built, root};
+use dc_integration::{DEADLINE, built_path, workspace_root};
 use std::process::Command;
 
 const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
 
 /// A cluster with Slurm's commands in `bin`.
-struct Site(Small);
+struct SlurmCommandCluster(OneHostCluster);
 
-impl Site {
-    fn of(small: Small) -> Self {
-        let mut links = Command::new(root().join("tools/slurm-links"));
-        assert!(links.arg(built("dcrun")).arg(small.path("bin")).status().unwrap().success());
-        Self(small)
+impl SlurmCommandCluster {
+    fn new(cluster: OneHostCluster) -> Self {
+        let mut links = Command::new(workspace_root().join("tools/slurm-links"));
+        assert!(links.arg(built_path("dcrun")).arg(cluster.path("bin")).status().unwrap().success());
+        Self(cluster)
     }
 
     /// Runs a shell command, and returns both streams, followed by its status in brackets unless that is 0.
@@ -27,7 +27,7 @@ impl Site {
         let path = format!(
             "{}:{}:/usr/bin:/bin",
             self.0.path("bin").display(),
-            built("dcrun").parent().unwrap().display()
+            built_path("dcrun").parent().unwrap().display()
         );
         let mut command = Command::new("/bin/sh");
         command.args(["-c", &format!("exec 2>&1; {line}")]).current_dir(self.0.path("")).env_clear();
@@ -40,46 +40,46 @@ impl Site {
     }
 
     #[track_caller]
-    fn is(&self, line: &str, wanted: &str) {
+    fn assert_output(&self, line: &str, wanted: &str) {
         assert_eq!(self.sh(line), wanted, "{line}");
     }
 
     #[track_caller]
-    fn becomes(&self, line: &str, wanted: &str) {
+    fn wait_for_output(&self, line: &str, wanted: &str) {
         if within(DEADLINE, || (self.sh(line) == wanted).then_some(())).is_none() {
-            self.is(line, wanted);
+            self.assert_output(line, wanted);
         }
     }
 
     #[track_caller]
     fn submit(&self, options: &str, id: u64) {
-        self.is(&format!("dcbatch --parsable {options}"), &format!("{id}\n"));
+        self.assert_output(&format!("dcbatch --parsable {options}"), &format!("{id}\n"));
     }
 }
 
 #[test]
 fn squeue_lists_and_scancel_selects() {
-    let site = Site::of(Small::start());
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
     site.submit("-H -J longer-name -t 5 --mem 10 -w n1 --wrap \"srun sh -c '$WAITS'\"", 1);
     site.submit("-J array -a 1-9:2%1 -w n2 --wrap \"$WAITS\"", 2);
     site.submit("-J held -H -N2 -A sea --wrap true", 3);
     site.submit("-J after -d afterok:1 --wrap true", 4);
-    site.is("scontrol release 1", "");
-    site.becomes("squeue -hs -o '%i %N'", "1.0 n1\n");
+    site.assert_output("scontrol release 1", "");
+    site.wait_for_output("squeue -hs -o '%i %N'", "1.0 n1\n");
     let all = "1|longer-name|R|n1\n2_1|array|R|n2\n2_[3,5,7,9%1]|array|PD|(JobArrayTaskLimit)\n\
                3|held|PD|(JobHeldUser)\n4|after|PD|(Dependency)\n";
-    site.becomes("squeue -h --sort=i --format='%i|%j|%t|%R'", all);
+    site.wait_for_output("squeue -h --sort=i --format='%i|%j|%t|%R'", all);
     let user = site.sh("id -un | cut -c1-8");
     let header = "             JOBID PARTITION     NAME     USER ST       TIME  NODES NODELIST(REASON)\n";
     let held = format!(
         "                 3      main     held {:>8} PD       0:00      2 (JobHeldUser)\n",
         user.trim()
     );
-    site.is("squeue --job 3", &[header, &held].concat());
-    site.is("squeue -j 99,98", header);
-    site.is("squeue -j 99", "slurm_load_jobs error: Invalid job id specified\n[1]");
-    site.is("squeue -t xx", "squeue: error: Invalid job state specified: xx\n[1]");
-    site.is("squeue -M other 2>/dev/null", "[1]");
+    site.assert_output("squeue --job 3", &[header, &held].concat());
+    site.assert_output("squeue -j 99,98", header);
+    site.assert_output("squeue -j 99", "slurm_load_jobs error: Invalid job id specified\n[1]");
+    site.assert_output("squeue -t xx", "squeue: error: Invalid job state specified: xx\n[1]");
+    site.assert_output("squeue -M other 2>/dev/null", "[1]");
     for (options, wanted) in [
         ("-o %t", "PD PD PD R R"),
         ("-rj 2 -o %i", "2_3 2_5 2_7 2_9 2_1"),
@@ -98,35 +98,44 @@ fn squeue_lists_and_scancel_selects() {
     ] {
         assert_eq!(site.sh(&format!("squeue -h {options}")).trim().replace('\n', " "), wanted, "{options}");
     }
-    site.is("SQUEUE_FORMAT=%.3j SQUEUE_NAMES=held squeue", "NAM\nhel\n");
-    site.is("scontrol show job 1 | grep -cE \"^   (StdOut=$(pwd -P)/dc-1.out|NodeList=n1)$\"", "2\n");
+    site.assert_output("SQUEUE_FORMAT=%.3j SQUEUE_NAMES=held squeue", "NAM\nhel\n");
+    site.assert_output(
+        "scontrol show job 1 | grep -cE \"^   (StdOut=$(pwd -P)/dc-1.out|NodeList=n1)$\"",
+        "2\n",
+    );
 
-    site.is("scancel", "scancel: error: No job identification provided\n[1]");
-    site.is("scancel --me ''", "scancel: error: No job identification provided\n[1]");
-    site.is("scancel 99; scancel -Q 99; scancel -n other 1; scancel -p other; scancel -u 54321 3", "");
-    site.is(
+    site.assert_output("scancel", "scancel: error: No job identification provided\n[1]");
+    site.assert_output("scancel --me ''", "scancel: error: No job identification provided\n[1]");
+    site.assert_output(
+        "scancel 99; scancel -Q 99; scancel -n other 1; scancel -p other; scancel -u 54321 3",
+        "",
+    );
+    site.assert_output(
         "scancel -s USR1 99",
         "scancel: error: Kill job error on job id 99: Invalid job id specified\n[1]",
     );
-    site.is("scontrol hold 99", "Invalid job id specified for job 99\n[1]");
-    site.is("scontrol requeue 3", "Job is pending execution for job 3\n[1]");
-    site.is("scontrol update jobid=4 TimeLimit=10 Name=late && scontrol update job 4 timelimit+=5", "");
-    site.is("scontrol hold name=late; squeue -hj4 -o '%j %l %r'", "late 15:00 JobHeldUser\n");
-    site.is("scontrol release 4,1; squeue -hj4 -o %r", "Dependency\n");
-    site.is("scancel 2_[3,9] && scancel -t PENDING -n array && scancel 4 && scancel -A sea", "");
-    site.becomes("squeue -h -Si -o %i", "1\n2_1\n");
-    site.is("touch go", "");
-    site.becomes(
+    site.assert_output("scontrol hold 99", "Invalid job id specified for job 99\n[1]");
+    site.assert_output("scontrol requeue 3", "Job is pending execution for job 3\n[1]");
+    site.assert_output(
+        "scontrol update jobid=4 TimeLimit=10 Name=late && scontrol update job 4 timelimit+=5",
+        "",
+    );
+    site.assert_output("scontrol hold name=late; squeue -hj4 -o '%j %l %r'", "late 15:00 JobHeldUser\n");
+    site.assert_output("scontrol release 4,1; squeue -hj4 -o %r", "Dependency\n");
+    site.assert_output("scancel 2_[3,9] && scancel -t PENDING -n array && scancel 4 && scancel -A sea", "");
+    site.wait_for_output("squeue -h -Si -o %i", "1\n2_1\n");
+    site.assert_output("touch go", "");
+    site.wait_for_output(
         "squeue -hrt all -Si -o %i:%t:%N | xargs",
         "1:CD:n1 2_1:CD:n2 2_3:CA: 2_5:CA: 2_7:CA: 2_9:CA: 3:CA: 4:CA:\n",
     );
-    site.is("squeue -j 1", header);
-    site.is("scontrol hold 1", "Job has already finished for job 1\n[1]");
+    site.assert_output("squeue -j 1", header);
+    site.assert_output("scontrol hold 1", "Job has already finished for job 1\n[1]");
 }
 
 #[test]
 fn signals_reach_the_steps_or_the_script() {
-    let site = Site::of(Small::start());
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
     let traps = |who| {
         format!("for s in HUP USR1 USR2; do trap \"echo {who} $s >>seen\" $s; done; echo {who} >>ready")
     };
@@ -134,77 +143,80 @@ fn signals_reach_the_steps_or_the_script() {
     let script = format!("#!/bin/sh\nsetsid srun sh step &\n{}\n{WAITS}\n", traps("script"));
     std::fs::write(site.0.path("script"), script).unwrap();
     site.submit("script", 1);
-    site.becomes("sort ready", "script\nstep\n");
-    site.is("scancel 1 --signal SIGUSR1", "");
-    site.becomes("cat seen", "step USR1\n");
-    site.is("scancel -b -s USR2 1", "");
-    site.becomes("cat seen", "step USR1\nscript USR2\n");
-    site.is("scancel -f -s HUP 1", "");
-    site.becomes("sort seen", "script HUP\nscript USR2\nstep HUP\nstep USR1\n");
-    site.is("scancel 1.0", "");
-    site.becomes("sacct -nPbj 1", "1|RUNNING|0:0\n1.batch|RUNNING|0:0\n1.0|CANCELLED|0:15\n");
-    site.is("scancel -s KILL 1", "");
-    site.becomes("sacct -nPbXj 1", "1|CANCELLED|0:0\n");
+    site.wait_for_output("sort ready", "script\nstep\n");
+    site.assert_output("scancel 1 --signal SIGUSR1", "");
+    site.wait_for_output("cat seen", "step USR1\n");
+    site.assert_output("scancel -b -s USR2 1", "");
+    site.wait_for_output("cat seen", "step USR1\nscript USR2\n");
+    site.assert_output("scancel -f -s HUP 1", "");
+    site.wait_for_output("sort seen", "script HUP\nscript USR2\nstep HUP\nstep USR1\n");
+    site.assert_output("scancel 1.0", "");
+    site.wait_for_output("sacct -nPbj 1", "1|RUNNING|0:0\n1.batch|RUNNING|0:0\n1.0|CANCELLED|0:15\n");
+    site.assert_output("scancel -s KILL 1", "");
+    site.wait_for_output("sacct -nPbXj 1", "1|CANCELLED|0:0\n");
 }
 
 #[test]
 fn single_tasks_are_signalled_and_requeued() {
-    let site = Site::of(Small::start());
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
     let step =
         format!("trap 'echo $SLURM_ARRAY_TASK_ID >>seen' USR1; echo $SLURM_ARRAY_TASK_ID >>ready; {WAITS}");
     std::fs::write(site.0.path("step"), step).unwrap();
-    site.is("sbatch --parsable -a 4,5 --comment 'a b' --wckey key -o %j.out --wrap 'srun sh step'", "1\n");
-    site.becomes("sort ready | xargs", "4 5\n");
-    site.is("squeue -hs -o %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
-    site.is("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
-    site.becomes("cat seen", "5\n");
-    site.is("scontrol requeue 1_4", "");
-    site.becomes("sort ready | xargs", "4 4 5\n");
-    site.is("squeue -hO ArrayTaskID:/,RestartCnt:; cat seen", "4/1\n5/0\n5\n");
-    site.is("scontrol hold 1_4 2>/dev/null", "[1]");
-    site.is("scancel $(squeue -hj 1_4 -o %A)", "");
-    site.becomes("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
-    site.is("touch go", "");
+    site.assert_output(
+        "sbatch --parsable -a 4,5 --comment 'a b' --wckey key -o %j.out --wrap 'srun sh step'",
+        "1\n",
+    );
+    site.wait_for_output("sort ready | xargs", "4 5\n");
+    site.assert_output("squeue -hs -o %i; squeue -hj 1_4 -o %k,%w,%o", "1_4.0\n1_5.0\na b,key,(null)\n");
+    site.assert_output("ls $(squeue -hj 1_5 -O StdOut:) >/dev/null; scancel -s USR1 1_5", "");
+    site.wait_for_output("cat seen", "5\n");
+    site.assert_output("scontrol requeue 1_4", "");
+    site.wait_for_output("sort ready | xargs", "4 4 5\n");
+    site.assert_output("squeue -hO ArrayTaskID:/,RestartCnt:; cat seen", "4/1\n5/0\n5\n");
+    site.assert_output("scontrol hold 1_4 2>/dev/null", "[1]");
+    site.assert_output("scancel $(squeue -hj 1_4 -o %A)", "");
+    site.wait_for_output("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
+    site.assert_output("touch go", "");
     let task = "1_5|COMPLETED|a b|key\n1_5.batch|COMPLETED||\n1_5.0|COMPLETED||\n";
-    site.becomes("sacct -nPj 1_5 -W key -o jobid,state,comment,wckey", task);
+    site.wait_for_output("sacct -nPj 1_5 -W key -o jobid,state,comment,wckey", task);
 }
 
 #[test]
-fn lost_nodes_and_lack_of_memory_have_their_states() {
-    let mut site = Site::of(Small::without_nodes());
+fn node_loss_and_oom_have_their_slurm_states() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::without_nodes());
     site.0.configure("lease = \"3s\"");
-    site.is("scontrol reconfigure", "");
+    site.assert_output("scontrol reconfigure", "");
     site.0.spawn("dcd", &["--name", "n1"]);
-    site.becomes("sinfo -ho %t", "idle\n");
+    site.wait_for_output("sinfo -ho %t", "idle\n");
     site.submit("--no-requeue --wrap \"echo \\$PPID >a; $WAITS\"", 1);
     site.submit("--no-requeue -a 7 --wrap \"echo \\$PPID >b; $WAITS\"", 2);
-    site.becomes("cat a b | wc -l", "2\n");
+    site.wait_for_output("cat a b | wc -l", "2\n");
     site.0.kill("dcd");
     // Also kill the starters, which would wait for their dcd.
-    site.is("kill -9 $(cat a b)", "");
-    site.becomes(
+    site.assert_output("kill -9 $(cat a b)", "");
+    site.wait_for_output(
         "sacct -nXPj 1,2 -o jobid,state; sinfo -ho %t,%E",
         "1|NODE_FAIL\n2_7|NODE_FAIL\ndown*,Not responding\n",
     );
-    site.becomes("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
+    site.wait_for_output("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
 
-    if !dc_host::cgroup::homes::of_node(dc_model::wire::Enforced::ALL, false).scripts {
+    if !dc_host::cgroup::homes::enforceable_on_node(dc_model::wire::EnforcedLimits::ALL, false).scripts {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }
     site.0.configure("lease = \"60s\"");
-    site.is("scontrol reconfigure", "");
+    site.assert_output("scontrol reconfigure", "");
     site.0.spawn("dcd", &["--name", "n2"]);
-    site.becomes("sinfo -hn n2 -o %t", "idle\n");
+    site.wait_for_output("sinfo -hn n2 -o %t", "idle\n");
     let hog = "--mem 60M --wrap 'dd if=/dev/zero of=/dev/null bs=200M count=1; true'";
     site.submit(hog, 3);
     site.submit(&format!("-a 7 {hog}"), 4);
-    site.becomes("sacct -nXPbj 3,4", "3|OUT_OF_MEMORY|0:125\n4_7|OUT_OF_MEMORY|0:125\n");
+    site.wait_for_output("sacct -nXPbj 3,4", "3|OUT_OF_MEMORY|0:125\n4_7|OUT_OF_MEMORY|0:125\n");
 }
 
 #[test]
-fn sacct_has_states_by_their_causes() {
-    let site = Site::of(Small::start());
+fn sacct_state_reflects_the_cause_of_the_end() {
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
     site.submit("-H -J flow --wrap 'exit 124'", 1);
     site.submit(
         "-H -J flow -a 0-3 -t 0:01 --wrap 'case $DC_ARRAY_TASK_ID in 1) exit 143;; 2) exec sleep 99;; esac'",
@@ -212,30 +224,33 @@ fn sacct_has_states_by_their_causes() {
     );
     let snakemake = "sacct -X --parsable2 --clusters all --noheader --format=JobIdRaw,State --starttime 2020-01-01T10:00 \
                      --endtime now --name flow";
-    site.is(snakemake, "1|PENDING\n2|PENDING\n");
+    site.assert_output(snakemake, "1|PENDING\n2|PENDING\n");
     let submitit = "sacct -o JobID,State,NodeList --parsable2 -j 1 -j 2";
-    site.is(submitit, "JobID|State|NodeList\n1|PENDING|None assigned\n2_[0-3]|PENDING|None assigned\n");
-    site.is("scancel 2_3; scontrol release 1 2", "");
+    site.assert_output(
+        submitit,
+        "JobID|State|NodeList\n1|PENDING|None assigned\n2_[0-3]|PENDING|None assigned\n",
+    );
+    site.assert_output("scancel 2_3; scontrol release 1 2", "");
     let ends = "1|FAILED|124:0\n2_0|COMPLETED|0:0\n2_1|FAILED|143:0\n2_2|TIMEOUT|0:0\n2_3|CANCELLED|0:0\n";
-    site.becomes("sacct -nPbX -S now-1hour", ends);
-    site.is("sacct -nPbj 2_2", "2_2|TIMEOUT|0:0\n2_2.batch|CANCELLED|0:15\n");
-    site.is("sacct -nXP -o jobid -S now-1hour -E now -s TO,CD", "2_0\n2_2\n");
-    site.is(
+    site.wait_for_output("sacct -nPbX -S now-1hour", ends);
+    site.assert_output("sacct -nPbj 2_2", "2_2|TIMEOUT|0:0\n2_2.batch|CANCELLED|0:15\n");
+    site.assert_output("sacct -nXP -o jobid -S now-1hour -E now -s TO,CD", "2_0\n2_2\n");
+    site.assert_output(
         "sacct -nXP -o jobid -S 2020-01-01 -E 2020-01-02; sacct -nj 99; sacct -nA other; sacct -nr other",
         "",
     );
-    site.is(
+    site.assert_output(
         "sacct -j 1",
         "JobID           JobName  Partition    Account  AllocCPUS      State ExitCode \n\
          ------------ ---------- ---------- ---------- ---------- ---------- -------- \n\
          1                  flow       main                     1     FAILED    124:0 \n\
          1.batch           batch                                1     FAILED    124:0 \n",
     );
-    site.is("sacct -Xn --format=jobid,state%4,jobname%-6 --job 1", "1            FAI+ flow   \n");
-    site.is("sacct -Xnpj 2_1 --delimiter : -o timelimit,nnodes", "00\\u{3a}00\\u{3a}01:1:\n");
-    site.is("sacct -o nothing", "sacct: error: Invalid field requested: \"nothing\"\n[1]");
+    site.assert_output("sacct -Xn --format=jobid,state%4,jobname%-6 --job 1", "1            FAI+ flow   \n");
+    site.assert_output("sacct -Xnpj 2_1 --delimiter : -o timelimit,nnodes", "00\\u{3a}00\\u{3a}01:1:\n");
+    site.assert_output("sacct -o nothing", "sacct: error: Invalid field requested: \"nothing\"\n[1]");
     let psij = "squeue -O JobArrayID,StateCompact,Reason -t all --me -Si | xargs";
-    site.becomes(psij, "JOBID ST REASON 1 F NonZeroExitCode 2_0 CD None 2_1 F NonZeroExitCode 2_2 TO TimeLimit 2_3 CA None\n");
+    site.wait_for_output(psij, "JOBID ST REASON 1 F NonZeroExitCode 2_0 CD None 2_1 F NonZeroExitCode 2_2 TO TimeLimit 2_3 CA None\n");
 
     // A job is never missing, whatever its state is at the moment.
     site.submit("-J brief --wrap true", 3);
@@ -248,66 +263,75 @@ fn sacct_has_states_by_their_causes() {
     site.submit("--wrap 'kill -9 $$'", 4);
     site.submit("-a 0,1 --wrap '[ $DC_ARRAY_TASK_ID = 0 ] && kill -9 $$; exit 137'", 5);
     site.submit("-d afterok:4 --wrap true", 6);
-    site.becomes("sacct -nPbXj 4,5,6", "4|FAILED|0:9\n5_0|FAILED|0:9\n5_1|FAILED|137:0\n6|CANCELLED|0:0\n");
-    site.is(
+    site.wait_for_output(
+        "sacct -nPbXj 4,5,6",
+        "4|FAILED|0:9\n5_0|FAILED|0:9\n5_1|FAILED|137:0\n6|CANCELLED|0:0\n",
+    );
+    site.assert_output(
         "squeue -hj 6 -t CA -o %r; sacct -nPj 6 -o reason,start",
         "DependencyNeverSatisfied\nDependencyNeverSatisfied|None\n",
     );
 }
 
 #[test]
-fn nodes_partitions_and_accounts() {
-    let small = Small::start();
-    let toml = std::fs::read_to_string(small.path("dc.toml")).unwrap();
+fn slurm_commands_list_nodes_partitions_and_accounts() {
+    let cluster = OneHostCluster::start();
+    let toml = std::fs::read_to_string(cluster.path("dc.toml")).unwrap();
     let rules = "[[queues]]\nname = \"short\"\ntime_max = \"1h\"\n[[queues]]\nname = \"a-long-queue\"\nnodes = \"n2\"\n\
                  [[accounts]]\nname = \"sea\"\nusers = \"all\"\n";
-    std::fs::write(small.path("dc.toml"), toml + rules).unwrap();
-    let site = Site::of(small);
-    site.is("scontrol reconfigure", "");
+    std::fs::write(cluster.path("dc.toml"), toml + rules).unwrap();
+    let site = SlurmCommandCluster::new(cluster);
+    site.assert_output("scontrol reconfigure", "");
     site.submit("-w n1 -t 1 --wrap \"$WAITS\"", 1);
-    site.becomes(
+    site.wait_for_output(
         "sinfo",
         "PARTITION     AVAIL  TIMELIMIT  NODES  STATE NODELIST\n\
          short*           up    1:00:00      1    mix n1\n\
          short*           up    1:00:00      1   idle n2\n\
          a-long-queue     up   infinite      1   idle n2\n",
     );
-    site.is("sinfo -o %P", "PARTITION\nshort*\na-long-queue\n");
-    site.is("sinfo -aho %F/%C", "1/1/0/2/1/3/0/4\n");
-    site.is(
+    site.assert_output("sinfo -o %P", "PARTITION\nshort*\na-long-queue\n");
+    site.assert_output("sinfo -aho %F/%C", "1/1/0/2/1/3/0/4\n");
+    site.assert_output(
         "sinfo -hNO nodehost:3,gres:7,gresused:7,statelong: -p short",
         "n1 (null) (null) mixed\nn2 (null) (null) idle\n",
     );
-    site.is("scontrol update NodeName=n[1-2] State=DRAIN Reason='new disk'", "");
-    site.is("sinfo -hR", "new disk             Unknown   Unknown             n[1-2]\n");
-    site.is("sinfo -ht drain -o '%N %t %C'", "n1 drng 1/0/1/2\nn2 drain 0/0/2/2\n");
-    site.is("scontrol show node n1 | grep -o 'State=[^ ]*'", "State=MIXED+DRAIN\n");
+    site.assert_output("scontrol update NodeName=n[1-2] State=DRAIN Reason='new disk'", "");
+    site.assert_output("sinfo -hR", "new disk             Unknown   Unknown             n[1-2]\n");
+    site.assert_output("sinfo -ht drain -o '%N %t %C'", "n1 drng 1/0/1/2\nn2 drain 0/0/2/2\n");
+    site.assert_output("scontrol show node n1 | grep -o 'State=[^ ]*'", "State=MIXED+DRAIN\n");
     site.submit("-t 1 --wrap true", 2);
-    site.becomes("squeue -hj2 -o %r,%a,%P", "ReqNodeNotAvail,sea,short\n");
-    site.is("scontrol update nodename=n2 state=resume; sinfo -hn n2 -t drain -o %N", "");
-    site.is("scontrol show part -o | grep -o 'MaxTime=[^ ]*'", "MaxTime=01:00:00\nMaxTime=UNLIMITED\n");
-    site.is("scontrol show node zz", "Node zz not found\n[1]");
-    site.is("scontrol show partition=zz", "Partition zz not found\n[1]");
-    site.is(
+    site.wait_for_output("squeue -hj2 -o %r,%a,%P", "ReqNodeNotAvail,sea,short\n");
+    site.assert_output("scontrol update nodename=n2 state=resume; sinfo -hn n2 -t drain -o %N", "");
+    site.assert_output(
+        "scontrol show part -o | grep -o 'MaxTime=[^ ]*'",
+        "MaxTime=01:00:00\nMaxTime=UNLIMITED\n",
+    );
+    site.assert_output("scontrol show node zz", "Node zz not found\n[1]");
+    site.assert_output("scontrol show partition=zz", "Partition zz not found\n[1]");
+    site.assert_output(
         "scontrol show res; scontrol show lic",
         "No reservations in the system\nNo licenses configured in Slurm.\n",
     );
-    site.is("scontrol show config | grep -cE '^(MinJobAge +|MaxArraySize +)= [1-9]|is UP$'", "3\n");
-    site.is("sacctmgr -n -s list user $(id -u) format=account%5", "  sea \n");
-    site.is(
+    site.assert_output(
+        "scontrol show config | grep -cE '^(MinJobAge +|MaxArraySize +)= [1-9]|is UP$'",
+        "3\n",
+    );
+    site.assert_output("sacctmgr -n -s list user $(id -u) format=account%5", "  sea \n");
+    site.assert_output(
         "sacctmgr -nP show users withassoc format=account,partition,qos where user=$(id -u)",
         "sea||normal\n",
     );
-    site.is("sshare -U --format Account%5 --noheader", "  sea \n");
+    site.assert_output("sshare -U --format Account%5 --noheader", "  sea \n");
 
     let alone = "export DC_SCHED=$PWD/none SLURM_JOB_NODELIST=n[08-10];";
-    site.is(
+    site.assert_output(
         &format!("{alone} scontrol show hostnames; scontrol show hostname 'b a[1-2]'"),
         "n08\nn09\nn10\nb\na1\na2\n",
     );
-    site.is(
+    site.assert_output(
         &format!("{alone} scontrol show hostlist n2,n1,n3,n4; scontrol show hostlistsorted n2,n1"),
         "n[2,1,3-4]\nn[1-2]\n",
     );
-    site.is(&format!("{alone} squeue 2>/dev/null"), "[1]");
+    site.assert_output(&format!("{alone} squeue 2>/dev/null"), "[1]");
 }

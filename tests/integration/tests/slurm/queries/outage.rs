@@ -1,7 +1,7 @@
 //! Slurm's commands while the scheduler is down, and after a job's end.
 
-use super::Site;
-use dc_integration::small::Small;
+use super::SlurmCommandCluster;
+use dc_integration::small::OneHostCluster;
 use dc_integration::until;
 use std::os::unix::net::UnixListener;
 
@@ -28,8 +28,8 @@ const WORDS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn commands_fail_in_slurms_words() {
-    let site = &Site::of(Small::without_nodes());
+fn slurm_commands_print_slurm_errors_without_scheduler() {
+    let site = &SlurmCommandCluster::new(OneHostCluster::without_nodes());
     let _silent = UnixListener::bind(site.0.path("silent")).unwrap();
     std::thread::scope(|scope| {
         for (socket, reason, code) in [("absent", DOWN, 8), ("silent", SILENT, 140)] {
@@ -37,20 +37,20 @@ fn commands_fail_in_slurms_words() {
             let all = WORDS.iter().map(|(line, words)| (*line, words.to_string()));
             for (line, words) in all.chain([("scancel 7", scancel)]) {
                 scope.spawn(move || {
-                    site.is(&format!("DC_SCHED=./{socket} {line}"), &words.replace('%', reason))
+                    site.assert_output(&format!("DC_SCHED=./{socket} {line}"), &words.replace('%', reason))
                 });
             }
         }
         let no_leader = format!("slurm_load_jobs error: {DOWN}\n[1]");
-        scope.spawn(move || site.is("DC_SCHED=./absent,./absent-too squeue -j 7", &no_leader));
+        scope.spawn(move || site.assert_output("DC_SCHED=./absent,./absent-too squeue -j 7", &no_leader));
         let last = "sacct: error: Problem talking to the database: Connection refused\n";
-        site.is("DC_SCHED=./absent sacct 2>&1 | tail -n 1", last);
+        site.assert_output("DC_SCHED=./absent sacct 2>&1 | tail -n 1", last);
     });
 }
 
 #[test]
-fn commands_wait_for_a_restart() {
-    let mut site = Site::of(Small::start());
+fn slurm_commands_wait_for_scheduler_restart() {
+    let mut site = SlurmCommandCluster::new(OneHostCluster::start());
     site.submit("-H --wrap true", 1);
     site.submit("-H --wrap true", 2);
     site.0.kill_dcsched();
@@ -63,32 +63,32 @@ fn commands_wait_for_a_restart() {
     drop(dying);
     site.0.start_dcsched();
     until("the commands", || site.0.path("over").exists().then_some(()));
-    site.is("cat errors listed cancelled submitted", "PENDING\n3\n");
-    site.becomes("squeue -h -S i -o %i", "1\n3\n");
+    site.assert_output("cat errors listed cancelled submitted", "PENDING\n3\n");
+    site.wait_for_output("squeue -h -S i -o %i", "1\n3\n");
 }
 
 #[test]
-fn an_ended_job_is_forgotten_but_for_dependencies_and_the_books() {
+fn ended_job_remains_only_for_dependencies_and_accounting() {
     const INVALID: &str = "slurm_load_jobs error: Invalid job id specified\n[1]";
-    let site = Site::of(Small::start());
+    let site = SlurmCommandCluster::new(OneHostCluster::start());
     site.submit("-W --wrap true", 1);
     site.submit("-W -a 1-2 --wrap true", 2);
     site.submit("-a 1-2 --wrap \"test \\$SLURM_ARRAY_TASK_ID = 1 || { $WAITS; }\"", 3);
-    site.becomes("squeue -h -t all -S i -o %i,%t", "1,CD\n2_1,CD\n2_2,CD\n3_1,CD\n3_2,R\n");
-    site.is(
+    site.wait_for_output("squeue -h -t all -S i -o %i,%t", "1,CD\n2_1,CD\n2_2,CD\n3_1,CD\n3_2,R\n");
+    site.assert_output(
         "squeue -hj 1; squeue -hj 2; squeue -hj 2_1; scontrol show config | grep -c 'MinJobAge *= 300 sec'",
         "1\n",
     );
 
     site.0.configure("lease = \"60s\"\nmin_job_age = \"1s\"");
-    site.is("scontrol reconfigure", "");
-    site.becomes("squeue -h -t all -o %i", "3_2\n");
+    site.assert_output("scontrol reconfigure", "");
+    site.wait_for_output("squeue -h -t all -o %i", "3_2\n");
     for line in ["squeue -j 1", "squeue -j 1 -t all", "squeue -j 2", "squeue -j 2_1", "scontrol show job 1"] {
-        site.is(line, INVALID);
+        site.assert_output(line, INVALID);
     }
-    site.is("squeue -hj 1,2; squeue -hj 3_1 -t all; squeue -hj 1,3 -o %i", "3_2\n");
-    site.is("scontrol show job 3_1", "Job 3_1 not found\n[1]");
-    site.is("scontrol requeue 1", "Invalid job id specified for job 1\n[1]");
-    site.is("sacct -nXP -j 1 -o State", "COMPLETED\n");
-    site.is("sbatch -W --parsable -d afterok:1 --wrap true", "4\n");
+    site.assert_output("squeue -hj 1,2; squeue -hj 3_1 -t all; squeue -hj 1,3 -o %i", "3_2\n");
+    site.assert_output("scontrol show job 3_1", "Job 3_1 not found\n[1]");
+    site.assert_output("scontrol requeue 1", "Invalid job id specified for job 1\n[1]");
+    site.assert_output("sacct -nXP -j 1 -o State", "COMPLETED\n");
+    site.assert_output("sbatch -W --parsable -d afterok:1 --wrap true", "4\n");
 }

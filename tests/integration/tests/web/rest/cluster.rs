@@ -1,34 +1,38 @@
 //! Jobs and nodes of a cluster.
 
-use super::{becomes, get, routes, submit_blocks};
-use dc_integration::http::Web;
-use dc_integration::small::Small;
+use super::{get, routes, submit_blocks, wait_for_value};
+use dc_integration::http::WebServer;
+use dc_integration::small::OneHostCluster;
 use dc_integration::wait::within;
-use dc_integration::{DEADLINE, root};
+use dc_integration::{DEADLINE, workspace_root};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
 
 #[test]
-fn the_manual_has_an_example_of_every_route_and_each_works() {
-    let small = Small::start();
+fn every_route_has_a_working_man_page_example() {
+    let cluster = OneHostCluster::start();
     // A join token needs the scheduler's key and peers file.
-    assert_eq!(small.said("dcsched", &["init", "keys"]).0, 0);
+    assert_eq!(cluster.run_captured("dcsched", &["init", "keys"]).0, 0);
     for name in ["key", "peers"] {
-        fs::rename(small.path("keys").join(name), small.path("scheduler").join(name)).unwrap();
+        fs::rename(cluster.path("keys").join(name), cluster.path("scheduler").join(name)).unwrap();
     }
-    submit_blocks(&small, &["-o", "out"]);
-    let web = Web::start(&mut small.command("dcweb", &["--token-file", "token", "--allow-submit"])).unwrap();
-    let page = fs::read_to_string(root().join("man/dcweb.1")).unwrap().replace("\\e", "\\");
+    submit_blocks(&cluster, &["-o", "out"]);
+    let web = WebServer::start(&mut cluster.command("dcweb", &["--token-file", "token", "--allow-submit"]))
+        .unwrap();
+    let page = fs::read_to_string(workspace_root().join("man/dcweb.1")).unwrap().replace("\\e", "\\");
     let function = page.split_once("\napi() {").unwrap().1.split_once("\n.Ed").unwrap().0;
     let mut untried = routes(&web);
     for example in page.split("\n$ ").skip(1).map(|rest| rest.split("\n.Ed").next().unwrap()) {
         if example.contains("signal") {
-            becomes(&web, "jobs/2/events", "/subtasks/state/0", 1);
+            wait_for_value(&web, "jobs/2/events", "/subtasks/state/0", 1);
         }
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(format!("api() {{{function}\n{example} -w ' %{{method}} %{{http_code}}'"));
-        shell.env("URL", format!("http://{}", web.address)).env("no_proxy", "*").current_dir(small.path(""));
+        shell
+            .env("URL", format!("http://{}", web.address))
+            .env("no_proxy", "*")
+            .current_dir(cluster.path(""));
         let out = String::from_utf8(shell.output().unwrap().stdout).unwrap();
         let words: Vec<_> = out.rsplitn(3, ' ').collect();
         assert!(words[0].starts_with("20"), "{example}: {out}");
@@ -42,7 +46,7 @@ fn the_manual_has_an_example_of_every_route_and_each_works() {
         untried.retain(|(method, path)| method != words[1] || !is_it(path));
     }
     assert_eq!(untried, []);
-    becomes(&web, "jobs/2", "/state", "cancelled");
+    wait_for_value(&web, "jobs/2", "/state", "cancelled");
 
     let body = r##"{"script":"#!/bin/sh\necho \"$1\"","arguments":["a $b"],"options":["-H","-J","twice"]}"##;
     let headers = web.headers() + "Idempotency-Key: again\r\n";
@@ -55,9 +59,9 @@ fn the_manual_has_an_example_of_every_route_and_each_works() {
         (&json!(3), &json!("twice"), &json!(true))
     );
     assert_eq!(get(&web, "jobs?user=nobody")["total"], 0);
-    assert_eq!(web.ask("POST", "jobs/3/release", "").unwrap().status, 200);
-    becomes(&web, "jobs/3/output/0", "/text", "a $b\n");
-    let refused = web.ask("POST", "jobs", r#"{"script":"true","options":["--colour"]}"#).unwrap();
+    assert_eq!(web.request("POST", "jobs/3/release", "").unwrap().status, 200);
+    wait_for_value(&web, "jobs/3/output/0", "/text", "a $b\n");
+    let refused = web.request("POST", "jobs", r#"{"script":"true","options":["--colour"]}"#).unwrap();
     assert!(
         refused.status == 409 && refused.json()["error"]["message"].as_str().unwrap().contains("--colour")
     );
@@ -71,10 +75,10 @@ fn the_manual_has_an_example_of_every_route_and_each_works() {
 }
 
 #[test]
-fn a_watched_job_outlasts_a_restart_of_the_scheduler_and_is_merged_by_its_dcrun() {
-    let mut small = Small::start();
-    submit_blocks(&small, &["--result", "stdout", "--merge", "concat:merged"]);
-    let web = Web::start(&mut small.command("dcweb", &[])).unwrap();
+fn watched_job_survives_scheduler_restart_and_is_merged() {
+    let mut cluster = OneHostCluster::start();
+    submit_blocks(&cluster, &["--result", "stdout", "--merge", "concat:merged"]);
+    let web = WebServer::start(&mut cluster.command("dcweb", &[])).unwrap();
     let first = get(&web, "jobs/1/events");
     let route = format!("jobs/1/events?after={}", first["cursor"].as_str().unwrap());
     assert_eq!(
@@ -82,35 +86,35 @@ fn a_watched_job_outlasts_a_restart_of_the_scheduler_and_is_merged_by_its_dcrun(
         (&json!(true), 2)
     );
 
-    small.kill_dcsched();
-    becomes(&web, "info", "/cluster/connected", false);
+    cluster.kill_dcsched();
+    wait_for_value(&web, "info", "/cluster/connected", false);
     assert!(within(DEADLINE, || get(&web, &route)["stale"].as_str().map(drop)).is_some());
-    assert_eq!(web.ask("GET", "nodes", "").unwrap().status, 503);
-    small.start_dcsched();
-    becomes(&web, &route, "/stale", ());
-    fs::write(small.path("go"), "").unwrap();
+    assert_eq!(web.request("GET", "nodes", "").unwrap().status, 503);
+    cluster.start_dcsched();
+    wait_for_value(&web, &route, "/stale", ());
+    fs::write(cluster.path("go"), "").unwrap();
     // The watcher was there first: as an attached command it would be asked to merge, and the job would hang.
-    becomes(&web, "jobs/1/events", "/job/subtasks_done", 4);
-    let mut dcrun = small.command("dcrun", &["--attach", "1", "-q"]).spawn().unwrap();
+    wait_for_value(&web, "jobs/1/events", "/job/subtasks_done", 4);
+    let mut dcrun = cluster.command("dcrun", &["--attach", "1", "-q"]).spawn().unwrap();
     let status = within(DEADLINE, || dcrun.try_wait().unwrap());
     let _ = (dcrun.kill(), dcrun.wait());
     assert!(status.is_some_and(|status| status.success()));
-    assert_eq!(fs::read_to_string(small.path("merged")).unwrap(), "block\n".repeat(4));
-    becomes(&web, "jobs/1/events", "/subtasks/state", json!([4, 4, 4, 4]));
+    assert_eq!(fs::read_to_string(cluster.path("merged")).unwrap(), "block\n".repeat(4));
+    wait_for_value(&web, "jobs/1/events", "/subtasks/state", json!([4, 4, 4, 4]));
     assert_eq!(get(&web, "jobs/1/timeline?width=20000")["bars"]["kind"], json!([1, 1, 1, 1]));
 }
 
 #[test]
 fn a_watcher_does_not_keep_a_job_without_its_dcrun_alive() {
-    let mut small = Small::without_nodes();
-    small.kill_dcsched();
-    small.configure("client_lost = \"1s\"");
-    small.start_dcsched();
-    small.spawn("dcd", &["--name", "n1"]);
-    let web = Web::start(&mut small.command("dcweb", &[])).unwrap();
-    becomes(&web, "nodes", "/nodes/0/state", "up");
-    let (mut dcrun, id) = small.job("left", 2);
-    becomes(&web, &format!("jobs/{id}/events"), "/subtasks/state", json!([1, 1]));
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    cluster.configure("client_lost = \"1s\"");
+    cluster.start_dcsched();
+    cluster.spawn("dcd", &["--name", "n1"]);
+    let web = WebServer::start(&mut cluster.command("dcweb", &[])).unwrap();
+    wait_for_value(&web, "nodes", "/nodes/0/state", "up");
+    let (mut dcrun, id) = cluster.start_job("left", 2);
+    wait_for_value(&web, &format!("jobs/{id}/events"), "/subtasks/state", json!([1, 1]));
     dcrun.kill().unwrap();
     dcrun.wait().unwrap();
     assert!(within(DEADLINE, || get(&web, &format!("jobs/{id}/events"))["job"]["status"].as_u64()).is_some());

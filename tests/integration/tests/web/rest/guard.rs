@@ -1,9 +1,9 @@
 //! Token, Host, Origin, sizes, and the modes that need care.
 
 use super::{get, routes};
-use dc_integration::http::{Web, exchange};
-use dc_integration::small::Small;
-use dc_integration::{built, until};
+use dc_integration::http::{WebServer, send_request};
+use dc_integration::small::OneHostCluster;
+use dc_integration::{built_path, until};
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -13,8 +13,8 @@ use std::process::{Command, Stdio};
 
 #[test]
 fn every_route_needs_token_host_and_origin_and_is_bounded() {
-    let small = Small::without_nodes();
-    let web = Web::start(&mut small.command("dcweb", &[])).unwrap();
+    let cluster = OneHostCluster::without_nodes();
+    let web = WebServer::start(&mut cluster.command("dcweb", &[])).unwrap();
     let mut slow = std::net::TcpStream::connect(&web.address).unwrap();
     slow.write_all(b"GET / HTTP/1.1\r\nHo").unwrap();
 
@@ -65,7 +65,7 @@ fn every_route_needs_token_host_and_origin_and_is_bounded() {
         ("GET", "jobs/1", "", 404),
         ("PUT", "jobs", "", 405),
     ] {
-        let answer = web.ask(method, route, body).unwrap();
+        let answer = web.request(method, route, body).unwrap();
         assert_eq!(answer.status, status, "{route}");
         assert!(answer.json()["error"]["message"].as_str().is_some_and(|text| text.len() > 10), "{route}");
     }
@@ -76,10 +76,10 @@ fn every_route_needs_token_host_and_origin_and_is_bounded() {
 }
 
 #[test]
-fn unsafe_starts_are_refused() {
-    let small = Small::without_nodes();
-    fs::write(small.path("open"), "a".repeat(64)).unwrap();
-    fs::set_permissions(small.path("open"), Permissions::from_mode(0o644)).unwrap();
+fn dcweb_refuses_unsafe_options() {
+    let cluster = OneHostCluster::without_nodes();
+    fs::write(cluster.path("open"), "a".repeat(64)).unwrap();
+    fs::set_permissions(cluster.path("open"), Permissions::from_mode(0o644)).unwrap();
     for (line, cause) in [
         ("--listen 0.0.0.0:0", "open to other hosts"),
         ("--token-file open", "mode 0600"),
@@ -87,39 +87,39 @@ fn unsafe_starts_are_refused() {
         ("--site --url http://site.example --listen ./web", "scheduler's user"),
         ("missing", "cannot show the job"),
     ] {
-        let (status, out, err) = small.said("dcweb", &line.split(' ').collect::<Vec<_>>());
+        let (status, out, err) = cluster.run_captured("dcweb", &line.split(' ').collect::<Vec<_>>());
         assert!(status == 125 && out.is_empty() && err.contains(cause), "{line}: {err}");
     }
 }
 
 #[test]
-fn a_site_is_read_only_and_below_its_path() {
+fn site_mode_is_read_only_and_served_below_its_prefix() {
     if !nix::unistd::geteuid().is_root() {
         return dc_test_support::skip!("a site's dcweb needs a second user, and so root");
     }
-    let mut small = Small::without_nodes();
-    small.kill_dcsched();
-    small.configure("users = \"everyone\"");
-    fs::set_permissions(small.path(""), Permissions::from_mode(0o755)).unwrap();
-    small.start_dcsched();
-    assert_eq!(small.said("dcbatch", &["--parsable", "-H", "--wrap", "true"]).1, "1\n");
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.kill_dcsched();
+    cluster.configure("users = \"everyone\"");
+    fs::set_permissions(cluster.path(""), Permissions::from_mode(0o755)).unwrap();
+    cluster.start_dcsched();
+    assert_eq!(cluster.run_captured("dcbatch", &["--parsable", "-H", "--wrap", "true"]).1, "1\n");
     let home = tempfile::tempdir().unwrap();
     fs::set_permissions(home.path(), Permissions::from_mode(0o777)).unwrap();
     let (program, socket) = (home.path().join("dcweb"), home.path().join("socket"));
-    assert!(Command::new("cp").arg(built("dcweb")).arg(&program).status().unwrap().success());
+    assert!(Command::new("cp").arg(built_path("dcweb")).arg(&program).status().unwrap().success());
     let mut command = Command::new(program);
     command
         .args(["--site", "--url", "https://site.example/a/dc", "--listen"])
         .arg(&socket)
         .arg("--sched")
-        .arg(small.path("socket"));
+        .arg(cluster.path("socket"));
     command.env_clear().env("HOME", home.path()).current_dir(home.path()).stdout(Stdio::null());
     let mut child = command.uid(54321).gid(54321).spawn().unwrap();
     let checks = std::panic::catch_unwind(|| {
         until("the socket", || UnixStream::connect(&socket).ok());
         assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
         let ask = |line| {
-            exchange(UnixStream::connect(&socket).unwrap(), line, "Host: site.example\r\n", "").unwrap()
+            send_request(UnixStream::connect(&socket).unwrap(), line, "Host: site.example\r\n", "").unwrap()
         };
         for line in ["GET /a/dc/api/v1/jobs", "GET /api/v1/jobs"] {
             let list = ask(line).json();

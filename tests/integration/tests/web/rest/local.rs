@@ -1,72 +1,73 @@
 //! Jobs of one machine, without a scheduler.
 
-use super::{MASK, WAITS, becomes, get};
-use dc_integration::http::Web;
-use dc_integration::scratch::Scratch;
-use dc_integration::{built, until};
+use super::{MASK, WAITS, get, wait_for_value};
+use dc_integration::http::WebServer;
+use dc_integration::scratch::TestDir;
+use dc_integration::{built_path, until};
 use serde_json::json;
 
 #[test]
 fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
-    let scratch = Scratch::new();
+    let scratch = TestDir::new();
     scratch.write("mask.pbm", MASK);
     let kernel = format!("echo block $DC_SUBTASK; [ $DC_SUBTASK$DC_ATTEMPT != 11 ] || kill -9 $$; {WAITS}");
     let job = scratch.dcrun("--web -n 4 --oversubscribe --domain mask.pbm --split 4 -o out.%T");
-    let job = job.env("SECRET", "not-for-pages").script(&kernel).start();
-    let web = Web::at(&job.says("watch at")).unwrap();
-    job.says("ssh -N -L");
+    let job = job.env("SECRET", "not-for-pages").shell_kernel(&kernel).start();
+    let web = WebServer::from_link(&job.wait_for_stderr("watch at")).unwrap();
+    job.wait_for_stderr("ssh -N -L");
     let key = format!("jobs/{}", get(&web, "info")["job"].as_str().unwrap());
-    becomes(&web, &format!("{key}/events"), "/subtasks/attempt", json!([1, 2, 1, 1]));
-    let running = becomes(&web, &format!("{key}/events"), "/subtasks/state", json!([1, 1, 1, 1]));
+    wait_for_value(&web, &format!("{key}/events"), "/subtasks/attempt", json!([1, 2, 1, 1]));
+    let running = wait_for_value(&web, &format!("{key}/events"), "/subtasks/state", json!([1, 1, 1, 1]));
     assert_eq!(running["subtasks"]["lost"], json!([0, 1, 0, 0]));
     assert!(!running.to_string().contains("not-for-pages"));
     let layout = get(&web, &format!("{key}/layout"));
     assert_eq!((&layout["width"], &layout["cells"]), (&json!(4), &json!([2, 3, 3, 2])));
-    let png = web.ask("GET", &format!("{key}/mask.png"), "").unwrap().body;
+    let png = web.request("GET", &format!("{key}/mask.png"), "").unwrap().body;
     let mut pixels = [0; 16];
     png::Decoder::new(std::io::Cursor::new(png)).read_info().unwrap().next_frame(&mut pixels).unwrap();
     assert_eq!(pixels[..8], [255, 255, 0, 0, 255, 255, 255, 0]);
-    let files = becomes(&web, &format!("{key}/output"), "/files/3/bytes", 8);
+    let files = wait_for_value(&web, &format!("{key}/output"), "/files/3/bytes", 8);
     assert_eq!(get(&web, &format!("{key}/output/{}", files["files"][3]["index"]))["text"], "block 3\n");
 
     scratch.write("go", "");
     // Only the job's last records show its end, and its directory is removed at once.
-    let ended = becomes(&web, &format!("{key}/events"), "/job/state", "completed");
+    let ended = wait_for_value(&web, &format!("{key}/events"), "/job/state", "completed");
     assert_eq!(
         (&ended["subtasks"]["state"], &ended["job"]["report"]["restarts"]),
         (&json!([4, 4, 4, 4]), &json!(1))
     );
     let bars = get(&web, &format!("{key}/timeline?width=20000"))["bars"].clone();
     assert!(bars["kind"] == json!([2, 1, 1, 1, 1]) && bars["lost_ms"][0].as_f64() > Some(0.0), "{bars}");
-    job.finish().ends_with(0);
-    until("the end of dcweb", || scratch.alive().is_empty().then_some(()));
-    scratch.nothing_is_left();
+    job.finish().assert_status(0);
+    until("the end of dcweb", || scratch.live_processes().is_empty().then_some(()));
+    scratch.assert_no_leftovers();
 }
 
 #[test]
 fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
-    let scratch = Scratch::new();
-    let server = scratch.ask(built("dcweb")).start();
-    let web = Web::at(&server.prints("#token=")).unwrap();
+    let scratch = TestDir::new();
+    let server = scratch.command(built_path("dcweb")).start();
+    let web = WebServer::from_link(&server.wait_for_stdout("#token=")).unwrap();
     let cursor = get(&web, "events")["cursor"].as_str().unwrap().to_owned();
     let kernel = format!("trap 'echo signalled >>$NOTES' USR1; echo ready >>$NOTES; {WAITS} # </script><b>");
-    let job = scratch.dcrun("-n 1 -J tide --spool job").script(&kernel).start();
-    let listed = becomes(&web, "jobs?search=TID&state=active", "/jobs/0/state", "running");
+    let job = scratch.dcrun("-n 1 -J tide --spool job").shell_kernel(&kernel).start();
+    let listed = wait_for_value(&web, "jobs?search=TID&state=active", "/jobs/0/state", "running");
     let key = format!("jobs/{}", listed["jobs"][0]["key"].as_str().unwrap());
-    becomes(&web, &format!("events?after={cursor}"), "/events/0/state", "running");
-    let _ = scratch.notes("ready", 1);
-    let post = |action: &str, body: &str| web.ask("POST", &format!("{key}/{action}"), body).unwrap().status;
+    wait_for_value(&web, &format!("events?after={cursor}"), "/events/0/state", "running");
+    let _ = scratch.wait_for_logged("ready", 1);
+    let post =
+        |action: &str, body: &str| web.request("POST", &format!("{key}/{action}"), body).unwrap().status;
     assert_eq!(post("signal", r#"{"signal":"USR1"}"#), 200);
-    let _ = scratch.notes("signalled", 1);
+    let _ = scratch.wait_for_logged("signalled", 1);
     assert_eq!(
         (post("signal", r#"{"signal":"KILL"}"#), post("hold", ""), post("cancel", "")),
         (409, 409, 200)
     );
-    job.finish().ends_with(143);
-    becomes(&web, &key, "/state", "interrupted");
+    job.finish().assert_status(143);
+    wait_for_value(&web, &key, "/state", "interrupted");
     assert_eq!(post("cancel", ""), 409);
 
-    scratch.ask(built("dcweb")).words("--export job.html job").run().ends_with(0);
+    scratch.command(built_path("dcweb")).args("--export job.html job").run().assert_status(0);
     let page = std::fs::read_to_string(scratch.path("job.html")).unwrap();
     assert!(
         page.contains(r"\u003c/script>\u003cb>")
@@ -75,11 +76,11 @@ fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
     );
 
     let job = scratch.dcrun("--resume job").start();
-    becomes(&web, &format!("{key}/events"), "/subtasks/attempt/0", 2);
+    wait_for_value(&web, &format!("{key}/events"), "/subtasks/attempt/0", 2);
     scratch.write("go", "");
-    job.finish().ends_with(0);
+    job.finish().assert_status(0);
     // The success comes from the log: the journal was removed without its last records.
-    assert_eq!(becomes(&web, &key, "/state", "completed")["subtasks_done"], 1);
+    assert_eq!(wait_for_value(&web, &key, "/state", "completed")["subtasks_done"], 1);
     server.signal(nix::sys::signal::Signal::SIGTERM);
-    server.finish().ends_with(0);
+    server.finish().assert_status(0);
 }

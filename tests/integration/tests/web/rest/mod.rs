@@ -7,28 +7,28 @@ mod guard;
 mod local;
 mod outside;
 
-use dc_integration::http::Web;
-use dc_integration::small::Small;
+use dc_integration::http::WebServer;
+use dc_integration::small::OneHostCluster;
 use dc_integration::wait::within;
-use dc_integration::{DEADLINE, root};
+use dc_integration::{DEADLINE, workspace_root};
 use serde_json::Value;
 
 const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
 const MASK: &str = "P1\n4 4\n1 1 0 0\n1 1 1 0\n0 1 1 1\n0 0 1 1\n";
 
 #[track_caller]
-fn get(web: &Web, route: &str) -> Value {
-    let answer = web.ask("GET", route, "").unwrap();
+fn get(web: &WebServer, route: &str) -> Value {
+    let answer = web.request("GET", route, "").unwrap();
     assert_eq!(answer.status, 200, "{route}: {}", answer.json());
     answer.json()
 }
 
 /// Polls a route until the JSON at `pointer` has this value, and returns the response.
 #[track_caller]
-fn becomes(web: &Web, route: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
+fn wait_for_value(web: &WebServer, route: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
     let (wanted, mut last) = (wanted.into(), Value::Null);
     within(DEADLINE, || {
-        last = web.ask("GET", route, "").unwrap().json();
+        last = web.request("GET", route, "").unwrap().json();
         (last.pointer(pointer) == Some(&wanted)).then_some(())
     });
     assert_eq!(last.pointer(pointer), Some(&wanted), "{route}: {last}");
@@ -36,7 +36,7 @@ fn becomes(web: &Web, route: &str, pointer: &str, wanted: impl Into<Value>) -> V
 }
 
 /// All routes of the OpenAPI description, as method and path.
-fn routes(web: &Web) -> Vec<(String, String)> {
+fn routes(web: &WebServer) -> Vec<(String, String)> {
     let description = get(web, "openapi.json");
     let paths = description["paths"].as_object().unwrap().iter();
     paths
@@ -47,18 +47,18 @@ fn routes(web: &Web) -> Vec<(String, String)> {
 }
 
 /// Submits job 1: four blocks, two at a time, that wait for the file `go`.
-fn submit_blocks(small: &Small, options: &[&str]) {
-    std::fs::write(small.path("mask.pbm"), MASK).unwrap();
+fn submit_blocks(cluster: &OneHostCluster, options: &[&str]) {
+    std::fs::write(cluster.path("mask.pbm"), MASK).unwrap();
     let job = ["--detach", "-n", "2", "--domain", "mask.pbm", "--split", "4"];
-    let (status, out, err) =
-        small.said("dcrun", &[&job, options, &["sh", "-c", &format!("echo block; {WAITS}")]].concat());
+    let (status, out, err) = cluster
+        .run_captured("dcrun", &[&job, options, &["sh", "-c", &format!("echo block; {WAITS}")]].concat());
     assert_eq!((status, out.as_str()), (0, "1\n"), "{err}");
-    small.two_compute("1");
+    cluster.wait_for_two_ranks("1");
 }
 
 #[test]
 fn only_dcweb_has_an_async_runtime() {
-    let lock = std::fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    let lock = std::fs::read_to_string(workspace_root().join("Cargo.lock")).unwrap();
     let packages: Vec<_> =
         lock.split("[[package]]\nname = \"").skip(1).filter_map(|it| it.split_once('"')).collect();
     let mut users = vec!["tokio"];

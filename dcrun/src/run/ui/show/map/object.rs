@@ -1,15 +1,15 @@
 //! The machine of a plan as an event.
 
-use super::{Domain, Package, Seat, cells};
+use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, cells};
 use crate::run::ui::events;
-use crate::run::ui::events::{Event, MachineCore, MachineDomain, MachineMemory, MachinePackage};
-use dc_host::topology::Found;
+use crate::run::ui::events::{JsonEvent, MachineCore, MachineDomain, MachineMemory, MachinePackage};
+use dc_host::topology::DiscoveredTopology;
 
 /// Builds the `machine` event, which lists every core.
 #[must_use]
-pub fn event<'a>(found: &'a Found, packages: &[Package<'_>]) -> Event<'a> {
+pub fn event<'a>(found: &'a DiscoveredTopology, packages: &[LoadedPackage<'_>]) -> JsonEvent<'a> {
     let numa = &found.topology.numa;
-    Event::Machine {
+    JsonEvent::Machine {
         host: &found.topology.host,
         described_by: found.described_by,
         packages: packages.iter().map(package).collect(),
@@ -20,37 +20,41 @@ pub fn event<'a>(found: &'a Found, packages: &[Package<'_>]) -> Event<'a> {
                 numa: node.os_index,
                 memory_bytes: node.memory_bytes,
                 kind: node.kind.clone(),
-                near: node.near.iter().filter_map(|near| Some(numa.get(*near as usize)?.os_index)).collect(),
+                near: node
+                    .local_domains
+                    .iter()
+                    .filter_map(|near| Some(numa.get(*near as usize)?.os_index))
+                    .collect(),
             })
             .collect(),
-        left_out: events::cpus(&found.left_out),
+        left_out: events::cpus(&found.unused_cpus),
     }
 }
 
-fn package(package: &Package<'_>) -> MachinePackage {
+fn package(package: &LoadedPackage<'_>) -> MachinePackage {
     MachinePackage {
         package: package.number,
-        cells_total: cells(package.seats()),
+        cells_total: cells(package.cores()),
         domains: package.domains.iter().map(domain).collect(),
     }
 }
 
-fn domain(domain: &Domain<'_>) -> MachineDomain {
+fn domain(domain: &LoadedNumaDomain<'_>) -> MachineDomain {
     MachineDomain {
         numa: domain.numa.os_index,
         memory_bytes: domain.numa.memory_bytes,
-        cells_total: cells(domain.seats()),
-        cores: domain.seats().map(core).collect(),
+        cells_total: cells(domain.cores()),
+        cores: domain.cores().map(core).collect(),
     }
 }
 
-fn core(seat: &Seat<'_>) -> MachineCore {
+fn core(loaded_core: &LoadedCore<'_>) -> MachineCore {
     MachineCore {
-        core: seat.core.logical,
-        cpus: events::cpus(&seat.core.cpus),
-        cache: seat.core.l3,
-        rank: seat.rank,
-        subtasks_total: seat.load.subtasks.len(),
-        cells_total: seat.load.cells,
+        core: loaded_core.core.logical,
+        cpus: events::cpus(&loaded_core.core.cpus),
+        cache: loaded_core.core.l3,
+        rank: loaded_core.rank,
+        subtasks_total: loaded_core.load.subtasks.len(),
+        cells_total: loaded_core.load.cells,
     }
 }
