@@ -1,7 +1,7 @@
 //! Errors that end dcrun before a job runs, with their exit statuses.
 
 use crate::run::export::PlanExportError;
-use crate::run::launchers::LauncherOptionError;
+use crate::run::launcher_options::LauncherOptionError;
 use crate::run::prepare::JobSetupError;
 use crate::run::request::RequestError;
 use dc_client::ClusterError;

@@ -3,11 +3,11 @@
 mod abort;
 mod commands;
 mod error;
+mod messages;
 mod run;
 mod signals;
 mod slurm;
 mod trace;
-mod words;
 
 use std::process::ExitCode;
 
@@ -21,5 +21,5 @@ fn main() -> ExitCode {
     if args.next().is_some_and(|word| word == dc_starter::STARTER_ROLE_ARG) {
         return dc_starter::main();
     }
-    run::main(commands::visit::overlap)
+    run::main(commands::exec_session::overlap)
 }

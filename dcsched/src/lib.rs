@@ -3,9 +3,9 @@
 mod cron;
 pub mod daemon;
 pub mod failover;
-pub mod own_host;
+pub mod host_status;
 pub mod relay;
-pub mod rules;
 pub mod sim;
+pub mod site_policy;
 pub mod smtp;
 pub mod vouch;

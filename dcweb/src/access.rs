@@ -4,7 +4,7 @@ use crate::server::WebListenAddress;
 use axum::http::Uri;
 use axum::http::uri::Authority;
 use dc_cli::CliError;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::IpAddr;

@@ -3,12 +3,12 @@
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
+use crate::job_list::JobListCache;
 use crate::local::LocalJobs;
-use crate::queue::{self, JobListCache};
 use crate::routes::events::StateChangeFeed;
 use crate::rows::{Job, JobDetail, JobStateGroup};
 use crate::watch::JobWatchers;
-use crate::{lock, now_unix_ms};
+use crate::{job_list, lock, now_unix_ms};
 use axum::http::StatusCode;
 use dc_model::cluster::FromClient;
 use nix::unistd::geteuid;
@@ -168,7 +168,7 @@ impl WebApp {
         {
             return Ok(detail.clone());
         }
-        let job = queue::fetch_current_jobs(cluster, &[id])?
+        let job = job_list::fetch_current_jobs(cluster, &[id])?
             .remove(&id)
             .ok_or_else(|| HttpError::job_not_found(&id.to_string()))?;
         let explain = || {
@@ -218,7 +218,8 @@ impl WebApp {
                 let is_active =
                     |job: &Job| JobStateGroup::from_state_word(job.fields.state) != JobStateGroup::Ended;
                 let is_still = || {
-                    queue::fetch_current_jobs(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active))
+                    job_list::fetch_current_jobs(cluster, &[id])
+                        .is_ok_and(|jobs| jobs.values().any(is_active))
                 };
                 self.watches.get_or_start(cluster, id, || is_active(&job) && is_still())
             }

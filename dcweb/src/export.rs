@@ -5,7 +5,7 @@ use crate::assets;
 use crate::job::timeline::{TIMELINE_WIDTH_MAX, TimelineWindow};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dc_cli::CliError;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_sys::files::OpenDir;
 use serde_json::{Value, json};
 use std::path::Path;

@@ -7,7 +7,7 @@ use crate::{lock, now_unix_ms};
 use dc_client::JobFields;
 use dc_client::history::{self, LoggedJob};
 use dc_client::report::JobRunState;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_spool::journal::JournalTailer;
 use dc_spool::layout;
 use dc_spool::lock::JobLock;

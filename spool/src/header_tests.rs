@@ -74,7 +74,7 @@ fn header_of_another_job_is_rejected() {
 #[test]
 fn format_doc_lists_the_file_kinds() {
     let rows: Vec<_> =
-        crate::drawn_tests::documented_table("magic").into_iter().map(|row| row.join(" ")).collect();
+        crate::format_doc::documented_table("magic").into_iter().map(|row| row.join(" ")).collect();
     let known = RecordFileKind::ALL.map(|kind| {
         let magic: Vec<_> = kind.magic().iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{} `{}` {}", kind.description(), magic.join(" "), kind.version())
@@ -84,9 +84,9 @@ fn format_doc_lists_the_file_kinds() {
 
 #[test]
 fn format_doc_matches_the_header_layout() {
-    crate::drawn_tests::assert_without_gaps("header", 0, 60);
+    crate::format_doc::assert_without_gaps("header", 0, 60);
     let bytes = header().encode(RecordFileKind::Job, b"12345678");
-    for row in crate::drawn_tests::documented_table("header") {
+    for row in crate::format_doc::documented_table("header") {
         let at = row[0].parse().unwrap_or(68);
         let field = |len: usize| &bytes[at..at + len];
         match row[2].as_str() {

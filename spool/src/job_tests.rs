@@ -130,16 +130,12 @@ fn job_record_round_trips() {
 
 #[test]
 fn golden_bytes() {
-    assert_eq!(
-        encode(&small_record()),
-        crate::drawn_tests::documented_bytes("job"),
-        "the format has changed"
-    );
+    assert_eq!(encode(&small_record()), crate::format_doc::documented_bytes("job"), "the format has changed");
 }
 
 #[test]
 fn format_doc_lists_the_sections() {
-    let rows = crate::drawn_tests::documented_table("section");
+    let rows = crate::format_doc::documented_table("section");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
     assert_eq!(listed, *SECTIONS);
 }

@@ -4,7 +4,7 @@
 pub mod checkpoint;
 pub mod cost;
 #[cfg(test)]
-mod drawn_tests;
+mod format_doc;
 pub mod header;
 pub mod job;
 pub mod journal;

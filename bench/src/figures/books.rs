@@ -6,7 +6,7 @@ use crate::error::BenchError;
 use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
-use dc_model::cluster::books::AccountingEntry;
+use dc_model::cluster::query::accounting::AccountingEntry;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;

@@ -7,7 +7,7 @@ pub mod times;
 
 use clap::Parser;
 use dc_model::exit;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt;

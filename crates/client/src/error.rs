@@ -2,7 +2,8 @@
 
 use dc_config::{ConfigError, InvalidEndpoint};
 use dc_model::codec::DecodeError;
-use dc_model::{exit, size};
+use dc_model::exit;
+use dc_model::syntax::size;
 use dc_net::{FrameSendError, KeyFileError, LinkError, LocalSocketError, PeersFileError, UntrustedFileError};
 use std::io;
 use thiserror::Error;

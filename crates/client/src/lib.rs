@@ -14,36 +14,28 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod broadcast;
-mod connection;
-mod details;
-mod enrol;
 pub mod environment;
 mod error;
 pub mod fetch;
-mod fields;
 pub mod follow;
 pub mod history;
 mod job;
-mod leader;
-mod list;
+mod job_fields;
 pub mod mailbox;
-mod members;
 pub mod nodes;
 pub mod output;
 pub mod replica;
 pub mod report;
-mod request;
+mod scheduler;
 pub mod signal;
 mod state;
-mod submit;
-mod target;
 
-pub use connection::SchedulerConnection;
-pub use enrol::enrol_for_nodes;
 pub use error::ClusterError;
-pub use fields::JobFields;
 pub use job::{JobBuilder, job_name, new_uuid, run_inputs, user_name};
-pub use request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};
+pub use job_fields::JobFields;
+pub use scheduler::connection::SchedulerConnection;
+pub use scheduler::enrol::enrol_for_nodes;
+pub use scheduler::request::{InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, REQUEST_RETRY_TIMEOUT};
+pub use scheduler::submit::{AcceptedSubmission, PreparedSubmission};
+pub use scheduler::target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};
 pub use state::{JobState, SubtaskState};
-pub use submit::{AcceptedSubmission, PreparedSubmission};
-pub use target::{ALLOCATION_VARIABLE, SchedulerAddressSource, SchedulerTarget};

@@ -1,6 +1,6 @@
 //! Configuration values with a fixed set of keywords or forms.
 
-use crate::place::HostPort;
+use crate::endpoint::HostPort;
 use dc_model::lease::LeaseExpiryAction;
 use dc_net::PeerName;
 

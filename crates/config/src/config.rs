@@ -1,15 +1,14 @@
 //! The settings of a dc.toml, with defaults filled in.
 
 use crate::choices::{CheckpointStorage, PartnerSetting, RelaySetting, SocketUsers};
+use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::error::quoted;
 use crate::key::AnyConfigKey;
-use crate::keys;
 use crate::node::{NODES_MAX, NodeTable};
-use crate::order::PolicySettings;
-use crate::place::{HostPort, ServiceEndpoint};
+use crate::policy::PolicySettings;
 use crate::reader::ConfigReader;
-use crate::{ConfigError, ConfigProblem, UserDirs};
-use dc_model::hostlist;
+use crate::{ConfigError, ConfigProblem, UserDirs, keys};
+use dc_model::syntax::hostlist;
 use dc_net::PeerName;
 use std::collections::BTreeMap;
 use std::fmt;

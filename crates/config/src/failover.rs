@@ -2,13 +2,13 @@
 
 use crate::choices::KeywordValue;
 use crate::config::{EffectiveSetting, SchedulerSettings, SiteConfig};
+use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::ConfigKey;
 use crate::keys::{SECOND_MS, path_key, restart_key};
 use crate::kinds::{
     DurationKind, KeywordKind, NameKind, PathKind, ValueKind, invalid_value_error, text, toml_string,
     wrong_type_error,
 };
-use crate::place::{HostPort, ServiceEndpoint};
 use crate::reader::ConfigReader;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};

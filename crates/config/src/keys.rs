@@ -11,7 +11,7 @@ use crate::kinds::{
     ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind, TopologyKind, ValueKind,
 };
 use crate::operation::{RemoteDirKind, ShellCommandKind};
-use crate::order::keys as order;
+use crate::policy::keys as order;
 use crate::provider::{LongOptionsKind, ProviderKind};
 use dc_model::GresCounts;
 use dc_model::lease::LeaseExpiryAction;

@@ -12,22 +12,22 @@
 mod choices;
 mod config;
 mod diff;
+mod endpoint;
 mod error;
 mod failover;
 mod find;
 mod key;
 pub mod keys;
 mod kinds;
-mod near;
 mod node;
 mod operation;
-pub mod order;
 mod pattern;
-mod place;
+pub mod policy;
 mod provider;
 mod reader;
 mod show;
-mod surroundings;
+mod suggest;
+mod user_dirs;
 
 pub use choices::{
     CheckpointStorage, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
@@ -37,6 +37,9 @@ pub use config::{
     StreamSettings, SubmitHostPaths,
 };
 pub use diff::{ConfigDiff, diff_configs};
+pub use endpoint::{
+    HostPort, InvalidEndpoint, SCHEDULER_VARIABLE, ServiceEndpoint, are_several_schedulers, format_endpoints,
+};
 pub use error::{ConfigError, ConfigProblem};
 pub use failover::{CompactionPolicy, FailoverSettings};
 pub use find::{
@@ -45,11 +48,8 @@ pub use find::{
 pub use key::{AnyConfigKey, ConfigKey};
 pub use node::{NODES_MAX, NodeConfigSettings, NodeHookSettings};
 pub use operation::{AlarmSettings, BackupDestination};
-pub use place::{
-    HostPort, InvalidEndpoint, SCHEDULER_VARIABLE, ServiceEndpoint, are_several_schedulers, format_endpoints,
-};
 pub use provider::ProviderSettings;
-pub use surroundings::UserDirs;
+pub use user_dirs::UserDirs;
 
 #[cfg(test)]
 mod tests;

@@ -2,14 +2,13 @@
 
 use crate::choices::{KillSetting, PartnerSetting, TopologySetting};
 use crate::config::EffectiveSetting;
+use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::AnyConfigKey;
-use crate::keys;
 use crate::kinds::{AdvertisedAddressKind, ValueKind};
-use crate::order::keys::NODE_FEATURES;
 use crate::pattern::expand_pattern;
-use crate::place::{HostPort, ServiceEndpoint};
+use crate::policy::keys::NODE_FEATURES;
 use crate::reader::ConfigSection;
-use crate::{ConfigError, ConfigKey, SiteConfig};
+use crate::{ConfigError, ConfigKey, SiteConfig, keys};
 use dc_model::wire::EnforcedLimits;
 use dc_model::{CpuSet, GresCounts};
 use dc_net::PeerName;

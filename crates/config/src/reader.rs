@@ -6,7 +6,7 @@ use crate::error::{ConfigProblem, quoted};
 use crate::key::ConfigKey;
 use crate::keys;
 use crate::kinds::{PathKind, ValueKind};
-use crate::near::closest_match;
+use crate::suggest::closest_match;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 
 use super::cells::CellValue;
 use crate::netcdf::{NetCdfAttribute, NetCdfType, NetCdfVariable};
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 
 const PACKING_ATTRIBUTES: [&str; 2] = ["scale_factor", "add_offset"];
 

@@ -1,7 +1,8 @@
 //! Named arrays with attributes, laid out as in a classic NetCDF file. Other formats are presented in this way too,
 //! so that all share one set of rules for variables, missing values and coordinates.
 
-use super::{CellInterpretation, Domain, DomainError, DomainSelection, netcdf_domain};
+use super::{CellInterpretation, Domain, DomainError, DomainSelection};
+use crate::formats::netcdf;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
 
 /// The most bytes that are read at once.
@@ -30,12 +31,8 @@ impl Domain {
         meaning: CellInterpretation,
         mut selection: DomainSelection,
     ) -> Result<(Self, DomainSelection), DomainError> {
-        let grid = netcdf_domain::NetCdfGridReader::try_new(
-            data.header(),
-            data.len_bytes(),
-            meaning,
-            &mut selection,
-        )?;
+        let grid =
+            netcdf::NetCdfGridReader::try_new(data.header(), data.len_bytes(), meaning, &mut selection)?;
         Ok((grid.read(data)?, selection))
     }
 }

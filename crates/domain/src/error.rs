@@ -2,7 +2,7 @@
 
 use crate::netcdf;
 use crate::npy::NpyHeaderError;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 
 const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
     with their shape and type, as in FILE:90x40,f4be";

@@ -1,8 +1,7 @@
 //! Reads a domain's file in chunks: a mask of a billion booleans needs memory only for its bits.
 
-use super::{
-    CellInterpretation, Domain, DomainError, DomainSelection, esri, netcdf_domain, netpbm, npy_domain,
-};
+use super::{CellInterpretation, Domain, DomainError, DomainSelection};
+use crate::formats::{esri, netcdf, netpbm, npy};
 use crate::netcdf::NETCDF_MAGIC as NETCDF;
 use crate::npy::NPY_MAGIC as NPY;
 
@@ -24,8 +23,8 @@ enum DomainReaderState {
     Detecting(Vec<u8>),
     /// All bytes so far of a format that is read as a whole.
     Buffering(Vec<u8>),
-    Npy(Box<npy_domain::NpyDecoder>),
-    NetCdf(Box<netcdf_domain::NetCdfDecoder>),
+    Npy(Box<npy::NpyDecoder>),
+    NetCdf(Box<netcdf::NetCdfDecoder>),
     Esri(Box<esri::EsriDecoder>),
 }
 
@@ -89,13 +88,13 @@ impl DomainReader {
         let (meaning, condition, len_bytes) = (self.meaning, self.selection.condition, self.len_bytes);
         if begin.starts_with(NETCDF) {
             let selection = self.selection.clone();
-            self.state = DomainReaderState::NetCdf(Box::new(netcdf_domain::NetCdfDecoder::new(
+            self.state = DomainReaderState::NetCdf(Box::new(netcdf::NetCdfDecoder::new(
                 meaning, selection, len_bytes,
             )));
             return self.push(&begin);
         }
         self.state = if begin.starts_with(NPY) {
-            DomainReaderState::Npy(Box::new(npy_domain::NpyDecoder::new(meaning, condition, len_bytes)))
+            DomainReaderState::Npy(Box::new(npy::NpyDecoder::new(meaning, condition, len_bytes)))
         } else if let Some(encoding) = esri::encoding(&begin) {
             DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, encoding, len_bytes)))
         } else {

@@ -1,7 +1,7 @@
 //! Selects the domain within a file: a variable, one index on each extra axis, and the condition that effective cells
 //! meet. As text it is `VARIABLE[INDEX,…]:CONDITION`; each part is optional.
 
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use std::fmt;
 use thiserror::Error;
 

@@ -2,7 +2,7 @@
 
 use super::{DomainError, DomainSelection, check_sides};
 use crate::netcdf::{NetCdfHeader, NetCdfType, NetCdfVariable};
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use std::collections::BTreeSet;
 
 /// The most names that a message lists.

@@ -1,7 +1,7 @@
 //! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
 //! only declared.
 
-use dc_model::resources::{GPU, model, split_gres_name};
+use dc_model::node::gres::{GPU, model, split_gres_name};
 use dc_model::wire::{HostGpu, StarterHost};
 use dc_model::{GresCounts, GresDevice};
 use nix::sys::stat::{major, minor};

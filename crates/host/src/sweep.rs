@@ -2,9 +2,8 @@
 //! until none is left, so that kernels cannot escape by forking.
 
 use crate::cgroup::group::JobCgroup;
-use crate::process::calls::{PidFd, WaitTarget, reap, signal_group, signal_process};
-use crate::process::children;
-use crate::process::tag;
+use crate::process::syscalls::{PidFd, WaitTarget, reap, signal_group, signal_process};
+use crate::process::{children, tag};
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::libc::SIGKILL;

@@ -1,7 +1,7 @@
 //! Matches a worker's output with its outstanding items.
 
+use crate::batch::measure_items;
 use crate::frame::{self, ItemByteQueue, ItemFrame, ItemProtocolError, write_frame};
-use crate::run::measure_items;
 use crate::worker::ItemWorkerProcess;
 use crate::{ITEM_BYTES_MAX, ItemFormat};
 

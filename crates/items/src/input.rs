@@ -1,7 +1,7 @@
 //! Parses dcrun's input into batches of items.
 
+use crate::batch::{ItemBatch, measure_items};
 use crate::frame::{ITEM, ItemByteQueue, ItemFrame, ItemProtocolError, NOTE, OPEN};
-use crate::run::{ItemBatch, measure_items};
 use crate::{ITEM_BYTES_MAX, ItemFormat};
 
 #[derive(Debug)]

@@ -3,13 +3,13 @@
 //! machines (docs/design/item-states.md) that work on whole buffers: nothing is allocated per item.
 
 mod answers;
-pub mod dealer;
+pub mod batch;
+pub mod dispatcher;
 pub mod frame;
-pub mod hub;
 pub mod input;
 pub mod log;
+pub mod node_dispatcher;
 mod reorder;
-pub mod run;
 mod worker;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The format of the answer log (docs/formats/item-log.md), and an index of which segment answers which items.
 
-use crate::run::ItemBatch;
+use crate::batch::ItemBatch;
 use std::collections::BTreeMap;
 pub use xxhash_rust::xxh3::Xxh3Default as Hasher;
 

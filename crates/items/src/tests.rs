@@ -1,12 +1,12 @@
 //! Simulates the dispatcher, nodes and workers in virtual time, with seeded faults.
 
-use crate::dealer::{self, ItemWorkerExit, ItemWorkerOrder, NodeDispatcher, WorkerRankOutcome};
+use crate::batch::ItemBatch;
+use crate::dispatcher::{ItemDispatcher, ItemDispatcherNotice, ItemDispatcherSettings};
 use crate::frame::{self, ItemByteQueue, ItemFrame, ItemProtocolError};
-use crate::hub::{self, ItemDispatcher, ItemDispatcherNotice, ItemDispatcherSettings};
 use crate::input::{ItemInputChunk, ItemInputParser};
 use crate::log::{self, AnswerLogIndex, AnswerLogLookup, AnswerRecordHeader};
-use crate::run::ItemBatch;
-use crate::{ITEM_BYTES_MAX, ItemFormat};
+use crate::node_dispatcher::{ItemWorkerExit, ItemWorkerOrder, NodeDispatcher, WorkerRankOutcome};
+use crate::{ITEM_BYTES_MAX, ItemFormat, dispatcher, node_dispatcher};
 use std::collections::BTreeMap;
 
 const TICK_NS: u64 = 200_000;
@@ -87,7 +87,7 @@ struct FakeItemWorker {
 
 struct FakeItemNode {
     node_dispatcher: NodeDispatcher,
-    out: dealer::NodeDispatcherActions,
+    out: node_dispatcher::NodeDispatcherActions,
     processes: BTreeMap<u32, FakeItemWorker>,
     has_spoken: bool,
 }
@@ -95,10 +95,10 @@ struct FakeItemNode {
 impl FakeItemNode {
     fn new(case: &ItemScenario, id: u32, now_ns: u64) -> Self {
         let (mut node_dispatcher, mut out) =
-            (NodeDispatcher::new(case.format, 3), dealer::NodeDispatcherActions::default());
+            (NodeDispatcher::new(case.format, 3), node_dispatcher::NodeDispatcherActions::default());
         let workers = id * case.workers..(id + 1) * case.workers;
         workers.for_each(|worker| {
-            node_dispatcher.step(now_ns, dealer::NodeDispatcherEvent::Joined(worker), &mut out)
+            node_dispatcher.step(now_ns, node_dispatcher::NodeDispatcherEvent::Joined(worker), &mut out)
         });
         Self { node_dispatcher, out, processes: BTreeMap::new(), has_spoken: false }
     }
@@ -125,7 +125,7 @@ impl FakeItemNode {
             let written = if flushes { std::mem::take(&mut process.written) } else { Vec::new() };
             written
                 .chunks(1 + random.below(500) as usize)
-                .for_each(|it| step(dealer::NodeDispatcherEvent::Output(id, it)));
+                .for_each(|it| step(node_dispatcher::NodeDispatcherEvent::Output(id, it)));
             let unread_bytes = process.pipe.front().len() as u64;
             if let Some(status) = status {
                 let end = ItemWorkerExit {
@@ -135,7 +135,7 @@ impl FakeItemNode {
                     text: status.to_string(),
                     unread_bytes,
                 };
-                step(dealer::NodeDispatcherEvent::Ended(id, end));
+                step(node_dispatcher::NodeDispatcherEvent::Ended(id, end));
                 continue;
             }
             if let Some(watch) = self
@@ -147,7 +147,7 @@ impl FakeItemNode {
                 if unread_bytes == 0 && (watch.is_eager || process.work.is_none()) {
                     self.node_dispatcher.step(
                         now_ns,
-                        dealer::NodeDispatcherEvent::Drained { worker: id, last_poll_ns },
+                        node_dispatcher::NodeDispatcherEvent::Drained { worker: id, last_poll_ns },
                         &mut self.out,
                     );
                 }
@@ -199,23 +199,23 @@ fn simulate(case: &ItemScenario, seed: u64) -> ItemScenarioResult {
     let mut dispatcher =
         ItemDispatcher::new(ItemDispatcherSettings { format, is_unordered, is_logged: true, held_bytes_max });
     let (mut random, mut out, mut result) =
-        (LcgRng(seed), hub::ItemDispatcherActions::default(), ItemScenarioResult::default());
+        (LcgRng(seed), dispatcher::ItemDispatcherActions::default(), ItemScenarioResult::default());
     let (mut input, mut nodes) = (ItemInputParser::new(format), BTreeMap::new());
     let all: Vec<u8> = (0..case.items).flat_map(|item| encode_item(format, frame::ITEM, item)).collect();
     let mut reads = all.chunks(1000);
     for now_ns in (1..1_000_000).map(|tick| tick * TICK_NS) {
         while dispatcher.needs_input() {
             match input.next_chunk(u64::MAX).unwrap() {
-                Some(piece) => dispatcher.step(hub::ItemDispatcherEvent::Input(piece), &mut out),
+                Some(piece) => dispatcher.step(dispatcher::ItemDispatcherEvent::Input(piece), &mut out),
                 None => input.push(reads.next().unwrap_or_default()),
             }
         }
         for id in 0..case.nodes {
             if random.below(case.kills * 20) == 0 && nodes.remove(&id).is_some() {
-                dispatcher.step(hub::ItemDispatcherEvent::NodeLost(id), &mut out);
+                dispatcher.step(dispatcher::ItemDispatcherEvent::NodeLost(id), &mut out);
             }
             let node = nodes.entry(id).or_insert_with(|| {
-                dispatcher.step(hub::ItemDispatcherEvent::NodeConnected(id, "n"), &mut out);
+                dispatcher.step(dispatcher::ItemDispatcherEvent::NodeConnected(id, "n"), &mut out);
                 FakeItemNode::new(case, id, now_ns)
             });
             let sent = out.to_nodes.remove(&id).unwrap_or_default();
@@ -224,22 +224,22 @@ fn simulate(case: &ItemScenario, seed: u64) -> ItemScenarioResult {
             sent.chunks(777).for_each(|it| {
                 node.node_dispatcher.step(
                     now_ns,
-                    dealer::NodeDispatcherEvent::FromDispatcher(it),
+                    node_dispatcher::NodeDispatcherEvent::FromDispatcher(it),
                     &mut node.out,
                 )
             });
-            node.node_dispatcher.step(now_ns, dealer::NodeDispatcherEvent::Dispatch, &mut node.out);
+            node.node_dispatcher.step(now_ns, node_dispatcher::NodeDispatcherEvent::Dispatch, &mut node.out);
             node.has_spoken |= !node.out.to_dispatcher.is_empty();
             let sent_bytes = std::mem::take(&mut node.out.to_dispatcher);
             sent_bytes
                 .chunks(555)
-                .for_each(|it| dispatcher.step(hub::ItemDispatcherEvent::FromNode(id, it), &mut out));
+                .for_each(|it| dispatcher.step(dispatcher::ItemDispatcherEvent::FromNode(id, it), &mut out));
         }
-        dispatcher.step(hub::ItemDispatcherEvent::Dispatch, &mut out);
+        dispatcher.step(dispatcher::ItemDispatcherEvent::Dispatch, &mut out);
         let output = std::mem::take(&mut out.output);
         let written = output.len() + out.log.len();
         result.log.append(&mut out.log);
-        dispatcher.step(hub::ItemDispatcherEvent::Written(written), &mut out);
+        dispatcher.step(dispatcher::ItemDispatcherEvent::Written(written), &mut out);
         let mut rest = &output[..];
         while let Some((number, length)) = decode_first_item(format, rest) {
             result.first_output_ns.get_or_insert(now_ns);

@@ -1,7 +1,7 @@
 //! A node dispatcher's view of one worker: its outstanding items, and how many it should have.
 
+use crate::batch::ItemBatch;
 use crate::frame::ItemByteQueue;
-use crate::run::ItemBatch;
 use std::collections::VecDeque;
 
 /// A worker gets items for this long ahead: enough to hide dispatch latency, too little to matter at the job's end.

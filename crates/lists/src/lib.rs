@@ -104,7 +104,7 @@ pub fn parse_list(
 pub fn parse_label(text: &[u8]) -> Option<String> {
     let latin = || text.iter().copied().map(char::from).collect();
     let name: String = std::str::from_utf8(text).map_or_else(|_| latin(), str::to_owned);
-    let is_plain = dc_model::shown::escape_controls(&name) == name
+    let is_plain = dc_model::syntax::escape::escape_controls(&name) == name
         && name.trim() == name
         && !name.starts_with(['.', '-']);
     (is_plain && (1..=NAME_BYTES_MAX).contains(&name.len())).then_some(name)

@@ -5,8 +5,9 @@ use super::plain::{FieldTokenizer, is_number, parse_digits, parse_integral_float
 use super::{
     ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, parse_label,
 };
+use dc_model::Subtask;
 use dc_model::args::VARIABLE_MARK;
-use dc_model::{Subtask, size};
+use dc_model::syntax::size;
 use std::collections::BTreeSet;
 
 const BUILTIN_COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];

@@ -2,9 +2,9 @@
 //! Only one row of a block is held in memory, unless the grid is a mesh; each row is written at its place.
 
 use crate::content::ResultContent;
+use crate::encoding::{GridEncoding, GridFormat, ImageScale};
 use crate::fill::FillValue;
-use crate::form::{GridEncoding, GridFormat, ImageScale};
-use crate::out::GridFileWriter;
+use crate::grid_file::GridFileWriter;
 use crate::walk::{CellRun, ResultRowReader};
 use crate::{Dtype, MergeError, MergePart, value};
 use dc_domain::Domain;

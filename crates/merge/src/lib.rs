@@ -5,20 +5,20 @@
 mod check;
 mod concat;
 mod content;
+mod encoding;
 mod error;
 mod fill;
-mod form;
 mod grid;
+mod grid_file;
 mod listing;
 mod netcdf;
 pub mod npy;
-mod out;
 mod part;
 mod reduce;
 mod table;
 #[cfg(test)]
 mod test_spool;
-mod unfit;
+mod unusable;
 pub mod value;
 mod walk;
 
@@ -26,13 +26,13 @@ pub use dc_spool::result::{Dtype, Layout};
 
 pub use check::{IndexCheckError, IndexCheckReport, check_index};
 pub use concat::{concat, concat_into};
+pub use encoding::{GridFormat, ImageScale};
 pub use error::MergeError;
 pub use fill::{FillValue, FillValueError};
-pub use form::{GridFormat, ImageScale};
 pub use grid::{GridMergeReport, merge_grid, merge_grid_into, merge_partial_grid};
 pub use listing::{LISTING_HEADER, ResultListing, ResultStreamError, list_results, stream_results};
 pub use netcdf::NetCdfOutput;
 pub use part::MergePart;
 pub use reduce::{ReductionOp, ReductionReport, reduce};
 pub use table::{SubtaskTableRow, TableSheet, stream_table, table};
-pub use unfit::unusable_results;
+pub use unusable::unusable_results;

@@ -3,7 +3,7 @@
 
 use crate::content::ResultContent;
 use crate::fill::{FillValue, fill_bytes};
-use crate::out::GridFileWriter;
+use crate::grid_file::GridFileWriter;
 use crate::walk::CellRun;
 use crate::{Dtype, MergeError, value};
 use dc_domain::netcdf::{NetCdfAttribute, NetCdfType};

@@ -3,6 +3,7 @@
 
 mod layout;
 mod macros;
+pub mod segmented_buffer;
 mod values;
 
 pub use layout::*;

@@ -2,13 +2,12 @@
 //! messages that carry the same types, so that a change of a message changes no file. A change here needs a new
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 
-use crate::cluster::StepRequest;
-use crate::cluster::books::{AccountingEntry as BookEntry, AccountingRow};
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
+use crate::cluster::query::accounting::{AccountingEntry as BookEntry, AccountingRow};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
     JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
-    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, WaitFlagsLayout, Waits,
+    PolicyRequest, ResourceRequest, SchedulerPosition, SchedulingInfo, StepRequest, WaitFlagsLayout, Waits,
 };
 use crate::codec::{
     BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,

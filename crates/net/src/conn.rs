@@ -1,8 +1,8 @@
 //! A session with its socket, and the functions that create it: for an event loop on poll or epoll that asks
 //! each connection what it waits for.
 
-use crate::gate::{ConnectionLimitError, ConnectionLimiter, ConnectionPermit};
 use crate::instant::UnixSeconds;
+use crate::limiter::{ConnectionLimitError, ConnectionLimiter, ConnectionPermit};
 use crate::names::PeerRole;
 use crate::peers::TrustedPeers;
 use crate::session::{FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings};

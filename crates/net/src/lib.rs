@@ -23,20 +23,20 @@ mod digest;
 mod enrol;
 mod fingerprint;
 mod frames;
-mod gate;
 mod guarded;
 mod instant;
 mod join;
 mod keys;
+mod limiter;
 mod local;
 mod names;
 mod peers;
+mod peers_change;
 pub mod private;
 mod session;
 mod shared;
 mod text;
 mod tls;
-mod told;
 
 pub use conn::{AcceptError, LinkConn, StreamSocket, TlsAcceptor, connect_tcp};
 pub use digest::Sha256;
@@ -49,7 +49,6 @@ pub use frames::{
     FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameError, FrameHeader, FrameReader,
     FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, put_frame,
 };
-pub use gate::{ConnectionLimitError, ConnectionLimiter, ConnectionLimits, ConnectionPermit};
 pub use guarded::UntrustedFileError;
 pub use instant::UnixSeconds;
 pub use join::{
@@ -57,16 +56,17 @@ pub use join::{
     JoinTokenRecord, JoinTokenState, KeyClaimError, KeyOwnershipClaim, TokensFile, TokensFileError,
 };
 pub use keys::{KeyFileError, KeyPair};
+pub use limiter::{ConnectionLimitError, ConnectionLimiter, ConnectionLimits, ConnectionPermit};
 pub use local::{
     LocalListener, LocalSocketError, LocalSocketPolicy, SOCKET_PATH_BYTES_MAX, UnixPeerCredentials,
     dial_local,
 };
 pub use names::{ClusterId, InvalidPeerName, NAME_BYTES_MAX, PeerName, PeerRole, RandomSourceError};
 pub use peers::{KeyRejection, PEERS_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
+pub use peers_change::PeersChange;
 pub use session::{
     FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings, NotLeaderReason, PeerIdentity,
 };
 pub use shared::ReplicatedTextFile;
 pub use text::TextParseError;
 pub use tls::{KeyAdmission, TlsEndpoint};
-pub use told::PeersChange;

@@ -2,7 +2,7 @@
 //! and sends no more than a window ahead: so no queue on the way is ever congested, and dcd, which forwards both
 //! directions in one thread, never blocks.
 
-use crate::line::{BlockingConnError, KEEP_ALIVE_KINDS, TransferMessage};
+use crate::blocking::{BlockingConnError, KEEP_ALIVE_KINDS, TransferMessage};
 use crate::{KEEP_ALIVE_INTERVAL_NS, clock};
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;

@@ -2,12 +2,12 @@
 //! over a bounded number of connections. A transfer that was cut off resumes on the next connection. If a
 //! node is unreachable or no longer has a result, that result is lost but the others are still fetched.
 
+use crate::blocking::{BlockingConn, BlockingConnError};
 use crate::client::NodeDialTarget;
 use crate::dial::{NodeDialError, dial};
-use crate::line::{BlockingConn, BlockingConnError};
 use dc_model::cluster::data::{DataReply, DataRequest, RESULTS_MAX, ResultRequest};
 use dc_model::codec::DecodeError;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::result::{Dtype, Layout, ResultStore, ResultWriteError, ResultWriter};
 use std::collections::{BTreeMap, VecDeque};

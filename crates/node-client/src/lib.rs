@@ -7,12 +7,12 @@
 //! - [`duplex`] for items and their answers.
 //! - [`dial`] connects, through a [`relay`] if necessary. [`blocking`] carries blocking messages for both sides.
 
+pub mod blocking;
 pub mod client;
 pub mod clock;
 pub mod dial;
 pub mod duplex;
 pub mod fetch;
-pub mod line;
 pub mod pipe;
 pub mod push;
 pub mod relay;

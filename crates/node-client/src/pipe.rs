@@ -1,7 +1,7 @@
 //! The two ends of a stream that crosses a [`crate::blocking::BlockingConn`] one piece at a time. A piece is read only
 //! after the previous one was written at the other end, so a slow reader never blocks the connection.
 
-use crate::line::AwaitedFd;
+use crate::blocking::AwaitedFd;
 use nix::errno::Errno;
 use nix::libc::PIPE_BUF;
 use nix::poll::PollFlags;

@@ -1,9 +1,9 @@
 //! Client side for commands: hashes a file and sends it to the first node that accepts it, which forwards it
 //! to all others.
 
+use crate::blocking::BlockingConn;
 use crate::client::NodeDialTarget;
 use crate::dial::dial;
-use crate::line::BlockingConn;
 use crate::tree::{FileReceiveProgress, ForwardedFile, send_over_connection};
 use dc_model::cluster::data::NodeAddress;
 use dc_net::Sha256;
@@ -86,7 +86,9 @@ pub fn broadcast(
                 failed.extend(more);
                 return Ok(failed);
             }
-            Err(why) => failed.push((head.name.clone(), dc_model::shown::escape_controls(&why).to_string())),
+            Err(why) => {
+                failed.push((head.name.clone(), dc_model::syntax::escape::escape_controls(&why).to_string()))
+            }
         }
         rest = below;
     }

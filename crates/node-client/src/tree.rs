@@ -1,10 +1,10 @@
 //! Forwards a file to many nodes along a tree: each node sends to at most [`FAN_OUT`] others, and forwards
 //! data while it is still receiving. If a node does not answer, the next one of its branch takes its place.
 
+use crate::blocking::{BlockingConn, BlockingConnError};
 use crate::client::NodeDialTarget;
 use crate::clock;
 use crate::dial::dial;
-use crate::line::{BlockingConn, BlockingConnError};
 use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, NodeAddress};
 use dc_model::codec::DecodeError;
 use dc_sys::files::ReadOnlyFile;

@@ -3,9 +3,9 @@
 //! both over TLS, with the host's own key. After that the command talks to the scheduler directly. Each connection has
 //! a thread.
 
-mod asking;
+mod one_shot;
 
-pub use asking::OneShotSchedulerClient;
+pub use one_shot::OneShotSchedulerClient;
 
 use dc_leader::now_ns as now;
 use dc_model::cluster::client::ENROL_KIND;

@@ -1,11 +1,11 @@
 //! Keeps the processes of a control group from opening character devices: GPUs that belong to other jobs.
 
-use crate::calls::{BpfCommand, bpf, bpf_fd};
+use crate::cgroup::JobCgroupParent;
 use crate::config::DcExecConfig;
 use crate::directory::open_beneath;
-use crate::group::JobCgroupParent;
 use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
+use crate::syscalls::{BpfCommand, bpf, bpf_fd};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::write;

@@ -3,12 +3,12 @@
 //! make and name.
 
 use crate::account::JobUserAccount;
-use crate::calls;
+use crate::cgroup::{JobCgroupParent, processes};
 use crate::config::DcExecConfig;
 use crate::directory::open_beneath;
-use crate::group::{JobCgroupParent, processes};
 use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
+use crate::syscalls;
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -68,7 +68,7 @@ pub fn kill(
 
 /// Signals a process by its descriptor. Before Linux 5.1 the pid is read from the process's directory in /proc instead.
 fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
-    match calls::pidfd_signal(process, signal) {
+    match syscalls::pidfd_signal(process, signal) {
         Err(Errno::ENOSYS) if fstatfs(process)?.filesystem_type() == PROC_SUPER_MAGIC => {
             let mut stat = [0; 16];
             let count = read(open_beneath(process, "stat", OFlag::O_RDONLY)?, &mut stat)?;
@@ -90,7 +90,7 @@ fn kill_each(config: &DcExecConfig, user: &JobUserAccount, group: &OwnedFd) -> R
         if pids.is_empty() {
             return Ok(());
         }
-        let killed = calls::run_in_child(|| {
+        let killed = syscalls::run_in_child(|| {
             become_user(user, config.no_new_privs).map_or(1, |()| {
                 for pid in &pids {
                     let _ = nix::sys::signal::kill(*pid, Signal::SIGKILL);

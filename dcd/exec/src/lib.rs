@@ -6,33 +6,33 @@
 //! checks and what is not protected are in `docs/design/dc-exec.md`.
 
 mod account;
-mod ask;
-mod calls;
+mod cgroup;
 mod clear;
 mod client;
 mod config;
 mod devices;
 mod directory;
-mod group;
-mod hand;
+mod invoke;
 mod kill;
+mod pass_fd;
 mod remove;
 mod reply;
 mod request;
 mod stage;
 mod start;
+mod syscalls;
 mod trusted;
 mod user;
 
 pub mod program;
 
-pub use ask::{DcExecCall, DcExecOutcome};
 pub use client::DcExecReplyError;
 pub use config::{
     CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig, DcExecConfigError, NameOrId, StarterResourceLimit,
 };
 pub use devices::{DeviceAccess, deny_devices};
 pub use directory::open_beneath;
+pub use invoke::{DcExecCall, DcExecOutcome};
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
 pub use request::{DcExecRequest, DcExecRequestError, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
 pub use stage::{DcExecRefusal, Stage};

@@ -1,12 +1,9 @@
 //! The main program, which fixes the order of all checks. No request is read before the caller is identified.
 
-use crate::account;
-use crate::calls;
+use crate::cgroup::JobCgroupParent;
 use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig};
 use crate::devices::restrict_devices;
 use crate::directory::JobsRootDir;
-use crate::group::JobCgroupParent;
-use crate::hand;
 use crate::kill::{PIDFD, kill};
 use crate::remove::remove;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
@@ -14,6 +11,7 @@ use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::start::{open_starter, set_limits, start, sweep};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
+use crate::{account, pass_fd, syscalls};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::sys::stat::{Mode, umask};
@@ -100,11 +98,11 @@ enum VerbCompletion {
 fn serve(verb: DcExecVerb) -> ExitCode {
     // Before anything is opened: all descriptors open here are the caller's.
     let (first, pidfd) = if verb == DcExecVerb::Kill {
-        (PIDFD as u32 + 1, calls::inherited_fd(PIDFD))
+        (PIDFD as u32 + 1, syscalls::inherited_fd(PIDFD))
     } else {
         (PIDFD as u32, None)
     };
-    let closed = calls::close_from(first, false);
+    let closed = syscalls::close_from(first, false);
     let Ok(reply_channel) = std::io::stdout().as_fd().try_clone_to_owned().map(DcExecReplyChannel) else {
         return ExitCode::from(EXIT_FAILED);
     };
@@ -153,10 +151,10 @@ fn try_serve(
             Ok(if answered { VerbCompletion::AlreadyReplied } else { VerbCompletion::Done })
         }
         DcExecVerb::Open => {
-            hand::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
+            pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
         DcExecVerb::Connect => {
-            hand::connect_to_starter(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
+            pass_fd::connect_to_starter(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
         // dcd's event loop waits for this verb, so no directory service is queried: only a start creates the user's
         // cgroup.
@@ -168,7 +166,7 @@ fn try_serve(
 /// caller could prepare: variables, signals, directory, umask.
 fn become_root() -> Result<(), DcExecRefusal> {
     let by = |what: &str| DcExecRefusal::from_errno(Stage::Root, what.to_owned());
-    calls::clear_environment().map_err(by("environment"))?;
+    syscalls::clear_environment().map_err(by("environment"))?;
     if geteuid().as_raw() != 0 {
         return Err(DcExecRefusal::by_policy(
             Stage::Root,
@@ -178,7 +176,7 @@ fn become_root() -> Result<(), DcExecRefusal> {
     let (root, group) = (Uid::from_raw(0), Gid::from_raw(0));
     setresuid(root, root, root).map_err(by("setresuid"))?;
     setresgid(group, group, group).map_err(by("setresgid"))?;
-    calls::reset_signals().map_err(by("signals"))?;
+    syscalls::reset_signals().map_err(by("signals"))?;
     umask(Mode::from_bits_truncate(0o077));
     chdir("/").map_err(by("/"))?;
     alarm::set(TIMEOUT_SECONDS);
@@ -223,7 +221,8 @@ fn check() -> ExitCode {
 
 fn try_check() -> Result<String, DcExecRefusal> {
     let uid = getuid();
-    calls::close_from(3, false).map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))?;
+    syscalls::close_from(3, false)
+        .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))?;
     become_root()?;
     let config = read_config()?;
     // Root may run the check too; it then verifies that the caller's name is known.

@@ -2,15 +2,15 @@
 //! the user, below the opened directory. Root only removes the directory itself, which must be empty by then.
 
 use crate::account::JobUserAccount;
-use crate::calls;
+use crate::cgroup::JobCgroupParent;
 use crate::clear::clear_directory;
 use crate::config::DcExecConfig;
 use crate::directory::JobsRootDir;
-use crate::group::JobCgroupParent;
 use crate::program::DcExecReplyChannel;
 use crate::reply::DcExecReply;
 use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
+use crate::syscalls;
 use crate::user::become_user;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, alarm, fsync, unlinkat};
@@ -37,7 +37,7 @@ pub fn remove(
     }
     alarm::cancel();
     if let Some(directory) = found {
-        let status = calls::run_in_child(|| {
+        let status = syscalls::run_in_child(|| {
             alarm::set(REMOVE_TIMEOUT_SECONDS);
             let cleared = become_user(user, config.no_new_privs).and_then(|()| {
                 clear_directory(&directory)

@@ -2,14 +2,14 @@
 //! none is configured, and resource limits that the configuration does not set.
 
 use crate::account::JobUserAccount;
-use crate::calls;
+use crate::cgroup::JobCgroupParent;
 use crate::config::DcExecConfig;
 use crate::directory::JobsRootDir;
-use crate::group::JobCgroupParent;
 use crate::program::DcExecReplyChannel;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
 use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
+use crate::syscalls;
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use crate::user::become_user;
 use nix::errno::Errno;
@@ -99,8 +99,8 @@ fn become_starter(
     let descriptors = || DcExecRefusal::from_errno(Stage::Descriptors, "cannot be replaced");
     dup2_stdin(&null).map_err(descriptors())?;
     dup2_stdout(&null).map_err(descriptors())?;
-    calls::close_from(3, true).map_err(descriptors())?;
-    calls::reset_signals().map_err(DcExecRefusal::from_errno(Stage::Exec, "signals"))?;
+    syscalls::close_from(3, true).map_err(descriptors())?;
+    syscalls::reset_signals().map_err(DcExecRefusal::from_errno(Stage::Exec, "signals"))?;
     alarm::cancel();
     reply_channel
         .send(&DcExecReply::from_status(DcExecReplyStatus::AboutToExec))
@@ -170,7 +170,7 @@ fn detach_from_caller() -> Result<(), DcExecRefusal> {
         Err(Errno::EPERM) if leads() => {}
         Err(errno) => return Err(refusal("setsid")(errno)),
     }
-    match calls::join_new_keyring() {
+    match syscalls::join_new_keyring() {
         // The kernel has no keys, or a sandbox hides them: then none are inherited either.
         Ok(()) | Err(Errno::ENOSYS | Errno::EPERM) => {}
         Err(errno) => return Err(refusal("keyring")(errno)),

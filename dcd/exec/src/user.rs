@@ -1,8 +1,8 @@
 //! Becomes the user, irrevocably. The order is fixed, each step is checked, and any failure is final.
 
 use crate::account::JobUserAccount;
-use crate::calls;
 use crate::stage::{DcExecRefusal, Stage};
+use crate::syscalls;
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, getgroups, getresgid, getresuid, setgroups, setresgid, setresuid, setuid};
 
@@ -17,9 +17,9 @@ pub fn become_user(user: &JobUserAccount, no_new_privs: bool) -> Result<(), DcEx
     setresgid(gid, gid, gid).map_err(DcExecRefusal::from_errno(Stage::Gid, format!("gid {gid}")))?;
     setresuid(uid, uid, uid).map_err(DcExecRefusal::from_errno(Stage::Uid, format!("uid {uid}")))?;
     verify_dropped(user)?;
-    calls::clear_capabilities()
+    syscalls::clear_capabilities()
         .map_err(DcExecRefusal::from_errno(Stage::Capabilities, "cannot be dropped"))?;
-    if !calls::has_no_capabilities()
+    if !syscalls::has_no_capabilities()
         .map_err(DcExecRefusal::from_errno(Stage::Capabilities, "cannot be read"))?
     {
         return Err(DcExecRefusal::by_policy(Stage::Capabilities, "some are left"));

@@ -5,7 +5,7 @@ use super::clock::boottime_ns;
 use super::settings::NodeSettings;
 use super::state_dir::NodeStateDir;
 use dc_host::abilities::HostCapabilities;
-use dc_host::cgroup::homes;
+use dc_host::cgroup::parents;
 use dc_host::devices::{self, DeviceInventory};
 use dc_host::topology::DiscoveredTopology;
 use dc_model::CpuSet;
@@ -37,7 +37,7 @@ impl NodeHostFacts {
         settings: &NodeSettings,
     ) -> Result<Self, BootIdError> {
         let mut inventory = devices::discover_devices(&settings.resources);
-        inventory.host.enforced = homes::enforceable_on_node(settings.enforce, settings.exec.is_some());
+        inventory.host.enforced = parents::enforceable_on_node(settings.enforce, settings.exec.is_some());
         Ok(Self {
             inventory,
             discovered,

@@ -1,7 +1,7 @@
 //! When the prolog, the epilog and the health check run, and how a failure reaches dcsched, which drains the
 //! node. docs/design/node-states.md has the table.
 
-use super::hook::HookCommand;
+use super::hook_process::HookCommand;
 use super::{NodeDaemon, NodeSystem, WorkerMessage};
 use dc_model::JobUuid;
 use dc_spool::layout::{DIR_MODE, FILE_MODE};

@@ -6,28 +6,28 @@
 
 pub mod agent;
 mod backoff;
-mod blocking;
-mod copies;
+mod checkpoint_fetch;
 pub mod ephemeral;
 mod error;
+mod event_loop;
 mod facts;
-mod hook;
+mod hook_process;
 mod hooks;
 mod job_files;
+mod job_setup;
 mod reload;
 mod settings;
 mod state_dir;
 mod streams;
 mod system;
-mod turn;
 mod uplink;
 mod vouch;
 mod workers;
 
 pub use error::NodeDaemonError;
+pub use event_loop::NodeDaemonExit;
 pub use settings::{NodeSettings, PeerPortSettings};
 pub use state_dir::{NodeStateDir, NodeStateDirError};
-pub use turn::NodeDaemonExit;
 
 use crate::data::PeerPortEvent;
 use crate::data::copies::CopyService;
@@ -37,7 +37,7 @@ use dc_model::JobUuid;
 use dc_net::PeerName;
 use dc_node_client::clock;
 use dc_starter::client;
-use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::dc_exec_client::DcExecClient;
 use dc_starter::client::{NodeJobDirs, StarterConnectError, StarterLiveness};
 use facts::NodeHostFacts;
 use nix::sys::signal::{SigSet, Signal};
@@ -117,7 +117,7 @@ struct NodeSystem {
     streams: AttachedCommands,
     copies: CopyService,
     /// Launches that wait for checkpoints.
-    deferred_launches: copies::DeferredLaunches,
+    deferred_launches: checkpoint_fetch::DeferredLaunches,
     /// Address of the peer port.
     address: String,
     /// The environment variable that points jobs to the service of `vouch.rs`.
@@ -170,8 +170,13 @@ impl NodeDaemon {
         let uplink = SchedulerUplink::new(&settings, seed)?;
         let workers = BlockingPool::new().map_err(os("create an eventfd"))?;
         let job_dirs = NodeJobDirs::new(state.jobs_dir(), exec.as_ref());
-        let copies =
-            copies::start_replicator(&settings, &state, job_dirs, identities.as_ref(), workers.sender());
+        let copies = checkpoint_fetch::start_replicator(
+            &settings,
+            &state,
+            job_dirs,
+            identities.as_ref(),
+            workers.sender(),
+        );
         let vouch_variable = vouch::start(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
@@ -188,7 +193,7 @@ impl NodeDaemon {
             hooks: hooks::HookState::default(),
             streams: AttachedCommands::default(),
             copies,
-            deferred_launches: copies::DeferredLaunches::default(),
+            deferred_launches: checkpoint_fetch::DeferredLaunches::default(),
             address: String::new(),
             vouch_variable,
             spool_percent,
@@ -205,17 +210,17 @@ impl NodeDaemon {
         let Self { agent, system, .. } = self;
         let found =
             client::find_starters_with(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
-                NodeDaemonError::Jobs { path: blocking::escaped(system.state.jobs_dir()), source }
+                NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source }
             })?;
-        blocking::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs_dir());
+        job_setup::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs_dir());
         let now = clock::boottime_ns();
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
             system.copies.on_inherited(&job_dir, liveness == StarterLiveness::Alive);
             let starter = match liveness {
                 StarterLiveness::Absent => {
                     system.remove_reader_marker(job);
-                    let ends = client::ends::load(&job_dir);
-                    let has_number = blocking::number(&job_dir, &system.state.numbers_dir()).is_some();
+                    let ends = client::saved_ends::load(&job_dir);
+                    let has_number = job_setup::number(&job_dir, &system.state.numbers_dir()).is_some();
                     if has_number || !ends.is_empty() {
                         InheritedStarter::Absent(ends)
                     } else {
@@ -223,7 +228,7 @@ impl NodeDaemon {
                     }
                 }
                 StarterLiveness::Alive => InheritedStarter::Alive {
-                    number: blocking::number(&job_dir, &system.state.numbers_dir()),
+                    number: job_setup::number(&job_dir, &system.state.numbers_dir()),
                     had_reader: system.reader_marker_path(job).exists(),
                 },
                 StarterLiveness::Dead => InheritedStarter::Dead,

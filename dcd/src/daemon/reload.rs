@@ -52,7 +52,7 @@ impl NodeDaemon {
             Err(error) => {
                 return warn!(
                     "the configuration was not reloaded: {}",
-                    dc_model::shown::escape_controls(&error)
+                    dc_model::syntax::escape::escape_controls(&error)
                 );
             }
         };

@@ -1,7 +1,7 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
 use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
-use super::{NodeSystem, WorkerMessage, blocking, facts, job_files};
+use super::{NodeSystem, WorkerMessage, facts, job_files, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
@@ -121,7 +121,7 @@ impl AgentHost for NodeSystem {
         let exe = self.starter.clone();
         let by = self.exec.as_ref().map(|exec| (exec, open.uid));
         let job_dir = NodeJobDir::new(uuid, self.state.job_dir(uuid), by);
-        let opening = blocking::JobOpenParams {
+        let opening = job_setup::JobOpenParams {
             job_dir: job_dir.clone(),
             numbers_dir: self.state.numbers_dir(),
             record: open.record,
@@ -137,7 +137,7 @@ impl AgentHost for NodeSystem {
         let files = self.broadcast_files(open.files, open.uid);
         self.after_prolog(uuid, open.id, open.uid, move || {
             let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_record(record));
-            let opened = blocking::open(&opening, &files, on_record);
+            let opened = job_setup::open(&opening, &files, on_record);
             if let (Ok(_), Some(copies)) = (&opened, &copies) {
                 copies.on_starter(&opening.job_dir);
             }
@@ -172,11 +172,11 @@ impl AgentHost for NodeSystem {
         let (numbers_dir, shared) = (self.state.numbers_dir(), self.shared_dir());
         self.workers.start(move || {
             let (job, did_remove) = (cleanup.job_dir.job(), cleanup.remove);
-            let cleaned = blocking::clean_up(&cleanup, &numbers_dir);
+            let cleaned = job_setup::clean_up(&cleanup, &numbers_dir);
             if let (Some(shared), true, true) = (shared, did_remove, cleaned.is_ok()) {
-                blocking::remove_shared(&shared, job);
+                job_setup::remove_shared(&shared, job);
             }
-            let ends = if did_remove { Vec::new() } else { client::ends::load(&cleanup.job_dir) };
+            let ends = if did_remove { Vec::new() } else { client::saved_ends::load(&cleanup.job_dir) };
             WorkerMessage::CleanedUp { job, did_remove, cleaned, ends }
         });
     }

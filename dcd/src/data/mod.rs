@@ -12,6 +12,7 @@ mod access;
 pub mod broadcast;
 pub(crate) mod copies;
 mod events;
+mod exec_session;
 pub(crate) mod mailbox;
 pub(crate) mod nodes;
 mod port;
@@ -21,7 +22,6 @@ mod results;
 mod serve;
 mod stream;
 mod trust;
-mod visit;
 
 pub(crate) use events::PeerPortEvent;
 pub use events::PeerPortEventSender;

@@ -3,15 +3,15 @@
 use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file};
 use super::copies::{CopyStore, ResultOwner, StoredCopy};
 use super::serve::{PeerConnectionEnd, PeerPortContext};
-use super::{broadcast, results, visit};
+use super::{broadcast, exec_session, results};
 use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::{LinkConn, PeerIdentity};
-use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_spool::layout;
 use dc_starter::client::NodeJobDir;
-use dc_starter::transfer::answers;
+use dc_starter::transfer::handlers;
 use dc_starter::transfer::location::CheckpointLocation;
 use tracing::warn;
 
@@ -96,11 +96,11 @@ fn handle_request(
         DataRequest::ListCopies { job, below } => {
             serving.copies.touch(job);
             let mut conn = None;
-            answers::list_checkpoints(channel, &mut checkpoint_locations(serving, job, &mut conn), &below)
+            handlers::list_checkpoints(channel, &mut checkpoint_locations(serving, job, &mut conn), &below)
         }
         DataRequest::GetCopy { job, subtask, restart } => {
             let mut conn = None;
-            answers::send_checkpoint(
+            handlers::send_checkpoint(
                 channel,
                 &mut checkpoint_locations(serving, job, &mut conn),
                 subtask,
@@ -129,7 +129,7 @@ fn handle_request(
             Err(BlockingConnError::Refused("only a starter accepts this request".to_owned()))
         }
         DataRequest::Stacks { job } | DataRequest::Run { job, .. } | DataRequest::Items { job, .. } => {
-            visit::serve(channel, who, job, &message, serving)
+            exec_session::serve(channel, who, job, &message, serving)
         }
         DataRequest::Chunk(_) | DataRequest::Signal(_) | DataRequest::Written => {
             Err(DecodeError::Invalid("data chunk outside a transfer").into())
@@ -192,7 +192,7 @@ fn store_checkpoint_copy(
     }
     match store.receive_checkpoint(job, subtask, restart, bytes) {
         Ok((copies, incoming)) => {
-            answers::store(channel, incoming, bytes)?;
+            handlers::store(channel, incoming, bytes)?;
             // Damaged checkpoints are not counted, so at least this many valid ones stay.
             let _ = copies.prune(subtask, COPIES_RETAINED, false);
             Ok(())
@@ -220,7 +220,7 @@ fn store_result_copy(
     };
     channel.send(&DataReply::Length(Some(bytes)))?;
     let mut appended = Ok(());
-    channel.receive_pieces::<DataRequest>(bytes, answers::PIECE_TIMEOUT_NS, |chunk| {
+    channel.receive_pieces::<DataRequest>(bytes, handlers::PIECE_TIMEOUT_NS, |chunk| {
         if appended.is_ok() {
             appended = file.append(&chunk);
         }

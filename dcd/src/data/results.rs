@@ -4,7 +4,7 @@
 
 use dc_model::JobUuid;
 use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, ResultRequest};
-use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_spool::layout;
 use dc_spool::result::ResultReader;
 use dc_starter::client::NodeJobDir;

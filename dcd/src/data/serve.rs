@@ -11,7 +11,7 @@ use super::stream::{self, AttachRequest};
 use dc_model::cluster::peer::{FromPeer, ToPeer};
 use dc_net::{LinkConn, LinkError, LinkEvent, PeerIdentity};
 use dc_node_client::{KEEP_ALIVE_INTERVAL_NS, clock};
-use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::dc_exec_client::DcExecClient;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ use dc_model::wire::{FromStarter, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_net::{LinkConn, PeerIdentity};
 use dc_node_client::{KEEP_ALIVE_INTERVAL_NS, clock};
-use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::dc_exec_client::DcExecClient;
 use dc_starter::client::{
     NodeJobDir, StarterConnectError, StarterLiveness, StarterOutputEvent, StarterOutputReader,
 };

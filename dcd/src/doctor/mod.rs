@@ -1,10 +1,10 @@
 //! Checks whether a host is fit to be a node, and suggests remedies. The checks are functions of plain facts;
 //! only [`probe`] accesses the host.
 
+mod environment;
 mod facts;
 mod files;
 mod kernel;
-mod outside;
 mod probe;
 mod probe_disk;
 mod resources;
@@ -80,9 +80,9 @@ const CHECKS: [DoctorCheckFn; 18] = [
     files::check_spool,
     files::check_state_dir,
     files::check_key,
-    outside::check_port,
-    outside::check_topology,
-    outside::check_mpi_launchers,
+    environment::check_port,
+    environment::check_topology,
+    environment::check_mpi_launchers,
 ];
 
 #[must_use]

@@ -5,7 +5,7 @@ use super::{
 };
 use dc_config::NodeConfigSettings;
 use dc_host::abilities;
-use dc_host::process::calls::pidfd_open;
+use dc_host::process::syscalls::pidfd_open;
 use dc_host::topology::{TopologySource, discover_topology};
 use dc_model::CpuSet;
 use dc_net::{KeyFileError, KeyPair};

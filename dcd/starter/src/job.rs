@@ -1,14 +1,14 @@
 //! The starter's per-job state, and its budget of file descriptors.
 
-use super::env::RankEnvironment;
-use super::files::{StreamFiles, uses_only_dcrun_pipes};
-use super::lookups::HelperEventSender;
-use super::pruner::{CheckpointPruner, GangCheckpointSets};
-use super::python;
-use super::safe_sets::SafeSetAgreement;
+use crate::checkpoint::lookups::HelperEventSender;
+use crate::checkpoint::pruner::{CheckpointPruner, GangCheckpointSets};
+use crate::checkpoint::safe_sets::SafeSetAgreement;
+use crate::launch::env::RankEnvironment;
+use crate::launch::python_path;
+use crate::stdio::files::{StreamFiles, uses_only_dcrun_pipes};
 use dc_host::launch::ProcessLaunchError;
 use dc_host::limits;
-use dc_host::process::calls::cpu_affinity;
+use dc_host::process::syscalls::cpu_affinity;
 use dc_host::process::tag;
 use dc_model::wire::{OutputSink, StarterHello, StreamPlan};
 use dc_model::{JobUuid, LaunchStage, SubtaskId};
@@ -87,10 +87,10 @@ impl StarterJob {
         let own =
             hello.placement.as_ref().and_then(|_| std::env::var_os(tag::SPOOL_VARIABLE)).map(PathBuf::from);
         env.set_shared(tag::NODE_SPOOL_VARIABLE, own.filter(|own| *own != spool).as_deref());
-        let modules = std::env::current_exe().ok().and_then(|program| python::module_dir(&program));
+        let modules = std::env::current_exe().ok().and_then(|program| python_path::module_dir(&program));
         modules.iter().for_each(|modules| env.add_python_path(modules));
         if hello.host.is_script || hello.options.mpi.is_step() {
-            match super::commands::commands_dir(&spool) {
+            match crate::launch::slurm_commands::commands_dir(&spool) {
                 Ok(directory) => env.add_slurm_commands(&directory),
                 Err(error) => {
                     missing.push(format!("srun and Slurm's other commands are not on PATH: {error}"))

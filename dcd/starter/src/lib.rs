@@ -3,112 +3,71 @@
 //! control socket closes, the starter kills everything it ever launched, and exits. A serving starter
 //! (`serve`) lives until its lease ends instead.
 
-mod admit;
 mod attempt;
-mod batching;
-mod bindings;
+pub mod checkpoint;
 pub mod client;
-pub mod commands;
-mod compat;
-mod confine;
-mod connect;
 mod control;
-mod drains;
-mod end;
-mod env;
-mod fd_budget;
-mod feeds;
-mod file_lock;
-mod files;
+mod entry;
+pub mod exec_session;
 mod footprint;
 mod gang;
-mod grouping;
-mod held;
-mod inherited;
+mod inside_slurm;
 mod items;
 mod job;
-pub mod label;
-mod ledger;
-mod lines;
-mod lingering;
-mod link;
-mod local_ranks;
-mod lookups;
-mod memory;
-mod messages;
-mod mpi_time;
+pub mod launch;
 mod named_enum;
-mod next;
-mod orphans;
-mod output;
+mod persistent_worker;
 mod pmix;
-mod position;
-mod program;
-mod pruner;
-pub mod pty;
-mod python;
-pub mod safe_sets;
-mod save;
-mod script;
+mod resources;
 mod serve;
-mod shared;
 mod shim;
-mod signals;
-mod slurm;
+mod shutdown;
 pub mod spawn;
-mod stop_plan;
-mod stopping;
-mod streams;
-mod supervise;
-mod table;
-mod time_limit;
+pub mod stdio;
 mod timers;
-mod tmpdir;
 pub mod transfer;
-mod unseen_mpi;
-pub mod visit;
 
-use attempt::AttemptEvent;
-use batching::SendBatching;
-use control::{ClientGone, ControlSocket};
+use attempt::orphans::OrphanTracker;
+use attempt::state_machine::AttemptEvent;
+use checkpoint::lookups::CheckpointLookups;
+use control::batching::SendBatching;
+use control::inherited_fds::InheritedFds;
+pub use control::inherited_fds::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD};
+use control::socket::{ClientGone, ControlSocket};
 use dc_host::cgroup::group::JobCgroup;
 use dc_host::launch::ProcessLauncher;
-use drains::OutputDrains;
-use feeds::StdinFeeds;
+pub use entry::{STARTER_ROLE_ARG, main};
 pub use gang::STEP_FAILED_NOTICE;
-use inherited::InheritedFds;
-pub use inherited::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD};
 use job::StarterJob;
-use lookups::CheckpointLookups;
-use memory::OomDetector;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::SigSet;
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use orphans::OrphanTracker;
-use output::OutputSocket;
-pub use program::{STARTER_ROLE_ARG, main};
+use resources::oom::OomDetector;
 pub use serve::serve;
+use stdio::drains::OutputDrains;
+use stdio::output_socket::OutputSocket;
+use stdio::stdin_feeds::StdinFeeds;
 
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
 pub fn is_urgent_notice(notice: &str) -> bool {
-    notice == unseen_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
 }
 
 /// The parts of a starter that the cluster simulator runs.
 pub mod rules {
-    pub use super::ledger::ReportLog;
     pub use super::serve::lease::{
         REPORT_RETENTION_LEASES, StarterLeaseAction, StarterLeaseEvent, StarterLeaseState, transition,
     };
+    pub use crate::control::report_log::ReportLog;
 }
+use attempt::table::{AttemptKey, AttemptTable};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use streams::OutputPipes;
-use table::{AttemptKey, AttemptTable};
+use stdio::pipes::OutputPipes;
 use timers::StarterTimers;
 
 /// Launches per loop iteration: each blocks the loop until the exec is done.
@@ -130,8 +89,8 @@ enum StarterExitReason {
 #[derive(Debug)]
 struct Starter {
     control: ControlSocket,
-    link: link::ControlLinkArgs,
-    admission: admit::LaunchAdmission,
+    link: control::connection::ControlLinkArgs,
+    admission: attempt::admission::LaunchAdmission,
     /// The job description, kept to compare a repeated `Hello` with.
     hello: Option<dc_model::wire::StarterHello>,
     output: OutputSocket,
@@ -151,15 +110,15 @@ struct Starter {
     orphans: OrphanTracker,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
-    scripts: script::BatchScriptState,
-    exec_sessions: visit::ExecSessions,
-    persistent_workers: next::PersistentWorkers,
+    scripts: attempt::script::BatchScriptState,
+    exec_sessions: exec_session::ExecSessions,
+    persistent_workers: persistent_worker::PersistentWorkers,
     job: Option<StarterJob>,
     /// Detects OOM kills; set once the first rank is launched.
     oom_detector: Option<OomDetector>,
     /// The control group of everything the starter launches, once it is created.
     group: Option<JobCgroup>,
-    confinement: Option<confine::RankConfinement>,
+    confinement: Option<resources::rank_cgroups::RankConfinement>,
     /// The ranks of an MPI job, and their launcher.
     gang: Option<gang::LocalGang>,
     gang_count: u64,
@@ -176,7 +135,7 @@ struct Starter {
     /// Attempts whose predecessor has ended. They are launched once its leftover processes are killed.
     unblocked_attempts: Vec<AttemptKey>,
     /// Attempts deferred by the limit on open files.
-    deferred_launches: fd_budget::FdWaitQueue,
+    deferred_launches: launch::fd_budget::FdWaitQueue,
     /// Prelaunched attempts that were released and are about to exec.
     awaiting_exec: Vec<AttemptKey>,
     /// Set in a serving starter, which outlives its clients.
@@ -215,8 +174,8 @@ impl Starter {
         nix::sys::prctl::set_child_subreaper(true)?;
         Ok(Self {
             control,
-            link: link::ControlLinkArgs::default(),
-            admission: admit::LaunchAdmission::default(),
+            link: control::connection::ControlLinkArgs::default(),
+            admission: attempt::admission::LaunchAdmission::default(),
             hello: None,
             output,
             progress,
@@ -232,9 +191,9 @@ impl Starter {
             lookups: CheckpointLookups::new()?,
             orphans: OrphanTracker::new(),
             write_watch: None,
-            scripts: script::BatchScriptState::default(),
-            exec_sessions: visit::ExecSessions::default(),
-            persistent_workers: next::PersistentWorkers::default(),
+            scripts: attempt::script::BatchScriptState::default(),
+            exec_sessions: exec_session::ExecSessions::default(),
+            persistent_workers: persistent_worker::PersistentWorkers::default(),
             job: None,
             oom_detector: None,
             group: None,
@@ -249,7 +208,7 @@ impl Starter {
             has_watched_for_mpi: false,
             launcher_watch: footprint::MpiLauncherWatch::default(),
             unblocked_attempts: Vec::new(),
-            deferred_launches: fd_budget::FdWaitQueue::default(),
+            deferred_launches: launch::fd_budget::FdWaitQueue::default(),
             awaiting_exec: Vec::new(),
             serve: None,
         })
@@ -303,7 +262,7 @@ impl Starter {
             Ok(MessageProgress::All) => false,
             Ok(MessageProgress::Partial) => true,
             Err(ClientGone) => {
-                self.on_control_link_event(link::ControlLinkEvent::Refused);
+                self.on_control_link_event(control::connection::ControlLinkEvent::Refused);
                 false
             }
         };
@@ -376,7 +335,7 @@ impl Starter {
         }
         // Messages already received are handled before more are read.
         if ready.control && !more && self.control.receive().is_err() {
-            self.on_control_link_event(link::ControlLinkEvent::Lost);
+            self.on_control_link_event(control::connection::ControlLinkEvent::Lost);
         }
         if ready.serve {
             self.on_serve_ready();

@@ -2,7 +2,7 @@
 
 use super::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD, STARTER_ROLE_ARG};
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
-use dc_host::process::calls::{
+use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, peek_exited_child, reap, reap_blocking, signal_process,
 };
 use dc_host::process::tag;

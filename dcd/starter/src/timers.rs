@@ -1,8 +1,8 @@
 //! A heap of timers. A timer whose object is gone is ignored when it fires.
 
 use super::gang::GangDeadline;
-use super::streams::StreamKey;
-use super::table::AttemptKey;
+use crate::attempt::table::AttemptKey;
+use crate::stdio::pipes::StreamKey;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
@@ -39,7 +39,7 @@ pub enum StarterTimer {
     /// Close the streams of an ended rank that threads are draining.
     ThreadDrainTimeout(AttemptKey),
     /// Check whether an attempt has written the requested checkpoint.
-    CheckCheckpoint(super::save::PendingCheckpointRequest),
+    CheckCheckpoint(crate::checkpoint::requests::PendingCheckpointRequest),
     /// Save the report with this number, unless it is acknowledged.
     SaveEnds(u64),
 }

@@ -248,7 +248,7 @@ fn ranks_die_when_the_starter_is_killed() {
 fn starter_survives_common_signals() {
     let mut job = StarterHarness::shell();
     for signal in [1, 2, 3, 13, 15] {
-        dc_host::process::calls::signal_process(job.starter.pid, signal).unwrap();
+        dc_host::process::syscalls::signal_process(job.starter.pid, signal).unwrap();
     }
     assert_eq!(job.output_of("echo alive"), "alive\n");
 }

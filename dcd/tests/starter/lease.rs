@@ -3,8 +3,8 @@
 
 use crate::harness::served::{LONG_LEASE, ServingStarterHarness};
 use crate::harness::{DEADLINE, proc, shell_launch};
-use dc_host::process::calls::signal_process;
 use dc_host::process::children;
+use dc_host::process::syscalls::signal_process;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
 use dc_model::wire::{AttemptLaunch, FromStarter, StarterAttemptPhase, ToStarter};
 use dc_model::{Attempt, Outcome, SubtaskId};

@@ -4,8 +4,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::{StarterHarness, proc, shell_launch};
-use dc_host::process::calls::signal_process;
 use dc_host::process::children;
+use dc_host::process::syscalls::signal_process;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, Outcome, SubtaskId};
 use dc_test_support::process;

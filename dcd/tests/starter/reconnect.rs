@@ -339,7 +339,7 @@ fn sigkill_of_the_leader_loses_no_output_or_status() {
         let lives =
             if kills < 25 { Duration::from_micros(10_000 + random.below(110_000)) } else { DEADLINE * 2 };
         let pidfd =
-            dc_host::process::calls::PidFd::open(nix::unistd::Pid::from_raw(leader.id() as i32)).unwrap();
+            dc_host::process::syscalls::PidFd::open(nix::unistd::Pid::from_raw(leader.id() as i32)).unwrap();
         pidfd.wait_for_exit(lives.as_millis() as u16);
         if let Some(status) = leader.try_wait().unwrap() {
             let mut stderr = String::new();

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
-use dc_host::process::calls::cpu_affinity;
+use dc_host::process::syscalls::cpu_affinity;
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, CpuSet, GridBlock, Outcome, Rank, SubtaskId};
 use nix::unistd::Pid;

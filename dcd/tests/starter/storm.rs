@@ -6,7 +6,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{DEADLINE, HarnessEvent, StarterHarness, proc, shell_launch};
-use dc_host::process::{calls::signal_process, children};
+use dc_host::process::children;
+use dc_host::process::syscalls::signal_process;
 use dc_model::job::StdinSource;
 use dc_model::wire::{
     AttemptLaunch, FromStarter, InputContinuation, OutputFrame, OutputSink, StreamPlan, ToStarter,

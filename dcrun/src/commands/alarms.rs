@@ -1,10 +1,10 @@
 //! `dcctl alarms`: lists the scheduler's active alarms.
 
+use super::queues_and_shares::print_table_or_json;
 use super::site::format_local_date;
-use super::standing::print_table_or_json;
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
-use dc_model::cluster::alarms::AlarmRow;
+use dc_model::cluster::query::alarms::AlarmRow;
 use serde_json::json;
 
 const ALARM_COLUMNS: &[TableColumn<AlarmRow>] = &[

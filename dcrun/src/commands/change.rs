@@ -1,11 +1,11 @@
 //! `dcctl hold`, `release`, `requeue` and `update`: commands that change submitted jobs.
 
 use super::ctl::print_answer;
-use super::{CliError, CommandPrinter, SchedulerArgs, begin, filter};
+use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
 use dc_client::SchedulerConnection;
 use dc_model::cluster::{Change, FromClient, Hold, PolicyOptionTexts, SchedulingInfo, Waits};
 use dc_model::job::Array;
-use dc_model::timespec;
+use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
 use jiff::Zoned;
 
@@ -72,7 +72,7 @@ fn send_change(
     crate::signals::block_sigterm_inside_job();
     let mut status = 0;
     for (jobs, change) in requests {
-        let begin_ns = change.begin_ns.map(|ns| begin::encode_for_version(ns, connection.version()));
+        let begin_ns = change.begin_ns.map(|ns| begin_time::encode_for_version(ns, connection.version()));
         let change = Box::new(Change { begin_ns, ..change });
         status = status.max(print_answer(
             printer,
@@ -109,8 +109,10 @@ pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Chan
             change.time_limit_ns = Some(limit.map_or(0, |limit| limit.ms.saturating_mul(1_000_000)));
         }
         "begin" | "starttime" => {
-            change.begin_ns =
-                Some(begin::relative_to_delay(value, begin::parse_begin_time(value, &Zoned::now())?))
+            change.begin_ns = Some(begin_time::relative_to_delay(
+                value,
+                begin_time::parse_begin_time(value, &Zoned::now())?,
+            ))
         }
         "priority" => {
             let number = value.parse().map_err(|_| wrong(format!("wanted a number from 0 to {}", u32::MAX)));

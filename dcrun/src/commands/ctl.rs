@@ -2,8 +2,8 @@
 
 use super::forget::{self, ForgetArgs};
 use super::{
-    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, change, filter, members, site, standing,
-    visit,
+    CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, change, exec_session, filter, members,
+    queues_and_shares, site,
 };
 use clap::{Parser, Subcommand};
 use dc_client::ClusterError;
@@ -149,13 +149,13 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
         DcctlSubcommand::Resume { nodes } => drain(&cli.sched, printer, &nodes, false, String::new()),
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain(&cli.sched, printer, what),
-        DcctlSubcommand::Stacks { job } => visit::stacks(&cli.sched, printer, job),
+        DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
         DcctlSubcommand::Hold { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::ByUser),
         DcctlSubcommand::Release { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::No),
         DcctlSubcommand::Requeue { jobs, hold } => change::requeue(&cli.sched, printer, &jobs, hold),
         DcctlSubcommand::Update { jobs, settings } => change::update(&cli.sched, printer, &[jobs], &settings),
-        DcctlSubcommand::Queues { json } => standing::list_queues(&cli.sched, printer, json),
-        DcctlSubcommand::Shares { json } => standing::list_shares(&cli.sched, printer, json),
+        DcctlSubcommand::Queues { json } => queues_and_shares::list_queues(&cli.sched, printer, json),
+        DcctlSubcommand::Shares { json } => queues_and_shares::list_shares(&cli.sched, printer, json),
         DcctlSubcommand::Qos { json } => site::list_qos(&cli.sched, printer, json),
         DcctlSubcommand::Licenses { json } => site::list_licenses(&cli.sched, printer, json),
         DcctlSubcommand::Reservations { json } => site::list_reservations(&cli.sched, printer, json),

@@ -1,8 +1,8 @@
 //! Parses the options that select rows: host lists, states, users, jobs and array tasks.
 
 use super::CliError;
-use dc_model::hostlist;
 use dc_model::job::Array;
+use dc_model::syntax::hostlist;
 use dc_sys::files::escaped;
 use nix::unistd::{Uid, User, getuid};
 use std::collections::BTreeSet;

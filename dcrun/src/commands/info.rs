@@ -6,7 +6,7 @@ use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
 use dc_cli::times::{fixed_point_to_f64, format_duration, format_memory};
 use dc_model::cluster::{NodeRow, NodeState};
-use dc_model::resources::{GPU, GresCounts};
+use dc_model::node::gres::{GPU, GresCounts};
 use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use serde::Serialize;

@@ -1,9 +1,9 @@
 //! `dcctl members` and `dcctl handover`.
 
-use super::standing::print_table_or_json;
+use super::queues_and_shares::print_table_or_json;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, ctl};
 use dc_cli::columns::TableColumn;
-use dc_model::cluster::members::FailoverMemberRow;
+use dc_model::cluster::query::members::FailoverMemberRow;
 use serde_json::json;
 use std::time::{Duration, Instant};
 

@@ -4,26 +4,26 @@
 pub mod acct;
 mod alarms;
 pub mod batch;
-pub(crate) mod begin;
+pub(crate) mod begin_time;
 pub mod cancel;
 pub(crate) mod change;
 pub mod cron;
 pub mod ctl;
+pub mod exec_session;
 pub(crate) mod filter;
 mod forget;
 pub mod info;
 mod members;
 pub mod queue;
+mod queues_and_shares;
 mod site;
-mod standing;
-pub mod visit;
 mod watch;
 
 use clap::Parser;
 use dc_cli::{CliError, print_error_line};
 use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
 //! `dcctl qos`, `dcctl licenses` and `dcctl reservations`.
 
-use super::standing::{abbreviate_node_list, print_table_or_json};
+use super::queues_and_shares::{abbreviate_node_list, print_table_or_json};
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
 use dc_cli::times::format_duration;

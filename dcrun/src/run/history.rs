@@ -6,7 +6,7 @@ use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
 pub use dc_client::history::{LoggedJob, latest_reportable, latest_resumable};
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_sys::files::OpenDir;
 use nix::fcntl::{Flock, FlockArg};
 use std::ffi::OsStr;

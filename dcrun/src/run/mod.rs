@@ -7,25 +7,25 @@ pub mod event_loop;
 pub mod export;
 pub mod history;
 pub mod input;
+pub mod inspect;
 pub mod items;
-pub mod launchers;
-pub mod look;
+pub mod launcher_options;
 pub mod map;
 pub mod merge;
 pub mod mpiexec;
 pub mod notify;
-pub mod own_stream;
+pub mod own_descriptor;
 pub mod parent;
 pub mod prepare;
 pub mod pty;
 pub mod request;
-pub mod slurm;
+pub mod slurm_job;
 pub mod ui;
 pub mod web;
 
 use crate::error::{self, DcrunError};
 use crate::signals::SignalReceiver;
-use crate::{abort, trace, words};
+use crate::{abort, messages, trace};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use cli::DcrunArgs;
 use dc_model::exit;
@@ -48,7 +48,7 @@ pub fn main(overlap: Overlap) -> ExitCode {
         Ok(status) => status,
         Err(DcrunError::Usage(error)) => print_usage_error(&error),
         Err(error) => {
-            words::print_message(&error.to_string());
+            messages::print_message(&error.to_string());
             error::map_exit_status(error.status())
         }
     };
@@ -69,7 +69,7 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
     let args: Vec<_> = std::env::args_os().collect();
     let cli = match &mut at {
         Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => mpiexec::parse_mpiexec_args(args, at)?,
-        _ => DcrunArgs::parse_args(launchers::translate_options(args)?)?,
+        _ => DcrunArgs::parse_args(launcher_options::translate_options(args)?)?,
     };
     if cli.overlap.is_some() {
         return Ok(overlap(cli, &signals));
@@ -91,19 +91,20 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
     match &task {
         DcrunTask::Plan { job, format } => {
             restore_signals(signals)?;
-            return look::plan(job, *format, &sched, &run_options, &at, &mut machine);
+            return inspect::plan(job, *format, &sched, &run_options, &at, &mut machine);
         }
         DcrunTask::Report { spool } => {
-            return restore_signals(signals).and_then(|()| look::report(spool.as_deref(), &run_options, &at));
+            return restore_signals(signals)
+                .and_then(|()| inspect::report(spool.as_deref(), &run_options, &at));
         }
         DcrunTask::List => {
-            return restore_signals(signals).and_then(|()| look::print_job_list(&run_options, &at));
+            return restore_signals(signals).and_then(|()| inspect::print_job_list(&run_options, &at));
         }
-        DcrunTask::MpiList { kernel } => return look::print_mpi_list(kernel.as_deref(), &at),
+        DcrunTask::MpiList { kernel } => return inspect::print_mpi_list(kernel.as_deref(), &at),
         _ => {}
     }
     if run_options.json == Some(None) {
-        words::switch_to_json();
+        messages::switch_to_json();
     }
     if run_options.dies_with_parent
         || run_options.json.is_some()
@@ -228,8 +229,8 @@ fn print_usage_error(error: &clap::Error) -> u8 {
                 Some(ContextValue::String(like)) => format!("; did you mean {like}?"),
                 _ => String::new(),
             };
-            words::print_message(&format!("{}{tip}", what.trim_start_matches("error: ")));
-            words::print_message("dcrun --help lists the options");
+            messages::print_message(&format!("{}{tip}", what.trim_start_matches("error: ")));
+            messages::print_message("dcrun --help lists the options");
             error::map_exit_status(exit::DC_ERROR)
         }
     }
@@ -254,7 +255,7 @@ fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobS
 fn map_already_running(error: DcrunError, continues: bool) -> Result<u8, DcrunError> {
     match &error {
         DcrunError::Setup(running) if continues && running.is_job_running() => {
-            words::print_message(&running.to_string());
+            messages::print_message(&running.to_string());
             Ok(exit::ALREADY_RUNNING)
         }
         _ => Err(error),
@@ -263,7 +264,7 @@ fn map_already_running(error: DcrunError, continues: bool) -> Result<u8, DcrunEr
 
 fn print_already_succeeded(name: &str, run_options: &RunOptions) -> u8 {
     if run_options.verbosity > Verbosity::Quiet {
-        words::print_message(&format!("{name} has succeeded already: there is nothing to resume"));
+        messages::print_message(&format!("{name} has succeeded already: there is nothing to resume"));
     }
     exit::OK
 }

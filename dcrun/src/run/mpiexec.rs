@@ -1,8 +1,8 @@
 //! dcmpiexec: dcrun with the defaults of an mpiexec, and with its options for the ranks' environment.
 
 use super::cli::DcrunArgs;
-use super::launchers;
-use super::launchers::LauncherOptionError;
+use super::launcher_options;
+use super::launcher_options::LauncherOptionError;
 use super::prepare::ProcessEnv;
 use crate::error::DcrunError;
 use std::ffi::{OsStr, OsString};
@@ -16,7 +16,7 @@ pub fn is_invoked_as_mpiexec(args: &[OsString]) -> bool {
 /// Parses dcmpiexec's command line and adds the variables that it sets to the environment.
 pub fn parse_mpiexec_args(args: Vec<OsString>, at: &mut ProcessEnv) -> Result<DcrunArgs, DcrunError> {
     let has_programs = args.iter().any(|arg| arg == ":");
-    let mut cli = DcrunArgs::parse_args(launchers::translate_options_with(args, |option, rest| {
+    let mut cli = DcrunArgs::parse_args(launcher_options::translate_options_with(args, |option, rest| {
         let found = parse_env_option(option, has_programs, rest)?;
         if let Some(EnvAssignment { name, value: Some(value) }) = found.clone() {
             at.vars.retain(|(set, _)| *set != name);

@@ -1,8 +1,8 @@
 //! `--notify` for a job that is not detached: dcrun runs the command itself, after the merge and the output.
 
 use super::request::RunOptions;
-use crate::{signals, words};
-use dc_host::process::calls::PidFd;
+use crate::{messages, signals};
+use dc_host::process::syscalls::PidFd;
 use dc_model::job::JobRecord;
 use dc_model::{JobEndState, notify};
 use nix::unistd::Pid;
@@ -33,12 +33,12 @@ impl NotifyCommand {
             of_job.filter(|it| it.0 == status).map_or(JobEndState::from_exit_status(status), |it| it.1);
         match signals::with_signals_unblocked(|| self.run(status, state)) {
             Ok(Some(end)) if end.success() => {}
-            Ok(Some(end)) => words::print_message(&format!("the command of --notify failed: {end}")),
-            Ok(None) => words::print_message(&format!(
+            Ok(Some(end)) => messages::print_message(&format!("the command of --notify failed: {end}")),
+            Ok(None) => messages::print_message(&format!(
                 "the command of --notify was killed after {} s",
                 notify::NOTIFY_TIME_LIMIT_S
             )),
-            Err(error) => words::print_message(&format!("cannot run the command of --notify: {error}")),
+            Err(error) => messages::print_message(&format!("cannot run the command of --notify: {error}")),
         }
     }
 

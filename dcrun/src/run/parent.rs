@@ -1,7 +1,7 @@
 //! Watches for the end of the process that started dcrun, in a thread: nothing else would report it.
 
-use crate::words;
-use dc_host::process::calls::PidFd;
+use crate::messages;
+use dc_host::process::syscalls::PidFd;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid, getppid};
@@ -23,7 +23,7 @@ pub fn watch_parent(stops_job: bool) {
 
 fn on_parent_exit(parent: Pid, stops_job: bool) {
     let then = if stops_job { "the job is stopped" } else { "the job goes on" };
-    words::print_message(&format!("the process that started dcrun ({parent}) has ended: {then}"));
+    messages::print_message(&format!("the process that started dcrun ({parent}) has ended: {then}"));
     if stops_job {
         let _ = kill(getpid(), Signal::SIGTERM);
     }

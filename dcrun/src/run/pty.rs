@@ -4,7 +4,7 @@
 use super::cli::DcrunArgs;
 use super::request::RequestError;
 use dc_starter::STARTER_ROLE_ARG;
-use dc_starter::pty::{PTY_ROLE_ARG, encode_keystrokes, encode_window_size};
+use dc_starter::stdio::pty::{PTY_ROLE_ARG, encode_keystrokes, encode_window_size};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::ffi::OsString;

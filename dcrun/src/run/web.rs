@@ -1,6 +1,6 @@
 //! `--web`: starts dcweb for this job and prints its link. A failure of dcweb does not affect the job.
 
-use crate::words;
+use crate::messages;
 use nix::unistd::Pid;
 use std::io::{self, BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -17,8 +17,9 @@ pub fn pid() -> Option<Pid> {
 
 /// Starts dcweb, which exits a few seconds after the returned child is dropped or this process dies.
 pub fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> Option<Child> {
-    let failed =
-        |error| words::print_message(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"));
+    let failed = |error| {
+        messages::print_message(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"))
+    };
     spawn_dcweb(directory, at_scheduler).map_err(failed).ok()
 }
 
@@ -38,6 +39,6 @@ fn spawn_dcweb(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -
     lines
         .map_while(Result::ok)
         .take_while(|line| !line.is_empty())
-        .for_each(|line| words::print_message(&line));
+        .for_each(|line| messages::print_message(&line));
     Ok(child)
 }

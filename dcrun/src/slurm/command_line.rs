@@ -1,6 +1,6 @@
 //! Command-line handling that srun and salloc share, built on sbatch's options.
 
-use super::sbatch::{bad_option_error, error, others, with_slurm_only_options};
+use super::sbatch::{bad_option_error, error, slurm_only, with_slurm_only_options};
 use super::{SLURM_VERSION, outage};
 use crate::commands::batch::options::{BatchOptions, clap_error_line};
 use clap::{ArgMatches, Command};
@@ -33,7 +33,7 @@ pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result
     if options.array.is_some() {
         return Err(unsupported_error("--array"));
     }
-    others::check_options(matches, options)
+    slurm_only::check_options(matches, options)
 }
 
 pub fn unsupported_error(what: &str) -> CliError {

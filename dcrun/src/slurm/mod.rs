@@ -1,7 +1,7 @@
 //! Slurm-compatible commands, implemented on dc. See dc-from-slurm(7).
 
+mod allocation;
 mod command_line;
-mod holder;
 mod outage;
 mod query;
 mod salloc;

@@ -1,17 +1,17 @@
 //! `salloc`: holds cores while a command or a shell runs on this host. See dc-srun(1).
 
+use super::allocation;
+use super::allocation::{HeldAllocation, PendingAllocation};
 use super::command_line::{self, unsupported_error};
-use super::holder::{self, HeldAllocation, PendingAllocation};
 use super::sbatch::{error, variables};
 use crate::commands::batch::options::BatchOptions;
 use crate::run::prepare::ProcessEnv;
 use crate::signals::SignalReceiver;
 use clap::{CommandFactory, FromArgMatches, Parser};
-use dc_cli::CliError;
-use dc_cli::print_error_line;
+use dc_cli::{CliError, print_error_line};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_client::mailbox::mailbox_poll_timeout;
-use dc_host::process::calls::{PidFd, signal_text};
+use dc_host::process::syscalls::{PidFd, signal_text};
 use dc_model::exit;
 use dc_sys::files::escaped;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -98,7 +98,7 @@ fn run() -> Result<u8, CliError> {
     );
     variables.extend(search_path(&process_env).map(|path| ("PATH".into(), path)));
     let holder = pending.hold_in_background(variables)?;
-    holder::enter_job_environment(&mut process_env, &holder.variables);
+    allocation::enter_job_environment(&mut process_env, &holder.variables);
     if cli.command.is_empty() {
         cli.command.push(process_env.var("SHELL").unwrap_or("/bin/sh".as_ref()).to_owned());
     }

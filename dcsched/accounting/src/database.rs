@@ -2,7 +2,7 @@
 //!
 //! The database uses a rollback journal, not WAL, so that a query needs no disk space.
 
-use dc_model::cluster::books::{
+use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED,
 };
 use rusqlite::types::Value;

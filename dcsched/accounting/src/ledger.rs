@@ -1,8 +1,8 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
-use crate::note::{AccountingRecord, Clock, Used};
-use dc_model::cluster::books::{AccountingEntry, NOT_ENDED};
+use crate::record::{AccountingRecord, Clock, Used};
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;

@@ -4,4 +4,4 @@
 pub mod backup;
 pub mod database;
 pub mod ledger;
-pub mod note;
+pub mod record;

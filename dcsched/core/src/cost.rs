@@ -1,7 +1,7 @@
 //! Subtask costs, the start order that follows from them, and the resulting makespan. Integers only, so that every
 //! machine decides alike. `cost_model.rs` learns costs from measured times.
 
-pub use crate::learn::CostModel;
+pub use crate::cost_model::CostModel;
 use dc_model::SubtaskId;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -4,16 +4,16 @@
 
 pub mod alarm;
 pub mod auto_cores;
-pub mod closing;
 pub mod cluster;
+pub mod core_pool;
 pub mod cost;
-pub mod date;
+pub mod cost_field;
+pub mod cost_model;
 pub mod failover;
-pub mod field;
+pub mod grant_window;
 pub mod job;
-pub mod learn;
 pub mod partition;
-pub mod place;
 pub mod provider;
-pub mod seats;
-pub mod window;
+pub mod slots;
+pub mod wall_clock;
+pub mod wind_down;

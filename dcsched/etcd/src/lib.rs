@@ -1,7 +1,7 @@
 //! A blocking client of etcd's JSON gateway, with a client certificate. A call asks one endpoint once; after an
 //! error the next call asks the next endpoint.
 
-mod space;
+mod quota;
 mod tls;
 mod txn;
 

@@ -2,7 +2,7 @@
 
 use super::{CliError, print_notice};
 use dc_model::exit;
-use dcsched::daemon::records;
+use dcsched::daemon::journal::records;
 use dcsched_store::{DumpFormat, StoreTail};
 use std::io::Write;
 use std::path::PathBuf;

@@ -1,8 +1,8 @@
 //! `dcsched failover`: commands that ask etcd, and so work without a leader.
 
-use super::place::{self, StatePaths};
-use super::{CliError, print_notice};
-use dc_model::cluster::members::FailoverRequest;
+use super::state_paths::StatePaths;
+use super::{CliError, print_notice, state_paths};
+use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_model::exit;
 use dc_sys::files::escaped;
@@ -42,7 +42,7 @@ pub fn run(args: FailoverArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     if args.force && !matches!(args.command, FailoverCommand::Off) {
         return Err(CliError::message("--force is for dcsched failover off only"));
     }
-    let config = place::load_config(args.config.as_deref())?;
+    let config = state_paths::load_config(args.config.as_deref())?;
     let table = config
         .failover
         .as_ref()

@@ -1,8 +1,9 @@
 //! `dcsched init`: a new state directory, with the scheduler's key and the peers file.
 
-use super::place::{StatePaths, load_config};
+use super::state_paths::{StatePaths, load_config};
 use super::{CliError, print_notice};
-use dc_model::{exit, hostlist};
+use dc_model::exit;
+use dc_model::syntax::hostlist;
 use dc_net::{ClusterId, PeerName, SingleUserKeyPaths};
 use dc_sys::files::{OpenDir, escaped};
 use dcsched_store::{ClusterUuid, StoreError};

@@ -27,7 +27,7 @@ pub struct MailArgs {
 }
 
 pub fn run(args: &MailArgs) -> Result<u8, CliError> {
-    let config = super::place::load_config(args.config.as_deref())?;
+    let config = super::state_paths::load_config(args.config.as_deref())?;
     let server = config.scheduler.mail_server.ok_or_else(|| {
         CliError::message(
             "no mail is sent: set mail_server in [scheduler] of dc.toml, such as \"localhost:25\"",

@@ -1,6 +1,5 @@
 //! The command line of dcsched: subcommands, exit statuses and error output.
 
-mod archive;
 mod backup;
 mod check_config;
 mod dump;
@@ -8,17 +7,13 @@ mod failover;
 mod fsck;
 mod init;
 mod mail;
-mod place;
 mod private;
 mod relay;
-mod restore;
 mod run;
-mod send;
 mod simulate;
+mod state_paths;
 mod token;
 mod trust;
-mod unpack;
-mod verify;
 mod vouch;
 
 use clap::{Parser, Subcommand};
@@ -63,7 +58,7 @@ enum DcschedCommand {
     /// Write state, accounting database, keys and configuration to an archive; the scheduler may be running
     Backup(backup::BackupArgs),
     /// Make a state directory from a backup, or repair one that was copied back
-    Restore(restore::RestoreArgs),
+    Restore(backup::restore::RestoreArgs),
     /// Show or remove the members of a fail-over, or turn it off
     Failover(failover::FailoverArgs),
     /// Read all of a state directory and say what is damaged; status 1 where something is
@@ -106,7 +101,7 @@ pub fn run(cli: DcschedCli) -> ExitCode {
         Some(DcschedCommand::Private(args)) => private::run(args, &mut out),
         Some(DcschedCommand::Init(args)) => init::run(&args, &mut out),
         Some(DcschedCommand::Backup(args)) => backup::run(&args, &mut out),
-        Some(DcschedCommand::Restore(args)) => restore::run(&args, &mut out),
+        Some(DcschedCommand::Restore(args)) => backup::restore::run(&args, &mut out),
         Some(DcschedCommand::Failover(args)) => failover::run(args, &mut out),
         Some(DcschedCommand::Fsck(args)) => fsck::run(&args, &mut out),
         Some(DcschedCommand::Dump(args)) => dump::run(&args, &mut out),

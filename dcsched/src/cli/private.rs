@@ -2,7 +2,7 @@
 
 use super::CliError;
 use dc_model::exit;
-use dc_net::private::door;
+use dc_net::private::discovery;
 use dcsched::daemon::private::{self, HostClusterPlan, HostFileEntry};
 use std::io::Write;
 use std::path::PathBuf;
@@ -43,13 +43,13 @@ pub fn run(args: PrivateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     super::run::init_logging();
     match args.what {
         None => {
-            let (_, ready) = door::connect_or_start_scheduler()
+            let (_, ready) = discovery::connect_or_start_scheduler()
                 .map_err(|why| CliError::message(format!("the daemons do not start: {why}")))?;
             let users = ready.socket.with_file_name(private::USERS_LOCK_FILE);
             writeln!(out, "{}\n{}", ready.socket.display(), users.display())?;
             ready.warnings.iter().try_for_each(|note| writeln!(out, "{note}"))?;
         }
-        Some(PrivateCommand::End) => door::stop_scheduler(),
+        Some(PrivateCommand::End) => discovery::stop_scheduler(),
         Some(PrivateCommand::Keep) => private::run_allocation_scheduler().map_err(CliError::message)?,
         Some(PrivateCommand::Lend { prefix }) => {
             private::run_provider_nodes(&prefix).map_err(CliError::message)?

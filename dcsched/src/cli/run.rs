@@ -19,7 +19,7 @@ pub struct DaemonArgs {
 /// Runs until a signal ends it.
 pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
     // The daemon reports a configuration's mistakes.
-    if let Ok(config) = super::place::load_config(args.config.as_deref()) {
+    if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
         dc_net::become_owner(&config.scheduler.state)?;
     }
     let options = DaemonOptions { config: args.config };

@@ -1,12 +1,12 @@
 //! `dcsched simulate`: how long the jobs of a workload would wait, and what preemption would cost.
 
-use super::{CliError, place};
+use super::{CliError, state_paths};
 use dc_model::exit;
 use dc_sys::files::escaped;
-use dcsched::rules::SitePolicy;
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{model, swf};
+use dcsched::site_policy::SitePolicy;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ fn read(path: &Path) -> Result<String, String> {
 }
 
 pub fn run(args: &SimulateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
-    let policy = SitePolicy::from_config(&place::load_config(args.config.as_deref())?).policy;
+    let policy = SitePolicy::from_config(&state_paths::load_config(args.config.as_deref())?).policy;
     let name = args.trace.as_deref().unwrap_or("the synthetic month".as_ref());
     let failed = |why| CliError::message(format!("{}: {why}", escaped(name)));
     let text =

@@ -1,9 +1,10 @@
 //! `dcsched token`: creates a single-use join token that expires.
 
 use super::failover::change_keys_via_leader;
-use super::place::StatePathArgs;
+use super::state_paths::StatePathArgs;
 use super::{CliError, print_notice, trust};
-use dc_model::{exit, timespec};
+use dc_model::exit;
+use dc_model::syntax::timespec;
 use dc_net::{KeyPair, PeersFile, TokensFile, UnixSeconds};
 use std::io::Write;
 

@@ -1,7 +1,7 @@
 //! `dcsched trust`, `untrust` and `peers`: edit and list the trusted keys.
 
 use super::failover::change_keys_via_leader;
-use super::place::{StatePathArgs, StatePaths};
+use super::state_paths::{StatePathArgs, StatePaths};
 use super::{CliError, print_notice};
 use dc_config::SocketUsers;
 use dc_model::exit;

@@ -14,7 +14,7 @@ pub struct VouchArgs {
 
 /// Runs until a signal ends it.
 pub fn run(args: VouchArgs) -> Result<u8, CliError> {
-    if let Ok(config) = super::place::load_config(args.config.as_deref()) {
+    if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
         dc_net::become_owner(&config.submit.key)?;
     }
     super::run::init_logging();

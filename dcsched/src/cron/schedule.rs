@@ -2,7 +2,7 @@
 
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use croner::{CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday};
-use dc_model::timespec;
+use dc_model::syntax::timespec;
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};

@@ -161,7 +161,7 @@ impl CronTables {
                         CronSchedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed_time());
                     is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_S
                 };
-                if ahead_s >= dcsched_core::date::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {
+                if ahead_s >= dcsched_core::wall_clock::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {
                     records.push(encode_ran_record(
                         *uid,
                         index,

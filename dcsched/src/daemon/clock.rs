@@ -4,7 +4,7 @@
 
 use dc_model::cluster::Waits;
 use dc_model::{JobUuid, Tick};
-use dcsched_accounting::note::Clock;
+use dcsched_accounting::record::Clock;
 use nix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 

@@ -4,103 +4,60 @@
 //! `event_loop` is the loop; `nodes` and `requests` handle messages from nodes and clients; `actions` carries out the
 //! core's actions; `journal` makes decisions durable.
 
+mod actions;
 mod alarms;
-mod arrivals;
-mod aside;
-mod attach;
-mod authority;
-pub(crate) mod books;
-mod change;
-mod clients;
 pub(crate) mod clock;
-mod clocks;
-mod cron;
-mod details;
-mod enrol;
-mod fences;
-mod follower;
-mod followers;
-mod grace;
+mod clock_skew;
+mod event_loop;
 mod heap;
-mod http;
 mod inbox;
 mod journal;
-mod known;
-mod leading;
-mod links;
-pub(crate) mod listeners;
-mod listing;
-mod long_answers;
-mod mail;
-mod metrics;
+mod leadership;
+pub(crate) mod net;
 mod nodes;
-mod noted;
-mod notify;
-mod open;
-mod operator;
-mod own_stop;
-mod peers;
-mod perform;
-mod places;
-mod poller;
-mod position;
-mod preempt;
 pub mod private;
-mod progress;
 mod providers;
-mod queues;
-pub mod records;
+mod query;
 mod reload;
-mod remarks;
-mod replay;
-mod rows;
+mod requests;
+pub(crate) mod services;
 mod settings;
 mod signals;
-mod site_command;
-mod stop;
-mod submission;
-mod submit;
-mod task_entries;
-mod tasks;
-mod tell;
-mod turn;
-mod usage;
-mod variables;
-mod warnings;
-mod why;
+mod startup;
+mod subscriptions;
 
 pub use heap::HugePageCollapser;
-pub use noted::AuxState;
-pub use open::{check_config, run};
-pub use replay::JournalReplay;
+pub use journal::aux_state::AuxState;
+pub use journal::replay::JournalReplay;
 pub use settings::DaemonSettings;
+pub use startup::{check_config, run};
 
 pub(crate) use clock::now;
 pub(crate) use journal::is_snapshot_due;
-pub(crate) use leading::DaemonLeadership;
-pub(crate) use metrics::MetricsServer;
-pub(crate) use open::{DaemonStartup, OpenedState, load_config, store_options};
-pub(crate) use poller::{EventPoller, PollInterest};
+pub(crate) use leadership::DaemonLeadership;
+pub(crate) use net::poller::{EventPoller, PollInterest};
+pub(crate) use services::metrics::MetricsServer;
 pub(crate) use settings::cluster_id;
 pub(crate) use signals::{DaemonSignals, SignalAction};
+pub(crate) use startup::{DaemonStartup, OpenedState, load_config, store_options};
 
-use aside::BackgroundValidator;
 use dc_config::SiteConfig;
 use dc_model::{JobUuid, SubtaskId, Tick};
 use dcsched_core::cluster::{Cluster, ClusterAction, ClusterEvent, JobId, NodeId};
 use dcsched_store::StoreError;
-use followers::SubscriberRegistry;
 use journal::SchedulerJournal;
-use known::JobCache;
-use links::{ConnectionId, ConnectionTable};
-use listeners::SchedulerListeners;
+use net::connections::{ConnectionId, ConnectionTable};
+use net::listeners::SchedulerListeners;
 use nodes::NodeRuntimeInfo;
-use places::SentNodeLists;
-use progress::RankProgressTable;
+use nodes::node_lists::SentNodeLists;
+use query::job_cache::JobCache;
+use query::progress::RankProgressTable;
+use requests::background_validation::BackgroundValidator;
+use services::time_limit_warnings::TimeLimitWarnings;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
+use subscriptions::registry::SubscriberRegistry;
 use thiserror::Error;
-use warnings::TimeLimitWarnings;
 
 /// Command-line options of the daemon.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -178,7 +135,7 @@ pub struct Daemon {
     connections: ConnectionTable,
     /// When the nodes are next sent each other's addresses.
     address_broadcast_due: Option<u64>,
-    keys: peers::KeyDistribution,
+    keys: net::peers::KeyDistribution,
     /// The connection of each node.
     node_connections: BTreeMap<NodeId, ConnectionId>,
     /// Connections of nodes that wait for their id, by node name.
@@ -187,7 +144,7 @@ pub struct Daemon {
     /// The newest report of each starter that was forwarded, so that none is forwarded twice.
     last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
     job_cache: JobCache,
-    queues: queues::QueuePolicyState,
+    queues: requests::queues::QueuePolicyState,
     subscribers: SubscriberRegistry,
     congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
     /// Subscribers to be asked to merge once they have been sent all earlier decisions.
@@ -201,16 +158,16 @@ pub struct Daemon {
     starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// The list of its job's nodes that each starter was sent.
     sent_node_lists: SentNodeLists,
-    fences: fences::MpiFences,
+    fences: nodes::fences::MpiFences,
     providers: providers::NodeProviders,
     /// Progress of running attempts, as their ranks report it.
     progress: RankProgressTable,
     /// Jobs whose ranks are to be warned before their time limit.
     warnings: TimeLimitWarnings,
-    mails: mail::MailQueue,
+    mails: services::mail::MailQueue,
     alarms: alarms::AlarmMonitor,
-    clocks: clocks::ClockSkewMonitor,
-    cron_lateness: cron::CronLateness,
+    clocks: clock_skew::ClockSkewMonitor,
+    cron_lateness: services::cron::CronLateness,
     /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated_nodes: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.
@@ -226,13 +183,13 @@ pub struct Daemon {
     /// Connections whose submissions wait for space in the journal.
     parked: VecDeque<ConnectionId>,
     validator: BackgroundValidator,
-    aux_state: noted::AuxState,
-    accounting: books::AccountingWorker,
-    metrics: metrics::MetricsServer,
+    aux_state: journal::aux_state::AuxState,
+    accounting: services::accounting::AccountingWorker,
+    metrics: services::metrics::MetricsServer,
     /// Why the submission that the scheduler has just made for a user was refused.
     internal_submit_error: Option<String>,
     actions: Vec<ClusterAction>,
-    refusal_log_limiter: arrivals::LogRateLimiter,
+    refusal_log_limiter: net::lifecycle::LogRateLimiter,
     keep_alive_due: u64,
     /// A large job ended in this loop iteration, so its memory can be returned to the system.
     needs_heap_trim: bool,

@@ -1,7 +1,7 @@
 //! Reads the configuration and the peers file again. Settings that may change at run time are applied; the
 //! others are reported.
 
-use super::{Daemon, open, settings};
+use super::{Daemon, settings, startup};
 use dc_config::{ConfigDiff, EffectiveSetting};
 use tracing::{info, warn};
 
@@ -35,7 +35,7 @@ impl Daemon {
 
     /// Reloads dc.toml. Returns false, and changes nothing, if the file is invalid.
     fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
-        let read = open::load_config(&self.options).map_err(|error| error.to_string());
+        let read = startup::load_config(&self.options).map_err(|error| error.to_string());
         let read =
             read.and_then(|config| settings::DaemonSettings::from_config(&config).map(|new| (config, new)));
         let (config, new) = match read {

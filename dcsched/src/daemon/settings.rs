@@ -1,7 +1,7 @@
 //! The daemon's settings from dc.toml.
 
-use super::mail::MailTransport;
-use crate::rules::SitePolicy;
+use super::services::mail::MailTransport;
+use crate::site_policy::SitePolicy;
 use dc_config::{SiteConfig, SocketUsers};
 use dc_net::{ConnectionLimits, LocalSocketPolicy, PeersFile};
 use dcsched_core::cluster;

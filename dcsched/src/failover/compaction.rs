@@ -4,7 +4,7 @@
 use super::log::{EtcdLog, EtcdLogError};
 use dc_config::CompactionPolicy;
 use dc_model::Tick;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use tracing::{info, warn};
 
 /// The time between two compactions, and the least age of what they discard.

@@ -1,11 +1,11 @@
 //! The leader's side of the log: commits the journal's records to etcd, and knows whether it may still act.
 
-use super::follower::LeadershipClaim;
 use super::log::{EtcdLog, EtcdLogEntry, HeadSwapOutcome, entry_bytes};
+use super::log_follower::LeadershipClaim;
 use super::member::FailoverMember;
 use crate::daemon::clock;
 use dc_model::Tick;
-use dc_model::cluster::members;
+use dc_model::cluster::query::members;
 use dcsched_core::failover::{CommitSpan, FailoverTiming, LeaderLease, LeaderTerm, LogHead};
 use dcsched_store::{JournalMirror, PAYLOAD_BYTES_MAX};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};

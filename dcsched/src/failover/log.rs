@@ -1,6 +1,6 @@
 //! The log in etcd: its keys, the bytes of their values (docs/formats/journal-format.md), and the transactions on them.
 
-use dc_model::cluster::members::HeadHostStatus;
+use dc_model::cluster::query::members::HeadHostStatus;
 use dc_model::codec::{BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::layouts;
 use dcsched_core::failover::{

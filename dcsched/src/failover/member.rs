@@ -4,7 +4,7 @@ use super::log::{EtcdLog, EtcdLogError};
 use crate::daemon::{self, DaemonOptions, clock};
 use dc_config::{FailoverSettings, SiteConfig};
 use dc_model::Tick;
-use dc_model::cluster::members::HeadHostStatus;
+use dc_model::cluster::query::members::HeadHostStatus;
 use dc_sys::files::BackgroundSampler;
 use dcsched_core::failover::{FailoverMemberReport, FailoverTiming, LogPoint};
 use dcsched_etcd::{EtcdClient, EtcdCredentials};
@@ -40,7 +40,7 @@ impl FailoverMember {
             timing: FailoverTiming { takeover_ns: failover.takeover.as_nanos() as u64 },
             // A dead endpoint must leave time to ask another one within the lease.
             log: EtcdLog::new(etcd, &config.cluster.name, failover.takeover / 4),
-            host: crate::own_host::start_host_sampler(
+            host: crate::host_status::start_host_sampler(
                 &config.scheduler.state,
                 &config.scheduler.accounting_db,
             ),

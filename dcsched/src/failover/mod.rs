@@ -3,28 +3,28 @@
 //! never committed. The rules are in `dcsched_core::failover` and docs/design/failover-states.md.
 
 mod compaction;
-mod copy;
-pub mod doorman;
-mod follower;
-mod keeper;
+mod disable;
 pub(crate) mod keys;
 pub(crate) mod leader;
 mod log;
+mod log_follower;
+mod maintenance;
 mod member;
-mod off;
 mod standby;
+pub mod standby_listener;
+mod standby_state;
 
+pub use disable::{force_off, turn_off, with_retries};
 pub use log::ETCD_FULL_MESSAGE;
 pub use member::FailoverMember;
-pub use off::{force_off, turn_off, with_retries};
 
 use crate::daemon::{DaemonError, DaemonLeadership, DaemonStartup, MetricsServer, OpenedState};
-use copy::StandbyState;
 use dc_config::FailoverSettings;
 use dcsched_store::JournalStore;
-use follower::LogFollower;
 use leader::{EtcdMirror, FailoverLeader};
+use log_follower::LogFollower;
 use nix::errno::Errno;
+use standby_state::StandbyState;
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ pub(crate) fn run(mut start: DaemonStartup, failover: &FailoverSettings) -> Resu
     let store = JournalStore::start(replica, Some(Box::new(EtcdMirror(Arc::clone(&leader)))))?;
     let leadership =
         DaemonLeadership::new(Arc::clone(&leader), keys, previous.filter(|name| *name != member.name));
-    keeper::start(member, Arc::clone(&leader), failover.compact)
+    maintenance::start(member, Arc::clone(&leader), failover.compact)
         .map_err(|error| DaemonError::System(format!("a thread: {error}")))?;
     let opened = OpenedState {
         store,

@@ -1,8 +1,8 @@
 //! The loop of a member that does not lead: follows the log, turns connections away, and serves its metrics.
 
-use super::doorman::StandbyListener;
-use super::follower::{LeadershipClaim, LogFollower, LogPollOutcome};
 use super::log::EtcdLogError;
+use super::log_follower::{LeadershipClaim, LogFollower, LogPollOutcome};
+use super::standby_listener::StandbyListener;
 use crate::daemon::{
     DaemonError, DaemonSettings, DaemonSignals, MetricsServer, SignalAction, clock, cluster_id,
 };

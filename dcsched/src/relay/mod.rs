@@ -6,10 +6,10 @@
 //! - `handshake`: sets up one connection to its node, in a thread of its own.
 //! - `forwarder`, `pair`: copy the bytes of all established connections, in one loop.
 
-mod greet;
+mod forwarder;
+mod handshake;
 mod nodes;
 mod pair;
-mod pump;
 
 use crate::daemon::{DaemonSignals, SignalAction};
 use dc_config::{HostPort, RelaySetting, SiteConfig};
@@ -17,11 +17,11 @@ use dc_net::{
     ConnectionLimiter, ConnectionLimits, KeyAdmission, KeyPair, PeerRole, PeersFile, TlsAcceptor,
     TlsEndpoint, UnixSeconds,
 };
-use greet::RelayHandshake;
+use forwarder::RelayForwarder;
+use handshake::RelayHandshake;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nodes::RelayNodeDirectory;
-use pump::RelayForwarder;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
@@ -209,7 +209,7 @@ impl RelayServer {
             self.peers.peers(),
             &[PeerRole::Client, PeerRole::Submit, PeerRole::Node],
         );
-        let Ok(settings) = greet::session_settings() else { return };
+        let Ok(settings) = handshake::session_settings() else { return };
         for acceptor in &mut self.acceptors {
             // Many at once, since the kernel's queue is short: a connection that finds it full retries only
             // after seconds.

@@ -1,10 +1,10 @@
 //! Checks the simulation's invariants. The checker sees only what happens in the simulated world, never the core's
 //! state.
 
-use super::tries::RetryChecker;
+use super::retries::RetryChecker;
 use dc_model::{Attempt, CpuBind, CpuSet, Rank, Record, Restart, SubtaskId, Topology};
+use dcsched_core::core_pool::RankPlacement;
 use dcsched_core::job::{JobSpec, SubtaskNeed};
-use dcsched_core::place::RankPlacement;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A violated invariant of the job simulation.

@@ -1,16 +1,16 @@
 //! A fault simulator for one node in virtual time: the real job state machine, with models of the disk, the starter and
 //! its ranks, and crashes of all of them. Each seed is one complete run, checked by the invariants in `check`.
 
-mod any_job;
 mod check;
 mod disk;
 mod faults;
 mod queue;
 mod random;
+mod random_job;
+mod ranks;
+mod retries;
 mod run;
 pub mod site;
-mod tries;
-mod world;
 
 pub use check::JobInvariantViolation;
 pub use faults::{InjectedJobBug, JobFaultRates};

@@ -1,12 +1,12 @@
 //! One simulated job, from its first dcrun to its end, through every crash on the way.
 
-use super::any_job::{maybe_move_to_other_machine, random_cost_model, random_spec};
 use super::check::{JobInvariantChecker, JobInvariantViolation, SimRankResources};
 use super::disk::JobSimJournal;
 use super::faults::{InjectedJobBug, JobFaultRates};
 use super::queue::VirtualTimeQueue;
 use super::random::SimRng;
-use super::world::SimRanks;
+use super::random_job::{maybe_move_to_other_machine, random_cost_model, random_spec};
+use super::ranks::SimRanks;
 use dc_model::{Attempt, Outcome, Restart, RestartCauseSet, StopReason, SubtaskId, exit};
 use dcsched_core::job::{GangMember, Job, JobAction, JobEvent, JobSpec, SubtaskNeed};
 use std::path::Path;

@@ -7,7 +7,7 @@ pub use message::MailMessage;
 
 use dc_config::HostPort;
 use dc_model::cluster::is_mail_address;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use nix::unistd::{User, geteuid, gethostname};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};

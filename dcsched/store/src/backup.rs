@@ -3,7 +3,7 @@
 
 use crate::read::{self, RecoveredRecords, StateDirScan};
 use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, TYPE_EPOCH, epoch_payload};
-use crate::{ClusterUuid, StoreError, fsck, identity, layout, member, owner, running, snapshot};
+use crate::{ClusterUuid, StoreError, copy_detection, fsck, identity, layout, lock, member, snapshot};
 use dc_spool::header::HEADER_BYTES;
 use dc_spool::journal::frame::{self, FramePosition};
 use dc_spool::lock::JobLock;
@@ -29,7 +29,7 @@ pub fn copy_state_dir(from: &Path, to: &OpenDir) -> Result<(), StoreError> {
     // The scheduler may remove or shorten a file during a read, or fill a part that was already read.
     let retried = (1..TRIES_MAX).find_map(|_| read_whole(&dir, cluster).ok());
     let scan = retried.map_or_else(|| read_whole(&dir, cluster), Ok)?;
-    running::mark_as_copy(to)?;
+    copy_detection::mark_as_copy(to)?;
     if let Some(it) = scan.snapshot {
         snapshot::write(to, cluster, it.position, &it.state.into())?;
     }
@@ -49,7 +49,7 @@ fn read_whole(dir: &OpenDir, cluster: ClusterUuid) -> Result<StateDirScan, Store
 /// Locks a directory that is to become a state directory, and checks its mode.
 pub fn lock_state_dir(dir: &OpenDir) -> Result<JobLock, StoreError> {
     identity::check_mode(dir)?;
-    owner::acquire_lock(dir)
+    lock::acquire_lock(dir)
 }
 
 /// A state directory that is locked and read without starting a new epoch. It may be a copy.
@@ -117,13 +117,13 @@ impl OfflineStore {
         }
         self.dir.replace(layout::segment_name(number), |out| out.write_all(&bytes))?;
         member::write_membership(&self.dir, None)?;
-        running::clear_running_mark(&self.dir)?;
+        copy_detection::clear_running_mark(&self.dir)?;
         Ok(epoch)
     }
 
     /// Accepts the directory unchanged as a standby's state.
     pub fn restore_as_member(self) -> Result<(), StoreError> {
         member::write_membership(&self.dir, Some(member::FailoverMembership::default()))?;
-        Ok(running::clear_running_mark(&self.dir)?)
+        Ok(copy_detection::clear_running_mark(&self.dir)?)
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::read::{self, StoreTail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
-use crate::{ClusterUuid, FORMAT_VERSION, StoreError, identity, layout, owner, running, snapshot};
+use crate::{ClusterUuid, FORMAT_VERSION, StoreError, copy_detection, identity, layout, lock, snapshot};
 use dc_spool::journal::frame;
 use dc_sys::files::{FileError, FileOp, OpenDir, TMP_PREFIX};
 use std::fmt;
@@ -113,8 +113,8 @@ fn check_in(dir: &OpenDir) -> Result<FsckReport, StoreError> {
     });
     Ok(FsckReport {
         cluster,
-        held_by: owner::lock_holder(dir),
-        is_copy: running::is_copy(dir)?,
+        held_by: lock::lock_holder(dir),
+        is_copy: copy_detection::is_copy(dir)?,
         snapshots,
         segments,
         segments_older: found.segments.iter().filter(|number| **number < first_read).count(),
@@ -154,7 +154,7 @@ fn highest_known_seq(dir: &OpenDir, cluster: ClusterUuid, found: &read::StateDir
 pub fn repair_state_dir(path: &Path) -> Result<Vec<String>, StoreError> {
     let dir = open_state_dir(path)?;
     let cluster = read_cluster_id(&dir)?;
-    let _owner = owner::acquire_lock(&dir)?;
+    let _owner = lock::acquire_lock(&dir)?;
     let found = read::scan_state_dir(&dir, cluster);
     if let Some(error) = found.error {
         return Err(error);
@@ -169,8 +169,8 @@ pub fn repair_state_dir(path: &Path) -> Result<Vec<String>, StoreError> {
         let cut = cut.get(..usize::try_from(bytes).unwrap_or(usize::MAX)).unwrap_or(cut);
         dir.replace(&aside, |out| out.write_all(cut))?;
         // The segment becomes another file, which must not make the directory look like a copy.
-        if !running::is_copy(&dir)? {
-            running::clear_running_mark(&dir)?;
+        if !copy_detection::is_copy(&dir)? {
+            copy_detection::clear_running_mark(&dir)?;
         }
         dir.replace(&name, |out| out.write_all(kept))?;
         done.push(format!(

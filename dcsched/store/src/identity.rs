@@ -58,7 +58,7 @@ pub fn init_on(disk: Arc<dyn DiskIo>, path: &Path) -> Result<ClusterUuid, StoreE
         }
         other => other?,
     };
-    let _owner = crate::owner::acquire_lock(&dir)?;
+    let _owner = crate::lock::acquire_lock(&dir)?;
     if dir.kind(CLUSTER_FILE)?.is_some() {
         return Err(StoreError::AlreadyInitialized { dir: dir.path().to_owned() });
     }

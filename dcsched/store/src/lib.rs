@@ -4,18 +4,18 @@
 
 mod backup;
 mod clean;
+mod copy_detection;
 mod dump;
 mod error;
 mod fsck;
 mod identity;
 mod journal_thread;
 mod layout;
+mod lock;
 mod member;
-mod owner;
 mod queue;
 mod read;
 mod replica;
-mod running;
 mod segment;
 mod snapshot;
 mod snapshot_thread;

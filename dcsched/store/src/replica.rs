@@ -5,7 +5,7 @@ use crate::queue::RecordBatch;
 use crate::writer::SegmentWriter;
 use crate::{
     ClusterUuid, CompletedSnapshot, FailoverMembership, RecoveredState, StoreError, StoreOptions, StoreTail,
-    identity, layout, member, owner, read, running, snapshot_thread,
+    copy_detection, identity, layout, lock, member, read, snapshot_thread,
 };
 use dc_model::SegmentedBuffer;
 use dc_spool::journal::SegmentEnd;
@@ -53,8 +53,8 @@ impl StoreReplica {
         };
         let cluster = identity::read_cluster_id(&dir)?;
         identity::check_mode(&dir)?;
-        let lock = owner::acquire_lock(&dir)?;
-        if running::is_copy(&dir)? {
+        let lock = lock::acquire_lock(&dir)?;
+        if copy_detection::is_copy(&dir)? {
             return Err(StoreError::Copied { dir: path.to_owned() });
         }
         let scan = read::scan_state_dir(&dir, cluster);
@@ -171,7 +171,7 @@ impl StoreReplica {
         }
         self.writer = Some(writer);
         if is_first && self.options.detects_copies {
-            match running::mark_running(&self.dir, self.last_segment) {
+            match copy_detection::mark_running(&self.dir, self.last_segment) {
                 Err(error) if error.is_disk_full() => {
                     self.warnings.push(format!("only nodes can detect a copy of this run's state: {error}"));
                 }
@@ -190,7 +190,7 @@ impl StoreReplica {
 
     /// Releases the directory, which may then be moved to another disk.
     pub fn close(self) -> Result<(), StoreError> {
-        Ok(running::clear_running_mark(&self.dir)?)
+        Ok(copy_detection::clear_running_mark(&self.dir)?)
     }
 }
 

@@ -6,7 +6,7 @@ use crate::read::{RecoveredRecords, StoreTail};
 use crate::segment::{SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
 use crate::{
     AppendError, ClusterUuid, JournalMirror, STATE_BYTES_MAX, SnapshotError, StoreError, StoreReplica,
-    journal_thread, running, snapshot_thread,
+    copy_detection, journal_thread, snapshot_thread,
 };
 use dc_model::SegmentedBuffer;
 use dc_spool::lock::JobLock;
@@ -276,7 +276,7 @@ impl JournalStore {
     pub fn close(mut self) -> Result<(), StoreError> {
         self.join_threads();
         let failed = self.queue.lock().failed.clone();
-        failed.map_or_else(|| Ok(running::clear_running_mark(&self.dir)?), Err)
+        failed.map_or_else(|| Ok(copy_detection::clear_running_mark(&self.dir)?), Err)
     }
 
     fn join_threads(&mut self) {

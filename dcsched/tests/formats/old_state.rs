@@ -4,7 +4,7 @@
 
 use dc_model::cluster::ResourceRequest;
 use dc_model::{StopReason, Topology};
-use dcsched::daemon::records::DecisionAssembler;
+use dcsched::daemon::journal::records::DecisionAssembler;
 use dcsched_core::cluster::{Cluster, ClusterConfig, ClusterEvent};
 use dcsched_core::job::{JobPhase, JobSpec};
 use dcsched_store::JournalStore;

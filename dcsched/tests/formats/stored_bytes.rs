@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_model::cluster::books::{AccountingEntry, AccountingRow};
 use dc_model::cluster::cron::{self, CronOverlap};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow};
 use dc_model::cluster::{
     AccountUsage, After, AllocationRequest, Change, ClusterRecord, Hold, NodeRequest, ResourceRequest,
     SchedulingInfo, Waits, When,
@@ -17,8 +17,9 @@ use dc_model::{
     Attempt, CpuSet, GiveUp, GresCounts, GresDevice, JobEndState, JobUuid, MpiFamily, Rank, RankDistribution,
     Record, RestartCauseSet, SubtaskId,
 };
-use dcsched::daemon::{AuxState, records};
-use dcsched_accounting::note::{AccountingRecord, Clock, Used};
+use dcsched::daemon::AuxState;
+use dcsched::daemon::journal::records;
+use dcsched_accounting::record::{AccountingRecord, Clock, Used};
 use dcsched_core::cluster::{Cluster, ClusterConfig};
 use std::sync::Arc;
 

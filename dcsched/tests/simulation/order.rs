@@ -8,13 +8,14 @@
 use dc_model::cluster::{
     Change, ClusterRecord, Hold, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
 };
-use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec, timespec};
-use dcsched::rules::SitePolicy;
+use dc_model::syntax::timespec;
+use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec};
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{
     SECOND, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpus, model, script_request, swf,
 };
+use dcsched::site_policy::SitePolicy;
 use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,7 +12,7 @@ use dc_client::report::{JobReportBuilder, JobRunState};
 use dc_model::cluster::{NodeRow, RankProgress, ResourceRequest};
 use dc_model::codec::DecodeError;
 use dc_model::job::JobRecord;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_model::{CpuSet, Record, SubtaskId, Topology};
 use dcsched_core::cost::CostModel;
 use dcsched_core::job::{JobPhase, JobSpec, SubtaskPhase};

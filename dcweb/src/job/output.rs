@@ -4,7 +4,7 @@ use super::WebJobView;
 use crate::error::{HttpError, Result};
 use dc_model::SubtaskId;
 use dc_model::job::OutputTarget;
-use dc_model::pattern::{FilePattern, PatternValues};
+use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::ffi::OsStr;

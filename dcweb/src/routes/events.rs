@@ -3,7 +3,7 @@
 use super::jobs::VisibleJobs;
 use super::{SharedWebApp, respond_json};
 use crate::error::{HttpError, Result};
-use crate::queue::ClusterJobList;
+use crate::job_list::ClusterJobList;
 use crate::{lock, now_unix_ms};
 use axum::extract::Query;
 use axum::response::Response;

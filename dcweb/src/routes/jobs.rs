@@ -4,7 +4,8 @@ use super::paging::{filter_value, known_words};
 use super::{SharedWebApp, respond_json};
 use crate::app::WebApp;
 use crate::error::Result;
-use crate::queue::{self, ClusterJobList};
+use crate::job_list;
+use crate::job_list::ClusterJobList;
 use crate::rows::{Job, JobDetail, JobStateGroup};
 use axum::extract::{Path, Query};
 use axum::response::Response;
@@ -131,13 +132,13 @@ fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
         .iter()
         .filter_map(|job| if let JobListItem::Row(row) = job { Some(row.id) } else { None })
         .collect();
-    let current = cluster.map(|cluster| queue::fetch_current_jobs(cluster, &ids)).transpose();
+    let current = cluster.map(|cluster| job_list::fetch_current_jobs(cluster, &ids)).transpose();
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |job| match job {
         JobListItem::Complete(job) => Some(job.clone()),
         JobListItem::Row(row) => current
             .remove(&row.id)
-            .or_else(|| Some(queue::job_from_row(cluster?, row, Default::default(), None))),
+            .or_else(|| Some(job_list::job_from_row(cluster?, row, Default::default(), None))),
     };
     let jobs = shown.into_iter().filter_map(job).map(|job| app.restrict_to_mode(job)).collect();
     Ok(Jobs { total, offset: page.offset, counts, stale, jobs })

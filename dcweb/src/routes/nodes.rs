@@ -6,13 +6,13 @@ use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
-use crate::{programs, queue};
+use crate::{job_list, programs};
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dc_model::GresCounts;
-use dc_model::cluster::cores::{CoreOccupant, NodeCores};
+use dc_model::cluster::query::cores::{CoreOccupant, NodeCores};
 use dc_model::cluster::{FromClient, NodeRow, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,7 +151,7 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
         if is_known(connection) { connection.node_cores(row.number) } else { Ok(NodeCores::default()) }
     })?;
     let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
-    let jobs = queue::fetch_current_jobs(cluster, &Vec::from_iter(ids))?;
+    let jobs = job_list::fetch_current_jobs(cluster, &Vec::from_iter(ids))?;
     let work = |occupant: &CoreOccupant| {
         let job = jobs.get(&occupant.job)?;
         Some(Work {

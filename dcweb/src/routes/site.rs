@@ -4,8 +4,9 @@ use super::{SharedWebApp, respond_json};
 use crate::now_unix_ms;
 use axum::extract::Query;
 use axum::response::Response;
-use dc_model::cluster::books::{self, AccountingTotals};
 use dc_model::cluster::cron::NextCronRun;
+use dc_model::cluster::query::accounting;
+use dc_model::cluster::query::accounting::AccountingTotals;
 use dc_model::cluster::{QueueRow, ShareRow};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -123,13 +124,13 @@ page!(Usage { usage: Used });
 pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Response {
     respond_json(app, move |app| {
         let (page, by) = (filter.page()?, filter.by.unwrap_or_default() as usize);
-        let query = books::AccountingQuery {
+        let query = accounting::AccountingQuery {
             start_key: [
                 now_unix_ms().saturating_sub(u64::from(filter.days.unwrap_or(30)) * 86_400_000),
                 0,
                 0,
             ],
-            until_ms: books::NOT_ENDED,
+            until_ms: accounting::NOT_ENDED,
             group_by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
             ..books::AccountingQuery::default()
         };

@@ -1,6 +1,6 @@
 //! The C calls in safe code: they share the process's one kernel, behind a lock.
 
-use crate::failure::CApiError;
+use crate::error::CApiError;
 use dc_model::KernelStep;
 use dc_spool::checkpoint::{Region, RegionMut};
 use dc_spool::kernel::{Kernel, KernelError};

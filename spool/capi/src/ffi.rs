@@ -4,8 +4,8 @@
 //! null is refused where it makes no sense. No panic leaves a function: it becomes `DC_EPANIC`.
 #![allow(unsafe_code)]
 
-use crate::calls;
-use crate::failure::{self, CApiError, CApiErrorCode};
+use crate::error::{CApiError, CApiErrorCode};
+use crate::{calls, error};
 use dc_spool::checkpoint::{Region, RegionMut};
 use dc_spool::result::Dtype;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_uchar, c_void};
@@ -33,7 +33,7 @@ fn catch_errors<T>(call: impl FnOnce() -> Result<T, CApiError>) -> Result<T, CAp
             CApiError { kind: CApiErrorCode::Panic, message: "internal error in libdcspool".to_owned() }
         }
     };
-    failure::set_last_message(&failure.message);
+    error::set_last_message(&failure.message);
     Err(failure.kind)
 }
 
@@ -198,7 +198,7 @@ fn array_bytes(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u
 pub extern "C" fn dc_next() -> c_int {
     catch_errors(crate::next::next_subtask).map(c_int::from).unwrap_or_else(|_| {
         // SAFETY: the pointer is to a C string that lives until this thread's next error.
-        let text = unsafe { CStr::from_ptr(failure::last_message()) };
+        let text = unsafe { CStr::from_ptr(error::last_message()) };
         let _ = writeln!(std::io::stderr(), "dc_next: {}", text.to_string_lossy());
         std::process::exit(1)
     })
@@ -340,5 +340,5 @@ pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) 
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_error() -> *const c_char {
-    catch_unwind(failure::last_message).unwrap_or(c"".as_ptr())
+    catch_unwind(error::last_message).unwrap_or(c"".as_ptr())
 }

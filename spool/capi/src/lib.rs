@@ -5,6 +5,6 @@
 //! process's next subtask.
 
 mod calls;
-mod failure;
+mod error;
 mod ffi;
 mod next;

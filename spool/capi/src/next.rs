@@ -5,7 +5,7 @@
 #![allow(unsafe_code)]
 
 use crate::calls::with_kernel;
-use crate::failure::{CApiError, CApiErrorCode};
+use crate::error::{CApiError, CApiErrorCode};
 use dc_spool::kernel::KernelEnv;
 use dc_spool::kernel::next::{
     NEXT_ANSWER_BYTES_MAX, NextSubtaskSource, SubtaskDoneMessage, decode_env_changes,

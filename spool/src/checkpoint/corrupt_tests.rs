@@ -33,7 +33,7 @@ fn golden_bytes() {
     let written = std::fs::read(file(dir.path(), RESTART)).unwrap();
     assert_eq!(written, GOLDEN, "as written: {written:#04x?}");
     assert_eq!(written, encode(JOB, SUBTASK, RESTART, &regions()));
-    assert_eq!(crate::drawn_tests::documented_bytes("checkpoint"), GOLDEN);
+    assert_eq!(crate::format_doc::documented_bytes("checkpoint"), GOLDEN);
 }
 
 /// Overwrites the checkpoint file with `bytes` and returns whether it passes verification.

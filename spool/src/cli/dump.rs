@@ -1,7 +1,7 @@
 //! `dcspool dump`: the journal, one record a line, as far as it can be read.
 
 use super::CliError;
-use super::place::InspectedSpool;
+use super::inspected::InspectedSpool;
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, StopReason, SubtaskId, exit};
 use dc_spool::journal::JournalTail;
 use serde_json::{Value, json};

@@ -4,8 +4,8 @@ mod json;
 mod table;
 
 use super::CliError;
-use super::holdings::SpoolInventory;
-use super::place::InspectedSpool;
+use super::inspected::InspectedSpool;
+use super::inventory::SpoolInventory;
 use super::states::{JobDisplayState, JournalSummary};
 use dc_model::exit;
 use dc_model::job::JobRecord;

@@ -1,10 +1,10 @@
 //! The command line of dcspool: subcommands, exit statuses and error messages.
 
 mod dump;
-mod holdings;
 mod indices;
+mod inspected;
+mod inventory;
 mod ls;
-mod place;
 mod progress;
 mod restore;
 mod result;

@@ -1,8 +1,8 @@
 //! `dcspool verify`: reads all of a directory, and prints what is damaged, one file a line.
 
 use super::CliError;
-use super::holdings::SpoolInventory;
-use super::place::{InspectedSpool, InspectedSpoolKind};
+use super::inspected::{InspectedSpool, InspectedSpoolKind};
+use super::inventory::SpoolInventory;
 use super::states::JournalSummary;
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, ResultMeta, SubtaskId, exit};

@@ -37,6 +37,6 @@ pub fn from_payload(number: u16, payload: &[u8]) -> Result<Record, DecodeError> 
 #[cfg(test)]
 mod damage_tests;
 #[cfg(test)]
-mod page_tests;
+mod format_doc_tests;
 #[cfg(any(test, feature = "fakes"))]
 pub mod samples;

@@ -27,7 +27,7 @@ fn golden_bytes() {
     assert_eq!(bytes.len() as u64, FIRST_CHUNK_BYTES);
     assert_eq!(
         bytes[..88 + 40 * 3],
-        crate::drawn_tests::documented_bytes("journal"),
+        crate::format_doc::documented_bytes("journal"),
         "the format has changed"
     );
     assert!(bytes[88 + 40 * 3..].iter().all(|b| *b == 0));

@@ -1,34 +1,34 @@
 //! The interface to dc for programs that dcrun starts; the C library and the shell commands only wrap it. It
 //! writes checkpoints and results, and never removes one.
 
-mod by_hand;
 mod cells;
+mod checkpoint_schedule;
 mod domain;
 mod env;
 mod error;
-mod fit;
-mod list;
 pub mod next;
-mod pace;
 mod restart;
+mod result_shape;
 mod size_limit;
+mod standalone;
 mod store;
+mod subtask_list;
 
-pub use by_hand::{StandaloneSpoolError, standalone_job_uuid};
+pub use checkpoint_schedule::CheckpointSchedule;
 pub use env::{KernelEnv, KernelEnvError, STANDALONE_SPOOL};
 pub use error::{KernelDomainError, KernelError};
-pub use pace::CheckpointSchedule;
+pub use standalone::{StandaloneSpoolError, standalone_job_uuid};
 
 use crate::checkpoint::{CheckpointError, Region, RegionMut};
 use crate::progress::ProgressSlot;
 use dc_domain::Domain;
 use dc_model::{Attempt, KernelStep, Rank, Restart, SubtaskId};
 use dc_sys::files::{DiskIo, RealDisk};
-use list::RankSubtaskList;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Instant;
 use store::KernelStore;
+use subtask_list::RankSubtaskList;
 
 /// The only region of a shell kernel's checkpoint.
 pub const STREAM_REGION: u32 = 0;

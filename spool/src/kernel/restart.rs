@@ -1,7 +1,7 @@
 //! Chooses the checkpoint that this attempt resumes from: under dcrun the one that the starter chose; for a standalone
 //! kernel the newest valid one of a run without a result.
 
-use super::{Kernel, KernelError, by_hand};
+use super::{Kernel, KernelError, standalone};
 use crate::checkpoint::CheckpointReader;
 use dc_model::Restart;
 use dc_sys::files::escaped;
@@ -45,7 +45,7 @@ impl Kernel {
         let subtask = self.env.subtask;
         let Some(store) = self.store_if_exists()? else { return Ok(None) };
         // A result ends its run: the next run starts from the beginning, perhaps with a changed program.
-        let finished = by_hand::newest_result(&store.results, subtask)?;
+        let finished = standalone::newest_result(&store.results, subtask)?;
         let is_unfinished = |restart: &Restart| finished < restart.attempt && restart.attempt < store.attempt;
         let choice = store.checkpoints.newest_valid_matching(subtask, is_unfinished)?;
         let checkpoint = match choice.from {

@@ -1,7 +1,7 @@
 //! The kernel's part of the spool, opened on first use: the job's spool under dcrun, otherwise a standalone one.
 
-use super::by_hand::{self, StandaloneSpool};
-use super::{Kernel, KernelError};
+use super::standalone::StandaloneSpool;
+use super::{Kernel, KernelError, standalone};
 use crate::checkpoint::CheckpointStore;
 use crate::layout::RESULT_DIR;
 use crate::result::ResultStore;
@@ -22,7 +22,7 @@ impl Kernel {
     /// Returns the store, creating a standalone spool if there is none.
     pub(super) fn store(&mut self) -> Result<&KernelStore, KernelError> {
         if self.store_if_exists()?.is_none() {
-            let claim = by_hand::open_or_create(Arc::clone(&self.disk), &self.env.spool)?;
+            let claim = standalone::open_or_create(Arc::clone(&self.disk), &self.env.spool)?;
             self.store = Some(self.open_standalone_store(claim)?);
         }
         match &self.store {
@@ -41,7 +41,7 @@ impl Kernel {
                         (CheckpointStore::open(&spool, job)?, ResultStore::open(&spool, job)?);
                     Some(KernelStore { checkpoints, results, attempt, _claim: None })
                 }
-                _ => match by_hand::open_existing(Arc::clone(&self.disk), &self.env.spool)? {
+                _ => match standalone::open_existing(Arc::clone(&self.disk), &self.env.spool)? {
                     Some(claim) => Some(self.open_standalone_store(claim)?),
                     None => None,
                 },
@@ -59,7 +59,7 @@ impl Kernel {
         let _ = claim.spool().subdir(RESULT_DIR).and_then(|dir| dir.remove_temp_files());
         let attempt = match self.env.attempt {
             Some(attempt) => attempt,
-            None => by_hand::next_attempt(&checkpoints, &results, self.env.subtask)?,
+            None => standalone::next_attempt(&checkpoints, &results, self.env.subtask)?,
         };
         Ok(KernelStore { checkpoints, results, attempt, _claim: Some(claim) })
     }

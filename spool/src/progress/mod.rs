@@ -6,12 +6,12 @@
 //! it is of (both written by libdcmpitime, `crates/mpitime/`), 6 is 1 once the kernel has asked whether a checkpoint is
 //! due, 7 the tag of the attempt that is asked for a checkpoint now.
 
-mod afar;
 pub mod map;
+mod reader;
 mod slot;
 mod slots;
 
-pub use afar::ProgressFileReader;
+pub use reader::ProgressFileReader;
 pub use slot::{ProgressSlot, report_work_time};
 pub use slots::{ProgressSlots, SlotProgress};
 

@@ -3,7 +3,7 @@
 
 use super::{Dtype, Layout, ResultFormat};
 use dc_domain::netcdf::NetCdfAttribute;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use serde_json::Value;
 use std::io::Read;
 

@@ -2,13 +2,13 @@
 //! alone decides which of them count.
 
 mod description;
-mod head;
+mod format;
 mod read;
 mod write;
 
 pub use dc_domain::dtype::{Dtype, Layout};
 pub use description::{ResultAxis, ResultDescription, ResultVariable};
-pub use head::{ResultFormat, ResultFormatError};
+pub use format::{ResultFormat, ResultFormatError};
 pub use read::{ResultPayloadStream, ResultReader};
 pub use write::ResultWriter;
 

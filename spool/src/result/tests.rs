@@ -56,7 +56,7 @@ fn golden_bytes() {
     write_result(&results, ATTEMPT, &DATA).unwrap();
     let written = std::fs::read(path(dir.path(), SUBTASK, ATTEMPT)).unwrap();
     assert_eq!(written, GOLDEN, "as written: {written:#04x?}");
-    assert_eq!(crate::drawn_tests::documented_bytes("result"), GOLDEN);
+    assert_eq!(crate::format_doc::documented_bytes("result"), GOLDEN);
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 mod create;
 mod remove;
-mod used;
+mod used_attempts;
 
 pub use remove::SpoolRemoval;
-pub use used::used_attempts;
+pub use used_attempts::used_attempts;
 
 use crate::job::{self, JobRecordError};
 use crate::journal::{self, JobJournalReplay, JournalError, JournalWriter};

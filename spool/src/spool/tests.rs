@@ -26,7 +26,7 @@ fn create_makes_only_the_documented_system_calls() {
     assert_eq!(names(&path), ["ckpt", "job", "journal.000001", "lock", "result"]);
     let ops: Vec<_> = disk.calls().into_iter().map(|call| format!("{:?}", call.op)).collect();
     let documented: Vec<_> =
-        crate::drawn_tests::documented_table("making").into_iter().map(|row| row[0].clone()).collect();
+        crate::format_doc::documented_table("making").into_iter().map(|row| row[0].clone()).collect();
     assert_eq!(ops, documented);
     for name in names(&path) {
         let mode = std::fs::metadata(path.join(&name)).unwrap().permissions().mode() & 0o777;
@@ -190,9 +190,9 @@ fn remove_leaves_foreign_files() {
 
 #[test]
 fn kill_during_create_leaves_a_whole_job_or_none() {
-    let calls = crate::drawn_tests::documented_table("making").len();
+    let calls = crate::format_doc::documented_table("making").len();
     let renamed =
-        crate::drawn_tests::documented_table("making").iter().position(|row| row[0] == "RenameNew").unwrap();
+        crate::format_doc::documented_table("making").iter().position(|row| row[0] == "RenameNew").unwrap();
     for n in 0..=calls {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("s");

@@ -6,11 +6,11 @@
 //! `fuzz/` (`make fuzz`).
 
 mod allocation;
+mod checksums;
 mod mutate;
 mod random;
 mod run;
 mod scratch;
-mod seal;
 mod targets;
 
 pub use run::{FuzzPanicGuard, FuzzSummary, corpus_dir, run_for, run_guarded};

@@ -89,8 +89,8 @@ impl Ledger {
                 start_ns,
                 alive_ns: alive.parse().unwrap_or(start_ns).max(end.map_or(start_ns, at)),
                 restart_step: line["from"].parse().unwrap(),
-                cpus: crate::shown::parse_cpu_list(&line["cpus"]).into_iter().collect(),
-                bound_cpus: crate::shown::parse_cpu_list(&line["bound"]).into_iter().collect(),
+                cpus: crate::rank_environment::parse_cpu_list(&line["cpus"]).into_iter().collect(),
+                bound_cpus: crate::rank_environment::parse_cpu_list(&line["bound"]).into_iter().collect(),
                 digest: result.map(|line| line["digest"].clone()),
                 has_ended: end.is_some(),
             }

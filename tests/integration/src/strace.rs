@@ -1,9 +1,9 @@
 //! Fault injection with strace(1): kills a program at any of its system calls, or makes the call fail,
 //! without changing the program. Programs that it executes are not traced.
 
+use crate::command::TestCommand;
 use crate::random::{TestRng, count_from_env};
-use crate::run::TestCommand;
-use crate::scratch::TestDir;
+use crate::test_dir::TestDir;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

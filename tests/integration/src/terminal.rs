@@ -1,8 +1,8 @@
 //! A pseudo-terminal, and a command that has it as its controlling terminal: typed text arrives as from a
 //! keyboard, and closing it is like closing the window.
 
+use crate::command::TestCommand;
 use crate::process;
-use crate::run::TestCommand;
 use crate::stream::CapturedStream;
 use crate::wait::{DEADLINE, until, within};
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};

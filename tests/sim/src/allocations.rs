@@ -1,6 +1,6 @@
 //! Simulated clients that request allocations, submit jobs into them, and free them when those jobs have ended.
 
-use crate::any::SimJob;
+use crate::random_jobs::SimJob;
 use crate::run::{ClusterSimulation, SECOND, SimEvent};
 use crate::violation::ClusterViolation;
 use dc_model::CpuSet;

@@ -1,6 +1,6 @@
 //! A model of the scheduler's journal: a crash keeps all synced records and perhaps some more.
 
-use crate::check::InvariantChecker;
+use crate::checker::InvariantChecker;
 use crate::faults::PlantedClusterBug;
 use crate::violation::ClusterViolation;
 use crate::work::SimWorkload;

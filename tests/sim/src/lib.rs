@@ -5,11 +5,10 @@
 //! Models: the daemon around the core and its disk, the rest of the starter, ranks, links, clocks and users.
 
 mod allocations;
-mod any;
-mod check;
+mod checker;
 mod clocks;
 mod disk;
-mod end;
+mod end_checks;
 pub mod failover;
 mod faults;
 mod link;
@@ -17,6 +16,7 @@ mod machine;
 mod node;
 mod orders;
 mod preempt;
+mod random_jobs;
 mod ranks;
 mod run;
 mod scheduler;

@@ -4,7 +4,7 @@ use crate::starter::SimStarter;
 use dc_model::JobUuid;
 use dc_model::cluster::FromNode;
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
-use dc_starter::client::privileged::DcExecClient;
+use dc_starter::client::dc_exec_client::DcExecClient;
 use dc_starter::client::{NodeJobDir, StarterConnectError, StarterControlEvent, StarterDisconnect};
 use dcd::daemon::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
 use std::cell::RefCell;

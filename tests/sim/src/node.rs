@@ -1,9 +1,9 @@
 //! A simulated node's events, which drive dcd's real agent and the starter models.
 
-use crate::any::job_index;
 use crate::faults::PlantedClusterBug;
 use crate::link::{SimConnection, UplinkMessage};
 use crate::machine::{SimAgentRequest, SimDcdTask, SimMachine};
+use crate::random_jobs::job_index;
 use crate::run::{ClusterSimulation, LEASE, MS, SECOND, SimEvent};
 use crate::starter::{SimStarter, SimStarterContext};
 use crate::violation::ClusterViolation;

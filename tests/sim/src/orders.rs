@@ -1,6 +1,6 @@
 //! The scheduler's orders to starters: batched for each starter, as dcsched does.
 
-use crate::any::{job_index, job_uuid};
+use crate::random_jobs::{job_index, job_uuid};
 use crate::run::ClusterSimulation;
 use crate::violation::SimAttemptKey;
 use dc_model::cluster::ToNode;

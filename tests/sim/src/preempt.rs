@@ -1,7 +1,7 @@
 //! Runs with a queue that preempts: their policy, and the checks of the scheduler's victims.
 
-use crate::any::{SimJob, job_uuid};
-use crate::check::AttemptTrace;
+use crate::checker::AttemptTrace;
+use crate::random_jobs::{SimJob, job_uuid};
 use crate::run::{ClusterSimulation, SECOND, SIGKILL};
 use crate::starter::{SimStarter, SimStarterContext};
 use crate::violation::ClusterViolation;

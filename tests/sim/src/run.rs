@@ -1,12 +1,12 @@
 //! One simulation run: events in order, until all jobs have ended or a checker has found a violation.
 
 use crate::allocations::{SimAllocation, random_allocations};
-use crate::any::{SimJob, random_job};
-use crate::check::InvariantChecker;
+use crate::checker::InvariantChecker;
 use crate::disk::SimJournal;
 use crate::faults::{FaultRates, PlantedClusterBug};
 use crate::link::UplinkMessage;
 use crate::node::{SimNode, SimNodeDefect, SimNodeEvent};
+use crate::random_jobs::{SimJob, random_job};
 use crate::scheduler::SimScheduler;
 use crate::violation::ClusterViolation;
 use dc_model::Tick;

@@ -1,10 +1,10 @@
 //! The scheduler: the real core, in a model of the daemon around it.
 
-use crate::any::{job_index, job_uuid};
 use crate::disk::replay_journal;
 use crate::faults::{OPERATOR_DRAIN_REASON, PlantedClusterBug};
 use crate::link::UplinkMessage;
 use crate::orders::read_report;
+use crate::random_jobs::{job_index, job_uuid};
 use crate::run::{ClusterSimulation, LEASE, MS, SimEvent, SimSchedulerEvent};
 use crate::violation::ClusterViolation;
 use dc_model::cluster::{ClusterRecord, FromNode, ToNode};

@@ -1,10 +1,10 @@
 //! A model of a serving starter's connection and timers, around the real lease table and ledger of reports.
 
-use crate::any::{SimJob, job_uuid};
-use crate::check::InvariantChecker;
+use crate::checker::InvariantChecker;
 use crate::faults::PlantedClusterBug;
 use crate::machine::{SimJobDirectory, SimSocket};
 use crate::orders::read_report;
+use crate::random_jobs::{SimJob, job_uuid};
 use crate::ranks::{SimProcess, known_attempt};
 use crate::run::{LEASE, SECOND, SIGKILL};
 use dc_model::lease::LeaseTerms;

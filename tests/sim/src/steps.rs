@@ -1,8 +1,8 @@
 //! The steps of scripts: of dcrun, srun and mpirun. A script continues whatever its steps' statuses are, as most
 //! scripts do, so only the scheduler can keep it from completing without its work.
 
-use crate::any::{SimJob, random_work};
-use crate::check::{AttemptTrace, InvariantChecker};
+use crate::checker::{AttemptTrace, InvariantChecker};
+use crate::random_jobs::{SimJob, random_work};
 use crate::run::{ClusterSimulation, LEASE};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};

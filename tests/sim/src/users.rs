@@ -1,8 +1,8 @@
 //! Simulated users: they submit jobs and steps, hold, release and requeue them, and expect holds and dependencies to be
 //! obeyed.
 
-use crate::any::job_uuid;
 use crate::faults::PlantedClusterBug;
+use crate::random_jobs::job_uuid;
 use crate::run::{ClusterSimulation, SECOND, SimEvent};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::SimJobKind;

@@ -3,7 +3,7 @@
 
 use super::{SubscriptionError, SubscriptionUpdate};
 use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
-use crate::request::answered_request_id;
+use crate::scheduler::request::answered_request_id;
 use crate::{ClusterError, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget};
 use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, ToClient};

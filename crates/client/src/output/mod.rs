@@ -1,7 +1,7 @@
 //! The handle of the thread that fetches the output of all nodes (`reader.rs`), with its commands and events.
 
 mod node;
-mod owed;
+mod outstanding;
 mod reader;
 mod skipped;
 
@@ -15,7 +15,7 @@ use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_node_client::client::JobStreamClient;
 use dcsched_core::job::DurableJobState;
-use owed::OutputStreamKey;
+use outstanding::OutputStreamKey;
 use reader::JobOutputReader;
 use skipped::SkippedEvent;
 use std::io;

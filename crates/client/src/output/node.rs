@@ -1,7 +1,7 @@
 //! One node of a subscribed job: its connection, and the output that it still has.
 
 use super::OutputReaderConfig;
-use super::owed::OutstandingOutput;
+use super::outstanding::OutstandingOutput;
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::wire::OutputPosition;
 use dc_node_client::client::JobStreamClient;

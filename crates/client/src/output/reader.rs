@@ -6,7 +6,7 @@
 //! silent node is awaited as long as the scheduler says that it is alive.
 
 use super::node::{NODE_RETRY_DELAY_MIN, NodeStreamState, OutputSourceNode, RemainingOutput};
-use super::owed::OutputStreamKey;
+use super::outstanding::OutputStreamKey;
 use super::skipped::SkippedEvent;
 use super::{OutputReaderCommand, OutputReaderConfig, OutputReaderEvent};
 use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};

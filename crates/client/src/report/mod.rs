@@ -1,15 +1,15 @@
 //! A job's report: predicted and actual time, balance, efficiency, lost time and slow subtasks. It is built from the
 //! job's records: during the run as they are made, or by `--report` from the journal.
 
-mod account;
+mod builder;
+mod progress;
 mod resized;
 mod slowest;
-mod standing;
 
-pub use account::{JobReportBuilder, SubtaskTiming};
+pub use builder::{JobReportBuilder, SubtaskTiming};
+pub use progress::{JobRunProgress, JobRunState};
 pub use resized::RequestResizeSummary;
 pub use slowest::{AttemptLocation, SlowestSubtask, SlownessCause};
-pub use standing::{JobRunProgress, JobRunState};
 
 /// The figures of a job's report.
 #[derive(Clone, PartialEq, Debug)]

@@ -2,9 +2,9 @@
 
 use super::{ValueKind, invalid_value_error, text, toml_string};
 use crate::choices::RelaySetting;
+use crate::endpoint::{HostPort, ServiceEndpoint, parse_host};
 use crate::error::quoted;
 use crate::pattern;
-use crate::place::{HostPort, ServiceEndpoint, parse_host};
 use std::path::Path;
 use toml::de::DeValue;
 

@@ -11,9 +11,10 @@ pub use numbers::{AllOrSizeKind, ByteSizeKind, CountKind, DurationKind, SpeedFac
 
 use crate::choices::{KeywordValue, PartnerSetting, TopologySetting};
 use crate::error::quoted;
-use crate::near::closest_match;
 use crate::pattern;
-use dc_model::{CpuSet, GresCounts, resources};
+use crate::suggest::closest_match;
+use dc_model::node::gres;
+use dc_model::{CpuSet, GresCounts};
 use dc_net::PeerName;
 use std::fmt::Debug;
 use std::marker::PhantomData;
@@ -174,7 +175,7 @@ impl ValueKind for ResourcesKind {
     type Value = GresCounts;
 
     fn describe(&self) -> String {
-        format!("a text with {}", resources::GRES_SYNTAX)
+        format!("a text with {}", gres::GRES_SYNTAX)
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<GresCounts, String> {

@@ -1,7 +1,7 @@
 //! Value kinds for durations, sizes, counts and factors.
 
 use super::{ValueKind, invalid_value_error, text, toml_string, wrong_type_error};
-use dc_model::size;
+use dc_model::syntax::size;
 use std::path::Path;
 use toml::de::DeValue;
 

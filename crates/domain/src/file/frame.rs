@@ -4,7 +4,7 @@ use super::datasets::{self, OpenDataset};
 use super::{DomainFile, DomainFileError};
 use crate::mesh::{MeshConnectivity, MeshOrigin};
 use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference, NetCdfOutputLayout};
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use dc_sys::hash::identify;
 use std::fs::File;
 use std::path::Path;

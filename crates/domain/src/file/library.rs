@@ -4,7 +4,7 @@
 #![allow(unsafe_code)]
 
 use crate::DomainError;
-use dc_model::shown::{escape_controls, escaped};
+use dc_model::syntax::escape::{escape_controls, escaped};
 use nix::libc::{self, c_int, c_void};
 use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;

@@ -16,7 +16,7 @@ use super::{
 use crate::mesh::{MeshConnectivity, MeshGraph, MeshOrigin, PartitionedMesh};
 use datasets::OpenDataset;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use dc_sys::hash::hash_chunks;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use std::ffi::OsStr;

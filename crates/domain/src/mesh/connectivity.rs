@@ -3,11 +3,11 @@
 
 use super::{MeshGraph, check_size};
 use crate::dataset::{ArrayDataset, for_each_chunk};
+use crate::formats::netcdf::NetCdfGridReader;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
-use crate::netcdf_domain::NetCdfGridReader;
 use crate::variable::{GridLocation, apply_indices};
 use crate::{CellInterpretation, DomainError, DomainSelection};
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 
 const MPAS_NEIGHBOURS_VARIABLE: &str = "cellsOnCell";
 /// MPAS's variable with the number of valid neighbours of each cell.

@@ -1,9 +1,9 @@
 //! Detects what this host permits dcd: how it can kill all of a job's ranks, and which limits it can set. Detected once
 //! at start-up and reported at registration.
 
-mod groups;
+mod cgroup_probe;
 
-pub use groups::{CgroupProbe, CgroupV1Probe, CgroupV2Probe, probe_cgroups};
+pub use cgroup_probe::{CgroupProbe, CgroupV1Probe, CgroupV2Probe, probe_cgroups};
 
 use dc_config::KillSetting;
 use dc_model::cluster::node::{CgroupLimitSupport, KillMode};

@@ -2,14 +2,13 @@
 //! and environment. Named after the job, so that a resume finds it when both dcrun and the starter are dead.
 
 use super::own::{CgroupVersion, own_cgroup_dir};
-use crate::process::calls::PidFd;
+use crate::process::syscalls::PidFd;
 use dc_model::JobUuid;
 use nix::errno::Errno;
 use nix::unistd::Pid;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 /// The environment variable that controls the use of a control group: 0 means never, 1 from the start; otherwise it is
 /// used after a delay.

@@ -1,6 +1,6 @@
 //! Control groups: version 2, version 1, or both side by side.
 
 pub mod group;
-pub mod homes;
 pub mod own;
+pub mod parents;
 pub mod ranks;

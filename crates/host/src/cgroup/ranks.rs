@@ -2,7 +2,7 @@
 //! limits, because creating one costs more than a launch.
 
 use super::group::JobCgroup;
-use super::homes::{CgroupParent, DEVICES, SUBTREE_CONTROL, locate_parent};
+use super::parents::{CgroupParent, DEVICES, SUBTREE_CONTROL, locate_parent};
 use crate::abilities::{CPUSET, MEMORY};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;

@@ -3,10 +3,10 @@
 //! and a false claim can at worst make it prefer other cores.
 
 mod content;
-mod view;
+mod overlap;
 
 pub use content::{ClaimContent, ENCLOSING_JOBS_MAX, NAME_BYTES_MAX};
-pub use view::{NeighbourClaim, core_contention, overlapping_claims};
+pub use overlap::{NeighbourClaim, core_contention, overlapping_claims};
 
 use dc_sys::files::LockedFile;
 use nix::errno::Errno;

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize};
 
 /// Words of a CPU mask, as long as any kernel's.
-pub const CPU_MASK_WORDS: usize = dc_model::cpuset::CPUS_MAX as usize / 64;
+pub const CPU_MASK_WORDS: usize = dc_model::node::cpuset::CPUS_MAX as usize / 64;
 /// Words of a mask of NUMA nodes: 1024 of them, as many as Linux can be built for.
 pub const NUMA_MASK_WORDS: usize = 16;
 const MPOL_PREFERRED: usize = 1;

@@ -10,7 +10,7 @@ use super::child::{self, ChildLaunchReport, ChildParams, NUMA_MASK_WORDS};
 use super::raw::can_hold_child;
 use super::stack::ChildStack;
 use super::{LaunchedProcess, ProcessLaunchError, ProcessLaunchPlan};
-use crate::process::calls::{pidfd_open, reap_blocking, signal_process};
+use crate::process::syscalls::{pidfd_open, reap_blocking, signal_process};
 use dc_model::{CpuSet, LaunchStage};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};

@@ -1,7 +1,7 @@
 //! Tests of the launcher alone, without the starter.
 
 use super::*;
-use crate::process::calls::{ProcessTermination, WaitTarget, peek_exited_child, reap};
+use crate::process::syscalls::{ProcessTermination, WaitTarget, peek_exited_child, reap};
 use nix::errno::Errno;
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -104,7 +104,7 @@ fn memoryless_numa_node_keeps_default_policy() {
 
 #[test]
 fn actual_cpu_binding_is_read_back() {
-    let allowed = crate::process::calls::cpu_affinity(Pid::from_raw(0)).unwrap();
+    let allowed = crate::process::syscalls::cpu_affinity(Pid::from_raw(0)).unwrap();
     let mut fixture = LaunchFixture::new(&[c"true"]);
     fixture.cpus = CpuSet::from_iter(allowed.first());
     let mut launcher = ProcessLauncher::new().unwrap();
@@ -140,7 +140,7 @@ fn wait_for_held_state(launcher: &ProcessLauncher, pid: Pid) -> HeldLaunchState 
 
 #[test]
 fn held_process_executes_after_predecessor_ends() {
-    let allowed = crate::process::calls::cpu_affinity(Pid::from_raw(0)).unwrap();
+    let allowed = crate::process::syscalls::cpu_affinity(Pid::from_raw(0)).unwrap();
     let mut launcher = ProcessLauncher::new().unwrap();
     let (ahead, writer) = predecessor();
     let mut fixture = LaunchFixture::new(&[c"sh", c"-c", c"exit $STATUS"]);

@@ -1,11 +1,11 @@
 //! Inspects and signals processes: their children, job tags and activity.
 
-pub mod calls;
+pub mod activity;
 pub mod children;
 mod pidfd;
+pub mod syscalls;
 pub mod tag;
 pub mod tree;
-pub mod work;
 
 use nix::sys::signal::{SigSet, Signal};
 

@@ -1,7 +1,7 @@
 //! A handle of a process that stays valid after its pid is reused: a pidfd, or before Linux 5.3 the process's
 //! directory in /proc.
 
-use super::calls::{WaitTarget, peek_exited_child, pidfd_open, pidfd_signal};
+use super::syscalls::{WaitTarget, peek_exited_child, pidfd_open, pidfd_signal};
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open, openat};
 use nix::poll::{PollFd, PollFlags, poll};

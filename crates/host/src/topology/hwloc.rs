@@ -7,7 +7,7 @@
 
 use super::TopologyError;
 use dc_model::CpuSet;
-use dc_model::cpuset::CPUS_MAX;
+use dc_model::node::cpuset::CPUS_MAX;
 use hwloc2::{Bitmap, ObjectType, TopologyObject};
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 

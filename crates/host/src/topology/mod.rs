@@ -3,15 +3,15 @@
 //! only file that uses hwloc), and `convert` converts the result.
 
 mod cache;
+mod convert;
 mod hwloc;
 mod probe;
-mod reading;
 mod source;
 
 pub use cache::TopologyCache;
 pub use source::{TopologySource, prepare_hwloc_environment, prepare_synthetic_topology};
 
-use crate::process::calls::cpu_affinity;
+use crate::process::syscalls::cpu_affinity;
 use dc_model::{CpuSet, Topology};
 use nix::unistd::Pid;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ pub enum TopologyError {
     #[error("{0} describes a machine without a CPU that may be used")]
     NoCpu(&'static str),
     /// A CPU number too large for Linux.
-    #[error("hwloc shows a CPU numbered {0}: numbers from {max} on are not supported", max = dc_model::cpuset::CPUS_MAX)]
+    #[error("hwloc shows a CPU numbered {0}: numbers from {max} on are not supported", max = dc_model::node::cpuset::CPUS_MAX)]
     CpuNumber(u32),
     /// The variable describes another machine, where nothing can be run from here.
     #[error(
@@ -137,7 +137,7 @@ pub fn discover_topology(source: &TopologySource) -> Result<DiscoveredTopology, 
         true => Some(cpu_affinity(Pid::from_raw(0)).map_err(|errno| TopologyError::Affinity(errno.into()))?),
         false => None,
     };
-    let (cores, numa, memory_only) = reading::convert_machine(&shape, allowed.as_ref());
+    let (cores, numa, memory_only) = convert::convert_machine(&shape, allowed.as_ref());
     if cores.is_empty() {
         return Err(match (allowed, source.variable()) {
             (Some(allowed), _) => TopologyError::NoneAllowed(allowed),

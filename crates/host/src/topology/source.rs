@@ -5,7 +5,7 @@
 #![allow(unsafe_code)]
 
 use super::TopologyError;
-use dc_model::cpuset::CPUS_MAX;
+use dc_model::node::cpuset::CPUS_MAX;
 use std::ffi::OsString;
 use std::io::Read;
 use std::path::PathBuf;

@@ -4,9 +4,9 @@
 //! A subscriber keeps a replica of the job's durable state: [`ToClient::Records`] delivers the job's records in order,
 //! numbered within the job. After a lost connection the subscriber resumes after the last record it has (`after`).
 
-use super::books::{AccountingEntry, AccountingQuery, AccountingTotals};
 use super::cron::{self, NextCronRun};
-use super::standing::{QueueRow, SchedulerQuery, ShareRow};
+use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
+use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
 use super::{
     CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
     SUBMIT_BYTES_MAX, SubtaskRow,
@@ -244,7 +244,7 @@ pub enum FromClient {
     /// Lists or controls the fail-over members. Since version 6.
     Failover {
         request: u64,
-        order: super::members::FailoverRequest,
+        order: super::query::members::FailoverRequest,
     },
     /// Queries the accounting database. Since version [`ALLOCATIONS_SINCE_VERSION`].
     Accounting {
@@ -353,17 +353,17 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::Site`].
     Site { request: u64, site: Box<super::SiteStatus> },
     /// Reply to [`SchedulerQuery::Alarms`].
-    Alarms { request: u64, alarms: Vec<super::alarms::AlarmRow> },
+    Alarms { request: u64, alarms: Vec<super::query::alarms::AlarmRow> },
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
-    Details { request: u64, jobs: Vec<super::detail::JobDetail>, next: u64 },
+    Details { request: u64, jobs: Vec<super::query::detail::JobDetail>, next: u64 },
     /// Reply to [`SchedulerQuery::ClusterInfo`].
-    ClusterInfo { request: u64, setup: super::detail::ClusterInfo },
+    ClusterInfo { request: u64, setup: super::query::detail::ClusterInfo },
     /// Reply to `FailoverRequest::List`.
-    Members { request: u64, members: Vec<super::members::FailoverMemberRow> },
+    Members { request: u64, members: Vec<super::query::members::FailoverMemberRow> },
     /// Reply to [`SchedulerQuery::Cores`].
-    Cores { request: u64, cores: super::cores::NodeCores },
+    Cores { request: u64, cores: super::query::cores::NodeCores },
     /// Progress of the ranks that have reported something new.
     Progress { job: JobUuid, ranks: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.

@@ -1,7 +1,7 @@
 //! Recurring jobs: a user's table as dccron installs it, and the rows that list next runs.
 
 use super::ResourceRequest;
-use super::books::{AccountingRow, row};
+use super::query::accounting::{AccountingRow, row};
 
 /// The longest text of a table, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;

@@ -1,7 +1,7 @@
 //! Golden bytes of messages whose fields all differ, so that swapping two fields is detected.
 
-use super::books::{AccountingEntry, AccountingRow, AccountingTotals};
 use super::cron::{self, CronOverlap, CronRequest, NextCronRun};
+use super::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals};
 use super::*;
 use crate::wire::EnforcedLimits;
 use crate::{GresCounts, JobUuid};

@@ -1,15 +1,18 @@
 //! The wire encoding of cluster messages. Types that are also stored have a separate layout in [`crate::stored`].
 
-use super::books::{self, AccountingQuery, AccountingRow};
 use super::client::{ENROL_KIND, EncodedRecord, JobRef, LIST_NODES_KIND};
 use super::cron::{self, CronEntry, CronOverlap, CronRequest, CronTable};
-use super::data::{BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, ThreadBacktrace};
-use super::data::{CHUNK_BYTES_MAX, COPIES_MAX, FORWARD_NODES_MAX, NodeAddress, RESULTS_MAX, ResultRequest};
-use super::members::{FailoverMemberRow, FailoverRequest, HeadHostStatus};
+use super::data::{
+    BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHUNK_BYTES_MAX, COPIES_MAX, FORWARD_NODES_MAX,
+    NodeAddress, RESULTS_MAX, ResultRequest, ThreadBacktrace,
+};
 use super::node::{CgroupLimitSupport, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage};
 use super::peer::{FETCHED_STREAMS_MAX, StreamEnd};
-use super::policy::QUEUES_MAX;
-use super::waits::DEPENDENCIES_MAX;
+use super::query::accounting;
+use super::query::accounting::{AccountingQuery, AccountingRow};
+use super::query::members::{FailoverMemberRow, FailoverRequest, HeadHostStatus};
+use super::request::dependencies::DEPENDENCIES_MAX;
+use super::request::policy::QUEUES_MAX;
 use super::*;
 use crate::codec::{
     BoundedList, BoundedText, BoxLayout, ByteReader, DecodeError, EnumLayout, FixedArray, FlaggedOption,
@@ -32,7 +35,7 @@ type KeyLines = BoundedList<BoundedText<512>>;
 type ProgressList = BoundedList<WireFormat, PROGRESS_RANKS_MAX>;
 type ChunkBytes = BoundedList<WireFormat, CHUNK_BYTES_MAX>;
 type FrameText = TruncatedText<BACKTRACE_FRAME_BYTES_MAX>;
-type FilterValues = BoundedList<BoundedText<{ books::TEXT_BYTES_MAX }>>;
+type FilterValues = BoundedList<BoundedText<{ accounting::TEXT_BYTES_MAX }>>;
 type CronText = BoundedText<{ cron::TEXT_BYTES_MAX }>;
 
 macro_rules! messages {

@@ -153,7 +153,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
         FromClient::Reload { request: 1 },
         FromClient::Accounting {
             request: 1,
-            query: Box::new(super::books::AccountingQuery {
+            query: Box::new(super::query::accounting::AccountingQuery {
                 ids: vec![2],
                 uids: vec![3],
                 names: vec!["n".into()],
@@ -369,7 +369,7 @@ fn cluster_messages_round_trip() {
         FromClient::Watch { request: 1, job: JobRef::Id(2), after: 3 },
         FromClient::InJob { job: 7, task: Some(3) },
     ];
-    let order = super::members::FailoverRequest::HandOver { to: "b".into() };
+    let order = super::query::members::FailoverRequest::HandOver { to: "b".into() };
     let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();
     assert_round_trips(
         &[sample_from_client_messages(), added].concat(),

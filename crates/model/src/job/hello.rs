@@ -2,7 +2,7 @@
 
 use super::{JobOptions, JobRecord, NodeOptions, OutputTarget, RunInputs, StdinSource};
 use crate::CpuBind;
-use crate::pattern::FilePattern;
+use crate::syntax::pattern::FilePattern;
 use crate::wire::{EnforcedLimits, OpenMpSetup, OutputSink, StarterHello, StarterHost, StreamPlan};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

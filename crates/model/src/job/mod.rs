@@ -1,6 +1,7 @@
 //! The job record: the only description of a job, written when it starts. The core's decisions, the starter's orders
 //! and the displayed information derive from it. dc-spool writes it to a file.
 
+mod abridged;
 mod array;
 mod binding;
 mod blocks;
@@ -14,8 +15,7 @@ mod node_options;
 mod options;
 mod record;
 mod section;
-mod short;
-mod source;
+mod stdin;
 mod streams;
 mod subtasks;
 
@@ -30,6 +30,6 @@ pub(crate) use node_options::take_broadcast_dir;
 pub use node_options::{NodeMpiHint, NodeOptions, OutputOpenMode};
 pub use options::{FailurePolicy, JobOptions, MergeKind, MergeTarget, RetryGrowth, TimeLimitWarning};
 pub use record::{DomainIdentity, DomainKind, JobRecord};
-pub use source::StdinSource;
+pub use stdin::StdinSource;
 pub use streams::{OriginalStdin, OutputTarget, StdinOption, StreamOptions};
 pub use subtasks::{JobSubtasks, SUBTASKS_MAX};

@@ -6,7 +6,7 @@
 
 mod boot;
 mod dir;
-pub mod door;
+pub mod discovery;
 mod reach;
 mod tunnel;
 

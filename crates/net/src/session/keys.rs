@@ -1,6 +1,6 @@
 //! Changes of the accepted keys during a session.
 
-use super::{LinkError, LinkSession, PeerIdentity, SessionStage, own};
+use super::{LinkError, LinkSession, PeerIdentity, SessionStage, control_frames};
 use crate::instant::UnixSeconds;
 use crate::names::PeerRole;
 use crate::peers::{KeyRejection, TrustedPeers};
@@ -35,7 +35,8 @@ impl LinkSession {
             }
             Err(refused) => {
                 // A joiner's queue has at most the greeting, which the notice must follow.
-                self.must_send_refusal = self.outbox.push_frame(own::REFUSED_FRAME, |_| {}).is_ok();
+                self.must_send_refusal =
+                    self.outbox.push_frame(control_frames::REFUSED_FRAME, |_| {}).is_ok();
                 self.stage = SessionStage::Failed(refused.into());
                 self.check_failed()
             }

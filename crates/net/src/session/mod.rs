@@ -2,10 +2,10 @@
 //! come out. No data of the other side is decoded before it is authenticated, and no frame before its kind, sender and
 //! length are checked.
 
+mod control_frames;
 mod error;
 mod keys;
 mod outbox;
-mod own;
 mod receive;
 mod send;
 mod settings;
@@ -24,9 +24,9 @@ use crate::local::UnixPeerCredentials;
 use crate::names::{PeerName, PeerRole};
 use crate::peers::TrustedPeer;
 use crate::tls::{KeyAdmission, TlsEndpoint};
+use control_frames::SessionGreeting;
 use dc_model::ProtocolVersions;
 use outbox::SessionSendQueue;
-use own::SessionGreeting;
 use rustls::Connection;
 use std::io;
 use wire::SessionTransport;
@@ -205,7 +205,7 @@ impl LinkSession {
         let mut outbox = SessionSendQueue::new(settings.outbox_bytes_max.max(1 << 10));
         // The queue is empty, so it has room.
         let hello = SessionGreeting { versions: settings.versions, epoch: settings.epoch, not_leader: None };
-        let _ = outbox.push_frame(own::HELLO_FRAME, |out| hello.write(out));
+        let _ = outbox.push_frame(control_frames::HELLO_FRAME, |out| hello.write(out));
         Self {
             stage: if identity.is_some() {
                 SessionStage::AwaitingGreeting
@@ -255,7 +255,7 @@ impl LinkSession {
         self.outbox = SessionSendQueue::new(1 << 10);
         let hello = SessionGreeting { versions: self.settings.versions, epoch: 0, not_leader: Some(why) };
         // The queue is empty, so it has room.
-        let _ = self.outbox.push_frame(own::HELLO_FRAME, |out| hello.write(out));
+        let _ = self.outbox.push_frame(control_frames::HELLO_FRAME, |out| hello.write(out));
         self.queue_goodbye(text);
     }
 
@@ -284,8 +284,8 @@ impl LinkSession {
         // During the handshake TLS tells the other side. Queued frames must not reach a refused key, and one
         // may be partly sent already: then the connection is closed without a notice.
         if matches!(error, LinkError::Refused(_)) && self.identity.is_some() {
-            self.must_send_refusal =
-                self.outbox.is_empty() && self.outbox.push_frame(own::REFUSED_FRAME, |_| {}).is_ok();
+            self.must_send_refusal = self.outbox.is_empty()
+                && self.outbox.push_frame(control_frames::REFUSED_FRAME, |_| {}).is_ok();
         }
         self.stage = SessionStage::Failed(error.clone());
         Err(error)

@@ -1,10 +1,10 @@
 //! The receiving half of a session: the handshake, the greeting, and frames as events.
 
-use super::own::{self, SessionGreeting};
+use super::control_frames::SessionGreeting;
 use super::wire::{self, READ_BYTES};
 use super::{
-    LinkError, LinkEvent, LinkSession, PeerIdentity, SessionCloseState, SessionStage, escape_peer_text,
-    from_io,
+    LinkError, LinkEvent, LinkSession, PeerIdentity, SessionCloseState, SessionStage, control_frames,
+    escape_peer_text, from_io,
 };
 use crate::frames::{FIRST_RESERVED_KIND, FrameHeader};
 use crate::join::{JoinChannelBinding, JoinGrant, JoinRefusal, JoinRequest};
@@ -115,7 +115,7 @@ impl LinkSession {
         let Some(head) = self.inbox.peek_header()? else { return Ok(None) };
         let party = identity.party();
         if head.kind >= FIRST_RESERVED_KIND {
-            own::check(head, party, self.joining.is_some())?;
+            control_frames::check(head, party, self.joining.is_some())?;
         } else if let PeerIdentity::Joiner(key) = identity {
             // The joiner sent something other than a join request, so it considers itself a member of the cluster.
             return Err(KeyRejection::Unknown(*key).into());
@@ -129,14 +129,14 @@ impl LinkSession {
         let Some(head) = self.checked_header()? else { return Ok(()) };
         if let Some(why) = self.peer_versions.and_then(|hello| hello.not_leader) {
             return match head.kind {
-                own::BYE_FRAME if !head.is_complete => Ok(()),
-                own::BYE_FRAME => {
+                control_frames::BYE_FRAME if !head.is_complete => Ok(()),
+                control_frames::BYE_FRAME => {
                     Err(LinkError::NotLeader { why, text: escape_peer_text(self.inbox.take(head)) })
                 }
                 _ => Err(LinkError::Hello),
             };
         }
-        if head.kind != own::HELLO_FRAME {
+        if head.kind != control_frames::HELLO_FRAME {
             return Err(LinkError::Hello);
         }
         if !head.is_complete {
@@ -153,7 +153,7 @@ impl LinkSession {
         if let Some(joining) = &self.joining {
             let channel = self.channel_binding().ok_or(LinkError::Closed)?;
             let body = JoinRequest::encode(&joining.token, &joining.name, &channel);
-            let _ = self.outbox.push_frame(own::JOIN_FRAME, |out| out.extend_from_slice(&body));
+            let _ = self.outbox.push_frame(control_frames::JOIN_FRAME, |out| out.extend_from_slice(&body));
         }
         Ok(())
     }
@@ -202,38 +202,38 @@ impl LinkSession {
     }
 
     fn on_control_frame(&mut self, head: FrameHeader) -> Result<Option<LinkEvent<'static>>, LinkError> {
-        let channel = if head.kind == own::JOIN_FRAME { self.channel_binding() } else { None };
+        let channel = if head.kind == control_frames::JOIN_FRAME { self.channel_binding() } else { None };
         let body = self.inbox.take(head);
         match head.kind {
-            own::BYE_FRAME => {
+            control_frames::BYE_FRAME => {
                 let text = escape_peer_text(body);
                 self.stage = SessionStage::Ended;
                 Ok(Some(LinkEvent::Ended { text }))
             }
-            own::JOIN_FRAME
+            control_frames::JOIN_FRAME
                 if self.stage == SessionStage::Up && matches!(self.identity, Some(PeerIdentity::Peer(_))) =>
             {
                 self.stage = SessionStage::JoinRequested;
                 self.answer_join(Err(JoinRefusal::KeyTaken));
                 Ok(None)
             }
-            own::JOIN_FRAME if self.stage == SessionStage::Up => {
+            control_frames::JOIN_FRAME if self.stage == SessionStage::Up => {
                 let request = channel.and_then(|channel| JoinRequest::decode(body, channel));
                 let request = request.ok_or(LinkError::NoJoin)?;
                 self.stage = SessionStage::JoinRequested;
                 Ok(Some(LinkEvent::Join(request)))
             }
-            own::JOIN_FRAME => Err(LinkError::NoJoin),
-            own::JOINED_FRAME => {
+            control_frames::JOIN_FRAME => Err(LinkError::NoJoin),
+            control_frames::JOINED_FRAME => {
                 let joined = JoinGrant::decode(body).ok_or(LinkError::Hello)?;
                 self.stage = SessionStage::Ended;
                 Ok(Some(LinkEvent::Joined(joined)))
             }
-            own::JOIN_REFUSED_FRAME => {
+            control_frames::JOIN_REFUSED_FRAME => {
                 let code = body.first().and_then(|code| JoinRefusal::from_number(*code));
                 Err(code.unwrap_or(JoinRefusal::NotAccepted).into())
             }
-            own::REFUSED_FRAME => Err(LinkError::not_accepted(self.own_fingerprint)),
+            control_frames::REFUSED_FRAME => Err(LinkError::not_accepted(self.own_fingerprint)),
             // A repeated greeting.
             _ => Err(LinkError::Hello),
         }

@@ -1,6 +1,8 @@
 //! The sending half of a session: the queue of frames, and the orderly end.
 
-use super::{FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, from_io, own};
+use super::{
+    FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, control_frames, from_io,
+};
 use crate::frames::{FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::join::{JoinGrant, JoinRefusal};
 use std::io::{self, Write};
@@ -13,10 +15,12 @@ impl LinkSession {
         }
         // A joiner's queue has nothing else in it, so it has room.
         let _ = match answer {
-            Ok(joined) => {
-                self.outbox.push_frame(own::JOINED_FRAME, |out| out.extend_from_slice(&joined.encode()))
+            Ok(joined) => self
+                .outbox
+                .push_frame(control_frames::JOINED_FRAME, |out| out.extend_from_slice(&joined.encode())),
+            Err(code) => {
+                self.outbox.push_frame(control_frames::JOIN_REFUSED_FRAME, |out| out.push(code as u8))
             }
-            Err(code) => self.outbox.push_frame(own::JOIN_REFUSED_FRAME, |out| out.push(code as u8)),
         };
         self.close("");
     }
@@ -100,12 +104,12 @@ impl LinkSession {
 
     pub(super) fn queue_goodbye(&mut self, text: &str) {
         self.closing = SessionCloseState::Queued;
-        let mut end = text.len().min(own::BYE_BYTES_MAX);
+        let mut end = text.len().min(control_frames::BYE_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;
         }
         // If the queue is full, it is sent without the text.
-        let _ = self.queue(own::BYE_FRAME, |out| out.extend_from_slice(&text.as_bytes()[..end]));
+        let _ = self.queue(control_frames::BYE_FRAME, |out| out.extend_from_slice(&text.as_bytes()[..end]));
     }
 
     /// Whether the session can be dropped: it was closed and everything is sent, or it has failed and its

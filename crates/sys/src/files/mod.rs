@@ -9,23 +9,23 @@
 //!
 //! This module knows no file formats.
 
-mod appended;
+mod append_only;
+mod atomic_file;
 mod dir;
 mod disk;
 mod error;
 mod locked;
-mod new_file;
 mod read_file;
 mod space;
-mod unfinished;
+mod temp_file;
 
-pub use appended::AppendOnlyFile;
-pub use dc_model::shown::{EscapedText, escaped};
+pub use append_only::AppendOnlyFile;
+pub use atomic_file::AtomicFile;
+pub use dc_model::syntax::escape::{EscapedText, escaped};
 pub use dir::{DirEntryKind, OpenDir, OpenDirEntry};
 pub use disk::{DiskIo, RealDisk};
 pub use error::{FileError, FileErrorCause, FileOp};
 pub use locked::LockedFile;
-pub use new_file::AtomicFile;
 pub use read_file::ReadOnlyFile;
 pub use space::{BackgroundSampler, used_percent};
 

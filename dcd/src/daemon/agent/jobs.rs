@@ -4,7 +4,7 @@ use super::job::{NodeJob, NodeJobAction};
 use super::{AgentHost, JobOpenRefusal, NodeAgent, PendingJobOpen, SchedulerLinkState};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use dc_model::wire::{FromStarter, StarterHello, ToStarter};
 use dc_starter::client::StarterConnectError;
 use std::path::PathBuf;

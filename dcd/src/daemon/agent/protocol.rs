@@ -3,7 +3,7 @@
 use super::job::NodeJob;
 use super::{AgentHost, NodeAgent, SchedulerLinkState, orders};
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::shown::escape_controls;
+use dc_model::syntax::escape::escape_controls;
 use tracing::{info, warn};
 
 /// After this time the node reports itself settled even if a starter has not answered, in ns.

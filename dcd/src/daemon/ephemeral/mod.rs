@@ -1,11 +1,11 @@
 //! A node of a private cluster. It has no configuration and no persistent state: its boot message holds all settings,
 //! its directory is temporary, and it exits with all its ranks when its standard input ends.
 
-mod guest;
+mod host;
 mod serve;
 mod slurm;
 
-pub(super) use guest::EphemeralHost;
+pub(super) use host::EphemeralHost;
 
 use super::{NodeDaemon, NodeSettings, PeerPortSettings};
 use dc_config::{HostPort, SiteConfig, UserDirs};
@@ -17,7 +17,7 @@ use dc_net::private::{
     PrivateDaemonDir, StdioTunnel, TunnelSide,
 };
 use dc_sys::files::escaped;
-use guest::SchedulerRoute;
+use host::SchedulerRoute;
 use nix::sys::signal::SigSet;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{AccessFlags, access};

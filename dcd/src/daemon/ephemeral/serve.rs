@@ -1,7 +1,7 @@
 //! The loop of an ephemeral node: what signals mean to it, and when it ends.
 
 use super::slurm;
-use crate::daemon::turn::NodeDaemonExit;
+use crate::daemon::event_loop::NodeDaemonExit;
 use crate::daemon::workers::PoolResultSender;
 use crate::daemon::{NodeDaemon, WorkerMessage, clock};
 use dc_model::wire::ToStarter;

@@ -47,7 +47,8 @@ pub fn requeue_if_lost(batch_host: &str) {
     let listed = String::from_utf8_lossy(&listed.stdout);
     // The number of an array lists all its members.
     let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{job} ")));
-    let left = list.and_then(|list| dc_model::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
+    let left =
+        list.and_then(|list| dc_model::syntax::hostlist::parse(list, NODES_MAX).ok()).unwrap_or_default();
     if left.first() == Some(&node()) && left.iter().all(|name| name != batch_host) {
         let member = env_number("SLURM_ARRAY_JOB_ID").zip(env_number("SLURM_ARRAY_TASK_ID"));
         let _ =

@@ -9,9 +9,9 @@ use super::nodes::KnownNodes;
 use dc_model::cluster::data::{DataReply, DataRequest, NodeAddress};
 use dc_model::codec::DecodeError;
 use dc_net::Sha256;
+use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
-use dc_node_client::line::{BlockingConn, BlockingConnError};
 use dc_node_client::tree::{FileReceiveProgress, ForwardedFile, branches, send_to_branch, truncate_reason};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +131,7 @@ pub(super) fn send(
 ) -> Result<(), BlockingConnError> {
     let Some(file) = blobs.open(hash) else { return channel.send(&DataReply::Length(None)) };
     channel.send(&DataReply::Length(Some(file.len_bytes())))?;
-    dc_starter::transfer::answers::read_in_pieces(&file, &mut |chunk| channel.send(&DataReply::Chunk(chunk)))
+    dc_starter::transfer::handlers::read_in_pieces(&file, &mut |chunk| channel.send(&DataReply::Chunk(chunk)))
 }
 
 /// Makes sure that a file is on this node: if it is missing, the other nodes are asked one after another.

@@ -4,7 +4,7 @@
 use super::backlog::CopyItem;
 use dc_model::wire::MpiFence;
 use dc_model::{Restart, SubtaskId};
-use dc_starter::safe_sets::SafeSetContribution;
+use dc_starter::checkpoint::safe_sets::SafeSetContribution;
 use std::collections::BTreeMap;
 
 #[derive(Default, Debug)]

@@ -9,12 +9,12 @@
 
 mod backlog;
 mod held;
+mod orphaned;
 mod partners;
-mod passed_on;
+mod replicator;
 mod reported;
 pub(crate) mod restore;
 mod store;
-mod watch;
 
 pub(crate) use backlog::FinishedResult;
 pub(crate) use partners::CopyTarget;
@@ -26,8 +26,8 @@ use dc_model::cluster::data::NodeAddress;
 use dc_model::job::JobRecord;
 use dc_model::wire::MpiFence;
 use dc_model::{JobUuid, Restart, SubtaskId};
+use dc_starter::checkpoint::safe_sets::SafeSetContribution;
 use dc_starter::client::{NodeJobDir, NodeJobDirs, StarterLiveness};
-use dc_starter::safe_sets::SafeSetContribution;
 use dc_starter::transfer::receive_checkpoint_changes;
 use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
@@ -94,7 +94,7 @@ impl CopyService {
         let replicator = target.and_then(|target| {
             let mailbox = ThreadMailbox::new().ok()?;
             let partners = PartnerNodes::new(known_nodes.clone(), job_dirs.clone(), target);
-            let thread = watch::CopyReplicator::new(
+            let thread = replicator::CopyReplicator::new(
                 partners,
                 store.clone(),
                 job_dirs.clone(),

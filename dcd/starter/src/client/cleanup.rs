@@ -36,7 +36,7 @@ pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
         false => kill_job_processes_in(job, dir)?,
     };
     let killed = killed + dc_host::cgroup::ranks::kill_leftover_groups(job, Some(dir))?;
-    crate::tmpdir::remove_all(dir);
+    crate::launch::tmpdir::remove_all(dir);
     for name in [SOCKET_FILE, LOCK_FILE] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

@@ -214,7 +214,7 @@ impl StarterConnection {
             }
         };
         for fd in fds {
-            self.received_fd = Some(dc_host::process::calls::take_ownership(fd));
+            self.received_fd = Some(dc_host::process::syscalls::take_ownership(fd));
         }
         match bytes {
             0 => drop(self.over.get_or_insert(StarterDisconnect::Ended)),

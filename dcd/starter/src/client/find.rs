@@ -1,7 +1,7 @@
 //! Finds the starters of this node: every job's directory is checked once, when dcd starts.
 
+use super::dc_exec_client::DcExecClient;
 use super::lock::{is_held, open_dir};
-use super::privileged::DcExecClient;
 use super::{LOCK_FILE, NodeJobDir, SOCKET_FILE};
 use dc_model::JobUuid;
 use nix::errno::Errno;

@@ -1,9 +1,9 @@
 //! Lets another user's job open only the GPUs of its running attempts. Its starter has no right to restrict devices,
 //! so dcd follows launches and ends on the control connection, and asks dc-exec whenever the set changes.
 
-use super::privileged::{DcExecClient, UserJob};
+use super::dc_exec_client::{DcExecClient, UserJob};
 use dc_exec::DeviceAccess;
-use dc_model::resources::GPU;
+use dc_model::node::gres::GPU;
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterHost, StarterState, ToStarter};
 use dc_model::{Attempt, GresDevice, SubtaskId};
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //! [`JobDir::new`] may block.
 
 use super::connect::{StarterConnectError, connect_socket};
+use super::dc_exec_client::{DcExecClient, DcExecClientError, UserJob};
 use super::gpus::GpuAccessController;
-use super::privileged::{DcExecClient, DcExecClientError, UserJob};
 use super::start::{PendingStarter, StarterStartError};
-use super::{StarterLiveness, clean_up, helper, liveness};
+use super::{StarterLiveness, clean_up, liveness, sweep_helper};
 use dc_exec::Stage;
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
@@ -168,7 +168,7 @@ impl NodeJobDir {
             Err(error) => Err(other(error)),
             Ok(starting) => self
                 .with_timeout(exec, of, starting)
-                .wait_and_map_status(helper::liveness_from_status)
+                .wait_and_map_status(sweep_helper::liveness_from_status)
                 .map_err(other),
         }
     }

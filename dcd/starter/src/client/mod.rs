@@ -18,15 +18,15 @@
 mod cleanup;
 mod connect;
 mod control;
-pub mod ends;
+pub mod dc_exec_client;
 mod find;
 mod gpus;
-pub mod helper;
 mod job_dir;
 pub(crate) mod lock;
 mod output;
-pub mod privileged;
+pub mod saved_ends;
 mod start;
+pub mod sweep_helper;
 
 pub use cleanup::clean_up;
 pub use connect::{StarterConnectError, StarterDisconnect};
@@ -42,7 +42,7 @@ pub use start::{PendingStarter, StarterStartError, start, start_with};
 pub const SOCKET_FILE: &str = "starter.sock";
 /// The name of the file that a starter keeps locked.
 pub const LOCK_FILE: &str = "starter.lock";
-/// The argument that makes the starter's program act as the [`helper`].
+/// The argument that makes the starter's program act as the [`sweep_helper`].
 pub const SWEEP_ROLE_ARG: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
 pub const SERVE_ROLE_ARG: &str = "serve";

@@ -2,7 +2,7 @@
 //! second one accepts connections, or has failed and reported why.
 
 use crate::spawn::{STARTER_VARIABLE, spawn_serving_starter};
-use dc_host::process::calls::{PidFd, ProcessTermination, WaitTarget, reap};
+use dc_host::process::syscalls::{PidFd, ProcessTermination, WaitTarget, reap};
 use dc_model::JobUuid;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::Pid;
@@ -28,7 +28,7 @@ pub enum StarterStartError {
     },
     /// dc-exec refused to start the starter.
     #[error(transparent)]
-    Privileged(#[from] super::privileged::DcExecClientError),
+    Privileged(#[from] super::dc_exec_client::DcExecClientError),
     /// The starter exited at once.
     #[error("the starter ended at once ({how}){}", colon_prefixed(.said))]
     Ended {
@@ -173,7 +173,7 @@ impl Drop for PendingStarter {
     fn drop(&mut self) {
         // The first process exits in a moment by itself: this waits no longer than the start takes.
         if !self.is_reaped {
-            let _ = dc_host::process::calls::reap_blocking(self.pid);
+            let _ = dc_host::process::syscalls::reap_blocking(self.pid);
         }
     }
 }

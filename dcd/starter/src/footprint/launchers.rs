@@ -1,8 +1,8 @@
 //! Detects an MPI job that inspection of the kernel's files missed, such as an mpirun behind make or Python. The
 //! processes of all attempts are listed at growing intervals, so that short subtasks cost nothing.
 
-use crate::stop_plan::is_mpi_launcher;
-use crate::table::AttemptTable;
+use crate::attempt::stop_plan::is_mpi_launcher;
+use crate::attempt::table::AttemptTable;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
 use dc_model::wire::FileFootprint;

@@ -9,10 +9,10 @@ mod search;
 pub use launchers::MpiLauncherWatch;
 
 use super::Starter;
-use super::attempt::AttemptState;
-use super::lookups::HelperEvent;
-use super::table::{AttemptEntry, AttemptKey};
 use super::timers::StarterTimer;
+use crate::attempt::state_machine::AttemptState;
+use crate::attempt::table::{AttemptEntry, AttemptKey};
+use crate::checkpoint::lookups::HelperEvent;
 use dc_model::wire::FileFootprint;
 use nix::sys::resource::{UsageWho, getrusage};
 use search::ChangedFileSearch;

@@ -2,14 +2,14 @@
 //! affect a rank's state, and each of its steps has a deadline.
 
 use super::{
-    GangDeadline, GangStage, Starter, command, launch_failure, launcher_failure, own_executable_path,
+    GangDeadline, GangStage, Starter, launch_failure, launcher_command, launcher_failure, own_executable_path,
 };
 use crate::STARTER_ROLE_ARG;
 use crate::job::nul_byte_error;
 use crate::shim::protocol::{GANG_VARIABLE, SHIM_ROLE_ARG};
 use crate::timers::StarterTimer;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
-use dc_host::process::calls::{ProcessTermination, WaitTarget, reap, signal_group, signal_process};
+use dc_host::process::syscalls::{ProcessTermination, WaitTarget, reap, signal_group, signal_process};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -31,7 +31,8 @@ impl Starter {
         gang.stage = GangStage::Assembling;
         if gang.spec.family == dc_model::MpiFamily::OpenMpi {
             gang.directory = Some(
-                command::create_private_directory(job.uuid, 0, gang.slots.len()).map_err(launcher_failure)?,
+                launcher_command::create_private_directory(job.uuid, 0, gang.slots.len())
+                    .map_err(launcher_failure)?,
             );
         }
         let shim = own_executable_path().map_err(launcher_failure)?;
@@ -41,11 +42,12 @@ impl Starter {
             Outcome::NotLaunched { stage, errno }
         };
         let (what, directory) = (&gang.spec, gang.directory.as_deref());
-        let argv = command::launcher_argv(&what.launcher, what.family, &gang.programs, directory, &words)
-            .map_err(of_string)?;
+        let argv =
+            launcher_command::launcher_argv(&what.launcher, what.family, &gang.programs, directory, &words)
+                .map_err(of_string)?;
         let shared = job.env.shared();
-        let has = |name: &str| command::is_set(shared, name);
-        let mut env = command::variables(gang.spec.family, gang.directory.as_deref(), has);
+        let has = |name: &str| launcher_command::is_set(shared, name);
+        let mut env = launcher_command::variables(gang.spec.family, gang.directory.as_deref(), has);
         env.push(format!("{GANG_VARIABLE}={}", gang.listener.address()));
         let env: Vec<CString> =
             env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
@@ -70,7 +72,7 @@ impl Starter {
         let plan = ProcessLaunchPlan {
             program,
             argv: [argv, &[]],
-            env: [&command::without_overridden(job.env.shared(), env), env],
+            env: [&launcher_command::without_overridden(job.env.shared(), env), env],
             // The server needs no directory; if the job's is missing, the ranks report that.
             cwd: job.cwd.as_deref().filter(|_| pmi.is_none()),
             cgroup_join_files: &[],

@@ -130,7 +130,7 @@ impl GangListener {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Some(listener) = &self.listener else { return };
         while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
-            let connection = dc_host::process::calls::take_ownership(fd);
+            let connection = dc_host::process::syscalls::take_ownership(fd);
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
             if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;

@@ -3,42 +3,41 @@
 //! natively launched ranks, name and spawn requests go through `requests` to `services`; `spawned` manages the new
 //! processes.
 
-mod command;
-mod ends;
 mod fences;
 mod interfaces;
 mod launcher;
-mod list;
+mod launcher_command;
 mod listener;
 mod native;
 mod open_mpi;
 mod pmi;
-mod pmi_requests;
 mod pmix;
+mod rank_exit;
 mod requests;
+mod safe_set_exchange;
 mod services;
-mod sets;
 mod shared_memory;
 mod shims;
 mod spawned;
+mod subtask_list;
 
 use super::Starter;
-use super::attempt::{AttemptEvent, AttemptState};
-use super::env::RestartCheckpoint;
-use super::streams::StreamKey;
-use super::table::{AttemptEndReport, AttemptKey, RankProcess};
 use super::timers::StarterTimer;
+use crate::attempt::state_machine::{AttemptEvent, AttemptState};
+use crate::attempt::table::{AttemptEndReport, AttemptKey, RankProcess};
+use crate::launch::env::RestartCheckpoint;
+use crate::stdio::pipes::StreamKey;
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
-use dc_host::process::calls::reap_blocking;
+use dc_host::process::syscalls::reap_blocking;
 use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
-pub use ends::STEP_FAILED_NOTICE;
 pub use fences::FenceContributions;
 use listener::{GangListener, GangSocketEvent};
 use native::NativeGang;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Pid, write};
+pub use rank_exit::STEP_FAILED_NOTICE;
 pub use requests::SPAWN_FAILED_NOTICE;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -321,7 +320,9 @@ impl Starter {
         if keys.len() > 1 {
             let entries = keys.iter().filter_map(|key| self.table.get(*key));
             let text: Vec<u8> = entries
-                .flat_map(|entry| list::subtask_line(&entry.launch, entry.restart_checkpoint.as_ref()))
+                .flat_map(|entry| {
+                    subtask_list::subtask_line(&entry.launch, entry.restart_checkpoint.as_ref())
+                })
                 .collect();
             let file = memory_file(&text).map_err(gone)?;
             extra =

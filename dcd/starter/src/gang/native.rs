@@ -5,14 +5,14 @@ use super::pmi::{PmiAction, PmiServer, group_number};
 use super::pmix::PmixServerConnection;
 use super::requests::{GangRequests, MpiRequester};
 use super::spawned::{SpawnPlacement, SpawnedProcess};
-use super::{GangDeadline, ProcessLaunchError, Starter, command};
-use crate::compat;
-use crate::lookups::PickedCheckpointSet;
+use super::{GangDeadline, ProcessLaunchError, Starter, launcher_command};
+use crate::attempt::table::AttemptKey;
+use crate::checkpoint::lookups::PickedCheckpointSet;
+use crate::launch::compat_env;
 use crate::pmix::protocol::{JOB_WORLD, Member, MpiServiceReply, SpawnProgram, ToPmixServer};
-use crate::table::AttemptKey;
 use crate::timers::StarterTimer;
 use dc_host::launch::{PMI_FD, ProcessLaunchPlan};
-use dc_host::process::calls::cpu_affinity;
+use dc_host::process::syscalls::cpu_affinity;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::job::NodeMpiHint;
 use dc_model::wire::{self, MpiFence, StarterHello};
@@ -245,16 +245,22 @@ impl Starter {
             .chain(
                 native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE.map(|name| (name, &*it.fastest))),
             )
-            .chain(command::DISABLE_MPI_BINDING_VARS)
+            .chain(launcher_command::DISABLE_MPI_BINDING_VARS)
             .chain([CHECKPOINT_BUDGET])
-            .filter(|(name, _)| is_mpi && !command::is_set(job.env.shared(), name));
+            .filter(|(name, _)| is_mpi && !launcher_command::is_set(job.env.shared(), name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
         let mut own = native.rank_variables(&native.worlds[&world], slot, gang.spec.family);
         // Open MPI names its files by the host, which several nodes may share.
         if !is_mpi && job.program.to_bytes().ends_with(b"/orted") && gang.directory.is_none() {
-            gang.directory =
-                command::create_private_directory(job.uuid, native.node, job.env.allowed_cpus().len()).ok();
-            let unset = ORTED_DIRECTORIES.into_iter().filter(|name| !command::is_set(job.env.shared(), name));
+            gang.directory = launcher_command::create_private_directory(
+                job.uuid,
+                native.node,
+                job.env.allowed_cpus().len(),
+            )
+            .ok();
+            let unset = ORTED_DIRECTORIES
+                .into_iter()
+                .filter(|name| !launcher_command::is_set(job.env.shared(), name));
             own.extend(
                 unset
                     .filter_map(|name| Some(format!("{name}={}", gang.directory.as_ref()?.display()).into())),
@@ -277,13 +283,14 @@ impl Starter {
         let native = gang.native.as_ref().ok_or(launcher_error(Errno::ECHILD))?;
         let (may_spawn, hint) = (native.may_spawn(), native.mpi_mode);
         let compat =
-            job.env.is_compat().then(|| compat::gang_vars(native.node, slot as u32, &gang.spec.nodes));
+            job.env.is_compat().then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
         let compat = to_cstrings(compat.unwrap_or_default());
-        let own = [command::without_overridden(&own, &compat), compat, to_cstrings([list])].concat();
+        let own = [launcher_command::without_overridden(&own, &compat), compat, to_cstrings([list])].concat();
         let made = self.prepare_and_launch(lead_key, |launcher, plan| {
-            let own = [command::without_overridden(plan.env[1], &own), own].concat();
-            let others = command::without_overridden(plan.env[0], &own);
-            let others = if hint.is_step() { others } else { command::without_misleading_vars(&others) };
+            let own = [launcher_command::without_overridden(plan.env[1], &own), own].concat();
+            let others = launcher_command::without_overridden(plan.env[0], &own);
+            let others =
+                if hint.is_step() { others } else { launcher_command::without_misleading_vars(&others) };
             let pmi = (hint != NodeMpiHint::StepWithoutPmi).then(|| socket.as_fd());
             launcher.launch(&ProcessLaunchPlan { env: [&others, &own], pmi, ..*plan })
         })?;

@@ -1,7 +1,7 @@
 //! The settings that Open MPI's ranks get in place of mpirun's.
 
-use super::command;
 use super::interfaces::MpiInterfaces;
+use super::launcher_command;
 use crate::pmix::protocol::SESSION_DIR;
 use dc_model::{Attempt, JobUuid};
 use std::ffi::{CString, OsStr};
@@ -27,8 +27,9 @@ pub struct OpenMpiContext<'a> {
 }
 
 pub fn settings(context: &OpenMpiContext<'_>) -> Vec<String> {
-    let has =
-        |names: &[&str]| names.iter().any(|name| command::is_set(context.env, &format!("OMPI_MCA_{name}")));
+    let has = |names: &[&str]| {
+        names.iter().any(|name| launcher_command::is_set(context.env, &format!("OMPI_MCA_{name}")))
+    };
     let directory = context.directory.display();
     let key = u128::from_le_bytes(context.job.0) ^ u128::from(context.attempt.0);
     let mut settings = vec![

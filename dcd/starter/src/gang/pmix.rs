@@ -5,7 +5,7 @@ use super::open_mpi::{self, OpenMpiContext};
 use super::pmi::{MpiRankPhase, group_number};
 use super::requests::MpiRequester;
 use super::services::ServicePost;
-use super::{GangStage, Starter, command, launcher_failure};
+use super::{GangStage, Starter, launcher_command, launcher_failure};
 use crate::STARTER_ROLE_ARG;
 use crate::pmix::protocol;
 use crate::pmix::protocol::{
@@ -48,7 +48,7 @@ impl Starter {
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         let Some(native) = &mut gang.native else { return Ok(()) };
         gang.stage = GangStage::Assembling;
-        let directory = command::create_private_directory(job.uuid, native.node, gang.slots.len())
+        let directory = launcher_command::create_private_directory(job.uuid, native.node, gang.slots.len())
             .map_err(launcher_failure)?;
         gang.directory = Some(directory.clone());
         std::fs::create_dir(directory.join(SESSION_DIR)).map_err(launcher_failure)?;
@@ -101,7 +101,7 @@ impl Starter {
         } else {
             SHARED_STORE
         };
-        let store = (!command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(store);
+        let store = (!launcher_command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(store);
         let env: Vec<_> = SERVER_VARIABLES.into_iter().chain(store).map(CString::from).collect();
         self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(peer_end.as_fd()))?;
         drop(peer_end);

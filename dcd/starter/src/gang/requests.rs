@@ -181,7 +181,7 @@ impl Starter {
                 self.send_to_pmix(&ToPmixServer::MpiServiceReply { ticket, reply })
             }
             Some((MpiRequester::Pmi { world, slot }, request, _)) => {
-                native.send_pmi_reply(world, slot, &super::pmi_requests::format_reply(&request, &reply));
+                native.send_pmi_reply(world, slot, &super::pmi::requests::format_reply(&request, &reply));
             }
             None => {}
         }

@@ -2,11 +2,11 @@
 //! kernels start when all shims are connected.
 
 use super::{GangStage, Starter, launch_failure, memory_file};
-use crate::attempt::AttemptEvent;
+use crate::attempt::state_machine::AttemptEvent;
+use crate::attempt::table::AttemptKey;
 use crate::shim::protocol::{FromShim, LAUNCH_MESSAGE, REAP_MESSAGE, ShimLaunchSpec};
-use crate::table::AttemptKey;
 use dc_host::launch::ProcessLaunchError;
-use dc_host::process::calls::ProcessTermination;
+use dc_host::process::syscalls::ProcessTermination;
 use dc_model::wire::AttemptUsage;
 use dc_model::{LaunchStage, Outcome};
 use nix::errno::Errno;

@@ -4,11 +4,11 @@
 use super::native::MpiWorld;
 use super::pmi::{MpiRankPhase, PmiServer};
 use super::services::ServicePost;
-use super::{LocalGang, Starter, command};
+use super::{LocalGang, Starter, launcher_command};
+use crate::attempt::table::{AttemptEntry, AttemptKey};
 use crate::pmix::protocol::{JOB_WORLD, Member, MpiSpawnRequest, SpawnProgram};
-use crate::table::{AttemptEntry, AttemptKey};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
-use dc_host::process::calls::{
+use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, child_usage, reap, signal_group, signal_process,
 };
 use dc_model::wire::AttemptLaunch;
@@ -206,9 +206,9 @@ impl Starter {
         let mut env = job.env.shared().to_vec();
         let yields = Vec::from_iter(place.is_shared.then(|| c"OMPI_MCA_mpi_yield_when_idle=1".to_owned()));
         for layer in [yields, of_host, strings(&program.env)?, own] {
-            env = [command::without_overridden(&env, &layer), layer].concat();
+            env = [launcher_command::without_overridden(&env, &layer), layer].concat();
         }
-        let env = command::without_misleading_vars(&env);
+        let env = launcher_command::without_misleading_vars(&env);
         let directory = (!program.directory.is_empty()).then(|| string(&program.directory)).transpose()?;
         let path = env.iter().find_map(|variable| variable.to_bytes().strip_prefix(b"PATH="));
         let launched = self.launcher.launch(&ProcessLaunchPlan {

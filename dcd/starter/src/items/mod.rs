@@ -6,13 +6,13 @@
 //! each worker its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The node
 //! dispatcher sends single bytes: [`START`] with the worker's standard input and output, or [`RELEASE`].
 
-mod dealer;
 mod idle;
-mod keeper;
-mod seat;
+mod node_dispatcher;
+mod supervisor;
+mod worker_slot;
 
-pub(super) use dealer::run_node_dispatcher;
-pub(super) use keeper::run_supervisor;
+pub(super) use node_dispatcher::run_node_dispatcher;
+pub(super) use supervisor::run_supervisor;
 
 use super::STARTER_ROLE_ARG;
 use dc_model::wire::StarterHello;

@@ -7,9 +7,9 @@ use super::abi::{
     DATA_ARRAY, INFO, PROC_RANK, PmixDataArray, PmixInfo, PmixOpCallback, PmixProc, SUCCEEDED, SUCCESS,
     UINT16, slice, strings,
 };
-use super::calls::{self, CALLBACK_TABLE_LEN};
-use super::locality;
+use super::callbacks::CALLBACK_TABLE_LEN;
 use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
+use super::{callbacks, locality};
 use dc_domain::file::library::{LibraryLoadError, open};
 use nix::libc::{self, c_char, c_int, c_void};
 use std::collections::BTreeSet;
@@ -103,7 +103,7 @@ fn load(own: &[u8]) -> Result<*mut c_void, String> {
 
 impl PmixLibrary {
     pub fn init(job: PmixJobInfo, socket: UnixStream) -> Result<Self, String> {
-        let functions = calls::init_callbacks(&job.nspace, job.node, socket);
+        let functions = callbacks::init_callbacks(&job.nspace, job.node, socket);
         let handle = load(&job.library)?;
         let find = |name: &CStr| {
             // SAFETY: the library is open.
@@ -244,11 +244,11 @@ impl PmixLibrary {
             let bytes = unsafe { slice(data, len) }.to_vec();
             let reply =
                 if status == SUCCESS { MpiServiceReply::Done(bytes) } else { MpiServiceReply::NotFound };
-            calls::send_to_starter(&FromPmixServer::Addresses { of: *of, reply });
+            callbacks::send_to_starter(&FromPmixServer::Addresses { of: *of, reply });
         }
         // SAFETY: the library copies the process, and calls `send` once if it returns a success.
         if unsafe { (self.addresses)(&PmixProc::new(&self.job.nspace, of), send, Box::new(of)) } != SUCCESS {
-            calls::send_to_starter(&FromPmixServer::Addresses { of, reply: MpiServiceReply::NotFound });
+            callbacks::send_to_starter(&FromPmixServer::Addresses { of, reply: MpiServiceReply::NotFound });
         }
     }
 }

@@ -3,13 +3,13 @@
 //! talks to it over a socket; when that is closed, the server exits.
 
 mod abi;
-mod calls;
+mod callbacks;
 mod library;
 mod locality;
 pub mod protocol;
 
 use dc_host::launch::PMI_FD;
-use dc_host::process::calls::take_ownership;
+use dc_host::process::syscalls::take_ownership;
 use dc_model::wire::FrameBuffer;
 use library::PmixLibrary;
 use protocol::{FromPmixServer, ToPmixServer};
@@ -34,7 +34,7 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
             ToPmixServer::PmixJobInfo(job) => library = PmixLibrary::init(job, socket.try_clone()?),
             ToPmixServer::PmixWorldInfo(what) => {
                 let world = what.number;
-                calls::send_to_starter(&match library
+                callbacks::send_to_starter(&match library
                     .as_ref()
                     .map_err(String::clone)
                     .and_then(|it| it.register(&what))
@@ -43,7 +43,7 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
                     Err(why) => FromPmixServer::Failed { world, why },
                 });
             }
-            ToPmixServer::MpiServiceReply { ticket, reply } => calls::complete_call(ticket, reply),
+            ToPmixServer::MpiServiceReply { ticket, reply } => callbacks::complete_call(ticket, reply),
             ToPmixServer::Addresses(of) => library.iter().for_each(|library| library.send_addresses(of)),
         }
     }

@@ -1,8 +1,8 @@
 //! Suspends all descendants of the starter: by the freezer of cgroup v2, which they cannot notice, else by SIGSTOP.
 //! The freezer of cgroup v1 is not used, because its processes do not die of SIGKILL.
 
-use dc_host::process::calls::PidFd;
-use dc_host::process::{children, work};
+use dc_host::process::syscalls::PidFd;
+use dc_host::process::{activity, children};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::unistd::{Pid, getpid};
 use std::collections::HashSet;
@@ -31,7 +31,7 @@ impl RankFreezer {
         for _ in 0..PASSES_MAX {
             let count = self.stopped.len();
             for pid in children::descendants(getpid()) {
-                if !work::is_stopped(pid) && signal(pid, SIGSTOP) {
+                if !activity::is_stopped(pid) && signal(pid, SIGSTOP) {
                     self.stopped.insert(pid);
                 }
             }

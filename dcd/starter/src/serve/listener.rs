@@ -136,12 +136,12 @@ impl StarterListener {
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = match accept4(self.listener.as_raw_fd(), flags) {
-            Ok(fd) => dc_host::process::calls::take_ownership(fd),
+            Ok(fd) => dc_host::process::syscalls::take_ownership(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 self.unidentified.clear();
                 self.spare_fd = None;
                 if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-                    drop(dc_host::process::calls::take_ownership(fd));
+                    drop(dc_host::process::syscalls::take_ownership(fd));
                 }
                 self.spare_fd = File::open("/dev/null").ok();
                 return;

@@ -1,18 +1,19 @@
 //! A serving starter outlives its clients: it accepts connections in a job's directory on its node, and its lease
 //! expires at a set time. A private starter has one connection, and its lease lasts as long as that socket.
 
-mod begin;
 mod freezer;
 pub(super) mod lease;
 mod listener;
 mod pause;
+mod startup;
 mod suspension;
 mod watchdog;
 
-pub use begin::main as serve;
+pub use startup::main as serve;
 
-use super::attempt::AttemptState;
-use super::{Starter, StarterExitReason, link};
+use super::{Starter, StarterExitReason};
+use crate::attempt::state_machine::AttemptState;
+use crate::control::connection;
 use crate::transfer;
 use dc_host::sweep::kill_descendants_once;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
@@ -99,7 +100,7 @@ impl Starter {
             match received {
                 IncomingStarterConnection::Control(socket, frames) => {
                     self.link.new_connection = Some((socket, frames));
-                    self.on_control_link_event(link::ControlLinkEvent::Opened);
+                    self.on_control_link_event(connection::ControlLinkEvent::Opened);
                 }
                 IncomingStarterConnection::Output(socket, frames, have) => {
                     self.output.attach_reader(socket, frames, have)

@@ -2,8 +2,8 @@
 
 use super::lease::boottime_ns;
 use crate::Starter;
-use crate::attempt::AttemptState;
-use crate::table::AttemptKey;
+use crate::attempt::state_machine::AttemptState;
+use crate::attempt::table::AttemptKey;
 use crate::timers::StarterTimers;
 use dc_host::sweep::kill_tree;
 use dc_model::wire::FromStarter;

@@ -1,6 +1,6 @@
 //! Compares the code with the tables of docs/design/starter-states.md about a serving starter.
 
-use super::{lease, link};
+use super::{connection, lease};
 
 const STATES_DOC: &str = include_str!("../../../../docs/design/starter-states.md");
 

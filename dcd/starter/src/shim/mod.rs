@@ -5,7 +5,7 @@
 pub mod protocol;
 
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
-use dc_host::process::calls::{PidFd, WaitTarget, child_usage, peek_exited_child, reap, signal_group};
+use dc_host::process::syscalls::{PidFd, WaitTarget, child_usage, peek_exited_child, reap, signal_group};
 use dc_model::LaunchStage;
 use nix::cmsg_space;
 use nix::errno::Errno;
@@ -82,7 +82,7 @@ fn serve() -> nix::Result<()> {
         wait_for_kernel(&starter, watched, pid);
     }
     let _ = signal_group(pid, SIGKILL as u8);
-    let _ = dc_host::process::calls::reap_blocking(pid);
+    let _ = dc_host::process::syscalls::reap_blocking(pid);
     Ok(())
 }
 
@@ -162,7 +162,7 @@ fn receive_launch_spec(starter: &OwnedFd) -> nix::Result<Option<(ShimLaunchSpec,
     let (bytes, mut fds) = (message.bytes, Vec::new());
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(dc_host::process::calls::take_ownership));
+            fds.extend(received.into_iter().map(dc_host::process::syscalls::take_ownership));
         }
     }
     if bytes == 0 || word[0] != LAUNCH_MESSAGE || fds.len() < 3 {

@@ -2,7 +2,7 @@
 //! boundaries. Long data (arguments, environment) is passed in a memory file.
 
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
-use dc_host::process::calls::ProcessTermination;
+use dc_host::process::syscalls::ProcessTermination;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::wire::AttemptUsage;
 use dc_model::{CpuSet, LaunchStage};

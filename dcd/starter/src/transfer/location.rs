@@ -1,15 +1,15 @@
 //! A job's checkpoints in one place: a local directory of this user, another node, or the starter of another
 //! user's job. All support the same operations, and checkpoints can be copied between any two.
 
-use super::answers::read_in_pieces;
+use super::handlers::read_in_pieces;
 use crate::client::NodeJobDir;
 use dc_model::cluster::data::{COPIES_MAX, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::LinkConn;
+use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::client::NodeDialTarget;
 use dc_node_client::dial::dial;
-use dc_node_client::line::{BlockingConn, BlockingConnError};
 use dc_spool::checkpoint::{CheckpointStore, SETS_MAX};
 use dc_sys::files::OpenDir;
 use std::path::Path;

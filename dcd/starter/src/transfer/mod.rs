@@ -4,8 +4,8 @@
 //! The job's user can impersonate the starter, so it is trusted no more than a remote peer: lengths and times
 //! are bounded, and the receiver of a checkpoint verifies it.
 
-pub mod answers;
 pub mod changes;
+pub mod handlers;
 pub mod job_files;
 pub mod location;
 
@@ -18,7 +18,7 @@ use dc_model::codec::DecodeError;
 use dc_model::wire::{StarterConnectionKind, ToStarter};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::{LinkConn, LinkSession, StreamSocket, UnixPeerCredentials};
-use dc_node_client::line::{BlockingConn, BlockingConnError};
+use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::{PEER_PORT_CLIENTS, PEER_PORT_SERVERS, clock, peer_port_settings};
 use dc_sys::files::{FileError, OpenDir, ReadOnlyFile};
 use job_files::{JOB_FILE_MODE, open_job_files_dir};
@@ -112,9 +112,9 @@ fn handle_request(
 ) -> Result<(), BlockingConnError> {
     match message {
         DataRequest::ListCopies { job, below } => {
-            answers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], &below)
+            handlers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], &below)
         }
-        DataRequest::GetCopy { job, subtask, restart } => answers::send_checkpoint(
+        DataRequest::GetCopy { job, subtask, restart } => handlers::send_checkpoint(
             line,
             &mut [CheckpointLocation::from_local_dir(dir, job)?],
             subtask,
@@ -125,7 +125,7 @@ fn handle_request(
                 return Ok(());
             };
             match own.receive(subtask, restart, bytes) {
-                Ok(incoming) => answers::store(line, incoming, bytes),
+                Ok(incoming) => handlers::store(line, incoming, bytes),
                 Err(error) => line.send(&DataReply::Refused(error.to_string())),
             }
         }
@@ -174,7 +174,7 @@ pub fn put_files<'a>(
             DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
             _ => return Err(DecodeError::Invalid("answer").into()),
         }
-        answers::read_in_pieces(&file, &mut |piece| line.send(&DataRequest::Chunk(piece)))?;
+        handlers::read_in_pieces(&file, &mut |piece| line.send(&DataRequest::Chunk(piece)))?;
         match line.receive(PIECE_TIMEOUT_NS)? {
             DataReply::Done => {}
             DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
@@ -197,7 +197,7 @@ fn stream_checkpoint_changes(
         let below: Vec<(SubtaskId, Attempt)> =
             changes.take_changed().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
         for below in below.chunks(dc_model::cluster::data::COPIES_MAX / location::LISTED_PER_SUBTASK_MAX) {
-            answers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], below)?;
+            handlers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], below)?;
         }
         line.wait(changes.as_fd(), changes.next_scan_ns())?;
     }

@@ -2,7 +2,7 @@
 //! started: by Close, or by the starter's process id if that fails.
 
 use super::{DEADLINE, proc};
-use dc_host::process::calls::{PidFd, signal_process};
+use dc_host::process::syscalls::{PidFd, signal_process};
 use dc_model::wire::{
     AttemptLaunch, FromStarter, OutputFrame, StarterAttemptPhase, StarterConnectionKind, StarterHello,
     StarterState, ToStarter,

@@ -3,7 +3,7 @@
 use dc_cli::columns::TableColumn;
 use dc_cli::times::format_memory;
 use dc_model::Outcome;
-use dc_model::cluster::books::{AccountingEntry, AccountingTotals, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 

@@ -1,8 +1,8 @@
 //! `dcacct`: reports the resource usage of jobs, per job or summed.
 
 mod columns;
-mod named;
 mod query;
+mod selection;
 
 pub use query::parse_query_time;
 
@@ -10,8 +10,8 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_js
 use clap::Parser;
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_model::cluster::books::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED};
-use dc_model::shown::escape_controls;
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED};
+use dc_model::syntax::escape::escape_controls;
 use serde_json::{Map, Value, json};
 
 #[derive(Parser, Debug)]
@@ -88,7 +88,7 @@ pub struct DcacctCli {
 
 /// Runs `dcacct` and returns its exit status.
 pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let named = cli.jobs.as_deref().map(named::AcctJobSelection::parse).transpose()?.unwrap_or_default();
+    let named = cli.jobs.as_deref().map(selection::AcctJobSelection::parse).transpose()?.unwrap_or_default();
     let query = query::build_query(&cli, &named, &jiff::Zoned::now())?;
     let dial = || {
         cli.sched

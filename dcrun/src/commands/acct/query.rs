@@ -1,9 +1,9 @@
 //! Turns dcacct's options into a query.
 
 use super::DcacctCli;
-use super::named::AcctJobSelection;
-use crate::commands::{CliError, begin, filter, queue};
-use dc_model::cluster::books::{AccountingQuery, NOT_ENDED};
+use super::selection::AcctJobSelection;
+use crate::commands::{CliError, begin_time, filter, queue};
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED};
 use dc_sys::files::escaped;
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, Zoned};
@@ -64,7 +64,7 @@ fn parse_states(given: &str) -> Result<Vec<String>, CliError> {
 
 pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
-        return now.timestamp().checked_sub(SignedDuration::from_secs(begin::parse_seconds(span)?)).ok();
+        return now.timestamp().checked_sub(SignedDuration::from_secs(begin_time::parse_seconds(span)?)).ok();
     }
     if let Ok(with_offset) = given.parse() {
         return Some(with_offset);

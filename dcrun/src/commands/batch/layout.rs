@@ -4,8 +4,8 @@
 use super::array::BatchArray;
 use super::options::BatchOptions;
 use dc_model::cluster::{AllocationRequest, NODE_NAME_BYTES_MAX, NodeRequest, NodeRow, ResourceRequest};
-use dc_model::resources::GresCounts;
-use dc_model::{hostlist, size, timespec};
+use dc_model::node::gres::GresCounts;
+use dc_model::syntax::{hostlist, size, timespec};
 
 /// The maximum number of tasks, cores or nodes of a script.
 const COUNT_MAX: u32 = 1 << 20;

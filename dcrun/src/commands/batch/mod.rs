@@ -7,14 +7,14 @@ pub(super) mod per_gpu;
 pub(crate) mod policy;
 pub(crate) mod record;
 pub(crate) mod request;
+mod sbatch_compat;
 pub(crate) mod script;
-mod slurm;
 mod stored;
 mod variables;
 mod wait;
 
 pub use record::login_environment;
-pub use slurm::ALWAYS_EXPORTED;
+pub use sbatch_compat::ALWAYS_EXPORTED;
 pub use stored::build_stored_job;
 pub use wait::wait_until_ended;
 
@@ -81,7 +81,7 @@ pub fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliE
         let list = ignored.join(", ");
         printer.print_error(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
     }
-    for warning in slurm::warnings(&script.text) {
+    for warning in sbatch_compat::warnings(&script.text) {
         printer.print_error(&format!("{}: {warning}", script.name))?;
     }
     // The last of repeated options wins, so the script's options go before the command line's.
@@ -156,8 +156,8 @@ pub(crate) fn submit_script(
         warnings = downgrade_to_version_5(options, &mut request)?;
     }
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
-        *ns = super::begin::encode_for_version(
-            super::begin::relative_to_delay(given, *ns),
+        *ns = super::begin_time::encode_for_version(
+            super::begin_time::relative_to_delay(given, *ns),
             connection.version(),
         );
     }

@@ -3,8 +3,8 @@
 use super::layout::BatchLayout;
 use super::options::BatchOptions;
 use dc_model::cluster::NodeRow;
-use dc_model::resources::GPU;
-use dc_model::size;
+use dc_model::node::gres::GPU;
+use dc_model::syntax::size;
 
 /// Turns `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` into `-n`, `-c` and `--mem`, and returns the new
 /// options with their layout. The error is a one-line message.

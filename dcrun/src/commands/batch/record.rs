@@ -14,8 +14,8 @@ use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, JobSubtasks, OPENMP_VARIABLES, OutputTarget, RunInputs,
     StreamOptions,
 };
-use dc_model::pattern::FilePattern;
-use dc_model::resources::GresCounts;
+use dc_model::node::gres::GresCounts;
+use dc_model::syntax::pattern::FilePattern;
 use dc_model::{CpuBind, RestartCauseSet, Subtask};
 use dc_sys::files::{TMP_PREFIX, escaped};
 use nix::unistd::{User, getuid};
@@ -123,7 +123,7 @@ fn script_environment(
     name: &str,
 ) -> Result<Vec<(OsString, OsString)>, CliError> {
     let mut vars = super::variables::inherited_variables(&from.vars);
-    super::slurm::apply_export(options.export.as_deref().unwrap_or("ALL"), &mut vars)
+    super::sbatch_compat::apply_export(options.export.as_deref().unwrap_or("ALL"), &mut vars)
         .map_err(CliError::message)?;
     // `--export=NAME` may have named one of the variables that dc sets for a script.
     vars.retain(|(name, _)| !is_script_job_variable(name));

@@ -5,11 +5,11 @@ use super::layout::BatchLayout;
 use super::options::BatchOptions;
 use super::script::BatchScript;
 use super::{per_gpu, record};
-use crate::commands::{CliError, begin};
+use crate::commands::{CliError, begin_time};
 use dc_model::cluster::{Hold, JobAnnotations, NodeRow, ResourceRequest, Waits};
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
-use dc_model::pattern::FilePattern;
-use dc_model::tmpdir::KEEP_TMPDIR_VARIABLE;
+use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
+use dc_model::syntax::pattern::FilePattern;
 use dc_sys::files::escaped;
 use jiff::Zoned;
 use std::ffi::OsString;
@@ -78,7 +78,7 @@ impl BatchRequest {
 
 fn waits(options: &BatchOptions) -> Result<Waits, String> {
     let read = |given: &str| Waits::parse(given).map_err(|error| format!("-d {}: {error}", escaped(given)));
-    let begin = options.begin.as_deref().map(|given| begin::parse_begin_time(given, &Zoned::now()));
+    let begin = options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &Zoned::now()));
     Ok(Waits {
         begin_ns: begin.transpose()?,
         held: if options.hold { Hold::ByUser } else { Hold::No },
@@ -100,7 +100,7 @@ fn job_notes(script: &BatchScript, options: &BatchOptions) -> Option<Box<JobAnno
 
 /// Returns the variables through which srun inherits the script's options.
 fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 10] {
-    let megabytes = |given: &String| Some((dc_model::size::parse(given).ok()? >> 20).to_string());
+    let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
     [
         (dc_model::slurm::NO_KILL_VARIABLE, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
         ("SLURM_HINT", options.hint.clone()),

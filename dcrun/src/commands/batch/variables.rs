@@ -58,8 +58,9 @@ pub fn request_variables(
         variables.push(("SLURM_CPUS_ON_NODE", format_counts(cpus().take(1))));
         variables.push(("SLURM_JOB_CPUS_PER_NODE", format_counts(cpus())));
     }
-    let megabytes =
-        |given: &Option<String>| Some((dc_model::size::parse(given.as_ref()?).ok()? >> 20).to_string());
+    let megabytes = |given: &Option<String>| {
+        Some((dc_model::syntax::size::parse(given.as_ref()?).ok()? >> 20).to_string())
+    };
     let given = [
         ("SLURM_NTASKS_PER_NODE", options.ntasks_per_node.clone()),
         ("SLURM_CPUS_PER_TASK", options.cpus_per_task.clone()),

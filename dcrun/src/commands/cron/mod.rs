@@ -1,7 +1,7 @@
 //! `dccron`: manages a user's table of recurring jobs, which the scheduler stores.
 
 mod edit;
-mod lines;
+mod parse;
 
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch, filter};
 use clap::Parser;
@@ -129,7 +129,7 @@ impl DccronCli {
         }
         let zone = TimeZone::system();
         let (lines, ignored) =
-            lines::parse_cron_table(&text, base_environment(), zone.iana_name().unwrap_or_default())
+            parse::parse_cron_table(&text, base_environment(), zone.iana_name().unwrap_or_default())
                 .map_err(CliError::message)?;
         if !ignored.is_empty() {
             printer.print_error(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;

@@ -184,7 +184,7 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
                     &all_states().into_iter().map(count).collect::<Vec<_>>()
                 )
             );
-            text += &super::runs::next_runs_footer(cli, &mut connection)?;
+            text += &super::cron_runs::next_runs_footer(cli, &mut connection)?;
         }
         Ok((text, status))
     })

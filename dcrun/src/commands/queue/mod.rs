@@ -1,7 +1,7 @@
 //! `dcqueue`: lists jobs, subtasks and the next runs of recurring jobs.
 
+mod cron_runs;
 mod jobs;
-mod runs;
 mod subtasks;
 
 pub(super) use jobs::{state, states};
@@ -66,7 +66,7 @@ pub struct DcqueueCli {
 /// Fails if nothing can be listed.
 pub fn run(cli: DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match &cli.subtasks {
-        None if cli.cron => runs::run(&cli, printer),
+        None if cli.cron => cron_runs::run(&cli, printer),
         None => jobs::list_jobs(&cli, printer),
         Some(job) => subtasks::list_subtasks(&cli, job.as_deref(), printer),
     }

@@ -3,10 +3,10 @@
 
 mod backend;
 mod learn;
-mod leave;
 mod merging;
 mod partial;
 mod requeue;
+mod shutdown;
 
 pub use backend::{Backend, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary};
 
@@ -20,10 +20,10 @@ use super::request::{RunOptions, Verbosity};
 use super::ui::console::EventSink;
 use super::ui::reporter::{Reporter, ReporterMessage};
 use super::ui::{console, reporter, show};
-use super::{items, slurm};
+use super::{items, slurm_job};
 use crate::error::DcrunError;
+use crate::messages;
 use crate::signals::SignalReceiver;
-use crate::words;
 use dc_client::mailbox::MAILBOX_RECHECK_INTERVAL;
 use dc_client::replica::JobReplica;
 use dc_domain::file::DomainFile;
@@ -75,19 +75,21 @@ pub fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOptions, 
     if run_options.verbosity == Verbosity::Quiet {
         return;
     }
-    prepared.warnings.iter().for_each(|text| words::print_message(text));
+    prepared.warnings.iter().for_each(|text| messages::print_message(text));
     if record.options.streams.result_stdout && record.options.merges.is_empty() && !run_options.keep {
-        words::print_message(
+        messages::print_message(
             "--result stdout without --merge: after a success the results are removed with the job's files; --keep keeps them",
         );
     }
     if let Some(plan) = prediction.plan.as_ref().filter(|_| prepared.has_costs) {
-        show::balance::lines(plan, record.subtasks.len()).iter().for_each(|text| words::print_message(text));
+        show::balance::lines(plan, record.subtasks.len())
+            .iter()
+            .for_each(|text| messages::print_message(text));
     }
     let late = prediction.predicted_ns.and_then(|ns| {
-        show::late::overrun_warning(ns, run_options.time_limit, slurm::time_left_from_env(), is_resumable)
+        show::late::overrun_warning(ns, run_options.time_limit, slurm_job::time_left_from_env(), is_resumable)
     });
-    late.iter().for_each(|text| words::print_message(text));
+    late.iter().for_each(|text| messages::print_message(text));
 }
 
 /// Runs a job to its end on the back end that `make` creates. Returns dcrun's exit status.
@@ -105,7 +107,7 @@ pub fn run<B: Backend>(
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued && !run_options.continues && prepared.account.next_run() <= 1;
     if begins_anew && prepared.record.has_work_to_keep() && run_options.verbosity > Verbosity::Quiet {
-        words::print_message(
+        messages::print_message(
             "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
              checkpoints and results",
         );
@@ -166,7 +168,7 @@ pub fn run<B: Backend>(
     let (requeues, of_job) = (reporter.is_requeue_due, reporter.job.end_state());
     let status = run.shut_down(finish);
     if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
-        slurm::requeue();
+        slurm_job::requeue();
     } else if let Some(notify) = notify {
         notify.send(status, of_job);
     }

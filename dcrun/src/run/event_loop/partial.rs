@@ -9,7 +9,7 @@ use crate::run::ui::show::failure::outcome;
 use crate::signals::SignalAction;
 use dc_merge::MergePart;
 use dc_model::args::SubtaskArgEntry;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_model::{StopReason, SubtaskId, exit};
 use dcsched_core::job::SubtaskPhase;
 use std::ffi::OsStr;

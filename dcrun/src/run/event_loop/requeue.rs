@@ -1,7 +1,7 @@
 //! Ends a chain of requeued batch jobs (`--requeue`) whose runs make no progress.
 
+use crate::messages;
 use crate::run::prepare::ProcessEnv;
-use crate::words;
 use dc_model::{Attempt, Record, SubtaskId};
 use dc_spool::checkpoint::CheckpointStore;
 use dc_sys::files::OpenDir;
@@ -16,7 +16,7 @@ const DEFAULT_REQUEUE_RUNS: usize = 3;
 pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
     let runs = at.var(REQUEUE_RUNS_VAR).map_or(DEFAULT_REQUEUE_RUNS, |given| {
         given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
-            words::print_message(&format!(
+            messages::print_message(&format!(
                 "{REQUEUE_RUNS_VAR} is not a number: {DEFAULT_REQUEUE_RUNS} is used"
             ));
             DEFAULT_REQUEUE_RUNS
@@ -25,7 +25,7 @@ pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
     if runs == 0 || has_progressed(directory, runs) != Some(false) {
         return true;
     }
-    words::print_message(&format!(
+    messages::print_message(&format!(
         "the job is not queued again: in its last {runs} runs no subtask was completed and no checkpoint got further; \
          give it more time, or set {REQUEUE_RUNS_VAR}=0 if the kernel saves its state without dc"
     ));

@@ -1,10 +1,10 @@
 //! A plan in the formats of other programs: METIS, MOM, Open MPI and Slurm. A plan that the format cannot express is
 //! refused, never changed.
 
-mod layout;
-mod masked;
-mod parts;
-mod places;
+mod binding;
+mod metis;
+mod mom_layout;
+mod mom_mask_table;
 
 use super::cli::PlanFormat;
 use super::prepare::PlannedJob;
@@ -82,10 +82,10 @@ pub enum PlanExportError {
     RankCountMismatch { nx: u32, ny: u32, least: u32, most: u32, ranks: u32 },
     #[error(
         "--plan=mom: there is no layout for {ranks} ranks with tiles of {} cells a side: give a smaller -n",
-        layout::TILE_SIDE_MIN
+        mom_layout::TILE_SIDE_MIN
     )]
     NoLayout { ranks: u32 },
-    #[error("--plan=mom takes at most {} ranks and {} cells", layout::RANKS_MAX, layout::CELLS_MAX)]
+    #[error("--plan=mom takes at most {} ranks and {} cells", mom_layout::RANKS_MAX, mom_layout::CELLS_MAX)]
     TooLarge,
     #[error(transparent)]
     Write(#[from] io::Error),
@@ -121,10 +121,10 @@ pub fn export_plan(
     };
     let mut out = console::RawStdout::buffered();
     let written = match format {
-        PlanFormat::Metis => parts::write_partition(&export, &mut out),
-        PlanFormat::Mom => masked::write_mask_table(&export, &mut out),
-        PlanFormat::Rankfile => places::write_rankfile(&export, &mut out),
-        PlanFormat::MapCpu => places::write_map_cpu(&export, &mut out),
+        PlanFormat::Metis => metis::write_partition(&export, &mut out),
+        PlanFormat::Mom => mom_mask_table::write_mask_table(&export, &mut out),
+        PlanFormat::Rankfile => binding::write_rankfile(&export, &mut out),
+        PlanFormat::MapCpu => binding::write_map_cpu(&export, &mut out),
     };
     match written.and_then(|()| Ok(out.flush()?)) {
         Err(PlanExportError::Write(error)) => Ok(Err(error)),

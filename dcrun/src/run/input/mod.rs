@@ -4,7 +4,7 @@
 //!
 //! From a pipe, ranks are sent a copy. Bytes that they do not read stay in the pipe for the next reader after dcrun.
 
-use dc_host::process::calls::tee_pipe;
+use dc_host::process::syscalls::tee_pipe;
 use dc_model::job::StdinSource;
 use dc_model::wire::{INPUT_BYTES_MAX, InputContinuation, ToStarter};
 use dc_model::{Attempt, SubtaskId};

@@ -2,13 +2,13 @@
 //! items and answers between the user and the nodes. This file connects that thread to the event loop: it passes on
 //! where ranks run, and shows the thread's reports.
 
-mod links;
-mod log;
+mod answer_log;
+mod connections;
 mod pump;
 mod source;
 mod writer;
 
-pub use log::last_run;
+pub use answer_log::last_run;
 
 use super::event_loop::Backend;
 use super::request::Verbosity;
@@ -16,13 +16,13 @@ use super::ui::events::JsonEvent;
 use super::ui::reporter::{Reporter, ReporterMessage};
 use super::ui::show::progress::JobProgress;
 use crate::signals::SignalReceiver;
+use connections::ItemNode;
 use dc_client::mailbox::Mailbox;
 use dc_client::{ClusterError, InterruptSource, SchedulerConnection};
 use dc_host::draw::amount::{count_with_noun, format_count, format_precise_duration};
-use dc_items::ItemFormat;
-use dc_items::hub::{self, ItemCounts};
+use dc_items::dispatcher::ItemCounts;
+use dc_items::{ItemFormat, dispatcher};
 use dc_model::StopReason;
-use links::ItemNode;
 use pump::{ItemPump, ItemPumpCommand};
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ const CONTENT_CHARS_SHOWN: usize = 100;
 /// A message from the item pump to the event loop.
 #[derive(Debug)]
 pub enum ItemPumpEvent {
-    Dispatcher(hub::ItemDispatcherNotice),
+    Dispatcher(dispatcher::ItemDispatcherNotice),
     Message(String),
     /// All output is finished. `is_complete`: every item was answered and every answer written.
     Settled {
@@ -78,7 +78,7 @@ impl ItemPumpHandle {
             options: options.clone(),
             log: directory
                 .filter(|_| options.is_logged)
-                .map(log::AnswerLog::open)
+                .map(answer_log::AnswerLog::open)
                 .transpose()
                 .map_err(io::Error::other)?,
             run: reporter.account.next_run().try_into().unwrap_or(u32::MAX),
@@ -182,7 +182,7 @@ pub fn is_items_job(directory: &Path) -> bool {
 
 /// Summarizes the answer log in a job's directory as a report line.
 pub fn answer_log_summary(directory: &Path) -> Option<String> {
-    let mut log = log::AnswerLog::open(directory).ok()?;
+    let mut log = answer_log::AnswerLog::open(directory).ok()?;
     let record = dc_spool::job::load(&log.dir).ok()?;
     let answers =
         record.options.items.filter(|items| items.is_logged).and_then(|_| log.scan(record.uuid).ok())?;
@@ -236,7 +236,7 @@ pub fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {
     let status = match event {
         ItemPumpEvent::Message(text) => return reporter.print_unless_quiet(text),
         ItemPumpEvent::Settled { is_complete } => return items.is_complete = Some(is_complete),
-        ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::WorkerDied { worker, why }) => {
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::WorkerDied { worker, why }) => {
             items.deaths_shown += 1;
             let is_last = items.deaths_shown == WORKER_DEATHS_SHOWN_MAX;
             if items.deaths_shown <= WORKER_DEATHS_SHOWN_MAX
@@ -248,7 +248,7 @@ pub fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {
             }
             return;
         }
-        ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::SetAside { item, content, why }) => {
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::SetAside { item, content, why }) => {
             let (name, content) = (items.format.item_name(item), String::from_utf8_lossy(&content));
             let shown: String =
                 content.chars().take(CONTENT_CHARS_SHOWN).flat_map(char::escape_debug).collect();
@@ -257,13 +257,13 @@ pub fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {
             return reporter
                 .print(format!("{name} kills its worker ({why}) and is set aside: \"{shown}{more}\""));
         }
-        ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::Finished { status: 0 }) => return,
-        ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::Finished { status }) => {
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::Finished { status: 0 }) => return,
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::Finished { status }) => {
             let left = items.item_progress().counts.set_aside;
             reporter.print(format!("{} no answer", count_with_noun(left, "item has", "items have")));
             status
         }
-        ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::Fault { status, text, .. }) => {
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::Fault { status, text, .. }) => {
             reporter.print(text);
             status
         }

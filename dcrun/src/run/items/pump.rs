@@ -1,7 +1,7 @@
 //! The item pump: a thread that drives the item dispatcher, polling the input and the connections to the nodes.
 
-use super::links::{ItemConnections, ItemDisconnect, ItemNode};
-use super::log::AnswerLog;
+use super::answer_log::AnswerLog;
+use super::connections::{ItemConnections, ItemDisconnect, ItemNode};
 use super::source::ItemReader;
 use super::writer::{AnswerOutputEnd, AnswerWriteError, AnswerWriter, AnswerWriterCommand};
 use super::{ItemProgress, ItemPumpEvent};
@@ -10,10 +10,10 @@ use crate::run::ui::console::ConsoleWriter;
 use crate::run::ui::reporter::ReporterMessage;
 use dc_client::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use dc_host::draw::amount::count_with_noun;
-use dc_items::ItemFormat;
-use dc_items::hub::{
-    self, ItemDispatcher, ItemDispatcherActions, ItemDispatcherEvent, ItemDispatcherSettings,
+use dc_items::dispatcher::{
+    ItemDispatcher, ItemDispatcherActions, ItemDispatcherEvent, ItemDispatcherSettings,
 };
+use dc_items::{ItemFormat, dispatcher};
 use dc_model::cluster::DataRequest;
 use dc_model::{JobUuid, exit, job};
 use dc_net::LinkConn;
@@ -72,7 +72,7 @@ pub struct ItemPump {
 }
 
 fn fault_message(text: String) -> ReporterMessage {
-    ItemPumpEvent::Dispatcher(hub::ItemDispatcherNotice::Fault {
+    ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::Fault {
         status: exit::DC_ERROR,
         text,
         voids_log: false,
@@ -153,7 +153,7 @@ impl ItemPump {
     }
 
     fn fail(&mut self, text: String) {
-        self.actions.notices.push(hub::ItemDispatcherNotice::Fault {
+        self.actions.notices.push(dispatcher::ItemDispatcherNotice::Fault {
             status: exit::DC_ERROR,
             text,
             voids_log: false,
@@ -181,15 +181,16 @@ impl ItemPump {
         self.write();
         for event in take(&mut self.actions.notices) {
             match event {
-                hub::ItemDispatcherNotice::Finished { status: 0 } => self.end(AnswerOutputEnd::Complete),
-                hub::ItemDispatcherNotice::Fault { voids_log: true, .. } => {
+                dispatcher::ItemDispatcherNotice::Finished { status: 0 } => {
+                    self.end(AnswerOutputEnd::Complete)
+                }
+                dispatcher::ItemDispatcherNotice::Fault { voids_log: true, .. } => {
                     self.end(AnswerOutputEnd::Invalid)
                 }
-                hub::ItemDispatcherNotice::Finished { .. } | hub::ItemDispatcherNotice::Fault { .. } => {
-                    self.end(AnswerOutputEnd::Partial)
-                }
-                hub::ItemDispatcherNotice::WorkerDied { .. } | hub::ItemDispatcherNotice::SetAside { .. } => {
-                }
+                dispatcher::ItemDispatcherNotice::Finished { .. }
+                | dispatcher::ItemDispatcherNotice::Fault { .. } => self.end(AnswerOutputEnd::Partial),
+                dispatcher::ItemDispatcherNotice::WorkerDied { .. }
+                | dispatcher::ItemDispatcherNotice::SetAside { .. } => {}
             }
             self.notices.push(ItemPumpEvent::Dispatcher(event).into());
         }

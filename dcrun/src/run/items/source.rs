@@ -1,8 +1,8 @@
 //! Reads the items, and on a resume matches them with the log's answers.
 
-use super::log::{AnswerLog, AnswerLookup};
+use super::answer_log::{AnswerLog, AnswerLookup};
 use dc_items::ItemFormat;
-use dc_items::hub::ItemDispatcherEvent;
+use dc_items::dispatcher::ItemDispatcherEvent;
 use dc_items::input::{ItemInputChunk, ItemInputParser};
 use dc_items::log::{AnswerRecordHeader, Hasher};
 use dc_sys::files::escaped;

@@ -1,9 +1,9 @@
 //! The thread that writes answers to the log and to their target, so that a slow disk or reader never blocks the
 //! connections to the nodes.
 
-use super::log::AnswerLogWriter;
+use super::answer_log::AnswerLogWriter;
 use super::pump::ItemPumpCommand;
-use crate::run::own_stream;
+use crate::run::own_descriptor;
 use crate::run::ui::console;
 use crate::run::ui::console::ConsoleWriter;
 use dc_client::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
@@ -74,9 +74,10 @@ impl AnswerSink {
                 io::stdout().is_terminal() || fstat(io::stdout()).map(id) == fstat(io::stderr()).map(id);
             return Ok(if is_shared { Self::Console(console.clone()) } else { Self::Stdout });
         };
-        if own_stream::resolve_descriptor(path).is_some() || path.metadata().is_ok_and(|meta| !meta.is_file())
+        if own_descriptor::resolve_descriptor(path).is_some()
+            || path.metadata().is_ok_and(|meta| !meta.is_file())
         {
-            let file = own_stream::open_for_writing(path).map_err(|error| cannot_write(path, &error))?;
+            let file = own_descriptor::open_for_writing(path).map_err(|error| cannot_write(path, &error))?;
             return Ok(Self::Stream(path.to_owned(), file));
         }
         AtomicFile::for_target(path).map(Self::File).map_err(other_error)

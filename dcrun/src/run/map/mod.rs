@@ -88,7 +88,7 @@ pub fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, 
         (None, _) => OsString::new(),
     };
     let bytes = |given: &String| {
-        let bytes = dc_model::size::parse(given).ok().filter(|bytes| *bytes > 0);
+        let bytes = dc_model::syntax::size::parse(given).ok().filter(|bytes| *bytes > 0);
         bytes.ok_or_else(|| {
             map_error(format!("--piece {}: wanted a size such as 512K or 16M", given.escape_debug()))
         })

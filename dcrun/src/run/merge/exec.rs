@@ -7,7 +7,9 @@
 use super::MergeFailure;
 use crate::run::ui::console::ConsoleWriter;
 use dc_host::launch::{ProcessLaunchPlan, ProcessLauncher};
-use dc_host::process::calls::{PidFd, ProcessTermination, WaitTarget, peek_exited_child, reap, signal_group};
+use dc_host::process::syscalls::{
+    PidFd, ProcessTermination, WaitTarget, peek_exited_child, reap, signal_group,
+};
 use dc_merge::{MergePart, ResultStreamError};
 use dc_model::{CpuSet, exit};
 use dc_spool::result::ResultStore;

@@ -2,8 +2,8 @@
 
 pub mod exec;
 mod grid;
-mod sheet;
 mod stream;
+mod table;
 
 use dc_domain::file::DomainFile;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableSheet};
@@ -16,7 +16,7 @@ use exec::MergeStopper;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-pub use sheet::table_for_job;
+pub use table::table_for_job;
 
 /// The inputs of a merge.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //! pipe, a device. Nothing is replaced, and a stopped job does not wait for a reader.
 
 use super::exec::MergeStopper;
-use crate::run::own_stream;
+use crate::run::own_descriptor;
 use crate::run::ui::console::ConsoleWriter;
 use nix::errno::Errno;
 use nix::libc;
@@ -38,7 +38,7 @@ pub fn open<'a>(
     console: &'a ConsoleWriter,
     stopper: &'a MergeStopper,
 ) -> io::Result<Option<MergeOutputStream<'a>>> {
-    let sink = match own_stream::resolve_descriptor(path) {
+    let sink = match own_descriptor::resolve_descriptor(path) {
         Some(number @ (1 | 2)) => MergeStreamSink::Console(console, number == 2),
         Some(_) => MergeStreamSink::File(open_when_read(path, stopper)?),
         None => {

@@ -2,12 +2,13 @@
 //! shared directory and dcrun keeps the journal there, so it can be resumed without this scheduler and these nodes.
 
 use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, uuid};
+use super::files::{broadcast, stdin};
 use super::resume::{
     ResumeOutcome, ResumeOverrides, apply_run_options, check_domain, has_costs, open_and_lock_job,
     prepare_resumed_run, replay_job,
 };
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, broadcast, stdin,
+    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction,
     truncate_shared_outputs,
 };
 use crate::run::request::{NewJobRequest, RunOptions};
@@ -115,7 +116,7 @@ pub fn resume(
         return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
     let files = broadcast::ensure_copies(spool.dir(), &record, changes.files)?;
-    let account = super::past::account(&record, &replay);
+    let account = super::resume::past_runs::account(&record, &replay);
     let prepared =
         prepare_next_run(record, account, job.durable(), changes, (nodes, request), run_options, at)?;
     // After the end of a run the journal has all attempts.

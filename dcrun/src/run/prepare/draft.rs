@@ -1,14 +1,16 @@
 //! Builds a new job from the request and its files. Shared by local runs, cluster runs and plans.
 
-use super::machine::LocalMachine;
-use super::place_of_files::default_directory;
+use super::files::directories::default_directory;
+use super::files::{broadcast, merge_target, stdin};
+use super::kernel::program;
+use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, broadcast,
-    inputs, kernel, learned, merge_target, mpi, program, stdin,
+    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, inputs, kernel,
+    learned, mpi,
 };
+use crate::messages;
 use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
-use crate::words;
 use dc_client::JobBuilder;
 use dc_client::environment::{InheritedEnvironment, strip_outer_rank_variables};
 use dc_client::report::JobReportBuilder;
@@ -114,7 +116,7 @@ impl JobDraft {
             ExecutionSite::Cluster(offer) => offer.build_subtasks(&mut job, &at.cwd)?,
         };
         if run_options.verbosity > Verbosity::Quiet {
-            built.notes.iter().for_each(|note| words::print_message(note));
+            built.notes.iter().for_each(|note| messages::print_message(note));
         }
         let (argv, environment) = (built.argv(&job), environment(&job, &cwd, at));
         let BuiltSubtasks { subtasks, ranks, domain, list, piped_domain, better_split, .. } = built;
@@ -147,11 +149,11 @@ impl JobDraft {
             .note
             .iter()
             .filter(|_| run_options.verbosity > Verbosity::Quiet)
-            .for_each(|note| words::print_message(note));
+            .for_each(|note| messages::print_message(note));
         let better_split = better_split.filter(|_| !applied.has_other_blocks);
-        record.domain = domain
-            .as_ref()
-            .map(|found| super::edited::domain_identity(found, &record.subtasks, &job, run_options));
+        record.domain = domain.as_ref().map(|found| {
+            super::resume::edited_domain::domain_identity(found, &record.subtasks, &job, run_options)
+        });
         if let Some(file) = &run_options.save_cost {
             learned::check_save_cost_target(
                 &at.cwd.join(file),
@@ -278,7 +280,7 @@ fn merge_targets(
     ranks_at: &Path,
 ) -> Result<Vec<MergeTarget>, JobSetupError> {
     let used = merge_target::files_of_new_job(job, run_options, kernel, &at.cwd, ranks_at);
-    super::items::check_item_files(&job.options, used.clone())?;
+    super::files::items::check_item_files(&job.options, used.clone())?;
     merge_target::resolve_and_check(&job.options.merges, run_options.fill.as_ref(), &at.cwd, &used)
 }
 

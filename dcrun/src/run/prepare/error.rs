@@ -1,8 +1,8 @@
 //! Why a job cannot be started or resumed: one line each, with what to do about it.
 
-use super::fit::MachineFitError;
 use super::kernel::KernelLookupError;
 use super::mpi::MpiSetupError;
+use super::resources::fit::MachineFitError;
 use crate::run::request::RequestError;
 use dc_domain::DomainError;
 use dc_host::draw::amount::count_with_noun;

@@ -2,16 +2,16 @@
 //! the job runs whatever is wrong with them.
 
 mod apply;
-mod keep;
+mod save;
 mod times;
 
 pub use apply::apply_learned_times;
-pub use keep::{
+pub use save::{
     LearnedSplitOptions, LearnedSplitSaving, TimingSaveOutcome, check_save_cost_target, write_stored_cost,
 };
 
 use super::ProcessEnv;
-use super::place_of_files::state_directory;
+use super::files::directories::state_directory;
 use dc_domain::Domain;
 use dc_model::job::{ContentHash, JobRecord};
 use dc_model::{CostSums, Topology};

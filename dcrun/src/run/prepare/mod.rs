@@ -1,47 +1,32 @@
 //! Turns a validated request into a job that can run: its subtasks, directory and starter.
 
-mod auto_cores;
-mod broadcast;
-mod claim;
 pub mod cluster;
-mod descriptors;
 mod draft;
-mod edited;
 mod error;
-mod fit;
-mod interpreter;
-mod items;
+mod files;
 pub mod kernel;
 pub mod learned;
-mod machine;
-mod merge_target;
 mod mpi;
 mod new;
-mod offer;
-mod outputs;
-mod past;
-mod place_of_files;
 pub mod plan;
-mod program;
+mod resources;
 mod resume;
-mod same_job;
-mod stdin;
 pub mod step;
 mod work;
 
-pub use claim::HostClaim;
 pub use error::JobSetupError;
-pub use machine::{LocalMachine, PrelaunchedStarter};
+pub use files::directories::{cache_directory, default_directory, state_directory};
+pub use files::outputs::truncate_shared_outputs;
+pub use files::stdin::is_stdin_missed;
 pub use mpi::gather::GatherProgram;
 pub use mpi::{find_mpmd_programs, parse_mpi_timeout};
 pub use new::{PlannedJob, new, plan_only};
-pub use offer::ClusterOffer;
-pub use outputs::truncate_shared_outputs;
-pub use past::read_account;
-pub use place_of_files::{cache_directory, default_directory, state_directory};
+pub use resources::claim::HostClaim;
+pub use resources::machine::{LocalMachine, PrelaunchedStarter};
+pub use resources::offer::ClusterOffer;
+pub use resume::past_runs::read_account;
+pub use resume::same_job::check_same_job;
 pub use resume::{ResumeOutcome, ResumeOverrides, resume};
-pub use same_job::check_same_job;
-pub use stdin::is_stdin_missed;
 
 use super::request::{RunOptions, Verbosity};
 use dc_client::report::JobReportBuilder;

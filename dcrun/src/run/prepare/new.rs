@@ -2,15 +2,15 @@
 //! when all of the user's input has been checked.
 
 use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, spans_nodes, uuid};
+use super::files::broadcast;
 use super::learned::{self, KernelTimingStore};
-use super::machine::LocalMachine;
 use super::plan::{JobPlan, PredictionCores, predict_on_identical_nodes};
-use super::{
-    ClusterOffer, JobSetupError, ProcessEnv, ReadyLocalJob, RunPrediction, broadcast, claim, fit, mpi,
-};
+use super::resources::machine::LocalMachine;
+use super::resources::{claim, fit};
+use super::{ClusterOffer, JobSetupError, ProcessEnv, ReadyLocalJob, RunPrediction, mpi};
+use crate::messages;
 use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
 use crate::run::ui::show::picture;
-use crate::words;
 use dc_client::environment::InheritedEnvironment;
 use dc_domain::Domain;
 use dc_host::draw::amount::{count_with_noun, format_count, percent};
@@ -135,8 +135,8 @@ pub fn plan_only(
     let JobDraft { job, record, domain, list, better_split, .. } =
         JobDraft::new(JobUuid([0; 16]), job, checked, run_options, at, site)?;
     if run_options.verbosity > Verbosity::Quiet {
-        list_parsing_note(&job, &record).iter().for_each(|line| words::print_message(line));
-        domain.iter().for_each(|found| words::print_message(&effective_share_note(&found.domain)));
+        list_parsing_note(&job, &record).iter().for_each(|line| messages::print_message(line));
+        domain.iter().for_each(|found| messages::print_message(&effective_share_note(&found.domain)));
     }
     let (found, request) = (machine.discovery()?.clone(), &job.nodes.node_request);
     let here;
@@ -162,7 +162,7 @@ pub fn plan_only(
         false => cores.predict(better_split, known),
     };
     if let Some(error) = learning.and_then(|learning| learning.error) {
-        words::print_message(&format!("no time is predicted: {error}"));
+        messages::print_message(&format!("no time is predicted: {error}"));
     }
     let (domain, identity) = domain.map(|found| (found.domain, found.file)).unzip();
     if let Some(file) = &run_options.save_cost {

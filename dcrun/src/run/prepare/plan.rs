@@ -14,7 +14,7 @@ use dcsched_core::job::{
     DurableJobState, GangMember, GangShape, JobSpec, MaxSubtaskNeed, NodeShareSpec, SubtaskNeed,
     min_gang_shape, plan_gang_members,
 };
-use dcsched_core::seats::{OrderedSubtasks, SlotAllocator, SlotAssignment};
+use dcsched_core::slots::{OrderedSubtasks, SlotAllocator, SlotAssignment};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,10 +2,10 @@
 //! this host.
 
 use super::cluster::PreparedClusterJob;
+use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
 use super::{
-    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, draft, inputs, kernel, stdin,
-    truncate_shared_outputs,
+    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, draft, inputs, kernel, truncate_shared_outputs,
 };
 use crate::run::request::RunOptions;
 use dc_client::JobBuilder;

@@ -3,7 +3,8 @@
 mod mesh;
 mod metis;
 
-use super::{JobSetupError, auto_cores, mpi};
+use super::resources::auto_cores;
+use super::{JobSetupError, mpi};
 use crate::run::request::{COUNT_MAX, DomainSplit, NewJobRequest, SubtaskMemory, SubtaskSource};
 use crate::signals::with_signals_unblocked;
 use dc_domain::file::{DomainFile, DomainFileError};
@@ -12,8 +13,8 @@ use dc_lists::{SubtaskList, SubtaskListError, SubtaskListFormat, SubtaskListOpti
 use dc_model::job::{FileIdentity, JobSubtasks};
 use dc_model::{CpuBind, GridBlock, Subtask, SubtaskArgs, Topology};
 use dc_sys::files::escaped;
+use dcsched_core::core_pool::count_units;
 use dcsched_core::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_count};
-use dcsched_core::place::count_units;
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;

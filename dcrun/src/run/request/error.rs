@@ -129,7 +129,7 @@ pub enum RequestError {
     Name { given: String },
     /// An invalid file name pattern.
     #[error("{option} {}: {why}", given.escape_debug())]
-    Pattern { option: &'static str, given: String, why: dc_model::pattern::FilePatternError },
+    Pattern { option: &'static str, given: String, why: dc_model::syntax::pattern::FilePatternError },
     /// `-i` with the number of a rank that does not exist.
     #[error("-i {}: there is no such rank; for a file of that name give ./{}", given.escape_debug(), given.escape_debug())]
     InputRank { given: String },

@@ -1,33 +1,33 @@
 //! Validates the command line into a request, without looking at files or the machine.
 
+mod conflicts;
 mod cost;
 mod error;
 mod failure;
-mod fixed;
 mod items;
 mod job;
 mod merge;
+mod mpmd;
 mod nodes;
-mod parts;
 mod placement;
+mod run_options;
 mod streams;
-mod view;
 mod work;
 
 pub use error::RequestError;
 pub use failure::{check_warning, warning};
 pub use job::{MpiLaunchMode, NewJobRequest};
 pub use merge::check_merges;
+pub use mpmd::{MpmdProgram, split_parts};
 pub use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};
-pub use parts::{MpmdProgram, split_parts};
 pub use placement::SubtaskMemory;
-pub use view::{GRACE_S_MAX, RunOptions, Verbosity, parse_grace, parse_run_options};
+pub use run_options::{GRACE_S_MAX, RunOptions, Verbosity, parse_grace, parse_run_options};
 pub use work::{DomainSplit, SubtaskSource};
 
 use super::cli::{DcrunArgs, PlanFormat};
+use conflicts::{check_report, check_resume};
 use dc_model::cluster::client::JobRef;
 use dc_model::job::MergeTarget;
-use fixed::{check_report, check_resume};
 use job::parse_new_job_task;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -133,7 +133,7 @@ impl DcrunRequest {
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {
-                fixed::check_attach(&cli)?;
+                conflicts::check_attach(&cli)?;
                 DcrunTask::Attach(nodes::parse_job_selector(cli.attach.as_deref().unwrap_or_default())?)
             }
             (Some(spool), _) => {

@@ -4,9 +4,10 @@
 use super::{COUNT_MAX, NewJobRequest, RequestError, parse_digits};
 use crate::run::backend::cluster::HostfileRequest;
 use crate::run::cli::DcrunArgs;
+use dc_model::JobUuid;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{NODE_NAME_BYTES_MAX, NodeRequest, Waits};
-use dc_model::{JobUuid, hostlist};
+use dc_model::syntax::hostlist;
 use std::path::PathBuf;
 
 /// Limit on the names that a host list may expand to.

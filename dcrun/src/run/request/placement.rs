@@ -1,7 +1,8 @@
 //! Options about cores and memory: `--bind`, `-m`, `--mem`, `--mem-per-cpu`.
 
 use super::RequestError;
-use dc_model::{CpuBind, RankDistribution, bind, distribution, size};
+use dc_model::syntax::{bind, distribution, size};
+use dc_model::{CpuBind, RankDistribution};
 
 /// The memory that a subtask needs, in bytes; 0 if unspecified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

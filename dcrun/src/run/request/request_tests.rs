@@ -1,6 +1,6 @@
 //! Tests of how command lines are validated into requests.
 
-use super::view::parse_grace;
+use super::run_options::parse_grace;
 use super::*;
 use clap::Parser;
 use dc_domain::{CellInterpretation, DomainSelection};

@@ -3,7 +3,7 @@
 use super::{RequestError, parse_digits};
 use crate::run::cli::DcrunArgs;
 use dc_model::job::{MergeTarget, OriginalStdin, OutputTarget, StdinOption, StreamOptions};
-use dc_model::pattern::FilePattern;
+use dc_model::syntax::pattern::FilePattern;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 

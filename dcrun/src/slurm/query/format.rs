@@ -2,7 +2,7 @@
 
 use crate::commands::filter;
 use dc_cli::CliError;
-use dc_model::shown::{escape_controls, escaped};
+use dc_model::syntax::escape::{escape_controls, escaped};
 use std::cmp::Ordering;
 use std::io::{self, Write};
 

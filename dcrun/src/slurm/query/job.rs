@@ -5,13 +5,13 @@ use super::state::{PENDING, SlurmJobState};
 use super::values::{self, SlurmSizeUnit};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
-use dc_model::cluster::books::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED};
-use dc_model::cluster::detail::{
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED};
+use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED,
 };
 use dc_model::cluster::{Hold, NodeRequest};
 use dc_model::job::Array;
-use dc_model::pattern::{FilePattern, PatternValues};
+use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use dc_model::{Rank, SubtaskId, slurm};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -302,7 +302,7 @@ impl SlurmJobRow {
         self.run
             .nodes
             .iter()
-            .min_by_key(|name| dc_model::hostlist::natural_sort_key(name))
+            .min_by_key(|name| dc_model::syntax::hostlist::natural_sort_key(name))
             .map_or("", String::as_str)
     }
 

@@ -8,7 +8,7 @@ use super::values::{
 };
 use dc_model::cluster::JobAnnotations;
 
-/// The fields that need [`dc_model::cluster::detail::Selection::files`].
+/// The fields that need [`dc_model::cluster::query::detail::Selection::files`].
 pub const FIELDS_NEEDING_FILES: &[&str] =
     &["Command", "WorkDir", "StdIn", "StdOut", "StdErr", "NumTasks", "cpus-per-task"];
 const NOT_AVAILABLE: &str = "N/A";

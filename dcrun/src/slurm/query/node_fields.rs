@@ -5,9 +5,9 @@ use super::values::{NULL_TEXT, format_host_list, format_short_duration, text_or}
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::GresCounts;
-use dc_model::cluster::detail::ClusterInfo;
+use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{NodeRow, NodeState, QueueRow};
-use dc_model::hostlist::natural_sort_key;
+use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

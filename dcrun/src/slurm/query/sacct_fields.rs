@@ -9,8 +9,8 @@ use super::values::{
     look_up_user,
 };
 use dc_model::cluster::PolicyRequest;
-use dc_model::cluster::books::{AccountingEntry, NOT_ENDED};
-use dc_model::cluster::detail::JobRecordDetail;
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
+use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::job::Array;
 use dc_model::{GresCounts, slurm};
 use std::rc::Rc;

@@ -6,7 +6,7 @@ use super::{SLURM_EXIT_ERROR, SlurmQueryArgs, filter_accepts, report_outage, val
 use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
 use dc_cli::CliError;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 
 #[derive(Parser, Debug)]
 #[command(name = "sacctmgr", about = "Lists accounts of a dc cluster, as Slurm's sacctmgr does")]

@@ -14,10 +14,10 @@ use dc_cli::CliError;
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::detail::JobDetailFilter;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{CancelOutcome, FromClient};
 use dc_model::job::Array;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;

@@ -12,11 +12,11 @@ use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
 use dc_cli::CliError;
 use dc_client::{ClusterError, SchedulerConnection};
-use dc_model::cluster::detail::JobDetailFilter;
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{Change, FromClient, Hold};
 use dc_model::job::Array;
-use dc_model::shown::escaped;
-use dc_model::{hostlist, timespec};
+use dc_model::syntax::escape::escaped;
+use dc_model::syntax::{hostlist, timespec};
 
 const INVALID_JOB_ID_MESSAGE: &str = "Invalid job id specified";
 /// Slurm's message for any job change that its controller has not answered.
@@ -429,7 +429,7 @@ fn apply_change(
         let sent = change.map(|mut change| {
             change.begin_ns = change
                 .begin_ns
-                .map(|ns| crate::commands::begin::encode_for_version(ns, connection.version()));
+                .map(|ns| crate::commands::begin_time::encode_for_version(ns, connection.version()));
             connection.request_text(|request| FromClient::Change {
                 request,
                 jobs: vec![id],

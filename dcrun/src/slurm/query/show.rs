@@ -11,7 +11,7 @@ use super::values::{
 use crate::commands::CommandPrinter;
 use dc_cli::CliError;
 use dc_model::GresCounts;
-use dc_model::cluster::detail::ClusterInfo;
+use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{LicenseRow, ReservationRow};
 
 pub const NO_RESERVATIONS_MESSAGE: &str = "No reservations in the system";
@@ -95,7 +95,7 @@ pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
 fn format_device_tres<'a>(all: impl Iterator<Item = &'a GresCounts>) -> String {
     let mut sums = std::collections::BTreeMap::<&str, u64>::new();
     for (name, count) in all.flat_map(GresCounts::iter) {
-        let kind = dc_model::resources::split_gres_name(name).0;
+        let kind = dc_model::node::gres::split_gres_name(name).0;
         for key in std::iter::once(kind).chain((kind != name).then_some(name)) {
             *sums.entry(key).or_default() += u64::from(count);
         }

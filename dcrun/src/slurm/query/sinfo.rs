@@ -10,7 +10,7 @@ use super::{
 use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
 use dc_cli::CliError;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// State names that filters accept besides [`SLURM_NODE_STATES`].

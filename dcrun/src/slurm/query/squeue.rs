@@ -15,8 +15,8 @@ use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
-use dc_model::cluster::detail::{JobDetailFilter, JobRunDetail};
-use dc_model::shown::escaped;
+use dc_model::cluster::query::detail::{JobDetailFilter, JobRunDetail};
+use dc_model::syntax::escape::escaped;
 use std::cmp::Reverse;
 
 const DEFAULT_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";

@@ -1,7 +1,7 @@
 //! Slurm's job states and reasons.
 
 use super::comma_list_items;
-use dc_model::cluster::detail::NEVER_SATISFIED;
+use dc_model::cluster::query::detail::NEVER_SATISFIED;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlurmJobState {

@@ -2,7 +2,7 @@
 
 use super::format::escape_for_terminal;
 use dc_cli::CliError;
-use dc_model::shown::escaped;
+use dc_model::syntax::escape::escaped;
 use std::io::{self, Write};
 
 pub struct SlurmTableField<R> {

@@ -1,7 +1,8 @@
 //! Formats dates, durations, sizes and names as Slurm does.
 
 use crate::commands::filter;
-use dc_model::{GresCounts, hostlist};
+use dc_model::GresCounts;
+use dc_model::syntax::hostlist;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use nix::unistd::{Group, Uid, User};

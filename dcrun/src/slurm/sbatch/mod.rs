@@ -1,8 +1,8 @@
 //! `sbatch`: dcbatch with Slurm's defaults, variables, messages and statuses.
 
 pub(super) mod export;
-pub(super) mod meaning;
-pub(super) mod others;
+pub(super) mod slurm_only;
+pub(super) mod translate;
 pub(super) mod variables;
 
 use super::SLURM_VERSION;
@@ -53,7 +53,7 @@ pub(super) fn with_slurm_only_options(command: Command) -> Command {
         let has_value = !arg.is_positional() && arg.get_action().takes_values();
         if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
     };
-    command.disable_version_flag(true).mut_args(any_value).args(others::clap_args())
+    command.disable_version_flag(true).mut_args(any_value).args(slurm_only::clap_args())
 }
 
 fn parse(
@@ -84,11 +84,11 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let matches =
         parse(command, words).map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
     let mut cli = DcbatchCli::from_arg_matches(&matches)?;
-    let mut warnings = others::check_options(&matches, &mut cli.options)?;
+    let mut warnings = slurm_only::check_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
         warnings.extend(check_foreign_directives(&script, header.is_empty())?);
     }
-    warnings.extend(meaning::translate_options(&mut cli.options, &script.name)?);
+    warnings.extend(translate::translate_options(&mut cli.options, &script.name)?);
     cli.sched.outage_wait =
         Some(if cli.test_only { outage::LONG_OUTAGE_TIMEOUT } else { outage::OUTAGE_TIMEOUT });
     let cluster = cluster(&matches, &cli)?;
@@ -210,7 +210,7 @@ mod tests {
         let words = directive_words(command, &script).map_err(|failed| failed.to_string())?;
         let matches = parse(command, words.into_iter().map(Into::into)).unwrap();
         let mut options = DcbatchCli::from_arg_matches(&matches).unwrap().options;
-        others::check_options(&matches, &mut options).map_err(|failed| failed.to_string())?;
+        slurm_only::check_options(&matches, &mut options).map_err(|failed| failed.to_string())?;
         Ok(options)
     }
 

@@ -6,7 +6,7 @@ use super::plan::SrunStepPlan;
 use crate::commands::batch::layout::{bytes, resources};
 use dc_model::GresCounts;
 use dc_model::cluster::StepRequest;
-use dc_model::resources::GPU;
+use dc_model::node::gres::GPU;
 
 /// The maximum number of GPU masks per node. The masks repeat for further tasks.
 const GPU_MASKS_MAX: u32 = 4096;

@@ -2,7 +2,8 @@
 
 use crate::run::prepare::ProcessEnv;
 use dc_model::cluster::NodeRow;
-use dc_model::{hostlist, slurm};
+use dc_model::slurm;
+use dc_model::syntax::hostlist;
 
 const NODES_MAX: usize = 1 << 16;
 /// The variables that list the job's nodes and their cores.

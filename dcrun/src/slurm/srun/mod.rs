@@ -2,22 +2,22 @@
 
 mod devices;
 mod job;
+mod multi_prog;
 mod options;
 mod plan;
-mod programs;
 mod step;
 
+use super::allocation::HeldAllocation;
 use super::command_line::{self, unsupported_error};
-use super::holder::{self, HeldAllocation};
-use super::outage;
 use super::sbatch::{bad_option_error, error};
+use super::{allocation, outage};
+use crate::messages;
 use crate::run::backend::cluster;
 use crate::run::event_loop::DcrunSession;
 use crate::run::prepare::ProcessEnv;
 use crate::run::ui::console::EventSink;
 use crate::run::{pty, request};
 use crate::signals::SignalReceiver;
-use crate::words;
 use dc_cli::CliError;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerConnection, SchedulerTarget};
 use dc_model::slurm::{DC_JOB_ID_VARIABLE, job_id, split_job_id};
@@ -30,7 +30,7 @@ const COMMAND_NAME: &str = "srun";
 const MPI_KINDS: [&str; 7] = ["none", "pmi2", "pmix", "pmix_v2", "pmix_v3", "pmix_v4", "pmix_v5"];
 
 pub fn main() -> ExitCode {
-    words::set_command_name(COMMAND_NAME);
+    messages::set_command_name(COMMAND_NAME);
     let ended = run();
     pty::restore_terminal();
     command_line::finish_command(COMMAND_NAME, "Unable to allocate resources", ended)
@@ -65,7 +65,10 @@ fn run() -> Result<u8, CliError> {
         }
         _ => {}
     }
-    warnings.iter().filter(|_| !cli.quiet).for_each(|text| words::print_message(&format!("Warning: {text}")));
+    warnings
+        .iter()
+        .filter(|_| !cli.quiet)
+        .for_each(|text| messages::print_message(&format!("Warning: {text}")));
     let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
     let own = process_env
         .var(DC_JOB_ID_VARIABLE)
@@ -83,7 +86,7 @@ fn run() -> Result<u8, CliError> {
             cli.immediate.take(),
             &signals,
         )?;
-        holder::enter_job_environment(&mut process_env, &allocation.variables);
+        allocation::enter_job_environment(&mut process_env, &allocation.variables);
         let ended = run_step(cli, allocation.id, &process_env, signals);
         allocation.release(matches!(ended, Ok(0)));
         return ended;
@@ -95,8 +98,8 @@ fn run() -> Result<u8, CliError> {
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
     let is_described = job::REQUIRED_VARIABLES.iter().all(|name| process_env.var(name).is_some());
     if Some(id) != own || !is_described {
-        let variables =
-            holder::variables(&holder::target(&process_env, None)?, id, &signals).map_err(|why| {
+        let variables = allocation::variables(&allocation::target(&process_env, None)?, id, &signals)
+            .map_err(|why| {
                 error(format!(
                     "Unable to confirm allocation for job {id}: {}",
                     outage::failure_message(&why.into())
@@ -108,7 +111,7 @@ fn run() -> Result<u8, CliError> {
                 variables.into_iter().filter(|(name, _)| job::REQUIRED_VARIABLES.iter().any(|it| name == it)),
             );
         } else {
-            holder::enter_job_environment(&mut process_env, &variables);
+            allocation::enter_job_environment(&mut process_env, &variables);
         }
     }
     run_step(cli, id, &process_env, signals)
@@ -150,7 +153,7 @@ fn run_step(
     process_env: &ProcessEnv,
     signals: SignalReceiver,
 ) -> Result<u8, CliError> {
-    let target = holder::target(process_env, Some(split_job_id(id).0))?;
+    let target = allocation::target(process_env, Some(split_job_id(id).0))?;
     exclude_nodes_lacking_features(&mut cli, &target, process_env, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());
     let run_options = request::parse_run_options(

@@ -5,7 +5,8 @@ use super::options::SrunCli;
 use crate::commands::batch::layout::{count, range};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
-use dc_model::{CpuBind, RankDistribution, bind, slurm};
+use dc_model::syntax::bind;
+use dc_model::{CpuBind, RankDistribution, slurm};
 
 const TOO_MANY_CPUS_MESSAGE: &str = "More processors requested than permitted";
 const NODES_UNAVAILABLE_MESSAGE: &str = "Requested node configuration is not available";

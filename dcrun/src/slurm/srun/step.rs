@@ -5,22 +5,22 @@ use super::super::sbatch::error;
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
-use super::{devices, programs};
+use super::{devices, multi_prog};
 use crate::commands::batch::ALWAYS_EXPORTED;
+use crate::messages;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::step::SrunStepRequest;
 use crate::run::prepare::{ProcessEnv, step};
 use crate::run::pty;
 use crate::run::request::{RunOptions, Verbosity};
 use crate::run::ui::reporter::{SrunStepOptions, TaskFailurePolicy};
-use crate::words;
 use dc_cli::CliError;
 use dc_client::environment::strip_outer_rank_variables;
 use dc_model::CpuBind;
 use dc_model::cluster::{NodeRow, StepRequest};
 use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
-use dc_model::pattern::FilePattern;
 use dc_model::slurm::{format_counts, split_job_id};
+use dc_model::syntax::pattern::FilePattern;
 use dc_sys::files::escaped;
 use nix::unistd::{getpgrp, tcgetpgrp};
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub fn build_step_job(
     plan.warning
         .iter()
         .filter(|_| !cli.quiet)
-        .for_each(|text| words::print_message(&format!("Warning: {text}")));
+        .for_each(|text| messages::print_message(&format!("Warning: {text}")));
     let mut step_request = StepRequest {
         task: split_job_id(id).1,
         overlaps: cli.overlap,
@@ -90,7 +90,7 @@ pub fn build_step_job(
     let mut argv = cli.command.clone();
     if cli.multi_prog {
         let text = std::fs::read_to_string(&argv[0]).map_err(|why| why.to_string());
-        let script = text.and_then(|text| programs::script(&text, plan.tasks));
+        let script = text.and_then(|text| multi_prog::script(&text, plan.tasks));
         let script = script.map_err(|why| error(format!("{}: {why}", escaped(&argv[0]))))?;
         argv.splice(..1, ["/bin/sh", "-c", &script, "srun"].map(OsString::from));
     }
@@ -100,7 +100,7 @@ pub fn build_step_job(
         (options.streams.stdin, run_options.unbuffered, run_options.label) =
             (StdinOption::Own(0), true, false);
     } else if cli.pty {
-        words::print_message("error: Not using a pseudo-terminal, disregarding --pty option");
+        messages::print_message("error: Not using a pseudo-terminal, disregarding --pty option");
     }
     run_options.apply(&mut options);
     run_options.verbosity = Verbosity::Quiet;

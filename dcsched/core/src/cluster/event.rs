@@ -1,8 +1,8 @@
 //! Events and actions of the cluster's state machine.
 
 use super::{JobId, NodeId};
+use crate::core_pool::RankPlacement;
 use crate::job::{Job, JobSpec};
-use crate::place::RankPlacement;
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, ResourceRequest};
 use dc_model::wire::FromStarter;

@@ -6,119 +6,55 @@
 //! lost or drained, and what an allocation holds. A job's cores are not journalled: nodes report what runs when they
 //! register, and cores are assigned anew after a restart.
 
-mod admit;
-mod allocate;
-mod allocation;
-mod amount;
-mod asleep;
-mod axis;
-mod carry;
-mod cause;
-mod change;
-mod cores;
-mod counted;
-mod downtime;
-mod durable;
-mod ended;
+mod admission;
 mod event;
-mod explain;
-mod extent;
-mod features;
-mod fits;
-mod gang;
-mod gang_plan;
-mod gate;
-mod gather;
-mod history;
-mod holding;
-mod incidents;
-mod interactive;
-mod job;
-mod keep;
-mod lanes;
-mod lease;
-mod licenses;
-mod limits;
-mod node;
-mod on_demand;
-mod order;
-mod outage;
-mod paired;
-mod parts;
-mod pass;
-mod policy;
-mod predict;
-mod preempt;
-mod preempt_text;
-mod preemptor;
+mod jobs;
+mod nodes;
+mod preemption;
 mod priority;
-mod qos;
-mod reconcile;
-mod records;
-mod report;
-mod rerun;
-mod reserved;
-mod resume;
-mod room;
-mod script;
-mod several;
-mod share;
-mod standing;
-mod start_failure;
+mod query;
+mod scheduling;
 mod state;
-mod step;
-mod step_failure;
-mod stock;
-mod stopped;
-mod stuck;
-mod submit;
-mod transfer;
-mod trial;
-mod twin;
-mod unsaved;
-mod victims;
-mod view;
-mod waiting;
 
 #[cfg(test)]
 mod tests;
 
-pub use asleep::DecodeSpecFn;
-pub use change::RenameJobFn;
-pub use durable::ClusterReplayError;
-pub use ended::ShortenRecordFn;
+pub use admission::change::RenameJobFn;
+pub use admission::dependencies::JobNameFn;
+pub use admission::dependencies::UNMET_DEPENDENCY_PREFIX;
+pub use admission::undecoded::DecodeSpecFn;
 pub use event::{
     AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
     NodeRegistration, is_large_job,
 };
-pub use features::NodeFeatures;
-pub use gang_plan::plan_gang;
-pub use incidents::{PreemptionHistory, ScriptInterruption};
-pub use licenses::SiteLicense;
-pub use policy::{
+pub use jobs::ended::ShortenRecordFn;
+pub use nodes::duplicate::DuplicateNode;
+pub use priority::policy::{
     AccountPolicy, AllowList, JobLimits, MaintenanceWindow, QueuePolicy, SchedulingPolicy, SiteCalendar,
 };
-pub use qos::QosPolicy;
-pub use reserved::OperatorReservation;
-pub use standing::PendingReason;
-pub use twin::DuplicateNode;
-pub use view::{JobView, NodeView};
-pub use waiting::JobNameFn;
-pub use waiting::UNMET_DEPENDENCY_PREFIX;
+pub use priority::qos::QosPolicy;
+pub use query::status::PendingReason;
+pub use query::view::{JobView, NodeView};
+pub use scheduling::features::NodeFeatures;
+pub use scheduling::gang_plan::plan_gang;
+pub use scheduling::licenses::SiteLicense;
+pub use scheduling::operator_reservations::OperatorReservation;
+pub use state::durable::ClusterReplayError;
+pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 
 use crate::job::JobSpec;
-use allocation::LiveAllocation;
+use admission::dependencies::DependencyTracker;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
-use durable::DurableClusterState;
-use job::LiveJob;
-use lease::NodeLeases;
-use node::LiveNode;
-use order::{PendingJobSet, QueueIndex};
-use report::PendingReportAcks;
-use room::FreeNodeKey;
+use jobs::allocation::LiveAllocation;
+use nodes::lease::NodeLeases;
+use nodes::report::PendingReportAcks;
+use priority::queue_index::{PendingJobSet, QueueIndex};
+use scheduling::free_nodes::FreeNodeKey;
+use state::durable::DurableClusterState;
+use state::live_job::LiveJob;
+use state::live_node::LiveNode;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use waiting::DependencyTracker;
 
 /// A job's number, as users see it and the journal stores it. Never reused.
 pub type JobId = u64;
@@ -195,24 +131,24 @@ pub struct Cluster {
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
     /// Gather jobs, keyed by the job whose results they collect.
-    gathers: BTreeMap<JobId, gather::GatherJob>,
-    steps: step::StepTracker,
-    deferred_ends: step_failure::DeferredScriptEnds,
+    gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
+    steps: jobs::step::StepTracker,
+    deferred_ends: jobs::step_failure::DeferredScriptEnds,
     /// Allocation requests that are answered once their record is durable.
     unsynced_allocations: Vec<(u64, ClientRequestId, JobId)>,
     queue_index: QueueIndex,
     /// Usable nodes with at least one free core.
     free_nodes: BTreeSet<FreeNodeKey>,
     leases: NodeLeases,
-    downtime: downtime::JobDowntimes,
-    on_demand: on_demand::OnDemandNodes,
+    downtime: nodes::downtime::JobDowntimes,
+    on_demand: nodes::on_demand::OnDemandNodes,
     acks: PendingReportAcks,
     pending_jobs: PendingJobSet,
     /// Pending jobs still stored as their submitted bytes.
     undecoded_jobs: BTreeSet<JobId>,
     dependencies: DependencyTracker,
-    aftercorr: paired::AftercorrTracker,
-    preemption: preempt::PreemptionState,
+    aftercorr: admission::aftercorr::AftercorrTracker,
+    preemption: preemption::claims::PreemptionState,
     decode_spec: Option<DecodeSpecFn>,
     shorten_record: Option<ShortenRecordFn>,
     /// Free capacity or demand changed since the last scheduling pass.
@@ -260,20 +196,20 @@ impl Cluster {
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
             gathers: BTreeMap::new(),
-            steps: step::StepTracker::default(),
+            steps: jobs::step::StepTracker::default(),
             deferred_ends: Default::default(),
             unsynced_allocations: Vec::new(),
             queue_index: QueueIndex::default(),
             free_nodes: BTreeSet::new(),
             leases: NodeLeases::default(),
-            downtime: downtime::JobDowntimes::default(),
-            on_demand: on_demand::OnDemandNodes::default(),
+            downtime: nodes::downtime::JobDowntimes::default(),
+            on_demand: nodes::on_demand::OnDemandNodes::default(),
             acks: PendingReportAcks::default(),
             pending_jobs: PendingJobSet::default(),
             undecoded_jobs: BTreeSet::new(),
             dependencies: DependencyTracker::default(),
-            aftercorr: paired::AftercorrTracker::default(),
-            preemption: preempt::PreemptionState::default(),
+            aftercorr: admission::aftercorr::AftercorrTracker::default(),
+            preemption: preemption::claims::PreemptionState::default(),
             decode_spec: None,
             shorten_record: None,
             needs_pass: false,
@@ -358,7 +294,7 @@ impl Cluster {
             ClusterEvent::Submit { request, job } => self.on_submit(now, request, *job, out),
             ClusterEvent::Allocate { request, allocation } => self.on_allocate(request, *allocation, out),
             ClusterEvent::FreeAllocation { allocation } => {
-                self.free_allocation(now, allocation, allocation::STOPPED_BY_SIGTERM, out)
+                self.free_allocation(now, allocation, jobs::allocation::STOPPED_BY_SIGTERM, out)
             }
             ClusterEvent::SubscriberCount { job, count } => {
                 if count > 0 {

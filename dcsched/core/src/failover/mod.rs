@@ -12,7 +12,7 @@ pub use retention::{LogRetentionLimits, LogRetentionPlan, plan_retention};
 pub use standby::{LocalJournalState, Standby, StandbyFault, StandbyStep};
 
 use dc_model::Tick;
-use dc_model::cluster::members::{FailoverMemberRow, HeadHostStatus};
+use dc_model::cluster::query::members::{FailoverMemberRow, HeadHostStatus};
 
 /// Fail-over intervals, all derived from the time after which a standby replaces a silent leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,7 +1,7 @@
 //! The inputs (events) and outputs (actions) of a job's state machine.
 
-use crate::place::RankPlacement;
-use crate::seats::NodeShareSpec;
+use crate::core_pool::RankPlacement;
+use crate::slots::NodeShareSpec;
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId};
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -4,61 +4,39 @@
 //! the durable state only through `update`, and is appended to the journal before any action that depends on it leaves
 //! the core.
 
-mod balance;
-mod block;
-mod cancel;
-mod durable;
-mod durable_bytes;
-mod entry;
-mod entry_bytes;
+mod cluster_interface;
+mod control;
 mod event;
 mod gang;
-mod gang_lists;
-mod gang_parts;
-mod gang_seats;
-mod hand_over;
-mod horizon;
-mod live;
-mod next;
-mod on;
-pub mod order;
-mod outside;
-mod parts;
-mod past;
-mod pause;
-mod queue;
-mod relaunch;
-mod requeue;
-mod rerun;
-mod resize;
-mod restart;
-mod rules;
-mod running;
-mod sizes;
+mod handlers;
+pub mod launch_order;
+mod recovery;
+mod runtime;
+mod scheduling;
 mod spec;
-mod take_up;
-mod unknown;
-mod want;
+mod state;
 
-pub use durable::{DurableJobState, JobPhase};
-pub use entry::{CheckpointHistory, DurableSubtaskState, InvalidJobRecord, NextRestartPoint, SubtaskPhase};
+pub(crate) use control::rules::JobRules;
 pub use event::{GangMember, JobAction, JobEvent};
+pub use gang::assignment::assign_to_ranks;
 pub use gang::{fitting_gang_ranks, min_gang_shape, plan_gang_members};
-pub use gang_lists::assign_to_ranks;
-pub use parts::{CoreDemand, GangShape};
-pub use past::ArchivedJobState;
-pub use restart::is_retryable;
-pub(crate) use rules::JobRules;
-pub use running::RunningAttempt;
+pub use recovery::restart::is_retryable;
+pub use runtime::running::RunningAttempt;
+pub use scheduling::node_shares::{CoreDemand, GangShape};
 pub use spec::{JobSpec, MaxSubtaskNeed, SubtaskNeed};
+pub use state::archive::ArchivedJobState;
+pub use state::durable::{DurableJobState, JobPhase};
+pub use state::subtask::{
+    CheckpointHistory, DurableSubtaskState, InvalidJobRecord, NextRestartPoint, SubtaskPhase,
+};
 
-pub use crate::seats::NodeShareSpec;
+pub use crate::slots::NodeShareSpec;
 
 use crate::cost::CostModel;
 use dc_model::{Record, SubtaskId, Tick};
-use live::JobRuntime;
+use recovery::adopt::AdoptedAttempt;
+use runtime::live::JobRuntime;
 use std::sync::Arc;
-use take_up::AdoptedAttempt;
 
 /// A journal that contradicts itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -104,8 +82,8 @@ pub struct Job {
     /// See [`JobEvent::Yield`].
     is_yielding: bool,
     max_need: MaxSubtaskNeed,
-    observed_memory: resize::ObservedMemoryUse,
-    rerun_evidence: rerun::RerunEvidence,
+    observed_memory: recovery::resize::ObservedMemoryUse,
+    rerun_evidence: recovery::rerun::RerunEvidence,
 }
 
 impl Job {
@@ -179,8 +157,8 @@ impl Job {
             requeued: Default::default(),
             cancelled: Default::default(),
             is_yielding: false,
-            observed_memory: resize::ObservedMemoryUse::default(),
-            rerun_evidence: rerun::RerunEvidence::default(),
+            observed_memory: recovery::resize::ObservedMemoryUse::default(),
+            rerun_evidence: recovery::rerun::RerunEvidence::default(),
         };
         job.recount_subtasks();
         job.apply_all_adjustments();
@@ -231,7 +209,7 @@ impl Job {
                     self.observe_run_time(subtask, ran_ns);
                     self.adapt_time_limits(ran_ns, out);
                 }
-                let end = on::JobAttemptEnd { outcome, stopped, checkpoint, progress_cells, result };
+                let end = handlers::JobAttemptEnd { outcome, stopped, checkpoint, progress_cells, result };
                 self.on_ended(subtask, attempt, &end, out);
             }
             JobEvent::HostInfo { host, cores, usable, predicted_ns } => {

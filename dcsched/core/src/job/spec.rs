@@ -1,7 +1,7 @@
 //! The fixed input of a job's state machine: costs, needs, ranks, policy and the node.
 
 use super::DurableJobState;
-use crate::place::count_units;
+use crate::core_pool::count_units;
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::{JobOptions, JobRecord};
 use dc_model::{CpuBind, GresDevice, Subtask, Topology};

@@ -8,12 +8,12 @@
 mod adjust;
 mod auto;
 mod bounded;
-mod index;
-mod numbers;
+mod compact_sums;
 mod region;
-mod rest;
 mod search;
+mod sum_table;
 mod tiles;
+mod uncovered;
 
 #[cfg(test)]
 #[path = "partition_tests.rs"]
@@ -25,8 +25,8 @@ pub use bounded::TooFewBlocks;
 use dc_domain::Domain;
 use dc_model::GridBlock;
 use region::DomainSums;
-pub use rest::cover_remaining_cells;
 pub use tiles::{split_into_tiles, tile_count};
+pub use uncovered::cover_remaining_cells;
 
 /// A block of the domain that becomes one subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,6 @@
 //! A part of the domain that is still to be split, and the ways to cut it in two.
 
-use super::index::{SummedAreaTable, SummedQuantity};
+use super::sum_table::{SummedAreaTable, SummedQuantity};
 use dc_domain::Domain;
 use dc_model::GridBlock;
 

@@ -2,15 +2,14 @@
 //! `DC_REWRITE=1` rewrites the actions, for review as a diff.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::disallowed_methods)] // Reads and writes the transcripts.
 
-use dc_model::MpiFamily;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
 use dc_model::wire::FileFootprint;
 use dc_model::{
-    Attempt, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, RestartCauseSet, ResultMeta, StopReason,
-    SubtaskId, Topology,
+    Attempt, GiveUp, LaunchStage, MpiFamily, Outcome, Rank, Record, Restart, RestartCauseSet, ResultMeta,
+    StopReason, SubtaskId, Topology,
 };
+use dcsched_core::core_pool::{CpuBind, RankDistribution, RankPlacement};
 use dcsched_core::job::{GangMember, Job, JobAction, JobEvent, JobSpec, NodeShareSpec, SubtaskNeed};
-use dcsched_core::place::{CpuBind, RankDistribution, RankPlacement};
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -55,7 +54,8 @@ fn parse_spec(words: &[&str]) -> JobSpec {
     if is_cluster {
         topology.cores.clear();
     }
-    let map = value(words, "map").map(|map| dc_model::bind::parse(&format!("map_cpu:{map}")).unwrap().bind);
+    let map =
+        value(words, "map").map(|map| dc_model::syntax::bind::parse(&format!("map_cpu:{map}")).unwrap().bind);
     let failure = FailurePolicy {
         restarts: number(words, "restarts", 3) as u32,
         restart_on: value(words, "restart-on")

@@ -1,14 +1,14 @@
 //! The conditions of dc-alarms(7), from the core's views and what hosts report. The metrics use the same facts.
 
-use super::super::clocks::format_clock_skew;
+use super::super::clock_skew::format_clock_skew;
 use super::super::settings::duration_ns;
 use super::super::{Daemon, clock};
 use dc_model::TimeSpec;
 use dc_model::cluster::NodeState;
-use dc_model::cluster::members::{FailoverMemberRow, HeadHostStatus};
+use dc_model::cluster::query::members::{FailoverMemberRow, HeadHostStatus};
 use dcsched_core::alarm::{AlarmCondition, AlarmKey, HealthFinding};
 use dcsched_core::cluster::NodeView;
-use dcsched_core::date::CLOCK_TOLERANCE_NS;
+use dcsched_core::wall_clock::CLOCK_TOLERANCE_NS;
 use std::collections::BTreeMap;
 
 /// A disk's alarm ends this many percent below its threshold.
@@ -62,7 +62,7 @@ impl Daemon {
 
     pub(in crate::daemon) fn host_status(&self) -> HeadHostStatus {
         let watch =
-            || crate::own_host::start_host_sampler(&self.settings.state, &self.settings.accounting_db);
+            || crate::host_status::start_host_sampler(&self.settings.state, &self.settings.accounting_db);
         self.alarms.host_sampler.get_or_init(watch).latest().unwrap_or_default()
     }
 

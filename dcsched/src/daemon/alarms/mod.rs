@@ -2,19 +2,21 @@
 //! is durable. The core's `alarm` decides.
 
 mod findings;
-pub mod notes;
+pub mod records;
 
-use super::clients::sanitize_line;
+use super::requests::dispatch::sanitize_line;
+use super::services::site_command;
+use super::services::site_command::{BackgroundTaskQueue, SiteCommand};
 use super::settings::duration_ns;
-use super::site_command::{self, BackgroundTaskQueue, SiteCommand};
 use super::{Daemon, DaemonError, clock};
-use dc_model::cluster::alarms::AlarmRow;
-use dc_model::cluster::members::HeadHostStatus;
-use dc_model::shown::escape_controls;
-use dc_model::{Tick, hostlist};
+use dc_model::Tick;
+use dc_model::cluster::query::alarms::AlarmRow;
+use dc_model::cluster::query::members::HeadHostStatus;
+use dc_model::syntax::escape::escape_controls;
+use dc_model::syntax::hostlist;
 use dc_sys::files::BackgroundSampler;
 use dcsched_core::alarm::{Alarm, AlarmCondition, AlarmHoldTimers, AlarmPhase};
-use notes::{ALARM_KIND, BACKUP_KIND, BackupTimes};
+use records::{ALARM_KIND, BACKUP_KIND, BackupTimes};
 use std::cell::OnceCell;
 use tracing::{info, warn};
 
@@ -74,7 +76,7 @@ impl AlarmMonitor {
         let host_sampler = settings
             .metrics
             .as_ref()
-            .map(|_| crate::own_host::start_host_sampler(&settings.state, &settings.accounting_db).into());
+            .map(|_| crate::host_status::start_host_sampler(&settings.state, &settings.accounting_db).into());
         Self {
             host_sampler: host_sampler.unwrap_or_default(),
             is_takeover_handled: settings.alarms.is_none(),
@@ -115,7 +117,7 @@ impl Daemon {
     }
 
     fn journal_alarm(&mut self, alarm: &Alarm) -> Result<(), DaemonError> {
-        self.append_aux_record(notes::encode_alarm_record(ALARM_KIND, alarm))?;
+        self.append_aux_record(records::encode_alarm_record(ALARM_KIND, alarm))?;
         self.alarms.mark = self.journal.mark();
         Ok(())
     }
@@ -134,7 +136,7 @@ impl Daemon {
         let watched_s = if recorded.watched_s > 0 { recorded.watched_s } else { now_s };
         let backup = BackupTimes { taken_s: self.last_backup_s(), watched_s };
         if backup != recorded {
-            self.append_aux_record(notes::encode_alarm_record(BACKUP_KIND, &backup))?;
+            self.append_aux_record(records::encode_alarm_record(BACKUP_KIND, &backup))?;
         }
         let findings = self.evaluate_alarm_conditions(limits, &members);
         for alarm in self.alarms.timers.check((now, now_s), hold_ns, &self.aux_state.alarms.alarms, &findings)

@@ -1,7 +1,7 @@
 //! A launch agent: the srun, ssh or PBS process that runs `dcd ephemeral` on other hosts.
 
 use super::{PrivateEventSender, PrivateSchedulerEvent};
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_net::private::{self, AllowedTunnelPorts, NodeBootReport, StdioTunnel, TunnelSide, spawn_detached};
 use nix::sys::signal::{SigSet, SigmaskHow};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};

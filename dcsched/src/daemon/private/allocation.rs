@@ -2,7 +2,7 @@
 
 use super::agent;
 use dc_model::cluster::SUSPENDABLE_VARIABLE;
-use dc_model::hostlist;
+use dc_model::syntax::hostlist;
 use dc_net::private::{NodeLaunchOrigin, digest_of_variable};
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};

@@ -1,6 +1,6 @@
 //! The directory of a private scheduler: its configuration, its keys and its log.
 
-use super::super::{Daemon, DaemonOptions, open, settings};
+use super::super::{Daemon, DaemonOptions, settings, startup};
 use dc_net::private::{
     NodeBootIdentity, NodeBootMessage, NodeLaunchOrigin, local_host_addresses, write_secret,
 };
@@ -19,7 +19,7 @@ pub fn open_private_scheduler(
 ) -> Result<Daemon, String> {
     write_scheduler_files(dir, name, identities).map_err(|error| format!("{}: {error}", escaped(dir)))?;
     let options = DaemonOptions { config: Some(dir.join("dc.toml")) };
-    let mut start = open::DaemonStartup::new(options).map_err(|failed| failed.to_string())?;
+    let mut start = startup::DaemonStartup::new(options).map_err(|failed| failed.to_string())?;
     start.settings.core.is_suspendable |= is_suspendable;
     let daemon = start.open_standalone().map_err(|failed| failed.to_string())?;
     daemon.signals.ignore_hangups();

@@ -282,7 +282,7 @@ impl HostCluster<'_> {
                 let drain = CoreEvent::Drain {
                     node,
                     drain: true,
-                    reason: crate::daemon::clients::sanitize_line(&why),
+                    reason: crate::daemon::requests::dispatch::sanitize_line(&why),
                 };
                 private.daemon.step_core(drain).map_err(|failed| failed.to_string())?;
             }

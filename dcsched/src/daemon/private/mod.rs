@@ -7,21 +7,21 @@ mod agent;
 mod allocation;
 mod files;
 mod hosts;
-mod keep;
-mod lend;
+mod provider_job;
 mod routes;
 mod shortfall;
+mod slurm_scheduler;
 
 pub use hosts::{HostClusterPlan, HostFileEntry, serve_hosts};
-pub use keep::{USERS_LOCK_FILE, run_allocation_scheduler};
-pub use lend::run_provider_nodes;
+pub use provider_job::run_provider_nodes;
+pub use slurm_scheduler::{USERS_LOCK_FILE, run_allocation_scheduler};
 
-use super::poller::{PollEvent, PollInterest};
-use super::turn::{LoopControl, PRIVATE_SCHEDULER_TOKEN};
+use super::event_loop::{LoopControl, PRIVATE_SCHEDULER_TOKEN};
+use super::net::poller::{PollEvent, PollInterest};
 use super::{Daemon, DaemonError, clock};
 use agent::LaunchAgent;
 use dc_model::Tick;
-use dc_net::private::door::DiscoveryRequest;
+use dc_net::private::discovery::DiscoveryRequest;
 use dc_net::private::{NodeBootIdentity, NodeBootReport, PrivateDaemonDir};
 use dcsched_core::cluster::NodeView;
 use nix::sys::eventfd::{EfdFlags, EventFd};

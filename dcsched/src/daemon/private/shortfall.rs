@@ -2,8 +2,8 @@
 
 use super::allocation::SlurmJobComponent;
 use super::{ExpectedNodeState, PrivateScheduler};
-use dc_model::resources::GPU;
-use dc_net::private::door::AllocationReady;
+use dc_model::node::gres::GPU;
+use dc_net::private::discovery::AllocationReady;
 
 impl PrivateScheduler {
     /// Builds the reply to clients once no node is awaited, with warnings about missing resources. `allocated` has the

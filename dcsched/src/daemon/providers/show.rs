@@ -1,7 +1,7 @@
 //! Nodes on demand in dcinfo and in `dcctl explain`.
 
 use super::{NodeProviders, ProviderInstance, slurm};
-use crate::daemon::rows::truncate_text;
+use crate::daemon::query::rows::truncate_text;
 use crate::daemon::{Daemon, clock};
 use dc_model::cluster::{NodeRow, NodeState};
 use dcsched_core::cluster::JobId;

@@ -1,6 +1,6 @@
 //! Runs Slurm's commands and parses their output. Each call blocks.
 
-use dc_model::timespec::parse_squeue_time_left;
+use dc_model::syntax::timespec::parse_squeue_time_left;
 use dcsched_core::provider::{LoanListing, LoanPhase};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -31,7 +31,7 @@ fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<Stri
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let printed = String::from_utf8_lossy(&output.stderr);
-    Err(crate::daemon::clients::sanitize_line(&format!(
+    Err(crate::daemon::requests::dispatch::sanitize_line(&format!(
         "{program} has failed ({}): {}",
         output.status,
         printed.trim().replace('\n', "; ")
@@ -55,7 +55,7 @@ pub fn options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u3
 
 /// The batch script; `input` is the message for its nodes.
 pub fn batch_script(program: &Path, provider: &str, input: &str) -> String {
-    let program = dc_model::shell::quoted(program);
+    let program = dc_model::syntax::shell::quoted(program);
     format!("#!/bin/sh\nexec {program} private lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}NODES\n")
 }
 
@@ -104,7 +104,7 @@ fn parse_squeue_output(text: &str) -> Result<SlurmJobList, String> {
         };
         let (job, nodes) = job.parse().ok().zip(nodes.parse().ok()).ok_or_else(unreadable)?;
         let reason = if reason == "None" { String::new() } else { format!(" ({reason})") };
-        let state_text = crate::daemon::clients::sanitize_line(&(state.to_lowercase() + &reason));
+        let state_text = crate::daemon::requests::dispatch::sanitize_line(&(state.to_lowercase() + &reason));
         let left_ns = parse_squeue_time_left(left).map(crate::daemon::settings::duration_ns);
         job_list
             .entry(name.to_owned())

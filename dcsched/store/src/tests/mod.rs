@@ -3,10 +3,10 @@
 mod copies;
 mod damage;
 mod disks;
-mod life;
+mod format_doc;
+mod lifecycle;
 mod model_disk;
-mod page;
-mod power;
+mod power_cuts;
 mod replicas;
 
 use crate::read::{self, StateDirScan};

@@ -2,7 +2,7 @@
 //! files.
 
 use super::super::CliError;
-use super::super::holdings::SubtaskFiles;
+use super::super::inventory::SubtaskFiles;
 use super::super::states::{JobDisplayState, JournalSummary, SubtaskDisplayState};
 use super::{SpoolListing, state_word};
 use dc_model::job::JobRecord;

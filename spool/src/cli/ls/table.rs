@@ -1,12 +1,12 @@
 //! The listing as a human-readable table.
 
 use super::super::CliError;
-use super::super::holdings::SubtaskFiles;
+use super::super::inventory::SubtaskFiles;
 use super::super::states::{JobDisplayState, JournalSummary, SubtaskDisplayState};
 use super::{SpoolListing, state_word};
 use dc_model::SubtaskId;
 use dc_model::job::JobRecord;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_sys::files::escaped;
 use std::ffi::OsStr;
 use std::io::{self, Write};

@@ -61,7 +61,7 @@ fn fake_job_spec(record: &[u8]) -> Option<JobSpec> {
 }
 
 pub fn state(data: &[u8]) {
-    super::notes::run(data);
+    super::aux_records::run(data);
     let read = |bytes: &[u8]| {
         Cluster::from_snapshot(ClusterConfig::default(), bytes, &mut |_, record| fake_job_spec(record))
     };
@@ -91,5 +91,5 @@ pub fn state_seeds() -> Vec<Vec<u8>> {
         };
         cluster.step(0, ClusterEvent::Submit { request: 1, job: Box::new(job) }, &mut out);
     }
-    [vec![empty, cluster.snapshot().to_vec()], super::notes::seeds()].concat()
+    [vec![empty, cluster.snapshot().to_vec()], super::aux_records::seeds()].concat()
 }

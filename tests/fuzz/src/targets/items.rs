@@ -1,12 +1,12 @@
 //! Fuzz targets for items: the streams from a caller, a worker, the dispatcher and a node dispatcher, and the answer
 //! log.
 
-use dc_items::ItemFormat;
-use dc_items::dealer::{self, ItemWorkerExit, NodeDispatcher, WorkerRankOutcome};
+use dc_items::dispatcher::{ItemDispatcher, ItemDispatcherSettings};
 use dc_items::frame::{self, write_frame};
-use dc_items::hub::{self, ItemDispatcher, ItemDispatcherSettings};
 use dc_items::input::{ItemInputChunk, ItemInputParser};
 use dc_items::log::{self, AnswerLogIndex, AnswerLogLookup, AnswerRecordHeader, RECORD_HEADER_BYTES};
+use dc_items::node_dispatcher::{ItemWorkerExit, NodeDispatcher, WorkerRankOutcome};
+use dc_items::{ItemFormat, dispatcher, node_dispatcher};
 
 const ITEM_COUNT: u64 = 4;
 
@@ -39,9 +39,9 @@ fn split_input(format: ItemFormat, bytes: &[u8], read_bytes: usize) -> (Vec<u8>,
 /// A dispatcher with a few items, and a node that has one item on each of its workers.
 struct ItemFuzzJob {
     dispatcher: ItemDispatcher,
-    dispatcher_actions: hub::ItemDispatcherActions,
+    dispatcher_actions: dispatcher::ItemDispatcherActions,
     node_dispatcher: NodeDispatcher,
-    node_actions: dealer::NodeDispatcherActions,
+    node_actions: node_dispatcher::NodeDispatcherActions,
 }
 
 impl ItemFuzzJob {
@@ -58,30 +58,35 @@ impl ItemFuzzJob {
         let mut input = ItemInputParser::new(format);
         input.push(&encode_items(format, frame::ITEM));
         job.dispatcher.step(
-            hub::ItemDispatcherEvent::Input(input.next_chunk(ITEM_COUNT).unwrap().unwrap()),
+            dispatcher::ItemDispatcherEvent::Input(input.next_chunk(ITEM_COUNT).unwrap().unwrap()),
             &mut job.dispatcher_actions,
         );
-        job.dispatcher.step(hub::ItemDispatcherEvent::NodeConnected(0, "n"), &mut job.dispatcher_actions);
-        (0..ITEM_COUNT as u32)
-            .for_each(|worker| job.step_node_dispatcher(dealer::NodeDispatcherEvent::Joined(worker)));
+        job.dispatcher
+            .step(dispatcher::ItemDispatcherEvent::NodeConnected(0, "n"), &mut job.dispatcher_actions);
+        (0..ITEM_COUNT as u32).for_each(|worker| {
+            job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Joined(worker))
+        });
         job.exchange();
         job
     }
 
-    fn step_node_dispatcher(&mut self, event: dealer::NodeDispatcherEvent<'_>) {
+    fn step_node_dispatcher(&mut self, event: node_dispatcher::NodeDispatcherEvent<'_>) {
         self.node_dispatcher.step(0, event, &mut self.node_actions);
     }
 
     fn exchange(&mut self) {
-        self.step_node_dispatcher(dealer::NodeDispatcherEvent::Dispatch);
+        self.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Dispatch);
         self.dispatcher.step(
-            hub::ItemDispatcherEvent::FromNode(0, &std::mem::take(&mut self.node_actions.to_dispatcher)),
+            dispatcher::ItemDispatcherEvent::FromNode(
+                0,
+                &std::mem::take(&mut self.node_actions.to_dispatcher),
+            ),
             &mut self.dispatcher_actions,
         );
-        self.dispatcher.step(hub::ItemDispatcherEvent::Dispatch, &mut self.dispatcher_actions);
+        self.dispatcher.step(dispatcher::ItemDispatcherEvent::Dispatch, &mut self.dispatcher_actions);
         let sent = self.dispatcher_actions.to_nodes.remove(&0).unwrap_or_default();
-        self.step_node_dispatcher(dealer::NodeDispatcherEvent::FromDispatcher(&sent));
-        self.step_node_dispatcher(dealer::NodeDispatcherEvent::Dispatch);
+        self.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::FromDispatcher(&sent));
+        self.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Dispatch);
     }
 
     fn assert_answers_unique(&self) {
@@ -100,8 +105,9 @@ pub fn frames(data: &[u8]) {
         );
 
         let mut job = ItemFuzzJob::new(format);
-        data.chunks(9)
-            .for_each(|bytes| job.step_node_dispatcher(dealer::NodeDispatcherEvent::Output(0, bytes)));
+        data.chunks(9).for_each(|bytes| {
+            job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Output(0, bytes))
+        });
         let status = data.len() as u8 % 2;
         let end = ItemWorkerExit {
             status,
@@ -110,18 +116,18 @@ pub fn frames(data: &[u8]) {
             text: "end".to_owned(),
             unread_bytes: 0,
         };
-        job.step_node_dispatcher(dealer::NodeDispatcherEvent::Ended(0, end));
+        job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Ended(0, end));
         job.exchange();
         assert!(job.dispatcher.counts().answered <= 1, "a worker answers only its own items");
         job.assert_answers_unique();
 
         let mut job = ItemFuzzJob::new(format);
-        job.dispatcher.step(hub::ItemDispatcherEvent::FromNode(0, data), &mut job.dispatcher_actions);
-        job.dispatcher.step(hub::ItemDispatcherEvent::Dispatch, &mut job.dispatcher_actions);
+        job.dispatcher.step(dispatcher::ItemDispatcherEvent::FromNode(0, data), &mut job.dispatcher_actions);
+        job.dispatcher.step(dispatcher::ItemDispatcherEvent::Dispatch, &mut job.dispatcher_actions);
         job.assert_answers_unique();
 
         let mut job = ItemFuzzJob::new(format);
-        job.step_node_dispatcher(dealer::NodeDispatcherEvent::FromDispatcher(data));
+        job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::FromDispatcher(data));
         job.exchange();
         job.assert_answers_unique();
     }
@@ -131,7 +137,7 @@ fn answered_job(format: ItemFormat) -> ItemFuzzJob {
     let mut job = ItemFuzzJob::new(format);
     let answers = encode_items(format, frame::ANSWER);
     for (worker, answer) in (0..).zip(answers.chunks(answers.len() / ITEM_COUNT as usize)) {
-        job.step_node_dispatcher(dealer::NodeDispatcherEvent::Output(worker, answer));
+        job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Output(worker, answer));
     }
     job
 }

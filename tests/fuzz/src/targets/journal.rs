@@ -1,7 +1,7 @@
 //! The journal, read from files as a resume does. Two targets: arbitrary bytes as segments, optionally with
 //! correct checksums; and a valid journal, damaged as the input says.
 
-use crate::{scratch, seal};
+use crate::{checksums, scratch};
 use dc_model::{JobUuid, Record};
 use dc_spool::journal::{JournalError, JournalWriter, SegmentEnd, read_all, read_until_error, samples};
 use dc_spool::layout;
@@ -20,7 +20,7 @@ pub fn run(data: &[u8]) {
     for (epoch, segment) in (1..).zip(segments(rest)) {
         let mut segment = segment.to_vec();
         if selector % 2 == 1 {
-            crc = seal::fix_segment(&mut segment, crc);
+            crc = checksums::fix_segment(&mut segment, crc);
         }
         std::fs::write(dir.path().join(layout::journal(epoch)), segment).expect("a file can be written");
     }

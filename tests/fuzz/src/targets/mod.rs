@@ -1,5 +1,7 @@
 //! The targets by name, one file for each kind of decoder.
 
+mod aux_records;
+mod claims;
 mod cluster;
 mod config;
 mod data;
@@ -8,9 +10,7 @@ mod exec;
 mod items;
 mod journal;
 mod list;
-mod neighbours;
 mod netcdf;
-mod notes;
 mod programs;
 mod records;
 mod spool_files;
@@ -142,8 +142,8 @@ pub const FUZZ_TARGETS: &[FuzzTarget] = &[
     },
     FuzzTarget {
         name: "claim",
-        run: neighbours::claim,
-        seeds: neighbours::claim_seeds,
+        run: claims::claim,
+        seeds: claims::claim_seeds,
         memory_per_input_byte: 64,
         memory_base_bytes: DEFAULT_MEMORY_BASE_BYTES,
     },

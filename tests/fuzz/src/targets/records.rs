@@ -1,6 +1,6 @@
 //! Job records, headers of record files, and cost files, decoded from memory.
 
-use crate::seal;
+use crate::checksums;
 use dc_model::cost::{CostField, KernelMeasurements, RankTiming};
 use dc_model::job::ContentHash;
 use dc_model::{Attempt, CostSums, JobUuid, SubtaskId};
@@ -13,7 +13,7 @@ pub fn job(data: &[u8]) {
     let Some((selector, file)) = data.split_first() else { return };
     let mut file = file.to_vec();
     if selector % 2 == 1 {
-        seal::fix_record_file(&mut file);
+        checksums::fix_record_file(&mut file);
     }
     let Ok(record) = job::decode(&file) else { return };
     let again = job::encode(&record);
@@ -31,7 +31,7 @@ pub fn header(data: &[u8]) {
     let kind = RecordFileKind::ALL[usize::from(selector / 2) % RecordFileKind::ALL.len()];
     let mut file = file.to_vec();
     if selector % 2 == 1 {
-        seal::fix_record_file(&mut file);
+        checksums::fix_record_file(&mut file);
     }
     let Ok((header, more, payload)) = RecordFileHeader::decode(kind, &file) else { return };
     let _ = header.check_payload(payload);
@@ -68,7 +68,7 @@ pub fn cost(data: &[u8]) {
     let Some((selector, file)) = data.split_first() else { return };
     let mut file = file.to_vec();
     if selector % 2 == 1 {
-        seal::fix_trailing_crc(&mut file);
+        checksums::fix_trailing_crc(&mut file);
     }
     if let Ok(times) = cost::decode_times(&file) {
         assert_eq!(cost::encode_times(&times), file, "one content has one spelling");

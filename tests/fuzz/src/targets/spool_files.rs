@@ -1,8 +1,7 @@
 //! Checkpoints and results, read from files as kernels and the merge do. If the first byte is odd, the file's
 //! checksums are corrected first.
 
-use crate::scratch;
-use crate::seal;
+use crate::{checksums, scratch};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{CheckpointStore, Region, RegionMut};
 use dc_spool::layout;
@@ -51,7 +50,7 @@ fn write_input(path: &Path, data: &[u8]) -> Option<Vec<u8>> {
     let (selector, file) = data.split_first()?;
     let mut file = file.to_vec();
     if selector % 2 == 1 {
-        seal::fix_record_file(&mut file);
+        checksums::fix_record_file(&mut file);
     }
     std::fs::write(path, &file).expect("a file can be written");
     Some(file)

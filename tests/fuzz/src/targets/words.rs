@@ -3,8 +3,9 @@
 //! A parsed value must print as a text with the same meaning.
 
 use dc_domain::DomainSelection;
-use dc_model::pattern::{FilePattern, PatternValues};
-use dc_model::{CpuSet, JobUuid, Rank, RestartCauseSet, SubtaskId, bind, distribution, size, timespec};
+use dc_model::syntax::pattern::{FilePattern, PatternValues};
+use dc_model::syntax::{bind, distribution, size, timespec};
+use dc_model::{CpuSet, JobUuid, Rank, RestartCauseSet, SubtaskId};
 
 /// The first byte selects the parser.
 pub fn run(data: &[u8]) {

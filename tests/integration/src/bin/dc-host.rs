@@ -9,12 +9,12 @@ fn main() {
     match words[..] {
         ["hold", kit] => hosts::run_holder(kit),
         ["init", kit] => hosts::init(kit),
-        ["listen", port] => hosts::talk::run_server(port),
-        ["talk", to] => hosts::talk::run_client(to),
-        ["serve"] => hosts::reach::serve(),
-        ["reach", host, ref command @ ..] => hosts::reach::run_remote(host, command),
+        ["listen", port] => hosts::echo::run_server(port),
+        ["talk", to] => hosts::echo::run_client(to),
+        ["serve"] => hosts::remote_shell::serve(),
+        ["reach", host, ref command @ ..] => hosts::remote_shell::run_remote(host, command),
         ["delay", device, ms] => hosts::delay::serve(device, ms),
-        ["mute", port, target, bytes] => hosts::mute::serve(port, target, bytes),
+        ["mute", port, target, bytes] => hosts::lossy_proxy::serve(port, target, bytes),
         _ => panic!(
             "dc-host hold KIT | init KIT | listen PORT | talk ADDRESS:PORT | serve | reach HOST COMMAND... | \
              delay DEVICE MS | mute PORT ADDRESS:PORT BYTES"

@@ -1,18 +1,18 @@
 //! A cluster of virtual hosts on one machine: dcsched on the first and a dcd on each, configured through dc.toml and
 //! the commands. Faults are injected through the hosts and their network.
 
+mod enrolment;
 mod etcd;
-mod heads;
-mod keys;
-mod plan;
+mod failover;
+mod ledger_job;
 mod query;
-mod runs;
+mod spec;
 
 pub use etcd::EtcdCluster;
-pub use heads::{FailoverCluster, HEADS};
-pub use plan::ClusterSpec;
+pub use failover::{FailoverCluster, HEADS};
+pub use ledger_job::LedgerJob;
 pub use query::{field, rows};
-pub use runs::LedgerJob;
+pub use spec::ClusterSpec;
 
 use crate::hosts::{HostCommand, HostProcess, VirtualHost, VirtualNetwork};
 use crate::ledger::Ledger;
@@ -56,7 +56,7 @@ impl TestCluster {
 
     /// Enrols all hosts, starts the dcds, and waits until the journal records them as up.
     fn start_nodes(&mut self) {
-        keys::join(self);
+        enrolment::join(self);
         let nodes = self.spec.first_node..self.len();
         for index in nodes.clone() {
             self.start_dcd(index);

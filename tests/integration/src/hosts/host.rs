@@ -1,9 +1,9 @@
 //! One virtual host: creates it, runs commands in it, pauses it, and powers it off and on.
 
-use super::inside::HostCommand;
-use super::kit::{HostCgroup, HostSpec};
+use super::command::HostCommand;
 use super::reports::InitReports;
-use super::{groups, look};
+use super::spec::{HostCgroup, HostSpec};
+use super::{cgroups, inspect};
 use crate::commands::{directory, profile_directory};
 use crate::process::{self, ProcessSnapshot};
 use crate::random::TestRng;
@@ -92,7 +92,7 @@ impl VirtualHost {
     /// Translates a path on this host into one that the test can open. Valid while the host is on.
     #[must_use]
     pub fn outside_path(&self, path: impl AsRef<Path>) -> PathBuf {
-        look::outside_path(self.init_pid(), path.as_ref())
+        inspect::outside_path(self.init_pid(), path.as_ref())
     }
 
     /// Pid of the host's init, outside the namespace.
@@ -135,7 +135,7 @@ impl VirtualHost {
     pub fn processes(&self) -> Vec<ProcessSnapshot> {
         let power = self.power.lock().unwrap();
         let Some(power) = power.as_ref() else { return Vec::new() };
-        let all = look::process_tree(power.init).into_iter();
+        let all = inspect::process_tree(power.init).into_iter();
         all.filter(|process| process.pid != power.init && process.state != 'Z').collect()
     }
 
@@ -204,13 +204,13 @@ impl VirtualHost {
         let power = power.as_mut().expect("a host that is on");
         power.is_frozen = power.freeze("1");
         if !power.is_frozen {
-            look::stop_all(power.init);
+            inspect::stop_all(power.init);
         }
     }
 
     /// Pauses all of the host's processes with SIGSTOP.
     pub fn pause_by_signals(&self) {
-        look::stop_all(self.init_pid());
+        inspect::stop_all(self.init_pid());
     }
 
     /// Resumes a paused host.
@@ -220,7 +220,7 @@ impl VirtualHost {
         if std::mem::take(&mut power.is_frozen) {
             assert!(power.freeze("0"), "the freezer is gone");
         } else {
-            look::continue_all(power.init);
+            inspect::continue_all(power.init);
         }
     }
 
@@ -228,7 +228,7 @@ impl VirtualHost {
     /// The disk survives, unless it is a tmpfs.
     pub fn power_off(&self) {
         let Some(mut power) = self.power.lock().unwrap().take() else { return };
-        let tree = look::process_tree(power.init);
+        let tree = inspect::process_tree(power.init);
         // Otherwise the kernel would close the killed processes' connections, and notify the peers.
         if let Some(switch) = self.switch {
             super::net::ip(switch, &[&format!("link del {}", self.name())]);
@@ -297,7 +297,7 @@ impl PoweredHost {
 
     /// Freezes or thaws with the cgroup freezer; false if there is none or it failed.
     fn freeze(&self, value: &str) -> bool {
-        let Some(group) = groups::freezer(&self.groups) else { return false };
+        let Some(group) = cgroups::freezer(&self.groups) else { return false };
         if fs::write(group.dir.join("cgroup.freeze"), value).is_err() {
             return false;
         }

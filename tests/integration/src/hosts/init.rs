@@ -1,8 +1,8 @@
 //! Process 1 of a host: creates the other namespaces, starts what the test asks for, and reaps all processes.
 //! Requests and reports are JSON lines over standard output, which is a socket.
 
-use super::kit::HostSpec;
-use super::{groups, mounts};
+use super::spec::HostSpec;
+use super::{cgroups, mounts};
 use nix::sched::{CloneFlags, CpuSet, sched_setaffinity, unshare};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitStatus, waitpid};
@@ -55,7 +55,7 @@ pub fn init(text: &str) {
 }
 
 fn enter_namespaces(mut spec: HostSpec) -> Result<(), String> {
-    spec.groups = groups::enter(&spec.groups);
+    spec.groups = cgroups::enter(&spec.groups);
     if !spec.cpus.is_empty() {
         let mut set = CpuSet::new();
         for cpu in &spec.cpus {

@@ -6,28 +6,28 @@
 //! inside; and the test's commands, started by init. The holder ends the host when the test is gone, however
 //! it ended.
 
+mod cgroups;
+mod command;
 pub mod delay;
-mod groups;
-mod hold;
+pub mod echo;
+mod holder;
 mod host;
 mod init;
-mod inside;
-mod kit;
-mod look;
+mod inspect;
+pub mod lossy_proxy;
 mod mounts;
-pub mod mute;
 mod net;
-pub mod reach;
+pub mod remote_shell;
 mod reports;
-pub mod talk;
+mod spec;
 
-pub use hold::run_holder;
+pub use command::{HostCommand, HostOutput, HostProcess};
+pub use holder::run_holder;
 pub use host::{HostOptions, VirtualHost};
 pub use init::init;
-pub use inside::{HostCommand, HostOutput, HostProcess};
-pub use kit::HostSpec;
-pub use look::{cpu_affinity, find_cpu_overlap};
+pub use inspect::{cpu_affinity, find_cpu_overlap};
 pub use net::VirtualNetwork;
+pub use spec::HostSpec;
 
 /// Returns the reason why virtual hosts cannot be created here, or `None` if they can.
 #[must_use]

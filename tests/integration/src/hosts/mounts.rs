@@ -1,6 +1,6 @@
 //! A host's file system: the machine's, except for /proc, /dev/shm, /run, its own disk, and its host names.
 
-use super::kit::HostSpec;
+use super::spec::HostSpec;
 use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::path::Path;

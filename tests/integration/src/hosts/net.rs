@@ -1,10 +1,9 @@
 //! A virtual network: a switch in its own network namespace, with a veth link to each host. The switch silently drops
 //! the traffic of a host that is cut off, like a broken cable; no peer is notified.
 
-use super::groups;
 use super::host::{HostOptions, VirtualHost};
-use super::kit::HostSpec;
-use super::missing_prerequisite;
+use super::spec::HostSpec;
+use super::{cgroups, missing_prerequisite};
 use crate::commands::profile_directory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -41,7 +40,7 @@ impl VirtualNetwork {
             dc_test_support::skip!("{what}: {why}");
             return None;
         }
-        groups::remove_stale();
+        cgroups::remove_stale();
         let base = tempfile::Builder::new().prefix("dc-net-").tempdir().unwrap();
         let path = base.path().canonicalize().unwrap();
         fs::write(path.join("names"), "127.0.0.1\tlocalhost\n").unwrap();

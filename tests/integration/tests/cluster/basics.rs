@@ -3,8 +3,7 @@
 
 use dc_integration::cluster::field;
 use dc_integration::hosts::{VirtualNetwork, cpu_affinity, find_cpu_overlap};
-use dc_integration::until;
-use dc_integration::{ClusterSpec, LedgerJob, TestCluster, shown};
+use dc_integration::{ClusterSpec, LedgerJob, TestCluster, rank_environment, until};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -105,7 +104,7 @@ fn four_hosts_run_one_job() {
 
 #[test]
 fn ranks_on_two_hosts_are_bound_to_disjoint_cpus() {
-    let allowed = shown::allowed_cpus();
+    let allowed = rank_environment::allowed_cpus();
     let [first, second, ..] = allowed[..] else {
         dc_test_support::skip!("two hosts bound to CPUs of their own: there is one CPU");
         return;

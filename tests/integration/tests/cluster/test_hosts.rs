@@ -282,7 +282,7 @@ fn init_runs_commands_and_reports_their_exit() {
 
 #[test]
 fn virtual_hosts_get_disjoint_cpus() {
-    let allowed = dc_integration::shown::allowed_cpus();
+    let allowed = dc_integration::rank_environment::allowed_cpus();
     let [first, second, ..] = allowed[..] else {
         dc_test_support::skip!("two hosts on CPUs of their own: there is one CPU");
         return;

@@ -1,6 +1,6 @@
 //! The Fortran kernel of dc-kernel(7), compiled and run as the page says, with an installed dc.
 
-use dc_integration::installed::{Installation, man_page_blocks};
+use dc_integration::installation::{Installation, man_page_blocks};
 
 #[test]
 fn fortran_kernel_from_man_page_runs() {

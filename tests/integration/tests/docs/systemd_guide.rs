@@ -4,7 +4,7 @@
 
 use dc_integration::cluster::{field, rows};
 use dc_integration::hosts::{HostCommand, HostOutput, HostProcess, VirtualHost, VirtualNetwork};
-use dc_integration::installed::man_page_blocks;
+use dc_integration::installation::man_page_blocks;
 use dc_integration::{built_path, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;

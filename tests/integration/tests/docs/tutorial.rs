@@ -1,6 +1,6 @@
 //! The tutorial and the manual pages' examples, typed as shown, with installed commands.
 
-use dc_integration::installed::{Installation, man_page_blocks};
+use dc_integration::installation::{Installation, man_page_blocks};
 use dc_integration::{OneHostCluster, built_path, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::fs;

@@ -1,8 +1,8 @@
 //! Learned costs of kernels: predictions for blocks whose costs differ a hundredfold, reports, and that
 //! failures of this never affect a job. No assertion depends on the machine's speed.
 
+use dc_integration::command::FinishedCommand;
 use dc_integration::events::parse_events;
-use dc_integration::run::FinishedCommand;
 use dc_integration::{TestDir, fixture, only_event};
 use serde_json::Value;
 use std::fs;

@@ -1,7 +1,7 @@
 //! `--continue DIR --keep` after an edit of the domain.
 
 use dc_integration::TestDir;
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use std::fs;
 use std::path::Path;
 

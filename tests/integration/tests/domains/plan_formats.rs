@@ -1,7 +1,7 @@
 //! `--plan=FORMAT`: each format is read back as its program reads it, and compared with the plan as JSON.
 
 use dc_integration::events::parse_events;
-use dc_integration::shown::allowed_cpus;
+use dc_integration::rank_environment::allowed_cpus;
 use dc_integration::{FinishedCommand, TestDir};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -203,7 +203,7 @@ fn mpirun_takes_the_rankfile() {
     let done = ask.run().assert_status(0);
     let planned = subtasks(&test_dir.dcrun(&format!("-n {ranks} --plan --json")).run().assert_status(0));
     for subtask in planned {
-        let cpus = dc_integration::shown::parse_cpu_list;
+        let cpus = dc_integration::rank_environment::parse_cpu_list;
         let rank = format!("{} ", subtask["rank"]);
         let found = done.stdout_text().lines().find_map(|line| line.strip_prefix(&rank).map(cpus)).unwrap();
         assert_eq!(

@@ -1,7 +1,7 @@
 //! `--plan`, its JSON, and that a run follows the plan; events of a run.
 
 use dc_integration::events::{EventFile, parse_events};
-use dc_integration::shown::{RankEnvironment, allowed_cpus};
+use dc_integration::rank_environment::{RankEnvironment, allowed_cpus};
 use dc_integration::{TestDir, fixture, only_event, workspace_root};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_domain::{CellInterpretation, DomainSelection};
-use dc_integration::installed::{Installation, man_page_blocks};
+use dc_integration::installation::{Installation, man_page_blocks};
 use dc_integration::{ClusterSpec, TestCluster, TestCommand, TestDir, built_path, workspace_root};
 use std::time::Duration;
 

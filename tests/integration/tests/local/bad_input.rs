@@ -1,8 +1,8 @@
 //! Invalid input: each case has its own clear message, ends with status 125, and leaves nothing behind.
 
 use dc_integration::TestDir;
-use dc_integration::run::FinishedCommand;
-use dc_integration::shown::allowed_cpus;
+use dc_integration::command::FinishedCommand;
+use dc_integration::rank_environment::allowed_cpus;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

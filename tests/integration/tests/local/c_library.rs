@@ -1,7 +1,7 @@
 //! The C library as seen by a kernel's author: the header alone, both libraries, and misuse.
 
+use dc_integration::command::TestCommand;
 use dc_integration::fixtures::include_dir;
-use dc_integration::run::TestCommand;
 use dc_integration::{TestDir, built_path};
 use std::os::unix::fs::symlink;
 

@@ -5,7 +5,7 @@
 //! A usual test run takes only every `DC_EVERY`-th (151) call, beginning at a random one; `make trust` takes
 //! all.
 
-use dc_integration::run::FinishedCommand;
+use dc_integration::command::FinishedCommand;
 use dc_integration::strace::{self, SyscallFault, SyscallSweep};
 use dc_integration::{TestDir, built_path, linked_fixture};
 use std::collections::BTreeSet;

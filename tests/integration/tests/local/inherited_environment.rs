@@ -1,6 +1,6 @@
 //! What dcrun inherits from where it is started: a launcher's environment, a CPU affinity, a cpuset.
 
-use dc_integration::shown::{RankEnvironment, allowed_cpus, parse_cpu_list};
+use dc_integration::rank_environment::{RankEnvironment, allowed_cpus, parse_cpu_list};
 use dc_integration::{TestDir, fixture, process, until};
 use std::path::{Path, PathBuf};
 
@@ -227,7 +227,7 @@ fn run_with_mounts(
     test_dir: &TestDir,
     mount: &str,
     line: &str,
-) -> Option<dc_integration::run::FinishedCommand> {
+) -> Option<dc_integration::command::FinishedCommand> {
     if test_dir.command("unshare").args("-rm true").run().code() != 0 {
         dc_test_support::skip!("no mounts of one's own here");
         return None;

@@ -1,6 +1,6 @@
 //! `dcrun --items`, as dc-items(7) describes it.
 
-use dc_integration::installed::man_page_blocks;
+use dc_integration::installation::man_page_blocks;
 use dc_integration::{FinishedCommand, OneHostCluster, PtySession, TestDir, events, until};
 use dc_test_support::process::{self, ProcessSnapshot};
 use dc_test_support::random::{TestRng, count_from_env};

@@ -1,6 +1,6 @@
 //! What is launched: how many ranks, which subtasks, in which order, with which variables and descriptors.
 
-use dc_integration::shown::{RankEnvironment, allowed_cpus, parse_cpu_list};
+use dc_integration::rank_environment::{RankEnvironment, allowed_cpus, parse_cpu_list};
 use dc_integration::{TestDir, fixture};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

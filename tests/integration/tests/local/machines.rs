@@ -2,7 +2,7 @@
 //! expected pictures; review the differences.
 
 use dc_integration::events::parse_events;
-use dc_integration::shown::allowed_cpus;
+use dc_integration::rank_environment::allowed_cpus;
 use dc_integration::{TestDir, only_event, workspace_root};
 use serde_json::Value;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Several dcruns on one host: each claims the CPUs it uses, prefers unclaimed ones, and reports with which
 //! jobs it shares CPUs. And dcruns started inside a dcrun.
 
-use dc_integration::shown::{allowed_cpus, parse_cpu_list};
+use dc_integration::rank_environment::{allowed_cpus, parse_cpu_list};
 use dc_integration::{PtySession, RunningCommand, TestCommand, TestDir, until};
 use std::path::{Path, PathBuf};
 

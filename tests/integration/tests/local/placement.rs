@@ -1,9 +1,9 @@
 //! Placement of ranks: the values of `--bind`, the orders of `-m`, and memory. Checked on this machine as kernels see
 //! it, and for described machines from the plan.
 
-use dc_integration::TestDir;
-use dc_integration::shown::{RankEnvironment, allowed_cpus};
-use dc_integration::{fixture, run::FinishedCommand};
+use dc_integration::command::FinishedCommand;
+use dc_integration::rank_environment::{RankEnvironment, allowed_cpus};
+use dc_integration::{TestDir, fixture};
 use std::collections::BTreeMap;
 
 /// Two CPUs for the tests below; `None`, with a message, on a machine with only one.

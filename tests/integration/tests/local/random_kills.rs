@@ -2,8 +2,8 @@
 //! digest is that of an undisturbed run, and no more steps are repeated than the checkpoint interval allows.
 //! Prints its seed.
 
+use dc_integration::command::RunningCommand;
 use dc_integration::random::TestRng;
-use dc_integration::run::RunningCommand;
 use dc_integration::{TestDir, linked_fixture, process, wait};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Failed attempts are restarted from their last valid checkpoint; and failures that are not restarted.
 
-use dc_integration::run::FinishedCommand;
+use dc_integration::command::FinishedCommand;
 use dc_integration::{TestDir, fixture, linked_fixture, process};
 use nix::sys::signal::Signal;
 use std::fs;

@@ -1,6 +1,6 @@
 //! Signals to dcrun without a terminal; ranks that ignore signals, or cannot handle them.
 
-use dc_integration::run::RunningCommand;
+use dc_integration::command::RunningCommand;
 use dc_integration::terminal::in_own_session;
 use dc_integration::{TestDir, fixture, process, until};
 use nix::sys::signal::Signal;

@@ -1,6 +1,6 @@
 //! A full disk under the spool: a small file system in memory, in a user and mount namespace of its own.
 
-use dc_integration::run::FinishedCommand;
+use dc_integration::command::FinishedCommand;
 use dc_integration::{TestDir, linked_fixture};
 
 /// Runs a script with a file system of this size at `disk`. `None`, with a message, if that is impossible.

@@ -1,6 +1,6 @@
 //! dcrun and the starter killed with SIGKILL, one or both, at various points: no process left, nothing lost.
 
-use dc_integration::run::{FinishedCommand, TestCommand};
+use dc_integration::command::{FinishedCommand, TestCommand};
 use dc_integration::{TestDir, built_path, fixture, linked_fixture, process, until};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Spawn, connect, sessions and locality, on one machine and over hosts. Debian's Open MPI has no sessions;
 //! `tools/mpi-wheels` adds Open MPI 5 and MPICH 5.
 
-use dc_integration::run::TestCommand;
+use dc_integration::command::TestCommand;
 use dc_integration::{ClusterSpec, TestCluster, TestDir, mpi_fixture};
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! What programs and scripts expect of mpirun and mpiexec holds under dcrun and dcmpiexec.
 
+use dc_integration::command::TestCommand;
 use dc_integration::process::ProcessSnapshot;
-use dc_integration::run::TestCommand;
 use dc_integration::terminal::PtySession;
 use dc_integration::{TestDir, built_path, mpi_fixture};
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! The example of an MPI model, `examples/shallow`, with each installed MPI, in C, in Fortran and in Rust.
 
-use dc_integration::run::TestCommand;
+use dc_integration::command::TestCommand;
 use dc_integration::{ClusterSpec, TestCluster, TestDir, built_path, npy, process, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::collections::BTreeSet;
@@ -186,7 +186,7 @@ const UNTIL_KILLED: &str = r#"[ -z "$DC_RESTART_FROM" ] || exec "$0" "$@"
 fn mpi_job_resumes_with_fewer_ranks() {
     let test_dir = TestDir::new();
     let mask = mask(&test_dir, "mask.pbm", (36, 18), is_sea);
-    let cpus = dc_integration::shown::allowed_cpus();
+    let cpus = dc_integration::rank_environment::allowed_cpus();
     for model in &models(&test_dir, &["mpich"]) {
         let hours = "12";
         let options = "--spool job --merge grid:rough.npy -n 1-3";

@@ -1,7 +1,7 @@
 //! The Python executor on every back end, and as it is installed. Its tests are in executor/.
 
 use dc_integration::fixtures::python_with;
-use dc_integration::installed::{Installation, man_page_blocks};
+use dc_integration::installation::{Installation, man_page_blocks};
 use dc_integration::slurm::{SlurmCluster, SlurmProctrack};
 use dc_integration::{OneHostCluster, TestCommand, TestDir, built_path, workspace_root};
 use std::time::Duration;

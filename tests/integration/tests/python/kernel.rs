@@ -1,9 +1,9 @@
 //! The example kernel in Python compared with the one in C: the same field to 1e-9, with kills, a resume and
 //! the index check.
 
+use dc_integration::command::TestCommand;
 use dc_integration::fixtures::include_dir;
 use dc_integration::npy::{self, NpyArray};
-use dc_integration::run::TestCommand;
 use dc_integration::{EventFile, TestDir, built_path, until, workspace_root};
 use nix::sys::signal::Signal;
 use std::path::PathBuf;

@@ -2,9 +2,9 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{TestDir, built_path, until};
-use dc_model::cluster::books::{AccountingEntry, JOBS_PER_PAGE};
+use dc_model::cluster::query::accounting::{AccountingEntry, JOBS_PER_PAGE};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::until;
 
 const WAITS: &str = "touch started$DC_JOB_ID; while [ ! -e go ]; do sleep 0.05; done";

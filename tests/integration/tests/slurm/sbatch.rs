@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

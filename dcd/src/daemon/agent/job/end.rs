@@ -2,7 +2,7 @@
 
 use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobState};
 use crate::daemon::agent::{StarterChannel, StarterCleanup};
-use crate::daemon::blocking::escaped;
+use crate::daemon::job_setup::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 use std::path::PathBuf;

@@ -252,7 +252,9 @@ impl<C: StarterChannel> NodeJob<C> {
             FromStarter::Vacated { .. } => self.send_report(0, &message, actions),
             // If this message is lost, the attempt is stopped at the end of its grace.
             FromStarter::Saved { .. } => self.send_report(0, &message, actions),
-            FromStarter::Fence(part) if part.id.group == dc_starter::safe_sets::SAFE_SET_FENCE_GROUP => {
+            FromStarter::Fence(part)
+                if part.id.group == dc_starter::checkpoint::safe_sets::SAFE_SET_FENCE_GROUP =>
+            {
                 actions.push(NodeJobAction::SetPart(part.clone()));
             }
             // If this message is lost, the starter repeats it.

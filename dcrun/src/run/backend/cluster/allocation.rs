@@ -1,9 +1,10 @@
 //! A Slurm allocation of several nodes: dcrun uses all of them through a private scheduler, which all commands of the
 //! allocation share.
 
-use crate::run::slurm;
-use crate::{signals, words};
-use dc_net::private::door::{self, AllocationReady};
+use crate::run::slurm_job;
+use crate::{messages, signals};
+use dc_net::private::discovery;
+use dc_net::private::discovery::AllocationReady;
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
@@ -12,7 +13,7 @@ static ALLOCATION_CONNECTION: OnceLock<(UnixStream, AllocationReady)> = OnceLock
 
 /// Whether this process represents a Slurm allocation with cores on other hosts.
 pub fn has_other_hosts() -> bool {
-    slurm::node_count().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
+    slurm_job::node_count().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
 }
 
 /// Connects to the allocation's scheduler, starting it if necessary.
@@ -23,7 +24,7 @@ pub fn connect_or_start() -> Result<&'static AllocationReady, String> {
     if let Some((_, ready)) = ALLOCATION_CONNECTION.get() {
         return Ok(ready);
     }
-    let entered = signals::with_signals_unblocked(door::connect_or_start_scheduler);
+    let entered = signals::with_signals_unblocked(discovery::connect_or_start_scheduler);
     let entered = entered.map_err(|why| format!("dc's daemons do not start in this allocation: {why}"))?;
     Ok(&ALLOCATION_CONNECTION.get_or_init(|| entered).1)
 }
@@ -36,7 +37,7 @@ pub fn scheduler_socket() -> Result<Option<String>, String> {
     }
     let ready =
         connect_or_start().map_err(|why| format!("{why}; --local runs the job on this host alone"))?;
-    ready.warnings.iter().for_each(|note| words::print_message(note));
+    ready.warnings.iter().for_each(|note| messages::print_message(note));
     Ok(Some(ready.socket.to_string_lossy().into_owned()))
 }
 
@@ -48,7 +49,7 @@ pub fn cores_and_threads() -> Option<(u32, u32)> {
 /// Ends the allocation's daemons where this process is the batch script (`exec dcrun`). Slurm kills all
 /// processes of the job when the script ends, and daemons that are killed leave their files.
 pub fn leave_allocation() {
-    if ALLOCATION_CONNECTION.get().is_some() && slurm::is_slurm_task() {
-        door::stop_scheduler();
+    if ALLOCATION_CONNECTION.get().is_some() && slurm_job::is_slurm_task() {
+        discovery::stop_scheduler();
     }
 }

@@ -2,7 +2,7 @@
 //! `handlers.rs` handles updates, `results.rs` prepares the merge, `job_directory.rs` keeps the job's files.
 
 use super::descriptors;
-use super::home::ClusterJobDirectory;
+use super::job_directory::ClusterJobDirectory;
 use crate::run::backend::journal;
 use crate::run::event_loop::{
     Backend, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
@@ -17,7 +17,7 @@ use dc_client::output::{self, OutputReaderHandle};
 use dc_merge::MergePart;
 use dc_model::cluster::client::{FromClient, JobRef};
 use dc_model::job::TimeLimitWarning;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, StopReason, SubtaskId, exit};
 use dcsched_core::job::JobPhase;

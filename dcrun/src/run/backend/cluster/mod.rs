@@ -3,25 +3,25 @@
 
 mod allocation;
 mod backend;
-mod by_mpi;
 mod descriptors;
-mod home;
+mod handlers;
 mod hostfile;
-mod hosts;
-mod idle;
-mod on;
+mod idle_cores;
+mod job_directory;
+mod mpi_gather;
 mod output;
 mod pbs;
+mod private_cluster;
 mod results;
 mod resume;
-mod saved;
+mod savings;
 mod stranded;
 mod submit;
 mod target;
 
 pub use allocation::leave_allocation;
-pub use hosts::HostfileRequest;
 pub use pbs::without_pbs_threads;
+pub use private_cluster::HostfileRequest;
 pub use resume::{resume_directory, resume_job};
 pub use submit::{query_offer, submit, submit_step};
 pub use target::{
@@ -29,13 +29,13 @@ pub use target::{
 };
 
 use crate::error::DcrunError;
+use crate::messages;
 use crate::run::event_loop::{DcrunSession, RunSetup};
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::{JobSetupError, cluster};
 use crate::run::ui::reporter::AttachRole;
 use crate::run::{event_loop, prepare};
 use crate::signals::has_terminal;
-use crate::words;
 use backend::{ClusterBackend, ClusterBackendMessage, ClusterBackendSetup};
 use dc_client::follow::{JobAttachment, JobSubscription};
 use dc_client::mailbox::Mailbox;
@@ -48,7 +48,7 @@ use dc_client::{
 use dc_model::cluster::NodeRow;
 use dc_model::cluster::client::JobRef;
 use dc_model::job::{JobRecord, OutputTarget, RunInputs, StdinSource};
-use dc_model::pattern::FilePattern;
+use dc_model::syntax::pattern::FilePattern;
 use dc_model::wire::{OutputSink, StarterHello};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -141,14 +141,14 @@ pub fn attach(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRe
         role.attach_message(attached.id, has_terminal())
             .iter()
             .filter(|_| is_open)
-            .for_each(|text| words::print_message(text));
+            .for_each(|text| messages::print_message(text));
         // A user who did not submit the job may not know where its output is.
         if role == AttachRole::StepWatcher {
-            words::print_message("its output stays with the command that has started it");
+            messages::print_message("its output stays with the command that has started it");
         }
         output_files_message(&prepared.record, attached.id)
             .iter()
-            .for_each(|text| words::print_message(text));
+            .for_each(|text| messages::print_message(text));
     }
     let job = PreparedClusterJob { prepared, node_request, state, home: None, files: Vec::new() };
     follow_job(session, scheduler, (job, attached), None, role)
@@ -200,10 +200,10 @@ fn follow_job(
     let is_resumable = !target.is_private || home.is_some();
     if !is_resumable && has_submitted && session.run_options.verbosity > crate::run::request::Verbosity::Quiet
     {
-        spool.map(home::spool_warning).iter().for_each(|text| words::print_message(text));
+        spool.map(job_directory::spool_warning).iter().for_each(|text| messages::print_message(text));
         stranded::no_spare_node_warning(record, replica.spec(), &nodes)
             .iter()
-            .for_each(|text| words::print_message(text));
+            .for_each(|text| messages::print_message(text));
     }
     replica.on_nodes(nodes);
     let has_streams = role != AttachRole::StepWatcher;

@@ -1,7 +1,7 @@
 //! Fetches results from their nodes into a local directory, where they are merged as for a local job.
 
 use super::backend::ClusterBackend;
-use super::by_mpi::MpiGather;
+use super::mpi_gather::MpiGather;
 use crate::run::event_loop::ResultLocation;
 use crate::run::merge::{MergeFailure, MergeOutcome};
 use crate::run::prepare::GatherProgram;

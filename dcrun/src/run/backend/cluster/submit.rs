@@ -1,14 +1,14 @@
 //! Submits a job, and follows it unless it is detached.
 
-use super::{SchedulerSession, follow_job, output_files_message, saved};
+use super::{SchedulerSession, follow_job, output_files_message, savings};
 use crate::error::DcrunError;
+use crate::messages;
 use crate::run::event_loop::{DcrunSession, print_startup_warnings};
 use crate::run::history::HistoryWriter;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::{ClusterOffer, JobSetupError, cluster};
 use crate::run::request::{NewJobRequest, RequestError, RunOptions, Verbosity};
 use crate::run::ui::reporter::AttachRole;
-use crate::words;
 use dc_cli::CliError;
 use dc_client::follow::JobAttachment;
 use dc_client::nodes::SocketNodeConnector;
@@ -43,7 +43,7 @@ impl SchedulerSession {
                 && session.run_options.verbosity > Verbosity::Quiet
             {
                 has_warned = true;
-                words::print_message(
+                messages::print_message(
                     "no node has registered with the scheduler yet: waiting for the first one (start dcd on each node)",
                 );
             }
@@ -167,7 +167,7 @@ pub(super) fn submit_and_follow(
 ) -> Result<u8, DcrunError> {
     job.prepared.inputs.notify_command =
         session.run_options.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
-    job.prepared.inputs.saved_permille = saved::estimate_savings(&job, &scheduler.nodes);
+    job.prepared.inputs.saved_permille = savings::estimate_savings(&job, &scheduler.nodes);
     let (scheduler, AcceptedSubmission { id, warning }, attached) =
         match send_submission(&session, scheduler, &job, (detach, waits)) {
             Ok(accepted) => accepted,
@@ -183,7 +183,7 @@ pub(super) fn submit_and_follow(
             }
         };
     if session.run_options.verbosity > Verbosity::Quiet {
-        warning.iter().for_each(|text| words::print_message(text));
+        warning.iter().for_each(|text| messages::print_message(text));
     }
     let Some(attached) = attached else {
         scheduler.connection.close();
@@ -211,7 +211,8 @@ fn send_submission(
         let text = "--items: the scheduler is of an older release: upgrade it, or give --local".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
-    super::hosts::check_mpi(record, &job.node_request, &scheduler.nodes).map_err(ClusterError::Hosts)?;
+    super::private_cluster::check_mpi(record, &job.node_request, &scheduler.nodes)
+        .map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
         scheduler = scheduler.ensure_enrolled()?;
         let reach = SocketNodeConnector::new(&scheduler.target, |_| {})?;
@@ -219,7 +220,10 @@ fn send_submission(
             let failed =
                 broadcast::send_to_nodes(path, file.hash, &scheduler.nodes, &job.node_request, &reach);
             for (node, why) in failed.map_err(|error| JobSetupError::Broadcast(error.to_string()))? {
-                words::print_message(&format!("--bcast {}: not on {node} yet: {why}", escaped(&file.name)));
+                messages::print_message(&format!(
+                    "--bcast {}: not on {node} yet: {why}",
+                    escaped(&file.name)
+                ));
             }
         }
     }
@@ -266,11 +270,11 @@ fn detached(id: u64, job: &PreparedClusterJob, session: &DcrunSession<'_>) -> Re
     if session.run_options.verbosity > Verbosity::Quiet {
         let merges = if record.options.merges.is_empty() { "" } else { ", and merges its results" };
         let partial = if session.run_options.partial { " --partial" } else { "" };
-        words::print_message(&format!(
+        messages::print_message(&format!(
             "submitted job {id} ({}): dcrun --attach {id}{partial} follows it{merges}",
             record.uuid
         ));
-        output_files_message(record, id).iter().for_each(|text| words::print_message(text));
+        output_files_message(record, id).iter().for_each(|text| messages::print_message(text));
     }
     match crate::run::ui::console::write_stdout(format!("{id}\n").as_bytes()) {
         Ok(()) => Ok(exit::OK),

@@ -1,10 +1,10 @@
 //! Chooses the scheduler: from the command line, else `DC_SCHED`, else dc.toml. With none of them, or inside a rank,
 //! the job runs on this machine; in an allocation of several hosts, on all of them.
 
-use super::{allocation, hosts, idle};
+use super::{allocation, idle_cores, private_cluster};
+use crate::messages;
 use crate::run::prepare::ProcessEnv;
 use crate::run::request::{NewJobRequest, RunOptions, SchedulerChoice, Verbosity};
-use crate::words;
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerAddressSource, SchedulerTarget};
 use dc_config::UserDirs as ConfigSurroundings;
 use std::ffi::OsStr;
@@ -31,7 +31,7 @@ pub fn find_scheduler_for_job(
         && target.as_ref().is_none_or(|it| it.is_private)
         && run_options.verbosity > Verbosity::Quiet
     {
-        idle::idle_cores_warning(job, at).iter().for_each(|line| words::print_message(line));
+        idle_cores::idle_cores_warning(job, at).iter().for_each(|line| messages::print_message(line));
     }
     Ok(target)
 }
@@ -67,7 +67,7 @@ fn find_with(
         SchedulerChoice::Local => Ok(None),
         SchedulerChoice::Address(given) => look(SchedulerAddressSource::FromOption(given)),
         SchedulerChoice::Hostfile(given) => {
-            own(&hosts::start_from_hostfile(given, job, at).map_err(ClusterError::Hosts)?)
+            own(&private_cluster::start_from_hostfile(given, job, at).map_err(ClusterError::Hosts)?)
         }
         // A dcrun inside of a rank uses that rank's cores; one in a batch script uses the script's allocation.
         _ if at.var("DC_JOB_UUID").is_some() && at.var(ALLOCATION_VARIABLE).is_none() => Ok(None),
@@ -97,7 +97,7 @@ fn allocation_scheduler_socket(
     }
     match allocation::scheduler_socket()? {
         // The daemons of a PBS job end with this dcrun.
-        None if *sched == SchedulerChoice::Auto => hosts::start_in_pbs(job, at),
+        None if *sched == SchedulerChoice::Auto => private_cluster::start_in_pbs(job, at),
         found => Ok(found),
     }
 }
@@ -111,7 +111,7 @@ pub fn find_scheduler_for_resume(
     if matches!(sched, SchedulerChoice::Address(_) | SchedulerChoice::Hostfile(_)) {
         return find_scheduler(sched, at);
     }
-    let is_in_allocation = crate::run::slurm::node_count().is_some()
+    let is_in_allocation = crate::run::slurm_job::node_count().is_some()
         || [ALLOCATION_VARIABLE, "PBS_NODEFILE"].iter().any(|name| at.var(name).is_some());
     let found = if is_in_allocation { find_scheduler(sched, at)? } else { None };
     Ok(found.filter(|target| target.is_private || target.allocation.is_some()))

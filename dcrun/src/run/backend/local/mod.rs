@@ -1,11 +1,11 @@
 //! The local back end: feeds events to the job's state machine and performs its actions, with its own starter and
 //! journal. `handlers.rs` handles input, `actions.rs` the actions, `shutdown.rs` the end.
 
-mod leave;
+mod actions;
+mod handlers;
 mod measure;
 mod neighbours;
-mod on;
-mod perform;
+mod shutdown;
 pub mod starter;
 
 use super::journal;
@@ -25,14 +25,14 @@ use dc_client::mailbox::Mailbox;
 use dc_client::replica::JobReplica;
 use dc_merge::MergePart;
 use dc_model::job::GangLauncher;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 use dc_model::wire::{FromStarter, StarterHello};
 use dc_model::{Record, exit};
 use dc_spool::progress::ProgressSlots;
 use dc_spool::spool::Spool;
 use dc_sys::files::OpenDir;
+use dcsched_core::grant_window::GrantWindow;
 use dcsched_core::job::{Job, JobAction, JobEvent};
-use dcsched_core::window::GrantWindow;
 use nix::poll::{PollFd, PollFlags};
 use starter::{StarterConnection, StarterExecutable};
 use std::collections::{BTreeSet, VecDeque};

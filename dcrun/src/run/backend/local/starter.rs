@@ -1,6 +1,6 @@
 //! dcrun's connection to its local starter: batched messages in both directions, and the starter's exit.
 
-use dc_host::process::calls::{ProcessTermination, signal_process};
+use dc_host::process::syscalls::{ProcessTermination, signal_process};
 use dc_model::JobUuid;
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, FromStarter, StarterHello, ToStarter};

@@ -11,7 +11,8 @@ use dc_model::cost::{KernelMeasurements, TIMINGS_MAX};
 use dc_model::job::{JobRecord, JobSubtasks};
 use dc_model::{GridBlock, Subtask};
 use dcsched_core::cost::{longest_first_order, makespan};
-use dcsched_core::field::{self, SplitConstraints};
+use dcsched_core::cost_field;
+use dcsched_core::cost_field::SplitConstraints;
 use dcsched_core::partition::DomainSplitter;
 
 /// How measured times changed a job.
@@ -65,7 +66,7 @@ pub fn apply_learned_times(
     let mut is_cut = false;
     if let Some(domain) = domain.filter(|_| job.split_options.is_learned && !is_tiled) {
         let shape = SplitConstraints { slots, area_max: job.split_options.area_max };
-        let blocks = field::split_by_cost_field(&measurements, domain, &times::blocks(record), shape);
+        let blocks = cost_field::split_by_cost_field(&measurements, domain, &times::blocks(record), shape);
         is_cut = blocks.is_some();
         blocks.into_iter().for_each(|blocks| replace_blocks(record, (domain, job.halo), blocks));
         let runs = count_with_noun(measurements.runs.len() as u64, "run", "runs");
@@ -92,7 +93,7 @@ pub(super) fn too_large_message(option: &str) -> String {
     format!(
         "{option}: times are kept for at most {} subtasks and grids of {} cells; leave it out",
         format_count(TIMINGS_MAX as u64),
-        format_count(field::COST_FIELD_CELLS_MAX)
+        format_count(cost_field::COST_FIELD_CELLS_MAX)
     )
 }
 

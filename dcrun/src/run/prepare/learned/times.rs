@@ -9,7 +9,7 @@ use dc_model::job::{ContentHash, DomainIdentity, JobRecord};
 use dc_model::{GridBlock, Subtask};
 use dc_spool::cost::{CostDir, CostStoreError};
 use dc_sys::hash::{hash64, identify_bytes};
-use dcsched_core::field;
+use dcsched_core::cost_field;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
@@ -26,7 +26,7 @@ impl SubtaskTimesFile {
         let mut key = kernel(record).0.to_le_bytes().to_vec();
         match grid(record) {
             _ if record.subtasks.len() as usize > TIMINGS_MAX => return None,
-            Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > field::COST_FIELD_CELLS_MAX => {
+            Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > cost_field::COST_FIELD_CELLS_MAX => {
                 return None;
             }
             Some(grid) => {
@@ -104,7 +104,7 @@ pub fn predict(
 ) -> Option<Vec<u64>> {
     measurements.runs.last()?;
     let on_one_core = match grid(record) {
-        Some(_) => field::predict_block_times(measurements, domain?, &blocks(record))?,
+        Some(_) => cost_field::predict_block_times(measurements, domain?, &blocks(record))?,
         None => predict_list(measurements, record)?,
     };
     let each = |(ns, subtask): (u64, &Subtask)| {

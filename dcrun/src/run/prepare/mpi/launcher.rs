@@ -1,7 +1,7 @@
 //! The program that launches ranks of an MPI: that of the kernel's own library, or the first on PATH. Its family is
 //! known by a name that no other has, or by its output.
 
-use dc_host::process::calls::{PidFd, signal_group};
+use dc_host::process::syscalls::{PidFd, signal_group};
 use dc_model::MpiFamily;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::libc::SIGKILL;

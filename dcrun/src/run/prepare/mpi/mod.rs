@@ -2,13 +2,13 @@
 //! separate programs unless the user asks for that.
 
 mod elf;
+mod gang_fit;
 pub mod gather;
 mod launcher;
 mod libraries;
 mod programs;
 mod protection;
 mod recognise;
-mod room;
 mod shell_variables;
 mod wrapped;
 
@@ -17,11 +17,12 @@ use crate::error::DcrunError;
 use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_parts};
 use dc_host::draw::amount::{count_with_noun, format_count};
 use dc_model::job::NodeMpiHint;
-use dc_model::{MpiFamily, exit, size};
+use dc_model::syntax::size;
+use dc_model::{MpiFamily, exit};
+pub use gang_fit::check_gang;
 pub use programs::make_programs;
 pub use protection::FileProtection;
 use recognise::{DetectedMpi, recognise};
-pub use room::check_gang;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::time::Duration;

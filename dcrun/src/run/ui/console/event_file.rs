@@ -2,7 +2,7 @@
 //! up to a limit.
 
 use super::streams::write_all;
-use crate::run::own_stream;
+use crate::run::own_descriptor;
 use nix::errno::Errno;
 use nix::libc;
 use std::fs::File;
@@ -31,8 +31,8 @@ impl EventFile {
     /// Creates or truncates the file, or opens the pipe.
     pub fn create(path: PathBuf) -> io::Result<Self> {
         let is_pipe = std::fs::metadata(&path).is_ok_and(|meta| meta.file_type().is_fifo())
-            && !matches!(own_stream::resolve_descriptor(&path), Some(1 | 2));
-        let file = if is_pipe { open_pipe(&path)? } else { Some(own_stream::open_for_writing(&path)?) };
+            && !matches!(own_descriptor::resolve_descriptor(&path), Some(1 | 2));
+        let file = if is_pipe { open_pipe(&path)? } else { Some(own_descriptor::open_for_writing(&path)?) };
         Ok(Self { path, is_pipe, file, buffer: Vec::new() })
     }
 

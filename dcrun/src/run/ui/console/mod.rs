@@ -1,10 +1,10 @@
 //! The console thread, which owns stdout, stderr, the progress bar and the event file. Other threads only send it
 //! commands, so a blocked reader never delays a decision.
 
-mod bar;
 mod event_file;
-mod screen;
+mod progress_bar;
 mod streams;
+mod thread;
 
 pub use event_file::EventFile;
 
@@ -118,7 +118,7 @@ impl ConsoleHandle {
         let commands = Mailbox::new()?;
         let has_events = !matches!(setup.events, EventSink::None);
         let theirs = commands.clone();
-        let screen = screen::ConsoleThread::new(setup, theirs, on_event);
+        let screen = thread::ConsoleThread::new(setup, theirs, on_event);
         let thread = std::thread::Builder::new().name("console".to_owned()).spawn(move || screen.run())?;
         Ok(Self { commands, thread, has_events, is_used: AtomicBool::new(false) })
     }

@@ -1,25 +1,25 @@
 //! Reports a local or cluster job to the user: messages, events, progress and counts. Makes no scheduling decisions and
 //! handles no processes.
 
-mod gathered;
-mod limit;
+mod announce;
+mod counters;
+mod gather_summary;
+mod handlers;
 mod lost_checkpoints;
-mod pulse;
+mod progress_timers;
 mod repeats;
 mod role;
-mod step;
-mod tally;
-mod tell;
-mod watch;
+mod srun_step;
+mod time_limit;
 
-pub use gathered::{GatherSummary, MpiGatherFailure};
-pub use limit::poll_time_limit;
-pub use pulse::ProgressTimers;
+pub use announce::{AttemptEndInfo, AttemptFailureInfo};
+pub use counters::ProgressCounters;
+pub use gather_summary::{GatherSummary, MpiGatherFailure};
+pub use handlers::JobControl;
+pub use progress_timers::ProgressTimers;
 pub use role::AttachRole;
-pub use step::{SrunStepOptions, TaskFailurePolicy, poll_step};
-pub use tally::ProgressCounters;
-pub use tell::{AttemptEndInfo, AttemptFailureInfo};
-pub use watch::JobControl;
+pub use srun_step::{SrunStepOptions, TaskFailurePolicy, poll_step};
+pub use time_limit::poll_time_limit;
 
 use super::console::ConsoleHandle;
 use super::events::JsonEvent;
@@ -77,9 +77,9 @@ pub struct Reporter {
     pub detach_status: Option<u8>,
     /// Whether to requeue the enclosing batch job once this job has stopped.
     pub is_requeue_due: bool,
-    time_limit: limit::TimeLimitTracker,
+    time_limit: time_limit::TimeLimitTracker,
     lost_checkpoints: lost_checkpoints::LostCheckpointTracker,
-    step: step::SrunStepState,
+    step: srun_step::SrunStepState,
     /// Whether the report is shown by default.
     pub shows_report: bool,
     /// The exit status of a failed rank, if dcrun uses the same one, and that rank.
@@ -91,7 +91,7 @@ pub struct Reporter {
     /// Set once standard output cannot be written.
     pub stdout_failed: Option<StopReason>,
     /// Attempt ends that starters reported, but that no record has confirmed yet.
-    pending_ends: BTreeMap<SubtaskId, watch::ReportedAttemptEnd>,
+    pending_ends: BTreeMap<SubtaskId, handlers::ReportedAttemptEnd>,
     /// Starters' notices held back under `-q`: printed if an attempt fails.
     held_notices: Vec<String>,
     /// Why the job is stopped, once it is.
@@ -177,9 +177,9 @@ impl Reporter {
             role: AttachRole::default(),
             detach_status: None,
             is_requeue_due: false,
-            time_limit: limit::TimeLimitTracker::new(),
+            time_limit: time_limit::TimeLimitTracker::new(),
             lost_checkpoints: lost_checkpoints::LostCheckpointTracker::default(),
-            step: step::SrunStepState::default(),
+            step: srun_step::SrunStepState::default(),
             shows_report,
             failed_rank_status: None,
             last_rank_count: (Attempt(0), ranks),

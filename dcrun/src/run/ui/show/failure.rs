@@ -118,7 +118,7 @@ fn then(then: AfterFailure) -> String {
         }
         AfterFailure::NoProgress => "not started again: it left no new checkpoint and no progress".to_owned(),
         AfterFailure::NotInRestartOn(restart_on) => format!("not started again (--restart-on {restart_on})"),
-        AfterFailure::FilesProtected => dc_model::restart_on::FILES_PROTECTED_MESSAGE.to_owned(),
+        AfterFailure::FilesProtected => dc_model::syntax::restart_on::FILES_PROTECTED_MESSAGE.to_owned(),
         AfterFailure::CannotExecute => "not started again".to_owned(),
         AfterFailure::Stopping => "not started again: the job is being stopped".to_owned(),
     }

@@ -7,7 +7,7 @@ use dc_cli::columns::TableColumn;
 use dc_cli::table::render_table;
 use dc_cli::times::ListingTime;
 use dc_client::report::JobRunProgress;
-use dc_model::shell::quoted;
+use dc_model::syntax::shell::quoted;
 
 /// The name of a job's state.
 fn state_name(past: &LoggedJob) -> &'static str {

@@ -8,7 +8,7 @@ use dc_client::report::{
     SlownessCause,
 };
 use dc_model::job::JobSubtasks;
-use dc_model::size;
+use dc_model::syntax::size;
 
 /// The report as text lines. `host` names a cluster's node.
 #[must_use]

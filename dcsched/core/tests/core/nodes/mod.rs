@@ -1,8 +1,8 @@
 //! Simulated nodes with cores and processes, for the tests of node shares. They check that no core is used twice.
 
 use dc_model::{Attempt, CpuCore, CpuSet, NumaDomain, Outcome, Rank, SubtaskId, Topology};
+use dcsched_core::core_pool::RankPlacement;
 use dcsched_core::job::{JobEvent, NodeShareSpec};
-use dcsched_core::place::RankPlacement;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Memory of each domain of two cores, in bytes.

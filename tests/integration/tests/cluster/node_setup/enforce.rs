@@ -1,7 +1,7 @@
 //! Control groups hold ranks to their cores and memory.
 
 use super::{add_node, can_enforce, dcrun, wait_for_node_state};
-use dc_host::cgroup::homes;
+use dc_host::cgroup::parents;
 use dc_integration::{OneHostCluster, TestDir, until};
 use std::fs;
 
@@ -14,7 +14,7 @@ fn is_confined(out: &str) -> bool {
 }
 
 fn groups_of(uuid: &str) -> usize {
-    let homes = homes::prepare_parents(&["cpuset", "memory"], None);
+    let homes = parents::prepare_parents(&["cpuset", "memory"], None);
     let entries = homes.iter().flat_map(|home| fs::read_dir(&home.dir).unwrap()).flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().contains(uuid)).count()
 }

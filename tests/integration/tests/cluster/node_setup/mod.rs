@@ -27,7 +27,8 @@ fn wait_for_node_state(cluster: &OneHostCluster, name: &str, state: &str) -> Val
 
 /// Whether cgroups can be created here. Reports a skip if not.
 fn can_enforce() -> bool {
-    let can = dc_host::cgroup::homes::enforceable_on_node(EnforcedLimits::ALL, false) == EnforcedLimits::ALL;
+    let can =
+        dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false) == EnforcedLimits::ALL;
     if !can {
         dc_test_support::skip!("no control groups with limits can be made here");
     }

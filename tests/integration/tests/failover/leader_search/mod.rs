@@ -4,7 +4,7 @@
 mod with_etcd;
 
 use dc_integration::cluster::{ClusterSpec, LedgerJob, TestCluster};
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until};
 use dc_model::cluster::client::FROM_CLIENT;
 use dc_net::{

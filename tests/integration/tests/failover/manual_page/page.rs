@@ -1,8 +1,8 @@
 //! The examples of dc-failover(7): commands behind a prompt such as `head[1-3]#` or `ann@login$`, and their output.
 
 use super::booted::SystemdHosts;
-use dc_integration::installed::man_page_blocks;
-use dc_model::hostlist;
+use dc_integration::installation::man_page_blocks;
+use dc_model::syntax::hostlist;
 use std::collections::BTreeSet;
 
 const PAGE: &str = "dc-failover.7";

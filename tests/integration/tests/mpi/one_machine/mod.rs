@@ -5,7 +5,7 @@ mod applications;
 mod grace;
 mod own_files;
 
-use dc_integration::run::TestCommand;
+use dc_integration::command::TestCommand;
 use dc_integration::{TestDir, mpi_fixture, process, wait};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! A cluster on this host whose queue `urgent` preempts `main` without a grace, and leaves `safe` alone.
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::wait::within;
 use dc_integration::{DEADLINE, built_path};
 use std::fs;

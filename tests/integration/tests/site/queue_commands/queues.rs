@@ -1,6 +1,6 @@
 //! dc-queues(7) through the real commands.
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::until;
 
 fn reload(cluster: &OneHostCluster, tables: &str) -> String {

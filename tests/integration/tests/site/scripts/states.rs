@@ -65,7 +65,7 @@ fn stopped_jobs_keep_their_usage_and_a_timeout_is_in_the_output() {
 
 #[test]
 fn a_memory_kill_inside_a_script_does_not_release_afterok() {
-    if !dc_host::cgroup::homes::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }

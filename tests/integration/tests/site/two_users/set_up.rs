@@ -1,7 +1,7 @@
 //! A site as dc-setup makes it, with GPUs; and a site on an old kernel.
 
 use super::site::MultiUserSite;
-use dc_host::cgroup::homes;
+use dc_host::cgroup::parents;
 use dc_integration::{TestCommand, fixture, until, workspace_root};
 use std::fs;
 
@@ -37,7 +37,7 @@ const OPENS: &str =
 
 #[test]
 fn dc_setup_creates_a_site_that_enforces_limits() {
-    if homes::prepare_parents(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
+    if parents::prepare_parents(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
         return dc_test_support::skip!("dc-setup without systemd takes control groups of version 1");
     }
     let Some(mut site) = MultiUserSite::installed("dc-setup", 2) else { return };

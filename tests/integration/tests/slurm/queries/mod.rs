@@ -5,7 +5,7 @@
 
 mod outage;
 
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::wait::within;
 use dc_integration::{DEADLINE, built_path, workspace_root};
 use std::process::Command;
@@ -200,7 +200,7 @@ fn node_loss_and_oom_have_their_slurm_states() {
     );
     site.wait_for_output("squeue -ht NF -o %i,%R", "1,(NodeDown)\n2_7,(NodeDown)\n");
 
-    if !dc_host::cgroup::homes::enforceable_on_node(dc_model::wire::EnforcedLimits::ALL, false).scripts {
+    if !dc_host::cgroup::parents::enforceable_on_node(dc_model::wire::EnforcedLimits::ALL, false).scripts {
         dc_test_support::skip!("no control groups with limits can be made here");
         return;
     }

@@ -1,7 +1,7 @@
 //! Slurm's commands while the scheduler is down, and after a job's end.
 
 use super::SlurmCommandCluster;
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::until;
 use std::os::unix::net::UnixListener;
 

@@ -2,7 +2,7 @@
 
 use super::{get, routes, submit_blocks, wait_for_value};
 use dc_integration::http::WebServer;
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::wait::within;
 use dc_integration::{DEADLINE, workspace_root};
 use serde_json::json;

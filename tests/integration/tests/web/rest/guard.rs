@@ -2,7 +2,7 @@
 
 use super::{get, routes};
 use dc_integration::http::{WebServer, send_request};
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until};
 use std::fs::{self, Permissions};
 use std::io::{Read, Write};

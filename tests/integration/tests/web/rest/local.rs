@@ -2,7 +2,7 @@
 
 use super::{MASK, WAITS, get, wait_for_value};
 use dc_integration::http::WebServer;
-use dc_integration::scratch::TestDir;
+use dc_integration::test_dir::TestDir;
 use dc_integration::{built_path, until};
 use serde_json::json;
 

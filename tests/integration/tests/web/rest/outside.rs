@@ -2,7 +2,7 @@
 
 use super::{get, submit_blocks};
 use dc_integration::http::{WebServer, send_request};
-use dc_integration::small::OneHostCluster;
+use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::until;
 use std::os::unix::net::UnixStream;
 use std::process::Command;

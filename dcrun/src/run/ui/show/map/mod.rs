@@ -2,10 +2,10 @@
 //! numbers; `draw` renders them as text, and `json` as an event.
 
 mod draw;
-mod object;
+mod json;
 
 pub use draw::draw;
-pub use object::event;
+pub use json::event;
 
 use crate::run::prepare::plan::JobPlan;
 use dc_host::topology::DiscoveredTopology;

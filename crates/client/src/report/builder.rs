@@ -1,0 +1,384 @@
+//! Builds a job's report, record by record.
+
+use super::progress::{JobRunProgress, RunEndTracker};
+use super::slowest::{AttemptLocation, FinishedSubtaskTimes, slowest};
+use super::{JobRunReport, RequestResizeSummary};
+use dc_model::job::{JobRecord, JobSubtasks};
+use dc_model::{Rank, Record, SubtaskId};
+use dcsched_core::job::{DurableJobState, SubtaskPhase};
+use std::collections::BTreeMap;
+
+/// What the records show about one subtask.
+#[derive(Clone, Copy, Debug, Default)]
+struct SubtaskTally {
+    /// How long all the subtask's attempts ran, in ns.
+    total_ns: u64,
+    /// How long the newest measured attempt ran, in ns.
+    ran_ns: u64,
+    /// The part of `ran_ns` that is saved in a checkpoint.
+    checkpointed_ns: u64,
+    /// The part of `ran_ns` outside MPI; 0 if that was not measured.
+    worked_ns: u64,
+    /// Where the newest attempt runs or ran.
+    place: AttemptLocation,
+    rank: u32,
+    is_running: bool,
+    is_measured: bool,
+    /// Whether the attempt resumed from a checkpoint.
+    is_resumed: bool,
+    is_done: bool,
+}
+
+/// The run time of a subtask that one attempt computed from start to end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SubtaskTiming {
+    pub subtask: SubtaskId,
+    pub rank: Rank,
+    pub place: AttemptLocation,
+    /// The run time. In an MPI job, the subtask's share of its rank's time outside MPI.
+    pub ns: u64,
+}
+
+/// Accumulates a job's records into the figures of its report.
+#[derive(Clone, Debug)]
+pub struct JobReportBuilder {
+    /// Cells and cores, by subtask.
+    needs: Vec<(u64, u32)>,
+    /// Each subtask's time from earlier runs, which replaces its cells as its cost. Empty if there are none.
+    expected_ns: Vec<u64>,
+    tallies: Vec<SubtaskTally>,
+    /// Whether this is an MPI job. Its ranks wait for each other, so their run times do not show their work.
+    is_gang: bool,
+    host: String,
+    cores: u32,
+    usable: u32,
+    runs: u64,
+    /// Whether the last epoch has had neither cores nor a launch.
+    is_epoch_unused: bool,
+    predicted_ns: Option<u64>,
+    /// The wall time of the earlier runs.
+    wall_before_ns: u64,
+    /// The wall time of this run so far.
+    wall_ns: u64,
+    /// The core time that was available in the earlier runs.
+    capacity_before_ns: u128,
+    core_ns: u64,
+    lost_ns: u64,
+    restarts: u64,
+    attempts_lost: u64,
+    unmeasured: u64,
+    end_tracker: RunEndTracker,
+    pub resized: RequestResizeSummary,
+}
+
+impl JobReportBuilder {
+    /// Creates the builder for a job that has not started.
+    #[must_use]
+    pub fn for_job(record: &JobRecord) -> Self {
+        let expected_ns = record.options.expected_ns.clone();
+        Self { is_gang: record.options.mpi.is_some(), expected_ns, ..Self::new(&record.subtasks) }
+    }
+
+    fn new(subtasks: &JobSubtasks) -> Self {
+        let needs: Vec<_> = subtasks.iter().map(|subtask| (subtask.cells, subtask.cores.max(1))).collect();
+        Self {
+            tallies: vec![SubtaskTally::default(); needs.len()],
+            needs,
+            expected_ns: Vec::new(),
+            is_gang: false,
+            host: String::new(),
+            cores: 0,
+            usable: 0,
+            runs: 0,
+            is_epoch_unused: false,
+            predicted_ns: None,
+            wall_before_ns: 0,
+            wall_ns: 0,
+            capacity_before_ns: 0,
+            core_ns: 0,
+            lost_ns: 0,
+            restarts: 0,
+            attempts_lost: 0,
+            unmeasured: 0,
+            end_tracker: RunEndTracker::default(),
+            resized: RequestResizeSummary::default(),
+        }
+    }
+
+    /// Takes the finished subtasks and the outcome from a state snapshot, whose records are not available.
+    pub fn restore_snapshot(&mut self, state: &DurableJobState) {
+        for (tally, entry) in self.tallies.iter_mut().zip(&state.subtasks) {
+            tally.is_done = matches!(
+                entry.phase,
+                SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed
+            );
+        }
+        self.end_tracker.restore_snapshot(state);
+    }
+
+    /// Counts runs whose records are not available.
+    pub fn add_runs(&mut self, runs: u64) {
+        self.runs += runs;
+    }
+
+    /// The number of the next run, counted from 1.
+    #[must_use]
+    pub fn next_run(&self) -> u64 {
+        self.runs + u64::from(!self.is_epoch_unused)
+    }
+
+    /// Adds a record. A record about a subtask that the job does not have is ignored.
+    pub fn on_record(&mut self, record: &Record) {
+        self.end_tracker.on_record(record);
+        self.resized.on_record(record);
+        self.is_epoch_unused &=
+            !matches!(record, Record::Node { .. } | Record::Launched { .. } | Record::Ended { .. });
+        match record {
+            Record::Epoch { .. } => {
+                self.capacity_before_ns += self.capacity_ns();
+                self.wall_before_ns = self.wall_before_ns.saturating_add(std::mem::take(&mut self.wall_ns));
+                // A hand-over to a scheduler starts an epoch too, but is not a separate run.
+                self.runs += u64::from(!std::mem::replace(&mut self.is_epoch_unused, true));
+            }
+            Record::Node { host, cores, usable, predicted_ns } => {
+                (self.host, self.cores, self.usable) = (host.clone(), *cores, *usable);
+                if self.runs <= 1 {
+                    self.predicted_ns = *predicted_ns;
+                }
+            }
+            Record::Launched { subtask, rank, cpus, node, .. } => {
+                let first = cpus.iter().next();
+                let place = first
+                    .map_or(AttemptLocation::Rank(rank.0), |cpu| AttemptLocation::Cpu { node: *node, cpu });
+                self.update_subtask(*subtask, |tally| {
+                    *tally = SubtaskTally {
+                        total_ns: tally.total_ns,
+                        place,
+                        rank: rank.0,
+                        is_running: true,
+                        ..SubtaskTally::default()
+                    };
+                });
+            }
+            Record::Started { subtask, from, .. } => {
+                self.update_subtask(*subtask, |tally| tally.is_resumed = from.is_some());
+            }
+            Record::Measured { subtask, ended_ns, ran_ns, kept_ns: checkpointed_ns, worked_ns, .. } => {
+                self.wall_ns = self.wall_ns.max(*ended_ns);
+                self.core_ns = self.core_ns.saturating_add(self.core_ns_of(*subtask, *ran_ns));
+                self.update_subtask(*subtask, |tally| {
+                    (tally.ran_ns, tally.checkpointed_ns, tally.is_measured) =
+                        (*ran_ns, *checkpointed_ns, true);
+                    tally.worked_ns = *worked_ns;
+                    tally.total_ns = tally.total_ns.saturating_add(*ran_ns);
+                });
+            }
+            Record::Done { subtask, .. } => self.update_subtask(*subtask, |tally| {
+                (tally.is_done, tally.is_running) = (true, false);
+            }),
+            Record::AttemptFailed { subtask, retry, .. } => {
+                self.restarts += u64::from(*retry);
+                self.record_lost_attempt(*subtask);
+            }
+            Record::GivenUp { subtask, .. } => self.record_lost_attempt(*subtask),
+            Record::ResultLost { subtask, .. } => {
+                // The attempt that made the result counts as lost.
+                self.update_subtask(*subtask, |tally| (tally.is_done, tally.is_running) = (false, true));
+                self.record_lost_attempt(*subtask);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the job's state and progress. The caller must say whether the job runs: the records do not show that.
+    #[must_use]
+    pub fn progress(&self, is_running: bool) -> JobRunProgress {
+        self.end_tracker.progress(is_running, self.done_count(), self.needs.len() as u64)
+    }
+
+    /// Counts the subtasks that are done or have no cells.
+    fn done_count(&self) -> u64 {
+        self.needs.iter().zip(&self.tallies).filter(|(need, tally)| need.0 == 0 || tally.is_done).count()
+            as u64
+    }
+
+    /// Whether attempts have ended without any measurement, because an old version of dc ran the job.
+    #[must_use]
+    pub fn is_from_unmeasured_run(&self) -> bool {
+        let is_any = self.attempts_lost > 0 || self.tallies.iter().any(|tally| tally.is_done);
+        is_any && !self.is_measured()
+    }
+
+    /// Whether times are recorded. An epoch that records them starts with a record of its node.
+    fn is_measured(&self) -> bool {
+        self.usable > 0 || self.tallies.iter().any(|tally| tally.is_measured)
+    }
+
+    /// Returns the report, or `None` before the first attempt has ended.
+    #[must_use]
+    pub fn report(&self) -> Option<JobRunReport> {
+        let is_any = self.tallies.iter().any(|tally| tally.is_measured) || self.attempts_lost > 0;
+        if !is_any || !self.is_measured() {
+            return None;
+        }
+        let wall_ns = self.wall_before_ns.saturating_add(self.wall_ns);
+        let capacity_ns = self.capacity_before_ns + self.capacity_ns();
+        let cells = self.needs.iter().map(|(cells, _)| *cells).filter(|cells| *cells > 0);
+        let done = || self.tallies.iter().filter(|tally| tally.is_done && tally.is_measured);
+        let (balance_time, worked) = match (self.is_gang, self.is_work_known()) {
+            (false, _) => (Some(max_over_mean(done().map(|tally| tally.total_ns))), 1.0),
+            (true, false) => (None, 1.0),
+            (true, true) => {
+                let sum = |of: fn(&SubtaskTally) -> u64| done().map(|tally| of(tally) as f64).sum::<f64>();
+                (
+                    Some(max_over_mean(self.rank_busy_ns())),
+                    sum(|tally| tally.worked_ns) / sum(|tally| tally.ran_ns),
+                )
+            }
+        };
+        Some(JobRunReport {
+            progress: self.progress(false),
+            runs: self.runs,
+            host: self.host.clone(),
+            subtasks_total: self.needs.len() as u32,
+            done: self.done_count(),
+            restarts: self.restarts,
+            attempts_lost: self.attempts_lost,
+            unmeasured: self.unmeasured,
+            wall_ns,
+            predicted_ns: self.predicted_ns,
+            balance: max_over_mean(cells),
+            balance_time,
+            cores: self.cores,
+            usable: self.usable,
+            efficiency: if capacity_ns == 0 {
+                0.0
+            } else {
+                worked * self.core_ns as f64 / capacity_ns as f64
+            },
+            core_ns: self.core_ns,
+            lost_ns: self.lost_ns,
+            resized: self.resized,
+            slowest: slowest(&self.times()),
+        })
+    }
+
+    /// The total core time of all ranks, in ns.
+    #[must_use]
+    pub fn core_ns(&self) -> u64 {
+        self.core_ns
+    }
+
+    /// Whether the run times of finished subtasks reflect their work.
+    #[must_use]
+    pub fn is_work_known(&self) -> bool {
+        let mut done = self.tallies.iter().filter(|tally| tally.is_done && tally.is_measured).peekable();
+        !self.is_gang || done.peek().is_some() && done.all(|tally| tally.worked_ns > 0)
+    }
+
+    /// Returns the subtask timings that a later run can learn from.
+    #[must_use]
+    pub fn subtask_timings(&self) -> Vec<SubtaskTiming> {
+        let whole = self.work_times().filter(|(_, tally, _)| !tally.is_resumed);
+        whole
+            .map(|(subtask, tally, ns)| SubtaskTiming {
+                subtask,
+                rank: Rank(tally.rank),
+                place: tally.place,
+                ns,
+            })
+            .collect()
+    }
+
+    /// Returns the job's wall time, and the work time of the busiest rank or core. `None` if the job was interrupted or
+    /// has lost work.
+    #[must_use]
+    pub fn wall_and_busiest_ns(&self) -> Option<(u64, u64)> {
+        let work_ns =
+            self.work_times().map(|(subtask, _, ns)| u128::from(self.core_ns_of(subtask, ns))).sum::<u128>();
+        let mean_ns = u64::try_from(work_ns / u128::from(self.usable.max(1))).unwrap_or(u64::MAX);
+        let mut on_cores: BTreeMap<AttemptLocation, u64> = BTreeMap::new();
+        for (_, tally, ns) in self.work_times().filter(|_| !self.is_gang) {
+            on_cores.entry(tally.place).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
+        }
+        // Ranks that share a core can add up to more than the job's wall time.
+        let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
+        let busy_ns = self.rank_busy_ns().chain(alone).chain([mean_ns]).max().unwrap_or(0);
+        (self.runs <= 1 && self.attempts_lost == 0).then_some((self.wall_ns, busy_ns))
+    }
+
+    /// Returns the work time of each rank.
+    fn rank_busy_ns(&self) -> impl Iterator<Item = u64> {
+        let mut ranks: BTreeMap<u32, u64> = BTreeMap::new();
+        for (_, tally, ns) in self.work_times() {
+            ranks.entry(tally.rank).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
+        }
+        ranks.into_values()
+    }
+
+    /// Returns the finished subtasks with their work times, if those are known.
+    fn work_times(&self) -> impl Iterator<Item = (SubtaskId, &SubtaskTally, u64)> {
+        let is_known = self.is_work_known();
+        let all = (0..).map(SubtaskId).zip(&self.tallies);
+        let done = all.filter(move |(_, tally)| is_known && tally.is_done && tally.is_measured);
+        done.map(|(id, tally)| (id, tally, if self.is_gang { tally.worked_ns } else { tally.ran_ns }))
+    }
+
+    fn times(&self) -> Vec<FinishedSubtaskTimes> {
+        let times = self.work_times().map(|(subtask, tally, ran_ns)| {
+            let (cells, cores) = self.needs[subtask.index()];
+            let expected_ns =
+                self.expected_ns.get(subtask.index()).filter(|_| self.expected_ns.len() == self.needs.len());
+            FinishedSubtaskTimes {
+                subtask,
+                cells: expected_ns.map_or(cells / u64::from(cores), |ns| ns / 1000),
+                ran_ns,
+                place: tally.place,
+                is_whole: !tally.is_resumed,
+            }
+        });
+        times.collect()
+    }
+
+    fn capacity_ns(&self) -> u128 {
+        u128::from(self.wall_ns) * u128::from(self.usable)
+    }
+
+    fn core_ns_of(&self, subtask: SubtaskId, ns: u64) -> u64 {
+        let cores = self.needs.get(subtask.index()).map_or(1, |(_, cores)| *cores);
+        ns.saturating_mul(u64::from(cores))
+    }
+
+    /// Accounts for an attempt that ended without success. One that was granted but never launched has cost nothing.
+    fn record_lost_attempt(&mut self, subtask: SubtaskId) {
+        let Some(tally) = self.tallies.get(subtask.index()).copied().filter(|tally| tally.is_running) else {
+            return;
+        };
+        self.attempts_lost += 1;
+        self.unmeasured += u64::from(!tally.is_measured);
+        let lost_ns = self.core_ns_of(subtask, tally.ran_ns.saturating_sub(tally.checkpointed_ns));
+        self.lost_ns = self.lost_ns.saturating_add(lost_ns);
+        self.update_subtask(subtask, |tally| tally.is_running = false);
+    }
+
+    fn update_subtask(&mut self, subtask: SubtaskId, change: impl FnOnce(&mut SubtaskTally)) {
+        if let Some(tally) = self.tallies.get_mut(subtask.index()) {
+            change(tally);
+        }
+    }
+}
+
+/// Returns the largest value divided by the mean, or 1 if there are no values.
+fn max_over_mean(values: impl Iterator<Item = u64>) -> f64 {
+    let (mut most, mut sum, mut count) = (0, 0u128, 0u32);
+    for value in values {
+        most = most.max(value);
+        sum += u128::from(value);
+        count += 1;
+    }
+    if sum == 0 { 1.0 } else { most as f64 * f64::from(count) / sum as f64 }
+}
+
+#[cfg(test)]
+#[path = "builder_tests.rs"]
+mod tests;

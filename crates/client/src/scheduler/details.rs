@@ -1,0 +1,51 @@
+//! Queries for job details, node cores and the cluster's setup.
+
+use crate::{ClusterError, SchedulerConnection};
+use dc_model::cluster::query::cores::NodeCores;
+use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
+use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
+
+impl SchedulerConnection {
+    fn inquire(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
+        if self.version() < dc_model::VERSION_6 {
+            let text = "the scheduler is of a release without Slurm's commands: it must be upgraded first";
+            return Err(ClusterError::Refused {
+                exit_status: dc_model::exit::DC_ERROR,
+                text: text.to_owned(),
+            });
+        }
+        self.round_trip(|request| FromClient::Query { request, query }, &())
+    }
+
+    /// Fetches the details of the selected jobs, ordered by job number.
+    pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
+        let mut all = Vec::new();
+        loop {
+            let ToClient::Details { jobs, next, .. } =
+                self.inquire(SchedulerQuery::Details(selection.clone()))?
+            else {
+                return self.unexpected_answer();
+            };
+            all.extend(jobs);
+            if next <= selection.first_id {
+                return Ok(all);
+            }
+            selection.first_id = next;
+        }
+    }
+
+    pub fn node_cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
+        match self.inquire(SchedulerQuery::Cores { node })? {
+            ToClient::Cores { cores, .. } => Ok(cores),
+            _ => self.unexpected_answer(),
+        }
+    }
+
+    /// Fetches the cluster's setup, as this user sees it.
+    pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
+        match self.inquire(SchedulerQuery::ClusterInfo { uid })? {
+            ToClient::ClusterInfo { setup, .. } => Ok(setup),
+            _ => self.unexpected_answer(),
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Kinds of values for queues, accounts and maintenance.
+
+use crate::error::quoted;
+use crate::kinds::{ValueKind, invalid_value_error, text, toml_string, wrong_type_error};
+use dc_model::cluster::{Constraint, Licenses};
+use dc_model::syntax::hostlist;
+use jiff::civil::DateTime;
+use std::path::Path;
+use toml::de::DeValue;
+
+/// A keyword that stands for `None`, or a value of another kind.
+#[derive(Clone, Copy, Debug)]
+pub struct KeywordOrKind<K>(pub &'static str, pub K);
+
+impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
+    type Value = Option<K::Value>;
+
+    fn describe(&self) -> String {
+        format!("\"{}\" or {}", self.0, self.1.describe())
+    }
+
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+        if value.as_str() == Some(self.0) {
+            return Ok(None);
+        }
+        self.1
+            .parse(value, base)
+            .map(Some)
+            .map_err(|why| why.replacen(&self.1.describe(), &self.describe(), 1))
+    }
+
+    fn format(&self, value: &Self::Value) -> String {
+        value.as_ref().map_or_else(|| toml_string(self.0), |value| self.1.format(value))
+    }
+}
+
+/// A TOML array of values of one kind.
+#[derive(Clone, Copy, Debug)]
+pub struct ListKind<K>(pub K);
+
+impl<K: ValueKind> ValueKind for ListKind<K> {
+    type Value = Vec<K::Value>;
+
+    fn describe(&self) -> String {
+        format!("a list, each item {}", self.0.describe())
+    }
+
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
+        match value {
+            DeValue::Array(items) => items.iter().map(|item| self.0.parse(item.get_ref(), base)).collect(),
+            _ => Err(wrong_type_error(self, value)),
+        }
+    }
+
+    fn format(&self, items: &Self::Value) -> String {
+        format!("[{}]", items.iter().map(|item| self.0.format(item)).collect::<Vec<_>>().join(", "))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct UserNameKind;
+
+impl ValueKind for UserNameKind {
+    type Value = String;
+
+    fn describe(&self) -> String {
+        "a user's name or number".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let name = match value {
+            DeValue::Integer(number) => number.to_string(),
+            _ => text(self, value)?.to_owned(),
+        };
+        let is_odd = name.is_empty() || name.contains(|c: char| c.is_control() || " ,*".contains(c));
+        if is_odd { Err(invalid_value_error(self, &name)) } else { Ok(name) }
+    }
+
+    fn format(&self, name: &String) -> String {
+        toml_string(name)
+    }
+}
+
+/// A string that must pass a validity check.
+#[derive(Clone, Copy, Debug)]
+pub struct CheckedWordKind {
+    description: &'static str,
+    is_valid: fn(&str) -> bool,
+}
+
+impl CheckedWordKind {
+    pub const FEATURE: Self =
+        Self { description: Constraint::FEATURE_SYNTAX, is_valid: Constraint::is_valid_feature };
+    pub const LICENSE: Self = Self { description: Licenses::NAME_SYNTAX, is_valid: Licenses::is_valid_name };
+}
+
+impl ValueKind for CheckedWordKind {
+    type Value = String;
+
+    fn describe(&self) -> String {
+        self.description.to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let found = text(self, value)?;
+        if (self.is_valid)(found) { Ok(found.to_owned()) } else { Err(invalid_value_error(self, found)) }
+    }
+
+    fn format(&self, word: &String) -> String {
+        toml_string(word)
+    }
+}
+
+/// A checked host list, kept as text.
+#[derive(Clone, Copy, Debug)]
+pub struct HostListKind;
+
+impl ValueKind for HostListKind {
+    type Value = String;
+
+    fn describe(&self) -> String {
+        "nodes such as \"n[01-16],gpu1\"".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
+        let found = text(self, value)?;
+        hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quoted(found)))?;
+        Ok(found.to_owned())
+    }
+
+    fn format(&self, list: &String) -> String {
+        toml_string(list)
+    }
+}
+
+const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+const DAY_MINUTES: u16 = 24 * 60;
+
+/// A weekly time window.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WeeklyHours {
+    /// The first and last day on which the window opens; Monday is 0.
+    days: (usize, usize),
+    /// Minutes after the midnight that begins the day; the end may be on the next day.
+    pub minutes: (u16, u16),
+}
+
+impl WeeklyHours {
+    #[must_use]
+    pub fn opens_on(&self, day: usize) -> bool {
+        (day + 7 - self.days.0) % 7 <= (self.days.1 + 7 - self.days.0) % 7
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (days, times) = match text.split_whitespace().collect::<Vec<_>>()[..] {
+            [days, times] => (days, times),
+            [times] if times.contains(':') => ("Mon-Sun", times),
+            [days] => (days, "00:00-24:00"),
+            _ => return None,
+        };
+        let day = |name: &str| DAYS.iter().position(|day| day.eq_ignore_ascii_case(name));
+        let minute = |time: &str| {
+            let (hour, minute) = time.split_once(':')?;
+            let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
+            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= DAY_MINUTES)
+        };
+        let ((first, last), (from, to)) =
+            (days.split_once('-').unwrap_or((days, days)), times.split_once('-')?);
+        let (from, to) = (minute(from).filter(|from| *from < DAY_MINUTES)?, minute(to)?);
+        Some(Self {
+            days: (day(first)?, day(last)?),
+            minutes: (from, if to > from { to } else { to + DAY_MINUTES }),
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct WeeklyHoursKind;
+
+impl ValueKind for WeeklyHoursKind {
+    type Value = WeeklyHours;
+
+    fn describe(&self) -> String {
+        "days, hours or both, such as \"Mon-Fri 20:00-06:00\"".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<WeeklyHours, String> {
+        let found = text(self, value)?;
+        WeeklyHours::parse(found).ok_or_else(|| invalid_value_error(self, found))
+    }
+
+    fn format(&self, WeeklyHours { days, minutes }: &WeeklyHours) -> String {
+        let [from, to] = [minutes.0, minutes.1].map(|all| format!("{:02}:{:02}", all / 60 % 24, all % 60));
+        toml_string(&format!("{}-{} {from}-{to}", DAYS[days.0], DAYS[days.1]))
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LocalTimeKind;
+
+impl ValueKind for LocalTimeKind {
+    type Value = DateTime;
+
+    fn describe(&self) -> String {
+        "a date and time without a zone, such as \"2027-03-01 08:00\"".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<DateTime, String> {
+        let found = match value {
+            DeValue::Datetime(time) => time.to_string(),
+            _ => text(self, value)?.to_owned(),
+        };
+        // The parser would silently drop a time zone.
+        let has_zone = found.contains('[') || found.parse::<jiff::Timestamp>().is_ok();
+        found.parse().ok().filter(|_| !has_zone).ok_or_else(|| invalid_value_error(self, &found))
+    }
+
+    fn format(&self, time: &DateTime) -> String {
+        toml_string(&time.to_string())
+    }
+}

@@ -1,0 +1,169 @@
+//! Accounting: what a job used, sums over jobs, and queries for both (docs/design/accounting.md).
+
+use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, TruncatedText};
+
+/// The longest text of a row, in bytes.
+pub const TEXT_BYTES_MAX: usize = 1024;
+/// Length limit of the texts beyond [`AccountingRow::ORIGINAL_FIELD_COUNTS`], so that a page fits into a message.
+const ADDED_TEXT_BYTES_MAX: usize = 256;
+/// Maximum number of jobs in one reply.
+pub const JOBS_PER_PAGE: usize = 1500;
+/// Maximum number of values in one filter.
+pub const FILTER_VALUES_MAX: usize = 1000;
+/// `ended_ms` of a job that has not ended; also the largest number that the database holds.
+pub const NOT_ENDED: u64 = i64::MAX as u64;
+
+/// A row of numbers and texts. Messages and the database have its fields in this order.
+pub trait AccountingRow: Default {
+    const NUMBER_FIELDS: &[&str];
+    const TEXT_FIELDS: &[&str];
+    /// How many number and text fields the row had when first released. Fields added later are encoded separately.
+    const ORIGINAL_FIELD_COUNTS: (usize, usize);
+
+    fn fields(&self) -> (Vec<u64>, Vec<&str>);
+
+    fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>);
+
+    fn put_original_fields(&self, w: &mut ByteWriter) {
+        let (numbers, texts) = self.fields();
+        numbers[..Self::ORIGINAL_FIELD_COUNTS.0].iter().for_each(|number| w.u64(*number));
+        texts[..Self::ORIGINAL_FIELD_COUNTS.1]
+            .iter()
+            .for_each(|text| TruncatedText::<TEXT_BYTES_MAX>::put_str(text, w));
+    }
+
+    fn get_original_fields(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
+        let mut row = Self::default();
+        let (numbers, texts) = row.fields_mut();
+        for number in numbers.into_iter().take(Self::ORIGINAL_FIELD_COUNTS.0) {
+            *number = r.u64()?;
+        }
+        for text in texts.into_iter().take(Self::ORIGINAL_FIELD_COUNTS.1) {
+            *text = TruncatedText::<TEXT_BYTES_MAX>::get(r)?;
+        }
+        Ok(row)
+    }
+
+    fn has_added_fields(&self) -> bool {
+        let (numbers, texts) = self.fields();
+        numbers[Self::ORIGINAL_FIELD_COUNTS.0..].iter().any(|number| *number > 0)
+            || texts[Self::ORIGINAL_FIELD_COUNTS.1..].iter().any(|text| !text.is_empty())
+    }
+
+    /// Writes the added numbers, then the added texts, each preceded by their count.
+    fn put_added_fields(&self, w: &mut ByteWriter) {
+        let (numbers, texts) = self.fields();
+        w.u8((numbers.len() - Self::ORIGINAL_FIELD_COUNTS.0) as u8);
+        numbers[Self::ORIGINAL_FIELD_COUNTS.0..].iter().for_each(|number| w.u64(*number));
+        w.u8((texts.len() - Self::ORIGINAL_FIELD_COUNTS.1) as u8);
+        texts[Self::ORIGINAL_FIELD_COUNTS.1..]
+            .iter()
+            .for_each(|text| TruncatedText::<ADDED_TEXT_BYTES_MAX>::put_str(text, w));
+    }
+
+    /// Reads the added fields, skipping those of a later release.
+    fn get_added_fields(&mut self, r: &mut ByteReader<'_>) -> Result<(), DecodeError> {
+        let (mut numbers, mut texts) = self.fields_mut();
+        for at in 0..usize::from(r.u8()?) {
+            let read = r.u64()?;
+            numbers
+                .get_mut(Self::ORIGINAL_FIELD_COUNTS.0 + at)
+                .into_iter()
+                .for_each(|number| **number = read);
+        }
+        for at in 0..usize::from(r.u8()?) {
+            let read = TruncatedText::<ADDED_TEXT_BYTES_MAX>::get(r)?;
+            texts
+                .get_mut(Self::ORIGINAL_FIELD_COUNTS.1 + at)
+                .into_iter()
+                .for_each(|text| text.clone_from(&read));
+        }
+        Ok(())
+    }
+}
+
+macro_rules! row {
+    ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; }) => {
+        $row! {
+            $(#[$doc])*
+            $name { numbers: $($number),+; texts: $($text),+; first: (Self::NUMBER_FIELDS.len(), Self::TEXT_FIELDS.len()); }
+        }
+    };
+    ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; first: $first:expr; }) => {
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, Eq, Default, Debug)]
+        pub struct $name {
+            $(pub $number: u64,)+
+            $(pub $text: String,)+
+        }
+
+        impl AccountingRow for $name {
+            const NUMBER_FIELDS: &[&str] = &[$(stringify!($number)),+];
+            const TEXT_FIELDS: &[&str] = &[$(stringify!($text)),+];
+            const ORIGINAL_FIELD_COUNTS: (usize, usize) = $first;
+
+            fn fields(&self) -> (Vec<u64>, Vec<&str>) {
+                (vec![$(self.$number),+], vec![$(&self.$text),+])
+            }
+
+            fn fields_mut(&mut self) -> (Vec<&mut u64>, Vec<&mut String>) {
+                (vec![$(&mut self.$number),+], vec![$(&mut self.$text),+])
+            }
+        }
+    };
+}
+
+pub(crate) use row;
+
+row! {
+    /// One job, or tasks of an array; docs/design/accounting.md describes the fields.
+    AccountingEntry {
+        numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
+            subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
+            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal;
+        texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
+            wckey, step, cause;
+        first: (23, 8);
+    }
+}
+
+row! {
+    /// Totals of the jobs that have equal texts here. Texts that the query does not group by are empty.
+    AccountingTotals {
+        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms;
+        texts: user, account, queue, kernel, month;
+    }
+}
+
+/// Selects jobs. An empty list accepts every value.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct AccountingQuery {
+    /// Selects these jobs and their steps.
+    pub ids: Vec<u64>,
+    pub uids: Vec<u64>,
+    pub names: Vec<String>,
+    pub accounts: Vec<String>,
+    pub queues: Vec<String>,
+    pub states: Vec<String>,
+    pub without_steps: bool,
+    /// Lower bound on (`ended_ms`, `id`, `position`), the key by which replies are sorted.
+    pub start_key: [u64; 3],
+    /// Restricts rows of single array tasks to these `position`s.
+    pub positions: Vec<u64>,
+    /// Listed jobs were submitted before this time; summed jobs ended before it.
+    pub until_ms: u64,
+    /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
+    pub group_by: Vec<String>,
+}
+
+impl AccountingQuery {
+    /// Whether a filter has more than [`FILTER_VALUES_MAX`] values.
+    #[must_use]
+    pub fn has_oversized_filter(&self) -> bool {
+        let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);
+        texts
+            .into_iter()
+            .chain([self.ids.len(), self.uids.len(), self.positions.len()])
+            .any(|count| count > FILTER_VALUES_MAX)
+    }
+}

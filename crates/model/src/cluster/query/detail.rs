@@ -1,0 +1,113 @@
+//! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)). Since version 6.
+
+use crate::cluster::ResourceRequest;
+use crate::codec::{BoundedList, LengthPrefixed, TruncatedText};
+use crate::job::Array;
+use crate::layouts;
+use crate::wire::WireFormat;
+
+pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
+
+/// Selects jobs. An empty list accepts every value.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct JobDetailFilter {
+    /// Selects these jobs and, with `include_steps`, the jobs in their allocations.
+    pub ids: Vec<u64>,
+    pub uids: Vec<u32>,
+    pub names: Vec<String>,
+    pub include_ended: bool,
+    /// Whether jobs in another job's allocation are included.
+    pub include_steps: bool,
+    /// Whether to fill [`JobDetail::files`], for which the scheduler decodes each job's record.
+    pub include_files: bool,
+    /// The lowest job number.
+    pub first_id: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct JobDetail {
+    pub id: u64,
+    pub uid: u32,
+    pub name: String,
+    /// The job's resource request, without inputs and state.
+    pub resource_request: Box<ResourceRequest>,
+    pub is_array: bool,
+    /// For an array, the maximum number of tasks at a time.
+    pub ranks: u32,
+    /// Counted resources of a script on each node, or of a rank.
+    pub resources: crate::GresCounts,
+    pub priority: u64,
+    /// Dates are in ms since 1970; 0: none.
+    pub submitted_ms: u64,
+    pub begin_ms: u64,
+    /// The time limit, for an array that of each task; 0: none.
+    pub limit_ms: u64,
+    /// Filled only for users who may attach to the job.
+    pub files: Option<Box<JobRecordDetail>>,
+    /// One entry for a plain job. An array has one for each running task and one for all pending tasks; its ended tasks
+    /// are in the accounting database.
+    pub runs: Vec<JobRunDetail>,
+}
+
+/// Details taken from the job record.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct JobRecordDetail {
+    pub program: String,
+    pub cwd: String,
+    /// The job's SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once the job has ended.
+    pub tasks: Option<(u32, u32)>,
+    /// File name patterns of the streams; empty if a stream has no file.
+    pub stdin: String,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// The state of a job, or of tasks of an array.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct JobRunDetail {
+    pub tasks: Option<Array>,
+    /// As in [`crate::cluster::JobRow`], or `suspended`.
+    pub state: String,
+    /// Slurm's reason code for a job that is pending or never ran; otherwise empty.
+    pub cause: String,
+    pub status: u8,
+    /// The signal that killed the job, or 0.
+    pub signal: u8,
+    pub nodes: Vec<String>,
+    /// The cores that the job holds, or else the fewest that it can start with.
+    pub cores: u32,
+    pub started_ms: u64,
+    pub ended_ms: u64,
+    pub elapsed_ms: u64,
+    pub restarts: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ClusterInfo {
+    pub name: String,
+    /// How long an ended job is listed: Slurm's MinJobAge.
+    pub min_job_age_ms: u64,
+    pub lease_ms: u64,
+    pub jobs_max: u64,
+    /// The most tasks of an array.
+    pub tasks_max: u64,
+    /// The accounts of the user in question, the default first.
+    pub accounts: Vec<String>,
+    /// The user's default queue; `None` if the user has no queue.
+    pub queue: Option<String>,
+    /// The scheduler's date, in ms since 1970; 0 before version 7.
+    pub now_ms: u64,
+}
+
+type DetailText = TruncatedText<4096>;
+
+layouts! { WireFormat;
+    struct JobDetailFilter { ids, uids, names: BoundedList<DetailText>, include_ended, include_steps, include_files, first_id }
+    struct JobDetail {
+        id, uid, name: DetailText, resource_request: LengthPrefixed<WireFormat>, is_array, ranks, resources, priority, submitted_ms, begin_ms, limit_ms, files,
+        runs,
+    }
+    struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
+    struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
+    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
+}

@@ -1,0 +1,10 @@
+//! Queries to the scheduler, and the rows of its replies.
+
+pub mod accounting;
+pub mod alarms;
+pub mod cores;
+pub mod detail;
+pub mod members;
+pub(super) mod queues;
+pub(super) mod rows;
+pub(super) mod site;

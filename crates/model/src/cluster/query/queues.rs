@@ -1,0 +1,74 @@
+//! Queues and usage, as the scheduler stores and lists them.
+
+use crate::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
+
+/// A read-only query from a command to the scheduler.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SchedulerQuery {
+    /// The cores of the node with this number, and what runs on them. Since version 6.
+    Cores { node: u32 },
+    /// All queues and shares.
+    QueueStatus,
+    /// One page of jobs in detail. Since version 6.
+    Details(super::detail::JobDetailFilter),
+    /// The site, as this user sees it. Since version 6.
+    ClusterInfo { uid: u32 },
+    /// The nodes of the queue that a job with this scheduling info would get.
+    Nodes(SchedulingInfo),
+    /// Queue and account of at most [`SchedulerQuery::JOBS_MAX`] jobs.
+    Labels(Vec<u64>),
+    /// Slurm's variables of the user's running script. The answer is a text with a zero byte after each.
+    Variables { job: u64, task: Option<u32> },
+    /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
+    TestSubmit { resource_request: Box<ResourceRequest>, record: Vec<u8> },
+    /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
+    NodesFor(SchedulingInfo, Box<PolicyRequest>),
+    /// Features, QOS, licenses and reservations. Since version 6.
+    Site,
+    /// The active alarms. Since version 6.
+    Alarms,
+}
+
+/// Core-milliseconds of a user in an account, up to a time on the scheduler's axis.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct AccountUsage {
+    pub at: u64,
+    /// Usage after half-life decay, with GPUs counted as cores.
+    pub recent_ms: u64,
+    pub total_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct QueueRow {
+    /// Empty at a site without queues.
+    pub name: String,
+    pub nodes: Vec<String>,
+    pub priority: u64,
+    /// Time until jobs may start; 0 if the queue is open.
+    pub opens_ms: u64,
+    /// Jobs that have not ended.
+    pub jobs: u64,
+    /// Cores in use.
+    pub cores: u64,
+    pub time_default_ms: Option<u64>,
+    pub time_max_ms: Option<u64>,
+}
+
+/// An account with its descendants, or one user in it.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ShareRow {
+    pub account: String,
+    pub parent: String,
+    /// The user's number, and fair-share factor in thousandths.
+    pub user: Option<(u32, u32)>,
+    pub shares: u64,
+    /// As in [`AccountUsage`].
+    pub recent_ms: u64,
+    pub total_ms: u64,
+    /// The budget, in core-hours.
+    pub budget: Option<u64>,
+}
+
+impl SchedulerQuery {
+    pub const JOBS_MAX: usize = 4096;
+}

@@ -1,0 +1,58 @@
+//! A site's features, QOS, licenses, reservations and use of GPUs, as the scheduler lists them.
+
+/// Reply to [`crate::cluster::SchedulerQuery::Site`].
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SiteStatus {
+    /// Nodes that have features, in the order of their names.
+    pub features: Vec<(String, Vec<String>)>,
+    pub qos: Vec<QosRow>,
+    pub licenses: Vec<LicenseRow>,
+    pub reservations: Vec<ReservationRow>,
+    /// GPUs in use, for each row of the list of queues.
+    pub queue_gpus: Vec<u64>,
+    /// Total GPU-milliseconds, for each row of the list of shares.
+    pub share_gpu_ms: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct QosRow {
+    pub name: String,
+    pub priority: u64,
+    pub time_max_ms: Option<u64>,
+    /// Keys of dc.toml that set a limit, with their values.
+    pub limits: Vec<(String, u64)>,
+    /// Jobs that have not ended.
+    pub jobs: u64,
+    /// Cores in use.
+    pub cores: u64,
+    pub gpus: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct LicenseRow {
+    pub name: String,
+    pub total: u64,
+    pub used: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ReservationRow {
+    pub name: String,
+    pub nodes: Vec<String>,
+    /// Start of the reservation, in ms since 1970.
+    pub from_ms: u64,
+    pub until_ms: u64,
+    /// As in dc.toml; "all" stands for every user.
+    pub users: Vec<String>,
+    pub accounts: Vec<String>,
+    /// Unfinished jobs that name the reservation.
+    pub jobs: u64,
+}
+
+impl SiteStatus {
+    #[must_use]
+    pub fn features_of(&self, node: &str) -> &[String] {
+        let found = self.features.binary_search_by(|(name, _)| name.as_str().cmp(node));
+        found.map_or(&[], |at| &self.features[at].1)
+    }
+}

@@ -1,0 +1,56 @@
+//! Changes of a job that has not ended.
+
+use crate::cluster::{Hold, PolicyChange, ResourceRequest, SchedulingInfo, Waits};
+use crate::job::Array;
+
+/// A partial update of a job; unset fields stay as they are.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Change {
+    /// Stop the running job and return it to the queue.
+    pub requeue: bool,
+    pub held: Option<Hold>,
+    /// Earliest start, in ns since 1970; 0: any time.
+    pub begin_ns: Option<u64>,
+    /// New dependencies. Only [`Waits::after`], [`Waits::is_singleton`] and [`Waits::is_any`] are used.
+    pub others: Option<Waits>,
+    /// New time limit, in ns; 0: none.
+    pub time_limit_ns: Option<u64>,
+    pub name: Option<String>,
+    /// A new queue or account. A client leaves a name empty to keep it; the journal has the complete value.
+    pub ticket: Option<SchedulingInfo>,
+    pub priority: Option<u32>,
+    /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
+    pub task_time_s: Option<u32>,
+    /// Applied only together with `ticket`, in which the names may be empty. Since version 6.
+    pub policy: Option<Box<PolicyChange>>,
+    /// Only these tasks of an array are requeued.
+    pub tasks: Option<Array>,
+}
+
+impl Change {
+    /// Applies every change except the name, which is stored in the job record.
+    pub fn apply(&self, request: &mut ResourceRequest) {
+        if let Some(ns) = self.time_limit_ns {
+            let limit = request.own_allocation.as_mut().map_or(&mut request.time_limit_ns, |holds| {
+                &mut std::sync::Arc::make_mut(holds).time_limit_ns
+            });
+            *limit = Some(ns).filter(|ns| *ns > 0);
+        }
+        if let Some(ticket) = &self.ticket {
+            request.scheduling.clone_from(ticket);
+            if let Some(policy) = &self.policy {
+                request.policy = policy.applied_to(request.policy()).into_shared();
+            }
+        }
+        request.priority = self.priority.unwrap_or(request.priority);
+        request.task_time_s = self.task_time_s.or(request.task_time_s);
+        let waits = &mut request.waits;
+        waits.is_requeued |= self.requeue;
+        waits.held = self.held.unwrap_or(waits.held);
+        waits.begin_ns = self.begin_ns.map_or(waits.begin_ns, |ns| Some(ns).filter(|ns| *ns > 0));
+        if let Some(others) = &self.others {
+            waits.after.clone_from(&others.after);
+            (waits.is_singleton, waits.is_any) = (others.is_singleton, others.is_any);
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Parsing and formatting of option values: bindings, host lists, patterns, sizes, times, quoting.
+
+pub mod bind;
+pub mod distribution;
+pub mod escape;
+pub mod hostlist;
+pub mod pattern;
+pub mod restart_on;
+pub mod shell;
+pub mod size;
+pub mod timespec;

@@ -1,0 +1,14 @@
+//! The life of an attempt: admission, supervision, stopping, and the processes it leaves behind.
+
+pub(super) mod admission;
+pub(super) mod leftovers;
+pub(super) mod orphans;
+pub(super) mod prelaunch;
+pub(super) mod script;
+pub(super) mod signals;
+pub(super) mod state_machine;
+pub(super) mod stop_plan;
+pub(super) mod stopping;
+pub(super) mod supervise;
+pub(super) mod table;
+pub(super) mod time_limit;

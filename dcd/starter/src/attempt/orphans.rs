@@ -1,0 +1,141 @@
+//! Processes that ranks left behind. They become the starter's children when their parents end, whatever
+//! group or session they are in. They may run until their attempt is over; then they are killed, and so are
+//! the orphans that this creates, until none is left.
+
+use super::table::{AttemptKey, AttemptTable};
+use dc_host::process::children::OwnChildList;
+use dc_host::process::syscalls::{WaitTarget, peek_exited_child, signal_group, signal_process};
+use dc_host::process::tag;
+use dc_model::JobUuid;
+use nix::libc::SIGKILL;
+use nix::unistd::{Pid, getpgid};
+use std::collections::HashMap;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum OrphanOwner {
+    /// Identified by its process group, or by the tag in its environment.
+    Attempt(AttemptKey),
+    /// The orphan's tag names an attempt that has ended.
+    Nobody,
+    /// The orphan has left its process group and cleared its environment. It belongs to one of the attempts up to this
+    /// serial, which ran when it was first seen.
+    LaunchedUpTo(u64),
+}
+
+/// The known orphans, and the list of children in which they are found.
+#[derive(Debug)]
+pub struct OrphanTracker {
+    children: OwnChildList,
+    known: HashMap<Pid, OrphanOwner>,
+    needs_scan: bool,
+}
+
+/// The context needed to find the attempt that an orphan belongs to.
+#[derive(Clone, Copy, Debug)]
+pub struct OrphanContext<'a> {
+    pub table: &'a AttemptTable,
+    pub job: Option<JobUuid>,
+    /// The launcher of a gang, which is no orphan.
+    pub launcher: Option<Pid>,
+}
+
+impl OrphanTracker {
+    /// Must be called by the process's first thread, to which orphans are reparented. Ranks are launched by
+    /// another thread, so that the list of orphans is short however many ranks there are.
+    #[must_use]
+    pub fn new() -> Self {
+        Self { children: OwnChildList::open(), known: HashMap::new(), needs_scan: false }
+    }
+
+    /// Requests a scan for orphans, because a process has ended.
+    pub fn request_scan(&mut self) {
+        self.needs_scan = true;
+    }
+
+    /// Returns whether a scan was requested since the last call.
+    pub fn take_scan_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_scan)
+    }
+
+    /// Forgets a reaped orphan, whose pid may be reused.
+    pub fn forget(&mut self, pid: Pid) {
+        self.known.remove(&pid);
+        self.needs_scan = true;
+    }
+
+    /// Whether all orphans are reaped.
+    pub fn is_empty(&mut self) -> bool {
+        self.children.read().is_ok_and(|children| children.is_empty())
+    }
+
+    /// The live orphans of an attempt.
+    pub fn owned_by(&mut self, key: AttemptKey, context: OrphanContext<'_>) -> Vec<Pid> {
+        let found = self
+            .current_orphans(context)
+            .into_iter()
+            .filter(|(_, owner)| *owner == OrphanOwner::Attempt(key));
+        // Zombies among them are reaped later.
+        found
+            .map(|(pid, _)| pid)
+            .filter(|pid| matches!(peek_exited_child(WaitTarget::Pid(*pid)), Ok(None)))
+            .collect()
+    }
+
+    /// Reassigns the orphans of one attempt to another.
+    pub fn transfer(&mut self, from: AttemptKey, to: AttemptKey, context: OrphanContext<'_>) {
+        for (pid, _) in self
+            .current_orphans(context)
+            .into_iter()
+            .filter(|(_, owner)| *owner == OrphanOwner::Attempt(from))
+        {
+            self.known.insert(pid, OrphanOwner::Attempt(to));
+        }
+    }
+
+    /// Kills the orphans whose attempt is over.
+    pub fn kill_expired(&mut self, context: OrphanContext<'_>) {
+        for (pid, owner) in self.current_orphans(context) {
+            let should_kill = match owner {
+                OrphanOwner::Attempt(key) => {
+                    context.table.get(key).is_none_or(|entry| !entry.state.holds_cores())
+                }
+                OrphanOwner::Nobody => true,
+                OrphanOwner::LaunchedUpTo(serial) => !context.table.has_process_up_to(serial),
+            };
+            if should_kill {
+                // The child is not reaped, so that neither its pid nor its group's number can be reused.
+                if let Ok(group) = getpgid(Some(pid))
+                    && group.as_raw() > 1
+                    && group != nix::unistd::getpgrp()
+                    && context.launcher != Some(group)
+                    && context.table.find_by_group(group).is_none()
+                {
+                    let _ = signal_group(group, SIGKILL as u8);
+                }
+                let _ = signal_process(pid, SIGKILL as u8);
+            }
+        }
+    }
+
+    fn current_orphans(&mut self, context: OrphanContext<'_>) -> Vec<(Pid, OrphanOwner)> {
+        let children = self.children.read().unwrap_or_default().into_iter();
+        let orphans = children
+            .filter(|pid| context.table.find_by_pid(*pid).is_none() && context.launcher != Some(*pid));
+        orphans.map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| owner(pid, context)))).collect()
+    }
+}
+
+fn owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
+    // The group is checked first: a process in the middle of an exec has no environment.
+    if let Some(key) = getpgid(Some(pid)).ok().and_then(|group| context.table.find_by_group(group)) {
+        return OrphanOwner::Attempt(key);
+    }
+    match tag::read_tag(pid) {
+        Some(tag::ProcessJobTag { job, subtask: Some(subtask), attempt: Some(attempt) })
+            if Some(job) == context.job =>
+        {
+            context.table.find_attempt(subtask, attempt).map_or(OrphanOwner::Nobody, OrphanOwner::Attempt)
+        }
+        _ => OrphanOwner::LaunchedUpTo(context.table.serial()),
+    }
+}

@@ -1,0 +1,147 @@
+//! Support for batch scripts, which run unattended: dc's messages in their output, their exit status on disk, and their
+//! TMPDIR.
+
+use super::state_machine::AttemptState;
+use super::table::AttemptKey;
+use crate::Starter;
+use crate::client::saved_ends;
+use crate::launch::tmpdir;
+use crate::launch::tmpdir::ScriptTmpDirs;
+use crate::timers::StarterTimer;
+use dc_host::launch::ProcessLaunchError;
+use dc_model::SubtaskId;
+use dc_model::job::OutputOpenMode;
+use dc_model::wire::StarterHello;
+use std::collections::HashMap;
+use std::ffi::CString;
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::BorrowedFd;
+use std::time::{Duration, Instant};
+
+/// Delay before a script's end is saved to disk. Most ends are acknowledged sooner, and then cost no write.
+const END_SAVE_DELAY: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Default)]
+pub struct BatchScriptState {
+    /// Messages for reruns that are about to be launched.
+    remarks: HashMap<SubtaskId, String>,
+    pub(crate) tmpdirs: Option<ScriptTmpDirs>,
+}
+
+impl Starter {
+    pub(crate) fn is_script(&self) -> bool {
+        self.hello.as_ref().is_some_and(|hello| hello.host.is_script)
+    }
+
+    pub(crate) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
+        // Reap first, so that an attempt that has already ended gets no message about being stopped.
+        self.reap_exited_children();
+        match self.table.find_attempt(subtask, attempt) {
+            Some(key) if self.is_lingering_script(key) => {}
+            Some(key) => self.write_remark(key, &text),
+            None => drop(self.scripts.remarks.insert(subtask, text)),
+        }
+    }
+
+    /// Whether a script has exited, and the processes that it has left behind are being watched.
+    pub(crate) fn is_lingering_script(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && !self.is_frozen
+            && self.table.get(key).is_some_and(|it| it.state == AttemptState::Lingering)
+    }
+
+    /// Whether this is a script's first run. Its attempt may have any number, after failures to start.
+    pub(crate) fn is_first_run(&self, key: AttemptKey) -> bool {
+        self.is_script()
+            && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
+    }
+
+    /// Writes the message that precedes a launch, and keeps a script's standard error open for further ones.
+    pub(crate) fn keep_stderr(&mut self, key: AttemptKey, stderr: BorrowedFd<'_>) {
+        let is_script = self.is_script();
+        // A truncated file has no earlier run to separate from.
+        let is_emptied =
+            self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OutputOpenMode::Truncate));
+        let Some(entry) = self.table.get_mut(key) else { return };
+        let text = self.scripts.remarks.remove(&entry.launch.subtask).filter(|_| !is_emptied);
+        if is_script || text.is_some() {
+            entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
+        }
+        text.into_iter().for_each(|text| self.write_remark(key, &text));
+        if let Some(entry) = self.table.get_mut(key).filter(|_| !is_script) {
+            entry.stderr = None;
+        }
+    }
+
+    pub(crate) fn write_remark(&self, key: AttemptKey, text: &str) {
+        if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
+            // A failed write is harmless: the job's state and the accounting record the same fact.
+            let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
+        }
+    }
+
+    /// For a script, records where its temporary directories are. For a step, creates its script's directory on this
+    /// node.
+    pub(crate) fn prepare_tmpdirs(&mut self, hello: &StarterHello) {
+        let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
+        self.scripts.tmpdirs = ScriptTmpDirs::new(hello, &serve.dir);
+        self.scripts
+            .tmpdirs
+            .iter()
+            .flat_map(ScriptTmpDirs::variable_names)
+            .for_each(|name| job.env.set_shared(name, None));
+        match tmpdir::create_for_step(hello) {
+            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared(name, Some(&dir))),
+            Err(error) => self.control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
+        }
+    }
+
+    /// Creates the TMPDIR of a script's attempt; returns the variables that name it.
+    pub(crate) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, ProcessLaunchError> {
+        let (Some(dirs), Some(entry)) = (&self.scripts.tmpdirs, self.table.get(key)) else {
+            return Ok(Vec::new());
+        };
+        match dirs.create_for_attempt(&entry.launch) {
+            Ok(dir) => Ok(dirs
+                .variable_names()
+                .filter_map(|name| crate::launch::env::path_var(name, &dir))
+                .collect()),
+            Err(error) => {
+                self.control.send_notice(format!("cannot make the job's TMPDIR: {error}"));
+                Err(ProcessLaunchError {
+                    stage: dc_model::LaunchStage::Files,
+                    errno: error.raw_os_error().unwrap_or(0),
+                })
+            }
+        }
+    }
+
+    pub(crate) fn remove_tmpdirs(&mut self) {
+        self.scripts.tmpdirs.take().into_iter().for_each(ScriptTmpDirs::finish);
+    }
+
+    /// Schedules saving the newest report, which is the end of an attempt that ended by itself.
+    pub(crate) fn schedule_save_ends(&mut self) {
+        if self.is_script() {
+            self.timers.set(
+                Instant::now() + END_SAVE_DELAY,
+                StarterTimer::SaveEnds(self.control.ledger().next_seq() - 1),
+            );
+        }
+    }
+
+    /// Saves all unacknowledged end reports, unless report `seq` is already acknowledged or saved.
+    pub(crate) fn save_ends(&mut self, seq: u64) {
+        let (Some(serve), ledger) = (&mut self.serve, self.control.ledger()) else { return };
+        if seq <= ledger.acked_seq().max(serve.saved_seq) {
+            return;
+        }
+        serve.saved_seq = ledger.next_seq() - 1;
+        if let Err(error) = saved_ends::save(&serve.dir, ledger.natural_ends()) {
+            self.control.send_notice(format!(
+                "the script's exit status is not saved, and a reboot would lose it: {error}"
+            ));
+        }
+    }
+}

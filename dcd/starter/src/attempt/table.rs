@@ -1,0 +1,371 @@
+//! The table of live attempts, indexed by key, process and subtask.
+
+use super::state_machine::AttemptState;
+use crate::stdio::pipes::StreamKey;
+use dc_model::wire::{
+    AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
+};
+use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId};
+use nix::unistd::Pid;
+use slotmap::{SlotMap, new_key_type};
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use super::leftovers::LeftoverActivity;
+use crate::control::connection::attempt_summary;
+use crate::launch::env::RestartCheckpoint;
+use crate::launch::local_ranks::LocalRankAllocator;
+use crate::stdio::files::DirectOutputFile;
+use std::sync::Arc;
+
+new_key_type! {
+    /// Identifies an attempt; never reused.
+    pub struct AttemptKey;
+}
+
+/// The facts about an attempt's end that are reported to dcrun.
+#[derive(Clone, Copy, Debug)]
+pub struct AttemptEndReport {
+    pub outcome: Outcome,
+    pub ran_ns: u64,
+    /// Whether dc had signalled the attempt before it ended.
+    pub stopped: bool,
+    pub checkpoint: Option<Restart>,
+    pub progress_cells: u64,
+    pub result: Option<ResultMeta>,
+    /// Whether an OOM kill happened on the node while the attempt ran.
+    pub memory_short: bool,
+    pub usage: AttemptUsage,
+}
+
+impl AttemptEndReport {
+    /// A report that has only an outcome.
+    #[must_use]
+    pub fn from_outcome(outcome: Outcome) -> Self {
+        Self {
+            outcome,
+            ran_ns: 0,
+            stopped: false,
+            checkpoint: None,
+            progress_cells: 0,
+            result: None,
+            memory_short: false,
+            usage: Default::default(),
+        }
+    }
+}
+
+/// The main process of a launched attempt.
+#[derive(Clone, Copy, Debug)]
+pub struct RankProcess {
+    /// The pid, which is also the process group's number.
+    pub pid: Pid,
+    /// The time of the exec, plus the time for which the process was paused.
+    pub started_at: Instant,
+    pub streams: [Option<StreamKey>; 2],
+}
+
+/// A live attempt.
+#[derive(Debug)]
+pub struct AttemptEntry {
+    pub launch: Box<AttemptLaunch>,
+    /// The node-local rank number.
+    pub local_rank: u32,
+    pub state: AttemptState,
+    /// The attempt that takes over this one's rank slot and cores.
+    pub successor: Option<AttemptKey>,
+    /// The attempt whose rank slot and cores this one takes over.
+    pub predecessor: Option<AttemptKey>,
+    /// Counts launches: an orphan first seen at some count cannot belong to a later launch.
+    pub serial: u64,
+    /// The checkpoint from which the attempt restarts.
+    pub restart_checkpoint: Option<RestartCheckpoint>,
+    pub process: Option<RankProcess>,
+    pub cgroup: Option<dc_host::cgroup::ranks::RankCgroup>,
+    /// Whether the attempt's start was reported to dcrun.
+    pub is_start_reported: bool,
+    /// The signal with which dcrun wants the attempt stopped.
+    pub stop_signal: u8,
+    /// Whether the attempt is being stopped for exceeding its time limit.
+    pub is_over_time_limit: bool,
+    /// For a preempted attempt, the end of its queue's grace period. The job's own grace period does not end earlier.
+    pub grace_end: Option<Instant>,
+    /// The offset at which the rank waits for more standard input.
+    pub wants_input_at: Option<u64>,
+    /// An error, such as on a stream, that fails the attempt however its process ends.
+    pub forced_failure: Option<(LaunchStage, i32)>,
+    /// The files that the rank writes directly.
+    pub direct_files: Vec<Arc<DirectOutputFile>>,
+    /// The end report, once the attempt's process has ended or failed to launch.
+    pub report: Option<AttemptEndReport>,
+    /// The activity of leftover processes, while they are watched.
+    pub leftovers: Option<LeftoverActivity>,
+    /// A script's standard error, while it runs.
+    pub stderr: Option<std::fs::File>,
+    /// Resource usage at the time when dc signalled the attempt.
+    pub usage_at_stop: AttemptUsage,
+    /// The CPU time of the attempt's MPI-spawned processes that have ended.
+    pub spawned_cpu_us: u64,
+    /// The CPU time that a persistent worker used for earlier subtasks.
+    pub cpu_before_us: u64,
+    pub outputs: crate::persistent_worker::OutputIdentities,
+    pub paused: Duration,
+    /// Whether the attempt has written files, once that is decided.
+    pub footprint: Option<FileFootprint>,
+    pub suspended_wrappers: super::stopping::SuspendedWrappers,
+}
+
+impl AttemptEntry {
+    /// The `Ended` message for dcrun, once the attempt has ended.
+    #[must_use]
+    pub fn end_message(&self) -> Option<FromStarter> {
+        let mut report = self.report?;
+        report.usage.cpu_us = report.usage.cpu_us.max(self.usage_at_stop.cpu_us) + self.spawned_cpu_us;
+        report.usage.cpu_us = report.usage.cpu_us.saturating_sub(self.cpu_before_us);
+        report.usage.peak_bytes = report.usage.peak_bytes.max(self.usage_at_stop.peak_bytes);
+        report.usage.paused_ns = self.paused.as_nanos() as u64;
+        report.usage.footprint = self.footprint.unwrap_or_default();
+        Some(end_message(&self.launch, &report))
+    }
+
+    /// Describes the attempt for the state that is sent to a new connection.
+    #[must_use]
+    pub fn summary(&self) -> StarterAttempt {
+        let phase = match self.state {
+            // The attempt's cores may already belong to later attempts.
+            AttemptState::Looking => StarterAttemptPhase::Ended,
+            _ if self.is_start_reported => StarterAttemptPhase::Running,
+            _ => StarterAttemptPhase::Waiting,
+        };
+        attempt_summary(&self.launch, phase, self.restart_checkpoint.as_ref().map(|origin| origin.from))
+    }
+}
+
+/// Builds the `Ended` message of an attempt.
+#[must_use]
+pub fn end_message(launch: &AttemptLaunch, report: &AttemptEndReport) -> FromStarter {
+    FromStarter::Ended {
+        subtask: launch.subtask,
+        attempt: launch.attempt,
+        outcome: report.outcome,
+        ran_ns: report.ran_ns,
+        stopped: report.stopped,
+        checkpoint: report.checkpoint,
+        progress_cells: report.progress_cells,
+        result: report.result,
+        oom_seen: report.memory_short,
+        usage: report.usage,
+    }
+}
+
+/// All live attempts of this starter.
+#[derive(Default, Debug)]
+pub struct AttemptTable {
+    entries: SlotMap<AttemptKey, AttemptEntry>,
+    by_pid: HashMap<Pid, AttemptKey>,
+    /// By process group, for attempts whose process is reaped while others of its group are left.
+    by_leftover_group: HashMap<Pid, AttemptKey>,
+    by_subtask: HashMap<SubtaskId, AttemptKey>,
+    local_ranks: LocalRankAllocator,
+    serial: u64,
+}
+
+impl AttemptTable {
+    /// Adds an attempt; `None` when the subtask has one already.
+    pub fn add(&mut self, launch: Box<AttemptLaunch>) -> Option<AttemptKey> {
+        if self.by_subtask.contains_key(&launch.subtask) {
+            return None;
+        }
+        self.serial += 1;
+        let subtask = launch.subtask;
+        let ahead =
+            launch.predecessor.and_then(|(subtask, attempt)| self.get(self.find_attempt(subtask, attempt)?));
+        let local_rank = self.local_ranks.acquire(launch.rank, ahead.map(|ahead| ahead.local_rank));
+        let key = self.entries.insert(AttemptEntry {
+            launch,
+            local_rank,
+            state: AttemptState::Following,
+            successor: None,
+            predecessor: None,
+            serial: self.serial,
+            restart_checkpoint: None,
+            process: None,
+            cgroup: None,
+            is_start_reported: false,
+            stop_signal: 0,
+            is_over_time_limit: false,
+            grace_end: None,
+            wants_input_at: None,
+            forced_failure: None,
+            direct_files: Vec::new(),
+            report: None,
+            leftovers: None,
+            stderr: None,
+            usage_at_stop: AttemptUsage::default(),
+            spawned_cpu_us: 0,
+            cpu_before_us: 0,
+            outputs: Default::default(),
+            paused: Duration::ZERO,
+            footprint: None,
+            suspended_wrappers: Default::default(),
+        });
+        self.by_subtask.insert(subtask, key);
+        Some(key)
+    }
+
+    /// The serial of the newest attempt.
+    #[must_use]
+    pub fn serial(&self) -> u64 {
+        self.serial
+    }
+
+    #[must_use]
+    pub fn get(&self, key: AttemptKey) -> Option<&AttemptEntry> {
+        self.entries.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: AttemptKey) -> Option<&mut AttemptEntry> {
+        self.entries.get_mut(key)
+    }
+
+    pub fn set_process(&mut self, key: AttemptKey, process: RankProcess) {
+        if let Some(entry) = self.entries.get_mut(key) {
+            entry.process = Some(process);
+            self.by_pid.insert(process.pid, key);
+        }
+    }
+
+    /// Forgets a reaped process, whose pid may be reused.
+    pub fn forget_pid(&mut self, pid: Pid) {
+        self.by_pid.remove(&pid);
+    }
+
+    /// Forgets a reaped process, but keeps tracking its group, which may have other members.
+    pub fn track_leftover_group(&mut self, pid: Pid) {
+        if let Some(key) = self.by_pid.remove(&pid) {
+            self.by_leftover_group.insert(pid, key);
+        }
+    }
+
+    /// Stops tracking the process group of an attempt's leftovers.
+    pub fn forget_group(&mut self, leader: Pid, key: AttemptKey) {
+        if self.by_leftover_group.get(&leader) == Some(&key) {
+            self.by_leftover_group.remove(&leader);
+        }
+    }
+
+    /// The attempt to which a process group belongs.
+    #[must_use]
+    pub fn find_by_group(&self, leader: Pid) -> Option<AttemptKey> {
+        self.find_by_pid(leader).or_else(|| self.by_leftover_group.get(&leader).copied())
+    }
+
+    /// The attempts whose process is reaped while others of its group may be left.
+    #[must_use]
+    pub fn keys_with_leftovers(&self) -> Vec<AttemptKey> {
+        self.by_leftover_group.values().copied().collect()
+    }
+
+    #[must_use]
+    pub fn find_by_pid(&self, pid: Pid) -> Option<AttemptKey> {
+        self.by_pid.get(&pid).copied()
+    }
+
+    /// Finds this attempt of the subtask, if it is live.
+    #[must_use]
+    pub fn find_attempt(&self, subtask: SubtaskId, attempt: Attempt) -> Option<AttemptKey> {
+        let key = *self.by_subtask.get(&subtask)?;
+        (self.entries.get(key)?.launch.attempt == attempt).then_some(key)
+    }
+
+    /// Finds the subtask's live attempt, whatever its number.
+    #[must_use]
+    pub fn find_by_subtask(&self, subtask: SubtaskId) -> Option<AttemptKey> {
+        self.by_subtask.get(&subtask).copied()
+    }
+
+    #[must_use]
+    pub fn keys(&self) -> Vec<AttemptKey> {
+        self.entries.keys().collect()
+    }
+
+    /// The last in an attempt's chain of successors; the attempt itself if it has none.
+    #[must_use]
+    pub fn last_successor(&self, key: AttemptKey) -> AttemptKey {
+        let behind = |key: &AttemptKey| {
+            let successor = self.entries.get(*key)?.successor?;
+            self.entries.get(successor).is_some_and(|entry| entry.state.holds_cores()).then_some(successor)
+        };
+        std::iter::successors(Some(key), behind).last().unwrap_or(key)
+    }
+
+    /// Makes an attempt wait for the end of another.
+    pub fn link_successor(&mut self, ahead: AttemptKey, successor: AttemptKey) {
+        if let Some(entry) = self.entries.get_mut(ahead) {
+            entry.successor = Some(successor);
+        }
+        if let Some(entry) = self.entries.get_mut(successor) {
+            entry.predecessor = Some(ahead);
+        }
+    }
+
+    /// Unlinks an attempt's successor, and returns it if it may start. If the attempt was itself still waiting for a
+    /// predecessor, the successor waits for that one instead.
+    pub fn take_successor(&mut self, key: AttemptKey) -> Option<AttemptKey> {
+        let entry = self.entries.get_mut(key)?;
+        let (ahead, successor) = (entry.predecessor, entry.successor.take()?);
+        let still_waits = |ahead: &AttemptKey| {
+            self.entries
+                .get(*ahead)
+                .is_some_and(|entry| entry.successor == Some(key) && entry.state.holds_cores())
+        };
+        match ahead.filter(still_waits) {
+            Some(ahead) => {
+                self.link_successor(ahead, successor);
+                None
+            }
+            None => Some(successor),
+        }
+    }
+
+    /// Whether any attempt up to this serial has a process, or leftover processes that are waited for.
+    #[must_use]
+    pub fn has_process_up_to(&self, serial: u64) -> bool {
+        let has_process = |entry: &AttemptEntry| entry.process.is_some() && entry.state.holds_cores();
+        self.entries.values().any(|entry| entry.serial <= serial && has_process(entry))
+    }
+
+    /// Removes an attempt that is over.
+    pub fn remove(&mut self, key: AttemptKey) -> Option<AttemptEntry> {
+        let entry = self.entries.remove(key)?;
+        self.by_subtask.remove(&entry.launch.subtask);
+        self.local_ranks.release(entry.launch.rank);
+        Some(entry)
+    }
+
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub fn values(&self) -> impl Iterator<Item = &AttemptEntry> {
+        self.entries.values()
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut AttemptEntry> {
+        self.entries.values_mut()
+    }
+
+    pub fn drain(&mut self) -> Vec<AttemptEntry> {
+        self.by_pid.clear();
+        self.by_leftover_group.clear();
+        self.by_subtask.clear();
+        self.local_ranks = LocalRankAllocator::default();
+        self.entries.drain().map(|(_, entry)| entry).collect()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}

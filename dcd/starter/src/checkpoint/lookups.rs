@@ -1,0 +1,289 @@
+//! Checkpoint lookups in a helper thread, so that a hanging disk or the verification of a large checkpoint does not
+//! block the event loop. The thread starts with the first request.
+
+use super::safe_sets::SafeSetContribution;
+use crate::attempt::table::AttemptKey;
+use crate::launch::env::RestartCheckpoint;
+use crate::stdio::drains::OutputStoreError;
+use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
+use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, ValidCheckpoint};
+use dc_spool::layout;
+use dc_sys::files::{FileError, OpenDir};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+/// Valid checkpoints that are kept per subtask, whatever attempts wrote them.
+pub const CHECKPOINTS_KEPT: usize = 2;
+
+/// What a helper thread reports to the loop.
+#[derive(Debug)]
+pub enum HelperEvent {
+    /// The checkpoint from which an attempt restarts.
+    Picked {
+        key: AttemptKey,
+        /// `None`: the attempt starts from the beginning.
+        origin: Option<RestartCheckpoint>,
+    },
+    /// The sets of checkpoints from which a gang can continue, the newest first.
+    PickedSets(Vec<PickedCheckpointSet>),
+    /// This node's contribution to the agreement on the gang's safe checkpoint set.
+    SetPart { attempt: Attempt, part: SafeSetContribution },
+    LastCheckpoint {
+        key: AttemptKey,
+        checkpoint: Option<Restart>,
+        /// Time since the checkpoint was written.
+        age: Option<Duration>,
+    },
+    /// One of an attempt's streams is drained to its end.
+    Drained {
+        key: AttemptKey,
+        /// Why the output could not be stored completely.
+        failed: Option<OutputStoreError>,
+    },
+    /// An attempt has read all the standard input it was given.
+    InputConsumed {
+        key: AttemptKey,
+        /// How many bytes the attempt has read.
+        at: u64,
+    },
+    /// The search for written files has ended.
+    WriteSearchDone {
+        /// Identifies the search.
+        deadline: std::time::Instant,
+        is_found: bool,
+    },
+    /// A message for the user.
+    Notice(String),
+}
+
+/// A set of checkpoints, with each subtask's files.
+pub type PickedCheckpointSet = (Restart, Vec<(AttemptKey, RestartCheckpoint)>);
+
+/// Sends events from helper threads to the event loop: a queue, and an eventfd that wakes the loop.
+#[derive(Clone, Debug)]
+pub struct HelperEventSender {
+    queue: Sender<HelperEvent>,
+    wakeup: Arc<EventFd>,
+}
+
+impl HelperEventSender {
+    /// Queues an event, or drops it if the loop has ended.
+    pub fn send(&self, answer: HelperEvent) {
+        let _ = self.queue.send(answer);
+        let _ = self.wakeup.write(1);
+    }
+}
+
+#[derive(Debug)]
+enum CheckpointQuery {
+    Pick { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, before: Option<Restart> },
+    LastCheckpoint { key: AttemptKey, subtask: SubtaskId, attempt: Attempt, is_of_gang: bool },
+    PickSet { of: Vec<(AttemptKey, SubtaskId)>, attempt: Attempt, before: Option<Restart> },
+}
+
+/// The event loop's handle of the lookup thread and of the queue of helper events.
+#[derive(Debug)]
+pub struct CheckpointLookups {
+    received: Receiver<HelperEvent>,
+    helper_events: HelperEventSender,
+    queries: Option<Sender<CheckpointQuery>>,
+}
+
+impl CheckpointLookups {
+    /// Does not start the thread yet: most jobs never need it.
+    pub fn new() -> nix::Result<Self> {
+        let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
+        let (queue, received) = channel();
+        Ok(Self { received, helper_events: HelperEventSender { queue, wakeup }, queries: None })
+    }
+
+    /// An eventfd that is readable when helper events are pending.
+    #[must_use]
+    pub fn wakeup(&self) -> &EventFd {
+        &self.helper_events.wakeup
+    }
+
+    /// A sender for another helper thread.
+    #[must_use]
+    pub fn event_sender(&self) -> HelperEventSender {
+        self.helper_events.clone()
+    }
+
+    /// Takes all pending helper events.
+    pub fn take_events(&mut self) -> Vec<HelperEvent> {
+        let _ = self.helper_events.wakeup.read();
+        self.received.try_iter().collect()
+    }
+
+    /// Requests the checkpoint from which an attempt restarts; [`HelperEvent::Picked`] follows.
+    pub fn request_restart_checkpoint(
+        &mut self,
+        (spool, job): (&Path, JobUuid),
+        key: AttemptKey,
+        (subtask, attempt): (SubtaskId, Attempt),
+        before: Option<Restart>,
+    ) {
+        self.submit_query((spool, job), CheckpointQuery::Pick { key, subtask, attempt, before });
+    }
+
+    /// Requests an attempt's newest checkpoint; [`HelperEvent::LastCheckpoint`] follows.
+    pub fn request_last_checkpoint(
+        &mut self,
+        (spool, job): (&Path, JobUuid),
+        key: AttemptKey,
+        (subtask, attempt): (SubtaskId, Attempt),
+        is_of_gang: bool,
+    ) {
+        self.submit_query(
+            (spool, job),
+            CheckpointQuery::LastCheckpoint { key, subtask, attempt, is_of_gang },
+        );
+    }
+
+    /// Requests the checkpoint sets from which a gang can restart; [`HelperEvent::PickedSets`] follows.
+    pub fn request_restart_sets(
+        &mut self,
+        (spool, job): (&Path, JobUuid),
+        of: Vec<(AttemptKey, SubtaskId)>,
+        attempt: Attempt,
+        before: Option<Restart>,
+    ) {
+        self.submit_query((spool, job), CheckpointQuery::PickSet { of, attempt, before });
+    }
+
+    fn submit_query(&mut self, (spool, job): (&Path, JobUuid), query: CheckpointQuery) {
+        if self.queries.is_none() {
+            let (send, receive) = channel();
+            let (spool, helper_events) = (spool.to_owned(), self.helper_events.clone());
+            let thread = std::thread::Builder::new().name("lookups".to_owned());
+            if thread.spawn(move || run_lookup_thread(&spool, job, &receive, &helper_events)).is_ok() {
+                self.queries = Some(send);
+            }
+        }
+        let unsent = match &self.queries {
+            Some(queries) => queries.send(query).err().map(|e| e.0),
+            None => Some(query),
+        };
+        if let Some(query) = unsent {
+            self.helper_events.send(HelperEvent::Notice(
+                "cannot start a thread to read checkpoints: none is used".to_owned(),
+            ));
+            self.helper_events.send(empty_reply(&query));
+        }
+    }
+}
+
+/// The answer when nothing was found.
+fn empty_reply(query: &CheckpointQuery) -> HelperEvent {
+    match query {
+        CheckpointQuery::Pick { key, .. } => HelperEvent::Picked { key: *key, origin: None },
+        CheckpointQuery::PickSet { .. } => HelperEvent::PickedSets(Vec::new()),
+        CheckpointQuery::LastCheckpoint { key, .. } => {
+            HelperEvent::LastCheckpoint { key: *key, checkpoint: None, age: None }
+        }
+    }
+}
+
+fn run_lookup_thread(
+    spool: &Path,
+    job: JobUuid,
+    queries: &Receiver<CheckpointQuery>,
+    helper_events: &HelperEventSender,
+) {
+    for query in queries {
+        // Tried twice: a transient error must not make a rank start from scratch.
+        let found = run_query(spool, job, &query, helper_events)
+            .or_else(|_| run_query(spool, job, &query, helper_events));
+        let found = found.unwrap_or_else(|e| {
+            helper_events.send(HelperEvent::Notice(format!("checkpoints cannot be read: {e}")));
+            empty_reply(&query)
+        });
+        helper_events.send(found);
+    }
+}
+
+fn run_query(
+    spool: &Path,
+    job: JobUuid,
+    query: &CheckpointQuery,
+    helper_events: &HelperEventSender,
+) -> Result<HelperEvent, FileError> {
+    let checkpoints = CheckpointStore::open(&OpenDir::open(spool)?, job)?;
+    if let CheckpointQuery::PickSet { of, attempt, before } = query {
+        return pick_set(spool, &checkpoints, of, *attempt, *before, helper_events);
+    }
+    match *query {
+        CheckpointQuery::PickSet { .. } => Ok(empty_reply(query)),
+        CheckpointQuery::Pick { key, subtask, attempt, before } => {
+            // No attempt of the subtask is alive, so that its half-written files can be removed. Pruning
+            // comes first, so that it cannot remove the checkpoint that is picked.
+            if let Err(e) = checkpoints.prune(subtask, CHECKPOINTS_KEPT, true) {
+                helper_events.send(HelperEvent::Notice(format!(
+                    "checkpoints of subtask {subtask} were not pruned: {e}"
+                )));
+            }
+            let choice = checkpoints.newest_valid(subtask, before, attempt)?;
+            for line in &choice.skipped {
+                helper_events.send(HelperEvent::Notice(format!("subtask {subtask}: {line}")));
+            }
+            Ok(HelperEvent::Picked { key, origin: origin(spool, choice) })
+        }
+        CheckpointQuery::LastCheckpoint { key, subtask, attempt, is_of_gang } => {
+            // Most attempts write none, and listing names is cheap compared to verifying checkpoints.
+            let is_own = |restart: &Restart| restart.attempt == attempt;
+            let mut checkpoint = checkpoints.list(subtask)?.into_iter().rfind(is_own);
+            // A gang's checkpoints are verified only when a set is picked, because its other ranks are waiting to be
+            // stopped.
+            if checkpoint.is_some() && !is_of_gang {
+                let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
+                checkpoint = choice.from.map(|found| found.restart).filter(is_own);
+            }
+            let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(subtask));
+            let written =
+                checkpoint.and_then(|at| dir.join(layout::checkpoint(at)).metadata().ok()?.modified().ok());
+            let age = written.map(|at| at.elapsed().unwrap_or_default());
+            Ok(HelperEvent::LastCheckpoint { key, checkpoint, age })
+        }
+    }
+}
+
+/// All ranks of a gang continue from one set, or all start from the beginning.
+fn pick_set(
+    spool: &Path,
+    checkpoints: &CheckpointStore,
+    of: &[(AttemptKey, SubtaskId)],
+    attempt: Attempt,
+    before: Option<Restart>,
+    helper_events: &HelperEventSender,
+) -> Result<HelperEvent, FileError> {
+    let subtasks: Vec<SubtaskId> = of.iter().map(|(_, subtask)| *subtask).collect();
+    // No set is pruned: any may be the only one that all nodes have.
+    if let Err(e) = checkpoints.remove_temp_files(&subtasks) {
+        helper_events.send(HelperEvent::Notice(format!("checkpoints were not pruned: {e}")));
+    }
+    let found = checkpoints.newest_sets(&subtasks, before, attempt)?;
+    for line in found.skipped {
+        helper_events.send(HelperEvent::Notice(line));
+    }
+    // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
+    let origin =
+        |from| origin(spool, CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() });
+    let of_set = |(restart, files): (Restart, Vec<ValidCheckpoint>)| {
+        let origins = of.iter().zip(files).filter_map(|((key, _), from)| Some((*key, origin(from)?)));
+        (restart, origins.collect())
+    };
+    Ok(HelperEvent::PickedSets(found.sets.into_iter().map(of_set).collect()))
+}
+
+fn origin(spool: &Path, choice: CheckpointChoice) -> Option<RestartCheckpoint> {
+    let absolute = |path: PathBuf| if path.is_absolute() { path } else { spool.join(path) };
+    let from = choice.from?;
+    Some(RestartCheckpoint {
+        from: from.restart,
+        path: absolute(from.path),
+        older: choice.older.map(|found| absolute(found.path)),
+    })
+}

@@ -1,0 +1,60 @@
+//! The file that lists a rank's subtasks, if there are several: a line each, as in dc-kernel(7).
+
+use crate::launch::env::RestartCheckpoint;
+use dc_model::args::SubtaskArgEntry;
+use dc_model::wire::AttemptLaunch;
+use std::os::unix::ffi::OsStrExt;
+
+/// The line of one subtask: number, cells, block or `-`, checkpoint or `-`, then its arguments, with tabs between.
+pub fn subtask_line(launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) -> Vec<u8> {
+    let block = launch.block.map_or("-".to_owned(), |block| block.to_string());
+    let mut subtask_line = format!("{}\t{}\t{block}\t", launch.subtask, launch.cells).into_bytes();
+    match origin {
+        Some(origin) => escape(origin.path.as_os_str().as_bytes(), &mut subtask_line),
+        None => subtask_line.push(b'-'),
+    }
+    for entry in &launch.args {
+        if let SubtaskArgEntry::Argument(arg) = SubtaskArgEntry::from(&entry[..]) {
+            subtask_line.push(b'\t');
+            escape(arg, &mut subtask_line);
+        }
+    }
+    subtask_line.push(b'\n');
+    subtask_line
+}
+
+fn escape(text: &[u8], subtask_line: &mut Vec<u8>) {
+    for byte in text {
+        match byte {
+            b'\t' => subtask_line.extend(b"\\t"),
+            b'\n' => subtask_line.extend(b"\\n"),
+            b'\\' => subtask_line.extend(b"\\\\"),
+            other => subtask_line.push(*other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_model::{Attempt, CpuSet, GridBlock, Rank, SubtaskId};
+
+    #[test]
+    fn subtask_line_escapes_tabs_and_newlines() {
+        let launch = AttemptLaunch {
+            subtask: SubtaskId(3),
+            attempt: Attempt(1),
+            rank: Rank(0),
+            cpus: CpuSet::new(),
+            cores: 1,
+            numa: None,
+            cells: 9,
+            block: Some(GridBlock { x0: 0, y0: 1, x1: 2, y1: 3 }),
+            args: vec![b"a\tb\n".to_vec(), b"c\\".to_vec()],
+            resume_before: None,
+            predecessor: None,
+            resources: Default::default(),
+        };
+        assert_eq!(subtask_line(&launch, None), b"3\t9\t0 1 2 3\t-\ta\\tb\\n\tc\\\\\n");
+    }
+}

@@ -1,0 +1,186 @@
+//! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
+
+use super::{RELEASE, SIGNALLED, START, STOPPED, dispatcher_address, same_user_peer};
+use dc_host::process::syscalls::{
+    ProcessTermination, WaitTarget, reap, reap_blocking, signal_process, take_ownership,
+};
+use dc_model::exit;
+use dc_sys::files::escaped;
+use nix::cmsg_space;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
+use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixAddr, recvmsg};
+use nix::unistd::{Pid, getppid};
+use std::ffi::{CString, OsString};
+use std::io::{IoSliceMut, Write};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::net::UnixStream;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// How long a supervisor waits for the node dispatcher. Time in which the job is paused does not count.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Signals that also act on the supervisor. All others that are sent to the rank are left to the worker.
+const UNBLOCKED_SIGNALS: [Signal; 6] =
+    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU, Signal::SIGTSTP];
+
+/// The supervisor's exit status and error message.
+type SupervisorFailure = (u8, String);
+
+struct WorkerSupervisor {
+    program: OsString,
+    argv: Vec<CString>,
+    env: Vec<CString>,
+    /// The signal mask that workers get.
+    mask: SigSet,
+    /// SIGCHLD, and SIGTERM while that is blocked.
+    signals: SignalFd,
+    worker: Option<Pid>,
+}
+
+pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let _ = nix::sys::prctl::set_name(c"dc-keeper");
+    let result = WorkerSupervisor::new(args).map_err(supervisor_error).and_then(|mut supervisor| {
+        loop {
+            let (dispatcher, term) = (connect()?, SigSet::from(Signal::SIGTERM));
+            term.thread_block().map_err(supervisor_error)?;
+            let is_released = supervisor.serve(&dispatcher);
+            term.thread_unblock().map_err(supervisor_error)?;
+            supervisor.kill_worker();
+            if is_released? {
+                return Ok(());
+            }
+        }
+    });
+    result.map_or_else(
+        |(status, text)| {
+            dc_cli::print_error_line("dcrun", &text);
+            ExitCode::from(status)
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn supervisor_error(error: impl std::fmt::Display) -> SupervisorFailure {
+    (exit::DC_ERROR, format!("cannot supervise the worker: {error}"))
+}
+
+fn connect() -> Result<UnixStream, SupervisorFailure> {
+    let variable = |name| std::env::var(name).map_err(supervisor_error);
+    let address = dispatcher_address(variable("DC_JOB_UUID")?).map_err(supervisor_error)?;
+    let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(supervisor_error)?;
+    let mut waited = Duration::ZERO;
+    while waited < CONNECT_TIMEOUT {
+        if let Some(mut dispatcher) =
+            UnixStream::connect_addr(&address).ok().filter(|it| same_user_peer(it).is_some())
+            && dispatcher.write_all(&subtask.to_le_bytes()).is_ok()
+        {
+            return Ok(dispatcher);
+        }
+        let pause = (waited / 4).clamp(Duration::from_micros(500), Duration::from_millis(200));
+        std::thread::park_timeout(pause);
+        waited += pause;
+    }
+    Err((
+        exit::DC_ERROR,
+        format!("dcrun has not been connected to this node for {} s", CONNECT_TIMEOUT.as_secs()),
+    ))
+}
+
+impl WorkerSupervisor {
+    fn new(mut args: impl Iterator<Item = OsString>) -> nix::Result<Self> {
+        let mut blocked = SigSet::all();
+        UNBLOCKED_SIGNALS.into_iter().for_each(|signal| blocked.remove(signal));
+        let mask = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
+        let signals = SignalFd::with_flags(&(Signal::SIGCHLD | Signal::SIGTERM), flags)?;
+        let program = args.next().unwrap_or_default();
+        let argv = args.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
+        let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+        let env = env.filter_map(|entry| CString::new(entry).ok()).collect();
+        Ok(Self { program, argv, env, mask, signals, worker: None })
+    }
+
+    /// Executes the node dispatcher's commands. Returns true if it released the rank, false if it is gone.
+    fn serve(&mut self, mut dispatcher: &UnixStream) -> Result<bool, SupervisorFailure> {
+        loop {
+            let mut fds =
+                [dispatcher.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
+            let _ = poll(&mut fds, PollTimeout::NONE);
+            if fds[0].any() == Some(true) {
+                match receive_command(dispatcher).as_ref().map(|(word, fds)| (*word, &fds[..])) {
+                    Some((START, [input, output])) => self.worker = Some(self.start_worker(input, output)?),
+                    other => return Ok(matches!(other, Some((RELEASE, _)))),
+                }
+            }
+            while let Ok(Some(info)) = self.signals.read_signal() {
+                if info.ssi_signo == Signal::SIGTERM as u32 {
+                    terminate(dispatcher, Pid::from_raw(info.ssi_pid as i32));
+                }
+            }
+            let Some((_, end)) = self.worker.and_then(|pid| reap(WaitTarget::Pid(pid)).ok()?) else {
+                continue;
+            };
+            self.worker = None;
+            let report = match end {
+                ProcessTermination::Exited(status) => u32::from(status),
+                ProcessTermination::Signalled(signal) => SIGNALLED | u32::from(signal),
+            };
+            if dispatcher.write_all(&report.to_le_bytes()).is_err() {
+                return Ok(false);
+            }
+        }
+    }
+
+    fn start_worker(&self, input: &OwnedFd, output: &OwnedFd) -> Result<Pid, SupervisorFailure> {
+        let spawn = || {
+            let (mut files, mut attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
+            files.add_dup2(input.as_raw_fd(), 0)?;
+            files.add_dup2(output.as_raw_fd(), 1)?;
+            attributes.set_sigmask(&self.mask)?;
+            // Restore SIGPIPE, which Rust's runtime ignores.
+            attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
+            attributes.set_flags(
+                PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
+            )?;
+            posix_spawn(self.program.as_os_str(), &files, &attributes, &self.argv, &self.env)
+        };
+        spawn().map_err(|errno| {
+            let status = if errno == Errno::ENOENT { exit::NOT_FOUND } else { exit::CANNOT_EXECUTE };
+            (status, format!("cannot run the worker {}: {}", escaped(&self.program), errno.desc()))
+        })
+    }
+
+    fn kill_worker(&mut self) {
+        if let Some(pid) = self.worker.take() {
+            let _ = signal_process(pid, Signal::SIGKILL as u8).and_then(|()| reap_blocking(pid));
+        }
+    }
+}
+
+/// Terminates this process by SIGTERM. If the starter sent it, as in a preemption, first reports that no item is to
+/// blame.
+fn terminate(mut dispatcher: &UnixStream, sender: Pid) {
+    if sender == getppid() {
+        let _ = dispatcher.write_all(&STOPPED.to_le_bytes());
+    }
+    let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());
+}
+
+/// Receives the node dispatcher's next command with its descriptors; `None` at the end of the connection.
+fn receive_command(dispatcher: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
+    let (mut word, mut space, mut fds) = ([0], cmsg_space!([RawFd; 2]), Vec::new());
+    let mut slices = [IoSliceMut::new(&mut word)];
+    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
+    let message = recvmsg::<UnixAddr>(dispatcher.as_raw_fd(), &mut slices, Some(&mut space), flags).ok()?;
+    for control in message.cmsgs().ok()? {
+        if let ControlMessageOwned::ScmRights(received) = control {
+            fds.extend(received.into_iter().map(take_ownership));
+        }
+    }
+    (message.bytes == 1).then(|| (word[0], fds))
+}

@@ -1,0 +1,185 @@
+//! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
+
+use super::idle::{self, WorkerActivity};
+use super::{RELEASE, SIGNALLED, START, STOPPED};
+use dc_host::process::syscalls::bytes_readable;
+use dc_items::frame::ItemByteQueue;
+use dc_items::node_dispatcher::{DrainPollSchedule, ItemWorkerExit, ItemWorkerOrder, WorkerRankOutcome};
+use dc_model::exit;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::signal::Signal;
+use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
+use nix::unistd::{Pid, pipe2, read, write};
+use std::io::{IoSlice, Read};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::unix::net::UnixStream;
+
+/// A filter that sleeps this long without an answer is offered another item.
+const SLEEP_NS_MAX: u64 = 10_000_000_000;
+
+#[derive(Debug)]
+pub(super) struct WorkerSlot {
+    supervisor: UnixStream,
+    pid: Pid,
+    pipes: Option<WorkerPipes>,
+    pub last_checked_ns: u64,
+}
+
+#[derive(Debug)]
+struct WorkerPipes {
+    /// The write end of the worker's stdin; `None` once closed.
+    input: Option<OwnedFd>,
+    /// The worker's end of its stdin, kept to count unread bytes.
+    peer_end: OwnedFd,
+    unwritten: ItemByteQueue,
+    should_close_input: bool,
+    /// The read end of the worker's stdout; `None` after end of file.
+    output: Option<OwnedFd>,
+    /// When the worker was last offered an item while it slept.
+    offered_ns: Option<u64>,
+    /// The worker took an item at once while it slept, so sleeping does not mean that it is busy.
+    always_sleeps: bool,
+}
+
+impl WorkerSlot {
+    pub fn new(supervisor: UnixStream, pid: Pid) -> Self {
+        Self { supervisor, pid, pipes: None, last_checked_ns: 0 }
+    }
+
+    /// The poll requests for the supervisor's connection, the worker's output and its input, where needed.
+    pub fn interest(&self) -> [Option<PollFd<'_>>; 3] {
+        let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
+        let input = self.pipes.as_ref().filter(|pipes| !pipes.unwritten.front().is_empty());
+        [
+            Some(PollFd::new(self.supervisor.as_fd(), PollFlags::POLLIN)),
+            output.map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLIN)),
+            input
+                .and_then(|pipes| pipes.input.as_ref())
+                .map(|fd| PollFd::new(fd.as_fd(), PollFlags::POLLOUT)),
+        ]
+    }
+
+    /// Reads the supervisor's next number, once its connection is ready; `None` if the supervisor is gone.
+    pub fn read_report(&mut self) -> Option<u32> {
+        let mut number = [0; 4];
+        self.supervisor.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
+    }
+
+    pub fn apply_command(&mut self, order: ItemWorkerOrder) -> nix::Result<()> {
+        match (order, &mut self.pipes) {
+            (ItemWorkerOrder::Start, _) => self.start_worker()?,
+            (ItemWorkerOrder::Release, _) => self.send_command(RELEASE, &[])?,
+            (ItemWorkerOrder::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
+            (ItemWorkerOrder::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
+            (ItemWorkerOrder::Close, Some(pipes)) => pipes.should_close_input = true,
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
+    fn start_worker(&mut self) -> nix::Result<()> {
+        let ((peer_end, input), (output, their_output)) =
+            (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
+        fcntl(&input, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        self.send_command(START, &[peer_end.as_raw_fd(), their_output.as_raw_fd()])?;
+        self.pipes = Some(WorkerPipes {
+            input: Some(input),
+            peer_end,
+            unwritten: ItemByteQueue::default(),
+            should_close_input: false,
+            output: Some(output),
+            offered_ns: None,
+            always_sleeps: false,
+        });
+        Ok(())
+    }
+
+    fn send_command(&self, word: u8, fds: &[RawFd]) -> nix::Result<()> {
+        let (rights, flags) = ([ControlMessage::ScmRights(fds)], MsgFlags::MSG_NOSIGNAL);
+        let rights = if fds.is_empty() { &[][..] } else { &rights };
+        match sendmsg::<UnixAddr>(self.supervisor.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None)
+        {
+            // A closed connection is noticed by the next read.
+            Ok(_) | Err(Errno::EPIPE | Errno::ECONNRESET) => Ok(()),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// Writes as much as the worker's stdin accepts.
+    pub fn write(&mut self) {
+        let Some(WorkerPipes { input, unwritten, should_close_input, .. }) = &mut self.pipes else { return };
+        if let Some(fd) = input.as_ref().filter(|_| !unwritten.front().is_empty()) {
+            // The pipe always has a reader, so it can only be full.
+            unwritten.take(write(fd, unwritten.front()).unwrap_or(0));
+        }
+        input.take_if(|_| *should_close_input && unwritten.front().is_empty());
+    }
+
+    /// Reads the worker's output once.
+    pub fn read<'a>(&mut self, scratch: &'a mut [u8]) -> Option<&'a [u8]> {
+        let output = &mut self.pipes.as_mut()?.output;
+        match read(output.as_ref()?, scratch) {
+            Ok(count @ 1..) => return Some(&scratch[..count]),
+            Err(Errno::EAGAIN | Errno::EINTR) => {}
+            _ => *output = None,
+        }
+        None
+    }
+
+    /// The bytes that wait in the worker's output.
+    pub fn readable_bytes(&self) -> usize {
+        let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
+        output.and_then(|fd| bytes_readable(fd).ok()).unwrap_or(0)
+    }
+
+    fn unread_bytes(&self) -> usize {
+        let unread = |pipes: &WorkerPipes| {
+            pipes.unwritten.front().len() + bytes_readable(&pipes.peer_end).unwrap_or(0)
+        };
+        self.pipes.as_ref().map_or(0, unread)
+    }
+
+    /// Closes the pipes of a worker that has ended. `report` is the supervisor's, unless that is gone too.
+    pub fn end(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
+        let unread_bytes = self.unread_bytes() as u64;
+        self.pipes.take()?;
+        let (rank, is_signal, code) = match report {
+            None => (WorkerRankOutcome::Killed, true, Signal::SIGKILL as u8),
+            Some(STOPPED) => (WorkerRankOutcome::Stopped, true, Signal::SIGTERM as u8),
+            Some(report) => (WorkerRankOutcome::Alive, report >= SIGNALLED, report as u8),
+        };
+        let text = match Signal::try_from(i32::from(code)) {
+            _ if rank == WorkerRankOutcome::Killed => "killed with its rank".to_owned(),
+            _ if rank == WorkerRankOutcome::Stopped => "stopped with its rank".to_owned(),
+            _ if !is_signal => format!("exit status {code}"),
+            Ok(signal) => format!("killed by {signal}"),
+            Err(_) => format!("killed by signal {code}"),
+        };
+        let status = if is_signal { exit::SIGNAL_BASE.saturating_add(code) } else { code };
+        Some(ItemWorkerExit { status, is_signal, rank, text, unread_bytes })
+    }
+
+    /// Whether the worker has read everything and wants more.
+    pub fn is_drained(&mut self, watch: DrainPollSchedule, now_ns: u64) -> bool {
+        self.last_checked_ns = now_ns;
+        if self.unread_bytes() > 0 {
+            self.pipes.iter_mut().for_each(|pipes| pipes.offered_ns = None);
+            return false;
+        }
+        let Some(pipes) = self.pipes.as_mut().filter(|_| !watch.is_eager) else { return true };
+        let is_idle = match idle::descendant_activity(self.pid) {
+            WorkerActivity::Busy => false,
+            WorkerActivity::Idle => true,
+            WorkerActivity::Sleeping => {
+                pipes.always_sleeps |= pipes.offered_ns.is_some_and(|at| at == watch.since_ns);
+                pipes.offered_ns = (now_ns - watch.since_ns > SLEEP_NS_MAX).then_some(now_ns);
+                pipes.always_sleeps || pipes.offered_ns.is_some()
+            }
+        };
+        // The worker may have answered since its output was read.
+        is_idle && self.readable_bytes() == 0
+    }
+}

@@ -1,0 +1,311 @@
+//! The environment of a rank: a part shared by all ranks, and the subtask's own. See dc-kernel(7) for the
+//! list.
+
+use super::position::NodePosition;
+use super::{compat_env, python_path};
+use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
+use dc_model::node::gres::GPU;
+use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello, StarterHost};
+use dc_model::{CpuSet, Restart};
+use std::ffi::{CString, NulError, OsStr};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+/// Variables that are set for each subtask: values in the shared part are left out.
+const PER_SUBTASK_VARS: &[&str] = &[
+    "DC_JOB_ID",
+    "DC_JOB_UUID",
+    "DC_RANK",
+    "DC_NTASKS",
+    "DC_LOCALID",
+    "DC_LOCAL_NTASKS",
+    "DC_NODEID",
+    "DC_NODELIST",
+    "DC_NNODES",
+    "DC_SUBTASK",
+    "DC_CELLS",
+    "DC_BLOCK",
+    "DC_ATTEMPT",
+    "DC_RESTART_FROM",
+    "DC_RESTART_FROM_OLDER",
+    "DC_CPUS",
+    "DC_MEM",
+    "DC_SUBTASK_TIME",
+    "DC_SPOOL",
+    "DC_PROGRESS",
+    // For the starter alone.
+    "DC_MPI_HINT",
+    "DC_PROTECTS_FILES",
+    "DC_WATCHES_LAUNCHERS",
+];
+
+/// An environment variable with a numeric value.
+pub(crate) type NumericVar = (&'static str, u32);
+
+/// The checkpoint from which a rank restarts, as passed in its environment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RestartCheckpoint {
+    /// The checkpoint to restart from.
+    pub from: Restart,
+    pub path: PathBuf,
+    /// The file of the previous checkpoint.
+    pub older: Option<PathBuf>,
+}
+
+/// The job-wide inputs to the environment of the ranks on this node.
+#[derive(Debug)]
+pub struct RankEnvironment {
+    shared: Vec<CString>,
+    position: NodePosition,
+    allowed_cpus: CpuSet,
+    openmp: OpenMpSetup,
+    /// Whether other launchers' variables are set too.
+    compat: bool,
+    host: StarterHost,
+    /// The user's own GPU selection variables, of any runtime. Passed to ranks that are assigned no GPU.
+    user_gpu_selection: Vec<CString>,
+}
+
+impl RankEnvironment {
+    /// Builds the environment from dcrun's `Hello`; `allowed` are the CPUs that an unbound rank may use.
+    ///
+    /// # Errors
+    /// When a string holds a zero byte.
+    pub fn new(hello: &StarterHello, host: &str, pid: u32, allowed_cpus: CpuSet) -> Result<Self, NulError> {
+        let (compat, env) = (hello.options.compat_env, hello.variables());
+        let is_own = |var: &&Vec<u8>| {
+            let name = var.split(|b| *b == b'=').next().unwrap_or_default();
+            PER_SUBTASK_VARS.iter().any(|own| own.as_bytes() == name)
+                || compat && compat_env::is_compat_var(name)
+        };
+        let of_node = hello
+            .placement
+            .as_ref()
+            .map(|place| crate::inside_slurm::with_local_slurm_vars(&env, hello, place));
+        let mut shared: Vec<CString> = of_node
+            .as_ref()
+            .unwrap_or(&env)
+            .iter()
+            .filter(|var| !is_own(var))
+            .map(|var| CString::new(&var[..]))
+            .collect::<Result<_, _>>()?;
+        let is_users = hello.env.iter().any(|var| sets_openmp(var));
+        let openmp = if is_users { OpenMpSetup::Unchanged } else { hello.openmp };
+        let position = NodePosition::new(hello, host);
+        let place = position.place();
+        for text in [
+            format!("DC_JOB_ID={}", place.job),
+            format!("DC_JOB_UUID={}", hello.job),
+            format!("DC_NTASKS={}", hello.ranks),
+            format!("DC_NODEID={}", place.node),
+            format!("DC_LOCAL_NTASKS={}", place.ranks_max),
+            format!("DC_PROGRESS=/proc/{pid}/fd/{}", crate::control::inherited_fds::PROGRESS_FD),
+        ] {
+            shared.push(CString::new(text)?);
+        }
+        shared.push(CString::new([b"DC_SPOOL=", &hello.spool[..]].concat())?);
+        if compat {
+            for (name, value) in compat_env::shared_vars(hello.ranks, place) {
+                shared.push(CString::new(format!("{name}={value}"))?);
+            }
+        }
+        let selects = |var: &CString| {
+            !hello.host.gpus.is_empty()
+                && GPU_SELECTOR_VARIABLES.iter().any(|name| value(var, name).is_some())
+        };
+        let (user_gpu_selection, shared) = shared.into_iter().partition(selects);
+        Ok(Self {
+            host: hello.host.clone(),
+            user_gpu_selection,
+            shared,
+            position,
+            allowed_cpus,
+            openmp,
+            compat,
+        })
+    }
+
+    /// The CPUs that an unbound rank may use.
+    pub fn allowed_cpus(&self) -> &CpuSet {
+        &self.allowed_cpus
+    }
+
+    /// The CPUs that a rank may use.
+    pub fn cpus<'a>(&'a self, launch: &'a AttemptLaunch) -> &'a CpuSet {
+        if launch.cpus.is_empty() { &self.allowed_cpus } else { &launch.cpus }
+    }
+
+    /// Replaces or removes a variable of all ranks.
+    pub fn set_shared(&mut self, name: &str, path: Option<&Path>) {
+        self.shared.retain(|var| var.as_bytes().split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
+        self.shared.extend(path.and_then(|path| path_var(name, path)));
+    }
+
+    /// Lets ranks find Python modules in this directory too.
+    pub fn add_python_path(&mut self, directory: &Path) {
+        python_path::append_to_pythonpath(&mut self.shared, directory);
+    }
+
+    /// Puts Slurm's commands first on the ranks' PATH.
+    pub fn add_slurm_commands(&mut self, directory: &Path) {
+        super::slurm_commands::prepend_to_path(&mut self.shared, directory);
+    }
+
+    /// Preloads the library that measures time outside MPI; the error is a message for the user.
+    pub fn add_mpi_time(&mut self) -> Result<(), String> {
+        super::mpi_time::preload(&mut self.shared)
+    }
+
+    /// Sets the local and the total rank count: an MPI job may restart with another size.
+    pub fn set_ranks(&mut self, ranks: u32) {
+        for var in &mut self.shared {
+            let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
+            let is_count = matches!(name, "DC_NTASKS" | "DC_LOCAL_NTASKS")
+                || self.compat && compat_env::is_rank_count_var(name);
+            if let (true, Ok(new)) = (is_count, CString::new(format!("{name}={ranks}"))) {
+                *var = new;
+            }
+        }
+    }
+
+    /// Sets the names of the job's nodes from `first` on, for further launches.
+    pub fn set_node_names(&mut self, first: u32, names: Vec<Vec<u8>>) {
+        self.position.set_node_names(first, names);
+    }
+
+    #[must_use]
+    pub fn node_name(&self) -> &[u8] {
+        &self.position.place().host
+    }
+
+    /// Whether other launchers' variables are set too.
+    #[must_use]
+    pub fn is_compat(&self) -> bool {
+        self.compat
+    }
+
+    /// The variables shared by all ranks.
+    #[must_use]
+    pub fn shared(&self) -> &[CString] {
+        &self.shared
+    }
+
+    /// Adds the variables about memory, time and devices.
+    fn add_resource_vars(&self, given: &LaunchResources, own: &mut Vec<CString>) -> Result<(), NulError> {
+        let mut set = |text: String| CString::new(text).map(|var| own.push(var));
+        if given.mem_bytes > 0 {
+            set(format!("DC_MEM={}", given.mem_bytes >> 20))?;
+        }
+        if let Some(seconds) = given.time_limit_s {
+            set(format!("DC_SUBTASK_TIME={seconds}"))?;
+        }
+        for same in given.devices.chunk_by(|a, b| a.kind == b.kind) {
+            let indices: Vec<String> = same.iter().map(|device| device.index.to_string()).collect();
+            set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
+        }
+        let gpus: Vec<usize> =
+            given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index as usize).collect();
+        let among =
+            |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
+        let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();
+        // The other selection variables are omitted: a runtime would apply them on top of the first.
+        if self.host.hides_gpus || !among(&ids).is_empty() {
+            // Intel's cards are known by number only.
+            let outer = self.user_gpu_selection.iter().find_map(|var| value(var, INTEL_SELECTOR_VARIABLE));
+            let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
+            let of_intel =
+                outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
+            if let Some(all) = of_intel.or(numbers).filter(|_| !gpus.is_empty() && !self.host.are_gpus_amd) {
+                set(format!("{INTEL_SELECTOR_VARIABLE}={}", among(&all)))?;
+            }
+            return set(format!("{}={}", gpu_selector_variable(self.host.are_gpus_amd), among(&ids)));
+        }
+        own.extend_from_slice(&self.user_gpu_selection);
+        Ok(())
+    }
+
+    /// Builds the variables of one launch; `local` is its node-local rank number.
+    ///
+    /// # Errors
+    /// When a path holds a zero byte.
+    pub fn launch_vars(
+        &self,
+        launch: &AttemptLaunch,
+        local: u32,
+        origin: Option<&RestartCheckpoint>,
+    ) -> Result<Vec<CString>, NulError> {
+        let bound = !launch.cpus.is_empty();
+        let cpus = self.cpus(launch);
+        let local = self.position.local_rank(launch.rank, local);
+        let mut own = Vec::with_capacity(18);
+        own.extend(self.position.nodelist_var().cloned());
+        self.add_resource_vars(&launch.resources, &mut own)?;
+        let mut set = |text: String| CString::new(text).map(|var| own.push(var));
+        set(format!("DC_RANK={}", launch.rank))?;
+        set(format!("DC_LOCALID={local}"))?;
+        set(format!("DC_NNODES={}", self.position.nodes()))?;
+        set(format!("DC_SUBTASK={}", launch.subtask))?;
+        set(format!("DC_ATTEMPT={}", launch.attempt))?;
+        set(format!("DC_CELLS={}", launch.cells))?;
+        set(format!("DC_CPUS={cpus}"))?;
+        if let Some(block) = launch.block {
+            set(format!("DC_BLOCK={block}"))?;
+        }
+        if self.compat {
+            for (name, value) in compat_env::own(launch.rank.0, local, launch.cores, self.position.nodes()) {
+                set(format!("{name}={value}"))?;
+            }
+            // How many ranks other nodes can have is not known here: taken to be as many.
+            let nodes = self.position.nodes() as usize;
+            compat_env::tasks_per_node_vars(std::iter::repeat_n(self.position.place().ranks_max, nodes))
+                .into_iter()
+                .try_for_each(&mut set)?;
+        }
+        if self.openmp != OpenMpSetup::Unchanged {
+            set(format!("OMP_NUM_THREADS={}", launch.cores.max(1)))?;
+            if bound {
+                set(format!("OMP_PLACES={}", omp_places(cpus, launch.cores, self.openmp)))?;
+                set("OMP_PROC_BIND=close".to_owned())?;
+            }
+        }
+        if let Some(origin) = origin {
+            let path = |name: &[u8], path: &OsStr| CString::new([name, path.as_bytes()].concat());
+            own.push(path(b"DC_RESTART_FROM=", origin.path.as_os_str())?);
+            if let Some(older) = &origin.older {
+                own.push(path(b"DC_RESTART_FROM_OLDER=", older.as_os_str())?);
+            }
+        }
+        Ok(own)
+    }
+}
+
+/// Builds the variable `name=path`.
+pub(crate) fn path_var(name: &str, path: &Path) -> Option<CString> {
+    CString::new([name.as_bytes(), b"=", path.as_os_str().as_bytes()].concat()).ok()
+}
+
+/// The value of a variable, if it has this name.
+fn value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
+    var.to_str().ok()?.strip_prefix(name)?.strip_prefix('=')
+}
+
+/// Whether the user has set one of the variables that dc would set to match the CPUs.
+fn sets_openmp(var: &[u8]) -> bool {
+    ["OMP_NUM_THREADS=", "OMP_PLACES=", "OMP_PROC_BIND="].iter().any(|name| var.starts_with(name.as_bytes()))
+}
+
+/// The value of OMP_PLACES, one place per core: CPU numbers where each core has one CPU, otherwise left to
+/// the runtime. If other ranks have the same CPUs, all of them are one place.
+fn omp_places(cpus: &CpuSet, cores: u32, openmp: OpenMpSetup) -> String {
+    if openmp == OpenMpSetup::OnePlace {
+        return format!("{{{}}}", cpus.iter().map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
+    }
+    if cpus.len() != cores as usize {
+        return "cores".to_owned();
+    }
+    cpus.iter().map(|cpu| format!("{{{cpu}}}")).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+#[path = "env_tests.rs"]
+mod tests;

@@ -1,0 +1,198 @@
+//! The TMPDIR of a script's run: `BASE/dc-JOB-UUID/RUN`, the same path on each of its nodes. The script's starter makes it
+//! for the script, a step's starter on the other nodes.
+//!
+//! BASE may be shared, so a node removes only the runs that it has made. Each has an empty directory of its name in
+//! `BASE/dc-JOB-UUID/@NODE`, the node's *list*. The script has a starter on each node of its steps, which links the list in
+//! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
+
+use dc_model::job::Array;
+use dc_model::node::tmpdir::{FALLBACK_BASE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value};
+use dc_model::wire::{AttemptLaunch, StarterHello};
+use std::ffi::OsStr;
+use std::fs::{self, DirBuilder, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+
+/// The link in the job's directory. Its name prefix causes it to be removed with the job.
+const RUN_LIST_LINK: &str = ".tmp-tmpdir";
+
+/// The directories of a script's runs on this node.
+#[derive(Debug)]
+pub struct ScriptTmpDirs {
+    run_list: PathBuf,
+    /// Whether TMPDIR stays as the user has set it.
+    keeps_tmpdir: bool,
+    removals: Vec<JoinHandle<()>>,
+}
+
+fn path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+fn run_list_path(top: &Path, node: &[u8]) -> PathBuf {
+    top.join(path(&[b"@", node].concat()))
+}
+
+/// A node's run list, and its fallback path for when its base directory cannot be used.
+fn with_fallback(list: &Path) -> [PathBuf; 2] {
+    let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
+    [list.to_owned(), Path::new(FALLBACK_BASE).join(base.unwrap_or(list))]
+}
+
+/// Creates a private directory; returns whether it is new. One that belongs to another user is an error.
+fn create_private_dir(dir: &Path) -> io::Result<bool> {
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && is_owned_by_user(dir) => Ok(false),
+        made => made.map(|()| true),
+    }
+}
+
+fn is_owned_by_user(dir: &Path) -> bool {
+    fs::symlink_metadata(dir).is_ok_and(|it| it.is_dir() && it.uid() == nix::unistd::geteuid().as_raw())
+}
+
+/// Creates the directory of a run, unless it exists.
+fn create_run_dir(list: &Path, run_name: &OsStr) -> io::Result<PathBuf> {
+    let make_in = |list: &Path| {
+        create_private_dir(list.parent().unwrap_or(list))?;
+        let dir = list.with_file_name(run_name);
+        if create_private_dir(&dir)? {
+            create_private_dir(list)?;
+            create_private_dir(&list.join(run_name))?;
+        }
+        Ok(dir)
+    };
+    let [first, second] = with_fallback(list);
+    make_in(&first).or_else(|_: io::Error| make_in(&second))
+}
+
+/// Removes a tree, even where it is read-only.
+fn remove_tree(dir: &Path) {
+    if fs::remove_dir_all(dir).is_ok() {
+        return;
+    }
+    let mut dirs = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        if is_owned_by_user(&dir) && fs::set_permissions(&dir, Permissions::from_mode(0o700)).is_ok() {
+            let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+            dirs.extend(entries.filter(|it| it.file_type().is_ok_and(|it| it.is_dir())).map(|it| it.path()));
+        }
+    }
+    let _ = fs::remove_dir_all(dir);
+}
+
+/// Those paths of a run list that exist, in a directory of this user.
+fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
+    with_fallback(list)
+        .into_iter()
+        .filter(|list| list.parent().is_some_and(is_owned_by_user) && is_owned_by_user(list))
+}
+
+/// Removes the temporary directories that the job with this directory has on this node.
+pub fn remove_all(job_dir: &Path) {
+    fs::read_link(job_dir.join(RUN_LIST_LINK)).iter().for_each(|list| remove_listed(list));
+}
+
+fn remove_listed(list: &Path) {
+    for list in existing_lists(list) {
+        for run_name in fs::read_dir(&list).into_iter().flatten().flatten() {
+            remove_tree(&list.with_file_name(run_name.file_name()));
+        }
+        remove_tree(&list);
+        // Removal fails while other nodes have runs there.
+        let _ = list.parent().map(fs::remove_dir);
+    }
+}
+
+impl ScriptTmpDirs {
+    /// Sets up the TMPDIRs of a script whose starter has `job_dir`; `None` if the job is no script.
+    pub fn new(hello: &StarterHello, job_dir: &Path) -> Option<Self> {
+        let place = hello.placement.as_ref().filter(|_| hello.host.is_script)?;
+        let base = env_value(&hello.env, "TMPDIR").map(path).filter(|base| base.is_absolute());
+        let top = format!("dc-{}-{:.8}", place.job, hello.job.to_string());
+        let run_list = run_list_path(&base.unwrap_or(FALLBACK_BASE.as_ref()).join(top), &place.host);
+        // An earlier starter may have created the link.
+        let _ = symlink(&run_list, job_dir.join(RUN_LIST_LINK));
+        Some(Self {
+            run_list,
+            keeps_tmpdir: env_value(&hello.env, KEEP_TMPDIR_VARIABLE).is_some(),
+            removals: Vec::new(),
+        })
+    }
+
+    /// The variables that name the directory of an attempt.
+    pub fn variable_names(&self) -> impl Iterator<Item = &'static str> {
+        TMPDIR_VARIABLES.into_iter().chain((!self.keeps_tmpdir).then_some("TMPDIR"))
+    }
+
+    /// Makes the directory of an attempt.
+    pub fn create_for_attempt(&self, launch: &AttemptLaunch) -> io::Result<PathBuf> {
+        create_run_dir(&self.run_list, run_name(launch).as_ref())
+    }
+
+    /// Moves an attempt's directory away at once, and removes its files in a background thread.
+    pub fn remove_for_attempt(&mut self, launch: &AttemptLaunch) {
+        self.removals.retain(|removal| !removal.is_finished());
+        for listed in existing_lists(&self.run_list).map(|list| list.join(run_name(launch))) {
+            let dir = listed.ancestors().nth(2).unwrap_or(&listed).join(run_name(launch));
+            if fs::rename(dir, &listed).is_ok() && fs::remove_dir(&listed).is_err() {
+                self.removals.extend(std::thread::Builder::new().spawn(move || remove_tree(&listed)));
+            }
+        }
+    }
+
+    pub fn finish(self) {
+        self.removals.into_iter().for_each(|removal| drop(removal.join()));
+        remove_listed(&self.run_list);
+    }
+}
+
+fn run_name(launch: &AttemptLaunch) -> String {
+    let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+    index.map_or(launch.attempt.to_string(), |index| format!("{index}.{}", launch.attempt))
+}
+
+/// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
+pub fn create_for_step(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
+    let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);
+    let (Some(place), Some(given)) = (&hello.placement, inherited) else { return Ok(Vec::new()) };
+    let (Some(top), Some(run_name)) = (path(given).parent(), path(given).file_name()) else {
+        return Ok(Vec::new());
+    };
+    let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;
+    let names = TMPDIR_VARIABLES
+        .into_iter()
+        .chain(["TMPDIR"])
+        .filter(|name| env_value(&hello.env, name) == Some(given));
+    Ok(names.map(|name| (name, dir.clone())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_removes_only_own_runs_from_shared_base() {
+        let base = tempfile::tempdir().unwrap();
+        let top = base.path().join("dc-1-x");
+        let [a, b] = ["a", "b"].map(|node| {
+            let (job_dir, list) = (base.path().join(node), run_list_path(&top, node.as_bytes()));
+            fs::create_dir(&job_dir).unwrap();
+            symlink(&list, job_dir.join(RUN_LIST_LINK)).unwrap();
+            // The first node's run is a step's on the second.
+            create_run_dir(&list, "a".as_ref()).unwrap();
+            let locked = create_run_dir(&list, node.as_ref()).unwrap().join("locked");
+            fs::create_dir_all(locked.join("inner")).unwrap();
+            symlink(&job_dir, locked.join("link")).unwrap();
+            fs::set_permissions(locked, Permissions::from_mode(0o500)).unwrap();
+            job_dir
+        });
+        remove_all(&b);
+        assert!(top.join("a/locked").exists() && !top.join("b").exists());
+        remove_all(&a);
+        assert!(!top.exists() && a.join(RUN_LIST_LINK).is_symlink());
+    }
+}

@@ -1,0 +1,112 @@
+//! Checks whether a process can take over another subtask without losing input or output.
+
+use crate::Starter;
+use crate::attempt::table::AttemptKey;
+use crate::stdio::setup::RankStdio;
+use dc_host::process::children::descendants;
+use dc_model::args::SubtaskArgEntry;
+use dc_model::wire::AttemptLaunch;
+use nix::libc::{S_IFIFO, S_IFMT};
+use nix::sys::stat::{FileStat, fstat, stat};
+use nix::unistd::Pid;
+use std::path::Path;
+use thiserror::Error;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub(super) enum WorkerReuseObstacle {
+    #[error("the kernel was started by another program; end a wrapper script with `exec KERNEL`")]
+    Wrapper,
+    #[error("it has other arguments; columns of a table (DC_PARAM_) can change within a process")]
+    Arguments,
+    #[error("it has a standard input")]
+    Input,
+    #[error("the kernel's standard streams are redirected; use dcrun's -i, -o and -e")]
+    Redirected,
+    #[error("the kernel or a process that it started has a copy of its standard output or error open")]
+    Shared,
+    #[error("the starter has no descriptors left; raise the limit on open files (ulimit -n)")]
+    Descriptors,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct OutputFileId {
+    device: u64,
+    inode: u64,
+    is_pipe: bool,
+}
+
+impl From<FileStat> for OutputFileId {
+    fn from(stat: FileStat) -> Self {
+        Self { device: stat.st_dev, inode: stat.st_ino, is_pipe: stat.st_mode & S_IFMT == S_IFIFO }
+    }
+}
+
+/// The files that an attempt was given as standard output and error.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct OutputIdentities([Option<OutputFileId>; 2]);
+
+impl OutputIdentities {
+    pub fn from_stdio(ends: &RankStdio) -> Self {
+        Self([ends.stdout(), ends.stderr()].map(|fd| fstat(fd).ok().map(OutputFileId::from)))
+    }
+
+    fn from_process(pid: Pid) -> Self {
+        Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(OutputFileId::from)))
+    }
+
+    /// Whether a process has one of the pipes open under a number that is not in `except`. The pipes are closed after
+    /// their subtask, so later output would be lost.
+    fn are_open_in(self, pid: Pid, except: &[&str]) -> bool {
+        let pipes = self.0.iter().flatten().filter(|file| file.is_pipe);
+        let names: Vec<String> = pipes.map(|pipe| format!("pipe:[{}]", pipe.inode)).collect();
+        let open = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        open.filter(|fd| !except.iter().any(|number| fd.file_name() == **number))
+            .filter_map(|fd| std::fs::read_link(fd.path()).ok())
+            .any(|target| names.iter().any(|name| target == Path::new(name)))
+    }
+}
+
+fn command_line(launch: &AttemptLaunch) -> impl Iterator<Item = SubtaskArgEntry<'_>> {
+    launch
+        .args
+        .iter()
+        .map(|entry| SubtaskArgEntry::from(&entry[..]))
+        .filter(|entry| !matches!(entry, SubtaskArgEntry::Variable(_)))
+}
+
+impl Starter {
+    pub(super) fn has_input(&self, key: AttemptKey) -> bool {
+        let both = self.job.as_ref().zip(self.table.get(key));
+        both.is_some_and(|(job, entry)| job.files.plan().stdin.has_input_for(entry.launch.subtask))
+    }
+
+    /// Why the process of an attempt cannot take any other subtask.
+    pub(super) fn process_reuse_obstacle(&mut self, key: AttemptKey) -> Option<WorkerReuseObstacle> {
+        let entry = self.table.get(key)?;
+        let (pid, outputs) = (entry.process?.pid, entry.outputs);
+        let reads_nothing =
+            || std::fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|it| it == Path::new("/dev/null"));
+        if OutputIdentities::from_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
+            return Some(WorkerReuseObstacle::Redirected);
+        }
+        let roots = self.attempt_processes(key).into_iter();
+        let mut others =
+            roots.flat_map(|root| [vec![root], descendants(root)].concat()).filter(|it| *it != pid);
+        (outputs.are_open_in(pid, &["1", "2"]) || others.any(|other| outputs.are_open_in(other, &[])))
+            .then_some(WorkerReuseObstacle::Shared)
+    }
+
+    /// Why an attempt cannot run in the process of its predecessor `ahead`. A successor always has its predecessor's
+    /// cores, memory and devices.
+    pub(super) fn successor_reuse_obstacle(
+        &self,
+        ahead: AttemptKey,
+        key: AttemptKey,
+    ) -> Option<WorkerReuseObstacle> {
+        let (old, new) = (&self.table.get(ahead)?.launch, &self.table.get(key)?.launch);
+        if !command_line(old).eq(command_line(new)) {
+            return Some(WorkerReuseObstacle::Arguments);
+        }
+        self.has_input(key).then_some(WorkerReuseObstacle::Input)
+    }
+}

@@ -1,0 +1,343 @@
+//! Output that goes into a file shared by ranks, or becomes a result. One thread per stream reads the rank's
+//! pipe and writes, so that a slow or hanging disk holds up its own ranks and nothing else.
+
+use super::files::StreamFileError;
+use super::lines::LineSplitter;
+use super::shared_file::SharedOutputFile;
+use crate::attempt::table::AttemptKey;
+use crate::checkpoint::lookups::{HelperEvent, HelperEventSender};
+use dc_host::process::syscalls::bytes_readable;
+use dc_model::wire::{AttemptLaunch, LINE_BYTES_MAX, OutputFrame};
+use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
+use dc_spool::result::{ResultStore, ResultWriter};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::eventfd::{EfdFlags, EventFd};
+use nix::unistd::read;
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Weak};
+
+const READ_BYTES: usize = LINE_BYTES_MAX;
+/// Small, because read buffers are on the heap.
+const STACK_BYTES: usize = 256 << 10;
+
+/// Why a rank's output could not be stored.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OutputStoreError {
+    pub stage: LaunchStage,
+    pub errno: i32,
+    /// The message for the user.
+    pub text: String,
+}
+
+impl From<StreamFileError> for OutputStoreError {
+    fn from(error: StreamFileError) -> Self {
+        Self { stage: LaunchStage::Output, errno: error.errno as i32, text: error.text }
+    }
+}
+
+/// The destination of a drained stream.
+#[derive(Debug)]
+pub enum DrainTarget {
+    /// A file shared with other streams, and an optional marker line to write first.
+    File(Arc<SharedOutputFile>, Option<String>),
+    Result(ResultWriter, ResultStore),
+}
+
+struct DrainThread {
+    pipe: Arc<OwnedFd>,
+    wakeup: Arc<EventFd>,
+    commits: Receiver<bool>,
+    subtask: SubtaskId,
+    attempt: Attempt,
+    rank: Rank,
+    stderr: bool,
+    lines: Option<LineSplitter>,
+    /// Bytes still to read. Set once the timeout for processes that hold the pipe open has expired.
+    remaining_bytes: Option<usize>,
+    /// The pipe was closed while a process could still write to it.
+    is_truncated: bool,
+}
+
+#[derive(Debug)]
+struct DrainHandle {
+    wakeup: Arc<EventFd>,
+    /// The pipe of a stream that becomes the result, as long as it is being read.
+    result_pipe: Option<Weak<OwnedFd>>,
+    commits: Sender<bool>,
+    is_woken: bool,
+}
+
+/// All drained streams, by attempt.
+#[derive(Debug, Default)]
+pub struct OutputDrains {
+    handles: HashMap<AttemptKey, (usize, Vec<DrainHandle>)>,
+    /// How many attempts may release their cores while their results are synced.
+    early_releases_max: usize,
+    released_early: HashSet<AttemptKey>,
+    /// Attempts that keep their cores until fewer results are being synced.
+    release_queue: VecDeque<AttemptKey>,
+}
+
+impl OutputDrains {
+    /// Starts a thread that drains a pipe of an attempt; it sends [`HelperEvent::Drained`] at the end.
+    ///
+    /// # Errors
+    /// When no thread or descriptor is available.
+    pub fn start(
+        &mut self,
+        key: AttemptKey,
+        (launch, stderr): (&AttemptLaunch, bool),
+        pipe: OwnedFd,
+        target: DrainTarget,
+        unbuffered: bool,
+        helper_events: HelperEventSender,
+    ) -> nix::Result<()> {
+        let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
+        let (sender, commits) = channel();
+        let pipe = Arc::new(pipe);
+        let result_pipe = matches!(target, DrainTarget::Result(..)).then(|| Arc::downgrade(&pipe));
+        let drain = DrainThread {
+            pipe,
+            wakeup: Arc::clone(&wakeup),
+            commits,
+            subtask: launch.subtask,
+            attempt: launch.attempt,
+            rank: launch.rank,
+            stderr,
+            lines: (!unbuffered).then(LineSplitter::default),
+            remaining_bytes: None,
+            is_truncated: false,
+        };
+        let thread = std::thread::Builder::new().name("drain".to_owned()).stack_size(STACK_BYTES);
+        let run = move || {
+            let file = if let DrainTarget::File(file, _) = &target { Some(Arc::clone(file)) } else { None };
+            let failed = drain.run(target).err();
+            file.and_then(|file| file.lock_warning())
+                .into_iter()
+                .for_each(|text| helper_events.send(HelperEvent::Notice(text)));
+            helper_events.send(HelperEvent::Drained { key, failed });
+        };
+        thread.spawn(run).map_err(|_| Errno::EAGAIN)?;
+        let (left, held) = self.handles.entry(key).or_default();
+        *left += 1;
+        held.push(DrainHandle { wakeup, result_pipe, commits: sender, is_woken: false });
+        Ok(())
+    }
+
+    /// Sets how many attempts may release their cores while their results are synced.
+    pub fn set_early_releases_max(&mut self, most: usize) {
+        self.early_releases_max = most;
+    }
+
+    /// Returns whether an ended attempt may release its cores before its result is synced. If too many have, it is
+    /// queued for [`OutputDrains::next_early_release`].
+    pub fn try_release_early(&mut self, key: AttemptKey) -> bool {
+        let has_result =
+            |(_, held): &(usize, Vec<DrainHandle>)| held.iter().any(|held| held.result_pipe.is_some());
+        if !self.handles.get(&key).is_some_and(has_result) {
+            return false;
+        }
+        if self.released_early.len() >= self.early_releases_max {
+            self.release_queue.push_back(key);
+            return false;
+        }
+        self.released_early.insert(key)
+    }
+
+    /// Pops the next queued attempt that may release its cores.
+    pub fn next_early_release(&mut self) -> Option<AttemptKey> {
+        if self.released_early.len() >= self.early_releases_max {
+            return None;
+        }
+        while let Some(key) = self.release_queue.pop_front() {
+            if self.handles.contains_key(&key) {
+                self.released_early.insert(key);
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.handles.is_empty()
+    }
+
+    /// Whether a stream of this attempt is still being drained.
+    #[must_use]
+    pub fn is_draining(&self, key: AttemptKey) -> bool {
+        self.handles.contains_key(&key)
+    }
+
+    /// Whether some process can still write to the stream that becomes this attempt's result.
+    #[must_use]
+    pub fn is_result_open(&self, key: AttemptKey) -> bool {
+        let held = self.handles.get(&key).into_iter().flat_map(|(_, held)| held);
+        held.filter_map(|held| held.result_pipe.as_ref()?.upgrade()).any(|pipe| {
+            let mut fds = [PollFd::new(pipe.as_fd(), PollFlags::empty())];
+            poll(&mut fds, PollTimeout::ZERO) == Ok(0)
+        })
+    }
+
+    /// Records that one stream of an attempt is drained; returns whether it was the last.
+    pub fn on_drained(&mut self, key: AttemptKey) -> bool {
+        let Some((left, _)) = self.handles.get_mut(&key) else { return false };
+        *left -= 1;
+        let is_last = *left == 0;
+        if is_last {
+            self.abandon(key);
+        }
+        is_last
+    }
+
+    /// Notifies the drain threads of the rank's end; `counts` says whether the output may become the result.
+    pub fn on_rank_ended(&self, key: AttemptKey, counts: bool) {
+        for held in self.handles.get(&key).iter().flat_map(|(_, held)| held) {
+            // Fails if the thread has ended, which needs no answer any more.
+            let _ = held.commits.send(counts);
+        }
+    }
+
+    /// Stops waiting for processes that still hold the attempt's pipes open; returns false if that was done before.
+    pub fn on_timeout(&mut self, key: AttemptKey) -> bool {
+        let Some((_, held)) = self.handles.get_mut(&key) else { return false };
+        let mut is_new = false;
+        for held in held.iter_mut().filter(|held| !held.is_woken) {
+            let _ = held.wakeup.write(1);
+            (held.is_woken, is_new) = (true, true);
+        }
+        is_new
+    }
+
+    /// Stops waiting for this attempt's streams, such as those on a disk that hangs.
+    pub fn abandon(&mut self, key: AttemptKey) -> bool {
+        self.released_early.remove(&key);
+        self.handles.remove(&key).is_some()
+    }
+
+    /// Discards all pending results after all ranks were killed.
+    pub fn on_all_ended(&self) {
+        self.handles.keys().for_each(|key| self.on_rank_ended(*key, false));
+    }
+}
+
+impl DrainThread {
+    fn run(mut self, mut target: DrainTarget) -> Result<(), OutputStoreError> {
+        if let DrainTarget::File(file, mark) = &target {
+            file.start_stream(mark.as_deref())?;
+        }
+        let mut scratch = vec![0; READ_BYTES];
+        while let Some(count) = self.read_chunk(&mut scratch) {
+            self.handle_chunk(&mut target, &scratch[..count])?;
+        }
+        let rest = self.lines.as_mut().map(LineSplitter::finish).unwrap_or_default();
+        if !rest.is_empty() {
+            self.write_to_file(&mut target, &rest)?;
+        }
+        // Nothing more is read, even if other processes still hold the pipe's other end.
+        let Self { pipe, commits, subtask, attempt, is_truncated, .. } = self;
+        drop(pipe);
+        match target {
+            DrainTarget::Result(..) if is_truncated && commits.recv().unwrap_or(false) => Err(result_error(
+                &format!(
+                    "subtask {subtask}: a process outside its rank still had its standard output open \
+                     (--result stdout)"
+                ),
+                Errno::EPIPE,
+            )),
+            DrainTarget::Result(writer, results) if commits.recv().unwrap_or(false) => {
+                commit_result(writer, &results, subtask, attempt)
+            }
+            DrainTarget::File(..) | DrainTarget::Result(..) => Ok(()),
+        }
+    }
+
+    /// Blocks until bytes are read; returns `None` at the end of the stream.
+    fn read_chunk(&mut self, scratch: &mut [u8]) -> Option<usize> {
+        loop {
+            if self.remaining_bytes.is_none() {
+                let mut fds = [
+                    PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN),
+                    PollFd::new(self.wakeup.as_fd(), PollFlags::POLLIN),
+                ];
+                if poll(&mut fds, PollTimeout::NONE).is_err() {
+                    continue;
+                }
+                if fds[1].revents().is_some_and(|events| events.contains(PollFlags::POLLIN)) {
+                    // What is in the pipe by this time still counts as the rank's output.
+                    self.remaining_bytes = Some(bytes_readable(&self.pipe).unwrap_or(0));
+                }
+            }
+            let room = self.remaining_bytes.unwrap_or(scratch.len()).min(scratch.len());
+            if room == 0 {
+                let mut fds = [PollFd::new(self.pipe.as_fd(), PollFlags::empty())];
+                self.is_truncated = poll(&mut fds, PollTimeout::ZERO) == Ok(0);
+                return None;
+            }
+            match read(&self.pipe, &mut scratch[..room]) {
+                Ok(0) => return None,
+                Ok(count) => {
+                    self.remaining_bytes = self.remaining_bytes.map(|owed| owed - count);
+                    return Some(count);
+                }
+                Err(Errno::EINTR | Errno::EAGAIN) => {}
+                Err(_) => return None,
+            }
+        }
+    }
+
+    fn handle_chunk(&mut self, target: &mut DrainTarget, bytes: &[u8]) -> Result<(), OutputStoreError> {
+        if let DrainTarget::Result(writer, _) = target {
+            return writer.append(bytes).map_err(|error| result_error(&error.to_string(), Errno::EIO));
+        }
+        let Some(mut lines) = self.lines.take() else { return self.write_to_file(target, bytes) };
+        let mut passed = Ok(());
+        lines.push(bytes, |piece| {
+            if passed.is_ok() {
+                passed = self.write_to_file(target, piece);
+            }
+        });
+        self.lines = Some(lines);
+        passed
+    }
+
+    fn write_to_file(&self, target: &mut DrainTarget, bytes: &[u8]) -> Result<(), OutputStoreError> {
+        let DrainTarget::File(file, _) = target else { return Ok(()) };
+        let Self { subtask, attempt, rank, stderr: is_stderr, .. } = *self;
+        file.append(&OutputFrame {
+            subtask,
+            attempt,
+            rank,
+            is_stderr,
+            is_last: false,
+            bytes: bytes.to_vec(),
+        })?;
+        Ok(())
+    }
+}
+
+fn result_error(text: &str, errno: Errno) -> OutputStoreError {
+    OutputStoreError { stage: LaunchStage::Result, errno: errno as i32, text: text.to_owned() }
+}
+
+fn commit_result(
+    writer: ResultWriter,
+    results: &ResultStore,
+    subtask: SubtaskId,
+    attempt: Attempt,
+) -> Result<(), OutputStoreError> {
+    if !matches!(results.meta(subtask, attempt), Ok(None)) {
+        let text = format!(
+            "subtask {subtask} has committed a result, and --result stdout makes its output the result: \
+             leave one of them out"
+        );
+        return Err(result_error(&text, Errno::EEXIST));
+    }
+    let finished = writer.finish();
+    finished
+        .map(drop)
+        .map_err(|error| result_error(&format!("the result of subtask {subtask}: {error}"), Errno::EIO))
+}

@@ -1,0 +1,157 @@
+//! Nodes take turns writing to a shared file, by a lock on it: not every file system appends atomically, and
+//! over NFS only the lock makes a node see the file's current length.
+
+use super::files::{is_modified_before, lacks_final_newline};
+use super::label::LineCursor;
+use crate::client::lock::whole_file_lock;
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+use nix::sys::stat::fstat;
+use nix::unistd::ftruncate;
+use std::fs::File;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// This node's state of a file that other nodes write too.
+#[derive(Debug)]
+pub struct SharedFileLock {
+    /// A read handle of the file, to check its last byte; `None` without read permission.
+    reader: Option<File>,
+    /// If the file was last written before this, it is an earlier job's and is truncated; 0: already checked.
+    since_ns: u64,
+    /// The file's length after this node's last write; `None` before the first.
+    len: Option<i64>,
+    lock_error: Option<Errno>,
+    /// Whether the user was warned that locking fails, for any file.
+    is_reported: Arc<AtomicBool>,
+}
+
+impl SharedFileLock {
+    #[must_use]
+    pub fn new(reader: Option<File>, since_ns: u64, is_reported: Arc<AtomicBool>) -> Self {
+        Self { reader, since_ns, len: None, lock_error: None, is_reported }
+    }
+
+    /// Whether the file may still have the output of an earlier job.
+    #[must_use]
+    pub fn may_have_stale_content(&self) -> bool {
+        self.since_ns > 0
+    }
+
+    /// Returns the lock error, unless the user was already warned.
+    #[must_use]
+    pub fn unreported_error(&self) -> Option<Errno> {
+        self.lock_error.filter(|_| !self.is_reported.swap(true, Ordering::Relaxed))
+    }
+
+    /// Takes the lock and calls `write`, which appends and returns how many bytes. `cursor` is corrected
+    /// first, if other nodes have written.
+    ///
+    /// # Errors
+    /// Errors of `write` and of inspecting the file.
+    pub fn write_locked(
+        &mut self,
+        fd: &OwnedFd,
+        cursor: &mut LineCursor,
+        write: impl FnOnce(&mut LineCursor) -> nix::Result<usize>,
+    ) -> nix::Result<()> {
+        // If locking fails, write anyway: two nodes rarely write at the same moment.
+        self.lock_error = set_lock(fd, libc::F_WRLCK).err();
+        let written = self.refresh_len(fd, cursor).and_then(|len| Ok(len + write(cursor)? as i64));
+        self.len = written.ok();
+        let _ = set_lock(fd, libc::F_UNLCK);
+        written.map(drop)
+    }
+
+    /// Returns the file's length, after truncating it if it is from an earlier job.
+    fn refresh_len(&mut self, fd: &OwnedFd, cursor: &mut LineCursor) -> nix::Result<i64> {
+        let stat = fstat(fd)?;
+        if is_modified_before(&stat, std::mem::take(&mut self.since_ns)) {
+            ftruncate(fd, 0)?;
+            *cursor = LineCursor::Start;
+            return Ok(0);
+        }
+        if self.len != Some(stat.st_size) {
+            let is_open = self.reader.as_ref().is_some_and(|file| lacks_final_newline(file, stat.st_size));
+            *cursor = if is_open { LineCursor::Ended } else { LineCursor::Start };
+        }
+        Ok(stat.st_size)
+    }
+}
+
+/// Waits for the lock, or releases it.
+fn set_lock(fd: &OwnedFd, kind: libc::c_int) -> nix::Result<()> {
+    loop {
+        match fcntl(fd, FcntlArg::F_OFD_SETLKW(&whole_file_lock(kind))) {
+            Err(Errno::EINTR) => {}
+            done => return done.map(drop),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::unistd::write;
+    use std::io::{Seek, SeekFrom};
+    use std::path::Path;
+
+    /// Opens the file separately, as another node would. Without O_APPEND (as over NFS) only the lock separates
+    /// writers.
+    fn open(path: &Path, since_ns: u64) -> (SharedFileLock, OwnedFd) {
+        let file = File::options().read(true).write(true).open(path).unwrap();
+        let file_lock = SharedFileLock::new(Some(File::open(path).unwrap()), since_ns, Arc::default());
+        (file_lock, file.into())
+    }
+
+    fn append(file_lock: &mut SharedFileLock, fd: &OwnedFd, text: &str) {
+        let mut cursor = LineCursor::Start;
+        let written = file_lock.write_locked(fd, &mut cursor, |cursor| {
+            let mut line = Vec::new();
+            cursor.terminate_line(&mut line);
+            line.extend_from_slice(text.as_bytes());
+            File::from(fd.try_clone().unwrap()).seek(SeekFrom::End(0)).unwrap();
+            std::thread::yield_now();
+            write(fd, &line)
+        });
+        written.unwrap();
+    }
+
+    #[test]
+    fn concurrent_appends_do_not_interleave() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("all");
+        std::fs::write(&path, "").unwrap();
+        let node = &|name: usize| {
+            let (mut file_lock, fd) = open(&path, 0);
+            (0..2000).for_each(|i| append(&mut file_lock, &fd, &format!("{name} {i}\n")));
+        };
+        std::thread::scope(|scope| (0..3).for_each(|name| drop(scope.spawn(move || node(name)))));
+        let text = std::fs::read_to_string(&path).unwrap();
+        for name in 0..3 {
+            let own = text.lines().filter(|line| line.starts_with(&format!("{name} ")));
+            assert!(own.eq((0..2000).map(|i| format!("{name} {i}"))), "{name}");
+        }
+        assert_eq!(text.lines().count(), 6000);
+    }
+
+    #[test]
+    fn stale_file_is_truncated_once_and_lines_terminated() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("all");
+        std::fs::write(&path, "old").unwrap();
+        let ((mut one, one_fd), (mut two, two_fd)) = (open(&path, u64::MAX), open(&path, 1));
+        assert!(one.may_have_stale_content() && two.may_have_stale_content());
+        append(&mut one, &one_fd, "cut off");
+        append(&mut two, &two_fd, "a line\n");
+        append(&mut one, &one_fd, "another\n");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "cut off\na line\nanother\n");
+        assert!(
+            !one.may_have_stale_content()
+                && !two.may_have_stale_content()
+                && one.unreported_error().is_none()
+        );
+    }
+}

@@ -1,0 +1,425 @@
+//! The files to which ranks' streams are connected: named by patterns, opened for an attempt, closed when it
+//! has ended. A file is truncated at most once in a job's life; after that it is appended to, after a line
+//! that says where the new output starts. `--open-mode` replaces these rules.
+
+use super::file_lock::SharedFileLock;
+use super::label::LineCursor;
+use super::shared_file::SharedOutputFile;
+use dc_model::SubtaskId;
+use dc_model::job::{Array, OutputOpenMode, StdinSource};
+use dc_model::syntax::pattern::{FilePattern, PatternValues};
+use dc_model::wire::{AttemptLaunch, OutputSink, StarterHello, StreamPlan};
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl, open};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat};
+use nix::unistd::{Whence, ftruncate, lseek, write};
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
+
+/// A file that could not be opened or written.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StreamFileError {
+    /// The message for the user.
+    pub text: String,
+    pub errno: Errno,
+}
+
+impl StreamFileError {
+    /// `what` is the operation that failed.
+    pub(crate) fn new(what: &str, name: &[u8], errno: Errno) -> Self {
+        let shown = String::from_utf8_lossy(name).escape_debug().to_string();
+        Self { text: format!("cannot {what} {shown}: {}", std::io::Error::from(errno)), errno }
+    }
+}
+
+/// A file to which a rank is connected directly: its bytes do not pass through the starter.
+#[derive(Debug)]
+pub struct DirectOutputFile {
+    fd: OwnedFd,
+    name: Vec<u8>,
+}
+
+impl DirectOutputFile {
+    /// Duplicates the descriptor.
+    pub fn duplicate_fd(&self) -> nix::Result<OwnedFd> {
+        self.fd.try_clone().map_err(|e| Errno::from_raw(e.raw_os_error().unwrap_or(0)))
+    }
+
+    /// Checks that the disk has space beyond the file's end: if not, the rank may have ignored failed writes. The
+    /// allocated space is not freed, because others may be writing there by now, and their output would be lost.
+    pub fn check_disk_space(&self) -> Result<(), StreamFileError> {
+        let Ok(stat) = fstat(&self.fd) else { return Ok(()) };
+        if file_type(stat.st_mode) != SFlag::S_IFREG {
+            return Ok(());
+        }
+        let keep = FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        match fallocate(&self.fd, keep, stat.st_size, 1) {
+            Err(errno @ (Errno::ENOSPC | Errno::EDQUOT)) => {
+                Err(StreamFileError::new("write", &self.name, errno))
+            }
+            _ => Ok(()), // Of the other errors: a file system that cannot say.
+        }
+    }
+}
+
+/// The destination of an output stream.
+#[derive(Clone, Debug)]
+pub enum OpenedOutput {
+    Direct(Arc<DirectOutputFile>),
+    /// A file that other ranks write too, and a marker line to write first, which may have to wait for them.
+    Shared(Arc<SharedOutputFile>, Option<String>),
+}
+
+/// What happens to the old content of a file when it is opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum TruncatePolicy {
+    Keep,
+    Truncate,
+    /// Truncate the file if it was last written before this time, in ns since 1970.
+    TruncateIfOlder(u64),
+}
+
+impl TruncatePolicy {
+    fn truncate_if(goes: bool) -> Self {
+        if goes { Self::Truncate } else { Self::Keep }
+    }
+}
+
+/// All files of a job's streams.
+#[derive(Debug)]
+pub struct StreamFiles {
+    plan: StreamPlan,
+    stdout: Option<FilePattern>,
+    stderr: Option<FilePattern>,
+    stdin: Option<FilePattern>,
+    names: PatternValues,
+    ranks: u32,
+    /// Whether several nodes run the job, each with its own starter; then the job's number is unique.
+    is_in_cluster: bool,
+    mode: Option<OutputOpenMode>,
+    is_script: bool,
+    /// File names without a subtask number that this starter has opened: one, or one per rank slot.
+    opened_names: HashSet<Vec<u8>>,
+    shared: HashMap<Vec<u8>, Weak<SharedOutputFile>>,
+    /// Whether the user was warned that files cannot be locked.
+    is_lock_error_reported: Arc<AtomicBool>,
+}
+
+impl StreamFiles {
+    /// An invalid pattern, which dcrun would have refused, names no file.
+    #[must_use]
+    pub fn new(hello: &StarterHello, host: &str) -> Self {
+        let plan = &hello.streams;
+        let host = host.split('.').next().unwrap_or_default().as_bytes().to_vec();
+        let (job, host, node) = match &hello.placement {
+            Some(place) => (place.job, place.host.clone(), place.node),
+            None => (hello.job.short_id(), host, 0),
+        };
+        let names = PatternValues {
+            job,
+            name: plan.name.clone(),
+            user: plan.user.clone(),
+            host,
+            node,
+            ..PatternValues::default()
+        };
+        let pattern = |sink: &OutputSink| match sink {
+            OutputSink::File(text) => FilePattern::parse(text).ok(),
+            _ => None,
+        };
+        let stdin = match &plan.stdin {
+            StdinSource::File(text) => FilePattern::parse(text).ok(),
+            _ => None,
+        };
+        Self {
+            stdout: pattern(&plan.stdout),
+            stderr: pattern(&plan.stderr),
+            stdin,
+            names,
+            is_in_cluster: hello.placement.is_some(),
+            mode: hello.options.open_mode,
+            is_script: hello.host.is_script,
+            ranks: hello.ranks,
+            opened_names: HashSet::new(),
+            shared: HashMap::new(),
+            is_lock_error_reported: Arc::default(),
+            plan: plan.clone(),
+        }
+    }
+
+    #[must_use]
+    pub fn plan(&self) -> &StreamPlan {
+        &self.plan
+    }
+
+    /// Whether this subtask reads nothing, and all its output goes to dcrun.
+    #[must_use]
+    pub fn uses_no_files(&self, subtask: SubtaskId) -> bool {
+        let reads = self.plan.stdin.has_input_for(subtask);
+        !reads && (&self.plan.stdout, &self.plan.stderr) == (&OutputSink::Dcrun, &OutputSink::Dcrun)
+    }
+
+    /// Whether both output streams of this launch go to the same file.
+    pub fn has_merged_outputs(&self, launch: &AttemptLaunch) -> Result<bool, StreamFileError> {
+        let (Some(stdout), Some(stderr)) = (&self.stdout, &self.stderr) else { return Ok(false) };
+        Ok(self.expand_name(stdout, launch)? == self.expand_name(stderr, launch)?)
+    }
+
+    fn expand_name(&self, pattern: &FilePattern, launch: &AttemptLaunch) -> Result<Vec<u8>, StreamFileError> {
+        let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+        // The scheduler numbers a step and its nodes.
+        let number = |name| dc_model::args::variable(&launch.args, name)?.parse().ok();
+        let (step, node) =
+            (number("SLURM_STEP_ID").unwrap_or(0), number("SLURM_NODEID").unwrap_or(self.names.node));
+        let names = PatternValues { task: index, step, node, ..self.names.clone() };
+        let filled = pattern.expand(&names, launch.rank, index.map_or(launch.subtask, SubtaskId));
+        filled.map_err(|unfit| StreamFileError { text: unfit.to_string(), errno: Errno::EINVAL })
+    }
+
+    /// The files of a launch's output streams, and whether the rank writes each directly.
+    pub fn output_paths(&self, launch: &AttemptLaunch) -> impl Iterator<Item = (std::path::PathBuf, bool)> {
+        let file = |pattern| {
+            Some((path(&self.expand_name(pattern, launch).ok()?).to_owned(), self.is_direct(pattern)))
+        };
+        self.stdout.iter().chain(&self.stderr).filter_map(file)
+    }
+
+    /// Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
+    fn is_direct(&self, pattern: &FilePattern) -> bool {
+        (self.is_per_subtask(pattern) || pattern.is_per_rank()) && !self.plan.label
+    }
+
+    fn is_per_subtask(&self, pattern: &FilePattern) -> bool {
+        // With a mode, a single script has its files to itself, as in Slurm.
+        let is_alone =
+            self.is_script && self.mode.is_some() && self.plan.ranks_are_subtasks && self.ranks == 1;
+        pattern.is_per_subtask() || self.is_script && pattern.is_per_array_task() || is_alone
+    }
+
+    /// Opens the file of an output stream for an attempt.
+    ///
+    /// # Errors
+    /// When the file cannot be opened, or its marker line cannot be written.
+    pub fn open(
+        &mut self,
+        stderr: bool,
+        launch: &AttemptLaunch,
+        is_first_run: bool,
+    ) -> Result<OpenedOutput, StreamFileError> {
+        let nameless = || StreamFileError::new("use the pattern", b"", Errno::EINVAL);
+        let pattern = if stderr { &self.stderr } else { &self.stdout };
+        let pattern = pattern.as_ref().ok_or_else(nameless)?;
+        let name = self.expand_name(pattern, launch)?;
+        let is_subtask_private =
+            self.is_per_subtask(pattern) || (pattern.is_per_rank() && self.plan.ranks_are_subtasks);
+        // Whether only this node writes the file.
+        let is_node_private = !self.is_in_cluster || pattern.is_per_node();
+        let is_first_attempt = launch.attempt.0 <= 1;
+        let is_new = !is_subtask_private && !self.opened_names.contains(&name);
+        let is_first = is_new && self.plan.is_first_open;
+        let old = match () {
+            () if self.mode == Some(OutputOpenMode::Append) => TruncatePolicy::Keep,
+            () if self.mode == Some(OutputOpenMode::Truncate) && self.is_script && is_subtask_private => {
+                TruncatePolicy::Truncate
+            }
+            () if is_subtask_private && is_first_run && !is_first_attempt => {
+                TruncatePolicy::TruncateIfOlder(self.plan.since_ns)
+            }
+            () if is_subtask_private => TruncatePolicy::truncate_if(is_first_attempt),
+            () if is_node_private => TruncatePolicy::truncate_if(is_first),
+            // Another node may have written there already. A name with the job's number has no old content.
+            () if is_first && !pattern.is_per_job() => TruncatePolicy::TruncateIfOlder(self.plan.since_ns),
+            () => TruncatePolicy::Keep,
+        };
+        let marks = old != TruncatePolicy::Truncate
+            && self.mode.is_none()
+            && !is_first_run
+            && (!is_first_attempt || (is_new && is_node_private && !self.plan.is_first_open));
+        let own = self.is_direct(pattern);
+        let mark =
+            marks.then(|| format!("-- dcrun: subtask {}, attempt {} --\n", launch.subtask, launch.attempt));
+        let opened = match own {
+            true => OpenedOutput::Direct(Arc::new(open_direct(&name, old, mark.as_deref())?)),
+            false => OpenedOutput::Shared(
+                self.open_shared(&name, old, is_subtask_private || is_node_private)?,
+                mark,
+            ),
+        };
+        if !is_subtask_private {
+            self.opened_names.insert(name);
+        }
+        Ok(opened)
+    }
+
+    /// Returns the already open file of this name, or opens it. A file to be truncated is always reopened.
+    fn open_shared(
+        &mut self,
+        name: &[u8],
+        old: TruncatePolicy,
+        is_node_private: bool,
+    ) -> Result<Arc<SharedOutputFile>, StreamFileError> {
+        if let Some(file) =
+            self.shared.get(name).and_then(Weak::upgrade).filter(|_| old != TruncatePolicy::Truncate)
+        {
+            return Ok(file);
+        }
+        let fd = open_for_writing(name, old == TruncatePolicy::Truncate)?;
+        set_blocking(&fd, name)?;
+        let is_regular = fstat(&fd).is_ok_and(|stat| file_type(stat.st_mode) == SFlag::S_IFREG);
+        let file_lock = (!is_node_private && is_regular).then(|| {
+            let since_ns = if let TruncatePolicy::TruncateIfOlder(since_ns) = old { since_ns } else { 0 };
+            SharedFileLock::new(
+                reopen_for_reading(&fd, name),
+                since_ns,
+                Arc::clone(&self.is_lock_error_reported),
+            )
+        });
+        let cursor = if file_lock.is_some() { LineCursor::Start } else { cursor(&fd, name) };
+        let label = self.plan.label.then(|| super::label::label_width(self.ranks));
+        let file = Arc::new(SharedOutputFile::new(name, label, fd, cursor, file_lock));
+        self.shared.retain(|_, file| file.strong_count() > 0);
+        self.shared.insert(name.to_vec(), Arc::downgrade(&file));
+        Ok(file)
+    }
+
+    /// Opens the file for an attempt's standard input; `None`: it gets /dev/null.
+    pub fn open_input(&self, launch: &AttemptLaunch) -> Result<Option<OwnedFd>, StreamFileError> {
+        match (&self.plan.stdin, &self.stdin) {
+            (StdinSource::File(_), Some(pattern)) => {
+                let name = self.expand_name(pattern, launch)?;
+                open_for_reading(&name, 0).map(Some)
+            }
+            (StdinSource::FileAt { path, offset, only }, _)
+                if only.is_none_or(|only| only == launch.subtask) =>
+            {
+                open_for_reading(path, *offset).map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+}
+
+/// Whether ranks read nothing, and all their output goes to dcrun.
+#[must_use]
+pub fn uses_only_dcrun_pipes(plan: &StreamPlan) -> bool {
+    (&plan.stdin, &plan.stdout, &plan.stderr) == (&StdinSource::Null, &OutputSink::Dcrun, &OutputSink::Dcrun)
+}
+
+fn file_type(mode: u32) -> SFlag {
+    SFlag::from_bits_truncate(mode) & SFlag::S_IFMT
+}
+
+fn path(name: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(name))
+}
+
+/// Opening a named pipe must not wait for its other end.
+const OPEN_FLAGS: OFlag = OFlag::O_CLOEXEC.union(OFlag::O_NOCTTY).union(OFlag::O_NONBLOCK);
+
+fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileError> {
+    let failed = |errno| StreamFileError::new("open", name, errno);
+    let mut flags = OPEN_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
+    flags.set(OFlag::O_TRUNC, truncate);
+    let mode = Mode::from_bits_truncate(0o666);
+    open(path(name), flags, mode).map_err(failed)
+}
+
+/// Makes writes blocking, as programs expect.
+fn set_blocking(fd: &OwnedFd, name: &[u8]) -> Result<(), StreamFileError> {
+    let set = fcntl(fd, FcntlArg::F_SETFL(OFlag::O_APPEND));
+    set.map(drop).map_err(|errno| StreamFileError::new("open", name, errno))
+}
+
+/// Opens a file for a rank to write directly, and writes dc's marker line. If a named pipe is full the marker is
+/// omitted, so as not to wait for its reader.
+fn open_direct(
+    name: &[u8],
+    old: TruncatePolicy,
+    mark: Option<&str>,
+) -> Result<DirectOutputFile, StreamFileError> {
+    let fd = open_for_writing(name, old == TruncatePolicy::Truncate)?;
+    if let TruncatePolicy::TruncateIfOlder(since_ns) = old
+        && fstat(&fd).is_ok_and(|stat| is_modified_before(&stat, since_ns))
+    {
+        ftruncate(&fd, 0).map_err(|errno| StreamFileError::new("write", name, errno))?;
+    }
+    if let Some(mark) = mark {
+        let mut line = Vec::new();
+        cursor(&fd, name).terminate_line(&mut line);
+        line.extend_from_slice(mark.as_bytes());
+        match write_all(&fd, &line) {
+            Ok(()) | Err(Errno::EAGAIN) => {}
+            Err(errno) => return Err(StreamFileError::new("write", name, errno)),
+        }
+    }
+    set_blocking(&fd, name)?;
+    Ok(DirectOutputFile { fd, name: name.to_vec() })
+}
+
+/// Whether a file has content that was last written before this instant, in ns since 1970.
+pub(crate) fn is_modified_before(stat: &FileStat, since_ns: u64) -> bool {
+    let written_ns = i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec);
+    file_type(stat.st_mode) == SFlag::S_IFREG && stat.st_size > 0 && written_ns < i128::from(since_ns)
+}
+
+fn cursor(fd: &OwnedFd, name: &[u8]) -> LineCursor {
+    let len = fstat(fd)
+        .ok()
+        .filter(|stat| file_type(stat.st_mode) == SFlag::S_IFREG)
+        .map_or(0, |stat| stat.st_size);
+    match len > 0 && reopen_for_reading(fd, name).is_some_and(|file| lacks_final_newline(&file, len)) {
+        true => LineCursor::Ended,
+        false => LineCursor::Start,
+    }
+}
+
+/// Opens the same file for reading; `None` if the name belongs to another file by now.
+fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
+    let file = open(path(name), OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).ok()?;
+    let (own, found) = (fstat(fd).ok()?, fstat(&file).ok()?);
+    ((own.st_dev, own.st_ino) == (found.st_dev, found.st_ino)).then(|| file.into())
+}
+
+fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, StreamFileError> {
+    let failed = |errno| StreamFileError::new("open", name, errno);
+    let fd = open(path(name), OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).map_err(failed)?;
+    match file_type(fstat(&fd).map_err(failed)?.st_mode) {
+        SFlag::S_IFREG | SFlag::S_IFCHR | SFlag::S_IFBLK => {}
+        SFlag::S_IFDIR => return Err(failed(Errno::EISDIR)),
+        // Pipes are rejected: the bytes that an earlier attempt has read would be lost.
+        _ => return Err(failed(Errno::ESPIPE)),
+    }
+    fcntl(&fd, FcntlArg::F_SETFL(OFlag::empty())).map_err(failed)?;
+    if offset > 0 {
+        let offset = i64::try_from(offset).map_err(|_| failed(Errno::EINVAL))?;
+        lseek(&fd, offset, Whence::SeekSet).map_err(failed)?;
+    }
+    Ok(fd)
+}
+
+/// Whether the last line of a file of this length is unterminated, such as that of a killed rank. `false` if
+/// it cannot be read.
+pub(crate) fn lacks_final_newline(file: &File, len: i64) -> bool {
+    let mut last = [0];
+    let read = u64::try_from(len - 1).map(|at| file.read_at(&mut last, at));
+    matches!(read, Ok(Ok(1))) && last != *b"\n"
+}
+
+pub(crate) fn write_all(fd: &impl AsFd, mut bytes: &[u8]) -> nix::Result<()> {
+    while !bytes.is_empty() {
+        match write(fd, bytes) {
+            Ok(0) => return Err(Errno::EIO),
+            Ok(count) => bytes = &bytes[count..],
+            Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno),
+        }
+    }
+    Ok(())
+}

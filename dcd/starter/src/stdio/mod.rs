@@ -1,0 +1,13 @@
+//! Standard input, output and error of ranks.
+
+pub(super) mod drains;
+pub(super) mod file_lock;
+pub(super) mod files;
+pub mod label;
+pub(super) mod lines;
+pub(super) mod output_socket;
+pub(super) mod pipes;
+pub mod pty;
+pub(super) mod setup;
+pub(super) mod shared_file;
+pub(super) mod stdin_feeds;

@@ -1,0 +1,226 @@
+//! Adds a complete run's times to those of earlier runs, and writes them out on request.
+
+use super::times::{self, SubtaskTimesFile};
+use super::{KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node, now_s};
+use crate::run::prepare::{JobSetupError, ProcessEnv, work};
+use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
+use dc_client::report::JobReportBuilder;
+use dc_domain::{CellInterpretation, Domain, DomainSelection};
+use dc_merge::Dtype;
+use dc_merge::npy::{self, NpyArrayHeader};
+use dc_model::cost::KernelMeasurements;
+use dc_model::job::{DomainKind, JobRecord};
+use dc_spool::cost::CostStoreError;
+use dc_sys::files::{AtomicFile, escaped};
+use dcsched_core::cost_field;
+use dcsched_core::cost_field::SplitConstraints;
+use std::io::{BufWriter, Write};
+use std::path::Path;
+
+/// Below this mean run time, timings show mostly launch overhead.
+const MEAN_NS_MIN: u64 = 10_000_000;
+
+/// How the user would ask for a learned split of this job.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LearnedSplitOptions {
+    split: String,
+    area_max: Option<u64>,
+}
+
+impl LearnedSplitOptions {
+    pub fn for_job(job: &NewJobRequest) -> Option<Self> {
+        let split = match job.work {
+            SubtaskSource::Domain { split: DomainSplit::Default, .. } => "learned".to_owned(),
+            SubtaskSource::Domain { split: DomainSplit::Auto, .. } => "learned:auto".to_owned(),
+            SubtaskSource::Domain { split: DomainSplit::Blocks(blocks), .. } => format!("learned:{blocks}"),
+            _ => return None,
+        };
+        Some(Self { split, area_max: job.split_options.area_max })
+    }
+}
+
+/// The time that a learned split is predicted to save.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LearnedSplitSaving {
+    /// The value of `--split`.
+    pub split: String,
+    pub predicted_ns: u64,
+    pub saved_ns: u64,
+}
+
+/// The outcome of saving a run's timings.
+#[derive(Default, Debug)]
+pub struct TimingSaveOutcome {
+    pub saving: Option<LearnedSplitSaving>,
+    /// Why the timings could not be stored.
+    pub store_error: Option<CostStoreError>,
+    /// Why the file of `--save-cost` was not written.
+    pub save_cost_error: Option<JobSetupError>,
+}
+
+impl KernelTimingStore {
+    /// Saves the subtask timings of a job whose subtasks are all done. `host` names a cluster's node.
+    pub fn save_subtask_times(
+        &mut self,
+        record: &JobRecord,
+        account: &JobReportBuilder,
+        host: &dyn Fn(u32) -> String,
+        save: Option<&Path>,
+    ) -> TimingSaveOutcome {
+        let mut outcome = TimingSaveOutcome::default();
+        let Some(times) =
+            self.times.as_ref().filter(|_| save.is_some() || times::has_distinct_subtasks(record))
+        else {
+            outcome.save_cost_error =
+                save.map(|_| JobSetupError::Cost(apply::too_large_message("--save-cost")));
+            return outcome;
+        };
+        let took = account.subtask_timings();
+        let sum_ns = took.iter().fold(0, |sum, it| it.ns.saturating_add(sum));
+        let is_significant =
+            !took.is_empty() && (save.is_some() || sum_ns / took.len() as u64 >= MEAN_NS_MIN);
+        if !is_significant && save.is_none() {
+            return outcome;
+        }
+        let domain = self.domain.take().or_else(|| read_domain(record));
+        let (mut measurements, is_writable) = match times.read() {
+            Ok(measurements) => (measurements, true),
+            Err(error) => (KernelMeasurements::default(), matches!(error, CostStoreError::Damaged(_))),
+        };
+        if is_significant && domain.is_some() == times::grid(record).is_some() {
+            let run = times::timings(record, &took, host);
+            match &domain {
+                Some(domain) => cost_field::learn_from_run(&mut measurements, domain, run),
+                None => measurements.add_run(run),
+            }
+            (measurements.node_key, measurements.arguments_key, measurements.last_run_end_s) =
+                (node(&self.shape), self.arguments, now_s());
+            let spans = account.wall_and_busiest_ns();
+            measurements.extra_ns =
+                spans.map_or(measurements.extra_ns, |(wall_ns, busy_ns)| wall_ns.saturating_sub(busy_ns));
+            outcome.store_error = is_writable.then(|| times.write(&measurements).err()).flatten();
+            outcome.saving = domain
+                .as_ref()
+                .zip(spans)
+                .and_then(|(it, spans)| self.saving(&measurements, record, it, spans.0));
+        }
+        outcome.save_cost_error =
+            save.and_then(|file| write_cost(file, &measurements, record, domain.as_ref()).err());
+        outcome
+    }
+
+    fn saving(
+        &self,
+        measurements: &KernelMeasurements,
+        record: &JobRecord,
+        domain: &Domain,
+        wall_ns: u64,
+    ) -> Option<LearnedSplitSaving> {
+        let (LearnedSplitOptions { split, area_max }, slots) = self.learnable.clone()?;
+        let blocks = cost_field::split_by_cost_field(
+            measurements,
+            domain,
+            &times::blocks(record),
+            SplitConstraints { slots, area_max },
+        )?;
+        let longest_ns = longest_first_makespan_ns(
+            &cost_field::predict_block_times(measurements, domain, &blocks)?,
+            slots,
+        );
+        let predicted_ns =
+            (longest_ns / u64::from(record.options.cores.max(1))).saturating_add(measurements.extra_ns);
+        is_significant_saving(wall_ns, predicted_ns).then(|| LearnedSplitSaving {
+            split,
+            predicted_ns,
+            saved_ns: wall_ns - predicted_ns,
+        })
+    }
+}
+
+/// The job's domain, if its file is unchanged.
+fn read_domain(record: &JobRecord) -> Option<Domain> {
+    let grid = times::grid(record).filter(|grid| grid.file.path.is_file())?;
+    let meaning =
+        if grid.kind == DomainKind::Mask { CellInterpretation::Mask } else { CellInterpretation::Weights };
+    let selection = if grid.selection.is_empty() {
+        DomainSelection::default()
+    } else {
+        DomainSelection::parse(&grid.selection).ok()?
+    };
+    let found = work::read_domain(&grid.file.path, meaning, selection).ok()?;
+    found.file.has_same_content(&grid.file).then_some(found.domain)
+}
+
+/// Refuses a file for `--save-cost` that could not be written after the run, or is one of the job's own.
+pub fn check_save_cost_target(
+    file: &Path,
+    record: &JobRecord,
+    list: Option<&Path>,
+    at: &ProcessEnv,
+) -> Result<(), JobSetupError> {
+    SubtaskTimesFile::for_job(record, at)
+        .ok_or_else(|| JobSetupError::Cost(apply::too_large_message("--save-cost")))?;
+    let real = |path: &Path| AtomicFile::resolve_symlinks(path).ok();
+    let inputs = record.domain.iter().map(|it| &*it.file.path).chain(list).chain([&*record.kernel.path]);
+    let mut used = inputs.chain(record.options.merges.iter().map(|merge| &*merge.path));
+    if used.any(|path| real(path).is_some_and(|path| Some(path) == real(file))) {
+        return Err(JobSetupError::Cost(format!(
+            "--save-cost {}: the job uses this file; give another",
+            escaped(file)
+        )));
+    }
+    AtomicFile::for_target(file)
+        .map(drop)
+        .map_err(|error| JobSetupError::Cost(format!("--save-cost: {error}")))
+}
+
+/// Writes the costs measured by earlier runs to the file of `--save-cost`.
+pub fn write_stored_cost(
+    file: &Path,
+    record: &JobRecord,
+    domain: Option<&Domain>,
+    at: &ProcessEnv,
+) -> Result<(), JobSetupError> {
+    let measurements = SubtaskTimesFile::for_job(record, at).map(|times| times.read()).transpose();
+    let measurements = measurements.map_err(|error| JobSetupError::Cost(format!("--save-cost: {error}")))?;
+    write_cost(
+        file,
+        &measurements.unwrap_or_default(),
+        record,
+        domain.filter(|_| times::grid(record).is_some()),
+    )
+}
+
+fn write_cost(
+    file: &Path,
+    measurements: &KernelMeasurements,
+    record: &JobRecord,
+    domain: Option<&Domain>,
+) -> Result<(), JobSetupError> {
+    let failed = |why: &dyn std::fmt::Display| JobSetupError::Cost(format!("--save-cost: {why}"));
+    let unmeasured =
+        || failed(&"no times of this job are known; it must run to its end once, an MPI job with --mpi-time");
+    let seconds = times::predict(measurements, record, domain).ok_or_else(unmeasured)?;
+    let mut new = AtomicFile::for_target(file).map_err(|error| failed(&error))?;
+    let mut out = BufWriter::new(&mut new);
+    let written = match domain
+        .and_then(|domain| cost_field::weighted_domain(domain, measurements.cost_field.as_ref()))
+    {
+        Some(weights) => write_npy(&weights, &mut out),
+        None => seconds.iter().zip(record.subtasks.iter()).try_for_each(|(ns, subtask)| {
+            writeln!(out, "{:.6}", *ns as f64 * f64::from(subtask.cores) / 1e9)
+        }),
+    };
+    written
+        .and_then(|()| out.flush())
+        .map_err(|error| failed(&format!("cannot write {}: {error}", escaped(file))))?;
+    drop(out);
+    new.commit_target().map_err(|error| failed(&error))
+}
+
+fn write_npy(weights: &Domain, out: &mut impl Write) -> std::io::Result<()> {
+    let header = NpyArrayHeader { dtype: Dtype::U2, shape: vec![weights.ny().into(), weights.nx().into()] };
+    out.write_all(&npy::encode(&header).map_err(std::io::Error::other)?)?;
+    let mut cells = (0..weights.ny()).flat_map(|y| (0..weights.nx()).map(move |x| (x, y)));
+    cells.try_for_each(|(x, y)| out.write_all(&(weights.weight(x, y) as u16).to_le_bytes()))
+}

@@ -1,0 +1,37 @@
+//! Reads the past runs of a job from its directory. Takes no lock: of a running job it sees what is on disk.
+
+use crate::run::prepare::{JobSetupError, ProcessEnv};
+use dc_client::report::JobReportBuilder;
+use dc_model::job::{JobRecord, JobSubtasks};
+use dc_spool::job::{self};
+use dc_spool::journal::{self, JobJournalReplay};
+use dc_spool::lock::JobLock;
+use dc_spool::spool::SpoolError;
+use dc_sys::files::OpenDir;
+use std::path::Path;
+
+/// The job's subtasks, the totals of its records, and whether it runs.
+///
+/// # Errors
+/// If there is no job, or it is damaged.
+pub fn read_account(
+    directory: &Path,
+    at: &ProcessEnv,
+) -> Result<(JobSubtasks, JobReportBuilder, bool), JobSetupError> {
+    let path = at.cwd.join(directory);
+    let dir = match OpenDir::open(&path) {
+        Err(error) if error.is_not_found() => return Err(JobSetupError::NoJobToReport { dir: path }),
+        other => other.map_err(SpoolError::File)?,
+    };
+    let record = job::load(&dir).map_err(SpoolError::Job)?;
+    let replay = journal::read_all(&dir, record.uuid)
+        .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
+    let account = account(&record, &replay);
+    Ok((record.subtasks, account, JobLock::is_held(&dir)))
+}
+
+pub(crate) fn account(record: &JobRecord, replay: &JobJournalReplay) -> JobReportBuilder {
+    let mut account = JobReportBuilder::for_job(record);
+    record.current_journal(&replay.records).for_each(|record| account.on_record(&record));
+    account
+}

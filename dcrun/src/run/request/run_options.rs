@@ -1,0 +1,178 @@
+//! The options of one run of dcrun, which can be changed at each resume.
+
+use super::{RequestError, failure};
+use crate::run::cli::DcrunArgs;
+use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
+use dc_model::job::{JobOptions, TimeLimitWarning};
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Default time between the stop signal and SIGKILL; `DC_GRACE` overrides it.
+const DEFAULT_GRACE: Duration = Duration::from_secs(30);
+/// The longest `DC_GRACE`, in seconds.
+pub const GRACE_S_MAX: u64 = 86_400;
+
+/// Options for one run of dcrun, which may change at each resume.
+#[derive(Clone, PartialEq, Debug)]
+pub struct RunOptions {
+    /// Whether each output line is prefixed with its rank.
+    pub label: bool,
+    /// Output is passed on as it is read.
+    pub unbuffered: bool,
+    pub verbosity: Verbosity,
+    /// JSON events: none, to the default stream, or to a file.
+    pub json: Option<Option<PathBuf>>,
+    pub web: bool,
+    /// Queue and account in a cluster.
+    pub scheduling: SchedulingInfo,
+    pub policy: Option<std::sync::Arc<PolicyRequest>>,
+    pub time_limit: Option<Duration>,
+    /// The user wants no time limit: the one given at the job's start is dropped.
+    pub lifts_time_limit: bool,
+    /// Time limit of each attempt, in seconds; 0 means unlimited.
+    pub subtask_time_s: Option<u32>,
+    /// The signal that ranks get before the time limit.
+    pub warning: Option<TimeLimitWarning>,
+    /// Time from the signal to SIGKILL, if `DC_GRACE` sets it.
+    pub grace: Option<Duration>,
+    /// Whether the job's files stay after a success.
+    pub keep: bool,
+    /// The fill value of a merged grid, checked to be a number.
+    pub fill: Option<String>,
+    /// Whether the available results are merged even if subtasks failed.
+    pub partial: bool,
+    /// Whether the job is stopped when the process that started dcrun ends.
+    pub dies_with_parent: bool,
+    /// The shell command for the job's end.
+    pub notify: Option<String>,
+    /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
+    pub gathers_by_mpi: Option<bool>,
+    /// `--continue`: start the job, or resume the one in its directory.
+    pub continues: bool,
+    /// SIGUSR1 stops the job, and Slurm queues the batch job again.
+    pub requeues: bool,
+    /// The file that the measured cost is written to.
+    pub save_cost: Option<PathBuf>,
+    /// Set if the job is a step of srun.
+    pub step: Option<crate::run::ui::reporter::SrunStepOptions>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Verbosity {
+    /// Errors only.
+    Quiet,
+    Normal,
+    Verbose,
+}
+
+impl RunOptions {
+    /// Time from the signal to SIGKILL.
+    #[must_use]
+    pub fn grace(&self) -> Duration {
+        self.grace.unwrap_or(DEFAULT_GRACE)
+    }
+
+    /// Inherits the settings from the job's start that this run does not override.
+    pub fn inherit(&mut self, options: &JobOptions) {
+        self.label |= options.label;
+        self.unbuffered |= options.streams.unbuffered;
+        self.keep |= options.keep;
+        self.warning = self.warning.or(options.failure.warning);
+        self.subtask_time_s = self.subtask_time_s.or(options.failure.subtask_time_s);
+        if !self.lifts_time_limit {
+            self.time_limit = self.time_limit.or(options.time_limit_ms.map(Duration::from_millis));
+        }
+        self.grace = self.grace.or(Some(Duration::from_millis(options.grace_ms)));
+    }
+
+    /// Writes this run's settings into a job's options.
+    pub fn apply(&self, options: &mut JobOptions) {
+        options.label = self.label;
+        options.streams.unbuffered = self.unbuffered;
+        options.keep = self.keep;
+        options.time_limit_ms = self.time_limit.map(|limit| limit.as_millis() as u64);
+        options.grace_ms = self.grace().as_millis() as u64;
+        options.failure.warning = self.warning;
+        options.failure.subtask_time_s = self.subtask_time_s.filter(|seconds| *seconds > 0);
+    }
+}
+
+pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOptions, RequestError> {
+    let verbosity = match (cli.quiet, cli.verbose) {
+        (true, _) => Verbosity::Quiet,
+        (_, true) => Verbosity::Verbose,
+        _ => Verbosity::Normal,
+    };
+    if let Some(fill) = &cli.fill {
+        let is_number = fill.parse::<dc_merge::FillValue>().is_ok();
+        is_number.then_some(()).ok_or_else(|| RequestError::Fill { given: fill.clone() })?;
+    }
+    let time_limit = cli.time.as_deref().map(|given| parse_time_limit("-t", given)).transpose()?;
+    let [queue, account, constraint, qos, reservation, licenses] =
+        [&cli.queue, &cli.account, &cli.constraint, &cli.qos, &cli.reservation, &cli.licenses]
+            .map(Option::as_deref);
+    let texts = PolicyOptionTexts { queue, account, constraint, qos, reservation, licenses };
+    let (scheduling, policy) = texts.parse().map_err(RequestError::Scheduling)?;
+    Ok(RunOptions {
+        label: cli.label,
+        unbuffered: cli.unbuffered,
+        verbosity,
+        json: cli.json.clone(),
+        web: cli.web,
+        scheduling,
+        policy,
+        lifts_time_limit: time_limit == Some(None),
+        time_limit: time_limit.flatten(),
+        subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
+        grace: grace.map(parse_grace).transpose()?,
+        warning: cli.signal.as_deref().map(failure::warning).transpose()?,
+        keep: cli.keep,
+        fill: cli.fill.clone(),
+        partial: cli.partial,
+        dies_with_parent: cli.die_with_parent,
+        notify: cli.notify.clone(),
+        gathers_by_mpi: gathers_by_mpi(cli.gather.as_deref())?,
+        continues: false,
+        requeues: cli.requeue,
+        save_cost: cli.cost.save_cost.clone(),
+        step: None,
+    })
+}
+
+pub fn parse_grace(given: &OsStr) -> Result<Duration, RequestError> {
+    let bad = || RequestError::Grace { given: given.to_string_lossy().into_owned() };
+    let seconds: f64 = given.to_str().and_then(|text| text.parse().ok()).ok_or_else(bad)?;
+    if !(0.0..=GRACE_S_MAX as f64).contains(&seconds) {
+        return Err(bad());
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
+/// Parses a time limit. Returns `None` for 0 and for Slurm's words for unlimited.
+fn parse_time_limit(option: &'static str, given: &str) -> Result<Option<Duration>, RequestError> {
+    if ["unlimited", "infinite", "-1"].contains(&given.to_ascii_lowercase().as_str()) {
+        return Ok(None);
+    }
+    let limit = dc_model::syntax::timespec::parse(given).map_err(|e| RequestError::Time {
+        option,
+        given: given.to_owned(),
+        why: e.to_string(),
+    })?;
+    Ok(limit.map(|limit| Duration::from_millis(limit.ms)))
+}
+
+/// The value of `--subtask-time`, in seconds.
+fn parse_subtask_time(given: Option<&str>) -> Result<Option<u32>, RequestError> {
+    let limit = given.map(|given| parse_time_limit("--subtask-time", given)).transpose()?;
+    Ok(limit.map(|limit| u32::try_from(limit.unwrap_or_default().as_secs()).unwrap_or(u32::MAX)))
+}
+
+fn gathers_by_mpi(given: Option<&str>) -> Result<Option<bool>, RequestError> {
+    match given {
+        None | Some("auto") => Ok(None),
+        Some("direct") => Ok(Some(false)),
+        Some("mpi") => Ok(Some(true)),
+        Some(given) => Err(RequestError::Gather { given: given.to_owned() }),
+    }
+}

@@ -1,0 +1,120 @@
+//! Translates the option values that mean something different to sbatch than to dcbatch.
+
+use super::bad_option_error;
+use crate::commands::batch::options::BatchOptions;
+use crate::commands::filter;
+use dc_cli::CliError;
+use dc_model::syntax::pattern::PAD_WIDTH_MAX;
+use std::collections::BTreeSet;
+
+/// The value that Slurm substitutes for `%a` outside an array.
+const NO_ARRAY_INDEX: u32 = u32::MAX - 1;
+
+/// Rewrites sbatch's option values for dcbatch. May return a warning.
+pub fn translate_options(options: &mut BatchOptions, script: &str) -> Result<Option<String>, CliError> {
+    options.is_slurm = true;
+    let BatchOptions { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
+    let of_policy = [&mut policy.constraint, &mut policy.qos, &mut policy.reservation, &mut policy.licenses];
+    for given in [queue, account, dependency, array, gres, nodelist, exclude].into_iter().chain(of_policy) {
+        given.take_if(|text| text.is_empty());
+    }
+    options.dependency.take_if(|given| given == "0");
+    options.time.take_if(|given| ["-1", "infinite", "unlimited"].contains(&&*given.to_lowercase()));
+    if options.time.as_deref().is_some_and(|given| dc_model::syntax::timespec::parse(given).is_err()) {
+        return Err(bad_option_error("Invalid --time specification"));
+    }
+    let is_array = options.array.is_some();
+    options
+        .output
+        .get_or_insert_with(|| if is_array { "slurm-%A_%a.out" } else { "slurm-%j.out" }.to_owned());
+    let name = options.job_name.as_deref().unwrap_or(script);
+    for given in [&mut options.output, &mut options.error, &mut options.input].into_iter().flatten() {
+        *given = translate_file_pattern(given, name, is_array);
+    }
+    nodes(options)
+}
+
+/// Adjusts `-N` to Slurm's rules: `-w` requests all its nodes, and every node needs a task.
+fn nodes(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
+    let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len();
+    if named > 0 {
+        options.nodes.get_or_insert(named.to_string());
+    }
+    let Some(given) = &options.nodes else { return Ok(None) };
+    let (min, max) = given.split_once('-').unwrap_or((given, given));
+    let (Ok(min), Ok(max)) = (min.parse::<usize>(), max.parse::<usize>()) else { return Ok(None) };
+    if named > 0 && min > named {
+        return Err(CliError::message(format!("-N {min}: dc adds no nodes to those of -w; name all {min}")));
+    }
+    let least = min.max(named.min(max));
+    let tasks = options.ntasks.as_ref().and_then(|given| given.parse::<usize>().ok());
+    if let Some(tasks) = tasks.filter(|tasks| (1..least).contains(tasks)) {
+        options.nodes = Some(tasks.to_string());
+        return Ok(Some(format!("can't run {tasks} processes on {least} nodes, setting nnodes to {tasks}")));
+    }
+    if least > min {
+        options.nodes = Some(format!("{least}-{max}"));
+    }
+    Ok(None)
+}
+
+/// Translates a Slurm file name pattern for a script into dc's syntax.
+fn translate_file_pattern(given: &str, name: &str, is_array: bool) -> String {
+    let literal = |text: &str| text.replace('%', "%%");
+    if given.eq_ignore_ascii_case("none") {
+        return "/dev/null".to_owned();
+    }
+    if given.contains('\\') {
+        return literal(&given.replace('\\', ""));
+    }
+    let (mut out, mut rest) = (String::new(), given);
+    while let Some((text, after)) = rest.split_once('%') {
+        let (digits, after) = after.split_at(after.bytes().take_while(u8::is_ascii_digit).count());
+        let width = digits.parse().map_or(0, |width: usize| width.min(PAD_WIDTH_MAX));
+        let filled = match after.chars().next() {
+            Some('%') => Some("%%".to_owned()),
+            Some('j' | 'J') => Some(format!("%{digits}{}", if is_array { 'i' } else { 'j' })),
+            Some('a') if !is_array => Some(NO_ARRAY_INDEX.to_string()),
+            Some('t' | 'n') => Some(format!("{:0width$}", 0)),
+            Some('s') => Some("batch".to_owned()),
+            // dc's own `%x` does not turn slashes in a job name into directories.
+            Some('x') if name.contains('/') => Some(literal(name)),
+            Some(letter @ ('A' | 'a' | 'x' | 'N' | 'u')) => Some(format!("%{digits}{letter}")),
+            _ => None,
+        };
+        rest = if filled.is_some() { &after[1..] } else { after };
+        out.extend([text, &filled.unwrap_or_else(|| format!("%%{digits}"))]);
+    }
+    out + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slurm_file_patterns_are_translated() {
+        let all = "%j.%J.%A.%a.%s.%2t.%n.%q.%T.%N.%4j.%x.%%j.%é%";
+        assert_eq!(
+            translate_file_pattern(all, "a", false),
+            "%j.%j.%A.4294967294.batch.00.0.%%q.%%T.%N.%4j.%x.%%j.%%é%%"
+        );
+        assert_eq!(translate_file_pattern("%x/%J-%A_%3a", "a/5%", true), "a/5%%/%i-%A_%3a");
+        assert_eq!(
+            [translate_file_pattern("r\\%j", "a", false), translate_file_pattern("none", "a", false)],
+            ["r%%j", "/dev/null"]
+        );
+    }
+
+    #[test]
+    fn nodelist_requests_all_its_nodes() {
+        let nodes = |line: &str| {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let mut options = crate::commands::batch::options::parse(&words).unwrap();
+            translate_options(&mut options, "job").ok().and(options.nodes)
+        };
+        let lines = ["-w a,b,a", "-w n[1-3] -N 1-4", "-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
+        assert_eq!(lines.map(|line| nodes(line).unwrap()), ["2", "3-4", "1", "2", "1"]);
+        assert_eq!([nodes("-w a -N 2"), nodes("-n 2")], [None, None]);
+    }
+}

@@ -1,0 +1,81 @@
+//! The accounting records in the scheduler's journal. They are interleaved with the scheduler's decisions and affect
+//! none of them.
+
+use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
+use dc_model::stored::StoredFormat;
+use dc_model::{SubtaskId, Tick, layouts};
+use std::ops::RangeInclusive;
+
+/// Journal record types used for accounting.
+pub const ACCOUNTING_RECORD_KINDS: RangeInclusive<u16> = 55..=60;
+
+/// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Clock {
+    pub tick: Tick,
+    pub unix_ms: u64,
+}
+
+/// The usage of an attempt, or of several. Times are in µs: in ns a large job would overflow.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Used {
+    pub core_us: u64,
+    pub cpu_us: u64,
+    pub peak_bytes: u64,
+    /// The part of `core_us` after the last checkpoint; it counts only if the attempt does not succeed.
+    pub lost_us: u64,
+    /// Cells computed; counted only if the attempt succeeds.
+    pub cells: u64,
+}
+
+impl Used {
+    pub(crate) fn add(&mut self, other: Self) {
+        self.core_us = self.core_us.saturating_add(other.core_us);
+        self.cpu_us = self.cpu_us.saturating_add(other.cpu_us);
+        self.peak_bytes = self.peak_bytes.max(other.peak_bytes);
+        self.lost_us = self.lost_us.saturating_add(other.lost_us);
+        self.cells = self.cells.saturating_add(other.cells);
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AccountingRecord {
+    /// The time of the records that follow.
+    Clock(Clock),
+    /// An attempt's usage. Takes effect with the decision that ends the attempt.
+    Used { job: u64, subtask: SubtaskId, used: Used },
+    /// From here on the job is charged for these cores, whether ranks run on them or not.
+    Holds { job: u64, cores: u32 },
+    /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
+    Closing(Vec<AccountingEntry>),
+    /// The entry of a task that was cancelled by an earlier decision, and has ended since. Only earlier releases wrote it.
+    Cancelled { subtask: SubtaskId, entry: Box<AccountingEntry> },
+    /// This many more entries of ended jobs, oldest first, were written to the database.
+    Booked { count: u32 },
+}
+
+layouts! { StoredFormat;
+    enum AccountingRecord: u16, "type of record" {
+        55 => Cancelled { subtask, entry },
+        56 => Clock(clock),
+        57 => Used { job, subtask, used },
+        58 => Holds { job, cores },
+        59 => Closing(entries: ItemsToEnd<StoredFormat>),
+        60 => Booked { count },
+    }
+    struct Clock { tick, unix_ms }
+    struct Used { core_us, cpu_us, peak_bytes, lost_us, cells }
+}
+
+impl AccountingRecord {
+    /// Returns the journal record type and payload.
+    #[must_use]
+    pub fn encode(&self) -> (u16, Vec<u8>) {
+        StoredFormat::to_payload(self)
+    }
+
+    pub fn decode(kind: u16, payload: &[u8]) -> Result<Self, DecodeError> {
+        StoredFormat::from_payload(kind, payload)
+    }
+}

@@ -1,0 +1,167 @@
+//! `aftercorr`: each task of an array waits for the task with the same index in another array. Which tasks are blocked
+//! follows from the states of both jobs, so only the end of the whole wait is a record. docs/design/cluster-states.md has the table.
+
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
+use dc_model::cluster::{After, ClusterRecord, When};
+use dc_model::job::Array;
+use dc_model::{Record, SubtaskId, Tick, exit};
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Default, Debug)]
+pub(crate) struct AftercorrTracker {
+    /// For each job, the arrays that wait for its tasks.
+    dependents: BTreeMap<JobId, BTreeSet<JobId>>,
+    /// Arrays to check again: the task with this index, or all tasks.
+    to_check: BTreeSet<(JobId, Option<u32>)>,
+}
+
+/// What an `aftercorr` dependency means for one task. Of several dependencies the greatest value counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum AftercorrVerdict {
+    Runs,
+    Waits,
+    Cancelled,
+}
+
+/// The job that an array's tasks wait for.
+pub(crate) struct AftercorrTarget<'a> {
+    tasks: Option<(Cow<'a, Array>, Cow<'a, DurableJobState>)>,
+    /// The verdict for tasks whose counterpart is missing or has not ended.
+    default_verdict: AftercorrVerdict,
+}
+
+impl AftercorrTarget<'_> {
+    pub fn task(&self, index: u32) -> Option<&DurableSubtaskState> {
+        self.tasks.as_ref().and_then(|(array, state)| state.subtasks.get(array.subtask(index)?.index()))
+    }
+
+    fn verdict(&self, index: u32) -> AftercorrVerdict {
+        match self.task(index).map(|entry| entry.phase) {
+            Some(SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed) => {
+                AftercorrVerdict::Runs
+            }
+            Some(SubtaskPhase::Failed) => AftercorrVerdict::Cancelled,
+            _ => self.default_verdict,
+        }
+    }
+}
+
+impl Cluster {
+    /// The jobs that a job names with `aftercorr`.
+    fn aftercorr_dependencies(&self, id: JobId) -> impl Iterator<Item = After> {
+        let after =
+            self.durable.jobs.get(&id).into_iter().flat_map(|entry| &entry.resource_request.waits.after);
+        after.copied().filter(|after| after.when == When::AfterCorr)
+    }
+
+    /// The tasks of a job, if they can wait singly. An array with an allocation would hold nodes that the other needs.
+    fn independent_array_tasks(&self, id: JobId) -> Option<&Array> {
+        let spec = self.jobs.get(&id)?.job.as_ref()?.spec();
+        spec.options.array.as_ref().filter(|_| !spec.is_gang() && self.allocation_of(id).is_none())
+    }
+
+    /// Whether this dependency holds back single tasks instead of the job.
+    pub(crate) fn is_per_task_dependency(&self, id: JobId, after: &After) -> bool {
+        after.when == When::AfterCorr && self.independent_array_tasks(id).is_some()
+    }
+
+    /// Queues a check of a job's `aftercorr` dependencies after it was submitted, changed or recovered.
+    pub(crate) fn track_aftercorr(&mut self, id: JobId) {
+        if self.aftercorr_dependencies(id).next().is_some() || self.has_blocked_tasks(id) {
+            self.aftercorr.to_check.insert((id, None));
+        }
+    }
+
+    fn has_blocked_tasks(&self, id: JobId) -> bool {
+        self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.has_blocked_subtasks())
+    }
+
+    /// Queues checks of the tasks and jobs that may wait for the task that this record is about.
+    pub(crate) fn on_task_record(&mut self, other: JobId, record: &Record) {
+        if let Record::Launched { subtask, .. }
+        | Record::Done { subtask, .. }
+        | Record::AttemptFailed { subtask, retry: false, .. } = record
+            && let Some(job) = self.jobs.get(&other).and_then(|live| live.job.as_ref())
+            && let Some(index) = job.spec().options.array.as_ref().and_then(|array| array.index(*subtask))
+        {
+            let arrays =
+                self.aftercorr.dependents.get(&other).filter(|_| !matches!(record, Record::Launched { .. }));
+            self.aftercorr.to_check.extend(arrays.into_iter().flatten().map(|id| (*id, Some(index))));
+            self.notify_dependents_of_task(other, index);
+        }
+    }
+
+    pub(crate) fn on_aftercorr_target_ended(&mut self, other: JobId) {
+        let arrays = self.aftercorr.dependents.remove(&other).unwrap_or_default();
+        self.aftercorr.to_check.extend(arrays.into_iter().map(|id| (id, None)));
+    }
+
+    /// Blocks, releases and cancels array tasks according to their `aftercorr` dependencies.
+    pub(crate) fn resolve_aftercorr(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        while let Some((id, index)) = self.aftercorr.to_check.pop_first() {
+            self.ensure_decoded(now, id, out);
+            let Some([runs, waits, cancelled]) = self.tasks_by_verdict(id, index) else { continue };
+            let events = [
+                JobEvent::Block { subtasks: runs, is_blocked: false },
+                JobEvent::Block { subtasks: waits, is_blocked: true },
+                JobEvent::Cancel { subtasks: cancelled },
+            ];
+            self.step_job_with_events(now, id, events, out);
+            for after in self.aftercorr_dependencies(id).filter(|_| index.is_none()).collect::<Vec<_>>() {
+                if self.jobs.get(&after.job).is_some_and(|live| live.ended_at.is_none()) {
+                    self.aftercorr.dependents.entry(after.job).or_default().insert(id);
+                } else {
+                    self.commit(ClusterRecord::WaitOver { job: id, after }, out);
+                }
+            }
+        }
+    }
+
+    /// The task with this index, or all tasks, grouped in the order of [`AftercorrVerdict`].
+    fn tasks_by_verdict(&self, id: JobId, index: Option<u32>) -> Option<[Vec<SubtaskId>; 3]> {
+        let array = self.independent_array_tasks(id)?;
+        let others: Vec<_> =
+            self.aftercorr_dependencies(id).map(|after| self.aftercorr_target(after.job)).collect();
+        let mut lists: [Vec<SubtaskId>; 3] = Default::default();
+        let mut add = |index| {
+            let verdict =
+                others.iter().map(|other| other.verdict(index)).max().unwrap_or(AftercorrVerdict::Runs);
+            lists[verdict as usize].extend(array.subtask(index));
+        };
+        match index {
+            Some(index) => add(index),
+            None => array.indices().for_each(add),
+        }
+        Some(lists)
+    }
+
+    pub(crate) fn aftercorr_target(&self, id: JobId) -> AftercorrTarget<'_> {
+        let live = self.jobs.get(&id);
+        let open = || {
+            let job = live?.job.as_ref()?;
+            Some((Cow::Borrowed(job.spec().options.array.as_ref()?), Cow::Borrowed(job.durable())))
+        };
+        let archived = || {
+            let entry = self.durable.jobs.get(&id)?;
+            let array = (self.decode_spec?)(&entry.resource_request, &entry.record.bytes())?.options.array?;
+            Some((Cow::Owned(array), Cow::Owned(live?.archived.as_ref()?.decode().ok()?)))
+        };
+        match live {
+            Some(live) if live.ended_at.is_none() => {
+                AftercorrTarget { tasks: open(), default_verdict: AftercorrVerdict::Waits }
+            }
+            Some(live) if live.status == Some(exit::OK) => {
+                AftercorrTarget { tasks: None, default_verdict: AftercorrVerdict::Runs }
+            }
+            _ => AftercorrTarget { tasks: archived(), default_verdict: AftercorrVerdict::Cancelled },
+        }
+    }
+
+    /// The pending reason of an array whose tasks are blocked by `aftercorr`.
+    pub(crate) fn aftercorr_wait_text(&self, id: JobId) -> Option<String> {
+        let after = self.aftercorr_dependencies(id).next().filter(|_| self.has_blocked_tasks(id))?;
+        Some(format!("waits for tasks of job {} ({after})", after.job))
+    }
+}

@@ -1,0 +1,161 @@
+//! Changes of single jobs: hold, release, update and requeue.
+
+use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::{JobEvent, JobPhase};
+use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::job::Array;
+use dc_model::{SubtaskId, Tick};
+
+/// Returns a job record with another job name. Must be deterministic.
+pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
+
+impl Cluster {
+    /// Enables renaming of jobs. Call before replay.
+    #[must_use]
+    pub fn with_job_renamer(mut self, rename: RenameJobFn) -> Self {
+        self.durable.rename = Some(rename);
+        self
+    }
+
+    /// Whether a job has had cores since it last waited.
+    #[must_use]
+    pub fn is_job_running(&self, id: JobId) -> bool {
+        let has_started = self.durable.allocations.get(&id).is_some_and(|held| held.started_at.is_some())
+            || self.job(id).is_some_and(|view| view.first_launch().is_some() || view.cores_and_nodes().0 > 0);
+        has_started && !self.is_being_requeued(id)
+    }
+
+    /// Whether a job can be changed. An error is one line.
+    pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), String> {
+        let Some(live) = self.jobs.get(&id) else {
+            return Err(format!("there is no job {id}"));
+        };
+        if live.ended_at.is_some() {
+            return Err(format!("job {id} has ended"));
+        }
+        let phase = live.state().map_or(JobPhase::New, |state| state.phase());
+        if !matches!(phase, JobPhase::New | JobPhase::Running) {
+            return Err(format!("job {id} is ending"));
+        }
+        if let Some(tasks) = &change.tasks {
+            return self.check_task_change(id, change, tasks);
+        }
+        let is_job_running = self.is_job_running(id);
+        // A restore from backup holds running jobs of any kind.
+        let may_hold = self.is_script(id) || live.is_held_back;
+        let needs_waiting = change.held.is_some() && !may_hold
+            || change.ticket.is_some() && self.policy_hold_reason(id).is_none()
+            || change.begin_ns.is_some()
+            || change.others.is_some()
+            || change.name.is_some();
+        if is_job_running && needs_waiting && !change.requeue {
+            return Err(format!("job {id} runs already: dcctl requeue {id} stops and requeues it"));
+        }
+        if !is_job_running && change.requeue {
+            return Err(format!("job {id} waits already"));
+        }
+        change
+            .time_limit_ns
+            .or(change.task_time_s.map(|seconds| u64::from(seconds) * 1_000_000_000))
+            .filter(|_| change.ticket.is_none() && (!is_job_running || change.requeue))
+            .map_or(Ok(()), |ns| self.check_time_limit(id, ns))?;
+        self.check_dependencies(change.others.as_ref().map_or(&[], |others| &others.after), id)
+    }
+
+    fn check_task_change(&self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
+        if *change != (Change { requeue: true, tasks: Some(tasks.clone()), ..Change::default() }) {
+            Err(format!("single tasks can only be requeued or cancelled: name the whole array, as {id}"))
+        } else if self.running_tasks(id, tasks).is_empty() {
+            Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The running tasks among these array indices. Only they can be requeued.
+    #[must_use]
+    pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
+        let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };
+        let index = |subtask| job.spec().options.array.as_ref()?.index(subtask);
+        let running = job.all_running().into_iter().map(|running| running.subtask);
+        running
+            .filter(|it| job.can_requeue(*it) && index(*it).and_then(|it| tasks.subtask(it)).is_some())
+            .collect()
+    }
+
+    /// Changes a job that passes [`Cluster::check_change`] and [`Cluster::check_transfers`].
+    pub(crate) fn on_change(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        mut change: Box<Change>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if let Some(tasks) = &change.tasks {
+            let subtasks = self.check_change(id, &change).map(|()| self.running_tasks(id, tasks));
+            return self.step_job(now, id, JobEvent::Requeue { subtasks: subtasks.unwrap_or_default() }, out);
+        }
+        if self.check_change(id, &change).is_ok() && self.transfer_job(id, &mut change, out).is_ok() {
+            self.remove_from_name_index(id);
+            if change.priority.is_some() {
+                self.remove_from_queue_index(id, out);
+            }
+            self.commit(ClusterRecord::Changed { job: id, change }, out);
+            self.hold_back_if_waiting(id);
+            self.set_time_limit_deadline(now, id);
+            self.set_allocation_deadline(id);
+            self.refresh_job_rules(now, id, out);
+        }
+    }
+
+    /// Lets a decoded job act on its changed rules, such as a hold.
+    pub(crate) fn refresh_job_rules(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        if self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
+            self.step_job_with_events(now, id, [], out);
+        }
+    }
+
+    /// Whether a job is being stopped in order to be requeued.
+    pub(crate) fn is_being_requeued(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.is_requeued)
+    }
+
+    /// Stops a requeued job's attempts and the jobs in its own allocation. Returns whether all of them have ended;
+    /// its cores are free then.
+    pub(crate) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
+        self.ensure_decoded(now, id, out);
+        let mut inside = self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
+        inside.remove(&id);
+        let Some(live) = self.jobs.get(&id) else { return false };
+        let Some(job) = live.job.as_ref().filter(|job| job.durable().phase == JobPhase::Running) else {
+            return false;
+        };
+        if !job.is_paused() {
+            self.step_job(now, id, JobEvent::Paused(true), out);
+            for job in inside {
+                self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);
+            }
+            self.recheck_held_job(id);
+            return false;
+        }
+        if !job.is_idle() || !live.node_shares.is_empty() || !inside.is_empty() {
+            return false;
+        }
+        if self.has_array_lanes(id) && self.unsynced_decisions.iter().any(|(_, job, _)| *job == id) {
+            // Accounting looks up a task's nodes when its end is written, so the array lanes must last until that
+            // record is durable.
+            self.request_sync(out);
+            return false;
+        }
+        self.update_job_deadline(id, |live| live.time_limit_deadline = None);
+        self.release_allocation_cores(id);
+        self.commit(ClusterRecord::Requeued { job: id }, out);
+        self.step_job(now, id, JobEvent::Paused(false), out);
+        true
+    }
+}
+
+#[cfg(test)]
+#[path = "change_tests.rs"]
+mod tests;

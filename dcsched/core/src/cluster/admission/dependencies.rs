@@ -1,0 +1,361 @@
+//! Jobs that may not have cores yet, because they wait for other jobs, for a start time, or for their release. Such
+//! jobs stay out of the queue until all their conditions are met; a job whose dependency can never be met ends, with
+//! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md
+//! has the table.
+
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::SubtaskPhase;
+use dc_model::cluster::{After, ClusterRecord, Hold, When};
+use dc_model::{StopReason, Tick, TimeSpec, exit};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Reads a job's name from its record. Must be deterministic.
+pub type JobNameFn = fn(&[u8]) -> Option<String>;
+
+/// Prefix of the end reason of a job whose dependency can never be met.
+pub const UNMET_DEPENDENCY_PREFIX: &str = "dependency ";
+const MINUTE_NS: u64 = 60_000_000_000;
+
+type SingletonKey = (u32, String, JobId);
+
+#[derive(Clone, Default, Debug)]
+pub(crate) struct DependencyTracker {
+    /// Held-back jobs to check again, because something has changed that they may wait for.
+    to_check: BTreeSet<JobId>,
+    /// For each job, the jobs that depend on it.
+    dependents: BTreeMap<JobId, BTreeSet<JobId>>,
+    /// Dependencies on single array tasks: the array, the task's index, and the dependent job.
+    task_dependents: BTreeSet<(JobId, u32, JobId)>,
+    /// When a job first saw that such a task had started. No record has that time, so a delay restarts with the
+    /// scheduler.
+    task_start_times: BTreeMap<(JobId, JobId, u32), Tick>,
+    /// Jobs that have not ended, by user and name; without those in another job's allocation.
+    jobs_by_name: BTreeSet<SingletonKey>,
+    read_job_name: Option<JobNameFn>,
+    /// The earliest start times of held-back jobs.
+    start_times: BTreeSet<(Tick, JobId)>,
+    /// When the dependencies were last checked.
+    checked_at: Tick,
+}
+
+impl DependencyTracker {
+    /// The next start time of a held-back job.
+    pub fn next_start_time(&self) -> Option<Tick> {
+        self.start_times.first().map(|(due, _)| *due)
+    }
+}
+
+/// Whether a dependency on another job is met.
+enum DependencyStatus {
+    Met,
+    NotYet,
+    /// The dependency will be met at this time.
+    MetAt(Tick),
+    /// The dependency can never be met, for this reason.
+    Never(String),
+}
+
+impl Cluster {
+    /// Enables `singleton` dependencies, which need jobs' names. Call before replay.
+    #[must_use]
+    pub fn with_name_reader(mut self, read_job_name: JobNameFn) -> Self {
+        self.dependencies.read_job_name = Some(read_job_name);
+        self
+    }
+
+    /// Refuses a dependency on a job that never existed, whose end is forgotten, or that was submitted later.
+    pub(crate) fn check_dependencies(&self, after: &[After], id: JobId) -> Result<(), String> {
+        for after in after {
+            let other = after.job;
+            // A task that has its grant cannot be blocked.
+            if after.when == When::AfterCorr && self.jobs.contains_key(&id) {
+                return Err(format!(
+                    "{after}: this can only be set at submission; cancel job {id} and submit it again"
+                ));
+            }
+            if other == 0 || other > self.durable.last_job {
+                return Err(format!("{after}: there is no job {other}"));
+            }
+            if other >= id {
+                return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
+            }
+            if after.task.is_some_and(|index| self.is_task_missing(other, index)) {
+                return Err(format!("{after}: there is no task {}", after.target_label()));
+            }
+            let is_any = matches!(after.when, When::After | When::AfterAny);
+            if !is_any && !self.jobs.contains_key(&other) {
+                return Err(format!(
+                    "{after}: the exit status of job {other} is no longer kept (ended_jobs_keep in \
+                     dc.toml); afterany:{other} works without it"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a job is known, and has no task of this index.
+    fn is_task_missing(&self, id: JobId, index: u32) -> bool {
+        let Some(entry) = self.durable.jobs.get(&id) else { return false };
+        let has = |spec: &crate::job::JobSpec| {
+            spec.options.array.as_ref().is_some_and(|it| it.subtask(index).is_some())
+        };
+        let decoded = self.job(id).and_then(|view| view.job()).map(|job| has(job.spec()));
+        decoded.or_else(|| Some(has(&self.decode_spec?(&entry.resource_request, &entry.record.bytes())?)))
+            == Some(false)
+    }
+
+    /// Tracks an unfinished job's dependencies, and keeps the job out of the queue if it waits for something. Returns
+    /// whether it does.
+    pub(crate) fn hold_back_if_waiting(&mut self, id: JobId) -> bool {
+        let named = self.singleton_key(id);
+        self.dependencies.jobs_by_name.extend(named);
+        self.track_aftercorr(id);
+        let is_blocked = self.policy_hold_reason(id).is_some();
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
+            return false;
+        };
+        // A job that was held back is released by `resolve_dependencies`.
+        let waits = &entry.resource_request.waits;
+        live.is_held_back |= waits.is_requeued
+            || is_blocked
+            || waits.held != Hold::No
+            || !waits.is_empty() && entry.started_at.is_none();
+        if !live.is_held_back {
+            return false;
+        }
+        live.needs_cores = false;
+        for after in &entry.resource_request.waits.after {
+            self.dependencies.dependents.entry(after.job).or_default().insert(id);
+            self.dependencies.task_dependents.extend(after.task.map(|index| (after.job, index, id)));
+        }
+        self.dependencies.start_times.extend(entry.resource_request.waits.begin_ns.map(|due| (due, id)));
+        self.dependencies.to_check.insert(id);
+        self.undecoded_jobs.remove(&id);
+        self.pending_jobs.remove(&id);
+        true
+    }
+
+    /// Queues a check of a held-back job, because something has changed that it may wait for.
+    pub(crate) fn recheck_held_job(&mut self, id: JobId) {
+        if self.jobs.get(&id).is_some_and(|live| live.is_held_back) {
+            self.dependencies.to_check.insert(id);
+        }
+    }
+
+    /// Removes a job from the index of names, before it is renamed or when it ends.
+    pub(crate) fn remove_from_name_index(&mut self, id: JobId) {
+        if let Some(named) =
+            self.singleton_key(id).filter(|named| self.dependencies.jobs_by_name.remove(named))
+        {
+            // Only the first job of a name can have become free to start.
+            self.dependencies.to_check.extend(self.first_job_with_name(&named));
+        }
+    }
+
+    /// A job's user and name, unless it is in another job's allocation.
+    fn singleton_key(&self, id: JobId) -> Option<SingletonKey> {
+        let entry = self.durable.jobs.get(&id).filter(|entry| entry.resource_request.allocation.is_none())?;
+        Some((entry.uid, (self.dependencies.read_job_name?)(&entry.record.bytes())?, id))
+    }
+
+    /// Queues checks of the jobs that depend on a job that has started.
+    pub(crate) fn notify_dependents_of_start(&mut self, id: JobId) {
+        let waiting = &mut self.dependencies;
+        waiting.to_check.extend(waiting.dependents.get(&id).into_iter().flatten());
+    }
+
+    /// Queues checks of the jobs that depend on an array task that has started or ended.
+    pub(crate) fn notify_dependents_of_task(&mut self, id: JobId, index: u32) {
+        let jobs = self.dependencies.task_dependents.range((id, index, 0)..=(id, index, JobId::MAX));
+        self.dependencies.to_check.extend(jobs.map(|(.., job)| *job));
+    }
+
+    /// Queues checks of the jobs that depend on a job that has ended.
+    pub(crate) fn notify_dependents_of_end(&mut self, id: JobId) {
+        let DependencyTracker { task_dependents, task_start_times, .. } = &mut self.dependencies;
+        while let Some(key) = task_dependents.range((id, 0, 0)..(id + 1, 0, 0)).next().copied() {
+            task_dependents.remove(&key);
+        }
+        while let Some((&key, _)) = task_start_times.range((id, 0, 0)..(id + 1, 0, 0)).next() {
+            task_start_times.remove(&key);
+        }
+        self.dependencies.to_check.extend(self.dependencies.dependents.remove(&id).into_iter().flatten());
+        self.remove_from_name_index(id);
+        self.on_aftercorr_target_ended(id);
+    }
+
+    fn first_job_with_name(&self, (uid, name, _): &SingletonKey) -> Option<JobId> {
+        let mut same =
+            self.dependencies.jobs_by_name.range((*uid, name.clone(), 0)..=(*uid, name.clone(), JobId::MAX));
+        same.next().map(|(.., id)| *id)
+    }
+
+    /// Releases the jobs whose wait is over, and ends those whose dependencies can never be met.
+    pub(crate) fn resolve_dependencies(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let checked_at = self.confirmed_time(now);
+        self.dependencies.checked_at = checked_at;
+        while let Some((_, id)) =
+            self.dependencies.start_times.first().copied().filter(|(due, _)| *due <= checked_at)
+        {
+            self.dependencies.start_times.pop_first();
+            self.dependencies.to_check.insert(id);
+        }
+        while let Some(id) = self.dependencies.to_check.pop_first() {
+            if !self.jobs.get(&id).is_some_and(|live| live.is_held_back && live.ended_at.is_none()) {
+                continue;
+            }
+            if self.is_being_requeued(id) && !self.try_requeue(now, id, out) {
+                continue;
+            }
+            self.record_met_dependencies(now, id, out);
+            let stays = self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.stays);
+            if let Some(why) = self.unsatisfiable_dependency(id).filter(|_| !stays) {
+                self.stop_job(now, id, StopReason::Error, why, out);
+            } else if self.held_back_text(id).is_none() {
+                self.release_held_job(now, id, out);
+            }
+        }
+    }
+
+    /// Records the dependencies of a job that are met, and sets the timers of those with a delay.
+    fn record_met_dependencies(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(waits) = self.durable.jobs.get(&id).map(|entry| entry.resource_request.waits.clone()) else {
+            return;
+        };
+        let is_over = waits.is_any && waits.is_singleton && self.earlier_job_with_same_name(id).is_none();
+        for after in waits.after {
+            match self.dependency_status(id, after) {
+                DependencyStatus::MetAt(due) if !is_over => {
+                    self.dependencies.start_times.insert((due, id));
+                    if let Some(index) = after.task {
+                        self.dependencies.task_start_times.entry((id, after.job, index)).or_insert(now);
+                    }
+                }
+                DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
+                _ => {
+                    self.commit(ClusterRecord::WaitOver { job: id, after }, out);
+                    if waits.is_any {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Why the dependencies of a job can never be met.
+    pub(crate) fn unsatisfiable_dependency(&self, id: JobId) -> Option<String> {
+        let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
+        let mut reasons = waits.after.iter().map(|after| match self.dependency_status(id, *after) {
+            DependencyStatus::Never(why) => Some(why),
+            _ => None,
+        });
+        match waits.is_any {
+            true if waits.is_singleton => None,
+            true => reasons.collect::<Option<Vec<_>>>()?.pop(),
+            false => reasons.find_map(|why| why),
+        }
+    }
+
+    fn dependency_status(&self, id: JobId, after: After) -> DependencyStatus {
+        let (started_at, ended) = self.dependency_progress(id, after);
+        match (after.when, ended) {
+            (When::After, _) => {
+                match started_at.map(|at| at.saturating_add(u64::from(after.delay_min) * MINUTE_NS)) {
+                    Some(due) if after.delay_min > 0 && due > self.dependencies.checked_at => {
+                        DependencyStatus::MetAt(due)
+                    }
+                    Some(_) => DependencyStatus::Met,
+                    None => DependencyStatus::NotYet,
+                }
+            }
+            (_, None) => DependencyStatus::NotYet,
+            (When::AfterAny, _) | (When::AfterOk | When::AfterCorr, Some(Some(exit::OK))) => {
+                DependencyStatus::Met
+            }
+            (When::AfterNotOk, Some(Some(status))) if status != exit::OK => DependencyStatus::Met,
+            (_, Some(status)) => {
+                let how =
+                    status.map_or("a status that is no longer kept".to_owned(), |it| format!("status {it}"));
+                DependencyStatus::Never(format!(
+                    "{UNMET_DEPENDENCY_PREFIX}{after} cannot be met: job {} has ended with {how}",
+                    after.target_label()
+                ))
+            }
+        }
+    }
+
+    /// When the job or task that `id` waits for started, or ended without starting; and, once it has ended, its exit
+    /// status if that is still known.
+    fn dependency_progress(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
+        let Some(view) = self.job(after.job) else { return (Some(0), Some(None)) };
+        let over = self.jobs.get(&after.job).and_then(|live| live.ended_at);
+        let ended = over.map(|_| view.status());
+        let Some(index) = after.task else { return (view.first_launch().or(over), ended) };
+        let checked_at = self.dependencies.task_start_times.get(&(id, after.job, index)).copied();
+        let started_at = checked_at.or(over).or(Some(self.dependencies.checked_at));
+        match self.aftercorr_target(after.job).task(index).map(|task| (task.phase, task.last_outcome)) {
+            Some((SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _)) => {
+                (started_at, Some(Some(exit::OK)))
+            }
+            Some((SubtaskPhase::Failed, Some(last))) => (started_at, Some(Some(last.exit_status()))),
+            Some((SubtaskPhase::Computing, _)) => (started_at, ended),
+            _ => (checked_at.or(over), ended),
+        }
+    }
+
+    /// The earlier job of the same user and name that has not ended.
+    fn earlier_job_with_same_name(&self, id: JobId) -> Option<JobId> {
+        self.first_job_with_name(&self.singleton_key(id)?).filter(|first| *first < id)
+    }
+
+    /// Puts a held-back job into the queue.
+    fn release_held_job(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        live.is_held_back = false;
+        if live.job.is_none() {
+            self.enqueue_undecoded(id);
+        } else {
+            self.refresh_job_rules(now, id, out);
+        }
+        if self.is_waiting_for_nodes(id) && self.is_job_running(id) {
+            self.pending_jobs.insert(id);
+        }
+    }
+
+    /// The first thing that a job waits for, in words.
+    pub(crate) fn held_back_text(&self, id: JobId) -> Option<String> {
+        let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
+        if waits.is_requeued {
+            return Some("is being stopped and requeued".to_owned());
+        }
+        match waits.held {
+            Hold::No => {}
+            Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
+            Hold::ByOperator => return Some("held by an operator".to_owned()),
+        }
+        if let Some((why, keys)) = self.policy_hold(id) {
+            return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
+        }
+        if let Some(why) = waits.stays.then(|| self.unsatisfiable_dependency(id)).flatten() {
+            return Some(why);
+        }
+        if let Some(after) = waits.after.iter().find(|after| !self.is_per_task_dependency(id, after)) {
+            let others = match waits.after.len() - 1 {
+                0 => String::new(),
+                count if waits.is_any => format!(", or for one of {count} more"),
+                count => format!(", and for {count} more"),
+            };
+            return Some(format!("waits for job {} ({after}){others}", after.target_label()));
+        }
+        if let Some(first) = waits.is_singleton.then(|| self.earlier_job_with_same_name(id)).flatten() {
+            return Some(format!("waits for job {first}, which has the same name (singleton)"));
+        }
+        let left_ns = waits.begin_ns?.checked_sub(self.dependencies.checked_at).filter(|left| *left > 0)?;
+        let left = TimeSpec { ms: left_ns.div_ceil(1_000_000_000) * 1000 };
+        Some(format!("waits for its start time (--begin), in {left}"))
+    }
+}
+
+#[cfg(test)]
+#[path = "dependencies_tests.rs"]
+mod tests;

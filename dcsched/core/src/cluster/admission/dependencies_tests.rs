@@ -1,0 +1,192 @@
+//! Tests of job dependencies, checked against docs/design/cluster-states.md.
+
+use crate::cluster::tests::{SECOND, TestCluster, documented_table, spec};
+use crate::cluster::{ClusterConfig, ClusterEvent, JobId};
+use dc_model::Outcome;
+use dc_model::cluster::{ResourceRequest, Waits};
+
+/// A cluster in which a job's name is its first subtask's number of cores.
+fn cluster_with_job_names() -> TestCluster {
+    let mut world = TestCluster::new();
+    world.cluster = super::Cluster::new(ClusterConfig::default())
+        .with_name_reader(|record| Some(record.first()?.to_string()));
+    world.step(ClusterEvent::Start);
+    world
+}
+
+fn submit(world: &mut TestCluster, key: u8, waits: &str) -> JobId {
+    let waits = Waits::parse(waits).unwrap();
+    world.submit_with(key, &[1], ResourceRequest { waits, detached: true, ..ResourceRequest::default() })
+}
+
+fn finish_job(world: &mut TestCluster, job: JobId, status: u8) {
+    world.end_attempt(job, 0, Outcome::Exited(status));
+    if status != 0 {
+        // A failed subtask is retried.
+        while !world.nodes_of(job).is_empty() {
+            world.end_attempt(job, 0, Outcome::Exited(status));
+        }
+    }
+    assert_eq!(world.cluster.job(job).unwrap().status(), Some(status));
+}
+
+/// A job's state in the words of the documented table.
+fn table_state(world: &TestCluster, job: JobId) -> &'static str {
+    match world.cluster.job(job).map(|view| view.status()) {
+        None => "refused",
+        Some(Some(125)) => "ends",
+        Some(Some(status)) => panic!("it ended with {status}"),
+        Some(None) if world.nodes_of(job).is_empty() => "waits",
+        Some(None) => "begins",
+    }
+}
+
+#[test]
+fn dependencies_match_documented_table() {
+    let table = documented_table("has not begun");
+    assert_eq!(table.len(), 5);
+    for (wait, row) in &table {
+        assert_eq!(row.len(), 5);
+        for (other_is, wanted) in row {
+            // The other job is in its state when the job is submitted, or comes to it later.
+            for is_before in [true, false] {
+                let mut world = cluster_with_job_names();
+                if other_is != "has not begun" {
+                    world.add_node("a", 2);
+                }
+                let other = world.submit_with(
+                    1,
+                    &[1],
+                    ResourceRequest { detached: true, ..ResourceRequest::default() },
+                );
+                let waits = if wait == "singleton" { wait.clone() } else { format!("{wait}:{other}") };
+                let job = (!is_before && other_is != "is forgotten").then(|| submit(&mut world, 2, &waits));
+                match other_is.as_str() {
+                    "has not begun" | "runs" => {}
+                    "has succeeded" => finish_job(&mut world, other, 0),
+                    "has failed" => finish_job(&mut world, other, 3),
+                    "is forgotten" => {
+                        finish_job(&mut world, other, 0);
+                        world.wait(3601 * SECOND);
+                        world.step(ClusterEvent::Heartbeat { node: 1, number: 1 });
+                        world.add_node("b", 2);
+                        assert!(world.cluster.job(other).is_none());
+                    }
+                    other => panic!("a state {other}"),
+                }
+                let job = job.unwrap_or_else(|| submit(&mut world, 2, &waits));
+                assert_eq!(table_state(&world, job), wanted, "{wait}, the other {other_is}, {is_before}");
+            }
+        }
+    }
+}
+
+#[test]
+fn all_dependencies_must_be_met_and_reason_names_the_unmet() {
+    let mut world = cluster_with_job_names();
+    world.add_node("a", 4);
+    let [first, second] = [1, 2].map(|key| submit(&mut world, key, "singleton"));
+    let job = submit(&mut world, 3, &format!("afterok:{first}:{second}"));
+    let behind = submit(&mut world, 4, &format!("afternotok:{job}"));
+    assert_eq!(table_state(&world, second), "waits", "the first has its name");
+    assert_eq!(
+        world.cluster.pending_reason_text(job),
+        format!("waits for job {first} (afterok:{first}), and for 1 more")
+    );
+    finish_job(&mut world, first, 0);
+    assert_eq!(world.cluster.pending_reason_text(job), format!("waits for job {second} (afterok:{second})"));
+    finish_job(&mut world, second, 7);
+    assert_eq!((table_state(&world, job), table_state(&world, behind)), ("ends", "begins"));
+    let why = world.cluster.job(job).unwrap().end_reason().to_owned();
+    assert_eq!(
+        why,
+        format!("dependency afterok:{second} cannot be met: job {second} has ended with status 7")
+    );
+}
+
+#[test]
+fn met_dependencies_survive_scheduler_restart() {
+    let mut world = cluster_with_job_names();
+    world.add_node("a", 1);
+    let plain = |world: &mut TestCluster, key| {
+        world.submit_with(key, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() })
+    };
+    let (short, long) = (plain(&mut world, 1), plain(&mut world, 2));
+    let job = submit(&mut world, 3, &format!("afterok:{short}:{long}"));
+    let cancelled = submit(&mut world, 4, &format!("afterok:{long}"));
+    finish_job(&mut world, short, 0);
+    world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
+    world.sync();
+    assert_eq!(world.cluster.job(cancelled).unwrap().status(), Some(143));
+    let bytes = world.cluster.snapshot().to_vec();
+    let again =
+        super::Cluster::from_snapshot(ClusterConfig::default(), &bytes, &mut |_, bytes| Some(spec(bytes)));
+    let projection = again.unwrap().projection();
+    assert_eq!(projection, world.cluster.projection());
+    let mut world = TestCluster::from_journal(world.records, 4000 * SECOND);
+    assert!(world.cluster.job(short).is_none(), "it is forgotten");
+    assert_eq!(world.cluster.pending_reason_text(job), format!("waits for job {long} (afterok:{long})"));
+    world.register("a", 1, 2);
+    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.sync();
+    finish_job(&mut world, long, 0);
+    assert_eq!(table_state(&world, job), "begins");
+}
+
+#[test]
+fn any_of_dependency_needs_one_match_and_fails_when_all_fail() {
+    for (statuses, wanted) in [([3, 0], "begins"), ([3, 3], "ends")] {
+        let mut world = cluster_with_job_names();
+        world.add_node("a", 3);
+        let others = [1, 2].map(|key| {
+            world.submit_with(key, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() })
+        });
+        let job = submit(&mut world, 3, "afterok:1?afterok:2");
+        finish_job(&mut world, others[0], statuses[0]);
+        assert_eq!(table_state(&world, job), "waits");
+        finish_job(&mut world, others[1], statuses[1]);
+        assert_eq!(table_state(&world, job), wanted);
+    }
+    let mut world = cluster_with_job_names();
+    world.add_node("a", 3);
+    world.submit_with(1, &[2], ResourceRequest { detached: true, ..ResourceRequest::default() });
+    let job = submit(&mut world, 2, "afterok:1?singleton");
+    assert_eq!(table_state(&world, job), "begins", "the other has another name");
+}
+
+#[test]
+fn dependency_delay_counts_from_other_jobs_start() {
+    let mut world = cluster_with_job_names();
+    let other = world.submit_with(1, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() });
+    let job = submit(&mut world, 2, "after:1+1");
+    world.wait(50 * SECOND);
+    world.add_node("a", 2);
+    for (number, wanted) in [(1, "waits"), (2, "waits"), (3, "begins")] {
+        world.wait(21 * SECOND);
+        world.step(ClusterEvent::Heartbeat { node: 1, number });
+        world.sync();
+        assert_eq!(table_state(&world, job), wanted, "{number}");
+        if number == 1 {
+            finish_job(&mut world, other, 0);
+        }
+    }
+}
+
+#[test]
+fn job_can_stay_pending_after_dependency_failed() {
+    let mut world = cluster_with_job_names();
+    world.add_node("a", 2);
+    let other = world.submit_with(1, &[1], ResourceRequest { detached: true, ..ResourceRequest::default() });
+    let waits = Waits { stays: true, ..Waits::parse("afterok:1").unwrap() };
+    let job =
+        world.submit_with(2, &[1], ResourceRequest { waits, detached: true, ..ResourceRequest::default() });
+    finish_job(&mut world, other, 3);
+    assert_eq!(
+        (table_state(&world, job), world.cluster.slurm_reason_code(job)),
+        ("waits", "DependencyNeverSatisfied")
+    );
+    let change = dc_model::cluster::Change { others: Some(Waits::default()), ..Default::default() };
+    world.step(ClusterEvent::Change { job, change: Box::new(change) });
+    world.sync();
+    assert_eq!(table_state(&world, job), "begins");
+}

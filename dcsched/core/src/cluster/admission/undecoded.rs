@@ -1,0 +1,66 @@
+//! Queued jobs are stored as their submitted bytes; a job's state machine is created when it is close to being
+//! scheduled. So a hundred thousand queued jobs take little memory, no records, and no time at a scheduler restart.
+
+use crate::cluster::state::live_job::LiveJob;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::{Job, JobEvent, JobSpec};
+use dc_model::Tick;
+use dc_model::cluster::ResourceRequest;
+
+/// Decodes a submitted job into its spec. Must be deterministic.
+pub type DecodeSpecFn = fn(&ResourceRequest, &[u8]) -> Option<JobSpec>;
+
+/// One pass decodes jobs ahead until they have this many subtasks. The others wait for the next pass.
+const DECODE_AHEAD_SUBTASKS_MAX: usize = 10_000;
+
+impl Cluster {
+    /// Stores queued jobs as bytes, to be decoded later by this function. Call before replay.
+    #[must_use]
+    pub fn with_spec_decoder(mut self, decode_spec: DecodeSpecFn) -> Self {
+        self.decode_spec = Some(decode_spec);
+        self.durable.defers_decoding = true;
+        self
+    }
+
+    /// Whether a small submitted job may stay undecoded. A job with nothing to compute may not: it ends at once, unless
+    /// it waits for other jobs.
+    pub(crate) fn can_stay_undecoded(&self, spec: &JobSpec, waits: bool) -> bool {
+        self.decode_spec.is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
+    }
+
+    pub(crate) fn enqueue_undecoded(&mut self, id: JobId) {
+        self.jobs.entry(id).and_modify(|live| live.needs_cores = true);
+        self.undecoded_jobs.insert(id);
+        self.pending_jobs.insert(id);
+    }
+
+    /// Decodes and starts jobs before there are cores for them, so that free cores do not wait for the disk.
+    pub(crate) fn decode_jobs_ahead(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let mut subtasks = 0;
+        while self.pending_jobs.len() - self.undecoded_jobs.len() < self.config.decode_ahead_jobs
+            && subtasks < DECODE_AHEAD_SUBTASKS_MAX
+            && let Some(id) = self.undecoded_jobs.first().copied()
+        {
+            self.ensure_decoded(now, id, out);
+            let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
+            subtasks += job.map_or(0, |job| job.spec().needs.len());
+        }
+    }
+
+    /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
+    pub(crate) fn ensure_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended_at.is_none();
+        if !self.undecoded_jobs.remove(&id) && !self.jobs.get(&id).is_some_and(|live| waits(live)) {
+            return;
+        }
+        self.pending_jobs.remove(&id);
+        self.jobs.entry(id).and_modify(|live| live.needs_cores = false);
+        let entry = self.durable.jobs.get(&id);
+        let spec = entry
+            .zip(self.decode_spec)
+            .and_then(|(entry, of)| of(&entry.resource_request, &entry.record.bytes()));
+        let (Some(spec), Some(live)) = (spec, self.jobs.get_mut(&id)) else { return };
+        live.set_job(Job::new(spec));
+        self.step_job(now, id, JobEvent::Begin, out);
+    }
+}

@@ -1,0 +1,213 @@
+//! Arrays whose tasks have several nodes. The nodes of such an array's allocation are divided into lanes, each of which
+//! runs one task at a time and the jobs that this task submits. docs/design/cluster-states.md has the rules.
+
+use super::step::script_subtask;
+use crate::cluster::admission::multi_queue::edit_policy_request;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::Job;
+use dc_model::cluster::{Change, ClusterRecord, PolicyChange, ResourceRequest, SchedulingInfo};
+use dc_model::stored::StoredFormat;
+use dc_model::syntax::hostlist;
+use dc_model::{Tick, layouts};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Numbers an array's nodes from 0. With L lanes, position p is in lane p mod L, and the scripts run on the first L
+/// positions. A replacement takes the position of a lost node, so that the other tasks keep their nodes.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct ArrayLanePositions {
+    by_node: BTreeMap<NodeId, u32>,
+}
+
+layouts! { StoredFormat; struct ArrayLanePositions { by_node } }
+
+impl ArrayLanePositions {
+    pub fn is_empty(&self) -> bool {
+        self.by_node.is_empty()
+    }
+
+    /// Gives the lowest free positions to those of these nodes that have none, in the order of their names.
+    pub fn assign_missing<'a>(&mut self, nodes: impl Iterator<Item = (NodeId, &'a str)>) {
+        let mut new: Vec<_> = nodes.filter(|(node, _)| !self.by_node.contains_key(node)).collect();
+        new.sort_by_key(|(_, name)| hostlist::natural_sort_key(name));
+        let taken: BTreeSet<u32> = self.by_node.values().copied().collect();
+        let free = (0..).filter(|position| !taken.contains(position));
+        self.by_node.extend(new.into_iter().map(|(node, _)| node).zip(free));
+    }
+
+    pub fn remove(&mut self, node: NodeId) {
+        self.by_node.remove(&node);
+    }
+
+    fn position_of(&self, node: NodeId) -> Option<u32> {
+        self.by_node.get(&node).copied()
+    }
+}
+
+/// Makes an array request the nodes of this many array lanes. Other jobs are not changed.
+pub(crate) fn set_array_lanes(request: &mut ResourceRequest, lanes: u32) {
+    let before = request.policy().array_lanes;
+    if let Some(holds) =
+        request.own_allocation.as_mut().filter(|_| before > 0 && lanes > 0 && lanes != before)
+    {
+        let nodes = &mut Arc::make_mut(holds).nodes.nodes_min;
+        *nodes = (*nodes / before).saturating_mul(lanes);
+        edit_policy_request(request, |it| it.array_lanes = lanes);
+    }
+}
+
+impl Cluster {
+    fn decoded_job(&self, id: JobId) -> Option<&Job> {
+        self.jobs.get(&id)?.job.as_deref()
+    }
+
+    /// How many runs of its script an allocation holds nodes for: 1, or an array's number of lanes.
+    pub(crate) fn array_lane_count(&self, id: JobId) -> u32 {
+        let options = self.decoded_job(id).map(|job| &job.spec().options);
+        let ranks = options.filter(|it| it.array.is_some()).map_or(1, |it| it.ranks);
+        self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.policy().lanes_or(ranks))
+    }
+
+    fn lane_positions(&self, id: JobId) -> Option<&ArrayLanePositions> {
+        let positions = &self.durable.allocations.get(&id)?.positions;
+        (!positions.is_empty() && self.is_array(id)).then_some(positions)
+    }
+
+    pub(crate) fn has_array_lanes(&self, id: JobId) -> bool {
+        self.lane_positions(id).is_some()
+    }
+
+    /// Whether two nodes of an allocation are in the same lane. Only an array has more than one.
+    pub(crate) fn are_in_same_lane(&self, id: JobId, a: NodeId, b: NodeId) -> bool {
+        self.lane_positions(id).is_none_or(|positions| {
+            let lanes = self.array_lane_count(id);
+            positions
+                .position_of(a)
+                .zip(positions.position_of(b))
+                .is_some_and(|(a, b)| a % lanes == b % lanes)
+        })
+    }
+
+    /// Whether a node of an allocation belongs to the array task with this index. True for all nodes if `task` is
+    /// `None`.
+    #[must_use]
+    pub fn task_has_node(&self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
+        let first = task.and_then(|_| {
+            let job = self.decoded_job(id)?;
+            Some(job.durable().subtasks.get(script_subtask(job, task)?.index())?.node)
+        });
+        // A task that has never been launched has node 0.
+        first.filter(|first| *first != 0).is_none_or(|first| self.are_in_same_lane(id, first, node))
+    }
+
+    /// Whether a job in an allocation may run on one of its nodes: an array on the first node of each lane, a task's job
+    /// in that task's lane.
+    pub(crate) fn is_allowed_by_lanes(&self, id: JobId, node: NodeId) -> bool {
+        match self.allocation_of(id) {
+            Some(array) if array != id => self.task_has_node(array, self.array_task_of(id), node),
+            _ => self
+                .lane_positions(id)
+                .is_none_or(|it| it.position_of(node).is_some_and(|at| at < self.array_lane_count(id))),
+        }
+    }
+
+    pub(crate) fn array_task_of(&self, id: JobId) -> Option<u32> {
+        self.durable.jobs.get(&id)?.resource_request.array_task
+    }
+
+    /// The jobs that a task has submitted and that have not ended, without its srun steps.
+    pub(crate) fn jobs_of_task(&self, array: JobId, index: u32) -> impl Iterator<Item = JobId> + '_ {
+        let inside = self.allocations.get(&array).into_iter().flat_map(|live| &live.jobs);
+        inside.copied().filter(move |id| self.array_task_of(*id) == Some(index))
+    }
+
+    /// Refuses the job of a task that does not run: nothing would end it.
+    pub(crate) fn check_parent_task(&self, request: &ResourceRequest) -> Result<(), String> {
+        match request.allocation.zip(request.array_task) {
+            Some((array, index)) if self.placement_of(array, Some(index)).is_none() => {
+                Err(format!("task {array}_{index} does not run: submit the job from a running task"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// How many lanes an array has nodes in service and pending tasks for, from 1 to its limit. `None` if the job is no
+    /// array of several lanes, or node sizes are unknown since a restart.
+    fn possible_lane_count(&self, id: JobId, scan_budget: &mut u32) -> Option<u32> {
+        let (request, job) = (&self.durable.jobs.get(&id)?.resource_request, self.decoded_job(id)?);
+        let (holds, asked) =
+            (request.own_allocation.as_ref().filter(|_| self.unreported_nodes.is_empty())?, request.policy());
+        let each = holds.nodes.nodes_min.checked_div(asked.array_lanes)?.max(1) as usize;
+        let most = job.waiting_count().min(job.spec().options.ranks as usize);
+        let suits = |node: NodeId| {
+            self.nodes.get(&node).map(|live| &live.cores).is_some_and(|cores| {
+                cores.core_count() >= holds.cores
+                    && cores.memory_bytes() >= request.scheduling.mem_bytes
+                    && (holds.resources.is_empty() || holds.resources.times_in(&cores.device_pool.all) > 0)
+            }) && self.is_in_service(node)
+                && !self.is_in_maintenance(node, self.queue_index.now)
+                && !self.has_node_refused(node, id)
+                && holds.nodes.allows(self.node_name(node))
+        };
+        let mut nodes = 0;
+        for subqueue in self.queue_index.subqueues_of(id) {
+            let may_grow = holds.nodes.only.is_empty() && self.queue_index.policy.allows_new_nodes(asked);
+            if may_grow && !self.on_demand_node_sizes(subqueue.queue).is_empty() {
+                nodes = most * each;
+            }
+            for choice in 0..asked.constraint.choices() {
+                let all = self
+                    .nodes_in_queue(subqueue.queue)
+                    .inspect(|_| *scan_budget = scan_budget.saturating_sub(1));
+                let allowed = all
+                    .filter(|node| self.queue_index.policy.allows_node(asked, choice, self.node_name(*node)));
+                nodes = nodes.max(allowed.filter(|node| suits(*node)).take(most * each).count());
+            }
+        }
+        Some((nodes / each).max(1) as u32)
+    }
+
+    /// Makes an array that waits for all its nodes request as many lanes as are possible.
+    pub(crate) fn adjust_array_lanes(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let before =
+            self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.policy().array_lanes);
+        let waits = |held: &crate::cluster::state::durable::AllocationEntry| {
+            held.started_at.is_none() && held.cpus_by_node.is_empty()
+        };
+        if before == 0 || !self.durable.allocations.get(&id).is_some_and(waits) {
+            return;
+        }
+        self.ensure_decoded(now, id, out);
+        let Some(lanes) = self.possible_lane_count(id, scan_budget).filter(|lanes| *lanes != before) else {
+            return;
+        };
+        let scheduling = &self.durable.jobs[&id].resource_request.scheduling;
+        let cores = (scheduling.cores / before).saturating_mul(lanes);
+        let change = Change {
+            ticket: Some(SchedulingInfo { cores, cores_min: cores, ..scheduling.clone() }),
+            policy: Some(Box::new(PolicyChange { array_lanes: Some(lanes), ..PolicyChange::default() })),
+            ..Change::default()
+        };
+        self.commit(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
+        // The job's backfill reservation is for the old number of nodes.
+        self.queue_index.previous_backfill.retain(|it| it.job != id);
+        self.pending_jobs.mark_changed(id);
+    }
+
+    /// Whether an array runs in fewer lanes than it would get if it waited for nodes again.
+    pub(crate) fn could_add_lanes(&self, id: JobId) -> bool {
+        let lanes = self.array_lane_count(id);
+        self.decoded_job(id).is_some_and(|job| lanes < job.spec().options.ranks)
+            && self.possible_lane_count(id, &mut 0).is_some_and(|possible| possible > lanes)
+    }
+}
+
+#[cfg(test)]
+#[path = "array_lanes_tests.rs"]
+mod tests;

@@ -1,0 +1,166 @@
+//! Ended jobs: the reason for the end, what is archived, and for how long.
+
+use crate::cluster::state::durable::ReplayedJobState;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{ArchivedJobState, SubtaskPhase};
+use dc_model::cluster::ClusterRecord;
+use dc_model::{JobEndState, JobUuid, LaunchStage, Outcome, Tick, exit};
+
+/// Strips a job record of its lists, once the job has ended. Must be deterministic.
+pub type ShortenRecordFn = fn(&[u8]) -> Option<Vec<u8>>;
+
+/// Memory that the core's own tables take for a job, in bytes.
+const JOB_OVERHEAD_BYTES: u64 = 1024;
+
+impl Cluster {
+    /// Drops the submitted lists of jobs that have ended. Call before replay.
+    #[must_use]
+    pub fn with_short_records(mut self, shorten_record: ShortenRecordFn) -> Self {
+        self.shorten_record = Some(shorten_record);
+        self
+    }
+
+    /// Records why an attempt failed. If its streams could not be connected, the node's last notice names the file.
+    pub(crate) fn record_failure_reason(&mut self, node: NodeId, id: JobId, outcome: Outcome) {
+        use LaunchStage::{Files, Input, Launcher, Output, Result};
+        let name = self.node_name(node).to_owned();
+        let Some(faults) = self.jobs.get_mut(&id).and_then(|live| live.faults.as_mut()) else { return };
+        let notice = std::mem::take(&mut faults.last_notice);
+        let is_of_streams =
+            matches!(outcome, Outcome::NotLaunched { stage: Files | Input | Output | Result | Launcher, .. });
+        let has_notice = is_of_streams && !notice.is_empty();
+        faults.failure_reason = if has_notice { format!("{name}: {notice}") } else { String::new() };
+    }
+
+    /// Records the time and reason of a job's end; the decision itself is the next record.
+    pub(crate) fn record_job_end(&mut self, now: Tick, id: JobId, status: u8, out: &mut Vec<ClusterAction>) {
+        const REASON_CHARS_MAX: usize = 500;
+        let now = self.reported_end.unwrap_or(now);
+        self.end_stall(now, id, out);
+        if self.job(id).and_then(|view| view.job()).is_some_and(|job| job.has_finished_all()) {
+            self.record_ended_before_preemption(id, None, out);
+        }
+        let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
+        let is_preempted = status != exit::OK && self.is_rerun_forbidden(id) && self.is_preempted_script(id);
+        let is_preempted = is_preempted || self.fatal_preemptor(id).is_some();
+        let state = if is_preempted { Some(JobEndState::Preempted) } else { state };
+        let state = state.filter(|state| *state != JobEndState::from_exit_status(status));
+        if status == exit::OK {
+            self.record_kernel_timing(now, id, out);
+        }
+        let reason = if status == exit::OK { String::new() } else { self.failure_reason_of(id, status) };
+        let reason = reason.chars().take(REASON_CHARS_MAX).collect();
+        if status != exit::OK {
+            self.keep_files_for_resume(id, out);
+        }
+        self.commit(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
+    }
+
+    fn failure_reason_of(&self, id: JobId, status: u8) -> String {
+        let Some(live) = self.jobs.get(&id) else { return String::new() };
+        let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
+        match live.faults().refused_by.first_key_value() {
+            Some((node, (_, why)))
+                if status == exit::DC_ERROR
+                    && live.faults().failure_reason.is_empty()
+                    && !entries.any(|entry| entry.phase == SubtaskPhase::Failed) =>
+            {
+                format!("{} cannot run it: {why}", self.node_name(*node))
+            }
+            _ if status == exit::DC_ERROR
+                && live.job.as_ref().is_some_and(|job| job.has_lost_too_many_starters()) =>
+            {
+                "its starter died repeatedly: see the log of dcd on its nodes".to_owned()
+            }
+            _ => self.denied_rerun_text(id).unwrap_or_else(|| live.faults().failure_reason.clone()),
+        }
+    }
+
+    /// Archives a job that has ended: its short record and its final state are kept.
+    pub(crate) fn archive_job(&mut self, now: Tick, id: JobId, past: Option<ArchivedJobState>) {
+        let Some(entry) = self.durable.jobs.get(&id) else { return };
+        let at = entry.end.as_ref().map_or(now, |over| over.at.min(now));
+        self.shorten_job_record(id, past.as_ref());
+        if let Some(live) = self.jobs.get_mut(&id) {
+            live.set_ended(at, past);
+        }
+        self.ended_jobs.insert((at, id));
+        self.ended_bytes += self.archived_job_bytes(id);
+    }
+
+    /// Shrinks a replayed job that has ended to its archived form, so that a standby needs no more memory than its
+    /// leader.
+    pub fn shrink_replayed(&mut self, id: JobId) {
+        let Some(entry) = self.durable.jobs.get_mut(&id) else { return };
+        let Some(ReplayedJobState::Unfinished(open)) = &entry.replayed else { return };
+        let Some(past) = ArchivedJobState::from_durable(&open.1) else { return };
+        entry.replayed = Some(ReplayedJobState::Archived(past.clone()));
+        self.shorten_job_record(id, Some(&past));
+    }
+
+    /// Drops the lists of an ended job's record, unless a resume needs them.
+    fn shorten_job_record(&mut self, id: JobId, past: Option<&ArchivedJobState>) {
+        let Some(entry) = self.durable.jobs.get_mut(&id) else { return };
+        let is_resumable = past.is_some_and(|past| entry.is_resumable(past));
+        if let Some(short) =
+            self.shorten_record.filter(|_| !is_resumable).and_then(|of| of(&entry.record.bytes()))
+        {
+            entry.record = crate::cluster::state::job_records::StoredJobRecord::without_delta(short.into());
+            self.durable.record_bases.prune(entry.uid);
+        }
+    }
+
+    /// Memory kept for a job that has ended, in bytes.
+    fn archived_job_bytes(&self, id: JobId) -> u64 {
+        let entry = self
+            .durable
+            .jobs
+            .get(&id)
+            .map_or(0, |entry| entry.record.len() + entry.resource_request.inputs.len());
+        let past =
+            self.jobs.get(&id).and_then(|live| live.archived.as_ref()).map_or(0, |past| past.bytes().len());
+        (entry + past) as u64 + JOB_OVERHEAD_BYTES
+    }
+
+    /// Forgets ended jobs that are too old, or while there are too many or they take too much memory; the
+    /// oldest first.
+    pub(crate) fn expire_ended_jobs(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let now = self.confirmed_time(now);
+        while let Some((since, id)) = self.ended_jobs.first().copied() {
+            let is_old = since.saturating_add(self.config.ended_retention_ns) <= now;
+            let are_many = self.ended_jobs.len() > self.config.ended_jobs_max;
+            // The most recently ended job is always kept.
+            let are_large = self.ended_bytes > self.config.ended_bytes_max && self.ended_jobs.len() > 1;
+            if !is_old && !are_many && !are_large {
+                return;
+            }
+            self.remove_kept_files(id, out);
+            self.forget_job(since, id, out);
+        }
+    }
+
+    fn forget_job(&mut self, since: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        self.ended_bytes -= self.archived_job_bytes(id);
+        self.ended_jobs.remove(&(since, id));
+        self.jobs.remove(&id);
+        self.commit(ClusterRecord::Forgotten { job: id }, out);
+    }
+
+    /// Forgets the previous run of a job that its user resubmits to resume it.
+    ///
+    /// # Errors
+    /// The number of the job with this UUID, if it has not ended or is another user's.
+    pub(crate) fn forget_previous_run(
+        &mut self,
+        uuid: JobUuid,
+        uid: u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> Result<(), JobId> {
+        let Some(id) = self.durable.job_by_uuid.get(&uuid).copied() else { return Ok(()) };
+        let is_its = self.durable.jobs.get(&id).is_some_and(|entry| entry.uid == uid);
+        let ended = self.ended_jobs.iter().find(|(_, ended)| *ended == id && is_its).copied();
+        let (since, _) = ended.ok_or(id)?;
+        self.forget_job(since, id, out);
+        Ok(())
+    }
+}

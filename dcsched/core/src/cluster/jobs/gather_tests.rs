@@ -1,0 +1,159 @@
+//! Tests that a gather starts at once on a full cluster, and gives its user nothing else.
+
+use super::*;
+use crate::cluster::tests::{SECOND, TestCluster, spec};
+use crate::cluster::{ClusterEvent, DecodedSubmission, QueuePolicy, SchedulingPolicy, SiteCalendar};
+use crate::job::{JobPhase, JobSpec};
+use dc_model::cluster::{NodeRequest, ResourceRequest};
+use dc_model::job::MergeTarget;
+use dc_model::wire::FromStarter;
+use dc_model::{JobUuid, MpiFamily, Outcome, ResultMeta, SubtaskId};
+
+/// The job's number, or the text of its refusal.
+fn submit(
+    world: &mut TestCluster,
+    key: u8,
+    uid: u32,
+    spec: JobSpec,
+    resource_request: ResourceRequest,
+) -> Result<JobId, String> {
+    let (uuid, record) = (JobUuid([key; 16]), vec![1; spec.needs.len()].into());
+    let job = JobSubmission {
+        uuid,
+        key: [key; 16],
+        uid,
+        resource_request: Box::new(resource_request),
+        record,
+        decoded: DecodedSubmission::from_spec(spec),
+    };
+    world.step(ClusterEvent::Submit { request: key.into(), job: Box::new(job) });
+    world.sync();
+    let refusal = world.actions.iter().find_map(|action| match action {
+        ClusterAction::Refused { request, text, .. } if *request == u64::from(key) => Some(text.clone()),
+        _ => None,
+    });
+    refusal.map_or_else(|| Ok(world.cluster.job_by_uuid(uuid).unwrap()), Err)
+}
+
+/// Sets up nodes a to d of one core, a job with results on a and b that waits for its merge, and a job with this
+/// request on all nodes.
+fn cluster_with_merging_job(behind: NodeRequest) -> (TestCluster, JobId) {
+    let mut world = TestCluster::new();
+    ["a", "b"].iter().for_each(|name| _ = world.add_node(name, 1));
+    let mut merged = spec(&[1, 1]);
+    merged.options.merges.push(MergeTarget::concat("/all"));
+    let job =
+        submit(&mut world, 1, 1000, merged, ResourceRequest { detached: true, ..ResourceRequest::default() })
+            .unwrap();
+    let next = world.submit_with(
+        2,
+        &[1; 8],
+        ResourceRequest { nodes: behind, detached: true, ..ResourceRequest::default() },
+    );
+    ["c", "d"].iter().for_each(|name| _ = world.add_node(name, 1));
+    assert_eq!(
+        submit_gather(&mut world, 3, job, &["a", "b"]),
+        Err(format!("there is no allocation {job} any more"))
+    );
+    for subtask in [0, 1].map(SubtaskId) {
+        let (node, attempt, ..) = world.launched.remove(&(job, subtask)).unwrap();
+        let report = Box::new(FromStarter::Ended {
+            subtask,
+            attempt,
+            outcome: Outcome::Exited(0),
+            ran_ns: SECOND,
+            stopped: false,
+            checkpoint: None,
+            progress_cells: 0,
+            result: Some(ResultMeta { len: 5 * GATHER_BYTES_PER_S_MIN, crc: 0 }),
+            oom_seen: false,
+            usage: Default::default(),
+        });
+        world.step(ClusterEvent::StarterReport { node, job: JobUuid([1; 16]), starter: 1, seq: 1, report });
+        world.sync();
+    }
+    assert_eq!(world.nodes_of(next).len(), 4, "no core is kept for the gather");
+    (world, job)
+}
+
+fn gather_request(of: JobId, nodes: &[&str]) -> (JobSpec, ResourceRequest) {
+    let mut gang = spec(&vec![1; nodes.len()]);
+    gang.options.mpi = Some(MpiFamily::Pmi);
+    let nodes =
+        NodeRequest { only: nodes.iter().map(|name| (*name).to_owned()).collect(), ..NodeRequest::default() };
+    (gang, ResourceRequest { nodes, allocation: Some(of), detached: true, ..ResourceRequest::default() })
+}
+
+fn submit_gather(world: &mut TestCluster, key: u8, of: JobId, nodes: &[&str]) -> Result<JobId, String> {
+    let (spec, request) = gather_request(of, nodes);
+    submit(world, key, 1000, spec, request)
+}
+
+fn is_stopped(world: &TestCluster, id: JobId) -> bool {
+    !matches!(world.cluster.job(id).unwrap().phase(), JobPhase::Running)
+}
+
+#[test]
+fn gather_starts_on_full_cluster_and_ends_with_its_job() {
+    let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
+    let id = submit_gather(&mut world, 4, job, &["a", "b", "c"]).unwrap();
+    let launches =
+        world.actions.iter().filter(|it| matches!(it, ClusterAction::LaunchGang { job, .. } if *job == id));
+    assert_eq!(launches.count(), 3);
+    assert_eq!(
+        submit_gather(&mut world, 5, job, &["a", "b"]),
+        Err(format!("job {job} has had a gather already"))
+    );
+    assert!(!is_stopped(&world, id));
+    world.step(ClusterEvent::MergeEnded { job, status: 0 });
+    world.sync();
+    assert!(is_stopped(&world, id));
+}
+
+#[test]
+fn gather_preempts_nothing() {
+    let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
+    let queues = vec![
+        QueuePolicy { name: "main".to_owned(), preempt_grace_ns: 0, ..QueuePolicy::default() },
+        QueuePolicy { name: "urgent".to_owned(), preempts: vec![0], ..QueuePolicy::default() },
+    ];
+    world.step(ClusterEvent::Policy(Box::new((
+        SchedulingPolicy { queues, ..SchedulingPolicy::default() },
+        SiteCalendar::default(),
+    ))));
+    let stops = |world: &TestCluster| {
+        world.actions.iter().filter(|it| matches!(it, ClusterAction::Stop { .. })).count()
+    };
+    let (gang, mut request) = gather_request(job, &["a", "b"]);
+    request.scheduling.queue = "urgent".to_owned();
+    submit(&mut world, 4, 1000, gang.clone(), request.clone()).unwrap();
+    assert_eq!(stops(&world), 0);
+    submit(&mut world, 5, 1000, gang, ResourceRequest { allocation: None, ..request }).unwrap();
+    assert_eq!(stops(&world), 2, "the same job does if it is no gather");
+}
+
+#[test]
+fn gather_time_limit_follows_from_result_size() {
+    let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
+    let id = submit_gather(&mut world, 4, job, &["a", "b"]).unwrap();
+    assert_eq!(world.cluster.job(id).unwrap().time_limit_ns(), Some(70 * SECOND));
+}
+
+#[test]
+fn invalid_gather_requests_are_refused() {
+    let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
+    let refused =
+        |result: Result<JobId, String>, why: &str| assert!(result.unwrap_err().contains(why), "{why}");
+    refused(submit_gather(&mut world, 4, job, &["a", "c", "d"]), "one rank on each node");
+    refused(submit_gather(&mut world, 5, job, &["a", "a"]), "one rank on each node");
+    refused(submit_gather(&mut world, 6, job, &["a", "e"]), "node e does not answer");
+    let (gang, request) = gather_request(job, &["a", "b"]);
+    refused(submit(&mut world, 7, 1001, gang.clone(), request.clone()), "another user's");
+    refused(submit(&mut world, 8, 1000, spec(&[1, 1]), request.clone()), "only the gather");
+    let mut wide = gang;
+    wide.needs[0].cores = 2;
+    refused(submit(&mut world, 9, 1000, wide, request), "only the gather");
+    let (mut world, job) =
+        cluster_with_merging_job(NodeRequest { exclusive: true, ..NodeRequest::default() });
+    refused(submit_gather(&mut world, 4, job, &["a", "b"]), "node a runs an exclusive job");
+}

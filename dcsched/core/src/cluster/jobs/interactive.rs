@@ -1,0 +1,55 @@
+//! Interactive jobs: those of salloc, and of an srun outside of a job. The command runs on another host, and the job's
+//! script is a placeholder that only waits. docs/design/cluster-states.md has the table.
+
+use crate::cluster::{Cluster, JobId};
+use dc_model::SubtaskId;
+use dc_model::cluster::ResourceRequest;
+
+/// Whether a request is an interactive job's. Batch scripts are always detached.
+pub(crate) fn is_interactive(request: &ResourceRequest) -> bool {
+    !request.detached && request.no_requeue && request.own_allocation.is_some()
+}
+
+impl Cluster {
+    /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.
+    pub(crate) fn is_client_absent(&self, id: JobId) -> bool {
+        self.job(id)
+            .is_some_and(|view| is_interactive(view.resource_request()) && view.subscriber_count() == 0)
+    }
+
+    /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
+    /// late.
+    pub(crate) fn has_lost_client(&self, id: JobId) -> bool {
+        self.is_client_absent(id) && self.jobs.get(&id).is_some_and(|live| live.had_subscriber)
+    }
+
+    /// Whether an interactive job with `--no-kill` holds a node that can run its placeholder.
+    pub(crate) fn can_move_placeholder(&self, id: JobId) -> bool {
+        let is_left = |node: &_| self.is_in_service(*node) && !self.has_node_refused(*node, id);
+        self.has_movable_placeholder(id)
+            && self.allocation_cpus(id).is_some_and(|holds| holds.keys().any(is_left))
+    }
+
+    /// Whether the placeholder of an interactive job with `--no-kill` was lost, and is not launched again yet.
+    pub(crate) fn has_lost_placeholder(&self, id: JobId) -> bool {
+        let interruption = || self.job(id)?.interruption(SubtaskId(0))?.attempt;
+        self.has_movable_placeholder(id) && interruption().is_some() && !self.is_being_stopped(id)
+    }
+
+    /// Whether a lost placeholder is about to be launched on another of the job's nodes. The job's steps run on.
+    pub(crate) fn is_moving_placeholder(&self, id: JobId) -> bool {
+        self.has_lost_placeholder(id) && self.can_move_placeholder(id)
+    }
+
+    /// Whether a job's latest launch is that of a moved placeholder, and so not the job's start.
+    pub(crate) fn has_moved_placeholder(&self, id: JobId) -> bool {
+        self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.reruns() > 0)
+    }
+
+    fn has_movable_placeholder(&self, id: JobId) -> bool {
+        self.durable
+            .jobs
+            .get(&id)
+            .is_some_and(|entry| entry.resource_request.no_kill && is_interactive(&entry.resource_request))
+    }
+}

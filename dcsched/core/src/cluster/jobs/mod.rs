@@ -1,0 +1,13 @@
+//! Running jobs: their actions, allocations, scripts, steps and ends.
+
+pub(super) mod allocation;
+pub(super) mod apply;
+pub(super) mod array_lanes;
+pub(super) mod ended;
+pub(super) mod gather;
+pub(super) mod interactive;
+pub(super) mod rerun;
+pub(super) mod resume;
+pub(super) mod script;
+pub(super) mod step;
+pub(super) mod step_failure;

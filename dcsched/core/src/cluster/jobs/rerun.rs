@@ -1,0 +1,66 @@
+//! Jobs that are not rerun because they would overwrite their files (see the job's `rerun` module): what the cluster
+//! sends them, and how they end.
+
+use crate::cluster::state::durable::JobEntry;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::JobEvent;
+use dc_model::cluster::RankProgress;
+use dc_model::syntax::restart_on::FILES_PROTECTED_MESSAGE;
+use dc_model::wire::FileFootprint;
+use dc_model::{Outcome, Tick};
+
+impl JobEntry {
+    /// Whether the job was preempted since it last started.
+    pub(crate) fn is_run_preempted(&self) -> bool {
+        let preemptions = &self.incidents().preemptions;
+        preemptions.count > 0 && self.started_at.is_some_and(|started_at| started_at <= preemptions.at)
+    }
+}
+
+impl Cluster {
+    /// Whether a job would fail if it were stopped after it has written files.
+    #[must_use]
+    pub fn protects_files(&self, id: JobId) -> bool {
+        self.job(id).and_then(|view| view.job()).is_some_and(|job| job.protects_files())
+    }
+
+    /// Notifies a job that its kernel uses dc, which is known because it reports progress.
+    pub(crate) fn record_kernel_uses_dc(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        progress: &[RankProgress],
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.protects_files(id) {
+            let event = |&RankProgress { subtask, attempt, checkpoints, .. }| JobEvent::Footprint {
+                subtask,
+                attempt,
+                footprint: FileFootprint::from_progress_slot(checkpoints),
+            };
+            self.step_job_with_events(now, id, progress.iter().map(event), out);
+        }
+    }
+
+    /// The node and the outcome of the attempt that was not run again.
+    fn attempt_denied_rerun(&self, id: JobId) -> Option<(&str, Outcome)> {
+        let job = self.job(id)?.job()?;
+        let entry = &job.durable().subtasks[job.refused_rerun()?.index()];
+        Some((self.node_name(entry.node), entry.last_outcome?))
+    }
+
+    /// The job that preempted this one, if this one ends because of that.
+    pub(crate) fn fatal_preemptor(&self, id: JobId) -> Option<JobId> {
+        let entry = self.durable.jobs.get(&id).filter(|entry| entry.is_run_preempted())?;
+        self.attempt_denied_rerun(id).map(|_| entry.incidents().preemptions.by)
+    }
+
+    /// Why a job has ended, if it was not run again.
+    pub(crate) fn denied_rerun_text(&self, id: JobId) -> Option<String> {
+        let (node, outcome) = self.attempt_denied_rerun(id)?;
+        Some(match self.fatal_preemptor(id) {
+            Some(by) => format!("preempted by job {by}; {FILES_PROTECTED_MESSAGE}"),
+            None => format!("a rank on {node}: {outcome}; {FILES_PROTECTED_MESSAGE}"),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Jobs that end early and can be resumed (`dcrun --resume JOB`): the scheduler keeps their whole records, and nodes
+//! their checkpoints and results, until they are forgotten. docs/design/cluster-states.md has the rules.
+
+use crate::cluster::state::durable::JobEntry;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{ArchivedJobState, SubtaskPhase};
+use dc_model::cluster::ClusterRecord;
+use dc_model::exit;
+use dc_model::job::RunInputs;
+
+/// A client gets a job's record and state in one message; a longer record would lose its lists on the way.
+const RESUMABLE_BYTES_MAX: usize = 14 << 20;
+
+impl JobEntry {
+    /// Whether the job is of a resumable kind: not a script with an allocation, and not a job that continues from its
+    /// own directory.
+    fn is_resumable_kind(&self) -> bool {
+        self.resource_request.own_allocation.is_none()
+            && RunInputs::decode(&self.resource_request.inputs)
+                .is_ok_and(|inputs| inputs.shared_directory.is_empty())
+    }
+
+    /// Whether nodes keep the job's directories after its end.
+    pub fn keeps_files(&self) -> bool {
+        self.resource_request.keep_dirs || self.resource_request.waits.awaits_resume
+    }
+
+    /// Whether an ended job has left anything to resume from.
+    pub fn is_resumable(&self, past: &ArchivedJobState) -> bool {
+        let has_done = || {
+            past.decode().is_ok_and(|state| {
+                state
+                    .subtasks
+                    .iter()
+                    .any(|entry| matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging))
+            })
+        };
+        past.status != exit::OK
+            && self.is_resumable_kind()
+            && self.record.len() + past.bytes().len() <= RESUMABLE_BYTES_MAX
+            && (self.resource_request.waits.awaits_resume || has_done())
+    }
+}
+
+impl Cluster {
+    /// Records that the files of a job that is about to end early are kept, if it may have any.
+    pub(crate) fn keep_files_for_resume(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let (Some(job_entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
+        let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
+        let has_files = live.has_checkpoints
+            || !job_entry.resource_request.resume_state.is_empty()
+            || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
+        if has_files && job_entry.is_resumable_kind() {
+            self.commit(ClusterRecord::FilesKept { job: id }, out);
+        }
+    }
+
+    /// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
+    /// checkpoints for the node that needs them.
+    pub(crate) fn open_starters_on_earlier_nodes(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let before = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.spec().resume_state.clone());
+        for node in before.iter().flat_map(|before| before.nodes.iter().copied()) {
+            if self.node(node).is_some_and(|view| view.is_connected()) && self.set_has_starter(id, node, true)
+            {
+                out.push(ClusterAction::OpenStarter { node, job: id });
+            }
+        }
+    }
+
+    /// The nodes that an ended job has run on, in this run and in those that it was resumed from.
+    pub(crate) fn nodes_with_files(&self, id: JobId) -> Vec<NodeId> {
+        let state = self.jobs.get(&id).and_then(|live| live.archived.as_ref()?.decode().ok());
+        state.map(|state| state.nodes).unwrap_or_default()
+    }
+
+    /// Removes the kept files of a job that is about to be forgotten. A disconnected node removes its files when it
+    /// registers.
+    pub(crate) fn remove_kept_files(&self, id: JobId, out: &mut Vec<ClusterAction>) {
+        if let Some(entry) = self
+            .durable
+            .jobs
+            .get(&id)
+            .filter(|entry| entry.keeps_files() && !entry.resource_request.keep_dirs)
+        {
+            let nodes = self.nodes_with_files(id).into_iter();
+            out.extend(nodes.map(|node| ClusterAction::CloseStarter { node, job: entry.uuid, remove: true }));
+        }
+    }
+}

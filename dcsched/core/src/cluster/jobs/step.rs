@@ -1,0 +1,533 @@
+//! Steps: jobs in a running script whose tasks start together, on nodes that the step names in order. A step takes cores
+//! from the script's allocation. One that overlaps has a copy of that pool, and the steps of an array's task without an
+//! allocation share a copy of the task's cores. docs/design/cluster-states.md has the rules.
+
+use crate::cluster::scheduling::placement::PlacementResult;
+use crate::cluster::state::core_pool::NodeCorePool;
+use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
+use crate::core_pool::RankPlacement;
+use crate::job::{Job, JobEvent, JobSpec, MaxSubtaskNeed};
+use dc_model::cluster::{ResourceRequest, StepRequest};
+use dc_model::syntax::hostlist;
+use dc_model::{CpuBind, GresCounts, GresDevice, Record, StopReason, SubtaskId, Tick, slurm};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The cores of a task go to other jobs at its end, so its steps get no grace period.
+const STOPPED_BY_SIGKILL: StopReason = StopReason::Signal(9);
+const NODE_CONFIG_UNAVAILABLE: &str = "Requested node configuration is not available";
+
+/// A script's job, and the index of its task if it is an array.
+pub(crate) type ScriptTaskKey = (JobId, Option<u32>);
+/// Key of a step's core pools: the script, and the step if the pools are its own.
+type StepPoolsKey = (ScriptTaskKey, Option<JobId>);
+
+#[derive(Default, Debug)]
+pub(crate) struct StepTracker {
+    /// The steps that have not ended.
+    unfinished: BTreeSet<(ScriptTaskKey, JobId)>,
+    /// How many steps each script has had.
+    counts: BTreeMap<ScriptTaskKey, u32>,
+    pub pools: BTreeMap<StepPoolsKey, BTreeMap<NodeId, NodeCorePool>>,
+}
+
+impl StepTracker {
+    /// The srun steps of a script or task that have not ended.
+    pub fn steps_of_run(&self, script: ScriptTaskKey) -> impl Iterator<Item = JobId> + '_ {
+        self.unfinished.range((script, 0)..=(script, JobId::MAX)).map(|(_, step)| *step)
+    }
+
+    pub fn has_steps_of(&self, script: JobId) -> bool {
+        !self.unfinished.is_empty()
+            && self
+                .unfinished
+                .range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX))
+                .next()
+                .is_some()
+    }
+}
+
+/// The subtask that runs a script, or the task of an array with this index.
+pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskId> {
+    match (&script.spec().options.array, task) {
+        (Some(array), Some(index)) => array.subtask(index),
+        (None, None) => Some(SubtaskId(0)),
+        _ => None,
+    }
+}
+
+/// The cores and devices that a step needs on one node.
+struct StepNodeDemand {
+    tasks: u32,
+    cores: u32,
+    /// The devices of each task, or of all.
+    devices: (GresCounts, u32),
+}
+
+impl StepNodeDemand {
+    fn for_all_nodes(spec: &JobSpec, request: &ResourceRequest, step: &StepRequest) -> Vec<Self> {
+        let (each, options) = (MaxSubtaskNeed::from_needs(&spec.needs).cores, &spec.options);
+        let share = |tasks: u32| Self {
+            tasks,
+            // CPUs by number may be any of the script's.
+            cores: if matches!(spec.bind(), CpuBind::Fixed(_)) {
+                u32::MAX
+            } else {
+                tasks.saturating_mul(each)
+            },
+            devices: step
+                .resources
+                .clone()
+                .map_or_else(|| (options.resources.clone(), tasks), |all| (all, 1)),
+        };
+        let runs = slurm::task_runs(options.ranks, request.nodes.nodes_min, step.plane);
+        slurm::tasks_per_node(&runs).into_iter().map(share).collect()
+    }
+
+    /// The number of cores that the share takes from a pool, if they and its devices are free.
+    fn cores_taken_from(&self, pool: &NodeCorePool, may_overcommit: bool) -> Option<u32> {
+        let cores = if may_overcommit { self.cores.min(pool.carved_count()) } else { self.cores };
+        let (devices, times) = &self.devices;
+        (pool.free_count() >= cores
+            && (devices.is_empty() || devices.times_in(&pool.device_pool.free) >= *times))
+            .then_some(cores)
+    }
+}
+
+/// The first of these pools that fit the shares, one after another, with the cores to take from each.
+fn choose_step_nodes<'a>(
+    shares: &[StepNodeDemand],
+    may_overcommit: bool,
+    mut pools: impl Iterator<Item = (NodeId, &'a NodeCorePool)>,
+) -> Option<Vec<(NodeId, u32)>> {
+    let first = |share: &StepNodeDemand| {
+        pools.find_map(|(node, pool)| Some((node, share.cores_taken_from(pool, may_overcommit)?)))
+    };
+    shares.iter().map(first).collect()
+}
+
+fn does_step_fit(shares: &[StepNodeDemand], may_overcommit: bool, pools: &[(NodeId, NodeCorePool)]) -> bool {
+    choose_step_nodes(shares, may_overcommit, pools.iter().map(|(node, pool)| (*node, pool))).is_some()
+}
+
+impl Cluster {
+    pub(crate) fn step_request_of(
+        &self,
+        id: JobId,
+    ) -> Option<(ScriptTaskKey, &ResourceRequest, &StepRequest)> {
+        let request = &self.durable.jobs.get(&id)?.resource_request;
+        let step = request.step.as_deref()?;
+        Some(((request.allocation?, step.task), request, step))
+    }
+
+    /// The steps and other jobs that have not ended in a script. With `task`, those of other tasks are left out.
+    #[must_use]
+    pub fn steps_of(&self, script: JobId, task: Option<u32>) -> Vec<JobId> {
+        let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
+        let mut ids: BTreeSet<JobId> = self.steps.unfinished.range(range).map(|(_, id)| *id).collect();
+        let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
+        let is_of_other = |id: JobId| task.zip(self.array_task_of(id)).is_some_and(|(task, its)| its != task);
+        ids.extend(
+            held.filter(|id| **id != script && self.step_request_of(**id).is_none() && !is_of_other(**id)),
+        );
+        ids.into_iter().collect()
+    }
+
+    /// Where a script or one of its tasks runs.
+    #[must_use]
+    pub fn placement_of(&self, script: JobId, task: Option<u32>) -> Option<&RankPlacement> {
+        let job = self.job(script).filter(|view| view.is_script())?.job()?;
+        Some(&job.running(script_subtask(job, task)?)?.placement)
+    }
+
+    /// Whether the submission of an srun step or of a task's job has to wait, as it would be refused for a transient
+    /// reason.
+    #[must_use]
+    pub fn must_step_wait(&self, request: &ResourceRequest) -> bool {
+        let step = request.allocation.zip(request.step.as_ref());
+        step.is_some_and(|(script, step)| {
+            !self.has_disk_space || self.is_script_unreported(script, step.task)
+        }) || request
+            .allocation
+            .zip(request.array_task)
+            .is_some_and(|(array, task)| self.is_script_unreported(array, Some(task)))
+    }
+
+    /// Whether a script or task, or one of its nodes, has not been reported since the scheduler's restart, or its
+    /// placeholder is moving. Its steps cannot be judged until then.
+    #[must_use]
+    pub fn is_script_unreported(&self, script: JobId, task: Option<u32>) -> bool {
+        let is_unknown = || {
+            let job = self.job(script)?.job()?;
+            let subtask = script_subtask(job, task)?;
+            Some(job.is_unreported(subtask, job.durable().subtasks.get(subtask.index())?.attempt))
+        };
+        self.allocation_cpus(script)
+            .is_some_and(|holds| holds.keys().any(|node| self.unreported_nodes.contains(node)))
+            || is_unknown() == Some(true)
+            || self.is_moving_placeholder(script)
+    }
+
+    /// The nodes of a script or task that runs on `node`, with its cores on each. That node is the first.
+    #[must_use]
+    pub fn nodes_of_script(&self, script: JobId, node: NodeId) -> Vec<(NodeId, u32)> {
+        let Some(view) = self.job(script) else { return Vec::new() };
+        let Some(options) = view.job().map(|job| &job.spec().options) else { return Vec::new() };
+        if view.resource_request().own_allocation.is_none() {
+            let whole = self.nodes.get(&node).filter(|_| view.resource_request().nodes.exclusive);
+            return vec![(node, whole.map_or(options.cores, |it| it.cores.core_count()))];
+        }
+        let mut own: Vec<_> = self
+            .allocation_cores(script)
+            .filter(|(id, _)| self.are_in_same_lane(script, node, *id))
+            .collect();
+        own.sort_by_key(|(id, _)| (*id != node, hostlist::natural_sort_key(self.node_name(*id))));
+        own
+    }
+
+    #[must_use]
+    pub fn cores_on(&self, id: JobId, node: NodeId) -> u32 {
+        self.jobs.get(&id).map_or(0, |live| live.node_shares.cores_on(node))
+    }
+
+    /// Numbers a new step, or refuses one that its script has no room for even when it is idle.
+    pub(crate) fn admit_step(&self, job: &mut JobSubmission) -> Result<(), String> {
+        let (spec, request) = (job.decoded.spec(), &mut *job.resource_request);
+        let is_step = spec.options.is_step
+            && spec.may_span_nodes()
+            && spec.needs.len() == spec.options.ranks as usize
+            && (1..=spec.options.ranks).contains(&request.nodes.nodes_min)
+            && request.own_allocation.is_none();
+        let (Some(id), Some(mut step), true) =
+            (request.allocation, request.step.as_deref().cloned(), is_step)
+        else {
+            return Err("it is not a valid step of a script".to_owned());
+        };
+        let is_own = self
+            .job(id)
+            .is_some_and(|view| view.uid() == job.uid && view.phase() == crate::job::JobPhase::Running);
+        let at = self.placement_of(id, step.task).filter(|_| is_own && !self.is_being_requeued(id));
+        let at = at.ok_or("Job/step already completing or completed")?;
+        step.number = self.steps.counts.get(&(id, step.task)).copied().unwrap_or(0);
+        (step.cpus, step.devices) = match self.durable.allocations.contains_key(&id) {
+            true => Default::default(),
+            false => (at.cpus.clone(), at.devices.clone()),
+        };
+        request.no_kill &= self.job(id).is_some_and(|script| script.resource_request().no_kill);
+        let own = self.nodes_of_script(id, at.node);
+        let is_own = |name: &String| own.iter().any(|(node, _)| self.node_name(*node) == name);
+        let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node);
+        // The script's variables still name a lost node. `place_step` decides if the step can do without it.
+        let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
+        request.nodes.only.retain(|name| names_lost_node || is_own(name));
+        let idle: Vec<_> = self.idle_pools(id, request, &step).collect();
+        if let CpuBind::Fixed(masks) = spec.bind() {
+            let has_all = |pool: &NodeCorePool| {
+                let cpus = pool.cpus_of(&pool.pick_free_cores(pool.free_count()));
+                masks.iter().all(|mask| mask.intersection(&cpus) == *mask)
+            };
+            if !idle.iter().all(|(_, pool)| has_all(pool)) {
+                return Err("CPU binding outside of job step allocation".to_owned());
+            }
+        }
+        let shares = StepNodeDemand::for_all_nodes(spec, request, &step);
+        if !names_lost_node && !does_step_fit(&shares, spec.options.oversubscribe, &idle) {
+            return Err(NODE_CONFIG_UNAVAILABLE.to_owned());
+        }
+        request.step = Some(Arc::new(step));
+        Ok(())
+    }
+
+    /// The nodes that a step may use, in its order.
+    fn step_nodes<'a>(&'a self, request: &'a ResourceRequest) -> impl Iterator<Item = NodeId> + 'a {
+        let mut visited = BTreeSet::new();
+        request
+            .nodes
+            .only
+            .iter()
+            .filter_map(|name| self.node_by_name(name))
+            .filter(move |node| visited.insert(*node))
+    }
+
+    /// Copies of the script's pools on these nodes, with all cores free.
+    fn idle_pools<'a>(
+        &'a self,
+        script: JobId,
+        request: &'a ResourceRequest,
+        step: &'a StepRequest,
+    ) -> impl Iterator<Item = (NodeId, NodeCorePool)> + 'a {
+        self.step_nodes(request).filter_map(move |node| {
+            let (cpus, devices) = match self.durable.allocations.get(&script) {
+                Some(held) => {
+                    (held.cpus_by_node.get(&node)?, held.devices.get(&node).map_or(&[][..], |all| all))
+                }
+                None => (&step.cpus, &step.devices[..]),
+            };
+            let all = &self.nodes.get(&node).filter(|it| it.cores.core_count() > 0)?.cores;
+            Some((node, all.shared_pool(cpus, devices)))
+        })
+    }
+
+    /// The key of a step's own core pools; `None` if the job uses the pools of its allocation.
+    pub(crate) fn step_pools_key(&self, id: JobId) -> Option<StepPoolsKey> {
+        if self.steps.unfinished.is_empty() {
+            return None;
+        }
+        let (script, _, step) = self.step_request_of(id)?;
+        let holds = self
+            .durable
+            .jobs
+            .get(&script.0)
+            .is_some_and(|entry| entry.resource_request.own_allocation.is_some());
+        (step.overlaps || !holds).then_some((script, step.overlaps.then_some(id)))
+    }
+
+    pub(crate) fn has_steps_with_pools(&self, script: JobId) -> bool {
+        let mut steps =
+            self.steps.unfinished.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX));
+        steps.any(|(_, id)| self.step_pools_key(*id).is_some())
+    }
+
+    /// Creates a step's own core pools on the nodes that have registered.
+    pub(crate) fn create_step_pools(&mut self, id: JobId) {
+        let (Some(key), Some(((script, _), request, step))) =
+            (self.step_pools_key(id), self.step_request_of(id))
+        else {
+            return;
+        };
+        if self.steps.pools.get(&key).is_none_or(|pools| pools.len() < request.nodes.only.len()) {
+            let idle: Vec<_> = self.idle_pools(script, request, step).collect();
+            let pools = self.steps.pools.entry(key).or_default();
+            idle.into_iter().for_each(|(node, pool)| _ = pools.entry(node).or_insert(pool));
+        }
+    }
+
+    /// Gives a step all its cores, or none.
+    pub(crate) fn place_step(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        let spec = self.jobs.get(&id).and_then(|live| live.job.as_deref()).map(|job| job.spec());
+        let (Some(((script, task), request, step)), Some(spec)) = (self.step_request_of(id), spec) else {
+            return PlacementResult::NoFit;
+        };
+        let shares = StepNodeDemand::for_all_nodes(spec, request, step);
+        let is_left = |node: &NodeId| {
+            self.durable.nodes.get(node).is_some_and(|visited| visited.is_up)
+                && self.holds_node(script, *node)
+                && self.task_has_node(script, task, *node)
+                && !self.has_node_refused(*node, id)
+        };
+        let left: BTreeSet<NodeId> = self.step_nodes(request).filter(is_left).collect();
+        let ready =
+            self.step_nodes(request).filter(|node| left.contains(node) && self.is_node_usable_for(id, *node));
+        let pools = ready.filter_map(|node| Some((node, self.pool(id, node)?)));
+        let Some(chosen) = choose_step_nodes(&shares, spec.options.oversubscribe, pools) else {
+            let is_whole = |name: &String| self.node_by_name(name).is_some_and(|node| left.contains(&node));
+            let is_whole = request.nodes.only.iter().all(is_whole);
+            // Admission has checked the fit, unless the script had lost a node.
+            let is_checked =
+                is_whole && self.durable.allocations.get(&script).is_none_or(|held| !held.has_lost_node);
+            let may_fit = || {
+                let idle = self.idle_pools(script, request, step).filter(|(node, _)| left.contains(node));
+                let idle: Vec<_> = idle.collect();
+                // After a restart a node's size is unknown until it has registered.
+                idle.len() < left.len() || does_step_fit(&shares, spec.options.oversubscribe, &idle)
+            };
+            if left.len() >= shares.len() && (is_checked || may_fit()) {
+                return PlacementResult::NeedsReservation;
+            }
+            // A forgotten node has no number, so 0 stands for it.
+            let lost = self.step_nodes(request).find(|node| !left.contains(node)).unwrap_or(0);
+            self.fail_waiting_step(now, id, (!is_whole).then_some(lost), out);
+            return PlacementResult::Placed;
+        };
+        let events = self.take_step_cores(now, id, &shares, |at| chosen.get(at).copied());
+        self.step_job_with_events(now, id, events, out);
+        PlacementResult::Placed
+    }
+
+    /// Ends a step that can never start: for lack of this node, or else for its size.
+    fn fail_waiting_step(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        lost: Option<NodeId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if let (Some(lost), Some(script)) = (lost, self.allocation_of(id))
+            && self.interrupt_script(id, lost, out)
+        {
+            // The signal has to reach the script before its srun fails.
+            self.stop_interrupted_runs(now, script, out);
+        }
+        let why = if lost.is_some() { "a node of its script has failed" } else { NODE_CONFIG_UNAVAILABLE };
+        self.stop_job(now, id, StopReason::Error, why.to_owned(), out);
+    }
+
+    /// Takes the node shares for a step's tasks on one node again, after a restart of the scheduler. `nodes`: the node
+    /// of each task.
+    pub(crate) fn recover_step_cores(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        nodes: &[NodeId],
+    ) -> Vec<JobEvent> {
+        self.create_step_pools(id);
+        let spec = self.job(id).and_then(|view| view.job()).map(Job::spec);
+        let (Some((_, request, step)), Some(spec)) = (self.step_request_of(id), spec) else {
+            return Vec::new();
+        };
+        let shares = StepNodeDemand::for_all_nodes(spec, request, step);
+        let own = crate::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
+        let cores = own.and_then(|at| {
+            shares.get(at)?.cores_taken_from(self.pool(id, node)?, spec.options.oversubscribe)
+        });
+        self.take_step_cores(now, id, &shares, |at| {
+            cores.filter(|_| own == Some(at)).map(|cores| (node, cores))
+        })
+    }
+
+    /// Takes the cores of a step's shares. `chosen` returns the node and the number of cores of the share at an index.
+    fn take_step_cores(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        shares: &[StepNodeDemand],
+        chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
+    ) -> Vec<JobEvent> {
+        let Some((_, request, step)) = self.step_request_of(id) else { return Vec::new() };
+        let runs = slurm::task_runs(
+            shares.iter().map(|share| share.tasks).sum(),
+            request.nodes.nodes_min,
+            step.plane,
+        );
+        let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
+        let (mut events, mut served) = (Vec::new(), BTreeSet::new());
+        // Ranks get their slots in the order of the node shares, so each run of tasks is one node share.
+        for (at, tasks) in runs {
+            let Some(((node, all), share)) = chosen(at as usize).zip(shares.get(at as usize)) else {
+                continue;
+            };
+            let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
+            let Some(pool) = self.pool_mut(id, node).filter(|pool| pool.free_count() >= count) else {
+                continue;
+            };
+            let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
+                (each, false) if !each.is_empty() => {
+                    pool.pick_with_devices(count, each, if is_shared { 1 } else { tasks })
+                }
+                _ if turn > 0 => (pick_cores_round_robin(pool, count, turn), Vec::new()),
+                _ => (pool.pick_free_cores(count), Vec::new()),
+            };
+            pool.device_pool.assign_with_cores(&cores, devices);
+            for mut event in
+                self.take_node_share(now, id, node, &cores, 0).into_iter().flat_map(|node_share| node_share.1)
+            {
+                if let JobEvent::NodeShareJoined(node_share) = &mut event {
+                    node_share.ranks_max = Some(tasks);
+                }
+                events.push(event);
+            }
+        }
+        events
+    }
+
+    /// Whether a step has devices that all its tasks on a node share.
+    pub(crate) fn shares_devices(&self, id: JobId) -> bool {
+        self.step_request_of(id).is_some_and(|(.., step)| step.resources.is_some())
+    }
+
+    pub(crate) fn devices_of_step(&self, id: JobId, node: NodeId) -> Vec<GresDevice> {
+        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else { return Vec::new() };
+        let node_shares = live.node_shares.iter().filter(|(_, node_share)| node_share.node == node);
+        node_shares
+            .flat_map(|(_, node_share)| pool.device_pool.devices_of_cores(&node_share.held_cores()))
+            .collect()
+    }
+
+    pub(crate) fn register_step(&mut self, id: JobId) {
+        if let Some((script, ..)) = self.step_request_of(id) {
+            self.steps.unfinished.insert((script, id));
+            self.reserve_step_number(id);
+        }
+    }
+
+    /// Keeps a step's number from being used again while its script runs.
+    pub(crate) fn reserve_step_number(&mut self, id: JobId) {
+        let Some((script, _, step)) = self.step_request_of(id) else { return };
+        let next = step.number.saturating_add(1);
+        if self.durable.jobs.get(&script.0).is_some_and(|entry| entry.end.is_none()) {
+            let count = self.steps.counts.entry(script).or_default();
+            *count = next.max(*count);
+        }
+    }
+
+    /// Cleans up after an ended job: a step, or a script whose steps end with it.
+    pub(crate) fn clean_up_steps(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        if let Some((script, ..)) = self.step_request_of(id) {
+            self.steps.unfinished.remove(&(script, id));
+            self.steps.pools.remove(&(script, Some(id)));
+            if self.steps.steps_of_run(script).next().is_none() {
+                self.steps.pools.remove(&(script, None));
+                self.allow_rerun(now, script.0, out);
+            }
+        }
+        let counted = self.steps.counts.range((id, None)..=(id, Some(u32::MAX))).map(|(script, _)| *script);
+        for script in counted.collect::<Vec<_>>() {
+            self.end_steps(now, script, STOPPED_BY_SIGKILL, out);
+        }
+    }
+
+    /// Kills the steps and other jobs of an array's task whose attempt this decision ends.
+    pub(crate) fn stop_steps_of_task(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        record: &Record,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if let Record::Done { subtask, .. }
+        | Record::AttemptFailed { subtask, .. }
+        | Record::GivenUp { subtask, .. } = record
+            && (!self.steps.counts.is_empty() || self.allocations.contains_key(&id))
+            && let Some(array) = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref())
+        {
+            // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
+            let has_time = matches!(record, Record::GivenUp { .. }) && self.allocation_cpus(id).is_some();
+            let reason = if has_time { super::allocation::STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
+            self.end_steps(now, (id, array.index(*subtask)), reason, out);
+        }
+    }
+
+    fn end_steps(
+        &mut self,
+        now: Tick,
+        (id, task): ScriptTaskKey,
+        reason: StopReason,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.steps.counts.remove(&(id, task));
+        // An allocation stops its jobs itself.
+        let Some(index) = task else { return };
+        // A rerun waits only for the steps of srun.
+        let others = self.jobs_of_task(id, index).map(|job| (job, STOPPED_BY_SIGKILL));
+        let steps = self.steps.steps_of_run((id, task)).map(|step| (step, reason));
+        for (step, reason) in steps.chain(others).collect::<Vec<_>>() {
+            self.stop_job(now, step, reason, format!("its task of array {id} has ended"), out);
+        }
+    }
+}
+
+/// Picks cores for an overlapping step. Successive steps start at different cores.
+fn pick_cores_round_robin(pool: &NodeCorePool, count: u32, turn: u32) -> Vec<u32> {
+    let mut free = pool.pick_free_cores(pool.free_count());
+    let first = turn as usize * count as usize % free.len();
+    free.rotate_left(first);
+    free.truncate(count as usize);
+    free.sort_unstable();
+    free
+}

@@ -1,0 +1,223 @@
+//! Scripts whose srun steps lose tasks with a node. Such a run of the script is stopped, and counts as interrupted
+//! whatever its status. docs/design/cluster-states.md has the table.
+
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{JobAction, JobPhase};
+use dc_model::cluster::ClusterRecord;
+use dc_model::wire::FromStarter;
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::BTreeMap;
+
+const SIGTERM: u8 = 15;
+/// Reruns after which a step fails instead, unless its node is lost: a task may kill its own starter each time.
+const SCRIPT_RERUNS_MAX: u32 = 8;
+
+/// Reported ends of scripts whose steps still have tasks on other nodes. mpirun exits as soon as one of its nodes dies,
+/// long before that node's lease ends.
+#[derive(Default, Debug)]
+pub(crate) struct DeferredScriptEnds(BTreeMap<(JobId, SubtaskId), DeferredScriptEnd>);
+
+#[derive(Clone, Debug)]
+struct DeferredScriptEnd {
+    node: NodeId,
+    received: Tick,
+    report: FromStarter,
+}
+
+impl DeferredScriptEnds {
+    pub fn has_job(&self, script: JobId) -> bool {
+        !self.0.is_empty()
+            && self.0.range((script, SubtaskId(0))..=(script, SubtaskId(u32::MAX))).next().is_some()
+    }
+}
+
+impl Cluster {
+    /// Handles a step that has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped
+    /// for that.
+    pub(crate) fn interrupt_script(
+        &mut self,
+        step: JobId,
+        node: NodeId,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let Some(((id, task), ..)) = self.step_request_of(step) else { return false };
+        if self.is_being_stopped(id) && self.does_step_loss_requeue_script(step) {
+            // The script may have ended before the signal of its stop, but without this step's work.
+            let subtask = self.script_of(step, task).and_then(|(_, subtask)| subtask);
+            self.record_stop_known(id, subtask, out);
+        }
+        let Some((subtask, attempt)) = self.current_script_run(id, task) else {
+            self.invalidate_late_end(id, task, node, out);
+            return false;
+        };
+        if self.has_lost_step(id, subtask, attempt) {
+            return true;
+        }
+        let Some(script) = self.job(id) else { return false };
+        let is_lost = !self.is_in_service(node) || !self.holds_node(id, node);
+        let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
+        if script.resource_request().no_kill
+            || !is_lost && (reruns >= SCRIPT_RERUNS_MAX || self.has_node_refused(node, step))
+        {
+            return false;
+        }
+        self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        let why = format!("its step {step} has lost node {}", self.node_name(node));
+        self.jobs.entry(id).and_modify(|live| live.faults_mut().failure_reason = why);
+        self.scripts_to_check.insert(id);
+        true
+    }
+
+    /// Keeps a lost run from completing when its node comes back: it may have ended only because its step had.
+    fn invalidate_late_end(
+        &mut self,
+        id: JobId,
+        task: Option<u32>,
+        node: NodeId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let script =
+            self.job(id).filter(|view| view.phase() == JobPhase::Running && !view.resource_request().no_kill);
+        let lost = script.and_then(|view| {
+            let subtask = super::step::script_subtask(view.job()?, task)?;
+            Some((subtask, view.interruption(subtask)?.attempt?))
+        });
+        if let Some((subtask, attempt)) = lost.filter(|lost| !self.has_lost_step(id, lost.0, lost.1)) {
+            self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        }
+    }
+
+    /// Whether a job is a step whose script does not outlive the loss of its tasks.
+    pub(crate) fn does_step_loss_requeue_script(&self, step: JobId) -> bool {
+        let script = self.step_request_of(step).and_then(|((script, _), ..)| self.durable.jobs.get(&script));
+        script.is_some_and(|script| !script.resource_request.no_kill)
+    }
+
+    /// Whether a lost run of an array's task has steps that are not over. No task is launched until they are, so a
+    /// step never meets a later run than its own.
+    pub(crate) fn has_steps_of_lost_run(&self, id: JobId) -> bool {
+        if !self.steps.has_steps_of(id) {
+            return false;
+        }
+        let array = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref());
+        let (Some(array), Some(entry)) = (array, self.durable.jobs.get(&id)) else { return false };
+        let mut lost = entry.incidents().interruptions.iter().filter(|(_, it)| it.attempt.is_some());
+        lost.any(|(subtask, _)| self.steps.steps_of_run((id, array.index(*subtask))).next().is_some())
+    }
+
+    /// Lets an array rerun a lost task, after the last step of a script or task has ended.
+    pub(crate) fn allow_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let entry = self.durable.jobs.get(&id);
+        if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty()) && self.is_array(id) {
+            self.refresh_job_rules(now, id, out);
+        }
+    }
+
+    /// The attempt of a script or task that runs, or may run, and is not being ended.
+    fn current_script_run(&self, script: JobId, task: Option<u32>) -> Option<(SubtaskId, Attempt)> {
+        let job = self.job(script).filter(|view| view.phase() == JobPhase::Running)?.job()?;
+        let subtask = super::step::script_subtask(job, task)?;
+        let attempt = job.durable().subtasks.get(subtask.index())?.attempt;
+        (job.accepts_reports_of(subtask, attempt) && !self.is_being_requeued(script))
+            .then_some((subtask, attempt))
+    }
+
+    /// Whether this run of a script has lost a step.
+    pub(crate) fn has_lost_step(&self, script: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.job(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
+    }
+
+    /// Signals the runs of a script that have lost a step, once each: a run may be adopted only later.
+    pub(crate) fn stop_interrupted_runs(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let (Some(entry), Some(job)) = (self.durable.jobs.get(&id), self.job(id).and_then(|view| view.job()))
+        else {
+            return;
+        };
+        let stop = |(&subtask, &(attempt, _)): (&SubtaskId, &(Attempt, NodeId))| {
+            let at = &job.running(subtask).filter(|running| running.attempt == attempt)?.placement;
+            let stops = self.nodes.get(&at.node)?.stop_signals.get(&id);
+            let is_stopped = stops.is_some_and(|stops| stops.contains_key(&(subtask, attempt)));
+            (!is_stopped).then_some(JobAction::Stop {
+                subtask,
+                attempt,
+                node_share: at.node_share,
+                signal: SIGTERM,
+            })
+        };
+        for stop in entry.incidents().lost_steps.iter().filter_map(stop).collect::<Vec<_>>() {
+            self.apply_job_action(now, id, stop, out);
+        }
+    }
+
+    /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
+    /// and those of mpirun, which overlap.
+    fn uncertain_steps(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+        let Some(job) =
+            self.job(script).filter(|view| !view.resource_request().no_kill).and_then(|view| view.job())
+        else {
+            return Vec::new();
+        };
+        let task = job.spec().options.array.as_ref().and_then(|array| array.index(subtask));
+        let is_uncertain = |step: &JobId| {
+            let overlaps = self.step_request_of(*step).is_some_and(|(.., step)| step.overlaps);
+            let job = self.job(*step).and_then(|view| view.job()).filter(|job| !job.is_idle());
+            job.is_some_and(|job| overlaps || job.durable().nodes.iter().any(|other| *other != node))
+        };
+        self.steps.steps_of_run((script, task)).filter(is_uncertain).collect()
+    }
+
+    /// Defers the end of a script and stops its steps, if these may turn out to be lost. Returns whether it did.
+    pub(crate) fn defer_script_end(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        report: &FromStarter,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
+        let steps =
+            if self.steps.has_steps_of(id) { self.uncertain_steps(id, subtask, node) } else { Vec::new() };
+        let is_current = || {
+            self.job(id)
+                .and_then(|view| view.job())
+                .is_some_and(|job| job.accepts_reports_of(subtask, attempt))
+        };
+        if steps.is_empty() || !is_current() {
+            return false;
+        }
+        self.deferred_ends
+            .0
+            .insert((id, subtask), DeferredScriptEnd { node, received: now, report: report.clone() });
+        for step in steps {
+            self.stop_job(
+                now,
+                step,
+                super::allocation::STOPPED_BY_SIGTERM,
+                format!("its script {id} has ended"),
+                out,
+            );
+        }
+        true
+    }
+
+    /// Handles the deferred ends of scripts whose steps are over.
+    pub(crate) fn process_deferred_ends(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        if self.deferred_ends.0.is_empty() {
+            return;
+        }
+        let deferred = self.deferred_ends.0.iter();
+        let due =
+            deferred.filter(|((id, subtask), end)| self.uncertain_steps(*id, *subtask, end.node).is_empty());
+        for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
+            let report = end.report.with_added_age(now.saturating_sub(end.received));
+            if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
+                out.push(ClusterAction::DeferredEnd { usage, outcome, ran_ns });
+            }
+            self.apply_starter_report(now, end.node, id, report, out);
+            // The report is acknowledged only once it is no longer deferred.
+            self.deferred_ends.0.remove(&key);
+            self.acknowledge_gang(id, out);
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time counts
+//! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
+
+use super::outage::TIME_LIMIT_DEFERRAL_NS;
+use crate::cluster::priority::limits::JobLoad;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::JobPhase;
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// A shorter stall is just the usual time between two attempts.
+const STALL_NS_MIN: u64 = 1_000_000_000;
+/// Number of time credits that are remembered for a job. Each is at most one outage of a node.
+const TIME_CREDITS_MAX: usize = 8;
+
+/// A period in which no attempt of a job is known to have run.
+#[derive(Clone, Copy, Debug)]
+struct JobStall {
+    since: Tick,
+    /// Time of the first launch after the stall.
+    until: Option<Tick>,
+    /// Sequence number of the job's last decision before the stall.
+    seq: u64,
+    /// The load that the job was charged for during the stall.
+    load: JobLoad,
+}
+
+/// Stall and time credits of a job that has lost a node or its scheduler.
+#[derive(Default, Debug)]
+struct FaultedJob {
+    stall: Option<JobStall>,
+    /// The latest periods that were taken off the job's run time.
+    credits: Vec<Range<Tick>>,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct JobDowntimes {
+    /// The last time at which the previous scheduler is known to have run.
+    pub previous_scheduler_seen: Option<Tick>,
+    /// Pauses that nodes reported while the outage's length was still an estimate.
+    pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
+    jobs: BTreeMap<JobId, FaultedJob>,
+    /// Faulted jobs whose state has changed in this step.
+    changed: BTreeSet<JobId>,
+    /// When stalls are next checked.
+    pub next_check: Option<Tick>,
+}
+
+impl JobDowntimes {
+    pub fn mark_changed(&mut self, id: JobId) {
+        if self.jobs.contains_key(&id) {
+            self.changed.insert(id);
+        }
+    }
+
+    /// Whether a job has a stall that may still be credited.
+    pub fn has_stall(&self, id: JobId) -> bool {
+        self.jobs.get(&id).is_some_and(|faulted| faulted.stall.is_some())
+    }
+
+    fn stall(&mut self, id: JobId) -> Option<&mut JobStall> {
+        self.jobs.get_mut(&id)?.stall.as_mut()
+    }
+
+    pub fn on_launch(&mut self, now: Tick, id: JobId) {
+        self.stall(id).map(|it| it.until.get_or_insert(now));
+    }
+
+    /// Ends a job's stall without credit: a node reported an attempt that survived its absence. A starter reports
+    /// pauses itself.
+    pub fn on_attempt_survived(&mut self, id: JobId) {
+        self.jobs.entry(id).and_modify(|faulted| faulted.stall = None);
+    }
+
+    pub fn on_credit(&mut self, id: JobId, time: Range<Tick>) {
+        let credits = &mut self.jobs.entry(id).or_default().credits;
+        match credits.last_mut().filter(|last| last.end == time.start) {
+            Some(last) => last.end = time.end,
+            None => credits.push(time),
+        }
+        credits.drain(..credits.len().saturating_sub(TIME_CREDITS_MAX));
+        self.changed.insert(id);
+    }
+
+    fn credited_ns(&self, id: JobId, since: Tick) -> u64 {
+        let credits = self.jobs.get(&id).into_iter().flat_map(|faulted| &faulted.credits);
+        credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
+    }
+
+    /// Shifts the stored times after a correction of the time axis.
+    pub fn correct_times(&mut self, correct: impl Fn(Tick) -> Tick) {
+        self.previous_scheduler_seen = self.previous_scheduler_seen.map(&correct);
+        for stall in self.jobs.values_mut().filter_map(|faulted| faulted.stall.as_mut()) {
+            stall.since = correct(stall.since);
+        }
+    }
+}
+
+impl Cluster {
+    /// When a node was last known to work. After a restart that is the previous scheduler's last sign of life.
+    pub(crate) fn last_contact(&self, now: Tick, node: NodeId) -> Tick {
+        let heard = self.nodes.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
+        heard.or(self.downtime.previous_scheduler_seen).unwrap_or(now)
+    }
+
+    /// Whether a job's run time may be standing still. No time limit warning is sent then.
+    #[must_use]
+    pub fn may_be_stalled(&self, now: Tick, id: JobId) -> bool {
+        let opened = self.jobs.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
+        self.downtime.has_stall(id)
+            || opened.is_some_and(|opened| opened.iter().all(|node| self.is_node_silent(now, *node)))
+    }
+
+    /// Assumes that nothing of a job has run since this time, until its nodes report otherwise.
+    pub(crate) fn suspect_stall(&mut self, id: JobId, since: Tick, load: JobLoad) {
+        let Some(seq) = self.job(id).filter(|view| view.first_launch().is_some()).map(|view| view.seq())
+        else {
+            return;
+        };
+        let faulted = self.downtime.jobs.entry(id).or_default();
+        let stall = faulted.stall.get_or_insert(JobStall { since, until: None, seq, load });
+        stall.since = stall.since.max(since);
+        self.downtime.changed.insert(id);
+    }
+
+    /// Handles a node that registers again. Jobs that had only silent nodes may have run out of work meanwhile.
+    pub(crate) fn on_node_reconnected(&mut self, now: Tick, node: NodeId, since: Tick) {
+        for id in self.nodes.get(&node).map(|live| live.jobs.clone()).unwrap_or_default() {
+            let is_away = |other: NodeId| other == node || self.is_node_silent(now, other);
+            if self
+                .jobs
+                .get(&id)
+                .is_some_and(|live| live.node_shares.iter().all(|(_, node_share)| is_away(node_share.node)))
+            {
+                self.suspect_stall(id, since, self.charged_load(id));
+            }
+        }
+    }
+
+    /// Returns when an attempt whose end is reported last ran. Only an end that dc did not cause has an age.
+    pub(crate) fn record_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
+        let Some(entry) = self.durable.jobs.get(&id) else { return now };
+        let started_at = entry.started_at.unwrap_or(now);
+        // The age of an end that a node has saved depends on its time of day, which may have been changed.
+        let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
+        let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
+        let Some(stall) = self.downtime.stall(id) else { return reported };
+        let end = age_ns.map_or(started_at.saturating_add(ran_ns), |_| reported).max(stall.since).min(now);
+        if stall.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
+            stall.since = stall.since.max(end);
+        }
+        end
+    }
+
+    /// Credits a job for running nothing on a node since this time. Call before its attempts there are abandoned.
+    pub(crate) fn credit_downtime(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        since: Tick,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
+        let (Some(job), Some(started_at), None) = (&live.job, entry.started_at, &entry.end) else { return };
+        let has_cores = live.node_shares.cores_on(node) > 0;
+        let running = if has_cores {
+            job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
+        } else {
+            Vec::new()
+        };
+        let unknown = job.unreported_on(node).into_iter().map(|(subtask, _)| subtask);
+        let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
+        // The steps of an interactive job run on without its placeholder.
+        subtasks.retain(|_| !self.can_move_placeholder(id));
+        let holds = self.allocation_cpus(id).filter(|holds| holds.contains_key(&node));
+        if subtasks.is_empty() && holds.is_none() {
+            return;
+        }
+        let nodes = holds.map_or(live.node_shares.node_count(), |holds| holds.len() as u32).max(1);
+        let held = self.allocation_cores(id).find(|(of, _)| *of == node).map(|(_, cores)| cores);
+        let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
+        let load = self.charged_load(id);
+        let share =
+            JobLoad { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
+        let stalled_from =
+            self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
+        // Pauses have shifted the job's start time, and are subtracted below.
+        let since = if entry.incidents().paused_until == 0 { since.max(started_at) } else { since };
+        if let Some(stall) = self.downtime.stall(id) {
+            stall.since = stall.since.max(since);
+        }
+        if let Some(stalled_from) = stalled_from {
+            if self.downtime.stall(id).is_some_and(|it| it.until.is_some()) {
+                self.end_stall(now, id, out);
+            }
+            self.credit_time(now, id, stalled_from..now, load, out);
+        }
+        self.downtime.jobs.entry(id).or_default();
+        let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
+        if ns > 0 {
+            self.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
+            self.refund_usage(id, share, now.saturating_sub(ns)..now, out);
+        }
+    }
+
+    /// Since when a job has only waited for a node that is down `since`; `None` if the job continued without that node.
+    fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+        let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
+        let job = live.job.as_ref()?;
+        let there = job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
+            + job.unreported_on(node).len();
+        match there {
+            0 => None,
+            // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
+            _ if job.spec().is_gang() && !self.durable.jobs.get(&id)?.resource_request.no_kill => Some(since),
+            _ => (job.launched_count() == there).then(|| since.max(live.last_end)),
+        }
+    }
+
+    /// Since when all steps of a script have been stalled; `None` if it has no steps or one of them continued.
+    fn steps_stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
+        let jobs = &self.allocations.get(&id).filter(|_| !self.is_array(id))?.jobs;
+        let mut steps = jobs.iter().filter(|step| **step != id).peekable();
+        steps.peek()?;
+        steps.try_fold(since, |latest, step| Some(latest.max(self.stalled_since(*step, node, since)?)))
+    }
+
+    /// Credits a job of which a returning node reports no attempt. The node may only have held idle cores for it.
+    pub(crate) fn credit_lost_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        since: Tick,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let has_unknown =
+            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unreported_on(node).is_empty());
+        if has_unknown || self.jobs.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
+            self.credit_downtime(now, id, node, since, out);
+        }
+    }
+
+    /// Credits a job's stall, which ends at `end` unless a launch has ended it.
+    pub(crate) fn end_stall(&mut self, end: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(stall) = self.downtime.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
+            return;
+        };
+        let time = stall.since..stall.until.unwrap_or(end);
+        let Some(view) = self.job(id).filter(|_| time.end.saturating_sub(time.start) >= STALL_NS_MIN) else {
+            return;
+        };
+        // Only a gather's time limit ends its wait for a lost node.
+        let is_gather = view.resource_request().allocation.is_some_and(|of| self.gathers.contains_key(&of));
+        let has_survivor =
+            view.job().is_some_and(|job| job.all_running().iter().any(|it| it.launch_seq <= stall.seq));
+        if !is_gather && !has_survivor {
+            self.credit_time(self.queue_index.now, id, time, stall.load, out);
+        }
+    }
+
+    /// Starts and ends the stalls of jobs that were hit by faults.
+    pub(crate) fn update_stalls(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        if self.downtime.next_check.take_if(|due| *due <= now).is_some() {
+            let JobDowntimes { jobs, changed, .. } = &mut self.downtime;
+            changed.extend(jobs.iter().filter(|(_, faulted)| faulted.stall.is_some()).map(|(id, _)| *id));
+        }
+        if self.downtime.changed.is_empty() {
+            return;
+        }
+        for id in std::mem::take(&mut self.downtime.changed) {
+            self.update_stall(now, id, out);
+            if self.downtime.has_stall(id) {
+                self.downtime
+                    .next_check
+                    .get_or_insert(now.saturating_add(TIME_LIMIT_DEFERRAL_NS.max(self.config.lease_ns / 12)));
+            }
+        }
+        self.downtime.changed.clear();
+    }
+
+    fn update_stall(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let view = self.job(id).filter(|view| view.first_launch().is_some() && view.ended_at().is_none());
+        let Some((view, job)) = view.and_then(|view| Some((view, view.job()?))) else {
+            self.downtime.jobs.remove(&id);
+            return;
+        };
+        let is_idle = job.is_idle();
+        // An idle script is about to be requeued, and a merge is not a stall.
+        let waits = is_idle
+            && view.phase() == JobPhase::Running
+            && view.resource_request().own_allocation.is_none()
+            && !job.is_paused();
+        match self.downtime.stall(id).copied() {
+            None => {}
+            // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
+            Some(JobStall { until: None, since, load, .. })
+                if waits
+                    && load.cores == 0
+                    && (now.saturating_sub(since) < self.config.lease_ns || !self.has_disk_space) => {}
+            Some(_) if is_idle => self.end_stall(now, id, out),
+            Some(_) if self.is_awaiting_node_reports(now, id) => {}
+            Some(JobStall { until: None, .. }) => self.downtime.on_attempt_survived(id),
+            Some(_) => self.end_stall(now, id, out),
+        }
+        if waits && !self.downtime.has_stall(id) {
+            self.suspect_stall(id, now, JobLoad::default());
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Two dcds may use one node name, through cloned images or equal host names. The second is rejected as long as the
+//! first may run something, so that no work is launched twice.
+
+use crate::cluster::{Cluster, ClusterAction, NodeId, NodeRegistration};
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+
+/// Why a registration is rejected as a duplicate of another node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DuplicateNode {
+    /// Another dcd of this name is connected.
+    IsConnected,
+    /// Another dcd of this name may run something until its lease ends.
+    HasLease,
+}
+
+impl Cluster {
+    /// Whether a registration comes from another dcd than the one that holds the node's name and a lease. That is so if
+    /// its state directory is another, or an older copy of the same, or if it booted before the known dcd was last
+    /// heard (both then run from copies of one disk).
+    #[must_use]
+    pub fn duplicate_node(&self, registration: &NodeRegistration, now: Tick) -> Option<DuplicateNode> {
+        let id = *self.durable.node_by_name.get(&registration.name)?;
+        self.leases.expiry_of(id)?;
+        let (home, known) = (self.durable.nodes.get(&id)?.state_dir_id?, self.nodes.get(&id)?);
+        let (new, old) = (&registration.incarnation, &known.incarnation);
+        let is_older = new.start_count < old.start_count;
+        let is_beside = old.start_count > 0
+            && new.boot_id != old.boot_id
+            && known.last_heard > now.saturating_sub(registration.uptime_ns);
+        let is_other = new.state_dir_id != home || is_older || is_beside;
+        is_other.then_some(if known.connection.is_some() {
+            DuplicateNode::IsConnected
+        } else {
+            DuplicateNode::HasLease
+        })
+    }
+
+    /// Removes a lost node for good. No job has cores there; results stored there are lost to unfinished
+    /// jobs.
+    pub(crate) fn on_forget_node(&mut self, id: NodeId, out: &mut Vec<ClusterAction>) {
+        if self.durable.nodes.get(&id).is_none_or(|node_record| node_record.is_up) {
+            return;
+        }
+        let holders = self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
+        holders.for_each(|(id, _)| self.pending_jobs.insert(*id));
+        self.needs_pass = true;
+        self.commit(ClusterRecord::NodeForgotten { node: id }, out);
+        if let Some(room) = self.nodes.remove(&id).and_then(|node| node.free_node_key) {
+            self.free_nodes.remove(&room);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Leases: until when a node may run its work without contact to the scheduler.
+//!
+//! A node counts its lease from sending the heartbeat that is answered, by its own clock; the scheduler
+//! counts from its answer, which is later. So a node has paused or killed all it ran before the scheduler reassigns
+//! that work, as long as its clock is slower by no more than the allowed drift.
+
+use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId};
+use dc_model::Tick;
+use dc_model::cluster::ClusterRecord;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// When each node's work is reassigned, unless a heartbeat comes first.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct NodeLeases {
+    by_expiry: BTreeSet<(Tick, NodeId)>,
+    expiry_of: BTreeMap<NodeId, Tick>,
+    /// When any lease was granted last.
+    last_granted: Tick,
+    /// When any node was heard last, and how many had a lease then.
+    last_contact: (Tick, usize),
+}
+
+impl NodeLeases {
+    pub fn next_expiry(&self) -> Option<Tick> {
+        self.by_expiry.first().map(|(due, _)| *due)
+    }
+
+    /// Removes and returns a node whose lease has certainly ended.
+    pub fn pop_expired(&mut self, now: Tick) -> Option<NodeId> {
+        let (due, node) = self.by_expiry.first().copied().filter(|(due, _)| *due <= now)?;
+        self.by_expiry.remove(&(due, node));
+        self.expiry_of.remove(&node);
+        Some(node)
+    }
+
+    /// Grants a lease of this length from `now`. A longer one that was granted before stays valid until its
+    /// own end: the node relies on it.
+    pub fn grant(&mut self, now: Tick, node: NodeId, lease_ns: u64, config: &ClusterConfig) {
+        let drift = u128::from(lease_ns) * u128::from(config.drift_permille) / 1000;
+        let wait = lease_ns.saturating_add(drift as u64).saturating_add(config.lease_margin_ns);
+        let due = now.saturating_add(wait).max(self.expiry_of(node).unwrap_or(0));
+        self.last_granted = now;
+        self.revoke(node);
+        self.by_expiry.insert((due, node));
+        self.expiry_of.insert(node, due);
+    }
+
+    /// Renews all leases if the nodes can be suspended together and none was heard for a third of a lease.
+    pub fn renew_after_suspension(&mut self, now: Tick, config: &ClusterConfig) {
+        if config.is_suspendable && now.saturating_sub(self.last_granted) > config.lease_ns / 3 {
+            // Starters that wake up take a whole lease, up to a third of a lease later.
+            self.renew_all(now, config.lease_ns + config.lease_ns / 3, config);
+        }
+    }
+
+    pub fn renew_all(&mut self, now: Tick, lease_ns: u64, config: &ClusterConfig) {
+        for node in self.expiry_of.keys().copied().collect::<Vec<_>>() {
+            self.grant(now, node, lease_ns, config);
+        }
+    }
+
+    pub fn on_contact(&mut self, now: Tick) {
+        self.last_contact = (now, self.expiry_of.len());
+    }
+
+    /// For how long all nodes have been silent, if they were several.
+    pub fn common_silence_ns(&self, now: Tick) -> Option<u64> {
+        (self.last_contact.1 > 1).then(|| now.saturating_sub(self.last_contact.0))
+    }
+
+    pub fn revoke(&mut self, node: NodeId) {
+        if let Some(due) = self.expiry_of.remove(&node) {
+            self.by_expiry.remove(&(due, node));
+        }
+    }
+
+    /// When the node's lease has certainly ended.
+    pub fn expiry_of(&self, node: NodeId) -> Option<Tick> {
+        self.expiry_of.get(&node).copied()
+    }
+}
+
+impl Cluster {
+    /// A heartbeat renews the lease, unless the node's work was already reassigned.
+    pub(crate) fn on_heartbeat(&mut self, now: Tick, id: NodeId, number: u64, out: &mut Vec<ClusterAction>) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        let Some(link) = node.connection.as_mut() else { return };
+        link.heartbeats += 1;
+        node.last_heard = now;
+        // A shorter lease from a changed configuration applies only to nodes that register after the change.
+        let lease_ns = node.lease_ns.max(self.config.lease_ns);
+        self.leases.grant(now, id, lease_ns, &self.config);
+        out.push(ClusterAction::RenewLease { node: id, number });
+    }
+
+    /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.
+    pub(crate) fn on_node_disconnected(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.connection = None;
+            self.notify_node_usability(now, id, out);
+        }
+    }
+
+    /// Marks a node as lost at the end of its lease, and reassigns its work.
+    pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        if self.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
+            self.commit(ClusterRecord::NodeLost { node: id }, out);
+        }
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        if node.connection.take().is_some() {
+            out.push(ClusterAction::Disconnect { node: id });
+        }
+        node.outstanding_ends.clear();
+        node.lease_ns = 0;
+        let jobs: BTreeSet<_> = node.jobs.union(&node.starter_jobs).copied().collect();
+        let since = self.last_contact(now, id);
+        for job in jobs.union(&self.unreconciled_jobs).copied().collect::<Vec<_>>() {
+            self.credit_downtime(now, job, id, since, out);
+        }
+        for job in jobs {
+            self.lose_node_shares(now, job, id, dc_model::GiveUp::NodeLost, out);
+        }
+        self.drop_allocation_cores(id);
+        let holders = self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
+        self.scripts_to_check.extend(holders.map(|(script, _)| script));
+        self.update_free_node(id);
+        self.mark_node_reported(now, id, out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspendable_node_is_lost_only_while_others_are_heard() {
+        let config = ClusterConfig {
+            is_suspendable: true,
+            lease_ns: 15,
+            lease_margin_ns: 2,
+            ..ClusterConfig::default()
+        };
+        let mut leases = NodeLeases::default();
+        [1, 2].into_iter().for_each(|node| leases.grant(0, node, 15, &config));
+        let lost = (1000..2000).find_map(|now| {
+            leases.renew_after_suspension(now, &config);
+            leases.grant(now, 1, 15, &config);
+            Some((now, leases.pop_expired(now)?))
+        });
+        assert_eq!(lost, Some((1022, 2)));
+    }
+
+    #[test]
+    fn shorter_lease_does_not_cut_a_granted_longer_one() {
+        let config = ClusterConfig::default();
+        let mut leases = NodeLeases::default();
+        leases.grant(0, 7, 60_000_000_000, &config);
+        let long = leases.expiry_of(7).unwrap();
+        assert!(long >= 60_000_000_000 + config.lease_margin_ns);
+        leases.grant(1_000_000_000, 7, 3_000_000_000, &config);
+        assert_eq!(leases.expiry_of(7), Some(long));
+        leases.grant(long, 7, 3_000_000_000, &config);
+        assert!(leases.expiry_of(7).unwrap() > long && leases.next_expiry() == leases.expiry_of(7));
+    }
+}

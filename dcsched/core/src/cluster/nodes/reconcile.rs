@@ -1,0 +1,463 @@
+//! Reconciliation when a node registers: attempts known to both sides continue; those the node does not know are
+//! abandoned and run again; those the scheduler does not want there are killed.
+
+use super::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
+use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
+use crate::job::JobEvent;
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::node::HeldAttempt;
+use dc_model::wire::FileFootprint;
+use dc_model::{Attempt, GiveUp, JobUuid, Outcome, SubtaskId, Tick};
+use std::collections::BTreeSet;
+
+const SIGKILL: u8 = 9;
+
+impl Cluster {
+    /// After replay: recovers all jobs, and waits up to a lease for the nodes that were up.
+    pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.has_started = true;
+        self.downtime.previous_scheduler_seen.get_or_insert(now);
+        let up = self.durable.nodes.iter().filter(|(_, node_record)| node_record.is_up).map(|(id, _)| *id);
+        for id in up.collect::<Vec<_>>() {
+            self.nodes.insert(id, LiveNode::unregistered());
+            self.unreported_nodes.insert(id);
+            // Leases from before the restart may be longer than the configured one.
+            let lease_ns = self.durable.lease_ns.max(self.config.lease_ns);
+            self.leases.grant(now, id, lease_ns, &self.config);
+        }
+        // A crash may have kept the records of an allocation's cores and lost that of its start.
+        let torn = self.durable.allocations.iter().filter(|(_, it)| {
+            it.started_at.is_none()
+                && !it.is_freed
+                && !it.cpus_by_node.is_empty()
+                && it.missing_node_count() == 0
+        });
+        for allocation in torn.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.commit(ClusterRecord::AllocationBegan { allocation, at: now }, out);
+        }
+        self.recover_allocations();
+        for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
+            self.recover_job(now, id, out);
+        }
+        self.resume_freeing_allocations(now, out);
+        self.stop_gathers(now, out);
+        self.rebuild_queue_index(out);
+        for id in self.unreconciled_jobs.clone() {
+            self.abandon_unreported_attempts(now, id, None, out);
+        }
+    }
+
+    /// Handles a node's registration. The node has not yet listed what it runs.
+    pub(crate) fn on_registered(
+        &mut self,
+        now: Tick,
+        registration: NodeRegistration,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.duplicate_node(&registration, now).is_some() {
+            return;
+        }
+        let id = match self.durable.node_by_name.get(&registration.name) {
+            Some(id) => *id,
+            None => {
+                let node = self.durable.last_node + 1;
+                self.commit(ClusterRecord::NodeSeen { node, name: registration.name.clone() }, out);
+                node
+            }
+        };
+        self.measure_outage(now, id, &registration, out);
+        let away_since = self.last_contact(now, id);
+        self.on_node_reconnected(now, id, away_since);
+        let live = self.nodes.entry(id).or_insert_with(LiveNode::unregistered);
+        let is_changed = !live.cores.has_same_cores(&registration.topology);
+        if is_changed || live.is_rebooted(&registration) {
+            // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
+            // node may have saved the ends of scripts.
+            for job in live.jobs.iter().copied().collect::<Vec<_>>() {
+                if is_changed || !self.is_script(job) {
+                    self.credit_downtime(now, job, id, away_since, out);
+                    self.lose_node_shares(now, job, id, GiveUp::NodeLost, out);
+                }
+            }
+        }
+        if is_changed {
+            self.drop_allocation_cores(id);
+        }
+        if let Some(live) = self.nodes.get_mut(&id) {
+            live.register(now, &registration, self.config.lease_ns);
+            live.away_since.get_or_insert(away_since);
+        }
+        self.restore_allocation_cores(id);
+        self.notify_node_usability(now, id, out);
+        // The lease must be durable before anything is launched on the node.
+        self.record_longest_lease(out);
+        let home = registration.incarnation.state_dir_id;
+        let node_record = self.durable.nodes.get(&id);
+        let (is_up, is_at_home) = node_record.map_or((false, false), |node_record| {
+            (node_record.is_up, node_record.state_dir_id == Some(home))
+        });
+        if !is_at_home {
+            self.commit(ClusterRecord::NodeHome { node: id, home }, out);
+        }
+        if !is_up {
+            self.commit(ClusterRecord::NodeUp { node: id }, out);
+        }
+        if !is_up || !is_at_home {
+            let seq = self.seq;
+            self.nodes.entry(id).and_modify(|node| node.up_seq = seq);
+            self.unsynced_node_ups.push_back((seq, id));
+            self.request_sync(out);
+        }
+        self.leases.grant(now, id, self.config.lease_ns, &self.config);
+        out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
+    }
+
+    /// Journals the longest lease that a node may hold, if it has changed.
+    fn record_longest_lease(&mut self, out: &mut Vec<ClusterAction>) {
+        let held = self.nodes.values().map(|node| node.lease_ns);
+        let of_before = if self.unreported_nodes.is_empty() { 0 } else { self.durable.lease_ns };
+        let lease_ns = held.max().unwrap_or(0).max(of_before).max(self.config.lease_ns);
+        if lease_ns != self.durable.lease_ns {
+            self.commit(ClusterRecord::LeaseTold { lease_ns }, out);
+        }
+    }
+
+    /// Reconciles the attempts of one job that a registering node lists.
+    pub(crate) fn on_attempts_listed(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        uuid: JobUuid,
+        starter: u64,
+        held: Vec<HeldAttempt>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let id = match self.unfinished_job_by_uuid(uuid) {
+            Ok(id) => id,
+            Err(remove) => {
+                for HeldAttempt { subtask, attempt, .. } in held.into_iter().filter(|held| !held.ended) {
+                    out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+                }
+                return out.push(ClusterAction::CloseStarter { node, job: uuid, remove });
+            }
+        };
+        let _ = starter;
+        self.ensure_decoded(now, id, out);
+        self.create_step_pools(id);
+        self.set_has_starter(id, node, true);
+        self.reinstate_attempts(now, node, id, &held, out);
+        let mut known = BTreeSet::new();
+        let mut outstanding = BTreeSet::new();
+        let (mut adoptable, mut ran) = (Vec::new(), Vec::new());
+        held.iter()
+            .filter(|it| !it.ended)
+            .for_each(|it| self.record_launch_arrived(id, it.subtask, it.attempt));
+        for held in held {
+            let Some(live) = self.jobs.get(&id) else { return };
+            let Some(job) = &live.job else { return };
+            let (subtask, attempt) = (held.subtask, held.attempt);
+            let running = job.running(held.subtask).filter(|running| running.attempt == held.attempt);
+            if !held.ended && (running.is_some() || job.is_unreported(subtask, attempt)) {
+                self.downtime.on_attempt_survived(id);
+            }
+            let is_here = running
+                .is_some_and(|running| live.node_shares.node_of(running.placement.node_share) == Some(node));
+            if is_here || (held.ended && job.is_unreported(held.subtask, held.attempt)) {
+                known.insert(held.subtask);
+                let stops = self.nodes.get(&node).and_then(|there| there.stop_signals.get(&id));
+                if held.ended {
+                    outstanding.insert((subtask, attempt));
+                    ran.push(JobEvent::RanWhileDown {
+                        subtask,
+                        attempt,
+                        rank: held.rank,
+                        cpus: held.cpus,
+                        node,
+                    });
+                } else if let Some(signal) = stops.and_then(|stops| stops.get(&(subtask, attempt))) {
+                    out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: *signal });
+                }
+            } else if job.is_unreported(held.subtask, held.attempt) {
+                known.insert(held.subtask);
+                adoptable.push(held);
+            } else if !held.ended {
+                out.push(ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL });
+            }
+        }
+        if !ran.is_empty() {
+            self.record_job_start(now, id, out);
+            self.step_job_with_events(now, id, ran, out);
+        }
+        if self.job_with_gres(id).is_some_and(|job| !job.spec().is_gang()) {
+            // One node share for each rank, which then has exactly the devices that the rank uses.
+            adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
+            for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
+                self.adopt_attempts(now, id, node, uuid, rank.to_vec(), out);
+            }
+        } else {
+            self.adopt_attempts(now, id, node, uuid, adoptable, out);
+        }
+        let Some(live) = self.nodes.get_mut(&node) else { return };
+        if outstanding.is_empty() {
+            live.outstanding_ends.remove(&id);
+        } else {
+            live.outstanding_ends.insert(id, outstanding);
+        }
+        if let Some(link) = &mut live.connection {
+            link.listed_subtasks.insert(id, known);
+        }
+    }
+
+    /// Gives cores again to attempts that have run on a node since before the scheduler's restart.
+    fn adopt_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        uuid: JobUuid,
+        mut held: Vec<HeldAttempt>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if held.is_empty() {
+            return;
+        }
+        // Bound attempts have fixed cores; the others take what is left.
+        held.sort_by_key(|held| held.cpus.is_empty());
+        let mut all: Vec<u32> = Vec::new();
+        let mut of_each: Vec<(HeldAttempt, Vec<u32>)> = Vec::new();
+        for held in held {
+            let (subtask, attempt) = (held.subtask, held.attempt);
+            let kill = ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL };
+            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else {
+                out.push(kill);
+                continue;
+            };
+            let need = live.job.as_ref().and_then(|job| job.spec().needs.get(held.subtask.index()));
+            let wanted = need.map_or(1, |need| need.cores.max(1));
+            let cores = if held.cpus.is_empty() {
+                let free = pool.pick_free_cores(pool.free_count());
+                free.into_iter().filter(|core| !all.contains(core)).take(wanted as usize).collect()
+            } else {
+                pool.cores_with_cpus(&held.cpus)
+            };
+            let is_possible = !cores.is_empty() && pool.are_free(&cores);
+            if is_possible {
+                all.extend(cores.iter().filter(|core| !all.contains(core)).copied().collect::<Vec<_>>());
+                of_each.push((held, cores));
+            } else {
+                out.push(kill);
+            }
+        }
+        all.sort_unstable();
+        let memory = |held: &HeldAttempt| {
+            let needs = self.jobs.get(&id).and_then(|live| live.job.as_ref()).map(|job| &job.spec().needs);
+            needs.and_then(|needs| needs.get(held.subtask.index())).map_or(0, |need| need.mem_bytes)
+        };
+        let memory_bytes = of_each.iter().fold(0u64, |sum, (held, _)| sum.saturating_add(memory(held)));
+        let adopted = |node_share: u32| {
+            let at = |core: &u32| all.binary_search(core).ok().map(|at| at as u32);
+            let adopted = |(held, cores): &(HeldAttempt, Vec<u32>)| JobEvent::Adopted {
+                subtask: held.subtask,
+                attempt: held.attempt,
+                rank: held.rank,
+                node_share,
+                cores: cores.iter().filter_map(at).collect(),
+            };
+            let withdrawn = JobEvent::NodeWithdrawn { node, is_withdrawn: true };
+            std::iter::once(withdrawn).chain(of_each.iter().map(adopted)).collect()
+        };
+        if !of_each.is_empty() {
+            self.record_job_start(now, id, out);
+        }
+        if (self.job_with_gres(id).is_some() || self.shares_devices(id))
+            && let Some(pool) = self.pool_mut(id, node)
+        {
+            pool.device_pool
+                .assign_with_cores(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
+        }
+        self.add_node_share(now, id, node, &all, memory_bytes, adopted, out);
+        self.record_successful_start(now, id);
+    }
+
+    /// Handles the end of a node's listing: attempts that it did not list do not run there.
+    pub(crate) fn on_listing_complete(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.nodes.get_mut(&node) else { return };
+        let Some(link) = live.connection.as_mut().filter(|link| !link.is_listing_complete) else { return };
+        link.is_listing_complete = true;
+        let booted = link.booted_at;
+        let held = std::mem::take(&mut link.listed_subtasks);
+        live.outstanding_ends.retain(|id, _| held.contains_key(id));
+        let away_since = live.away_since.take().unwrap_or(now);
+        let jobs: Vec<_> = live.jobs.union(&self.unreconciled_jobs).copied().collect();
+        for id in live.starter_jobs.clone().into_iter().filter(|id| !held.contains_key(id)) {
+            self.set_has_starter(id, node, false);
+        }
+        for id in jobs {
+            if held.get(&id).is_none_or(BTreeSet::is_empty) {
+                self.credit_lost_attempts(now, id, node, away_since, out);
+                if self.repeat_lost_gang_launch(now, id, node, (booted, away_since), out) {
+                    continue;
+                }
+                let is_gang =
+                    self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+                if is_gang && !self.attempts_on(id, node).is_empty() {
+                    self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
+                }
+            }
+            let mut missing = self.attempts_on(id, node);
+            missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));
+            for attempt in missing {
+                let outcome = if self.is_script(id) && self.was_lost_in_transit(id, attempt, booted) {
+                    UNSTARTED_OUTCOME
+                } else {
+                    Outcome::Signalled(SIGKILL)
+                };
+                self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
+            }
+        }
+        self.notify_node_usability(now, node, out);
+        self.mark_node_reported(now, node, out);
+        self.needs_pass = true;
+    }
+
+    /// Repeats the launch of a gang's ranks on a node that the launch never reached. If the gang is being stopped,
+    /// these ranks end unstarted instead. Returns whether the launch was lost in this way.
+    fn repeat_lost_gang_launch(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        (booted, last_contact): (Tick, Tick),
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let Some(job) = self.job(id).and_then(|view| view.job()).filter(|job| job.spec().is_gang()) else {
+            return false;
+        };
+        let mut lost = self.attempts_on(id, node);
+        let needs_cores = lost.is_empty();
+        lost.extend(job.unreported_on(node));
+        let is_unsent = |it: &(SubtaskId, Attempt)| {
+            job.accepts_reports_of(it.0, it.1)
+                && self.was_lost_in_transit(id, *it, booted)
+                && !self.is_launch_old(id, it.1, last_contact)
+        };
+        if lost.is_empty() || !lost.iter().all(is_unsent) {
+            return false;
+        }
+        let events: Vec<_> = match job.nodes_of_ranks() {
+            Some(nodes) => {
+                let node_shares =
+                    if needs_cores { self.recover_step_cores(now, id, node, &nodes) } else { Vec::new() };
+                // Gangs that are not steps get no cores here, and start anew. These ranks have written nothing.
+                let is_abandoned = needs_cores && node_shares.is_empty();
+                let footprint = |(subtask, attempt)| JobEvent::Footprint {
+                    subtask,
+                    attempt,
+                    footprint: FileFootprint::NoFiles,
+                };
+                let evidence = lost.into_iter().filter(|_| is_abandoned).map(footprint);
+                node_shares.into_iter().chain(evidence).chain([JobEvent::Relaunch { node }]).collect()
+            }
+            None => lost.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME)).collect(),
+        };
+        self.step_job_with_events(now, id, events, out);
+        true
+    }
+
+    /// Records that a launch reached its node. Should the node later not know the attempt, it has lost its files and
+    /// not just the launch.
+    pub(crate) fn record_launch_arrived(&mut self, id: JobId, subtask: SubtaskId, attempt: Attempt) {
+        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else { return };
+        if (view.is_script() || job.spec().is_gang()) && job.accepts_reports_of(subtask, attempt) {
+            self.jobs.entry(id).and_modify(|live| _ = live.started_attempts.insert(subtask, attempt));
+        }
+    }
+
+    /// Whether a gang's launch had time to reach a node long before the node was last heard.
+    fn is_launch_old(&self, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
+        let started_at =
+            self.durable.jobs.get(&id).and_then(|entry| entry.started_at).filter(|_| attempt == Attempt(1));
+        started_at
+            .is_some_and(|started_at| last_contact.saturating_sub(started_at) > 2 * self.config.lease_ns)
+    }
+
+    /// Whether an attempt that its node does not know has never started. A node keeps the job's directory otherwise,
+    /// unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
+    fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+            return false;
+        };
+        // Such a launch waits for the disk, and so for the record of the job's start.
+        let is_unsent = entry.resource_request.no_requeue && entry.started_at.is_none();
+        // Pauses shift the start time, so then only the submission is known to precede every launch.
+        let first_launch = entry.started_at.filter(|_| entry.incidents().paused_until == 0);
+        (is_unsent || booted <= first_launch.unwrap_or(entry.resource_request.scheduling.submitted))
+            && attempt.0 >= entry.incidents().attempt_min
+            && live.started_attempts.get(&subtask) != Some(&attempt)
+    }
+
+    /// Attempts that should run on a node; of a script also those from before a restart.
+    pub(crate) fn attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
+        let Some(live) = self.jobs.get(&id) else { return Vec::new() };
+        let Some(job) = &live.job else { return Vec::new() };
+        let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
+        let unknown = if self.is_script(id) { job.unreported_on(node) } else { Vec::new() };
+        job.launched_in(is_there)
+            .into_iter()
+            .map(|running| (running.subtask, running.attempt))
+            .chain(unknown)
+            .collect()
+    }
+
+    /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.
+    pub(crate) fn mark_node_reported(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
+        self.unreported_nodes.remove(&node);
+        for id in self.unreconciled_jobs.clone() {
+            self.abandon_unreported_attempts(now, id, Some(node), out);
+        }
+    }
+
+    /// Abandons a job's attempts that will never be reported: those of `node`, which has listed its attempts of this
+    /// job, and all others once every node has.
+    pub(crate) fn abandon_unreported_attempts(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: Option<NodeId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let has_outstanding_ends = |node: &LiveNode| node.outstanding_ends.contains_key(&id);
+        if !self.unreconciled_jobs.contains(&id) {
+            return;
+        }
+        if self.unreported_nodes.is_empty() && !self.nodes.values().any(has_outstanding_ends) {
+            self.unreconciled_jobs.remove(&id);
+            // Licenses that the job may have held are available again.
+            self.needs_pass = true;
+            self.step_job(now, id, JobEvent::AbandonUnreported { node: None }, out);
+        } else if node.is_some_and(|node| !self.nodes.get(&node).is_some_and(has_outstanding_ends)) {
+            self.step_job(now, id, JobEvent::AbandonUnreported { node }, out);
+        }
+    }
+
+    /// Removes a reported end from those that are outstanding on a node.
+    pub(crate) fn on_end_reported(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        attempt: (SubtaskId, Attempt),
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(live) = self.nodes.get_mut(&node) else { return };
+        let Some(outstanding) = live.outstanding_ends.get_mut(&id) else { return };
+        outstanding.remove(&attempt);
+        if outstanding.is_empty() {
+            live.outstanding_ends.remove(&id);
+            // Until then, `on_listing_complete` has yet to tell lost launches from lost runs.
+            let settled = live.has_listed_attempts().then_some(node);
+            self.abandon_unreported_attempts(now, id, settled, out);
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Jobs that fail to start on a node are tried on others. If they start there, the first node is to blame, and it is
+//! drained once that has happened to several users. docs/design/cluster-states.md has the table.
+
+use crate::cluster::state::live_job::JobNodeFaults;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::JobEvent;
+use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
+
+/// After failing to start on this many nodes, the job is taken to be at fault.
+const NODES_TRIED_MAX: usize = 8;
+const USERS_TO_DRAIN: usize = 2;
+/// How long a failure counts against a node.
+const BLAME_EXPIRY_NS: u64 = 3_600_000_000_000;
+/// Keeps the reason of a drain within its record.
+const DRAIN_REASON_CHARS_MAX: usize = 200;
+
+/// The outcome of an attempt that was ordered and never executed.
+pub(crate) const UNSTARTED_OUTCOME: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
+
+/// The end event for an abandoned attempt, which does not count as a failure.
+pub(crate) fn abandoned_end_event((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome) -> JobEvent {
+    JobEvent::Ended {
+        subtask,
+        attempt,
+        outcome,
+        ran_ns: 0,
+        stopped: true,
+        checkpoint: None,
+        progress_cells: 0,
+        result: None,
+    }
+}
+
+impl Cluster {
+    /// Whether the nodes that have not refused a job are too few for it, or too many have.
+    #[must_use]
+    pub fn is_refused_by_nodes(&self, id: JobId) -> bool {
+        let waits = !self.has_preempted_in_vain(id);
+        !self.has_other_nodes(id, |node| {
+            waits || self.pool(id, node).is_some_and(|pool| pool.free_count() > 0)
+        })
+    }
+
+    fn has_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+            return false;
+        };
+        let Some(most) = live.job.as_ref().map(|job| job.max_need()) else { return false };
+        let request = entry
+            .resource_request
+            .own_allocation
+            .as_ref()
+            .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
+        let is_step = self.is_step(id);
+        let cores = |(node, there): (&NodeId, &crate::cluster::state::live_node::LiveNode)| {
+            let pool = if is_step { self.pool(id, *node)? } else { &there.cores };
+            let cores = if is_step { pool.carved_count() } else { pool.core_count() };
+            let is_in_queue = || {
+                self.queue_index
+                    .subqueue_of(id)
+                    .is_none_or(|subqueue| self.queue_has_node(subqueue.queue, *node))
+            };
+            let is_open = if is_step {
+                self.is_allowed_by_lanes(id, *node)
+            } else {
+                self.is_in_service(*node) && is_in_queue()
+            };
+            let suits = is_open
+                && request.allows(self.node_name(*node))
+                && !self.has_node_refused(*node, id)
+                && self.has_requested_gres(id, *node)
+                && cores >= most.cores
+                && pool.memory_bytes() >= most.mem_bytes;
+            (suits && counts(*node)).then_some(u64::from(cores - cores % most.cores))
+        };
+        let (nodes, cores) =
+            self.nodes.iter().filter_map(cores).fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it));
+        live.faults().suspect_nodes.len() < NODES_TRIED_MAX
+            && nodes >= request.nodes_min.max(1)
+            && cores >= entry.resource_request.scheduling.cores_min.into()
+    }
+
+    /// Keeps a job off a node. `subtask`: the one that has failed there; `None`: the whole job.
+    pub(crate) fn exclude_node(&mut self, id: JobId, node: NodeId, subtask: Option<SubtaskId>, why: String) {
+        let is_new = !self.has_node_refused(node, id);
+        if is_new && let (Some(live), Some(there)) = (self.jobs.get_mut(&id), self.nodes.get(&node)) {
+            live.faults_mut().refused_by.insert(node, (there.incarnation, why));
+            live.faults_mut().suspect_nodes.insert(node, subtask);
+        }
+    }
+
+    /// Handles an attempt that failed to start. Returns whether it waits for another node; otherwise the failure
+    /// counts.
+    pub(crate) fn retry_elsewhere(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        attempt: (SubtaskId, Attempt),
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+            return false;
+        };
+        let Outcome::NotLaunched { stage, .. } = outcome else { return false };
+        // A shortage of processes or descriptors is transient, and jobs other than scripts have restarts for it.
+        let is_transient = matches!(stage, LaunchStage::Clone | LaunchStage::Pipes) && !self.is_script(id);
+        if is_transient
+            || entry.resource_request.step.is_some()
+            || live.is_at_fault
+            || !live.job.as_ref().is_some_and(|job| job.accepts_reports_of(attempt.0, attempt.1))
+        {
+            return false;
+        }
+        let has_notice = stage == LaunchStage::Files && !live.faults().last_notice.is_empty();
+        let (why, is_detached) = (
+            if has_notice { live.faults().last_notice.clone() } else { outcome.to_string() },
+            entry.resource_request.detached,
+        );
+        self.exclude_node(id, node, Some(attempt.0), why);
+        // A user at a terminal is not kept waiting for a busy node to learn of a typing error.
+        let waits = is_detached && !self.has_preempted_in_vain(id);
+        let is_ready = |node| {
+            waits
+                || self.pool(id, node).is_some_and(|pool| pool.free_count() > 0)
+                || self.jobs[&id].node_shares.cores_on(node) > 0
+        };
+        let is_blamed = !self.jobs[&id].faults().suspect_nodes.contains_key(&node);
+        if is_blamed || self.has_other_nodes(id, is_ready) {
+            self.step_job_with_events(
+                now,
+                id,
+                [JobEvent::NodeWithdrawn { node, is_withdrawn: true }, abandoned_end_event(attempt, outcome)],
+                out,
+            );
+            self.needs_pass = true;
+            return true;
+        }
+        self.clear_suspect_nodes(now, id, out);
+        false
+    }
+
+    /// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.
+    fn clear_suspect_nodes(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        live.is_at_fault = true;
+        let suspects = std::mem::take(&mut live.faults_mut().suspect_nodes);
+        live.faults_mut().refused_by.retain(|node, _| suspects.get(node).is_none_or(Option::is_none));
+        let events: Vec<_> = suspects.into_keys().map(|node| self.node_usability_event(id, node)).collect();
+        self.step_job_with_events(now, id, events, out);
+        self.needs_pass = true;
+    }
+
+    /// Blames the nodes on which a subtask has failed, now that it has started elsewhere.
+    pub(crate) fn blame_failed_nodes(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        subtask: SubtaskId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else { return };
+        let (uid, mut blamed) = (entry.uid, Vec::new());
+        live.is_at_fault = false;
+        if let Some(JobNodeFaults { suspect_nodes, refused_by, .. }) = live.faults.as_deref_mut() {
+            suspect_nodes.retain(|suspect, failed| {
+                let is_proven = *suspect != node && failed.is_none_or(|failed| failed == subtask);
+                blamed.extend(
+                    refused_by.get(suspect).filter(|_| is_proven).map(|(_, why)| (*suspect, why.clone())),
+                );
+                !is_proven
+            });
+        }
+        self.nodes.entry(node).and_modify(|there| _ = there.blamed_by.remove(&uid));
+        for (node, why) in blamed {
+            let Some(users) = self.nodes.get_mut(&node).map(|there| &mut there.blamed_by) else { continue };
+            users.retain(|_, at| now.saturating_sub(*at) < BLAME_EXPIRY_NS);
+            users.insert(uid, now);
+            if users.len() >= USERS_TO_DRAIN && self.is_in_service(node) {
+                let why: String =
+                    why.chars().filter(|it| !it.is_control()).take(DRAIN_REASON_CHARS_MAX).collect();
+                let reason =
+                    format!("jobs of several users fail to start here and start elsewhere; job {id}: {why}");
+                self.on_drain(now, node, true, reason, out);
+            }
+        }
+    }
+
+    /// Handles a node's refusal of a job. The node is not asked again until its dcd restarts or it is resumed.
+    pub(crate) fn on_node_refused_job(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        uuid: dc_model::JobUuid,
+        why: String,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(id) = self.durable.job_by_uuid.get(&uuid).copied() else { return };
+        self.exclude_node(id, node, None, why);
+        self.bar_from_preempting(id, None, out);
+        if self.is_script(id) || self.protects_files(id) {
+            let ends = self
+                .attempts_on(id, node)
+                .into_iter()
+                .map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
+            self.step_job_with_events(
+                now,
+                id,
+                [self.node_usability_event(id, node)].into_iter().chain(ends),
+                out,
+            );
+        }
+        self.lose_starter(now, id, node, out);
+        if let Some(script) = self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_in_service(node))
+        {
+            self.replace_node(script, node, out);
+        }
+    }
+}

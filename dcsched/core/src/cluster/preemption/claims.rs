@@ -1,0 +1,529 @@
+//! Preemption in progress. A pending job has a *claim* on cores of some nodes; its *victims* are asked to checkpoint,
+//! and then stopped. `victims.rs` chooses them. docs/design/preemption-states.md has the table.
+//!
+//! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
+
+use super::unsaved_work::CheckpointMarks;
+use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, SchedulingPolicy};
+use crate::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
+use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::{BTreeMap, BTreeSet};
+
+const SIGKILL: u8 = 9;
+const SIGTERM: u8 = 15;
+/// The least time between SIGTERM and SIGKILL.
+const KILL_AFTER_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
+
+/// A preemption victim: a whole job, or one subtask of a job that continues.
+pub(crate) type VictimKey = (JobId, Option<SubtaskId>);
+
+#[derive(Default, Debug)]
+pub(crate) struct PreemptionState {
+    /// For each queue, the length of the longest chain of queues that preempt it. Empty if no queue preempts.
+    tiers: Vec<u8>,
+    /// Claims of preempting jobs, the oldest first.
+    pub claims: Vec<PreemptionClaim>,
+    pub victims: BTreeMap<VictimKey, PreemptionVictim>,
+    /// Jobs that launch nothing on a node, because subtasks of theirs are victims there.
+    withdrawn: BTreeSet<(JobId, NodeId)>,
+    /// MPI jobs that have just been stopped, and can continue with fewer ranks.
+    pub shrunk_gangs: Vec<JobId>,
+    pub checkpoint_marks: CheckpointMarks,
+    /// The queues in which the last pass found a job that will preempt further once it has proven that it can start.
+    pub queues_awaiting_proof: BTreeSet<usize>,
+    /// No victims are looked for before this time.
+    pub next_search: Tick,
+    /// When a pass is due although nothing has happened.
+    next_deadline: Option<Tick>,
+}
+
+#[derive(Debug)]
+pub(crate) struct PreemptionClaim {
+    pub priority_key: PriorityKey,
+    pub claimed: BTreeMap<NodeId, ResourceAmount>,
+    /// The number of running jobs or tasks that the claim adds.
+    pub runs: u64,
+    /// The victims that the claim counts on; some may be another job's.
+    pub victims: BTreeSet<VictimKey>,
+    pub stop_group: VictimStopGroup,
+}
+
+/// Which victims of a claim are of no use to its job without each other. None of these stops before all have
+/// checkpointed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VictimStopGroup {
+    None,
+    PerNode,
+    All,
+}
+
+impl PreemptionClaim {
+    pub fn amount_of(&self, kind: LimitedResource) -> u64 {
+        match kind {
+            LimitedResource::Cores => self.claimed.values().map(|it| u64::from(it.cores)).sum(),
+            LimitedResource::Gpus => self.claimed.values().map(ResourceAmount::gpus).sum(),
+            LimitedResource::Runs => self.runs,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VictimStage {
+    Checkpointing,
+    Stopping,
+    Killing,
+}
+
+#[derive(Debug)]
+pub(crate) struct PreemptionVictim {
+    pub preemptor: JobId,
+    pub stage: VictimStage,
+    pub grace_end: Tick,
+    /// Since when the victim could be stopped: it has checkpointed, or its grace period is over.
+    ready_since: Option<Tick>,
+    pub nodes: BTreeSet<NodeId>,
+    /// The attempt, if the victim is a single subtask.
+    attempt: Option<Attempt>,
+    /// Attempts that were asked to checkpoint and have not answered: the victim's own, and those of its steps.
+    unanswered: BTreeMap<(JobId, SubtaskId), Attempt>,
+}
+
+impl PreemptionState {
+    pub fn is_enabled(&self) -> bool {
+        !self.tiers.is_empty()
+    }
+
+    pub fn tier(&self, queue: usize) -> u8 {
+        self.tiers.get(queue).copied().unwrap_or(0)
+    }
+
+    pub fn next_deadline(&self) -> Option<Tick> {
+        self.next_deadline
+    }
+
+    pub fn schedule_pass_at(&mut self, at: Tick) {
+        self.next_deadline = Some(self.next_deadline.map_or(at, |due| due.min(at)));
+    }
+
+    pub fn claim_of(&self, id: JobId) -> Option<&PreemptionClaim> {
+        self.claims.iter().find(|claim| claim.priority_key.id == id)
+    }
+
+    /// Applies a changed policy. Claims are dropped, because their subqueues are rebuilt.
+    pub fn set_policy(&mut self, policy: &SchedulingPolicy) {
+        let edges = || {
+            policy.queues.iter().enumerate().flat_map(|(at, it)| it.preempts.iter().map(move |to| (at, *to)))
+        };
+        self.claims.clear();
+        self.queues_awaiting_proof.clear();
+        self.tiers = edges().next().map_or_else(Vec::new, |_| vec![0; policy.queues.len()]);
+        for _ in 0..self.tiers.len() {
+            edges()
+                .for_each(|(at, to)| self.tiers[to] = self.tiers[to].max(self.tiers[at].saturating_add(1)));
+        }
+        if !self.is_enabled() {
+            self.checkpoint_marks = CheckpointMarks::default();
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether any queue preempts another, so that `ClusterEvent::Checkpoints` matters.
+    #[must_use]
+    pub fn is_preemption_enabled(&self) -> bool {
+        self.preemption.is_enabled()
+    }
+
+    /// The free part of a node that claims of other jobs leave; `None` if there are none. Where two jobs claim the
+    /// same node, the older claim goes first, but only with what it has claimed.
+    pub(crate) fn unclaimed_amount(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
+        if self.preemption.withdrawn.contains(&(id, node)) {
+            return Some(ResourceAmount::default());
+        }
+        let claims = self.preemption.claims.iter().filter(|it| it.claimed.contains_key(&node));
+        let mut there =
+            claims.filter(|it| !self.overrides_claim(it)).map(|it| (it.priority_key.id, &it.claimed[&node]));
+        there.clone().find(|(by, _)| *by != id)?;
+        let pool = &self.nodes.get(&node)?.cores;
+        let mut left =
+            ResourceAmount::from_devices(pool.free_count(), pool.memory_free_bytes(), &pool.device_pool.free);
+        while let Some((by, claimed)) = there.next() {
+            if by == id {
+                // Younger claims take from what is beyond the job's own claim.
+                let beyond = left.without(claimed);
+                let spare = there.fold(beyond.clone(), |spare, (_, younger)| spare.without(younger));
+                return Some(left.without(&beyond.without(&spare)));
+            }
+            left.subtract(claimed);
+        }
+        Some(left)
+    }
+
+    /// Whether the job being scheduled would preempt a claim's job as soon as that had started. It takes the claimed
+    /// cores instead, so that no victim stops for a job that never runs.
+    fn overrides_claim(&self, claim: &PreemptionClaim) -> bool {
+        let Some(eligibility) = &self.queue_index.eligibility else { return false };
+        let (queues, other) =
+            (&self.queue_index.policy.queues, self.queue_index.subqueues[claim.priority_key.subqueue].queue);
+        queues[eligibility.queue].preempts.contains(&other)
+            && queues[other].preempt_after_ns == 0
+            && self.preemption.claim_of(eligibility.priority_key.id).is_none()
+    }
+
+    /// Whether a job that could override this one's claim is about to search for more victims.
+    fn may_be_overridden(&self, id: JobId) -> bool {
+        let Some(subqueue) = self.queue_index.subqueue_of(id) else { return false };
+        self.preemption
+            .queues_awaiting_proof
+            .iter()
+            .any(|queue| self.queue_index.policy.queues[*queue].preempts.contains(&subqueue.queue))
+    }
+
+    /// Drops the claims on a node that the job being scheduled overrides. Their jobs search for victims again.
+    pub(crate) fn override_claims(&mut self, node: NodeId) {
+        let is_lost =
+            |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && self.overrides_claim(claim);
+        let lost: Vec<_> =
+            self.preemption.claims.iter().filter(is_lost).map(|claim| claim.priority_key.id).collect();
+        self.preemption.claims.retain(|claim| !lost.contains(&claim.priority_key.id));
+        self.needs_pass |= !lost.is_empty();
+    }
+
+    /// The cores that a job has on each node of its claim.
+    pub(crate) fn cores_on_claimed_nodes(&self, id: JobId) -> Vec<(NodeId, u32)> {
+        let nodes = self.preemption.claim_of(id).into_iter().flat_map(|claim| claim.claimed.keys());
+        nodes.map(|node| (*node, self.cores_on(id, *node))).collect()
+    }
+
+    /// Reduces a job's claim by the cores that the job got since it `had` these.
+    pub(crate) fn reduce_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
+        let has = self.cores_on_claimed_nodes(id);
+        let Some(claim) = self.preemption.claims.iter_mut().find(|claim| claim.priority_key.id == id) else {
+            return;
+        };
+        for ((node, had), (_, has)) in had.iter().zip(has) {
+            claim
+                .claimed
+                .entry(*node)
+                .and_modify(|it| it.cores = it.cores.saturating_sub(has.saturating_sub(*had)));
+        }
+        claim.claimed.retain(|_, slot| slot.cores > 0);
+    }
+
+    /// Whether a claim's nodes are usable, and a victim has yet to leave one of them.
+    pub(crate) fn is_claim_pending(&self, claim: &PreemptionClaim) -> bool {
+        let is_there =
+            |victim: &PreemptionVictim| victim.nodes.iter().any(|node| claim.claimed.contains_key(node));
+        claim.claimed.keys().all(|node| self.is_node_usable(*node))
+            && self.preemption.victims.values().any(is_there)
+    }
+
+    /// The running attempts of a victim, with their jobs.
+    pub(crate) fn victim_attempts(&self, (id, subtask): VictimKey) -> Vec<(JobId, RunningAttempt)> {
+        let job = |id: JobId| self.jobs.get(&id).and_then(|live| live.job.as_deref());
+        if let Some(subtask) = subtask {
+            return job(id)
+                .and_then(|job| job.running(subtask))
+                .map(|it| (id, it.clone()))
+                .into_iter()
+                .collect();
+        }
+        let steps =
+            self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).filter(|step| **step != id);
+        let of =
+            |id: JobId| job(id).into_iter().flat_map(|job| job.launched_in(|_| true)).map(move |it| (id, it));
+        std::iter::once(id).chain(steps.copied()).flat_map(of).collect()
+    }
+
+    /// Whether a job is being stopped, for whatever reason.
+    pub(crate) fn is_being_stopped(&self, id: JobId) -> bool {
+        self.is_being_requeued(id)
+            || self.job(id).is_none_or(|it| !matches!(it.phase(), JobPhase::New | JobPhase::Running))
+    }
+
+    /// Whether a script or a task would end by its preemption, because it must not run twice.
+    pub(crate) fn is_rerun_forbidden(&self, id: JobId) -> bool {
+        self.job(id).is_some_and(|it| {
+            it.is_script() && it.resource_request().no_requeue && it.first_launch().is_some()
+        })
+    }
+
+    /// Makes a job or a subtask a victim, and asks it to checkpoint.
+    pub(crate) fn add_victim(
+        &mut self,
+        key: VictimKey,
+        nodes: BTreeSet<NodeId>,
+        preemptor: JobId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let (id, now, grace_ns) = (key.0, self.queue_index.now, self.preempt_grace_ns(key.0));
+        let mut attempts = self.victim_attempts(key);
+        let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
+        let stage =
+            if self.is_being_stopped(id) { VictimStage::Stopping } else { VictimStage::Checkpointing };
+        attempts.retain(|_| stage == VictimStage::Checkpointing && grace_ns > 0);
+        // The checkpoints of other steps would not be used; the request gives them the grace period for their own
+        // files.
+        let awaited = attempts.iter().filter(|(job, _)| *job == id || self.continues_from_checkpoints(*job));
+        let unanswered = awaited.map(|(job, it)| ((*job, it.subtask), it.attempt)).collect();
+        self.request_checkpoints(attempts, grace_ns, out);
+        let grace_end = now.saturating_add(if stage == VictimStage::Checkpointing {
+            grace_ns
+        } else {
+            grace_ns.max(KILL_AFTER_NS)
+        });
+        self.preemption.victims.insert(
+            key,
+            PreemptionVictim { preemptor, stage, grace_end, ready_since: None, nodes, attempt, unanswered },
+        );
+        self.needs_pass = true;
+    }
+
+    /// Asks attempts to checkpoint. The request also carries the length of the grace period.
+    fn request_checkpoints(
+        &self,
+        attempts: Vec<(JobId, RunningAttempt)>,
+        within_ns: u64,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        for (job, RunningAttempt { subtask, attempt, placement, .. }) in attempts {
+            let Some(job) = self.job(job).map(|view| view.uuid()) else { continue };
+            out.push(ClusterAction::RequestCheckpoint {
+                node: placement.node,
+                job,
+                subtask,
+                attempt,
+                within_ns,
+            });
+        }
+    }
+
+    pub(crate) fn preempt_grace_ns(&self, id: JobId) -> u64 {
+        self.queue_index
+            .subqueue_of(id)
+            .map_or(0, |subqueue| self.queue_index.policy.queues[subqueue.queue].preempt_grace_ns)
+    }
+
+    /// Handles an attempt's answer to the request to checkpoint.
+    pub(crate) fn on_checkpoint_reply(
+        &mut self,
+        job: JobId,
+        subtask: SubtaskId,
+        attempt: Attempt,
+        has_checkpoint: bool,
+    ) {
+        for key in [(job, Some(subtask)), (self.allocation_of(job).unwrap_or(job), None)] {
+            let Some(victim) = self.preemption.victims.get_mut(&key) else { continue };
+            if victim.unanswered.get(&(job, subtask)) == Some(&attempt) {
+                victim.unanswered.remove(&(job, subtask));
+                self.needs_pass |= victim.unanswered.is_empty();
+                if has_checkpoint {
+                    self.preemption.checkpoint_marks.on_checkpoint((job, subtask), self.queue_index.now);
+                }
+            }
+        }
+    }
+
+    /// Advances each victim by the table in docs/design/preemption-states.md.
+    pub(crate) fn advance_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.needs_pass |= self.preemption.next_deadline.take_if(|due| *due <= now).is_some();
+        if !self.needs_pass || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
+            return;
+        }
+        let mut victims = std::mem::take(&mut self.preemption.victims);
+        victims.retain(|key, victim| {
+            victim.stage != VictimStage::Checkpointing || self.update_checkpointing_victim(now, *key, victim)
+        });
+        let saves = |key: &VictimKey| {
+            victims.get(key).filter(|it| it.stage == VictimStage::Checkpointing && it.ready_since.is_none())
+        };
+        let nodes = |claim: &PreemptionClaim| {
+            claim.victims.iter().filter_map(saves).flat_map(|it| it.nodes.clone()).collect()
+        };
+        let saving: BTreeMap<JobId, (VictimStopGroup, BTreeSet<NodeId>)> = self
+            .preemption
+            .claims
+            .iter()
+            .map(|claim| (claim.priority_key.id, (claim.stop_group, nodes(claim))))
+            .collect();
+        victims.retain(|key, victim| {
+            let waits = saving.get(&victim.preemptor).is_some_and(|(together, nodes)| match together {
+                VictimStopGroup::None => false,
+                VictimStopGroup::PerNode => !nodes.is_disjoint(&victim.nodes),
+                VictimStopGroup::All => !nodes.is_empty(),
+            });
+            let waits = waits || self.may_be_overridden(victim.preemptor);
+            self.advance_victim(now, *key, victim, waits, out)
+        });
+        let single = victims.iter().filter(|(key, _)| key.1.is_some());
+        let withdrawn: BTreeSet<_> =
+            single.flat_map(|(key, it)| it.nodes.iter().map(|node| (key.0, *node))).collect();
+        self.preemption.victims = victims;
+        let before = std::mem::replace(&mut self.preemption.withdrawn, withdrawn.clone());
+        for &(id, node) in withdrawn.difference(&before) {
+            self.step_job(now, id, JobEvent::NodeWithdrawn { node, is_withdrawn: true }, out);
+        }
+        for &(id, node) in before.difference(&withdrawn) {
+            self.step_job(now, id, self.node_usability_event(id, node), out);
+        }
+    }
+
+    /// Records when a checkpointing victim is ready to stop. Returns whether a claim still needs the victim.
+    fn update_checkpointing_victim(&self, now: Tick, key: VictimKey, victim: &mut PreemptionVictim) -> bool {
+        let needs_it = |claim: &&PreemptionClaim| {
+            claim.victims.contains(&key)
+                && self.is_still_pending(claim.priority_key)
+                && victim.nodes.iter().any(|node| claim.claimed.contains_key(node))
+        };
+        let claim =
+            self.preemption.claims.iter().find(needs_it).filter(|_| self.has_victim_cores(key, victim));
+        let Some(claim) = claim else { return false };
+        victim.preemptor = claim.priority_key.id;
+        victim.unanswered.retain(|(job, subtask), attempt| self.is_attempt_running(*job, *subtask, *attempt));
+        if victim.unanswered.is_empty() || now >= victim.grace_end || self.is_being_stopped(key.0) {
+            victim.ready_since.get_or_insert(now);
+        }
+        true
+    }
+
+    /// Advances one victim, and returns whether it still is one. `waits`: do not stop it yet, even if it is ready.
+    fn advance_victim(
+        &mut self,
+        now: Tick,
+        key: VictimKey,
+        victim: &mut PreemptionVictim,
+        waits: bool,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        if let (VictimStage::Checkpointing, Some(since), false) = (victim.stage, victim.ready_since, waits) {
+            // The wait for other victims does not count against this one's grace period.
+            victim.grace_end = victim.grace_end.saturating_add(now - since);
+            if since < now && now < victim.grace_end {
+                self.request_checkpoints(self.victim_attempts(key), victim.grace_end - now, out);
+            }
+            victim.stage = VictimStage::Stopping;
+            victim.grace_end = victim.grace_end.max(now + KILL_AFTER_NS);
+            self.stop_victim(now, key, victim.preemptor, out);
+        }
+        if !self.has_victim_cores(key, victim) {
+            if victim.stage != VictimStage::Checkpointing {
+                self.on_victim_gone(now, key, out);
+            }
+            return false;
+        }
+        match victim.stage {
+            VictimStage::Checkpointing if victim.ready_since.is_some() => {}
+            VictimStage::Checkpointing => self.preemption.schedule_pass_at(victim.grace_end),
+            VictimStage::Stopping if now < victim.grace_end => {
+                self.preemption.schedule_pass_at(victim.grace_end)
+            }
+            VictimStage::Stopping => {
+                victim.stage = VictimStage::Killing;
+                self.signal_victim(now, key, SIGKILL, out);
+            }
+            VictimStage::Killing => {}
+        }
+        true
+    }
+
+    pub(crate) fn is_still_pending(&self, priority_key: PriorityKey) -> bool {
+        self.queue_index.subqueues[priority_key.subqueue].pending.contains(&priority_key.id)
+    }
+
+    fn is_attempt_running(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let running = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.running(subtask));
+        running.is_some_and(|it| it.attempt == attempt)
+    }
+
+    /// Whether a victim still has its cores.
+    fn has_victim_cores(&self, (id, subtask): VictimKey, victim: &PreemptionVictim) -> bool {
+        if let Some(subtask) = subtask {
+            return victim.attempt.is_some_and(|attempt| self.is_attempt_running(id, subtask, attempt));
+        }
+        let has_cores = self.allocation_cores(id).next().is_some()
+            || self.jobs.get(&id).is_some_and(|it| !it.node_shares.is_empty());
+        has_cores && (victim.stage == VictimStage::Checkpointing || self.is_being_stopped(id))
+    }
+
+    fn stop_victim(
+        &mut self,
+        now: Tick,
+        key @ (id, subtask): VictimKey,
+        by: JobId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.is_being_stopped(id) {
+            return;
+        }
+        let lost_ms = self.unsaved_core_ms(key, u64::MAX);
+        let attempt = subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
+        self.commit(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
+        self.set_time_limit_deadline(now, id);
+        match (subtask, self.is_rerun_forbidden(id)) {
+            (Some(subtask), true) => self.cancel_tasks(now, id, vec![subtask], out),
+            (Some(_), false) => self.signal_victim(now, key, SIGTERM, out),
+            (None, true) => {
+                let why = format!("preempted by job {by}, and not run again (--no-requeue)");
+                self.stop_job(now, id, STOPPED_BY_SIGTERM, why, out);
+            }
+            (None, false) => self.requeue_victim(now, id, out),
+        }
+    }
+
+    fn signal_victim(&mut self, now: Tick, key: VictimKey, signal: u8, out: &mut Vec<ClusterAction>) {
+        for (job, RunningAttempt { subtask, attempt, placement, .. }) in self.victim_attempts(key) {
+            if job != key.0 && !self.is_being_stopped(job) {
+                // The step would start its killed ranks again.
+                self.stop_job(
+                    now,
+                    job,
+                    STOPPED_BY_SIGTERM,
+                    format!("its script {} was preempted", key.0),
+                    out,
+                );
+            }
+            self.apply_job_action(
+                now,
+                job,
+                JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal },
+                out,
+            );
+        }
+    }
+
+    fn requeue_victim(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
+        self.resolve_dependencies(now, out);
+    }
+
+    fn on_victim_gone(&mut self, now: Tick, (id, subtask): VictimKey, out: &mut Vec<ClusterAction>) {
+        let Some(view) = self.job(id).filter(|_| !self.is_being_stopped(id)) else { return };
+        if subtask.is_some()
+            && view.resource_request().time_limit_ns.is_some()
+            && view.cores_and_nodes().0 == 0
+        {
+            // The job's time limit must not run out while it waits.
+            self.requeue_victim(now, id, out);
+        } else if view
+            .job()
+            .is_some_and(|job| job.spec().is_gang() && job.spec().ranks_min() < job.spec().options.ranks)
+        {
+            self.preemption.shrunk_gangs.push(id);
+        }
+    }
+
+    /// Whether a script is being stopped by its preemption.
+    pub(crate) fn is_preempted_script(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|entry| {
+            let preempted = &entry.incidents().preemptions;
+            preempted.count > 0
+                && entry.resource_request.own_allocation.is_some()
+                && entry.started_at.is_some_and(|started_at| started_at <= preempted.at)
+        }) && self.is_being_stopped(id)
+    }
+}

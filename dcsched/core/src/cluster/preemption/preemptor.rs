@@ -1,0 +1,133 @@
+//! How far a waiting job may preempt. A job must show that it can start before it stops more than one start needs, and
+//! one that fails to start after a preemption stops nothing more. docs/design/preemption-states.md has the table.
+
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_model::cluster::ClusterRecord;
+use dc_model::stored::StoredFormat;
+use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
+
+/// A shell that cannot execute a script's program has exited within this time.
+const START_PROOF_NS: u64 = SECOND_NS;
+/// A shell's exit statuses for a program that it cannot execute.
+const EXEC_FAILURE_OUTCOMES: [Outcome; 2] = [Outcome::Exited(126), Outcome::Exited(127)];
+
+/// Whether a job has preempted others, and whether it failed to start afterwards. Durable.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum PreemptorState {
+    #[default]
+    Unused,
+    HasPreempted,
+    /// This subtask, or the whole job, failed to start after a preemption.
+    Barred {
+        subtask: Option<SubtaskId>,
+    },
+}
+
+layouts! { StoredFormat;
+    enum PreemptorState: u8, "state of a preemptor" { 0 => Unused, 1 => HasPreempted, 2 => Barred { subtask } }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PreemptionScope {
+    Nothing,
+    /// The fewest cores that the job can start on.
+    OneStart,
+    All,
+}
+
+impl Cluster {
+    fn preemptor_state(&self, id: JobId) -> PreemptorState {
+        self.durable.jobs.get(&id).map_or_else(Default::default, |entry| entry.incidents().preemptor)
+    }
+
+    pub(crate) fn is_barred_from_preempting(&self, id: JobId) -> bool {
+        matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
+    }
+
+    /// Whether a job has preempted in vain and has started nowhere. Such a job does not wait for busy nodes to fail
+    /// there too.
+    pub(crate) fn has_preempted_in_vain(&self, id: JobId) -> bool {
+        self.is_barred_from_preempting(id)
+            && self.jobs.get(&id).is_some_and(|it| it.start_proven_at.is_none())
+    }
+
+    pub(crate) fn preemption_scope(&mut self, id: JobId) -> PreemptionScope {
+        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+            return PreemptionScope::Nothing;
+        };
+        if entry.key.starts_with(notify::NOTIFY_KEY_PREFIX) || self.is_barred_from_preempting(id) {
+            return PreemptionScope::Nothing;
+        }
+        match live.start_proven_at {
+            Some(from) if from <= self.queue_index.now => PreemptionScope::All,
+            _ if live.node_shares.is_empty() => PreemptionScope::OneStart,
+            from => {
+                self.preemption
+                    .queues_awaiting_proof
+                    .extend(self.queue_index.subqueue_of(id).map(|subqueue| subqueue.queue));
+                from.into_iter().for_each(|from| self.preemption.schedule_pass_at(from));
+                PreemptionScope::Nothing
+            }
+        }
+    }
+
+    /// Records that an attempt has started, or was found running after a restart.
+    pub(crate) fn record_successful_start(&mut self, now: Tick, id: JobId) {
+        let Some(live) = self.jobs.get_mut(&id).filter(|live| live.start_proven_at.is_none()) else { return };
+        live.start_proven_at = Some(now + START_PROOF_NS);
+        if live.needs_cores && self.preemption.is_enabled() {
+            self.preemption.schedule_pass_at(now + START_PROOF_NS);
+        }
+    }
+
+    /// Lets a job preempt again: what failed to start on one node has started on another, so the job was not at fault.
+    pub(crate) fn lift_preemption_bar(
+        &mut self,
+        id: JobId,
+        started: SubtaskId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let PreemptorState::Barred { subtask } = self.preemptor_state(id) else { return };
+        // One rank says nothing of the other nodes of an MPI job.
+        let is_gang = || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
+        if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
+            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
+            self.needs_pass = true;
+        }
+    }
+
+    /// Bars a job from preempting if this attempt, which ended by itself, failed to start.
+    pub(crate) fn bar_preemption_on_start_failure(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtask: SubtaskId,
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(live) = self.jobs.get_mut(&id) else { return };
+        let is_not_executed = EXEC_FAILURE_OUTCOMES.contains(&outcome)
+            && live.start_proven_at.take_if(|from| now < *from).is_some();
+        if is_not_executed || outcome.is_start_failure() {
+            self.bar_from_preempting(id, Some(subtask), out);
+        }
+    }
+
+    /// Bars a job that has preempted from preempting again. `subtask` failed to start; `None` if a node refused the
+    /// whole job.
+    pub(crate) fn bar_from_preempting(
+        &mut self,
+        id: JobId,
+        subtask: Option<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let continues = self.job(id).is_some_and(|view| view.ended_at().is_none());
+        if continues && self.preemptor_state(id) == PreemptorState::HasPreempted {
+            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
+            // Victims that are still checkpointing are spared.
+            self.preemption.claims.retain(|claim| claim.priority_key.id != id);
+            self.needs_pass = true;
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Which ends count as stops. A node reports whether it had signalled an attempt before the attempt ended; if not, the
+//! attempt keeps its own status, whatever the scheduler has ordered meanwhile. The exception is a script that has
+//! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
+
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::{JobEvent, JobPhase, SubtaskPhase};
+use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::stored::StoredFormat;
+use dc_model::{Attempt, SubtaskId, Tick, layouts};
+use std::collections::BTreeMap;
+
+/// Durable notes about a job's attempts that were ordered to stop. An entry is void once its attempt has ended.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub(crate) struct AttemptStopNotes {
+    known: BTreeMap<SubtaskId, Attempt>,
+    cancelled: BTreeMap<SubtaskId, Attempt>,
+}
+
+layouts! { StoredFormat; struct AttemptStopNotes { known, cancelled } }
+
+impl AttemptStopNotes {
+    pub const NONE: Self = Self { known: BTreeMap::new(), cancelled: BTreeMap::new() };
+
+    pub fn mark_stop_known(&mut self, subtask: SubtaskId, attempt: Attempt) {
+        self.known.insert(subtask, attempt);
+    }
+
+    pub fn mark_cancelled(&mut self, subtask: SubtaskId, attempt: Attempt) {
+        self.cancelled.insert(subtask, attempt);
+    }
+
+    pub fn is_stop_known(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.known.get(&subtask) == Some(&attempt)
+    }
+
+    pub fn is_cancelled(&self, subtask: SubtaskId) -> bool {
+        self.cancelled.contains_key(&subtask)
+    }
+
+    pub fn cancelled(&self) -> Vec<SubtaskId> {
+        self.cancelled.keys().copied().collect()
+    }
+}
+
+impl Cluster {
+    /// Records that any later end of a script's running attempt counts as a stop. `only`: one task, or `None` for all.
+    pub(crate) fn record_stop_known(
+        &mut self,
+        id: JobId,
+        only: Option<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(view) = self.job(id).filter(|view| view.is_script()) else { return };
+        let Some(job) = view.job() else { return };
+        let entries = &job.durable().subtasks;
+        let subtasks = only.map_or(0..entries.len(), |it| it.index()..it.index() + 1);
+        let runs = |at: usize| {
+            let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
+            let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
+            (may_run && !self.knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
+        };
+        for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
+            self.commit(
+                ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
+                out,
+            );
+        }
+    }
+
+    pub(crate) fn knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+        self.durable
+            .jobs
+            .get(&id)
+            .is_some_and(|entry| entry.incidents().stops.is_stop_known(subtask, attempt))
+    }
+
+    /// The script that a job belongs to, or is, with the subtask of its task where that is known.
+    #[must_use]
+    pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
+        let request = self.job(id)?.resource_request();
+        let task = request.step.as_ref().map_or(request.array_task.or(task), |step| step.task);
+        let script = self.job(request.allocation.unwrap_or(id)).filter(|view| view.is_script())?;
+        let array = script.job()?.spec().options.array.as_ref();
+        Some((script.id, array.zip(task).and_then(|(array, index)| array.subtask(index))))
+    }
+
+    /// Records that a step of this user was stopped or refused. If its script is being stopped, the script continues
+    /// without the step's work, and may end before its own signal arrives.
+    pub(crate) fn record_step_denied(
+        &mut self,
+        uid: u32,
+        id: JobId,
+        task: Option<u32>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some((script, subtask)) = self.script_of(id, task) else { return };
+        if self.is_being_stopped(script) && self.job(script).is_some_and(|view| view.uid() == uid) {
+            self.record_stop_known(script, subtask, out);
+        }
+    }
+
+    /// Call before a job is stopped. A step whose client is gone passes nothing on to its script.
+    pub(crate) fn on_step_stopping(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
+            return;
+        };
+        let is_abandoned = view.subscriber_count() == 0
+            && self.jobs[&id].had_subscriber
+            && !view.resource_request().detached;
+        if !is_abandoned && !matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(_)) {
+            self.record_step_denied(view.uid(), id, None, out);
+        }
+    }
+
+    /// Call when a client subscribes to a job: the client of an abandoned step may have come back.
+    pub(crate) fn on_step_subscribed(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
+            return;
+        };
+        if matches!(view.phase(), JobPhase::Stopping(_) | JobPhase::Ended(1..)) {
+            self.record_step_denied(view.uid(), id, None, out);
+        }
+    }
+
+    /// Cancels tasks of an array. Running tasks are only noted: their nodes report whether the signal came in time.
+    pub(crate) fn cancel_tasks(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtasks: Vec<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let view = self.job(id).filter(|view| view.phase() == JobPhase::Running);
+        let note = |subtask: &SubtaskId| {
+            let entry = view?.job()?.durable().subtasks.get(subtask.index())?;
+            (entry.phase == SubtaskPhase::Computing)
+                .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
+        };
+        for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
+            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+        self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
+    }
+
+    /// Takes a preemption out of the counts if its victim has ended by itself. `of` is `None` if the victim is the
+    /// whole job.
+    pub(crate) fn record_ended_before_preemption(
+        &mut self,
+        id: JobId,
+        of: Option<(SubtaskId, Attempt)>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if self.job(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
+            let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
+            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with their
+//! heartbeats, and the scheduler records when a count rises. The data is only a hint, and is tracked only if a queue
+//! preempts.
+
+use super::claims::VictimKey;
+use crate::cluster::{Cluster, JobId};
+use dc_model::cluster::RankProgress;
+use dc_model::job::RunInputs;
+use dc_model::{Record, SubtaskId, Tick};
+use std::collections::BTreeMap;
+
+/// The checkpoint progress of each running attempt.
+#[derive(Default, Debug)]
+pub(crate) struct CheckpointMarks(BTreeMap<(JobId, SubtaskId), CheckpointMark>);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CheckpointMark {
+    pub launched_at: Tick,
+    /// Time of the attempt's newest checkpoint, or of its launch.
+    pub saved_at: Tick,
+    pub checkpoints: u32,
+    /// The kernel asks whether checkpoints are due, so it would write one on request.
+    pub polls_for_checkpoints: bool,
+}
+
+impl CheckpointMark {
+    fn new(launched_at: Tick) -> Self {
+        Self { launched_at, saved_at: launched_at, checkpoints: 0, polls_for_checkpoints: false }
+    }
+}
+
+impl CheckpointMarks {
+    pub fn on_checkpoint(&mut self, of: (JobId, SubtaskId), now: Tick) {
+        self.0.entry(of).or_insert(CheckpointMark::new(now)).saved_at = now;
+    }
+
+    pub fn on_record(&mut self, now: Tick, id: JobId, record: &Record) {
+        match *record {
+            Record::Launched { subtask, .. } => drop(self.0.insert((id, subtask), CheckpointMark::new(now))),
+            Record::Done { subtask, .. }
+            | Record::AttemptFailed { subtask, .. }
+            | Record::GivenUp { subtask, .. } => {
+                self.0.remove(&(id, subtask));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Cluster {
+    pub(crate) fn on_checkpoints(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        progress: &[RankProgress],
+        polls_for_checkpoints: bool,
+    ) {
+        let Some(job) =
+            self.jobs.get(&id).and_then(|live| live.job.as_ref()).filter(|_| self.is_preemption_enabled())
+        else {
+            return;
+        };
+        let unseen = CheckpointMark::new(self.time_limit_start(id));
+        for &RankProgress { subtask, checkpoints, .. } in
+            progress.iter().filter(|it| job.accepts_reports_of(it.subtask, it.attempt))
+        {
+            // After a restart the age of the checkpoints so far is unknown.
+            let mark = self
+                .preemption
+                .checkpoint_marks
+                .0
+                .entry((id, subtask))
+                .or_insert(CheckpointMark { checkpoints, ..unseen });
+            let saved_at = if checkpoints > mark.checkpoints { now } else { mark.saved_at };
+            *mark = CheckpointMark { saved_at, checkpoints, polls_for_checkpoints, ..*mark };
+        }
+    }
+
+    /// The checkpoint progress of a victim. For a whole job that is its newest checkpoint, since MPI ranks checkpoint
+    /// together.
+    pub(crate) fn checkpoint_mark(&self, (id, subtask): VictimKey) -> CheckpointMark {
+        let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
+        let marks = self.preemption.checkpoint_marks.0.range(range).map(|(_, mark)| *mark);
+        marks
+            .max_by_key(|it| (it.saved_at, it.polls_for_checkpoints))
+            .unwrap_or_else(|| CheckpointMark::new(self.time_limit_start(id)))
+    }
+
+    /// Whether a step continues from its checkpoints when its script runs again (`dcrun --continue`).
+    pub(crate) fn continues_from_checkpoints(&self, id: JobId) -> bool {
+        let inputs = self
+            .durable
+            .jobs
+            .get(&id)
+            .and_then(|entry| RunInputs::decode(&entry.resource_request.inputs).ok());
+        inputs.is_some_and(|inputs| !inputs.shared_directory.is_empty())
+    }
+
+    /// The steps of a script that have cores.
+    pub(crate) fn running_steps(&self, id: JobId) -> Vec<JobId> {
+        let has_cores =
+            |step: &JobId| *step != id && self.jobs.get(step).is_some_and(|it| !it.node_shares.is_empty());
+        self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).copied().filter(has_cores).collect()
+    }
+
+    /// Core time of a job or a subtask since its last checkpoint. A kernel that checkpoints on request counts
+    /// `grace_ns` at most.
+    pub(crate) fn unsaved_core_ms(&self, key @ (id, subtask): VictimKey, grace_ns: u64) -> u64 {
+        let Some(live) = self.jobs.get(&id) else { return 0 };
+        let steps = self.running_steps(id);
+        if !steps.is_empty() && steps.iter().all(|step| self.continues_from_checkpoints(*step)) {
+            return steps
+                .into_iter()
+                .map(|step| self.unsaved_core_ms((step, None), grace_ns))
+                .fold(0, u64::saturating_add);
+        }
+        let cores = match (live.job.as_deref(), subtask) {
+            (Some(job), Some(subtask)) => {
+                job.spec().needs.get(subtask.index()).map_or(1, |need| need.cores.max(1))
+            }
+            (Some(job), None) if !job.spec().is_gang() && !self.allocations.contains_key(&id) => {
+                let each = job
+                    .all_running()
+                    .into_iter()
+                    .map(|it| self.unsaved_core_ms((id, Some(it.subtask)), grace_ns));
+                return each.fold(0, u64::saturating_add);
+            }
+            _ => live.node_shares.cores().max(self.allocation_cores(id).map(|(_, cores)| cores).sum()),
+        };
+        let mark = self.checkpoint_mark(key);
+        let age_ns = self.queue_index.now.saturating_sub(mark.saved_at);
+        (if mark.polls_for_checkpoints { age_ns.min(grace_ns) } else { age_ns } / 1_000_000)
+            .saturating_mul(cores.into())
+    }
+}

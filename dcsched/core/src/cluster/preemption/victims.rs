@@ -1,0 +1,334 @@
+//! Chooses the victims of a waiting job: the cheapest running work whose cores let it start, and none that it could do
+//! without. The cost of a victim is the core time that it would lose.
+
+use super::claims::{PreemptionClaim, VictimKey, VictimStage, VictimStopGroup};
+use super::preemptor::PreemptionScope;
+use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
+use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::state::history::mul_div;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::{Job, RunningAttempt};
+use dc_model::CpuBind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Added to the cost of a script that cannot run again, so that it is the last choice.
+const NO_RERUN_PENALTY_MS: u64 = 1 << 48;
+/// How many of the most expensive victims are tested one by one for whether the job starts without them.
+const SPARING_TRIALS_MAX: usize = 64;
+
+/// Running work that releases its cores together.
+#[derive(Debug)]
+struct PreemptibleUnit {
+    keys: Vec<VictimKey>,
+    pieces: Vec<ReleasableCores>,
+    cost_ms: u64,
+}
+
+fn pieces<'a>(
+    leaving: &'a [PreemptibleUnit],
+    chosen: &'a [&'a PreemptibleUnit],
+) -> impl Iterator<Item = &'a ReleasableCores> {
+    leaving.iter().chain(chosen.iter().copied()).flat_map(|unit| &unit.pieces)
+}
+
+impl Cluster {
+    /// Whether a queue preempts one whose jobs have cores.
+    pub(crate) fn could_preempt(&self, queue: usize) -> bool {
+        self.queue_index.policy.queues[queue]
+            .preempts
+            .iter()
+            .any(|other| self.queue_index.load_of_queue(*other).cores > 0)
+    }
+
+    /// Preempts for the job being scheduled, if that lets it start. Returns whether the job has a claim then.
+    /// `examined` counts the running work that was looked at.
+    pub(crate) fn preempt_for(
+        &mut self,
+        priority_key: PriorityKey,
+        scope: PreemptionScope,
+        examined: &mut usize,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        // The job's own backfill reservation is no obstacle to it.
+        let own = self.queue_index.backfill_reservations.iter().position(|it| it.job == priority_key.id);
+        let own = own.map(|at| self.queue_index.backfill_reservations.remove(at));
+        let (leaving, units) =
+            self.preemptible_units(self.queue_index.subqueues[priority_key.subqueue].queue);
+        *examined += self.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
+        let plan = self.choose_victims(priority_key.id, &leaving, &units).filter(|(chosen, _)| {
+            // Capacity that becomes free within the grace period is worth waiting for.
+            let grace_ns = chosen.iter().map(|unit| self.preempt_grace_ns(unit.keys[0].0)).max().unwrap_or(0);
+            let (now, patience) =
+                (self.queue_index.now, self.eligible_since(priority_key.id).saturating_add(grace_ns));
+            let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience);
+            if waits {
+                self.preemption.schedule_pass_at(patience);
+            }
+            !waits
+        });
+        let Some((mut chosen, mut claimed)) = plan else {
+            self.queue_index.backfill_reservations.extend(own);
+            return false;
+        };
+        let is_whole =
+            self.job(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
+                || self.durable.allocations.contains_key(&priority_key.id);
+        if scope == PreemptionScope::OneStart && !is_whole {
+            // Taken from the victims for the whole job, so that the later ones do not make it needless.
+            (chosen, claimed) = self.minimal_victims(priority_key.id, 1, &leaving, &chosen);
+        }
+        let is_in_the_way =
+            |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| claimed.contains_key(&piece.node));
+        let mut victims = BTreeSet::new();
+        for unit in leaving.iter().filter(is_in_the_way).chain(chosen) {
+            victims.extend(&unit.keys);
+            for key in &unit.keys {
+                if !self.preemption.victims.contains_key(key) {
+                    self.add_victim(
+                        *key,
+                        unit.pieces.iter().map(|piece| piece.node).collect(),
+                        priority_key.id,
+                        out,
+                    );
+                }
+            }
+        }
+        let runs =
+            match self.jobs.get(&priority_key.id).filter(|_| self.is_scheduled_per_task(priority_key.id)) {
+                Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
+                None => self.min_to_start(priority_key.id, LimitedResource::Runs),
+            };
+        let stop_group = if placed_cores(&claimed) > 1 {
+            self.victim_stop_group(priority_key.id)
+        } else {
+            VictimStopGroup::None
+        };
+        claimed.keys().for_each(|node| self.override_claims(*node));
+        let claimed = claimed.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
+        self.preemption.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
+        self.claim_licenses(priority_key.id, 0);
+        true
+    }
+
+    fn victim_stop_group(&self, id: JobId) -> VictimStopGroup {
+        let Some((view, job)) = self.job(id).and_then(|view| Some((view, view.job()?))) else {
+            return VictimStopGroup::All;
+        };
+        let (request, most) = (view.resource_request(), job.max_need());
+        let needs_nodes = request.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
+        if request.own_allocation.is_some() || job.spec().is_gang() || needs_nodes {
+            VictimStopGroup::All
+        } else if most.cores > 1
+            || most.mem_bytes > 0
+            || request.nodes.exclusive
+            || self.job_with_gres(id).is_some()
+        {
+            VictimStopGroup::PerNode
+        } else {
+            VictimStopGroup::None
+        }
+    }
+
+    fn choose_victims<'a>(
+        &mut self,
+        id: JobId,
+        leaving: &[PreemptibleUnit],
+        units: &'a [PreemptibleUnit],
+    ) -> Option<(Vec<&'a PreemptibleUnit>, TrialPlacement)> {
+        let mut sorted: Vec<&PreemptibleUnit> = units.iter().collect();
+        // A job of independent subtasks takes as many cores as it can get.
+        let wanted = placed_cores(&self.simulate_placement(id, pieces(leaving, &sorted)));
+        if wanted <= placed_cores(&self.simulate_placement(id, std::iter::empty())) {
+            return None;
+        }
+        let by_cost = |unit: &PreemptibleUnit| unit.cost_ms;
+        let by_cost_of_a_core = |unit: &PreemptibleUnit| {
+            let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
+            unit.cost_ms / wanted.min(cores as u64).max(1)
+        };
+        let plans = [&by_cost as &dyn Fn(&PreemptibleUnit) -> u64, &by_cost_of_a_core].map(|order| {
+            // Among equals the youngest job goes first.
+            sorted.sort_by_key(|unit| (order(unit), std::cmp::Reverse(unit.keys[0])));
+            self.minimal_victims(id, wanted, leaving, &sorted)
+        });
+        plans
+            .into_iter()
+            .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
+    }
+
+    /// The first units that free `wanted` cores, less those that are not needed. All of `sorted` together must free
+    /// that many.
+    fn minimal_victims<'a>(
+        &mut self,
+        id: JobId,
+        wanted: u64,
+        leaving: &[PreemptibleUnit],
+        sorted: &[&'a PreemptibleUnit],
+    ) -> (Vec<&'a PreemptibleUnit>, TrialPlacement) {
+        let mut trial = |chosen: &[&PreemptibleUnit]| {
+            Some(self.simulate_placement(id, pieces(leaving, chosen)))
+                .filter(|slots| placed_cores(slots) >= wanted)
+        };
+        let (mut too_few, mut enough) = (0, 0);
+        while enough < sorted.len() && trial(&sorted[..enough]).is_none() {
+            (too_few, enough) = (enough, (2 * enough + 1).min(sorted.len()));
+        }
+        while too_few + 1 < enough {
+            let middle = too_few.midpoint(enough);
+            *(if trial(&sorted[..middle]).is_some() { &mut enough } else { &mut too_few }) = middle;
+        }
+        let mut chosen = sorted[..enough].to_vec();
+        let mut slots = trial(&chosen).unwrap_or_default();
+        // Spare cores say nothing of memory and devices, so a trial confirms each guess.
+        let is_there =
+            |unit: &&PreemptibleUnit| unit.pieces.iter().any(|piece| slots.contains_key(&piece.node));
+        let guesses =
+            [drop_unneeded_units(&chosen, &slots), chosen.iter().copied().filter(is_there).collect()];
+        if let Some(fewer) = guesses.into_iter().find_map(|fewer| trial(&fewer).map(|slots| (fewer, slots))) {
+            (chosen, slots) = fewer;
+        }
+        for at in (0..chosen.len()).rev().take(SPARING_TRIALS_MAX) {
+            let unit = chosen.remove(at);
+            match trial(&chosen) {
+                Some(found) => slots = found,
+                None => chosen.insert(at, unit),
+            }
+        }
+        (chosen, slots)
+    }
+
+    /// The running work that jobs of a queue can count on: what is being stopped anyway, and what they may preempt.
+    fn preemptible_units(&mut self, queue: usize) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
+        let (mut leaving, mut units, mut too_young) = (Vec::new(), Vec::new(), None);
+        let queues = &self.queue_index.policy.queues;
+        for &id in &self.queue_index.jobs_with_cores {
+            let (Some(subqueue), Some(view)) = (self.queue_index.subqueue_of(id), self.job(id)) else {
+                continue;
+            };
+            let (may_preempt, is_leaving) =
+                (queues[queue].preempts.contains(&subqueue.queue), self.is_being_stopped(id));
+            let has_victims = self.preemption.victims.range((id, None)..(id + 1, None)).next().is_some();
+            if !may_preempt && !has_victims {
+                continue;
+            }
+            for mut unit in self.units_of_job(id) {
+                // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
+                // then.
+                let goes = |key: &VictimKey| {
+                    self.preemption
+                        .victims
+                        .get(key)
+                        .is_some_and(|it| may_preempt || it.stage != VictimStage::Checkpointing)
+                };
+                if is_leaving || unit.keys.iter().all(goes) {
+                    leaving.push(unit);
+                    continue;
+                }
+                let launched = unit.keys.iter().map(|key| {
+                    key.1.map_or(self.time_limit_start(id), |_| self.checkpoint_mark(*key).launched_at)
+                });
+                let from =
+                    launched.max().unwrap_or(0).saturating_add(queues[subqueue.queue].preempt_after_ns);
+                if from > self.queue_index.now {
+                    too_young = Some(from.min(too_young.unwrap_or(from)));
+                } else if may_preempt && unit.pieces.iter().all(|piece| self.is_node_ready(piece.node)) {
+                    // Earlier losses count double, or a job that starts anew each time would always be the cheapest.
+                    let cores: usize = unit.pieces.iter().map(|piece| piece.cores.len()).sum();
+                    let all = self.queue_index.jobs.get(&id).map_or(1, |member| member.load.cores);
+                    let before_ms = mul_div(view.preemptions().lost_ms, 2 * cores as u64, all);
+                    let now_ms =
+                        unit.keys.iter().map(|key| self.unsaved_core_ms(*key, self.preempt_grace_ns(id)));
+                    let fatal_ms = if self.is_rerun_forbidden(id) || self.protects_files(id) {
+                        NO_RERUN_PENALTY_MS
+                    } else {
+                        0
+                    };
+                    unit.cost_ms = now_ms.chain([before_ms, fatal_ms]).fold(0, u64::saturating_add);
+                    units.push(unit);
+                }
+            }
+        }
+        too_young.into_iter().for_each(|at| self.preemption.schedule_pass_at(at));
+        (leaving, units)
+    }
+
+    /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
+    /// one per node share where they share cores.
+    fn units_of_job(&self, id: JobId) -> Vec<PreemptibleUnit> {
+        let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
+        let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
+            job: id,
+            node,
+            node_share: (number, cores.len(), mem_bytes),
+            cores,
+        };
+        if let Some(held) = self.allocations.get(&id) {
+            let pieces = held
+                .pools
+                .iter()
+                .map(|(node, it)| piece(*node, 0, it.carved_cores().to_vec(), it.memory_bytes()));
+            return vec![unit(vec![(id, None)], pieces.collect())];
+        }
+        let Some((live, job)) = self.jobs.get(&id).and_then(|live| Some((live, live.job.as_deref()?))) else {
+            return Vec::new();
+        };
+        let node_shares = live
+            .node_shares
+            .iter()
+            .map(|(number, it)| (it, piece(it.node, number, it.held_cores(), it.memory_bytes)));
+        if job.spec().is_gang() {
+            return vec![unit(vec![(id, None)], node_shares.map(|(_, piece)| piece).collect())];
+        }
+        let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
+        job.launched_in(|_| true)
+            .into_iter()
+            .for_each(|it| by_part.entry(it.placement.node_share).or_default().push(it));
+        let mut units = Vec::new();
+        for (node_share, whole) in node_shares {
+            let Some(running) = by_part.get(&whole.node_share.0) else { continue };
+            let key = |it: &RunningAttempt| (id, Some(it.subtask));
+            if self.is_exclusive(id) || !have_own_cores(job, running, whole.cores.len()) {
+                units.push(unit(running.iter().map(key).collect(), vec![whole]));
+                continue;
+            }
+            for it in running {
+                let cores = it
+                    .placement
+                    .cores
+                    .iter()
+                    .filter_map(|index| node_share.node_core_index(*index))
+                    .collect();
+                units.push(unit(vec![key(it)], vec![ReleasableCores { cores, ..whole }]));
+            }
+        }
+        units
+    }
+}
+
+/// Whether these attempts use all cores of their node share, and each would release its own.
+fn have_own_cores(job: &Job, running: &[RunningAttempt], cores: usize) -> bool {
+    let used = || running.iter().flat_map(|it| &it.placement.cores);
+    *job.spec().bind() == CpuBind::Core
+        && used().count() == cores
+        && used().collect::<BTreeSet<_>>().len() == cores
+}
+
+/// Leaves out the most expensive units whose cores the job would not take.
+fn drop_unneeded_units<'a>(
+    chosen: &[&'a PreemptibleUnit],
+    slots: &TrialPlacement,
+) -> Vec<&'a PreemptibleUnit> {
+    let mut spare: BTreeMap<_, _> = slots.iter().map(|(node, (_, spare))| (*node, *spare as usize)).collect();
+    let mut is_needed = |unit: &&PreemptibleUnit| {
+        let is_needed =
+            unit.pieces.iter().any(|it| spare.get(&it.node).is_some_and(|left| *left < it.cores.len()));
+        for piece in unit.pieces.iter().filter(|_| !is_needed) {
+            spare.entry(piece.node).and_modify(|left| *left = left.saturating_sub(piece.cores.len()));
+        }
+        is_needed
+    };
+    let mut needed: Vec<_> = chosen.iter().rev().copied().filter(&mut is_needed).collect();
+    needed.reverse();
+    needed
+}

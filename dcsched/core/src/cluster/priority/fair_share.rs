@@ -1,0 +1,221 @@
+//! Usage of cores and GPUs by users and accounts, and the fair share and budgets that follow from it.
+
+use super::limits::JobLoad;
+use super::policy::SECOND_NS;
+use super::queue_index::{QueueIndex, Subqueue};
+use crate::cluster::{Cluster, ClusterAction};
+use dc_model::Tick;
+use dc_model::cluster::{AccountUsage, ClusterRecord};
+use std::ops::Range;
+
+const NS_PER_MS: u128 = 1_000_000;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+
+/// A user in an account, with the usage that is charged to the pair.
+#[derive(Default, Debug)]
+pub(crate) struct UsageAssociation {
+    pub uid: u32,
+    pub account: usize,
+    pub load: JobLoad,
+    /// Usage as last journalled.
+    saved_usage: AccountUsage,
+    /// Core-ns used beyond `saved_usage`, up to `since`.
+    unsaved_ns: u128,
+    /// GPU usage: total ms as last journalled, and ns beyond that.
+    saved_gpu_ms: u64,
+    unsaved_gpu_ns: u128,
+    since: Tick,
+    /// Copy of `SchedulingPolicy::cores_per_gpu`.
+    cores_per_gpu: u64,
+    /// The fair-share factor, in thousandths.
+    pub fair_share_permille: u64,
+}
+
+impl UsageAssociation {
+    fn unsaved_ns(&self, now: Tick) -> u128 {
+        self.unsaved_ns + u128::from(self.load.cores) * u128::from(now.saturating_sub(self.since))
+    }
+
+    fn unsaved_gpu_ns(&self, now: Tick) -> u128 {
+        self.unsaved_gpu_ns + u128::from(self.load.gpus) * u128::from(now.saturating_sub(self.since))
+    }
+
+    /// Total GPU usage of the association, in ms.
+    pub fn gpu_ms(&self, now: Tick) -> u64 {
+        self.saved_gpu_ms.saturating_add((self.unsaved_gpu_ns(now) / NS_PER_MS) as u64)
+    }
+
+    pub fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
+        self.unsaved_gpu_ns = self.unsaved_gpu_ns(now);
+        (self.unsaved_ns, self.since) = (self.unsaved_ns(now), now);
+        self.load.replace(old, new);
+    }
+
+    pub fn consumed(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
+        let more_ms = (self.unsaved_ns(now) / NS_PER_MS) as u64;
+        let recent_ms =
+            decayed(self.saved_usage.recent_ms, now.saturating_sub(self.saved_usage.at), half_life_ns);
+        let total_ms = self.saved_usage.total_ms.saturating_add(more_ms);
+        let of_gpus_ms = (self.gpu_ms(now) - self.saved_gpu_ms).saturating_mul(self.cores_per_gpu);
+        AccountUsage {
+            at: now,
+            recent_ms: recent_ms.saturating_add(more_ms).saturating_add(of_gpus_ms),
+            total_ms,
+        }
+    }
+}
+
+/// `value` × 2^(-age / half-life), in integers, so that every machine decides alike.
+fn decayed(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
+    const ONE: u64 = 1 << 31;
+    const LN_2: u128 = 1_488_522_236;
+    let half_life_ns = half_life_ns.max(1);
+    let x = (LN_2 * u128::from(age_ns % half_life_ns) / u128::from(half_life_ns)) as u64;
+    // The series of e^-x, by Horner's rule.
+    let factor = [7, 6, 5, 4, 3, 2, 1].iter().fold(ONE, |rest, n| ONE - x * rest / ONE / n);
+    ((u128::from(value) * u128::from(factor)) >> (31 + (age_ns / half_life_ns).min(64))) as u64
+}
+
+impl QueueIndex {
+    /// Finds or creates an association, and returns its index.
+    pub(crate) fn ensure_association(&mut self, account: usize, uid: u32) -> usize {
+        *self.association_by_key.entry((account, uid)).or_insert_with(|| {
+            self.refreshed_at = None;
+            self.associations.push(UsageAssociation {
+                uid,
+                account,
+                cores_per_gpu: self.policy.cores_per_gpu,
+                ..UsageAssociation::default()
+            });
+            self.associations.len() - 1
+        })
+    }
+
+    /// Sorts associations by recent usage per share, from the top of the account tree down. An association's factor is
+    /// the fraction of other associations with jobs that are not before it.
+    pub(crate) fn compute_fair_shares(&mut self) {
+        let policy = &self.policy;
+        self.account_usage_ms = vec![(0, 0); policy.accounts.len()];
+        let mut paths = Vec::with_capacity(self.associations.len());
+        for association in &self.associations {
+            let own = association.consumed(self.now, policy.half_life_ns);
+            for account in policy.account_ancestry(association.account) {
+                let (recent, total) = self.account_usage_ms[account];
+                self.account_usage_ms[account] =
+                    (recent.saturating_add(own.recent_ms), total.saturating_add(own.total_ms));
+            }
+            paths.push(vec![own.recent_ms]);
+        }
+        let mut active = Vec::new();
+        for (association, path) in self.associations.iter().zip(&mut paths) {
+            for account in policy.account_ancestry(association.account) {
+                path.insert(
+                    0,
+                    self.account_usage_ms[account].0.div_ceil(policy.accounts[account].shares.max(1)),
+                );
+            }
+            // Without usage, the depth in the tree makes no difference.
+            while path.pop_if(|last| *last == 0).is_some() {}
+            if association.load.jobs > 0 {
+                active.push(path.clone());
+            }
+        }
+        active.sort_unstable();
+        for (association, path) in self.associations.iter_mut().zip(&paths) {
+            let others = active.len() - usize::from(association.load.jobs > 0);
+            association.fair_share_permille =
+                1000 - (1000 * active.partition_point(|other| other < path) / others.max(1)) as u64;
+        }
+    }
+
+    /// The exhausted budget that blocks a subqueue, in words.
+    pub(crate) fn exhausted_budget_text(&self, subqueue: &Subqueue) -> Option<String> {
+        self.policy.account_ancestry(self.associations[subqueue.association].account).find_map(|at| {
+            let (account, used_ms) = (&self.policy.accounts[at], self.account_usage_ms.get(at)?.1);
+            let hours = account.budget.filter(|hours| used_ms / HOUR_MS >= *hours)?;
+            Some(format!(
+                "account {} has used its {hours} core-hours (accounts.budget in dc.toml)",
+                account.name
+            ))
+        })
+    }
+}
+
+impl Cluster {
+    pub(crate) fn load_usage(&mut self) {
+        for (key @ (account, uid), consumed) in &self.durable.history.consumed {
+            let Some(account) = self.queue_index.policy.find_account(account) else { continue };
+            let association = self.queue_index.ensure_association(account, *uid);
+            self.queue_index.associations[association].saved_usage = *consumed;
+            self.queue_index.associations[association].saved_gpu_ms =
+                self.durable.history.gpu_ms.get(key).copied().unwrap_or(0);
+        }
+    }
+
+    /// Journals an association's usage, once it has grown by a core-second.
+    pub(crate) fn save_usage(&mut self, association: usize, out: &mut Vec<ClusterAction>) {
+        if self.queue_index.associations[association].unsaved_ns(self.queue_index.now)
+            >= u128::from(SECOND_NS)
+            && self.has_disk_space
+        {
+            self.record_charge(association, [0, 0], out);
+        }
+    }
+
+    /// The load that a job's association is being charged for.
+    pub(crate) fn charged_load(&self, id: crate::cluster::JobId) -> JobLoad {
+        self.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
+    }
+
+    /// Takes back the charge for this load of a job during this time.
+    pub(crate) fn refund_usage(
+        &mut self,
+        id: crate::cluster::JobId,
+        load: JobLoad,
+        time: Range<Tick>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        // Cores are charged from the time at which this scheduler process assigned them.
+        let given = self.jobs.get(&id).and_then(|live| live.first_cores_at);
+        let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
+        if let Some(member) = self.queue_index.jobs.get(&id).filter(|_| ns > 0 && load.cores > 0) {
+            let refund_ms = [load.cores, load.gpus].map(|it| it.saturating_mul(ns / NS_PER_MS as u64));
+            self.record_charge(self.queue_index.subqueues[member.subqueue].association, refund_ms, out);
+        }
+    }
+
+    fn record_charge(
+        &mut self,
+        association: usize,
+        [refund_ms, refund_gpu_ms]: [u64; 2],
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let QueueIndex { now, policy, associations, .. } = &mut self.queue_index;
+        let association = &mut associations[association];
+        let mut consumed = association.consumed(*now, policy.half_life_ns);
+        let gpu_ms = association.gpu_ms(*now).saturating_sub(refund_gpu_ms);
+        let of_gpus_ms = refund_gpu_ms.saturating_mul(association.cores_per_gpu);
+        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms).saturating_sub(of_gpus_ms);
+        (association.saved_gpu_ms, association.unsaved_gpu_ns) = (gpu_ms, 0);
+        consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
+        (association.saved_usage, association.unsaved_ns, association.since) = (consumed, 0, *now);
+        let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
+        self.commit(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
+    }
+
+    pub(crate) fn save_all_usage(&mut self, out: &mut Vec<ClusterAction>) {
+        (0..self.queue_index.associations.len()).for_each(|association| self.save_usage(association, out));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn usage_halves_every_half_life() {
+        let after = |age| super::decayed(100_000, age, 1000);
+        assert_eq!(
+            [0, 500, 999, 1000, 3000, u64::MAX].map(after),
+            [100_000, 70_710, 50_034, 50_000, 12_500, 0]
+        );
+    }
+}

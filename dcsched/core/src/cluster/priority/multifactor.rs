@@ -1,0 +1,189 @@
+//! A job's multifactor priority, and the order in which a scheduling pass visits pending jobs.
+
+use super::policy::{DAY_NS, SECOND_NS};
+use super::predict::DurationEstimate;
+use super::queue_index::Subqueue;
+use crate::cluster::state::history::mul_div;
+use crate::cluster::{Cluster, JobId};
+use dc_model::Tick;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+/// A job counts as short up to this time, and less so with each of [`SIZE_DOUBLINGS`] of it.
+const SHORT_JOB_NS: u64 = 60 * SECOND_NS;
+const SIZE_DOUBLINGS: u32 = 13;
+/// Only this many jobs of a subqueue gain age, and a longer subqueue counts as longer jobs. Otherwise a backlog of old
+/// or short jobs would outweigh its user's fair share.
+pub(crate) const AGING_JOBS_MAX: usize = 32;
+
+/// A pending job's sort key: the smallest is scheduled first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct PriorityKey {
+    /// Queues that can be preempted come after those that preempt them.
+    preemption_tier: u8,
+    /// Since when an overdue job has waited; `Tick::MAX` for others.
+    overdue_since: Tick,
+    priority: Reverse<u64>,
+    pub id: JobId,
+    /// The position of the subqueue's queue among those that the job names.
+    queue_preference: usize,
+    pub subqueue: usize,
+}
+
+impl PriorityKey {
+    pub fn is_overdue(self) -> bool {
+        self.overdue_since < Tick::MAX
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PriorityFactors {
+    pub age: u64,
+    pub size: u64,
+    pub fair_share: u64,
+    pub queue: u64,
+    pub qos: u64,
+    pub boost: u64,
+}
+
+impl PriorityFactors {
+    pub fn sum(self) -> u64 {
+        self.age + self.size + self.fair_share + self.queue + self.qos + self.boost
+    }
+}
+
+/// Merges the subqueues by the priority of their next jobs. The heads of visited subqueues may change meanwhile.
+#[derive(Default)]
+pub(crate) struct PriorityWalk {
+    last_head: Option<PriorityKey>,
+    visited: BTreeSet<usize>,
+    /// The next job of each visited subqueue that the walk continues.
+    successors: BTreeSet<PriorityKey>,
+}
+
+impl PriorityWalk {
+    pub fn next(&mut self, cluster: &Cluster) -> Option<PriorityKey> {
+        let after = (self.last_head.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let head = cluster.queue_index.heads.range(after).find(|head| !self.visited.contains(&head.subqueue));
+        let Some(head) = head.filter(|head| self.successors.first().is_none_or(|next| *head < next)) else {
+            return self.successors.pop_first();
+        };
+        self.visited.insert(head.subqueue);
+        self.last_head = Some(*head);
+        self.last_head
+    }
+
+    /// Continues the walk with the next job in the subqueue of a visited job.
+    pub fn continue_subqueue(&mut self, cluster: &Cluster, visited: PriorityKey) {
+        let next = cluster.queue_index.subqueues[visited.subqueue].pending.range(visited.id + 1..).next();
+        self.successors.extend(next.and_then(|id| cluster.priority_key_in(*id, visited.subqueue)));
+    }
+}
+
+impl Cluster {
+    /// Since when a job has waited for nothing but cores.
+    pub(crate) fn eligible_since(&self, id: JobId) -> Tick {
+        let request = self.durable.jobs.get(&id).map(|entry| &entry.resource_request);
+        let since = self.queue_index.jobs.get(&id).map_or(0, |member| member.waiting_since);
+        request.map_or(self.queue_index.now, |request| {
+            since.max(request.scheduling.submitted).max(request.waits.begin_ns.unwrap_or(0))
+        })
+    }
+
+    pub(crate) fn age_ns(&self, id: JobId, subqueue: &Subqueue) -> u64 {
+        let since = self
+            .eligible_since(id)
+            .max(subqueue.last_start_times.get(AGING_JOBS_MAX - 1).copied().unwrap_or(0));
+        let waited_ns = self.queue_index.refreshed_at.unwrap_or(self.queue_index.now).saturating_sub(since);
+        waited_ns.min(self.queue_index.policy.age_max_ns)
+    }
+
+    /// A job's duration if it had its queue to itself.
+    pub(crate) fn best_case_duration(&self, id: JobId, subqueue: &Subqueue) -> DurationEstimate {
+        self.job_duration(
+            id,
+            Some(self.queue_size(subqueue.queue).cores).filter(|cores| *cores > 0).unwrap_or(u64::MAX),
+        )
+    }
+
+    /// Short jobs first lower the mean wait. Wide jobs first lower the longest, since they find no gaps.
+    fn size_factor(&self, id: JobId, subqueue: &Subqueue) -> u64 {
+        let expected_ns = self.best_case_duration(id, subqueue).expected_ns().unwrap_or(DAY_NS);
+        let units =
+            mul_div(expected_ns, subqueue.pending.len().div_ceil(AGING_JOBS_MAX).max(1) as u64, SHORT_JOB_NS);
+        // The fourth power gives the logarithm in quarters.
+        let quarters = units.clamp(1, 1 << SIZE_DOUBLINGS).pow(4).ilog2();
+        let (weight, all) = (self.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
+        let short = mul_div(weight, (4 * SIZE_DOUBLINGS - quarters).into(), (4 * SIZE_DOUBLINGS).into());
+        let cores = self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
+        (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
+    }
+
+    pub(crate) fn priority_factors(&self, id: JobId) -> Option<PriorityFactors> {
+        let (subqueue, policy) = (self.queue_index.subqueue_of(id)?, &self.queue_index.policy);
+        Some(PriorityFactors {
+            age: mul_div(policy.age_weight, self.age_ns(id, subqueue), policy.age_max_ns),
+            size: self.size_factor(id, subqueue),
+            fair_share: mul_div(
+                policy.share_weight,
+                self.queue_index.associations[subqueue.association].fair_share_permille,
+                1000,
+            ),
+            queue: policy.queues[subqueue.queue].priority,
+            qos: subqueue.class.qos.map_or(0, |qos| policy.qos[qos].priority),
+            boost: subqueue.priority_boost.into(),
+        })
+    }
+
+    pub(crate) fn priority_key(&self, id: JobId) -> Option<PriorityKey> {
+        self.priority_key_in(id, self.queue_index.jobs.get(&id)?.subqueue)
+    }
+
+    /// A job's sort key in one of its subqueues. Only the queue's factor differs between them.
+    pub(crate) fn priority_key_in(&self, id: JobId, at: usize) -> Option<PriorityKey> {
+        let (member, subqueue) = (self.queue_index.jobs.get(&id)?, &self.queue_index.subqueues[at]);
+        // A head that can never run must not keep the rest of its subqueue from becoming overdue.
+        let since = match subqueue.pending.first() == Some(&id) {
+            true => subqueue.head_since,
+            false => subqueue
+                .head_since
+                .max(subqueue.last_start_times.front().copied().unwrap_or(0))
+                .max(self.eligible_since(id)),
+        };
+        let has_run = member.load.cores > 0 && !self.is_waiting_for_nodes(id);
+        let is_overdue =
+            !has_run && self.queue_index.now.saturating_sub(since) >= self.queue_index.policy.overdue_ns;
+        let overdue_since = if is_overdue { since } else { Tick::MAX };
+        let priority_factors = PriorityFactors {
+            queue: self.queue_index.policy.queues[subqueue.queue].priority,
+            ..self.priority_factors(id)?
+        };
+        let queue_preference = self
+            .queue_index
+            .other_subqueues(id)
+            .iter()
+            .position(|other| *other == at)
+            .map_or(0, |nth| nth + 1);
+        let preemption_tier = self.preemption.tier(subqueue.queue);
+        Some(PriorityKey {
+            preemption_tier,
+            overdue_since,
+            priority: Reverse(priority_factors.sum()),
+            id,
+            queue_preference,
+            subqueue: at,
+        })
+    }
+
+    /// A pending job that is scheduled before this one.
+    pub(crate) fn job_ahead_of(&self, id: JobId) -> Option<JobId> {
+        let subqueue = self.queue_index.jobs.get(&id)?.subqueue;
+        let other = self.queue_index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id);
+        let other =
+            other.filter(|head| self.priority_key(id).is_some_and(|own| **head < own)).map(|head| head.id);
+        other.or_else(|| {
+            self.queue_index.subqueues[subqueue].pending.first().copied().filter(|first| *first < id)
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
+//! sees only numbers and points on its own time axis.
+
+use crate::cluster::{NodeFeatures, OperatorReservation, QosPolicy, SiteLicense};
+use dc_model::Tick;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+pub(crate) const SECOND_NS: u64 = 1_000_000_000;
+pub(crate) const DAY_NS: u64 = 86_400 * SECOND_NS;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SchedulingPolicy {
+    /// The site's queues. Never empty: a site without queues has one without a name.
+    pub queues: Vec<QueuePolicy>,
+    /// The site's accounts. The first is the root, without a name. Parents come before their children.
+    pub accounts: Vec<AccountPolicy>,
+    pub qos: Vec<QosPolicy>,
+    pub licenses: Vec<SiteLicense>,
+    /// The reservations of operators. The calendar has their times.
+    pub operator_reservations: Vec<OperatorReservation>,
+    pub features: NodeFeatures,
+    /// The cores that a GPU counts as in fair share.
+    pub cores_per_gpu: u64,
+    pub user_limits: JobLimits,
+    pub age_weight: u64,
+    pub size_weight: u64,
+    pub share_weight: u64,
+    /// The wait at which the age term has its full weight.
+    pub age_max_ns: u64,
+    /// The wait at the head of a subqueue after which a job goes before all priorities.
+    pub overdue_ns: u64,
+    pub half_life_ns: u64,
+    /// Maximum number of backfill reservations in a queue.
+    pub backfill_depth: usize,
+    /// Interval at which the usage of running jobs is journalled and waiting jobs are examined again.
+    pub tick_ns: u64,
+}
+
+impl Default for SchedulingPolicy {
+    fn default() -> Self {
+        Self {
+            queues: vec![QueuePolicy::default()],
+            accounts: vec![AccountPolicy::default()],
+            qos: Vec::new(),
+            licenses: Vec::new(),
+            operator_reservations: Vec::new(),
+            features: NodeFeatures::default(),
+            cores_per_gpu: 8,
+            user_limits: JobLimits::default(),
+            age_weight: 20_000,
+            size_weight: 15_000,
+            share_weight: 10_000,
+            age_max_ns: 7 * DAY_NS,
+            overdue_ns: 4 * DAY_NS,
+            half_life_ns: 7 * DAY_NS,
+            backfill_depth: 2,
+            tick_ns: 60 * SECOND_NS,
+        }
+    }
+}
+
+/// Equality for names that are often empty: glibc's memcmp with AVX-512 is slow on the dangling pointer of an
+/// empty string.
+fn names_equal(a: &str, b: &str) -> bool {
+    a.bytes().eq(b.bytes())
+}
+
+impl SchedulingPolicy {
+    pub(crate) fn find_queue(&self, name: &str) -> Option<usize> {
+        self.queues.iter().position(|queue| names_equal(&queue.name, name))
+    }
+
+    pub(crate) fn find_account(&self, name: &str) -> Option<usize> {
+        self.accounts.iter().position(|account| names_equal(&account.name, name))
+    }
+
+    /// Whether lists of users and accounts both admit a user in an account.
+    pub(crate) fn admits(
+        &self,
+        users: &AllowList<u32>,
+        accounts: &AllowList<String>,
+        uid: u32,
+        account: usize,
+    ) -> bool {
+        users.contains(&uid)
+            && (*accounts == AllowList::All
+                || self.account_ancestry(account).any(|it| accounts.contains(&self.accounts[it].name)))
+    }
+
+    /// An account and its ancestors, without the root.
+    pub(crate) fn account_ancestry(&self, account: usize) -> impl Iterator<Item = usize> + '_ {
+        std::iter::successors(Some(account), |at| Some(self.accounts[*at].parent)).take_while(|at| *at > 0)
+    }
+}
+
+/// Upper bounds for jobs that have not ended; `None`: no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct JobLimits {
+    pub jobs: Option<u64>,
+    pub subtasks: Option<u64>,
+    /// Total size of job records.
+    pub bytes: Option<u64>,
+    /// Cores in use at once.
+    pub cores: Option<u64>,
+    pub gpus: Option<u64>,
+    /// Jobs that have cores; each running task of an array counts.
+    pub runs: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub enum AllowList<T> {
+    #[default]
+    All,
+    Only(BTreeSet<T>),
+}
+
+impl<T: Ord> AllowList<T> {
+    pub fn contains(&self, item: &T) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(items) => items.contains(item),
+        }
+    }
+
+    /// The items that are named; none for [`AllowList::All`].
+    pub fn listed(&self) -> impl Iterator<Item = &T> {
+        if let Self::Only(items) = self { Some(items) } else { None }.into_iter().flatten()
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct QueuePolicy {
+    pub name: String,
+    pub nodes: AllowList<String>,
+    pub users: AllowList<u32>,
+    /// Admitted accounts, including their descendants.
+    pub accounts: AllowList<String>,
+    pub priority: u64,
+    pub time_default_ns: Option<u64>,
+    pub time_max_ns: Option<u64>,
+    /// Indices of the queues that this queue preempts. They form no cycle.
+    pub preempts: Vec<usize>,
+    /// How long the queue's jobs may take to checkpoint when they are preempted.
+    pub preempt_grace_ns: u64,
+    /// How long the queue's jobs run before they may be preempted.
+    pub preempt_after_ns: u64,
+    pub per_user: JobLimits,
+    pub per_account: JobLimits,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct AccountPolicy {
+    pub name: String,
+    /// Index in [`SchedulingPolicy::accounts`].
+    pub parent: usize,
+    pub users: AllowList<u32>,
+    pub shares: u64,
+    /// Budget in core-hours. Like the limits, it covers the account and its descendants together.
+    pub budget: Option<u64>,
+    pub limits: JobLimits,
+}
+
+/// The rules that depend on the time of day. The daemon renews them before they run out.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SiteCalendar {
+    /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
+    pub open_windows: Vec<Option<Vec<Range<Tick>>>>,
+    pub maintenance: Vec<MaintenanceWindow>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MaintenanceWindow {
+    pub name: String,
+    pub nodes: AllowList<String>,
+    pub during: Range<Tick>,
+    /// Work of unknown length does not start within this time before the maintenance.
+    pub notice_ns: u64,
+    pub exempt_users: AllowList<u32>,
+    /// Index in [`SchedulingPolicy::operator_reservations`], if this window is a reservation. Jobs that name it are
+    /// exempt.
+    pub reservation: Option<usize>,
+}
+
+impl MaintenanceWindow {
+    pub(crate) fn title(&self) -> String {
+        format!("{} {}", if self.reservation.is_some() { "reservation" } else { "maintenance" }, self.name)
+    }
+
+    /// Whether the window keeps a user, who names this reservation, from starting work of this length on its nodes.
+    pub(crate) fn blocks_start(
+        &self,
+        (uid, named): (u32, Option<usize>),
+        start: Tick,
+        length_ns: Option<u64>,
+    ) -> bool {
+        let end = start.saturating_add(length_ns.unwrap_or(self.notice_ns).max(1));
+        let is_exempt = self.exempt_users.contains(&uid) || named.is_some() && named == self.reservation;
+        start < self.during.end && end > self.during.start && !is_exempt
+    }
+}
+
+impl SiteCalendar {
+    /// The first time from `at` on at which a queue is open; `Tick::MAX` if none is known.
+    pub(crate) fn queue_opens_at(&self, queue: usize, at: Tick) -> Tick {
+        let Some(Some(windows)) = self.open_windows.get(queue) else { return at };
+        windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
+    }
+
+    /// The next time at which a queue opens, a reservation starts, or a reservation or maintenance ends.
+    pub(crate) fn next_opening(&self, now: Tick) -> Option<Tick> {
+        let queues = self.open_windows.iter().flatten().flatten().map(|window| window.start);
+        let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));
+        queues
+            .chain(begins)
+            .chain(self.maintenance.iter().map(|it| it.during.end))
+            .filter(|at| *at > now)
+            .min()
+    }
+}

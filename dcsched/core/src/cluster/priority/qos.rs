@@ -1,0 +1,86 @@
+//! Qualities of service: a priority and limits that a job chooses apart from its queue.
+
+use super::policy::{AllowList, JobLimits, SchedulingPolicy};
+use crate::cluster::admission::admit::no_access_message;
+use crate::cluster::query::status::display_duration;
+use dc_model::cluster::PolicyRequest;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct QosPolicy {
+    pub name: String,
+    pub users: AllowList<u32>,
+    /// Admitted accounts, including their descendants.
+    pub accounts: AllowList<String>,
+    pub queues: AllowList<String>,
+    pub priority: u64,
+    pub time_max_ns: Option<u64>,
+    pub per_user: JobLimits,
+    /// Limits for all jobs of the QOS together.
+    pub limits: JobLimits,
+}
+
+impl QosPolicy {
+    pub(crate) fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
+        match self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) {
+            None => Ok(()),
+            Some(max) => Err(format!(
+                "QOS {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another with --qos",
+                self.name,
+                display_duration(max)
+            )),
+        }
+    }
+}
+
+impl SchedulingPolicy {
+    /// The QOS of an admitted job.
+    pub(crate) fn qos_of(&self, request: &PolicyRequest) -> Option<usize> {
+        self.qos.iter().position(|qos| qos.name == request.qos_name())
+    }
+
+    /// The QOS that a job names; without a name the default, or the first that is open to it if the default is
+    /// not. `None`: no rules apply. That holds for an undefined default, and for any name at a site without QOS.
+    pub(crate) fn choose_qos(
+        &self,
+        (uid, account, queue): (u32, usize, usize),
+        request: &PolicyRequest,
+    ) -> Result<Option<usize>, String> {
+        let named = self.qos_of(request);
+        if self.qos.is_empty() || named.is_none() && request.qos_name() == PolicyRequest::DEFAULT_QOS {
+            return Ok(None);
+        }
+        let is_open = |at: &usize| self.admits(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
+        let (queue, own) = (&self.queues[queue].name, (0..self.qos.len()).filter(is_open));
+        let is_valid = |at: &usize| self.qos[*at].queues.contains(queue);
+        let fallback = || own.clone().find(is_valid).filter(|_| request.qos.is_empty());
+        if let Some(chosen) = named.filter(is_open).filter(is_valid).or_else(fallback) {
+            return Ok(Some(chosen));
+        }
+        let name = request.qos_name();
+        Err(match named.filter(is_open) {
+            Some(_) => format!("QOS {name} is not valid in queue {queue}: choose another with --qos or -p"),
+            None => {
+                let mut names: Vec<_> = own.map(|at| &*self.qos[at].name).collect();
+                names.extend(
+                    self.qos_of(&PolicyRequest::default()).is_none().then_some(PolicyRequest::DEFAULT_QOS),
+                );
+                no_access_message("--qos", name, ("QOS", "qos"), names)
+            }
+        })
+    }
+
+    /// The time limit of a job without `-t`.
+    pub(crate) fn default_time_ns(&self, queue: usize, qos: Option<usize>) -> Option<u64> {
+        self.queues[queue]
+            .time_default_ns
+            .into_iter()
+            .chain(qos.and_then(|at| self.qos[at].time_max_ns))
+            .min()
+    }
+
+    /// Checks a time limit against a queue and a QOS.
+    pub(crate) fn check_time(&self, queue: usize, qos: Option<usize>, ns: Option<u64>) -> Result<(), String> {
+        self.queues[queue].check_time(ns)?;
+        qos.map_or(Ok(()), |at| self.qos[at].check_time(ns))
+    }
+}

@@ -1,0 +1,495 @@
+//! The index by which jobs are ordered. The jobs of one user in one account, queue and [`SubqueueClass`] form a
+//! *subqueue*, ordered by job number. Only the heads of subqueues are kept sorted, so the length of a subqueue costs
+//! others nothing.
+//!
+//! The index is derived state: other code marks a job as changed, and [`Cluster::update_queue_index`] reads it again.
+
+use super::fair_share::UsageAssociation;
+use super::limits::{JobLoad, LimitCounter, LimitScope};
+use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
+use super::policy::{SECOND_NS, SchedulingPolicy, SiteCalendar};
+use super::queue_size::QueueSize;
+use crate::cluster::scheduling::backfill::BackfillReservation;
+use crate::cluster::scheduling::eligibility::JobEligibility;
+use crate::cluster::scheduling::features::ExhaustedNodeSet;
+use crate::cluster::scheduling::licenses::LicenseUsage;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_model::Tick;
+use dc_model::cluster::ResourceRequest;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// After this many jobs got nothing, a pass leaves each subqueue at its first job that gets nothing.
+pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
+
+/// Jobs and allocations that could use more cores.
+#[derive(Default, Debug)]
+pub(crate) struct PendingJobSet {
+    all: BTreeSet<JobId>,
+    changed: Vec<JobId>,
+}
+
+impl PendingJobSet {
+    pub fn insert(&mut self, id: JobId) {
+        self.all.insert(id);
+        self.mark_changed(id);
+    }
+
+    pub fn remove(&mut self, id: &JobId) {
+        self.all.remove(id);
+        self.mark_changed(*id);
+    }
+
+    pub fn contains(&self, id: &JobId) -> bool {
+        self.all.contains(id)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &JobId> {
+        self.all.iter()
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Marks a job whose cores or state may have changed.
+    pub fn mark_changed(&mut self, id: JobId) {
+        if self.changed.last() != Some(&id) {
+            self.changed.push(id);
+        }
+    }
+}
+
+/// The QOS, reservation and licenses of a subqueue's jobs, as indices in the policy.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct SubqueueClass {
+    pub qos: Option<usize>,
+    pub reservation: Option<usize>,
+    pub licenses: Vec<usize>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Subqueue {
+    /// Index in [`QueueIndex::associations`].
+    pub association: usize,
+    pub queue: usize,
+    /// An operator's addition to the priority. Such jobs have their own subqueue, so that they overtake their user's
+    /// other jobs.
+    pub priority_boost: u32,
+    pub class: SubqueueClass,
+    /// Indices in [`QueueIndex::limit_counters`] of the limits that the subqueue's jobs count against.
+    pub limit_counters: Vec<usize>,
+    /// Index of the limit counter for jobs in another job's allocation.
+    pub step_limit_counter: usize,
+    pub pending: BTreeSet<JobId>,
+    /// The subqueue's entry in [`QueueIndex::heads`].
+    pub head: Option<PriorityKey>,
+    /// Since when the subqueue's first job has been first and without cores.
+    pub head_since: Tick,
+    /// The last [`AGING_JOBS_MAX`] times at which one of the subqueue's jobs got cores, the latest first.
+    pub last_start_times: VecDeque<Tick>,
+}
+
+/// Where a job waits for cores.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum QueuePosition {
+    NotPending,
+    /// The job first waits for a release, a start time or other jobs.
+    HeldBack,
+    InSubqueue,
+    InAllocation(JobId),
+}
+
+/// An unfinished job as the queue index counts it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IndexedJob {
+    pub subqueue: usize,
+    pub load: JobLoad,
+    /// When the job last got cores or ceased to be held back; 0 if never.
+    pub waiting_since: Tick,
+    is_step: bool,
+    /// Whether the job is pending in the subqueues of several queues; `None` if it names only one queue.
+    is_queue_undecided: Option<bool>,
+    position: QueuePosition,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct QueueIndex {
+    pub policy: SchedulingPolicy,
+    pub calendar: SiteCalendar,
+    pub now: Tick,
+    /// Cached size of each queue; cleared when nodes change.
+    pub queue_sizes: OnceCell<Vec<QueueSize>>,
+    pub jobs: BTreeMap<JobId, IndexedJob>,
+    pub subqueues: Vec<Subqueue>,
+    /// The further subqueues of multi-queue jobs that have not started yet.
+    other_subqueues: BTreeMap<JobId, Vec<usize>>,
+    /// Subqueue indices by association, queue, boost and class.
+    subqueue_by_key: BTreeMap<(usize, usize, u32, SubqueueClass), usize>,
+    pub associations: Vec<UsageAssociation>,
+    /// Association indices by account and user.
+    pub association_by_key: BTreeMap<(usize, u32), usize>,
+    pub limit_counters: Vec<LimitCounter>,
+    pub counter_by_scope: BTreeMap<LimitScope, usize>,
+    pub heads: BTreeSet<PriorityKey>,
+    /// Allocations, and the jobs in them that could use more cores.
+    pub pending_in_allocations: BTreeSet<(JobId, JobId)>,
+    /// Running allocations that wait for a node in place of a lost one. A pass drops those that no longer wait.
+    pub incomplete_allocations: BTreeSet<JobId>,
+    /// Jobs that hold cores of the cluster.
+    pub jobs_with_cores: BTreeSet<JobId>,
+    /// Core-ms of each account with its descendants: with decay, and in total.
+    pub account_usage_ms: Vec<(u64, u64)>,
+    /// When shares and priorities were computed; `None`: they are out of date.
+    pub refreshed_at: Option<Tick>,
+    /// Eligibility of the job that is being scheduled.
+    pub eligibility: Option<JobEligibility>,
+    /// The job being scheduled, and the term of its `[a|b]` constraint that is being tried.
+    pub constraint_choice: Option<(JobId, usize)>,
+    pub license_usage: LicenseUsage,
+    /// Sets of nodes in which the latest pass found no free core.
+    pub exhausted_node_sets: Vec<ExhaustedNodeSet>,
+    /// Operators' reservations, and the jobs that run in them.
+    pub jobs_in_reservations: BTreeSet<(usize, JobId)>,
+    pub backfill_reservations: Vec<BackfillReservation>,
+    /// During a pass: the backfill reservations of the previous pass.
+    pub previous_backfill: Vec<BackfillReservation>,
+    next_tick: Tick,
+    /// When a pass is due although nothing has happened.
+    pub next_pass: Tick,
+}
+
+impl QueueIndex {
+    pub fn next_deadline(&self) -> Option<Tick> {
+        if self.heads.is_empty() {
+            return (!self.jobs_with_cores.is_empty()).then_some(self.next_tick);
+        }
+        Some(self.next_tick.min(self.next_pass))
+    }
+
+    pub fn subqueue_of(&self, id: JobId) -> Option<&Subqueue> {
+        self.jobs.get(&id).map(|member| &self.subqueues[member.subqueue])
+    }
+
+    pub fn other_subqueues(&self, id: JobId) -> &[usize] {
+        self.other_subqueues.get(&id).map_or(&[], |subqueues| subqueues)
+    }
+
+    /// A job's subqueue in each of its queues.
+    pub fn subqueues_of(&self, id: JobId) -> impl Iterator<Item = &Subqueue> {
+        self.subqueue_of(id)
+            .into_iter()
+            .chain(self.other_subqueues(id).iter().map(|subqueue| &self.subqueues[*subqueue]))
+    }
+
+    /// Finds or creates a subqueue. An unknown queue stands for the first, an unknown account for the root.
+    pub fn ensure_subqueue(&mut self, uid: u32, request: &ResourceRequest) -> usize {
+        self.ensure_subqueue_in(self.policy.find_queue(&request.scheduling.queue).unwrap_or(0), uid, request)
+    }
+
+    fn ensure_subqueue_in(&mut self, queue: usize, uid: u32, request: &ResourceRequest) -> usize {
+        let (account, priority_boost) =
+            (self.policy.find_account(&request.scheduling.account).unwrap_or(0), request.priority);
+        let (association, asked) = (self.ensure_association(account, uid), request.policy());
+        let mut licenses: Vec<_> = self.policy.licenses_of(asked).map(|(license, _)| license).collect();
+        licenses.sort_unstable();
+        let (qos, reservation) = (self.policy.qos_of(asked), self.policy.reservation_of(asked));
+        let key = (association, queue, priority_boost, SubqueueClass { qos, reservation, licenses });
+        if let Some(subqueue) = self.subqueue_by_key.get(&key) {
+            return *subqueue;
+        }
+        let mut scopes = vec![
+            LimitScope::User(uid),
+            LimitScope::UserInQueue(queue, uid),
+            LimitScope::AccountInQueue(queue, account),
+        ];
+        scopes.extend(self.policy.account_ancestry(account).map(LimitScope::Account));
+        scopes
+            .extend(qos.into_iter().flat_map(|qos| [LimitScope::UserInQos(qos, uid), LimitScope::Qos(qos)]));
+        scopes.extend(reservation.map(LimitScope::Reservation));
+        let subqueue = Subqueue {
+            association,
+            queue,
+            priority_boost,
+            class: key.3.clone(),
+            limit_counters: scopes.into_iter().map(|scope| self.counter_for_scope(scope)).collect(),
+            step_limit_counter: self.counter_for_scope(LimitScope::Steps(uid)),
+            pending: BTreeSet::new(),
+            head: None,
+            head_since: 0,
+            last_start_times: VecDeque::new(),
+        };
+        self.subqueues.push(subqueue);
+        self.subqueue_by_key.insert(key, self.subqueues.len() - 1);
+        self.subqueues.len() - 1
+    }
+
+    fn update_load(&mut self, id: JobId, old: &IndexedJob, load: JobLoad) {
+        for other in self.other_subqueues.get(&id).into_iter().flatten() {
+            let own = &self.subqueues[old.subqueue].limit_counters;
+            for counter in
+                self.subqueues[*other].limit_counters.iter().filter(|counter| !own.contains(counter))
+            {
+                self.limit_counters[*counter].load.replace(old.load, load);
+            }
+        }
+        let subqueue = &mut self.subqueues[old.subqueue];
+        match subqueue.class.reservation.filter(|_| load.runs != old.load.runs) {
+            Some(at) if load.runs == 0 => _ = self.jobs_in_reservations.remove(&(at, id)),
+            Some(at) if old.load.runs == 0 => _ = self.jobs_in_reservations.insert((at, id)),
+            _ => {}
+        }
+        for counter in if old.is_step {
+            std::slice::from_ref(&subqueue.step_limit_counter)
+        } else {
+            &subqueue.limit_counters
+        } {
+            self.limit_counters[*counter].load.replace(old.load, load);
+        }
+        self.associations[subqueue.association].update_load(self.now, old.load, load);
+        if load.cores > old.load.cores {
+            subqueue.last_start_times.truncate(AGING_JOBS_MAX - 1);
+            subqueue.last_start_times.push_front(self.now);
+            self.jobs_with_cores.insert(id);
+        } else if load.cores == 0 {
+            self.jobs_with_cores.remove(&id);
+        }
+    }
+
+    fn move_job(&mut self, id: JobId, old: &IndexedJob, position: QueuePosition) {
+        for other in self.other_subqueues.get(&id).into_iter().flatten() {
+            let pending = &mut self.subqueues[*other].pending;
+            _ = if position == QueuePosition::InSubqueue { pending.insert(id) } else { pending.remove(&id) };
+        }
+        let pending = &mut self.subqueues[old.subqueue].pending;
+        match old.position {
+            QueuePosition::NotPending | QueuePosition::HeldBack => false,
+            QueuePosition::InSubqueue => pending.remove(&id),
+            QueuePosition::InAllocation(allocation) => self.pending_in_allocations.remove(&(allocation, id)),
+        };
+        match position {
+            QueuePosition::NotPending | QueuePosition::HeldBack => false,
+            QueuePosition::InSubqueue => pending.insert(id),
+            QueuePosition::InAllocation(allocation) => self.pending_in_allocations.insert((allocation, id)),
+        };
+    }
+}
+
+impl Cluster {
+    /// Applies a site's policy and calendar. The index is rebuilt if the policy has changed.
+    pub(crate) fn on_policy(
+        &mut self,
+        policy: SchedulingPolicy,
+        calendar: SiteCalendar,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if policy != self.queue_index.policy {
+            self.save_all_usage(out);
+            self.pending_jobs.changed.extend(self.queue_index.jobs.keys());
+            self.preemption.set_policy(&policy);
+            let incomplete_allocations = std::mem::take(&mut self.queue_index.incomplete_allocations);
+            self.queue_index = QueueIndex {
+                policy,
+                now: self.queue_index.now,
+                incomplete_allocations,
+                ..QueueIndex::default()
+            };
+            self.rebuild_queue_index(out);
+            for id in self.queue_index.jobs.keys().copied().collect::<Vec<_>>() {
+                if self.policy_hold_reason(id).is_some() {
+                    self.hold_back_if_waiting(id);
+                }
+                self.recheck_held_job(id);
+            }
+        }
+        (self.queue_index.calendar, self.queue_index.next_pass) = (calendar, 0);
+    }
+
+    /// Builds the index. The heads of subqueues keep their waiting time since submission.
+    pub(crate) fn rebuild_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
+        self.load_usage();
+        self.update_queue_index(out);
+        for subqueue in 0..self.queue_index.subqueues.len() {
+            let Some(head) = self.queue_index.subqueues[subqueue].head else { continue };
+            self.queue_index.subqueues[subqueue].head_since = self.eligible_since(head.id);
+        }
+        self.queue_index.refreshed_at = None;
+    }
+
+    /// Advances the index's clock, before an event is handled.
+    pub(crate) fn advance_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.queue_index.now = now;
+        if now >= self.queue_index.next_tick {
+            self.queue_index.next_tick = now.saturating_add(self.queue_index.policy.tick_ns);
+            self.save_all_usage(out);
+            self.needs_pass = true;
+        }
+        self.refresh_priorities();
+    }
+
+    /// Recomputes fair shares and the order of subqueue heads, at most once a second.
+    pub(crate) fn refresh_priorities(&mut self) {
+        let now = self.queue_index.now;
+        if now >= self.queue_index.next_pass {
+            self.queue_index.next_pass = self.queue_index.calendar.next_opening(now).unwrap_or(Tick::MAX);
+            self.needs_pass = true;
+        }
+        if self.queue_index.refreshed_at.is_some_and(|at| now.saturating_sub(at) < SECOND_NS) {
+            return;
+        }
+        self.queue_index.refreshed_at = Some(now);
+        self.queue_index.compute_fair_shares();
+        for head in std::mem::take(&mut self.queue_index.heads) {
+            self.update_subqueue_head(head.subqueue);
+        }
+    }
+
+    fn update_subqueue_head(&mut self, subqueue: usize) {
+        let head = self.queue_index.subqueues[subqueue]
+            .pending
+            .first()
+            .and_then(|id| self.priority_key_in(*id, subqueue));
+        if let Some(old) = std::mem::replace(&mut self.queue_index.subqueues[subqueue].head, head) {
+            self.queue_index.heads.remove(&old);
+        }
+        self.queue_index.heads.extend(head);
+    }
+
+    /// Brings the index up to date with all jobs that are marked as changed.
+    pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
+        while let Some(id) = self.pending_jobs.changed.pop() {
+            self.reindex_job(id, out);
+        }
+    }
+
+    fn reindex_job(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let mut known = self.queue_index.jobs.get(&id).copied();
+        if let Some(old) =
+            known.filter(|old| old.is_queue_undecided.is_some_and(|was| was != self.is_queue_undecided(id)))
+        {
+            self.update_indexed_job(id, old, JobLoad::default(), QueuePosition::NotPending, out);
+            known =
+                self.new_indexed_job(id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new });
+        }
+        let Some(old) = known.or_else(|| self.new_indexed_job(id)) else { return };
+        let load = self.load_of_job(id);
+        let position = match self.pending_jobs.all.contains(&id) && load.jobs > 0 {
+            false if load.jobs > 0 && self.jobs.get(&id).is_some_and(|live| live.is_held_back) => {
+                QueuePosition::HeldBack
+            }
+            false => QueuePosition::NotPending,
+            true => self
+                .allocation_of(id)
+                .filter(|_| self.is_inside_allocation(id))
+                .map_or(QueuePosition::InSubqueue, QueuePosition::InAllocation),
+        };
+        if (load, position) != (old.load, old.position) {
+            self.update_indexed_job(id, old, load, position, out);
+        }
+    }
+
+    /// Removes a job from the index. The next [`Cluster::update_queue_index`] adds it again by its scheduling info.
+    pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        if let Some(old) = self.queue_index.jobs.get(&id).copied() {
+            self.update_indexed_job(id, old, JobLoad::default(), QueuePosition::NotPending, out);
+        }
+        self.pending_jobs.mark_changed(id);
+    }
+
+    fn update_indexed_job(
+        &mut self,
+        id: JobId,
+        old: IndexedJob,
+        load: JobLoad,
+        position: QueuePosition,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.queue_index.update_load(id, &old, load);
+        self.queue_index.move_job(id, &old, position);
+        if load.runs != old.load.runs && !self.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
+            self.update_license_usage(id, load.runs);
+        }
+        if load.jobs > 0 {
+            let waits_anew = load.cores > old.load.cores || old.position == QueuePosition::HeldBack;
+            let waiting_since = if waits_anew { self.queue_index.now } else { old.waiting_since };
+            self.queue_index.jobs.insert(id, IndexedJob { load, position, waiting_since, ..old });
+        } else {
+            self.queue_index.jobs.remove(&id);
+            self.save_usage(self.queue_index.subqueues[old.subqueue].association, out);
+        }
+        for at in [old.subqueue].into_iter().chain(self.queue_index.other_subqueues(id).to_vec()) {
+            let subqueue = &mut self.queue_index.subqueues[at];
+            // No pass reaches the end of a long subqueue.
+            let is_far =
+                subqueue.pending.len() > 2 * SKIPPED_JOBS_MAX && subqueue.pending.last() == Some(&id);
+            // A job that leaves the subqueue without cores may have held others back.
+            self.needs_pass |= position != old.position
+                && !is_far
+                && (position != QueuePosition::NotPending || load.cores == 0);
+            let (first, head) = (subqueue.pending.first().copied(), subqueue.head.map(|head| head.id));
+            if first != head || (first == Some(id) && load.cores != old.load.cores) {
+                subqueue.head_since = self.queue_index.now;
+                self.update_subqueue_head(at);
+            }
+        }
+        if load.jobs == 0 {
+            self.queue_index.other_subqueues.remove(&id);
+        }
+    }
+
+    fn new_indexed_job(&mut self, id: JobId) -> Option<IndexedJob> {
+        let mut is_queue_undecided = None;
+        let (subqueue, is_step) = match self.durable.jobs.get(&id) {
+            Some(entry) => {
+                is_queue_undecided =
+                    (!entry.resource_request.policy().queues.is_empty()).then(|| self.is_queue_undecided(id));
+                let queues =
+                    is_queue_undecided.map(|_| self.candidate_queues(id)).unwrap_or_default().into_iter();
+                let mut subqueues = queues.map(|queue| {
+                    self.queue_index.ensure_subqueue_in(queue, entry.uid, &entry.resource_request)
+                });
+                let (first, others) = (subqueues.next(), subqueues.collect::<Vec<_>>());
+                self.queue_index.other_subqueues.extend((!others.is_empty()).then_some((id, others)));
+                let is_step = self.allocation_of(id).is_some_and(|it| it != id);
+                (
+                    first.unwrap_or_else(|| {
+                        self.queue_index.ensure_subqueue(entry.uid, &entry.resource_request)
+                    }),
+                    is_step,
+                )
+            }
+            None => (
+                self.queue_index
+                    .ensure_subqueue(self.durable.allocations.get(&id)?.uid, &ResourceRequest::default()),
+                false,
+            ),
+        };
+        Some(IndexedJob {
+            subqueue,
+            load: JobLoad::default(),
+            waiting_since: 0,
+            is_step,
+            is_queue_undecided,
+            position: QueuePosition::NotPending,
+        })
+    }
+
+    /// A job's load. Cores within an allocation count for the allocation alone.
+    fn load_of_job(&self, id: JobId) -> JobLoad {
+        let entry = self.durable.jobs.get(&id);
+        let cores = match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {
+            _ if self.allocations.contains_key(&id) => {
+                self.allocation_cores(id).map(|(_, cores)| cores).sum()
+            }
+            None => return JobLoad::default(),
+            Some(_) if entry.is_some_and(|entry| entry.resource_request.allocation.is_some()) => 0,
+            Some(live) => live.node_shares.cores(),
+        };
+        let stored = entry.map_or_else(JobLoad::default, |entry| {
+            JobLoad::from_request(&entry.resource_request, entry.record.len())
+        });
+        let holds = cores > 0 || self.allocations.contains_key(&id);
+        let (gpus, runs) = if holds { (self.gpus_held(id), self.runs_held(id)) } else { (0, 0) };
+        JobLoad { jobs: 1, cores: cores.into(), gpus, runs, ..stored }
+    }
+}

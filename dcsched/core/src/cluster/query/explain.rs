@@ -1,0 +1,182 @@
+//! Explanations for users: why a job waits, and why a node is in its state.
+
+use crate::cluster::{Cluster, JobId, NodeId};
+use crate::job::JobPhase;
+use dc_model::cluster::NodeState;
+
+impl Cluster {
+    /// Why a job does not run, or not with more cores; empty where there is nothing to say.
+    #[must_use]
+    pub fn pending_reason_text(&self, id: JobId) -> String {
+        let (Some(live), Some(entry)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
+            return String::new();
+        };
+        if live.ended_at.is_some() || !live.node_shares.is_empty() {
+            return String::new();
+        }
+        if live.is_held_back {
+            return self.held_back_text(id).unwrap_or_default();
+        }
+        if live.is_merge_requested {
+            return "waits for its command to merge the results: dcrun --attach".to_owned();
+        }
+        if self.unreconciled_jobs.contains(&id) {
+            let names: Vec<_> = self
+                .unreported_nodes
+                .iter()
+                .filter_map(|id| self.durable.nodes.get(id))
+                .map(|node_record| &*node_record.name)
+                .collect();
+            return format!("waits for nodes to report its running subtasks: {}", names.join(" "));
+        }
+        if !self.has_disk_space {
+            return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
+        }
+        if let Some(claim) = self.claim_wait_text(id) {
+            return claim;
+        }
+        if let Some(rule) = self.blocking_rule_text(id) {
+            return rule;
+        }
+        if self.undecoded_jobs.contains(&id)
+            && self.backfill_text(id).is_none()
+            && self.durable.nodes.keys().any(|node| self.is_node_usable(*node))
+            && let Some(first) = self.job_ahead_of(id)
+        {
+            return format!("job {first} and others are before it");
+        }
+        let demand = live.core_demand();
+        if demand.cores == 0 && live.job.is_some() {
+            return self.aftercorr_wait_text(id).unwrap_or_default();
+        }
+        let usable: Vec<NodeId> =
+            self.durable.nodes.keys().copied().filter(|node| self.is_node_usable_for(id, *node)).collect();
+        if usable.is_empty() {
+            return "no node is up".to_owned();
+        }
+        let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
+        let request = held.map_or(&entry.resource_request.nodes, |allocation| &allocation.request.nodes);
+        let is_asked_for = |id: &&NodeId| request.allows(self.node_name(**id));
+        let mut eligible: Vec<_> = usable
+            .iter()
+            .filter(is_asked_for)
+            .filter(|node| self.is_node_in_job_queue(id, **node) && self.meets_constraint(id, **node))
+            .collect();
+        if eligible.is_empty() {
+            return "none of the nodes it wants is up".to_owned();
+        }
+        eligible.retain(|node| !self.has_node_refused(**node, id));
+        if eligible.is_empty()
+            && let Some((node, (_, why))) = live.faults().refused_by.first_key_value()
+        {
+            return format!("{} cannot run it: {why}", self.node_name(*node));
+        }
+        if let Some(reason) =
+            self.gres_shortage_text(id, &eligible).or_else(|| self.memory_shortage_text(id, &eligible))
+        {
+            return reason + &self.backfill_text(id).unwrap_or_default();
+        }
+        let has_room =
+            |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece);
+        let free = eligible.iter().filter(has_room).count();
+        let entry =
+            self.backfill_text(id).or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
+        if let Some(allocation) = held {
+            let (nodes, cores) = (allocation.missing_node_count(), allocation.request.cores);
+            let each = if cores == 0 { "all cores free".to_owned() } else { format!("{cores} free cores") };
+            return format!("waits for {nodes} nodes with {each}{}", entry.unwrap_or_default());
+        }
+        if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
+            return format!("waits for {} cores at once{}", demand.cores, entry.unwrap_or_default());
+        }
+        let needed = request.nodes_min.min(self.nodes_needed(id));
+        if needed as usize > free {
+            return format!("waits for {needed} nodes with room, {free} have some");
+        }
+        if free == 0 {
+            return format!("waits for {} free cores on a node", demand.piece.max(1));
+        }
+        match self.job_ahead_of(id) {
+            Some(first) => format!("job {first} is before it"),
+            None => "waits for cores".to_owned(),
+        }
+    }
+
+    /// The pending reason of a job if none of these nodes has enough free memory.
+    fn memory_shortage_text(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
+        let most = nodes
+            .iter()
+            .filter_map(|node| self.nodes.get(node))
+            .map(|it| it.cores.memory_free_bytes())
+            .max()?;
+        let bytes = self.requested_memory_bytes(id);
+        (bytes > most && !self.is_inside_allocation(id))
+            .then(|| format!("waits for {} of memory on a node", dc_model::syntax::size::format_size(bytes)))
+    }
+
+    /// Describes a job's state, cores and pending reason in several lines.
+    #[must_use]
+    pub fn explain_job(&self, id: JobId) -> String {
+        let Some(live) = self.jobs.get(&id) else { return format!("no job has the number {id}\n") };
+        let mut text = match live.state().map(|state| state.phase()) {
+            None => format!("job {id} has not begun\n"),
+            Some(JobPhase::Ended(status)) => format!("job {id} has ended with status {status}\n"),
+            _ => format!(
+                "job {id} has {} cores of {} nodes\n",
+                live.node_shares.cores(),
+                live.node_shares.node_count()
+            ),
+        };
+        for (number, node_share) in live.node_shares.iter() {
+            let name = self.durable.nodes.get(&node_share.node).map_or("?", |node_record| &node_record.name);
+            text += &format!("part {number}: {} cores of {name}\n", node_share.held_cores().len());
+        }
+        for (node, (_, why)) in &live.faults().refused_by {
+            let name = self.node_name(*node);
+            text += &format!(
+                "{name} could not run it, and is not asked again before its dcd is started again: {why}\n"
+            );
+        }
+        let demand = live.core_demand();
+        if live.ended_at.is_none() && demand.cores > 0 {
+            text += &format!("it could use {} cores more, {} at least\n", demand.cores, demand.piece);
+        }
+        text.extend(self.explain_priority(id));
+        text += &self.explain_preemption(id);
+        let reason = self.pending_reason_text(id);
+        if !reason.is_empty() {
+            text += &format!("{reason}\n");
+        }
+        text
+    }
+
+    /// Describes a node's state, reservations and jobs in several lines.
+    #[must_use]
+    pub fn explain_node(&self, id: NodeId) -> String {
+        let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };
+        let (all, used) = node.total_and_used_cores();
+        let mut text =
+            format!("{} is {}: {used} of {all} cores are allocated\n", node.name(), node.state.as_str());
+        match node.state {
+            NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
+            NodeState::Draining | NodeState::Drained => {
+                text += &format!("nothing new starts there: {}\n", node.drain_reason().unwrap_or_default());
+            }
+            NodeState::Suspect => {
+                text += "it is not connected; what runs there goes on until its lease ends\n"
+            }
+            NodeState::Lost => text += "its lease has ended; what ran there is done again elsewhere\n",
+        }
+        text += &self.explain_node_reservations(id);
+        for job in node.jobs() {
+            if let Some(live) = self.jobs.get(&job) {
+                let cores = self
+                    .allocation_cores(job)
+                    .find(|it| it.0 == id)
+                    .map_or(live.node_shares.cores_on(id), |it| it.1);
+                text += &format!("job {job} has {cores} cores there\n");
+            }
+        }
+        text
+    }
+}

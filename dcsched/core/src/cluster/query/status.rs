@@ -1,0 +1,301 @@
+//! Scheduling status for users: a job's priority and the rule that blocks it, and the lists of queues and fair shares.
+
+use crate::cluster::priority::fair_share::HOUR_MS;
+use crate::cluster::priority::limits::LimitScope;
+use crate::cluster::priority::multifactor::PriorityFactors;
+use crate::cluster::priority::policy::SECOND_NS;
+use crate::cluster::priority::queue_index::Subqueue;
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::cluster::{QosRow, QueueRow, ShareRow, SiteStatus};
+use dc_model::{Tick, TimeSpec};
+
+/// The most nodes of a reservation that are listed by name.
+const LISTED_NODES_MAX: usize = 8;
+
+/// A duration for display, rounded up to whole seconds.
+pub(crate) fn display_duration(ns: u64) -> TimeSpec {
+    TimeSpec { ms: ns.div_ceil(SECOND_NS) * 1000 }
+}
+
+/// A rule of dc.toml that keeps a job from getting cores.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PendingReason {
+    /// The closest of Slurm's reason codes.
+    pub code: &'static str,
+    pub text: String,
+}
+
+impl Cluster {
+    fn time_until(&self, at: Tick) -> TimeSpec {
+        display_duration(at.saturating_sub(self.queue_index.now))
+    }
+
+    /// The rule of dc.toml that keeps a job from getting cores. For a multi-queue job that of its first queue, if all
+    /// its queues have one.
+    #[must_use]
+    pub fn blocking_rule(&self, id: JobId) -> Option<PendingReason> {
+        let mut per_subqueue =
+            self.queue_index.subqueues_of(id).map(|subqueue| self.blocking_rule_in(id, subqueue));
+        self.queue_index.subqueue_of(id).filter(|subqueue| subqueue.pending.contains(&id))?;
+        let first = per_subqueue.next()?.filter(|_| per_subqueue.all(|it| it.is_some()));
+        first.or_else(|| Some(PendingReason { code: "Licenses", text: self.license_wait_text(id)? }))
+    }
+
+    /// [`Cluster::blocking_rule`] in words, or a maintenance or reservation that keeps a job from free nodes.
+    pub(crate) fn blocking_rule_text(&self, id: JobId) -> Option<String> {
+        self.queue_index.subqueue_of(id).filter(|subqueue| subqueue.pending.contains(&id))?;
+        self.blocking_rule(id).map(|pending_reason| pending_reason.text).or_else(|| {
+            self.queue_index.calendar.maintenance.first()?;
+            let request = &self.durable.jobs.get(&id)?.resource_request;
+            let request = request.own_allocation.as_ref().map_or(&request.nodes, |holds| &holds.nodes);
+            let mut free = self
+                .free_nodes
+                .iter()
+                .map(|room| room.2)
+                .filter(|node| self.is_node_eligible(id, request, *node));
+            let it = free.find_map(|node| self.blocking_maintenance(id, node))?;
+            let why =
+                if it.during.start > self.queue_index.now { "might not end before" } else { "waits for" };
+            Some(format!("{why} {}, which is over in {}", it.title(), self.time_until(it.during.end)))
+        })
+    }
+
+    fn blocking_rule_in(&self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
+        let order = &self.queue_index;
+        let window = subqueue
+            .class
+            .reservation
+            .map(|at| (&order.policy.operator_reservations[at].name, order.calendar.reservation_window(at)));
+        let opens = order.calendar.queue_opens_at(subqueue.queue, order.now);
+        let (code, text) = match window {
+            Some((name, window)) if order.now < window.start => {
+                ("Reservation", format!("reservation {name} begins in {}", self.time_until(window.start)))
+            }
+            Some((name, window)) if order.now >= window.end => (
+                "ReservationDeleted",
+                format!("reservation {name} is over; dcctl update {id} reservation= frees it"),
+            ),
+            _ if opens > order.now => (
+                "PartitionDown",
+                format!(
+                    "queue {} opens in {}",
+                    order.policy.queues[subqueue.queue].name,
+                    self.time_until(opens)
+                ),
+            ),
+            _ => match order.exhausted_budget_text(subqueue) {
+                Some(text) => ("AssocGrpCPUMinutesLimit", text),
+                None => {
+                    return order
+                        .blocking_limit(&subqueue.limit_counters, |kind| self.min_to_start(id, kind));
+                }
+            },
+        };
+        Some(PendingReason { code, text })
+    }
+
+    /// A job's backfill reservation, as a suffix for its pending reason.
+    pub(crate) fn backfill_text(&self, id: JobId) -> Option<String> {
+        let it = self.queue_index.backfill_reservations.iter().find(|it| it.job == id)?;
+        let nodes = match it.nodes.len() {
+            ..=LISTED_NODES_MAX => {
+                it.nodes.keys().map(|node| self.node_name(*node)).collect::<Vec<_>>().join(" ")
+            }
+            count => format!("{count} nodes"),
+        };
+        let is_known = (self.queue_index.now + 1..Tick::MAX).contains(&it.start);
+        let start =
+            if is_known { format!(", expected in {}", self.time_until(it.start)) } else { String::new() };
+        Some(format!("; {nodes} kept for it{start}"))
+    }
+
+    /// Describes a job's queue, priority and predicted time, in several lines.
+    pub(crate) fn explain_priority(&self, id: JobId) -> Option<String> {
+        let entry = self.durable.jobs.get(&id).filter(|entry| entry.resource_request.allocation.is_none())?;
+        let terms @ PriorityFactors { age, size, fair_share, queue, qos, boost } =
+            self.priority_factors(id)?;
+        let (policy, scheduling, asked) =
+            (&self.queue_index.policy, &entry.resource_request.scheduling, entry.resource_request.policy());
+        let subqueue = self.queue_index.subqueue_of(id)?;
+        let association = &self.queue_index.associations[subqueue.association];
+        let tenths = association.consumed(self.queue_index.now, policy.half_life_ns).recent_ms * 10 / HOUR_MS;
+        let length = self.best_case_duration(id, subqueue);
+        let time = match length.expected_ns() {
+            Some(ns) if length.limit_ns == Some(ns) => format!("{}, its time limit", display_duration(ns)),
+            Some(ns) => format!("{}, as predicted", display_duration(ns)),
+            None => "an unknown time".to_owned(),
+        };
+        let account = if scheduling.account.is_empty() {
+            String::new()
+        } else {
+            format!(" in account {}", scheduling.account)
+        };
+        let by_operator =
+            if boost > 0 { format!(", of which {boost} by an operator") } else { String::new() };
+        let mut text = format!("priority {}{by_operator}\n", terms.sum());
+        for (name, value, why) in [
+            ("age", age, display_duration(self.age_ns(id, subqueue)).to_string()),
+            (
+                "size",
+                size,
+                format!(
+                    "{} core{} for {time}",
+                    scheduling.cores,
+                    if scheduling.cores == 1 { "" } else { "s" }
+                ),
+            ),
+            ("fair share", fair_share, format!("{}.{} recent core-hours{account}", tenths / 10, tenths % 10)),
+            ("queue", queue, self.queue_label(id)),
+        ]
+        .into_iter()
+        .chain(
+            (subqueue.class.qos.is_some() || !asked.qos.is_empty())
+                .then(|| ("QOS", qos, asked.qos_name().to_owned())),
+        ) {
+            text += format!("  {name:<10} {value:>5}  {why}").trim_end();
+            text.push('\n');
+        }
+        for (name, value) in [
+            ("constraint", asked.constraint.to_string()),
+            ("reservation", asked.reservation.clone()),
+            ("licenses", asked.licenses.to_string()),
+        ] {
+            text.extend((!value.is_empty()).then(|| format!("{name} {value}\n")));
+        }
+        if self.priority_key(id)?.is_overdue() && subqueue.pending.contains(&id) {
+            text += "it is overdue, and goes before all priorities\n";
+        }
+        text.extend(self.time_limit_warning(&entry.resource_request).map(|warning| warning + "\n"));
+        Some(text)
+    }
+
+    /// A node's maintenances and operators' reservations in words, the earliest first.
+    pub fn maintenance_texts(&self, node: NodeId) -> impl Iterator<Item = String> {
+        let (name, all) = (self.node_name(node).to_owned(), &self.queue_index.calendar.maintenance);
+        let mut planned: Vec<_> = all
+            .iter()
+            .filter(|it| it.during.end > self.queue_index.now && it.nodes.contains(&name))
+            .collect();
+        planned.sort_by_key(|it| it.during.start);
+        planned.into_iter().map(|it| match it.during.start > self.queue_index.now {
+            true => format!("{} begins in {}", it.title(), self.time_until(it.during.start)),
+            false => format!("{} is over in {}", it.title(), self.time_until(it.during.end)),
+        })
+    }
+
+    /// Describes a node's maintenances and reservations, in several lines.
+    pub(crate) fn explain_node_reservations(&self, node: NodeId) -> String {
+        let planned = self.maintenance_texts(node).map(|text| text + "\n");
+        let entry = self.queue_index.backfill_reservations.iter().filter(|it| it.nodes.contains_key(&node));
+        planned.chain(entry.map(|it| format!("it is kept for job {}\n", it.job))).collect()
+    }
+
+    #[must_use]
+    pub fn queue_rows(&self) -> Vec<QueueRow> {
+        let order = &self.queue_index;
+        let row = |(at, queue): (usize, &crate::cluster::QueuePolicy)| QueueRow {
+            name: queue.name.clone(),
+            nodes: self.nodes_in_queue(at).map(|node| self.node_name(node).to_owned()).collect(),
+            priority: queue.priority,
+            opens_ms: self.time_until(order.calendar.queue_opens_at(at, order.now)).ms,
+            time_default_ms: queue.time_default_ns.map(|ns| display_duration(ns).ms),
+            time_max_ms: queue.time_max_ns.map(|ns| display_duration(ns).ms),
+            jobs: order.load_of_queue(at).jobs,
+            cores: order.load_of_queue(at).cores,
+        };
+        order.policy.queues.iter().enumerate().map(row).collect()
+    }
+
+    /// Each account, followed by its users that have had a job.
+    #[must_use]
+    pub fn share_rows(&self) -> Vec<ShareRow> {
+        let (order, mut rows) = (&self.queue_index, Vec::new());
+        for (at, account) in order.policy.accounts.iter().enumerate() {
+            let parent = order.policy.accounts[account.parent].name.clone();
+            let row = ShareRow { account: account.name.clone(), parent, ..ShareRow::default() };
+            if at > 0 {
+                let (recent_ms, total_ms) = order.account_usage_ms.get(at).copied().unwrap_or_default();
+                rows.push(ShareRow {
+                    shares: account.shares,
+                    budget: account.budget,
+                    recent_ms,
+                    total_ms,
+                    ..row.clone()
+                });
+            }
+            for association in order
+                .association_by_key
+                .range((at, 0)..=(at, u32::MAX))
+                .map(|(_, it)| &order.associations[*it])
+            {
+                let used = association.consumed(order.now, order.policy.half_life_ns);
+                let (user, recent_ms, total_ms) = (
+                    Some((association.uid, association.fair_share_permille as u32)),
+                    used.recent_ms,
+                    used.total_ms,
+                );
+                rows.push(ShareRow { user, shares: 1, recent_ms, total_ms, ..row.clone() });
+            }
+        }
+        rows
+    }
+
+    /// Jobs that name a reservation and have not ended, by its index in the policy.
+    #[must_use]
+    pub fn reservation_job_count(&self, reservation: usize) -> u64 {
+        self.queue_index.load_of_scope(LimitScope::Reservation(reservation)).jobs
+    }
+
+    /// The site's features, QOS, licenses and GPU usage. Reservations are left empty: the core knows no dates and no
+    /// user names.
+    #[must_use]
+    pub fn site_info(&self) -> SiteStatus {
+        let (order, policy) = (&self.queue_index, &self.queue_index.policy);
+        let features = self
+            .durable
+            .node_by_name
+            .keys()
+            .map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
+        let mut share_gpu_ms = Vec::new();
+        for at in 0..policy.accounts.len() {
+            let below = order
+                .associations
+                .iter()
+                .filter(|it| policy.account_ancestry(it.account).any(|above| above == at));
+            share_gpu_ms
+                .extend((at > 0).then(|| below.map(|it| it.gpu_ms(order.now)).fold(0, u64::saturating_add)));
+            let own = order.association_by_key.range((at, 0)..=(at, u32::MAX));
+            share_gpu_ms.extend(own.map(|(_, it)| order.associations[*it].gpu_ms(order.now)));
+        }
+        SiteStatus {
+            features: features.filter(|(_, features)| !features.is_empty()).collect(),
+            qos: (0..policy.qos.len()).map(|at| self.qos_row(at)).collect(),
+            licenses: self.license_rows(),
+            reservations: Vec::new(),
+            queue_gpus: (0..policy.queues.len()).map(|at| order.load_of_queue(at).gpus).collect(),
+            share_gpu_ms,
+        }
+    }
+
+    fn qos_row(&self, at: usize) -> QosRow {
+        let (qos, load) =
+            (&self.queue_index.policy.qos[at], self.queue_index.load_of_scope(LimitScope::Qos(at)));
+        let limits = [
+            ("jobs_per_user", qos.per_user.jobs),
+            ("running_per_user", qos.per_user.runs),
+            ("cores_per_user", qos.per_user.cores),
+            ("gpus_per_user", qos.per_user.gpus),
+            ("cores", qos.limits.cores),
+            ("gpus", qos.limits.gpus),
+        ];
+        QosRow {
+            name: qos.name.clone(),
+            priority: qos.priority,
+            time_max_ms: qos.time_max_ns.map(|ns| display_duration(ns).ms),
+            limits: limits.into_iter().filter_map(|(key, max)| Some((key.to_owned(), max?))).collect(),
+            jobs: load.jobs,
+            cores: load.cores,
+            gpus: load.gpus,
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Read-only views of jobs and nodes, for the daemon.
+
+use crate::cluster::state::durable::{JobEntry, NodeRecord};
+use crate::cluster::state::live_job::{JobStateRef, LiveJob};
+use crate::cluster::state::live_node::LiveNode;
+use crate::cluster::{Cluster, JobId, NodeId};
+use crate::job::{ArchivedJobState, Job, JobPhase};
+use dc_model::cluster::node::NodeIncarnation;
+use dc_model::cluster::{NodeState, ResourceRequest};
+use dc_model::codec::ByteWriter;
+use dc_model::{CpuSet, GresCounts, JobEndState, JobUuid, SubtaskId, Tick};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug)]
+pub struct JobView<'a> {
+    pub id: JobId,
+    entry: &'a JobEntry,
+    live: &'a LiveJob,
+}
+
+impl<'a> JobView<'a> {
+    /// Identifies the job in all its files.
+    #[must_use]
+    pub fn uuid(&self) -> JobUuid {
+        self.entry.uuid
+    }
+
+    #[must_use]
+    pub fn uid(&self) -> u32 {
+        self.entry.uid
+    }
+
+    #[must_use]
+    pub fn resource_request(&self) -> &'a ResourceRequest {
+        &self.entry.resource_request
+    }
+
+    /// The encoded job record, as stored in the spool.
+    #[must_use]
+    pub fn record(&self) -> Cow<'a, [u8]> {
+        self.entry.record.bytes()
+    }
+
+    /// Whether the job is a batch script, or a decoded array that has not ended.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        self.resource_request().own_allocation.is_some()
+            || self.job().is_some_and(|job| job.spec().options.array.is_some())
+    }
+
+    #[must_use]
+    pub fn time_limit_ns(&self) -> Option<u64> {
+        crate::cluster::priority::predict::time_limit_ns(self.resource_request())
+    }
+
+    #[must_use]
+    pub fn interruption(&self, subtask: SubtaskId) -> Option<crate::cluster::ScriptInterruption> {
+        self.entry.incidents().interruptions.get(&subtask).copied()
+    }
+
+    /// The node whose loss under an srun step has ended this run of a script.
+    #[must_use]
+    pub fn node_of_lost_step(&self, subtask: SubtaskId, attempt: dc_model::Attempt) -> Option<NodeId> {
+        let (lost, node) = *self.entry.incidents().lost_steps.get(&subtask)?;
+        (lost == attempt).then_some(node)
+    }
+
+    /// Whether a task was cancelled while it ran.
+    #[must_use]
+    pub fn is_cancelled(&self, subtask: SubtaskId) -> bool {
+        self.entry.incidents().stops.is_cancelled(subtask)
+    }
+
+    #[must_use]
+    pub fn preemptions(&self) -> &'a crate::cluster::PreemptionHistory {
+        &self.entry.incidents().preemptions
+    }
+
+    /// How often a script, or any task of an array, was launched again after an interruption.
+    #[must_use]
+    pub fn reruns(&self) -> u64 {
+        self.entry.incidents().interruptions.values().map(|it| u64::from(it.reruns)).sum()
+    }
+
+    /// The job's end state, given its exit status.
+    #[must_use]
+    pub fn end_state(&self, status: u8) -> JobEndState {
+        self.entry.end.as_ref().and_then(|over| over.state).unwrap_or(JobEndState::from_exit_status(status))
+    }
+
+    /// The job's state machine, from decoding until the job's end.
+    #[must_use]
+    pub fn job(&self) -> Option<&'a Job> {
+        self.live.job.as_deref()
+    }
+
+    /// Sequence number of the job's last decision; 0 before its first.
+    #[must_use]
+    pub fn seq(&self) -> u64 {
+        self.live.state().map_or(0, |state| state.seq())
+    }
+
+    #[must_use]
+    pub fn phase(&self) -> JobPhase {
+        self.live.state().map_or(JobPhase::New, |state| state.phase())
+    }
+
+    /// The job's archived state, once it has ended.
+    #[must_use]
+    pub fn archived(&self) -> Option<&'a ArchivedJobState> {
+        self.live.archived.as_ref()
+    }
+
+    /// The job's durable state as bytes; `None` while the job is undecoded.
+    #[must_use]
+    pub fn encoded_state(&self) -> Option<Vec<u8>> {
+        let mut w = ByteWriter::new();
+        match self.live.state()? {
+            JobStateRef::Unfinished(durable) => durable.encode(&mut w),
+            JobStateRef::Archived(past) => w.raw(past.bytes()),
+        }
+        Some(w.bytes)
+    }
+
+    /// The job's exit status, once it has ended.
+    #[must_use]
+    pub fn status(&self) -> Option<u8> {
+        self.live.status
+    }
+
+    /// When the job's first subtask was launched.
+    #[must_use]
+    pub fn first_launch(&self) -> Option<Tick> {
+        self.entry.started_at
+    }
+
+    /// The failure of an ended job as a node reported it; empty where its subtasks' outcomes say enough.
+    #[must_use]
+    pub fn end_reason(&self) -> &'a str {
+        self.entry.end.as_ref().map_or("", |over| &over.reason)
+    }
+
+    #[must_use]
+    pub fn ended_at(&self) -> Option<Tick> {
+        self.live.ended_at.or(self.entry.end.as_ref().map(|over| over.at))
+    }
+
+    /// The job's number of cores, and the number of nodes that they are on.
+    #[must_use]
+    pub fn cores_and_nodes(&self) -> (u32, u32) {
+        (self.live.node_shares.cores(), self.live.node_shares.node_count())
+    }
+
+    #[must_use]
+    pub fn node_of_share(&self, node_share: u32) -> Option<NodeId> {
+        self.live.node_shares.node_of(node_share)
+    }
+
+    #[must_use]
+    pub fn subscriber_count(&self) -> u32 {
+        self.live.subscriber_count
+    }
+
+    /// Whether the job waits for a subscriber to merge its results.
+    #[must_use]
+    pub fn waits_for_merge(&self) -> bool {
+        self.live.is_merge_requested && self.live.ended_at.is_none()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct NodeView<'a> {
+    pub id: NodeId,
+    pub state: NodeState,
+    node_record: &'a NodeRecord,
+    live: Option<&'a LiveNode>,
+}
+
+impl<'a> NodeView<'a> {
+    #[must_use]
+    pub fn name(&self) -> &'a str {
+        &self.node_record.name
+    }
+
+    /// Why the node is drained, if it is.
+    #[must_use]
+    pub fn drain_reason(&self) -> Option<&'a str> {
+        self.node_record.drain_reason.as_deref()
+    }
+
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.live.is_some_and(|node| node.connection.is_some())
+    }
+
+    /// The run of the node's dcd that registered last.
+    #[must_use]
+    pub fn incarnation(&self) -> Option<NodeIncarnation> {
+        self.live.map(|node| node.incarnation).filter(|incarnation| incarnation.start_count > 0)
+    }
+
+    /// The node's total number of cores, and how many are allocated.
+    #[must_use]
+    pub fn total_and_used_cores(&self) -> (u32, u32) {
+        self.live.map_or((0, 0), |node| {
+            (node.cores.core_count(), node.cores.core_count() - node.cores.free_count())
+        })
+    }
+
+    #[must_use]
+    pub fn topology(&self) -> Option<&'a dc_model::Topology> {
+        self.live?.cores.topology()
+    }
+
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        self.live.map_or(0, |node| node.cores.memory_bytes())
+    }
+
+    /// The node's counted resources: all of them, and those assigned to jobs.
+    #[must_use]
+    pub fn resources(&self) -> (GresCounts, GresCounts) {
+        let device_pool = self.live.map(|node| &node.cores.device_pool);
+        device_pool
+            .map(|device_pool| {
+                (GresCounts::from_devices(&device_pool.all), GresCounts::from_devices(device_pool.used()))
+            })
+            .unwrap_or_default()
+    }
+
+    /// Subtasks finished on the node since this scheduler started.
+    #[must_use]
+    pub fn subtasks_done(&self) -> u64 {
+        self.live.map_or(0, |node| node.subtasks_done)
+    }
+
+    /// Number of heartbeats on the node's connection, and when the last one came.
+    #[must_use]
+    pub fn heartbeats(&self) -> (u64, Option<Tick>) {
+        let linked = self.live.and_then(|node| Some((node.connection.as_ref()?.heartbeats, node.last_heard)));
+        linked.map_or((0, None), |(heartbeats, heard)| (heartbeats, Some(heard)))
+    }
+
+    /// The node's speed, in thousandths of a typical node's.
+    #[must_use]
+    pub fn speed_permille(&self) -> u32 {
+        self.live.map_or(0, LiveNode::speed)
+    }
+
+    /// Jobs that have cores on the node.
+    #[must_use]
+    pub fn jobs(&self) -> Vec<JobId> {
+        self.live.map_or_else(Vec::new, |node| node.jobs.iter().copied().collect())
+    }
+}
+
+impl Cluster {
+    #[must_use]
+    pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
+        Some(JobView { id, entry: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
+    }
+
+    /// The CPUs that an allocation holds, by node; `None` once it has ended.
+    #[must_use]
+    pub fn allocation_cpus(&self, allocation: JobId) -> Option<&BTreeMap<NodeId, CpuSet>> {
+        self.durable.allocations.get(&allocation).map(|allocation| &allocation.cpus_by_node)
+    }
+
+    /// The nodes that an allocation has, and how many cores of each.
+    pub fn allocation_cores(&self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + '_ {
+        let live = self.allocations.get(&allocation);
+        live.into_iter().flat_map(|live| &live.pools).map(|(node, cores)| (*node, cores.carved_count()))
+    }
+
+    /// The job that a user has submitted with this key.
+    #[must_use]
+    pub fn job_by_key(&self, uid: u32, key: [u8; 16]) -> Option<JobId> {
+        self.durable.job_by_key.get(&(uid, key)).copied()
+    }
+
+    #[must_use]
+    pub fn job_by_uuid(&self, uuid: JobUuid) -> Option<JobId> {
+        self.durable.job_by_uuid.get(&uuid).copied()
+    }
+
+    /// The nodes that were up before the scheduler's restart, and have neither reported nor been lost since.
+    #[must_use]
+    pub fn unreported_nodes(&self) -> &std::collections::BTreeSet<NodeId> {
+        &self.unreported_nodes
+    }
+
+    /// The unfinished jobs that have been launched, and when. Works before `ClusterEvent::Start`.
+    pub fn launched_jobs(&self) -> impl Iterator<Item = (JobId, Tick)> {
+        self.durable
+            .jobs
+            .iter()
+            .filter(|(_, entry)| entry.end.is_none())
+            .filter_map(|(id, entry)| Some((*id, entry.started_at?)))
+    }
+
+    /// The highest job number given so far.
+    #[must_use]
+    pub fn last_job(&self) -> JobId {
+        self.durable.last_job
+    }
+
+    /// The time of the newest submission among the jobs that are kept.
+    #[must_use]
+    pub fn last_submission(&self) -> Option<Tick> {
+        self.durable.jobs.values().map(|entry| entry.resource_request.scheduling.submitted).max()
+    }
+
+    /// [`Cluster::last_job`] after the latest restore from backup; 0 if there was none.
+    #[must_use]
+    pub fn last_job_at_restore(&self) -> JobId {
+        self.durable.last_job_at_restore
+    }
+
+    /// All jobs that are known, by number.
+    pub fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
+        self.jobs.keys().copied()
+    }
+
+    /// Number of jobs that have not ended.
+    #[must_use]
+    pub fn unfinished_job_count(&self) -> usize {
+        self.jobs.len() - self.ended_jobs.len()
+    }
+
+    #[must_use]
+    pub fn node(&self, id: NodeId) -> Option<NodeView<'_>> {
+        let node_record = self.durable.nodes.get(&id)?;
+        Some(NodeView { id, state: self.node_state(id), node_record, live: self.nodes.get(&id) })
+    }
+
+    /// All nodes that were ever seen, by number.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeView<'_>> + '_ {
+        self.durable.nodes.keys().filter_map(|id| self.node(*id))
+    }
+
+    #[must_use]
+    pub fn node_by_name(&self, name: &str) -> Option<NodeId> {
+        self.durable.node_by_name.get(name).copied()
+    }
+
+    /// When a node's work is reassigned, unless a heartbeat comes first.
+    #[must_use]
+    pub fn lease_expiry(&self, id: NodeId) -> Option<Tick> {
+        self.leases.expiry_of(id)
+    }
+
+    /// Sequence number of the last journal record.
+    #[must_use]
+    pub fn last_seq(&self) -> u64 {
+        self.seq
+    }
+
+    /// The boot and the offset in ns by which the journal's times are CLOCK_BOOTTIME plus that offset.
+    #[must_use]
+    pub fn time_axis(&self) -> Option<([u8; 16], u64)> {
+        self.durable.axis
+    }
+
+    /// A node's name, for messages.
+    pub(crate) fn node_name(&self, node: NodeId) -> &str {
+        self.durable.nodes.get(&node).map_or("a node", |node_record| &node_record.name)
+    }
+}

@@ -1,0 +1,301 @@
+//! Backfill reservations for the first jobs of each queue that need more cores, memory or devices at once than are
+//! free. A reservation names nodes and the time at which they are expected to be free. Later jobs may use those nodes
+//! if they end before that time. Each pass makes reservations anew, in priority order, and each one respects those
+//! before it, so no two jobs block each other.
+
+use super::eligibility::JobEligibility;
+use crate::cluster::priority::predict::DurationEstimate;
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{Cluster, JobId, NodeId};
+use crate::job::GangShape;
+use dc_model::Tick;
+use dc_model::cluster::NodeRequest;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// A reservation is reused for [`RESERVATION_REUSE_NS`] per this many nodes and node shares that it was computed from.
+/// That bounds the share of the scheduler's time that backfill takes.
+const RESERVATION_REUSE_ITEMS: usize = 256;
+const RESERVATION_REUSE_NS: u64 = 20_000_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct BackfillReservation {
+    pub job: JobId,
+    /// The queue, whether the job needs devices, and the operator's reservation that it names. A backlog for GPUs
+    /// must not use up the reservations of other jobs.
+    class: (usize, bool, Option<usize>),
+    /// Expected start of the job; `Tick::MAX` if the end of a job that it waits for is unknown.
+    pub start: Tick,
+    end: Tick,
+    is_overdue: bool,
+    pub nodes: BTreeMap<NodeId, ReservedNodeShare>,
+    reused_until: Tick,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct ReservedNodeShare {
+    reserved_amount: ResourceAmount,
+    /// The resources of the node that other jobs may take and hold beyond the reserved start.
+    pub spare: ResourceAmount,
+}
+
+impl BackfillReservation {
+    /// Whether the job being scheduled must leave room for this reservation. An operator's reservation goes before all
+    /// other jobs.
+    pub fn applies_to(&self, now: Tick, eligibility: &JobEligibility) -> bool {
+        self.job != eligibility.priority_key.id
+            && (eligibility.reservation.is_none() || eligibility.reservation == self.class.2)
+            && self.is_delayed_by(now, eligibility.duration)
+    }
+
+    /// Whether work that starts now may still run at the reservation's start. For an overdue job only time
+    /// limits count: wrong predictions could delay it again and again.
+    fn is_delayed_by(&self, now: Tick, length: DurationEstimate) -> bool {
+        let length_ns = if self.is_overdue { length.limit_ns } else { length.expected_ns() };
+        self.start == Tick::MAX || length_ns.is_none_or(|ns| now.saturating_add(ns) > self.start)
+    }
+}
+
+/// The nodes and cores that a job needs at once in order to start.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct WholeJobRequest {
+    /// Minimum number of nodes.
+    pub nodes_min: usize,
+    /// Minimum number of cores on each node.
+    pub cores_per_node: u32,
+    /// The ranks that must fit on all the nodes together.
+    pub ranks: GangShape,
+    /// No other job may have cores on the nodes.
+    pub is_exclusive: bool,
+}
+
+/// A node that could be reserved for the job.
+struct BackfillCandidate {
+    node: NodeId,
+    capacity: ResourceAmount,
+    free_cores: u32,
+    was_reserved: bool,
+    /// Resources of running jobs and earlier reservations, and until when.
+    busy: Vec<(Tick, ResourceAmount)>,
+}
+
+impl BackfillCandidate {
+    fn free_at(&self, at: Tick) -> ResourceAmount {
+        let mut free = self.capacity.clone();
+        self.busy.iter().filter(|(end, _)| *end > at).for_each(|(_, used)| free.subtract(used));
+        free
+    }
+}
+
+/// A job that a reservation is computed for.
+struct BackfillRequest<'a> {
+    request: &'a NodeRequest,
+    whole: WholeJobRequest,
+    /// Memory and devices for each of [`WholeJobRequest::ranks`]; without ranks, for each node.
+    per_rank: ResourceAmount,
+}
+
+impl BackfillRequest<'_> {
+    /// What the job would take of the first candidates that have capacity at this time, if these are enough.
+    fn fit_at<'a>(
+        &self,
+        candidates: &'a [BackfillCandidate],
+        at: Tick,
+    ) -> Option<Vec<(&'a BackfillCandidate, ResourceAmount)>> {
+        let Self { request, whole, per_rank } = self;
+        let (mut left, mut slots) = (whole.ranks.clone(), Vec::new());
+        let per_node = if request.ranks_per_node > 0 { request.ranks_per_node } else { u32::MAX };
+        let ranks_max = per_node.min(left.rank_count().div_ceil(whole.nodes_min.max(1) as u32));
+        let ranks_min = left.rank_count().checked_div(request.nodes_max).unwrap_or(1).max(1);
+        for candidate in candidates {
+            let (all, free) = (candidate.capacity.cores, candidate.free_at(at));
+            let least = if whole.is_exclusive {
+                all
+            } else {
+                whole.cores_per_node.saturating_mul(ranks_min).clamp(1, all)
+            };
+            let fitting = per_rank.fit_count(&free);
+            if free.cores < least || fitting < ranks_min.min(per_rank.fit_count(&candidate.capacity)) {
+                continue;
+            }
+            let (ranks, cores) = left.place_ranks(free.cores, ranks_max.min(fitting));
+            let reserved_amount = if whole.is_exclusive {
+                free
+            } else {
+                per_rank.for_ranks(ranks.max(1), cores.max(whole.cores_per_node))
+            };
+            slots.push((candidate, reserved_amount));
+            if slots.len() >= whole.nodes_min && left.ranks.is_empty() {
+                return Some(slots);
+            }
+        }
+        None
+    }
+}
+
+impl Cluster {
+    /// Reserves nodes for the job being scheduled, unless its queue has enough reservations.
+    pub(crate) fn reserve_for_backfill(&mut self, id: JobId, request: &NodeRequest, whole: WholeJobRequest) {
+        let (order, Some(eligibility)) = (&self.queue_index, self.queue_index.eligibility) else { return };
+        if order.backfill_reservations.iter().any(|it| it.job == id) {
+            return;
+        }
+        let class = (eligibility.queue, self.gres_request(id).is_some(), eligibility.reservation);
+        let mut of_queue = order.backfill_reservations.iter().filter(|it| it.class == class);
+        // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
+        if of_queue.clone().count() >= order.policy.backfill_depth || of_queue.any(|it| it.start == Tick::MAX)
+        {
+            return;
+        }
+        let before = order.previous_backfill.iter().find(|it| it.job == id);
+        if let Some(reused) = before.filter(|it| order.now < it.reused_until).cloned() {
+            self.queue_index.next_pass = self.queue_index.next_pass.min(reused.reused_until);
+            return self.queue_index.backfill_reservations.push(reused);
+        }
+        let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
+            _ if whole.ranks.rank_count() > 0 => self.needed_amount(id, whole.ranks.mem_bytes, 1),
+            Some(job) if job.spec().is_gang() => self.needed_amount(
+                id,
+                job.core_demand().piece_mem_bytes,
+                self.ranks_per_piece(id, job.core_demand()),
+            ),
+            _ => self.needed_amount(id, self.requested_memory_bytes(id), 1),
+        };
+        let backfill_request = BackfillRequest { request, whole, per_rank };
+        let reservation = self.compute_reservation(
+            &eligibility,
+            &backfill_request,
+            self.backfill_candidates(id, &backfill_request, before),
+        );
+        self.queue_index.backfill_reservations.extend(reservation);
+    }
+
+    fn backfill_candidates(
+        &self,
+        id: JobId,
+        backfill_request: &BackfillRequest<'_>,
+        before: Option<&BackfillReservation>,
+    ) -> Vec<BackfillCandidate> {
+        let BackfillRequest { request, whole, per_rank } = backfill_request;
+        let all_of = |live: &crate::cluster::LiveNode| {
+            ResourceAmount::from_devices(
+                live.cores.core_count(),
+                live.cores.memory_bytes(),
+                &live.cores.device_pool.all,
+            )
+        };
+        let could = |(node, live): &(&NodeId, &crate::cluster::LiveNode)| {
+            live.cores.core_count() >= whole.cores_per_node.max(1)
+                && per_rank.fit_count(&all_of(live)) > 0
+                && self.is_node_usable(**node)
+                && self.is_node_eligible(id, request, **node)
+        };
+        let nodes: Vec<_> = self.nodes.iter().filter(could).collect();
+        if nodes.len() < whole.nodes_min {
+            return Vec::new();
+        }
+        let releases = self.expected_releases();
+        let candidate = |(&node, live): (&NodeId, &crate::cluster::LiveNode)| {
+            let (capacity, free_cores) = (all_of(live), live.cores.free_count());
+            let is_exclusive = live.jobs.len() == 1 && live.jobs.iter().all(|job| self.is_exclusive(*job));
+            let there =
+                releases[releases.partition_point(|it| it.0 < node)..].iter().take_while(|it| it.0 == node);
+            let running =
+                there.map(|(_, end, used)| (*end, if is_exclusive { &capacity } else { used }.clone()));
+            let reserved = self
+                .queue_index
+                .backfill_reservations
+                .iter()
+                .filter_map(|it| Some((it.end, it.nodes.get(&node)?.reserved_amount.clone())));
+            let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
+            let busy = running.chain(reserved).collect();
+            BackfillCandidate { node, capacity, free_cores, was_reserved, busy }
+        };
+        nodes.into_iter().map(candidate).collect()
+    }
+
+    fn compute_reservation(
+        &self,
+        eligibility: &JobEligibility,
+        backfill_request: &BackfillRequest<'_>,
+        mut candidates: Vec<BackfillCandidate>,
+    ) -> Option<BackfillReservation> {
+        let (now, is_overdue) = (self.queue_index.now, eligibility.priority_key.is_overdue());
+        // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
+        candidates.sort_by_key(|it| {
+            if backfill_request.whole.is_exclusive {
+                (
+                    u32::from(it.free_cores == it.capacity.cores),
+                    !it.was_reserved,
+                    it.capacity.cores - it.free_cores,
+                )
+            } else {
+                (it.free_cores, !it.was_reserved, 0)
+            }
+        });
+        let mut start = self.earliest_start(eligibility, backfill_request, &mut candidates)?;
+        // There is capacity, but not in a shape that the job can use. Only emptying nodes helps.
+        let is_fragmented = start == now && is_overdue;
+        if is_fragmented {
+            start = Tick::MAX;
+        }
+        if start == Tick::MAX {
+            let is_blocked = |node| self.maintenance_blocks_until(eligibility, node, now).is_some();
+            candidates.sort_by_cached_key(|it| {
+                (is_blocked(it.node), !it.was_reserved, Reverse(it.free_cores), it.node)
+            });
+        }
+        // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
+        let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
+        let slot = |(candidate, reserved_amount): (&BackfillCandidate, ResourceAmount)| {
+            let mut spare =
+                if is_fragmented { ResourceAmount::default() } else { candidate.free_at(counted_at) };
+            spare.subtract(&reserved_amount);
+            (candidate.node, ReservedNodeShare { reserved_amount, spare })
+        };
+        let nodes = backfill_request.fit_at(&candidates, start)?.into_iter().map(slot).collect();
+        let items = candidates
+            .iter()
+            .map(|it| 1 + it.busy.len())
+            .sum::<usize>()
+            .max(self.queue_index.jobs_with_cores.len());
+        Some(BackfillReservation {
+            job: eligibility.priority_key.id,
+            class: (eligibility.queue, backfill_request.per_rank.has_devices(), eligibility.reservation),
+            start,
+            end: eligibility.duration.expected_ns().map_or(Tick::MAX, |ns| start.saturating_add(ns)),
+            is_overdue,
+            nodes,
+            reused_until: now.saturating_add((items / RESERVATION_REUSE_ITEMS) as u64 * RESERVATION_REUSE_NS),
+        })
+    }
+
+    /// The first time at which the job fits, its queue is open and no maintenance is in the way.
+    fn earliest_start(
+        &self,
+        eligibility: &JobEligibility,
+        backfill_request: &BackfillRequest<'_>,
+        candidates: &mut [BackfillCandidate],
+    ) -> Option<Tick> {
+        loop {
+            let ends = candidates.iter().flat_map(|it| &it.busy).map(|(end, _)| *end);
+            let mut times: Vec<Tick> = ends.chain([self.queue_index.now]).collect();
+            times.sort_unstable();
+            times.dedup();
+            let first =
+                times.get(times.partition_point(|at| backfill_request.fit_at(candidates, *at).is_none()))?;
+            let start = self.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
+            let mut is_clear = true;
+            for candidate in candidates.iter_mut() {
+                let until = self.maintenance_blocks_until(eligibility, candidate.node, start);
+                if let Some(until) = until.filter(|_| candidate.free_at(start).cores > 0) {
+                    candidate.busy.push((until, candidate.capacity.clone()));
+                    is_clear = false;
+                }
+            }
+            if is_clear {
+                return Some(start);
+            }
+        }
+    }
+}

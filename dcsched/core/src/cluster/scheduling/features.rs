@@ -1,0 +1,149 @@
+//! Features of nodes, and the nodes that a job's constraint and reservation allow.
+
+use super::eligibility::JobEligibility;
+use crate::cluster::priority::policy::SchedulingPolicy;
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::cluster::{Constraint, PolicyRequest};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct NodeFeatures {
+    by_node: BTreeMap<String, Arc<[String]>>,
+    /// Features of the nodes that are not in `by_node`.
+    default_features: Vec<String>,
+    all: BTreeSet<String>,
+}
+
+/// A set of nodes in which a pass has found no free core.
+#[derive(Debug)]
+pub(crate) struct ExhaustedNodeSet {
+    queue: usize,
+    reservation: Option<usize>,
+    constraint: Constraint,
+}
+
+impl NodeFeatures {
+    #[must_use]
+    pub fn new(default_features: Vec<String>, by_node: BTreeMap<String, Arc<[String]>>) -> Self {
+        let all: BTreeSet<&String> =
+            by_node.values().flat_map(|it| it.iter()).chain(&default_features).collect();
+        Self { all: all.into_iter().cloned().collect(), by_node, default_features }
+    }
+
+    #[must_use]
+    pub fn for_node(&self, node: &str) -> &[String] {
+        self.by_node.get(node).map_or(&self.default_features, |features| features)
+    }
+
+    /// A feature in a constraint that no node has.
+    pub(crate) fn unknown_feature<'a>(&self, constraint: &'a Constraint) -> Option<&'a str> {
+        constraint.features().find(|name| !self.all.contains(*name))
+    }
+}
+
+impl SchedulingPolicy {
+    /// Whether a job's reservation, and this choice of its constraint, allow a node.
+    pub(crate) fn allows_node(&self, request: &PolicyRequest, choice: usize, node: &str) -> bool {
+        self.reservation_of(request)
+            .is_none_or(|at| self.operator_reservations[at].nodes.contains(&node.to_owned()))
+            && request.constraint.is_met(choice, self.features.for_node(node))
+    }
+
+    /// Whether a job's reservation and constraint allow the nodes that providers add.
+    pub(crate) fn allows_new_nodes(&self, request: &PolicyRequest) -> bool {
+        request.reservation.is_empty()
+            && request.constraint.is_met_by_any_choice(&self.features.default_features)
+    }
+}
+
+impl Cluster {
+    /// Whether a node that has not joined would suit a job, so that the job can wait for it.
+    pub(crate) fn may_suitable_node_join(
+        &self,
+        request: &PolicyRequest,
+        choice: usize,
+        queue: usize,
+    ) -> bool {
+        let policy = &self.queue_index.policy;
+        let suits = |name: &String| {
+            !self.durable.node_by_name.contains_key(name)
+                && policy.queues[queue].nodes.contains(name)
+                && policy.allows_node(request, choice, name)
+        };
+        let reserved = policy.reservation_of(request).map(|at| &policy.operator_reservations[at].nodes);
+        policy.features.by_node.keys().chain(reserved.into_iter().flat_map(|it| it.listed())).any(suits)
+            || self.queue_size(queue).node_count == 0
+                && request.constraint.is_met(choice, &policy.features.default_features)
+    }
+
+    fn active_constraint(&self, id: JobId) -> Option<&Constraint> {
+        // A job that names a feature is held at a site without any.
+        self.queue_index.policy.features.all.first()?;
+        let constraint = &self.durable.jobs.get(&id)?.resource_request.policy.as_ref()?.constraint;
+        // A script stays on the nodes that it holds.
+        let is_placed = self.allocations.contains_key(&id) && !self.is_waiting_for_nodes(id);
+        (!constraint.is_empty() && !is_placed).then_some(constraint)
+    }
+
+    fn features_of(&self, node: NodeId) -> &[String] {
+        self.queue_index.policy.features.for_node(self.node_name(node))
+    }
+
+    /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
+    pub(crate) fn constraint_choices(&self, id: JobId) -> Vec<usize> {
+        let Some(constraint) =
+            self.active_constraint(id).filter(|it| it.choices() > 1 && !self.is_scheduled_per_task(id))
+        else {
+            return Vec::new();
+        };
+        let nodes: BTreeSet<NodeId> = match self.allocation_cpus(id) {
+            Some(holds) => holds.keys().copied().collect(),
+            None => self
+                .jobs
+                .get(&id)
+                .iter()
+                .flat_map(|live| live.node_shares.iter())
+                .map(|it| it.1.node)
+                .collect(),
+        };
+        let agrees =
+            |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
+        (0..constraint.choices()).filter(agrees).collect()
+    }
+
+    /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
+    /// for a few nodes would otherwise examine all idle ones, for each of its jobs in each pass.
+    pub(crate) fn block_if_no_free_core(&mut self, request: Option<&PolicyRequest>) {
+        let Some(eligibility) = self.queue_index.eligibility else { return };
+        let none = Constraint::NONE;
+        let constraint = request.map_or(&none, |request| &request.constraint);
+        let is_same = |it: &ExhaustedNodeSet| {
+            (it.queue, it.reservation) == (eligibility.queue, eligibility.reservation)
+                && it.constraint == *constraint
+        };
+        if !self.queue_index.exhausted_node_sets.iter().any(is_same) {
+            let is_open = |node: NodeId| {
+                self.subqueue_has_node(&self.queue_index.subqueues[eligibility.priority_key.subqueue], node)
+                    && constraint.is_met_by_any_choice(self.features_of(node))
+                    && (eligibility.reservation.is_some() || !self.is_reserved_now(node))
+            };
+            if self.free_nodes.iter().any(|room| is_open(room.2)) {
+                return;
+            }
+            self.queue_index.exhausted_node_sets.push(ExhaustedNodeSet {
+                queue: eligibility.queue,
+                reservation: eligibility.reservation,
+                constraint: constraint.clone(),
+            });
+        }
+        self.queue_index.eligibility = Some(JobEligibility { can_start_now: false, ..eligibility });
+    }
+
+    pub(crate) fn meets_constraint(&self, id: JobId, node: NodeId) -> bool {
+        self.active_constraint(id).is_none_or(|constraint| match self.queue_index.constraint_choice {
+            Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
+            _ => constraint.is_met_by_any_choice(self.features_of(node)),
+        })
+    }
+}

@@ -1,0 +1,235 @@
+//! Cores for the ranks of an MPI job, all at once: on the node with the fewest free cores that has enough;
+//! else, where dc launches the ranks itself, on as few nodes as possible.
+
+use super::backfill::WholeJobRequest;
+use super::free_nodes::NodeOfferMode;
+use super::placement::PlacementResult;
+use crate::auto_cores::max_ranks_on_node;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
+use dc_model::Tick;
+use dc_model::cluster::NodeRequest;
+
+/// Refuses a gang that would wait for ever and reserve nodes meanwhile. `sizes`: cores and memory of each node;
+/// `scope_text` names the nodes in the error.
+pub(crate) fn check_gang_layout(
+    spec: &JobSpec,
+    request: &NodeRequest,
+    sizes: Vec<(u32, u64)>,
+    scope_text: &str,
+) -> Result<(), String> {
+    let [nodes_max, per_node] =
+        [request.nodes_max, request.ranks_per_node].map(|most| if most == 0 { u32::MAX } else { most });
+    let (ranks, nodes) = (spec.options.ranks, request.nodes_min);
+    if !spec.may_span_nodes() && (nodes > 1 || per_node < ranks) {
+        return Err("an MPI's own launcher starts all ranks on one node: leave out -N and --ntasks-per-node, or give \
+                    --mpi=native".to_owned());
+    }
+    if nodes > ranks {
+        return Err(format!(
+            "it wants {nodes} nodes (-N), and has MPI ranks for {ranks}: raise -n, or lower -N"
+        ));
+    }
+    let Some(mut left) = Some(spec).filter(|spec| spec.may_span_nodes()).and_then(min_gang_shape) else {
+        return Ok(());
+    };
+    let ranks = left.rank_count();
+    left.extra_ranks_per_core = if spec.options.oversubscribe { ranks } else { 0 };
+    let capacity = |(cores, memory): (u32, u64)| {
+        let most = per_node.min(left.oversubscribed_capacity(cores) / left.min_cores_per_rank().max(1));
+        (memory.checked_div(left.mem_bytes).map_or(most, |fitting| fitting.min(most.into()) as u32), cores)
+    };
+    let mut capacities: Vec<_> = sizes.into_iter().map(capacity).collect();
+    capacities.sort_unstable();
+    for (ranks_max, cores) in capacities.into_iter().rev().take(nodes_max as usize) {
+        left.place_ranks(cores, ranks_max);
+    }
+    if left.ranks.is_empty() {
+        return Ok(());
+    }
+    let limits = [
+        (request.nodes_max > 0, "-N"),
+        (request.ranks_per_node > 0, "--ntasks-per-node"),
+        (!request.only.is_empty(), "-w"),
+        (!request.except.is_empty(), "-x"),
+        (left.mem_bytes > 0, "--mem"),
+    ];
+    let limits: Vec<_> = limits.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)).collect();
+    let with = if limits.is_empty() { String::new() } else { format!(" with its {}", limits.join(" and ")) };
+    Err(format!(
+        "its {ranks} MPI ranks run at once, and all nodes{scope_text} have room for {}{with}",
+        ranks - left.rank_count()
+    ))
+}
+
+impl Cluster {
+    /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those that have not registered since
+    /// a restart.
+    pub(crate) fn allowed_node_sizes(
+        &self,
+        queue: usize,
+        request: &NodeRequest,
+        unknown_size: (u32, u64),
+    ) -> Vec<(u32, u64)> {
+        let size = |id| match self.nodes.get(&id).map(|node| &node.cores) {
+            Some(cores) if cores.core_count() > 0 => (cores.core_count(), cores.memory_bytes()),
+            _ => unknown_size,
+        };
+        let nodes = self.nodes_in_queue(queue).filter(|id| request.allows(&self.durable.nodes[id].name));
+        nodes
+            .map(size)
+            .chain(self.on_demand_node_sizes(queue).iter().copied().filter(|_| request.only.is_empty()))
+            .collect()
+    }
+
+    pub(crate) fn place_gang(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        let shared = self.oversubscribed_layout(id, request);
+        let (spread, request) = match &shared {
+            Some((spread, request)) => (Some(spread.clone()), request),
+            None => (self.jobs.get(&id).and_then(|live| live.job.as_ref()?.multi_node_shape()), request),
+        };
+        let is_for_one = request.nodes_min <= 1
+            && spread.as_ref().is_none_or(|spread| {
+                request.ranks_per_node == 0 || spread.rank_count() <= request.ranks_per_node
+            });
+        if is_for_one
+            && let Some(node) =
+                self.offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()
+        {
+            let node = *node;
+            self.assign_cores(now, id, node, demand.piece, request, demand, out);
+            return PlacementResult::Placed;
+        }
+        let Some(mut spread) = spread else {
+            let cores_per_node = if request.exclusive { 1 } else { demand.piece };
+            let whole = WholeJobRequest {
+                nodes_min: 1,
+                cores_per_node,
+                ranks: GangShape::default(),
+                is_exclusive: request.exclusive,
+            };
+            self.reserve_for_backfill(id, request, whole);
+            return PlacementResult::NeedsReservation;
+        };
+        let nodes_min = loop {
+            let nodes_min = self.distribute_ranks(id, request, spread.clone(), scan_budget);
+            let found = nodes_min.iter().map(|(_, ranks, _)| ranks).sum();
+            if found == spread.rank_count() {
+                break nodes_min;
+            }
+            let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
+            match job.and_then(|job| job.shape_with_ranks(found)) {
+                Some(fewer) => spread = fewer,
+                None => break Vec::new(),
+            }
+        };
+        let mem_bytes = spread.mem_bytes;
+        if nodes_min.is_empty() {
+            let least = self.jobs.get(&id).and_then(|live| live.job.as_ref()?.min_shape());
+            let ranks = least.filter(|_| spread.extra_ranks_per_core == 0).unwrap_or(spread);
+            let (nodes_min, cores_per_node) = (request.nodes_min.max(1) as usize, ranks.min_cores_per_rank());
+            self.reserve_for_backfill(
+                id,
+                request,
+                WholeJobRequest { nodes_min, cores_per_node, ranks, is_exclusive: request.exclusive },
+            );
+            return PlacementResult::NeedsReservation;
+        }
+        let mut events = Vec::new();
+        for (node, ranks, cores_per_node) in nodes_min {
+            let Some(pool) = self.pool(id, node) else { continue };
+            let cores_per_node = self.pick_share_cores(
+                id,
+                node,
+                if request.exclusive { pool.free_count() } else { cores_per_node },
+                ranks,
+            );
+            let memory_bytes = u64::from(ranks).saturating_mul(mem_bytes);
+            for mut event in self
+                .take_node_share(now, id, node, &cores_per_node, memory_bytes)
+                .into_iter()
+                .flat_map(|node_share| node_share.1)
+            {
+                if let JobEvent::NodeShareJoined(node_share) = &mut event {
+                    // A whole node may have room for the ranks of the others too.
+                    node_share.ranks_max = Some(ranks);
+                }
+                events.push(event);
+            }
+        }
+        self.step_job_with_events(now, id, events, out);
+        PlacementResult::Placed
+    }
+
+    /// The ranks and node request of a gang that may share cores, if its eligible nodes have too few cores for it.
+    pub(crate) fn oversubscribed_layout(
+        &self,
+        id: JobId,
+        request: &NodeRequest,
+    ) -> Option<(GangShape, NodeRequest)> {
+        let job = self.jobs.get(&id)?.job.as_ref().filter(|job| job.spec().options.oversubscribe)?;
+        let nodes_max = if job.spec().may_span_nodes() { request.nodes_max } else { 1 };
+        let may_use = |node: &&NodeId| {
+            self.is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
+        };
+        let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.pool(id, *node));
+        let mut cores: Vec<u32> = pools.map(|pool| pool.core_count()).collect();
+        cores.sort_unstable_by(|a, b| b.cmp(a));
+        cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
+        let spread = job.gang_shape()?.oversubscribed_to_fit(&cores, request);
+        (spread.extra_ranks_per_core > 0).then(|| (spread, NodeRequest { nodes_max, ..request.clone() }))
+    }
+
+    /// How many ranks and cores to place on each node. Fewer than all ranks if no more fit; empty if they fit on too
+    /// few nodes.
+    pub(crate) fn distribute_ranks(
+        &self,
+        id: JobId,
+        request: &NodeRequest,
+        mut left: GangShape,
+        scan_budget: &mut u32,
+    ) -> Vec<(NodeId, u32, u32)> {
+        let piece = left.min_cores_per_rank();
+        let cores = left.ranks.iter().map(|(ranks, cores)| u64::from(*ranks) * u64::from(*cores)).sum();
+        let one = CoreDemand { cores, piece, piece_mem_bytes: left.mem_bytes };
+        // Between larger ranks some cores may stay free: nodes with enough cores may not be enough.
+        let is_even = left.ranks.len() == 1;
+        let offer =
+            if request.nodes_min > 1 || !is_even { NodeOfferMode::All } else { NodeOfferMode::Enough };
+        let mut nodes = self.offered_nodes(id, request, one, offer, scan_budget);
+        if request.nodes_max > 0 {
+            nodes.truncate(request.nodes_max as usize);
+        }
+        let mut slots = Vec::new();
+        for (at, node) in nodes.iter().enumerate() {
+            let mut ranks_max = max_ranks_on_node(request, at, left.rank_count());
+            let Some(pool) = self.pool(id, *node) else { continue };
+            if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
+                ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
+            }
+            ranks_max = ranks_max.min(self.ranks_fitting_spare(id, *node, left.mem_bytes, 1));
+            let (ranks, cores) = left.place_ranks(
+                self.free_cores_for(id, *node),
+                ranks_max.min(self.ranks_fitting_free_gres(id, pool)),
+            );
+            if ranks > 0 {
+                slots.push((*node, ranks, cores));
+            }
+            if left.ranks.is_empty() {
+                break;
+            }
+        }
+        if slots.len() < request.nodes_min as usize {
+            slots.clear();
+        }
+        slots
+    }
+}

@@ -1,0 +1,192 @@
+//! How jobs and allocations get counted resources (GRES), such as GPUs. A plain job gets a node share for each rank, so
+//! that a rank's devices are free again as soon as its cores are.
+
+use crate::cluster::state::core_pool::NodeCorePool;
+use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
+use crate::core_pool::RankPlacement;
+use crate::job::{CoreDemand, Job, JobSpec};
+use dc_model::{CpuSet, GresCounts, GresDevice, Tick};
+
+impl NodeCorePool {
+    /// Picks `count` free cores, and devices for this many ranks, each rank's cores near its devices.
+    pub fn pick_with_devices(
+        &self,
+        count: u32,
+        each: &GresCounts,
+        ranks: u32,
+    ) -> (Vec<u32>, Vec<GresDevice>) {
+        if each.is_empty() {
+            return (self.pick_free_cores(count), Vec::new());
+        }
+        let (mut free_cores, mut free) =
+            (self.pick_free_cores(self.free_count()), self.device_pool.free.clone());
+        let (mut cores, mut devices) = (Vec::new(), Vec::new());
+        for left in (1..=ranks as usize).rev() {
+            let wanted = ((count as usize - cores.len()) / left).min(free_cores.len());
+            let has_room = |home: &u32| {
+                free_cores.iter().filter(|core| self.numa_node_of(**core) == Some(*home)).count() >= wanted
+            };
+            let home = each.preferred_numa_nodes(&free).into_iter().find(has_room);
+            let taken = each.take_devices(&mut free, |device| device.numa == home);
+            free_cores.sort_by_key(|core| {
+                (taken.iter().all(|device| device.numa != self.numa_node_of(*core)), *core)
+            });
+            cores.extend(free_cores.drain(..wanted));
+            devices.extend(taken);
+        }
+        cores.sort_unstable();
+        (cores, devices)
+    }
+}
+
+impl Cluster {
+    /// The job, if its ranks ask for counted resources.
+    pub(crate) fn job_with_gres(&self, id: JobId) -> Option<&Job> {
+        self.jobs.get(&id)?.job.as_deref().filter(|job| !job.spec().options.resources.is_empty())
+    }
+
+    /// The counted resources that must be free on a node for one rank of a job, or for an allocation.
+    pub(crate) fn gres_request(&self, id: JobId) -> Option<&GresCounts> {
+        match self.durable.allocations.get(&id) {
+            Some(allocation) => Some(&allocation.request.resources)
+                .filter(|each| !each.is_empty() && allocation.missing_node_count() > 0),
+            None => self.job_with_gres(id).map(|job| &job.spec().options.resources),
+        }
+    }
+
+    /// Whether a node has the counted resources that a job requests, free or not.
+    pub(crate) fn has_requested_gres(&self, id: JobId, node: NodeId) -> bool {
+        let has = |each: &GresCounts| {
+            self.nodes.get(&node).is_some_and(|node| each.times_in(&node.cores.device_pool.all) > 0)
+        };
+        self.gres_request(id).is_none_or(has)
+    }
+
+    /// How many ranks of a job the free devices of a pool are enough for.
+    pub(crate) fn ranks_fitting_free_gres(&self, id: JobId, pool: &NodeCorePool) -> u32 {
+        self.gres_request(id).map_or(u32::MAX, |each| each.times_in(&pool.device_pool.free))
+    }
+
+    /// How many ranks with devices one piece of a core demand stands for: all ranks, if the demand is a whole gang's.
+    pub(crate) fn ranks_per_piece(&self, id: JobId, demand: CoreDemand) -> u32 {
+        self.job_with_gres(id)
+            .filter(|job| job.core_demand() == demand)
+            .and_then(Job::gang_size)
+            .unwrap_or(1)
+            .max(1)
+    }
+
+    /// Picks cores for a node share, and takes the devices for this many ranks. The caller takes the cores.
+    pub(crate) fn pick_share_cores(&mut self, id: JobId, node: NodeId, count: u32, ranks: u32) -> Vec<u32> {
+        let each = self.gres_request(id).cloned().unwrap_or_default();
+        let Some(pool) = self.pool_mut(id, node) else { return Vec::new() };
+        let (cores, devices) = pool.pick_with_devices(count, &each, ranks);
+        pool.device_pool.assign_with_cores(&cores, devices);
+        cores
+    }
+
+    /// Gives a job with counted resources `count` cores of a node, as one node share for each piece of its demand.
+    pub(crate) fn assign_gres_shares(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        count: u32,
+        demand: CoreDemand,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let (piece, ranks) = (demand.piece.max(1), self.ranks_per_piece(id, demand));
+        let mut events = Vec::new();
+        for _ in 0..count / piece {
+            let cores = self.pick_share_cores(id, node, piece, ranks);
+            let node_share = self.take_node_share(now, id, node, &cores, demand.piece_mem_bytes);
+            events.extend(node_share.into_iter().flat_map(|(_, events)| events));
+        }
+        self.step_job_with_events(now, id, events, out);
+    }
+
+    /// In an allocation, a rank that asks for no resources shares all those on its node, and the script may use
+    /// all cores.
+    pub(crate) fn widen_placement_in_allocation(&self, id: JobId, placement: &mut RankPlacement) {
+        let Some(allocation) = self.allocation_of(id) else { return };
+        if self.shares_devices(id) {
+            return placement.devices = self.devices_of_step(id, placement.node);
+        }
+        if let Some(pool) = self.pool(id, placement.node).filter(|_| placement.devices.is_empty()) {
+            placement.devices.clone_from(&pool.device_pool.all);
+        }
+        if allocation == id {
+            placement.allowed_cpus = CpuSet::new();
+        }
+    }
+
+    /// The pending reason of a job if none of these nodes has its counted resources free.
+    pub(crate) fn gres_shortage_text(&self, id: JobId, nodes: &[&NodeId]) -> Option<String> {
+        let each = self.gres_request(id)?;
+        let pool = |node: &&NodeId| {
+            if self.is_inside_allocation(id) {
+                self.pool(id, **node)
+            } else {
+                self.nodes.get(node).map(|node| &node.cores)
+            }
+        };
+        let ranks = nodes
+            .iter()
+            .filter_map(pool)
+            .map(|pool| self.ranks_fitting_free_gres(id, pool))
+            .fold(0, u32::saturating_add);
+        (ranks < self.job_with_gres(id).and_then(Job::gang_size).unwrap_or(1))
+            .then(|| format!("waits for resources: {each}"))
+    }
+
+    /// Refuses a job for which the nodes have too few resources. A node that has not registered since the
+    /// scheduler's start may have any.
+    pub(crate) fn check_gres_fits(
+        &self,
+        job: &JobSubmission,
+        spec: &JobSpec,
+        may_use: impl Fn(NodeId) -> bool,
+    ) -> Result<(), String> {
+        let holds = job.resource_request.own_allocation.as_ref();
+        let (each, request) = holds.map_or((&spec.options.resources, &job.resource_request.nodes), |holds| {
+            (&holds.resources, &holds.nodes)
+        });
+        if each.is_empty() {
+            return Ok(());
+        }
+        let allocation = job
+            .resource_request
+            .allocation
+            .filter(|_| holds.is_none())
+            .and_then(|id| self.durable.allocations.get(&id));
+        let mut slots = Vec::new();
+        for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
+            slots.push(match (allocation, self.nodes.get(id).filter(|node| node.cores.core_count() > 0)) {
+                (Some(allocation), _) => {
+                    allocation.devices.get(id).map_or(0, |devices| each.times_in(devices))
+                }
+                (None, Some(node)) => each.times_in(&node.cores.device_pool.all),
+                (None, None) => return Ok(()),
+            });
+        }
+        slots.retain(|slots| *slots > 0);
+        let of = if allocation.is_some() { "of its allocation" } else { "that it may use" };
+        let nodes = request.nodes_min.max(1) as usize;
+        let room =
+            slots.iter().copied().fold(0, if spec.may_span_nodes() { u32::saturating_add } else { u32::max });
+        let shortage = match slots.len() {
+            0 => format!("no node {of} has {each}"),
+            found if found < nodes => {
+                format!("it wants {nodes} nodes with {each}, and there are {found} {of}")
+            }
+            _ if spec.is_gang() && room < spec.ranks_min() => {
+                format!(
+                    "its {} MPI ranks need {each} each, and the nodes {of} have that for {room}",
+                    spec.ranks_min()
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{shortage}: dcinfo -o name,resources lists them"))
+    }
+}

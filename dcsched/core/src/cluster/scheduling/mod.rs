@@ -1,0 +1,13 @@
+//! The scheduling pass: eligibility, placement on nodes, and backfill.
+
+pub(super) mod backfill;
+pub(super) mod eligibility;
+pub(super) mod features;
+pub(super) mod free_nodes;
+pub(super) mod gang;
+pub(super) mod gang_plan;
+pub(super) mod gres;
+pub(super) mod licenses;
+pub(super) mod operator_reservations;
+pub(super) mod pass;
+pub(super) mod placement;

@@ -1,0 +1,79 @@
+//! Reservations that an operator has made: nodes that for some time only jobs which name the reservation may use. To
+//! all other jobs a reservation is a `MaintenanceWindow`. `backfill.rs` has the reservations that a scheduling pass
+//! makes.
+
+use crate::cluster::priority::policy::{AllowList, SchedulingPolicy, SiteCalendar};
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_model::cluster::PolicyRequest;
+use dc_model::{StopReason, Tick};
+use std::ops::Range;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OperatorReservation {
+    pub name: String,
+    pub nodes: AllowList<String>,
+    pub users: AllowList<u32>,
+    /// Admitted accounts, including their descendants.
+    pub accounts: AllowList<String>,
+}
+
+impl SchedulingPolicy {
+    pub(crate) fn reservation_of(&self, request: &PolicyRequest) -> Option<usize> {
+        self.operator_reservations.iter().position(|it| it.name == request.reservation)
+    }
+
+    /// Why a job may not use the reservation that it names.
+    pub(crate) fn reservation_refusal(
+        &self,
+        uid: u32,
+        account: usize,
+        request: &PolicyRequest,
+    ) -> Option<String> {
+        let name = Some(&request.reservation).filter(|name| !name.is_empty())?;
+        let Some(it) = self.reservation_of(request).map(|at| &self.operator_reservations[at]) else {
+            return Some(format!("reservation {name} is not in dc.toml"));
+        };
+        (!self.admits(&it.users, &it.accounts, uid, account))
+            .then(|| format!("reservation {name} is not open to the job's user or account"))
+    }
+}
+
+impl SiteCalendar {
+    /// The time of a reservation; `0..0` if it is long over.
+    pub(crate) fn reservation_window(&self, reservation: usize) -> Range<Tick> {
+        let found = self.maintenance.iter().find(|it| it.reservation == Some(reservation));
+        found.map_or(0..0, |it| it.during.clone())
+    }
+}
+
+impl Cluster {
+    /// The reservation that ends first among those in which jobs run, and when.
+    pub(crate) fn next_reservation_end(&self) -> Option<(Tick, usize)> {
+        let running = &self.queue_index.jobs_in_reservations;
+        let first_from = |at: usize| running.range((at, 0)..).next().map(|it| it.0);
+        std::iter::successors(first_from(0), |at| first_from(at + 1))
+            .map(|at| (self.queue_index.calendar.reservation_window(at).end, at))
+            .min()
+    }
+
+    /// Stops the jobs of reservations that are over, as at a time limit.
+    pub(crate) fn stop_jobs_of_ended_reservations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        while let Some((_, at)) = self.next_reservation_end().filter(|(end, _)| *end <= now) {
+            let why = format!(
+                "stopped at the end of reservation {}",
+                self.queue_index.policy.operator_reservations[at].name
+            );
+            let jobs: Vec<JobId> = self
+                .queue_index
+                .jobs_in_reservations
+                .range((at, 0)..(at + 1, 0))
+                .map(|(_, id)| *id)
+                .collect();
+            for id in jobs {
+                self.queue_index.jobs_in_reservations.remove(&(at, id));
+                self.stop_job(now, id, StopReason::TimeLimit, why.clone(), out);
+                self.free_allocation(now, id, StopReason::TimeLimit, out);
+            }
+        }
+    }
+}

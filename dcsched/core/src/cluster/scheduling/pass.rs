@@ -1,0 +1,281 @@
+//! The scheduling pass over the pending jobs: first those in allocations, then those of the cluster in priority order,
+//! for as long as a core is free or could be freed by preemption.
+
+use super::eligibility::BlockedScope;
+use super::placement::PlacementResult;
+use crate::cluster::preemption::preemptor::PreemptionScope;
+use crate::cluster::priority::limits::LimitedResource;
+use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
+use crate::cluster::priority::queue_index::SKIPPED_JOBS_MAX;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_model::Tick;
+use std::collections::BTreeSet;
+
+/// Maximum number of nodes examined in one pass, with the same effect as [`SKIPPED_JOBS_MAX`].
+const NODE_SCANS_MAX: u32 = 50_000;
+/// A pass stops preempting after this many failed victim searches, or after examining [`EXAMINED_WORK_MAX`] items of
+/// running work.
+const FAILED_SEARCHES_MAX: usize = 16;
+const EXAMINED_WORK_MAX: usize = 100_000;
+/// The next victim search waits [`SEARCH_DELAY_NS`] per this many examined items. That bounds the share of the
+/// scheduler's time that searches take.
+const SEARCH_DELAY_ITEMS: usize = 256;
+const SEARCH_DELAY_NS: u64 = 10_000_000;
+
+/// State of the search for preemption victims within one pass.
+#[derive(Default)]
+struct VictimSearch {
+    /// The queues whose jobs may preempt now.
+    queues: BTreeSet<usize>,
+    failed_searches: usize,
+    examined: usize,
+}
+
+impl Cluster {
+    /// Gives free cores to the jobs that can use them, if capacity or demand has changed.
+    pub(crate) fn run_scheduling_pass(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.update_queue_index(out);
+        self.refresh_priorities();
+        self.advance_victims(now, out);
+        // A second pass for cores that jobs released during the first.
+        for _ in 0..2 {
+            if !self.needs_pass || !self.has_disk_space {
+                return;
+            }
+            self.decode_jobs_ahead(now, out);
+            self.update_queue_index(out);
+            self.needs_pass = false;
+            self.schedule_in_allocations(now, out);
+            self.schedule_subqueues(now, out);
+            self.advance_victims(now, out);
+        }
+    }
+
+    fn schedule_in_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let (mut from, mut skipped, mut scan_budget) = ((0, 0), 0, u32::MAX);
+        while let Some((allocation, id)) =
+            self.queue_index.pending_in_allocations.range(from..).next().copied()
+        {
+            if allocation != from.0 {
+                skipped = 0;
+            }
+            self.create_step_pools(id);
+            let has_room = self
+                .allocation_pools(id, allocation)
+                .is_some_and(|pools| pools.values().any(|it| it.free_count() > 0));
+            // A step may have no pools because its nodes are lost, and then has to fail.
+            let is_served = has_room || self.step_pools_key(id).is_some();
+            if is_served && self.schedule_job(now, id, &mut scan_budget, out) != PlacementResult::Placed {
+                skipped += 1;
+            }
+            // A script has pools of its own; so have some steps. All other jobs of an allocation share theirs.
+            let has_others = id == allocation || self.has_steps_with_pools(allocation);
+            let continues = (has_room || has_others) && skipped <= SKIPPED_JOBS_MAX;
+            from = (allocation, if continues { id + 1 } else { JobId::MAX });
+        }
+        self.update_queue_index(out);
+    }
+
+    fn schedule_subqueues(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        self.queue_index.previous_backfill = std::mem::take(&mut self.queue_index.backfill_reservations);
+        self.queue_index.license_usage.claims.clear();
+        self.queue_index.exhausted_node_sets.clear();
+        let (mut walk, mut awaited) = (PriorityWalk::default(), BTreeSet::new());
+        let (mut skipped, mut scan_budget) = (0, NODE_SCANS_MAX);
+        let proving = std::mem::take(&mut self.preemption.queues_awaiting_proof);
+        self.schedule_preemptors(now, out);
+        self.schedule_replacement_nodes(now, out);
+        let mut search = self.start_victim_search(now);
+        while (!self.free_nodes.is_empty() || !search.queues.is_empty())
+            && let Some(priority_key) = walk.next(self)
+        {
+            let may_preempt =
+                search.queues.contains(&self.queue_index.subqueues[priority_key.subqueue].queue);
+            if self.free_nodes.is_empty() && !may_preempt {
+                continue;
+            }
+            if self.preemption.claim_of(priority_key.id).is_some() {
+                walk.continue_subqueue(self, priority_key);
+                continue;
+            }
+            if !self.is_waiting_for_nodes(priority_key.id) {
+                self.ensure_decoded(now, priority_key.id, out);
+            }
+            let mut is_served =
+                match self.schedule_if_eligible(now, priority_key, &mut awaited, &mut scan_budget, out) {
+                    Err(BlockedScope::Subqueue) => continue,
+                    Err(BlockedScope::Job) => false,
+                    Ok(served) => served == PlacementResult::Placed,
+                };
+            if may_preempt && self.is_still_pending(priority_key) {
+                is_served |= self.search_victims(now, priority_key, &mut search, out);
+            }
+            skipped += usize::from(!is_served);
+            if is_served || (skipped <= SKIPPED_JOBS_MAX && scan_budget > 0) {
+                walk.continue_subqueue(self, priority_key);
+            }
+        }
+        // Victims may have waited for these jobs.
+        self.needs_pass |= !proving.is_subset(&self.preemption.queues_awaiting_proof);
+        self.update_queue_index(out);
+    }
+
+    fn schedule_if_eligible(
+        &mut self,
+        now: Tick,
+        priority_key: PriorityKey,
+        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> Result<PlacementResult, BlockedScope> {
+        self.adjust_array_lanes(now, priority_key.id, scan_budget, out);
+        self.set_eligibility(priority_key, awaited)?;
+        let served = self.schedule_job(now, priority_key.id, scan_budget, out);
+        self.queue_index.eligibility = None;
+        self.update_queue_index(out);
+        Ok(served)
+    }
+
+    /// Checks a job's eligibility and makes it the job being scheduled. Other jobs' preemption claims count against
+    /// shared limits.
+    fn set_eligibility(
+        &mut self,
+        priority_key: PriorityKey,
+        awaited: &mut BTreeSet<(usize, LimitedResource)>,
+    ) -> Result<(), BlockedScope> {
+        let mut eligibility = self.check_eligibility(priority_key, awaited)?;
+        let (subqueues, claims) = (&self.queue_index.subqueues, &self.preemption.claims);
+        let before = &claims
+            [..claims.iter().position(|it| it.priority_key.id == priority_key.id).unwrap_or(claims.len())];
+        let left = [&mut eligibility.cores_left, &mut eligibility.gpus_left, &mut eligibility.runs_left];
+        for (kind, left) in LimitedResource::ALL.into_iter().zip(left).filter(|_| !before.is_empty()) {
+            for at in &subqueues[priority_key.subqueue].limit_counters {
+                let Some((max, used)) = self.queue_index.limit_counters[*at].limit_and_usage(kind) else {
+                    continue;
+                };
+                let sharing = before
+                    .iter()
+                    .filter(|claim| subqueues[claim.priority_key.subqueue].limit_counters.contains(at));
+                *left = max
+                    .saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>())
+                    .min(*left);
+                if *left < self.min_to_start(priority_key.id, kind) {
+                    return Err(BlockedScope::Job);
+                }
+            }
+        }
+        self.queue_index.eligibility = Some(eligibility);
+        Ok(())
+    }
+
+    /// Schedules the jobs that have preempted before all others. Preempted MPI jobs that can continue with fewer ranks
+    /// come next, and so keep the rest of their cores.
+    fn schedule_preemptors(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        let claims: Vec<PriorityKey> =
+            self.preemption.claims.iter().map(|claim| claim.priority_key).collect();
+        let shrunk = std::mem::take(&mut self.preemption.shrunk_gangs);
+        for priority_key in claims
+            .into_iter()
+            .chain(shrunk.into_iter().filter_map(|id| self.priority_key(id)))
+            .collect::<Vec<_>>()
+        {
+            let had = self.cores_on_claimed_nodes(priority_key.id);
+            let mut may_start = self.is_still_pending(priority_key)
+                && self
+                    .schedule_if_eligible(
+                        now,
+                        priority_key,
+                        &mut BTreeSet::new(),
+                        &mut { NODE_SCANS_MAX },
+                        out,
+                    )
+                    .is_ok();
+            // The job may have reached a limit with the cores that it just got.
+            may_start = may_start && self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok();
+            self.queue_index.eligibility = None;
+            self.reduce_claim(priority_key.id, &had);
+            self.queue_index.backfill_reservations.retain(|it| it.job != priority_key.id);
+            let claim = self.preemption.claim_of(priority_key.id);
+            let is_unmet = claim.is_some_and(|claim| !claim.claimed.is_empty());
+            let is_pending = claim.is_some_and(|claim| self.is_claim_pending(claim));
+            let continues = may_start && self.is_still_pending(priority_key);
+            if continues && is_pending {
+                self.claim_licenses(priority_key.id, 0);
+            } else {
+                self.preemption.claims.retain(|claim| claim.priority_key.id != priority_key.id);
+                // Victims that are still checkpointing are spared.
+                self.needs_pass |= is_pending;
+                // The job's victims have stopped in vain if another job reserves their nodes first.
+                if continues && is_unmet {
+                    self.search_victims(now, priority_key, &mut VictimSearch::default(), out);
+                }
+            }
+        }
+    }
+
+    /// Offers free nodes to running scripts that have lost some, before waiting jobs reserve them. Such a job may wait
+    /// for the end of the script, whose step waits for the node.
+    fn schedule_replacement_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        for id in self.queue_index.incomplete_allocations.iter().copied().collect::<Vec<_>>() {
+            if !self.needs_replacement_node(id) {
+                self.queue_index.incomplete_allocations.remove(&id);
+            } else if let Some(priority_key) =
+                self.priority_key(id).filter(|priority_key| self.is_still_pending(*priority_key))
+            {
+                _ = self.schedule_if_eligible(
+                    now,
+                    priority_key,
+                    &mut BTreeSet::new(),
+                    &mut { NODE_SCANS_MAX },
+                    out,
+                );
+                // The script makes backfill reservations only in its regular turn.
+                self.queue_index.backfill_reservations.retain(|it| it.job != id);
+            }
+        }
+    }
+
+    fn start_victim_search(&mut self, now: Tick) -> VictimSearch {
+        // After a restart it is unknown which cores are in use until all nodes have reported.
+        if !self.preemption.is_enabled() || !self.unreported_nodes.is_empty() {
+            return VictimSearch::default();
+        }
+        let waiting: BTreeSet<_> = self
+            .queue_index
+            .heads
+            .iter()
+            .map(|head| self.queue_index.subqueues[head.subqueue].queue)
+            .collect();
+        let mut queues: BTreeSet<_> =
+            waiting.into_iter().filter(|queue| self.could_preempt(*queue)).collect();
+        if !queues.is_empty() && now < self.preemption.next_search {
+            self.preemption.schedule_pass_at(self.preemption.next_search);
+            queues.clear();
+        }
+        VictimSearch { queues, ..VictimSearch::default() }
+    }
+
+    /// Searches preemption victims for a job. Returns whether the job got a claim.
+    fn search_victims(
+        &mut self,
+        now: Tick,
+        priority_key: PriorityKey,
+        search: &mut VictimSearch,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let scope = self.preemption_scope(priority_key.id);
+        if scope == PreemptionScope::Nothing || self.is_client_absent(priority_key.id) {
+            return false;
+        }
+        let has_claim = self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok()
+            && self.preempt_for(priority_key, scope, &mut search.examined, out);
+        self.queue_index.eligibility = None;
+        search.failed_searches += usize::from(!has_claim);
+        self.preemption.next_search =
+            now.saturating_add((search.examined / SEARCH_DELAY_ITEMS) as u64 * SEARCH_DELAY_NS);
+        if search.failed_searches >= FAILED_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
+            search.queues.clear();
+        }
+        has_claim
+    }
+}

@@ -1,0 +1,364 @@
+//! Places one job on the free cores that it may take. The job gets the cores that it can use and leaves the rest to the
+//! next, so the tail of one job overlaps the head of the next. `pass.rs` decides whose turn it is.
+
+use super::backfill::WholeJobRequest;
+use super::free_nodes::NodeOfferMode;
+use crate::cluster::priority::held_resources::count_gpus;
+use crate::cluster::state::node_shares::NodeShare;
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::{CoreDemand, GangShape, JobEvent};
+use crate::slots::NodeShareSpec;
+use dc_model::cluster::NodeRequest;
+use dc_model::{RankDistribution, Tick};
+
+/// Result of offering free cores to a pending job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PlacementResult {
+    /// The job got cores, or needs none.
+    Placed,
+    /// The job can use none of the free cores.
+    NoFit,
+    /// The job needs more at once than is free. Backfill may reserve nodes for it.
+    NeedsReservation,
+}
+
+impl Cluster {
+    /// Whether the job's or allocation's constraints allow this node, and the node can run it. An allocation
+    /// holds each node only once.
+    pub(crate) fn is_node_eligible(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
+        let Some(node_record) = self.durable.nodes.get(&node) else { return false };
+        let holds = |id: &JobId| {
+            self.durable
+                .allocations
+                .get(id)
+                .is_some_and(|allocation| allocation.cpus_by_node.contains_key(&node))
+        };
+        let is_open =
+            if self.is_inside_allocation(id) { self.is_allowed_by_lanes(id, node) } else { !holds(&id) };
+        if !is_open {
+            return false;
+        }
+        request.allows(&node_record.name)
+            && self.is_node_in_job_queue(id, node)
+            && !self.has_node_refused(node, id)
+            && self.does_node_outlast_job(node, id)
+            && self.has_requested_gres(id, node)
+            && self.meets_constraint(id, node)
+            && self.is_within_gpu_limit(id, node)
+    }
+
+    pub(crate) fn can_use_node(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
+        if !self.is_node_eligible(id, request, node) || self.is_inside_allocation(id) {
+            // Inside its allocation neither exclusivity nor reservations matter.
+            return self.is_node_eligible(id, request, node);
+        }
+        let is_shared = !request.exclusive
+            || self.nodes.get(&node).is_some_and(|node| node.jobs.iter().all(|other| *other == id));
+        // An exclusive job shares its node with no other.
+        let alone =
+            self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
+        let is_taken_exclusively = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
+        let gets_all =
+            || self.pool(id, node).is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node));
+        is_shared && !is_taken_exclusively && (!request.exclusive || gets_all())
+    }
+
+    /// Whether the node's current dcd has reported that it cannot run this job.
+    pub(crate) fn has_node_refused(&self, node: NodeId, id: JobId) -> bool {
+        let refused = self.jobs.get(&id).and_then(|live| live.faults().refused_by.get(&node));
+        refused.is_some_and(|(by, _)| self.nodes.get(&node).is_some_and(|now| now.incarnation == *by))
+    }
+
+    /// How many nodes a job has to get at once. Independent subtasks need those of `-N` only for their first start, and
+    /// no more than their script has left.
+    pub(crate) fn nodes_needed(&self, id: JobId) -> u32 {
+        let Some(entry) =
+            self.durable.jobs.get(&id).filter(|entry| entry.resource_request.nodes.nodes_min > 1)
+        else {
+            return 1;
+        };
+        let (live, asked) = (self.jobs.get(&id), entry.resource_request.nodes.nodes_min);
+        if live.and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang()) {
+            return asked;
+        }
+        if entry.started_at.is_some() || live.is_some_and(|live| !live.node_shares.is_empty()) {
+            return 1;
+        }
+        let script = entry.resource_request.allocation.and_then(|id| self.durable.allocations.get(&id));
+        script.filter(|held| held.has_lost_node).map_or(asked, |held| {
+            asked.min(
+                held.cpus_by_node.keys().filter(|node| self.is_allowed_by_lanes(id, **node)).count().max(1)
+                    as u32,
+            )
+        })
+    }
+
+    pub(crate) fn is_exclusive(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.nodes.exclusive)
+    }
+
+    pub(crate) fn schedule_job(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        let policy = self.durable.jobs.get(&id).and_then(|entry| entry.resource_request.policy.clone());
+        if policy.is_some() || !self.queue_index.policy.operator_reservations.is_empty() {
+            self.block_if_no_free_core(policy.as_deref());
+        }
+        if policy.is_none() {
+            return self.place_job(now, id, scan_budget, out);
+        }
+        let (eligibility, was_undecided) = (self.queue_index.eligibility, self.is_queue_undecided(id));
+        let mut choices = self.constraint_choices(id).into_iter();
+        let result = loop {
+            self.queue_index.constraint_choice = choices.next().map(|choice| (id, choice));
+            let result = self.place_job(now, id, scan_budget, out);
+            if result == PlacementResult::Placed || choices.len() == 0 {
+                break result;
+            }
+        };
+        self.queue_index.constraint_choice = None;
+        let Some(eligibility) = eligibility else { return result };
+        if was_undecided && !self.is_queue_undecided(id) {
+            self.record_chosen_queue(now, &eligibility, out);
+        }
+        if result == PlacementResult::Placed {
+            // Nodes and licenses may have been reserved for another of the job's queues or constraint choices.
+            self.queue_index.backfill_reservations.retain(|it| it.job != id);
+            self.drop_license_claims(id);
+        } else {
+            self.reserve_licenses(&eligibility);
+        }
+        result
+    }
+
+    fn place_job(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        scan_budget: &mut u32,
+        out: &mut Vec<ClusterAction>,
+    ) -> PlacementResult {
+        if self.durable.allocations.contains_key(&id) {
+            if !self.is_moving_placeholder(id) && !self.place_allocation(now, id, scan_budget, out) {
+                return PlacementResult::NeedsReservation;
+            }
+            // A script runs on the cores of its allocation, whose eligibility was already checked.
+            self.queue_index.eligibility = None;
+            if !self.jobs.contains_key(&id) {
+                return PlacementResult::Placed;
+            }
+        }
+        self.ensure_decoded(now, id, out);
+        let Some(entry) = self.durable.jobs.get(&id) else { return PlacementResult::NoFit };
+        let request = entry.resource_request.nodes.clone();
+        let Some(live) = self.jobs.get(&id) else { return PlacementResult::NoFit };
+        let Some(job) = &live.job else { return PlacementResult::NoFit };
+        let demand = job.core_demand();
+        if demand.cores == 0 {
+            return PlacementResult::Placed;
+        }
+        let (spec, is_new) = (job.spec(), live.node_shares.is_empty());
+        if spec.options.is_step {
+            return self.place_step(now, id, out);
+        }
+        if spec.is_gang() {
+            return self.place_gang(now, id, &request, demand, scan_budget, out);
+        }
+        let demand = CoreDemand { piece_mem_bytes: live.mem_bytes_max, ..demand };
+        let spreads = request.nodes_min > 1 || spec.options.distribution == RankDistribution::Cyclic;
+        let offer = if spreads || request.nodes_max > 0 { NodeOfferMode::All } else { NodeOfferMode::Enough };
+        let mut nodes = self.offered_nodes(id, &request, demand, offer, scan_budget);
+        let cores_per_node = if request.exclusive { 1 } else { demand.piece };
+        let nodes_min = if request.nodes_min > 1 { self.nodes_needed(id) as usize } else { 1 };
+        let needed = WholeJobRequest {
+            nodes_min: nodes_min,
+            cores_per_node,
+            ranks: GangShape::default(),
+            is_exclusive: request.exclusive,
+        };
+        // A job that needs only one core has the first that becomes free, without a reservation.
+        let is_overdue =
+            self.queue_index.eligibility.is_some_and(|eligibility| eligibility.priority_key.is_overdue());
+        let needs_more = demand.piece > 1 || demand.piece_mem_bytes > 0 || self.job_with_gres(id).is_some();
+        if nodes.is_empty() && is_new && (request.exclusive || needs_more || is_overdue) {
+            self.reserve_for_backfill(id, &request, needed);
+            return PlacementResult::NeedsReservation;
+        }
+        if request.nodes_max > 0 {
+            // At most `nodes_max` nodes, preferring those where the job already has cores.
+            let has = |node: &NodeId| live.node_shares.cores_on(*node) > 0;
+            nodes.sort_by_key(|node| !has(node));
+            let more = request.nodes_max.saturating_sub(live.node_shares.node_count()) as usize;
+            let known = nodes.iter().filter(|node| has(node)).count();
+            nodes.truncate(known + more);
+        }
+        if is_new && request.nodes_min > 0 && nodes.len() < nodes_min {
+            self.reserve_for_backfill(id, &request, needed);
+            return PlacementResult::NeedsReservation;
+        }
+        if nodes.is_empty() {
+            return PlacementResult::NoFit;
+        }
+        let mut left = demand
+            .cores
+            .min(self.queue_index.eligibility.map_or(u64::MAX, |eligibility| eligibility.cores_left));
+        let piece = u64::from(demand.piece.max(1));
+        if let Some(eligibility) = self
+            .queue_index
+            .eligibility
+            .filter(|eligibility| eligibility.runs_left < u64::MAX && self.is_scheduled_per_task(id))
+        {
+            left = left.min(eligibility.runs_left.saturating_mul(piece));
+        }
+        for (at, node) in nodes.iter().enumerate() {
+            let is_spent = || {
+                !self.can_use_node(id, &request, *node)
+                    || self.available_cores(id, &request, *node, demand) == 0
+            };
+            if left == 0 || (request.exclusive && is_spent()) {
+                break;
+            }
+            let share = match spreads {
+                true => left.div_ceil((nodes.len() - at) as u64).next_multiple_of(piece),
+                false => left,
+            };
+            let most = u32::try_from(share.min(left)).unwrap_or(u32::MAX - demand.piece);
+            let given = self.assign_cores(now, id, *node, most, &request, demand, out);
+            left = left.saturating_sub(u64::from(given));
+        }
+        PlacementResult::Placed
+    }
+
+    /// How many cores of a node a job could have now.
+    pub(crate) fn available_cores(
+        &self,
+        id: JobId,
+        request: &NodeRequest,
+        node: NodeId,
+        demand: CoreDemand,
+    ) -> u32 {
+        let (Some(live), Some(cores)) = (self.jobs.get(&id), self.pool(id, node)) else { return 0 };
+        let piece = demand.piece.max(1);
+        let mut slots = self.free_cores_for(id, node) / piece;
+        if request.ranks_per_node > 0 {
+            slots = slots.min(request.ranks_per_node.saturating_sub(live.node_shares.cores_on(node) / piece));
+        }
+        if let Some(fitting) = cores.memory_free_bytes().checked_div(demand.piece_mem_bytes) {
+            slots = slots.min(u32::try_from(fitting).unwrap_or(u32::MAX));
+        }
+        let ranks = self.ranks_per_piece(id, demand);
+        slots = slots.min(self.ranks_fitting_free_gres(id, cores) / ranks);
+        slots = slots.min(self.ranks_fitting_spare(id, node, demand.piece_mem_bytes, ranks));
+        slots.saturating_mul(piece)
+    }
+
+    /// Gives a job at most `cores_max` cores of a node; returns how many it got.
+    #[expect(clippy::too_many_arguments, reason = "all of it is one decision")]
+    pub(crate) fn assign_cores(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node: NodeId,
+        cores_max: u32,
+        request: &NodeRequest,
+        demand: CoreDemand,
+        out: &mut Vec<ClusterAction>,
+    ) -> u32 {
+        let available = self
+            .available_cores(id, request, node, demand)
+            .min(cores_max.next_multiple_of(demand.piece.max(1)));
+        if self.job_with_gres(id).is_some() && !request.exclusive {
+            self.assign_gres_shares(now, id, node, available, demand, out);
+            return available;
+        }
+        let Some(pool) = self.pool(id, node) else { return 0 };
+        let count = if request.exclusive { pool.free_count() } else { available };
+        let slots = u64::from(available / demand.piece.max(1));
+        let mem_bytes_max = demand.piece_mem_bytes;
+        let memory_bytes = if request.exclusive && mem_bytes_max > 0 {
+            pool.memory_free_bytes()
+        } else {
+            slots.saturating_mul(mem_bytes_max).min(pool.memory_free_bytes())
+        };
+        let cores = self.pick_share_cores(id, node, count, slots as u32 * self.ranks_per_piece(id, demand));
+        if cores.is_empty() {
+            return 0;
+        }
+        self.add_node_share(now, id, node, &cores, memory_bytes, |_| Vec::new(), out);
+        if request.exclusive { available.max(1) } else { cores.len() as u32 }
+    }
+
+    /// Assigns these cores of a node to a job. `more` returns further events that the job handles in the same step.
+    #[expect(clippy::too_many_arguments, reason = "all of it is one decision")]
+    pub(crate) fn add_node_share(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node_id: NodeId,
+        cores: &[u32],
+        memory_bytes: u64,
+        more: impl FnOnce(u32) -> Vec<JobEvent>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some((number, mut events)) = self.take_node_share(now, id, node_id, cores, memory_bytes) else {
+            return;
+        };
+        events.extend(more(number));
+        self.step_job_with_events(now, id, events, out);
+    }
+
+    /// Takes cores of a node for a job. Returns the node share's number and the events for the job.
+    pub(crate) fn take_node_share(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        node_id: NodeId,
+        cores: &[u32],
+        memory_bytes: u64,
+    ) -> Option<(u32, Vec<JobEvent>)> {
+        let pool = self.pool_mut(id, node_id)?;
+        let topology = pool.sub_topology(cores)?;
+        pool.take(cores, memory_bytes);
+        let devices = pool.device_pool.devices_of_cores(cores);
+        self.track_taken_resources(
+            node_id,
+            &ResourceAmount::from_devices(cores.len() as u32, memory_bytes, &devices),
+        );
+        let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
+        let ranks_per_node =
+            self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.nodes.ranks_per_node);
+        node.jobs.insert(id);
+        let number = live.node_shares.add(NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices)));
+        let spec = NodeShareSpec {
+            node_share: number,
+            node: node_id,
+            topology,
+            memory_max_bytes: (memory_bytes > 0).then_some(memory_bytes),
+            devices,
+            speed_permille: node.speed(),
+            ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),
+        };
+        live.first_cores_at.get_or_insert(now);
+        let mut events = vec![JobEvent::NodeShareJoined(Box::new(spec))];
+        if live.node_shares.cores() > live.peak_cores {
+            live.peak_cores = live.node_shares.cores();
+            let nodes = live.node_shares.node_count();
+            let host = match self.durable.nodes.get(&node_id) {
+                Some(node_record) if nodes == 1 => node_record.name.clone(),
+                _ => format!("{nodes} nodes"),
+            };
+            let (cores, usable) = (live.peak_cores, live.peak_cores);
+            events.push(JobEvent::HostInfo { host, cores, usable, predicted_ns: None });
+        }
+        self.update_free_node(node_id);
+        let window =
+            self.jobs.get_mut(&id).and_then(|live| live.grant_window.set_slots(live.node_shares.cores()));
+        events.extend(window.map(|grants| JobEvent::GrantWindow { grants }));
+        Some((number, events))
+    }
+}

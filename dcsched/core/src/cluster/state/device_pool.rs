@@ -1,0 +1,69 @@
+//! The counted resources of a core pool. Devices are assigned together with cores, and become free when the last of
+//! those cores is released.
+
+use dc_model::GresDevice;
+
+#[derive(Clone, Default, Debug)]
+pub(crate) struct DevicePool {
+    pub all: Vec<GresDevice>,
+    pub free: Vec<GresDevice>,
+    /// Groups of cores, each with the devices that are assigned with it.
+    assignments: Vec<(Vec<u32>, Vec<GresDevice>)>,
+}
+
+impl DevicePool {
+    pub fn new(all: Vec<GresDevice>) -> Self {
+        Self { free: all.clone(), all, assignments: Vec::new() }
+    }
+
+    /// Replaces the device list with the one that the node has reported.
+    pub fn set_devices(&mut self, all: &[GresDevice]) {
+        self.all = all.to_vec();
+        self.recompute_free();
+    }
+
+    fn recompute_free(&mut self) {
+        // A device stays in use when its node reports another type for it.
+        let mut used: Vec<_> = self.used().map(|device| (&device.kind, device.index)).collect();
+        used.sort_unstable();
+        self.free = self
+            .all
+            .iter()
+            .filter(|device| used.binary_search(&(&device.kind, device.index)).is_err())
+            .cloned()
+            .collect();
+    }
+
+    pub fn used(&self) -> impl Iterator<Item = &GresDevice> {
+        self.assignments.iter().flat_map(|(_, devices)| devices)
+    }
+
+    /// Takes these devices along with cores that are about to be taken.
+    pub fn assign_with_cores(&mut self, cores: &[u32], mut devices: Vec<GresDevice>) {
+        if !cores.is_empty() && !devices.is_empty() {
+            devices.sort();
+            devices.dedup();
+            self.assignments.push((cores.to_vec(), devices));
+            self.recompute_free();
+        }
+    }
+
+    pub fn devices_of_cores(&self, cores: &[u32]) -> Vec<GresDevice> {
+        self.assignments
+            .iter()
+            .find(|(of, _)| of == cores)
+            .map(|(_, devices)| devices.clone())
+            .unwrap_or_default()
+    }
+
+    pub fn on_cores_released(&mut self, cores: &[u32]) {
+        let before = self.assignments.len();
+        self.assignments.retain_mut(|(of, _)| {
+            of.retain(|core| !cores.contains(core));
+            !of.is_empty()
+        });
+        if self.assignments.len() < before {
+            self.recompute_free();
+        }
+    }
+}

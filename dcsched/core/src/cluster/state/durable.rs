@@ -1,0 +1,502 @@
+//! The journalled state of a cluster apart from its jobs' own decisions, and the only place where a record changes that
+//! state.
+
+use super::incidents::{JobIncidents, PreemptionHistory};
+use super::job_records::{JobRecordBases, StoredJobRecord};
+use crate::cluster::jobs::array_lanes::{ArrayLanePositions, set_array_lanes};
+use crate::cluster::preemption::preemptor::PreemptorState;
+use crate::cluster::preemption::stop_notes::AttemptStopNotes;
+use crate::cluster::{JobId, NodeId, RenameJobFn};
+use crate::job::{self, JobSpec};
+use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, Hold, ResourceRequest, StopNote};
+use dc_model::{CpuSet, JobEndState, JobUuid, Tick};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A record that contradicts the state before it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClusterReplayError {
+    /// What is wrong with the record.
+    pub why: &'static str,
+}
+
+impl std::fmt::Display for ClusterReplayError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "the journal is inconsistent: {}", self.why)
+    }
+}
+
+impl std::error::Error for ClusterReplayError {}
+
+const UNKNOWN_JOB_ERROR: ClusterReplayError = ClusterReplayError { why: "no job has that number" };
+
+/// The journalled state of a job.
+#[derive(Clone, Debug)]
+pub(crate) struct JobEntry {
+    pub uuid: JobUuid,
+    pub key: [u8; 16],
+    pub uid: u32,
+    pub resource_request: Box<ResourceRequest>,
+    /// The job record as submitted; without its lists once the job has ended.
+    pub record: StoredJobRecord,
+    pub incidents: Option<Box<JobIncidents>>,
+    /// When the job's first attempt ran, plus the time for which the job was paused.
+    pub started_at: Option<Tick>,
+    pub end: Option<JobEndInfo>,
+    /// The job's state after replay, until the live job takes it over.
+    pub replayed: Option<ReplayedJobState>,
+}
+
+impl JobEntry {
+    pub fn incidents(&self) -> &JobIncidents {
+        static NONE: JobIncidents = JobIncidents {
+            paused_until: 0,
+            attempt_min: 0,
+            has_step_out_of_memory: false,
+            interruptions: BTreeMap::new(),
+            preemptions: PreemptionHistory::NONE,
+            lost_steps: BTreeMap::new(),
+            stops: AttemptStopNotes::NONE,
+            preemptor: PreemptorState::Unused,
+        };
+        self.incidents.as_deref().unwrap_or(&NONE)
+    }
+
+    /// Holds an unfinished job after a restore, and skips attempt numbers.
+    fn on_restored(&mut self, attempts: u32) {
+        let used = match &self.replayed {
+            Some(ReplayedJobState::Unfinished(open)) => {
+                open.1.subtasks.iter().map(|entry| entry.attempt.0).max().unwrap_or(0)
+            }
+            _ => 0,
+        };
+        let least = &mut self.incidents.get_or_insert_default().attempt_min;
+        *least = used.max(*least).saturating_add(attempts).min(u32::MAX / 2) + 1;
+        // Steps belong to their script, which runs on or is stopped with them.
+        if self.resource_request.waits.held == Hold::No && self.resource_request.allocation.is_none() {
+            self.resource_request.waits.held = Hold::ByUser;
+        }
+    }
+}
+
+/// The journalled state of an allocation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AllocationEntry {
+    pub key: [u8; 16],
+    pub uid: u32,
+    pub request: Arc<AllocationRequest>,
+    /// When the allocation got all its cores.
+    pub started_at: Option<Tick>,
+    /// The allocation was released: nothing new starts in it.
+    pub is_freed: bool,
+    /// The allocation has dropped a node since it started.
+    pub has_lost_node: bool,
+    /// The allocation's CPUs, by node.
+    pub cpus_by_node: BTreeMap<NodeId, CpuSet>,
+    /// The allocation's devices, on the nodes where it has any.
+    pub devices: BTreeMap<NodeId, Vec<dc_model::GresDevice>>,
+    /// Positions of an array's nodes in its array lanes; empty for other allocations, and before the start.
+    pub positions: ArrayLanePositions,
+}
+
+impl AllocationEntry {
+    pub fn new(key: [u8; 16], uid: u32, request: Arc<AllocationRequest>) -> Self {
+        Self {
+            key,
+            uid,
+            request,
+            started_at: None,
+            is_freed: false,
+            has_lost_node: false,
+            cpus_by_node: BTreeMap::new(),
+            devices: BTreeMap::new(),
+            positions: ArrayLanePositions::default(),
+        }
+    }
+
+    fn drop_node(&mut self, node: NodeId) {
+        self.has_lost_node |= self.cpus_by_node.remove(&node).is_some();
+        self.devices.remove(&node);
+        self.positions.remove(node);
+    }
+
+    /// When the allocation's time limit ends.
+    pub fn time_limit_deadline(&self) -> Option<Tick> {
+        self.started_at.zip(self.request.time_limit_ns).map(|(started_at, ns)| started_at.saturating_add(ns))
+    }
+
+    /// How many nodes the allocation still needs.
+    pub fn missing_node_count(&self) -> usize {
+        let wanted = if self.is_freed { 0 } else { self.request.nodes.nodes_min.max(1) as usize };
+        wanted.saturating_sub(self.cpus_by_node.len())
+    }
+}
+
+/// When and why a job ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct JobEndInfo {
+    pub at: Tick,
+    /// The failure as a node reported it; empty where the subtasks' outcomes say enough.
+    pub reason: String,
+    /// `None` if the state follows from the exit status.
+    pub state: Option<JobEndState>,
+}
+
+/// A job's state between replay and recovery.
+#[derive(Clone, Debug)]
+pub(crate) enum ReplayedJobState {
+    Unfinished(Box<(JobSpec, job::DurableJobState)>),
+    /// The job has ended, according to a snapshot.
+    Archived(job::ArchivedJobState),
+}
+
+/// The journalled state of a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct NodeRecord {
+    pub name: String,
+    pub is_up: bool,
+    /// Why the node is drained, if it is. Nothing new starts there.
+    pub drain_reason: Option<String>,
+    /// ID of the state directory of the dcd that is registered under this name.
+    pub state_dir_id: Option<[u8; 16]>,
+}
+
+#[derive(Clone, Default, Debug)]
+pub(crate) struct DurableClusterState {
+    pub jobs: BTreeMap<JobId, Box<JobEntry>>,
+    pub allocations: BTreeMap<JobId, AllocationEntry>,
+    pub job_by_uuid: BTreeMap<JobUuid, JobId>,
+    pub job_by_key: BTreeMap<(u32, [u8; 16]), JobId>,
+    pub nodes: BTreeMap<NodeId, NodeRecord>,
+    pub node_by_name: BTreeMap<String, NodeId>,
+    pub history: super::history::UsageHistory,
+    /// The highest job number assigned so far.
+    pub last_job: JobId,
+    pub last_node: NodeId,
+    /// `last_job` after the latest restore from backup; 0 if there was none.
+    pub last_job_at_restore: JobId,
+    pub record_bases: JobRecordBases,
+    /// The longest lease that nodes may hold, in ns.
+    pub lease_ns: u64,
+    /// The boot of the scheduler's host, and the offset in ns from its CLOCK_BOOTTIME to the journal's times.
+    pub axis: Option<([u8; 16], u64)>,
+    pub axis_check: super::time_axis::TimeAxisCheck,
+    /// Jobs stay undecoded until their first decision.
+    pub defers_decoding: bool,
+    pub rename: Option<RenameJobFn>,
+}
+
+fn initial_replay_state(spec: JobSpec) -> ReplayedJobState {
+    let durable = job::DurableJobState::from_spec(&spec);
+    ReplayedJobState::Unfinished(Box::new((spec, durable)))
+}
+
+impl DurableClusterState {
+    /// Applies one record. Decisions within a job are applied here only until the job is recovered.
+    pub fn apply_record(
+        &mut self,
+        record: &ClusterRecord,
+        spec: impl FnOnce(&ResourceRequest, &[u8]) -> Option<JobSpec>,
+    ) -> Result<(), ClusterReplayError> {
+        let refused = |why| Err(ClusterReplayError { why });
+        match record {
+            ClusterRecord::Submitted { job, uuid, key, uid, resource_request, record } => {
+                if *job <= self.last_job {
+                    return refused("a job's number appears twice");
+                }
+                if self.job_by_uuid.contains_key(uuid) {
+                    return refused("a job's uuid appears twice");
+                }
+                let replayed = if self.defers_decoding {
+                    None
+                } else {
+                    spec(resource_request, record).map(initial_replay_state)
+                };
+                let entry = JobEntry {
+                    uuid: *uuid,
+                    key: *key,
+                    uid: *uid,
+                    resource_request: resource_request.clone(),
+                    record: self.record_bases.store(*uid, record.clone()),
+                    incidents: None,
+                    started_at: None,
+                    end: None,
+                    replayed,
+                };
+                self.insert_job(*job, entry);
+                self.create_script_allocation(*job);
+            }
+            ClusterRecord::Job { job, record } => {
+                let entry = self.job_mut(*job)?;
+                if entry.replayed.is_none() {
+                    entry.replayed =
+                        spec(&entry.resource_request, &entry.record.bytes()).map(initial_replay_state);
+                }
+                let durable = match &mut entry.replayed {
+                    Some(ReplayedJobState::Unfinished(open)) => &mut open.1,
+                    Some(ReplayedJobState::Archived(_)) => return refused("a job has records after its end"),
+                    None => return refused("a job's record cannot be understood"),
+                };
+                durable
+                    .update(record)
+                    .map_err(|_| ClusterReplayError { why: "a decision is invalid at that point" })?;
+            }
+            ClusterRecord::JobBegan { job, at } => self.job_mut(*job)?.started_at = Some(*at),
+            ClusterRecord::JobOver { job, at, reason, state } => {
+                let entry = self.job_mut(*job)?;
+                entry.end = Some(JobEndInfo { at: *at, reason: reason.clone(), state: *state });
+                if let Some(script) =
+                    entry.resource_request.allocation.filter(|_| *state == Some(JobEndState::OutOfMemory))
+                    && let Ok(incidents) = self.incidents_mut(script)
+                {
+                    incidents.has_step_out_of_memory = true;
+                }
+            }
+            ClusterRecord::Paused { job, until, ns } => {
+                self.incidents_mut(*job)?.paused_until = *until;
+                let shift =
+                    |started_at: &mut Option<Tick>| *started_at = started_at.map(|at| at.saturating_add(*ns));
+                shift(&mut self.job_mut(*job)?.started_at);
+                self.allocations.entry(*job).and_modify(|held| shift(&mut held.started_at));
+            }
+            ClusterRecord::Interrupted { job, subtask, attempt, node } => {
+                let lost = self.incidents_mut(*job)?.interruptions.entry(*subtask).or_default();
+                (lost.attempt, lost.node) = (Some(*attempt), *node);
+            }
+            ClusterRecord::StepLost { job, subtask, attempt, node } => {
+                self.incidents_mut(*job)?.lost_steps.insert(*subtask, (*attempt, *node));
+            }
+            ClusterRecord::Rerun { job, subtask } => {
+                let incidents = self.incidents_mut(*job)?;
+                incidents.lost_steps.remove(subtask);
+                incidents.has_step_out_of_memory = false;
+                incidents.preemptions.on_run_ended();
+                let lost = incidents.interruptions.entry(*subtask).or_default();
+                (lost.attempt, lost.reruns) = (None, lost.reruns.saturating_add(1));
+            }
+            ClusterRecord::Restored { last_job, attempts } => {
+                self.last_job = self.last_job.max(*last_job);
+                self.last_job_at_restore = self.last_job;
+                self.jobs
+                    .values_mut()
+                    .filter(|entry| entry.end.is_none())
+                    .for_each(|entry| entry.on_restored(*attempts));
+            }
+            ClusterRecord::WaitOver { job, after } => {
+                self.job_mut(*job)?.resource_request.waits.mark_satisfied(after)
+            }
+            ClusterRecord::Changed { job, change } => self.apply_change(*job, change)?,
+            ClusterRecord::FilesKept { job } => {
+                self.job_mut(*job)?.resource_request.waits.awaits_resume = true
+            }
+            ClusterRecord::Requeued { job } => {
+                let entry = self.job_mut(*job)?;
+                (entry.started_at, entry.resource_request.waits.is_requeued) = (None, false);
+                // The end of an interrupted script counts until its rerun.
+                let is_interrupted =
+                    |it: &JobIncidents| it.interruptions.values().any(|lost| lost.attempt.is_some());
+                entry
+                    .incidents
+                    .iter_mut()
+                    .filter(|it| !is_interrupted(it))
+                    .for_each(|it| it.preemptions.on_run_ended());
+                if let Some(held) = self.allocations.get_mut(job) {
+                    *held = AllocationEntry::new(held.key, held.uid, held.request.clone());
+                }
+            }
+            ClusterRecord::Preempted { job, subtask, by, at, lost_ms, attempt } => {
+                self.incidents_mut(*job)?.preemptions.add((*subtask, *attempt), *by, *at, *lost_ms);
+                if let Ok(JobIncidents { preemptor: state @ PreemptorState::Unused, .. }) =
+                    self.incidents_mut(*by)
+                {
+                    *state = PreemptorState::HasPreempted;
+                }
+                if subtask.is_some() {
+                    // A job that continues with fewer cores gets its whole time limit again, as a requeued one does.
+                    let entry = self.job_mut(*job)?;
+                    entry.started_at = entry
+                        .started_at
+                        .map(|started_at| entry.resource_request.time_limit_ns.map_or(started_at, |_| *at));
+                }
+            }
+            ClusterRecord::StopNoted { job, note } => {
+                let JobIncidents { stops, preemptions, .. } = self.incidents_mut(*job)?;
+                match *note {
+                    StopNote::Known { subtask, attempt } => stops.mark_stop_known(subtask, attempt),
+                    StopNote::Cancelled { subtask, attempt } => stops.mark_cancelled(subtask, attempt),
+                    StopNote::EndedFirst { subtask } => preemptions.undo_latest(subtask),
+                }
+            }
+            ClusterRecord::PreemptionBar { job, subtask, is_barred: is_blocked } => {
+                self.incidents_mut(*job)?.preemptor = match is_blocked {
+                    true => PreemptorState::Barred { subtask: *subtask },
+                    false => PreemptorState::HasPreempted,
+                };
+            }
+            ClusterRecord::Axis { boot, offset_ns } => self.axis = Some((*boot, *offset_ns)),
+            ClusterRecord::AxisGap { from, until, error_ns } => self.on_axis_gap(*from, *until, *error_ns),
+            ClusterRecord::NodeBooted { node, boot, at } => {
+                self.node_mut(*node)?;
+                self.axis_check.boots.insert(*node, (*boot, *at));
+            }
+            ClusterRecord::NodeDown { job, .. } => _ = self.job_mut(*job)?,
+            ClusterRecord::Charged { account, uid, consumed, gpu_ms } => {
+                match gpu_ms {
+                    0 => self.history.gpu_ms.remove(&(account.clone(), *uid)),
+                    _ => self.history.gpu_ms.insert((account.clone(), *uid), *gpu_ms),
+                };
+                self.history.consumed.insert((account.clone(), *uid), *consumed);
+            }
+            ClusterRecord::Timed { kernel, cells, ns } => self.history.record_timing(*kernel, (*cells, *ns)),
+            ClusterRecord::Forgotten { job } => {
+                let entry = self.jobs.remove(job).ok_or(UNKNOWN_JOB_ERROR)?;
+                drop(entry.record);
+                self.record_bases.prune(entry.uid);
+                self.job_by_uuid.remove(&entry.uuid);
+                self.job_by_key.remove(&(entry.uid, entry.key));
+            }
+            ClusterRecord::Allocation { allocation, key, uid, resource_request } => {
+                if *allocation <= self.last_job {
+                    return refused("an allocation's number appears twice");
+                }
+                self.last_job = *allocation;
+                self.allocations
+                    .insert(*allocation, AllocationEntry::new(*key, *uid, resource_request.clone()));
+            }
+            ClusterRecord::AllocationHolds { allocation, node, cpus, devices } => {
+                if !devices.is_empty() {
+                    self.allocation_mut(*allocation)?.devices.insert(*node, devices.clone());
+                }
+                self.allocation_mut(*allocation)?.cpus_by_node.insert(*node, cpus.clone());
+                self.assign_lane_positions(*allocation);
+            }
+            ClusterRecord::AllocationDrops { allocation, node } => {
+                self.allocation_mut(*allocation)?.drop_node(*node)
+            }
+            ClusterRecord::AllocationBegan { allocation, at } => {
+                self.allocation_mut(*allocation)?.started_at = Some(*at);
+                self.assign_lane_positions(*allocation);
+            }
+            ClusterRecord::AllocationFreed { allocation } => {
+                self.allocation_mut(*allocation)?.is_freed = true
+            }
+            ClusterRecord::AllocationEnded { allocation } => {
+                self.allocation_mut(*allocation)?;
+                self.allocations.remove(allocation);
+            }
+            ClusterRecord::NodeSeen { node, name } => {
+                if *node <= self.last_node || self.node_by_name.contains_key(name) {
+                    return refused("a node appears twice");
+                }
+                self.insert_node(
+                    *node,
+                    NodeRecord { name: name.clone(), is_up: false, drain_reason: None, state_dir_id: None },
+                );
+            }
+            ClusterRecord::NodeUp { node } => self.node_mut(*node)?.is_up = true,
+            ClusterRecord::NodeLost { node } => {
+                self.node_mut(*node)?.is_up = false;
+                self.axis_check.boots.remove(node);
+            }
+            ClusterRecord::NodeHome { node, home } => self.node_mut(*node)?.state_dir_id = Some(*home),
+            ClusterRecord::NodeForgotten { node } => {
+                if self.node_mut(*node)?.is_up {
+                    return refused("a node is forgotten that may run something");
+                }
+                let node_record = self.nodes.remove(node);
+                node_record.map(|node_record| self.node_by_name.remove(&node_record.name));
+                self.allocations.values_mut().for_each(|allocation| allocation.drop_node(*node));
+            }
+            ClusterRecord::LeaseTold { lease_ns } => self.lease_ns = *lease_ns,
+            ClusterRecord::NodeDrain { node, drain, reason } => {
+                self.node_mut(*node)?.drain_reason = drain.then(|| reason.clone());
+            }
+        }
+        Ok(())
+    }
+
+    fn apply_change(&mut self, id: JobId, change: &Change) -> Result<(), ClusterReplayError> {
+        let entry = self.jobs.get_mut(&id).ok_or(UNKNOWN_JOB_ERROR)?;
+        if let Some(lanes) = change.ticket.as_ref().and(change.policy.as_ref()).and_then(|it| it.array_lanes)
+        {
+            set_array_lanes(&mut entry.resource_request, lanes);
+        }
+        change.apply(&mut entry.resource_request);
+        if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&entry.record.bytes(), name))
+        {
+            entry.record = self.record_bases.store(entry.uid, renamed.into());
+        }
+        let holds = entry.resource_request.own_allocation.clone();
+        if let Some((held, request)) = self.allocations.get_mut(&id).zip(holds) {
+            held.request = request;
+        }
+        Ok(())
+    }
+
+    /// Assigns an array lane position to each node without one, if the allocation is a started array's.
+    pub fn assign_lane_positions(&mut self, id: JobId) {
+        let Some(held) = self.allocations.get_mut(&id).filter(|held| held.started_at.is_some()) else {
+            return;
+        };
+        if self.jobs.get(&id).is_some_and(|entry| entry.resource_request.scheduling.subtasks > 1) {
+            let name = |node: NodeId| self.nodes.get(&node).map_or("", |node_record| &node_record.name);
+            held.positions.assign_missing(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
+        }
+    }
+
+    pub fn insert_job(&mut self, id: JobId, mut entry: JobEntry) {
+        // Scripts that are submitted in a row mostly have equal requests, which can share memory.
+        if let Some(last) = self
+            .jobs
+            .values()
+            .next_back()
+            .filter(|last| last.resource_request.own_allocation == entry.resource_request.own_allocation)
+        {
+            entry.resource_request.own_allocation.clone_from(&last.resource_request.own_allocation);
+        }
+        if let Some(last) = self
+            .jobs
+            .values()
+            .next_back()
+            .filter(|last| last.resource_request.policy == entry.resource_request.policy)
+        {
+            entry.resource_request.policy.clone_from(&last.resource_request.policy);
+        }
+        self.last_job = self.last_job.max(id);
+        self.job_by_uuid.insert(entry.uuid, id);
+        self.job_by_key.insert((entry.uid, entry.key), id);
+        self.jobs.insert(id, Box::new(entry));
+    }
+
+    /// Creates the allocation that a submitted script requests for itself. Returns whether it requests one.
+    pub fn create_script_allocation(&mut self, job: JobId) -> bool {
+        let Some(entry) = self.jobs.get(&job) else { return false };
+        let Some(holds) = &entry.resource_request.own_allocation else { return false };
+        self.allocations.insert(job, AllocationEntry::new(entry.key, entry.uid, holds.clone()));
+        true
+    }
+
+    pub fn insert_node(&mut self, id: NodeId, node_record: NodeRecord) {
+        self.last_node = self.last_node.max(id);
+        self.node_by_name.insert(node_record.name.clone(), id);
+        self.nodes.insert(id, node_record);
+    }
+
+    fn job_mut(&mut self, job: JobId) -> Result<&mut JobEntry, ClusterReplayError> {
+        self.jobs.get_mut(&job).map(Box::as_mut).ok_or(UNKNOWN_JOB_ERROR)
+    }
+
+    fn incidents_mut(&mut self, job: JobId) -> Result<&mut JobIncidents, ClusterReplayError> {
+        Ok(self.job_mut(job)?.incidents.get_or_insert_default())
+    }
+
+    fn allocation_mut(&mut self, allocation: JobId) -> Result<&mut AllocationEntry, ClusterReplayError> {
+        self.allocations
+            .get_mut(&allocation)
+            .ok_or(ClusterReplayError { why: "no allocation has that number" })
+    }
+
+    fn node_mut(&mut self, node: NodeId) -> Result<&mut NodeRecord, ClusterReplayError> {
+        self.nodes.get_mut(&node).ok_or(ClusterReplayError { why: "no node has that number" })
+    }
+}

@@ -1,0 +1,171 @@
+//! A job's live state: its state machine, its cores, and how many clients subscribe to it.
+
+use super::node_shares::JobNodeShares;
+use crate::cluster::NodeId;
+use crate::grant_window::GrantWindow;
+use crate::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
+use dc_model::Tick;
+use dc_model::cluster::node::NodeIncarnation;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A job's durable state: of its state machine, or archived after its end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum JobStateRef<'a> {
+    Unfinished(&'a DurableJobState),
+    Archived(&'a ArchivedJobState),
+}
+
+impl JobStateRef<'_> {
+    pub fn phase(&self) -> JobPhase {
+        match self {
+            Self::Unfinished(durable) => durable.phase,
+            Self::Archived(past) => JobPhase::Ended(past.status),
+        }
+    }
+
+    pub fn seq(&self) -> u64 {
+        match self {
+            Self::Unfinished(durable) => durable.seq,
+            Self::Archived(past) => past.seq,
+        }
+    }
+}
+
+/// What has gone wrong with a job on its nodes. Most jobs have no faults.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct JobNodeFaults {
+    /// Nodes where the job's starter has died and left a directory.
+    pub leftover_dir_nodes: BTreeSet<NodeId>,
+    /// Nodes that cannot run the job until their dcd restarts, and why.
+    pub refused_by: BTreeMap<NodeId, (NodeIncarnation, String)>,
+    /// Refusing nodes that are not proven bad, with the subtask that failed there; `None` for the whole job.
+    pub suspect_nodes: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
+    /// The last notice from a node about the job, for users.
+    pub last_notice: String,
+    /// The reason to report should the job fail: why a rank could not be launched.
+    pub failure_reason: String,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct LiveJob {
+    /// The job's state machine, from decoding until the job's end.
+    pub job: Option<Box<Job>>,
+    /// The job's archived state, once it has ended.
+    pub archived: Option<ArchivedJobState>,
+    pub node_shares: JobNodeShares,
+    /// Nodes that were asked to run a starter for the job.
+    pub starter_nodes: BTreeSet<NodeId>,
+    pub faults: Option<Box<JobNodeFaults>>,
+    /// The job has failed to start on every node that was tried.
+    pub is_at_fault: bool,
+    /// The running attempts of a script or gang that are known to have reached their nodes.
+    pub started_attempts: BTreeMap<dc_model::SubtaskId, dc_model::Attempt>,
+    /// Time of the latest reported end of an attempt.
+    pub last_end: Tick,
+    /// The job is in the set of pending jobs, which could use more cores.
+    pub needs_cores: bool,
+    /// The job waits for a dependency, a start time or a release, and gets no cores.
+    pub is_held_back: bool,
+    /// The end of an attempt was reported with a checkpoint.
+    pub has_checkpoints: bool,
+    pub subscriber_count: u32,
+    pub had_subscriber: bool,
+    /// From this time on the job is known to be able to start.
+    pub start_proven_at: Option<Tick>,
+    /// A subscriber was asked to merge the results.
+    pub is_merge_requested: bool,
+    /// When the job is stopped because no client subscribes to it.
+    pub orphan_deadline: Option<Tick>,
+    /// When the job first got cores from this scheduler process: the zero of the job's own clock.
+    pub first_cores_at: Option<Tick>,
+    /// The most cores that the job has had at once.
+    pub peak_cores: u32,
+    /// How many attempts to grant ahead of their launch.
+    pub grant_window: GrantWindow,
+    /// When the job's time limit ends.
+    pub time_limit_deadline: Option<Tick>,
+    pub status: Option<u8>,
+    pub ended_at: Option<Tick>,
+    /// The most memory that one of the job's subtasks requests, in bytes.
+    pub mem_bytes_max: u64,
+}
+
+impl LiveJob {
+    pub fn faults(&self) -> &JobNodeFaults {
+        static NONE: JobNodeFaults = JobNodeFaults {
+            leftover_dir_nodes: BTreeSet::new(),
+            refused_by: BTreeMap::new(),
+            suspect_nodes: BTreeMap::new(),
+            last_notice: String::new(),
+            failure_reason: String::new(),
+        };
+        self.faults.as_deref().unwrap_or(&NONE)
+    }
+
+    pub fn faults_mut(&mut self) -> &mut JobNodeFaults {
+        self.faults.get_or_insert_default()
+    }
+
+    /// A job without a state machine yet.
+    pub fn undecoded() -> Box<Self> {
+        Box::new(Self {
+            job: None,
+            archived: None,
+            node_shares: JobNodeShares::default(),
+            starter_nodes: BTreeSet::new(),
+            faults: None,
+            is_at_fault: false,
+            started_attempts: BTreeMap::new(),
+            last_end: 0,
+            needs_cores: false,
+            is_held_back: false,
+            has_checkpoints: false,
+            subscriber_count: 0,
+            had_subscriber: false,
+            start_proven_at: None,
+            is_merge_requested: false,
+            orphan_deadline: None,
+            first_cores_at: None,
+            peak_cores: 0,
+            // No delay for grouping: the daemon syncs the records of a loop turn at its end.
+            grant_window: GrantWindow::new(0, 0),
+            time_limit_deadline: None,
+            status: None,
+            ended_at: None,
+            mem_bytes_max: 0,
+        })
+    }
+
+    pub fn new(job: Job) -> Box<Self> {
+        let mut live = Self::undecoded();
+        live.set_job(job);
+        live
+    }
+
+    pub fn set_job(&mut self, job: Job) {
+        self.mem_bytes_max = job.max_need().mem_bytes;
+        self.job = Some(Box::new(job));
+    }
+
+    /// Drops the state machine of a job that has ended, and keeps its archived state.
+    pub fn set_ended(&mut self, now: Tick, past: Option<ArchivedJobState>) {
+        self.status = past.as_ref().map(|past| past.status);
+        (self.ended_at, self.job, self.archived) = (Some(now), None, past);
+    }
+
+    /// The job's durable state; `None` while it is undecoded.
+    pub fn state(&self) -> Option<JobStateRef<'_>> {
+        let open = self.job.as_ref().map(|job| JobStateRef::Unfinished(job.durable()));
+        open.or_else(|| self.archived.as_ref().map(JobStateRef::Archived))
+    }
+
+    /// How many more cores the job could use; none while it is undecoded.
+    pub fn core_demand(&self) -> CoreDemand {
+        self.job.as_ref().map_or_else(CoreDemand::default, |job| job.core_demand())
+    }
+
+    /// The earlier of the job's time limit and its orphan deadline.
+    pub fn next_deadline(&self) -> Option<Tick> {
+        [self.orphan_deadline, self.time_limit_deadline].into_iter().flatten().min()
+    }
+}

@@ -1,0 +1,193 @@
+//! A node's live state: its connection, its cores, and which jobs have them.
+
+use super::core_pool::NodeCorePool;
+use crate::cluster::scheduling::free_nodes::FreeNodeKey;
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
+use dc_model::cluster::NodeState;
+use dc_model::cluster::node::NodeIncarnation;
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Debug)]
+pub(crate) struct NodeConnection {
+    /// The node has listed all its attempts since it registered.
+    pub is_listing_complete: bool,
+    pub heartbeats: u64,
+    pub booted_at: Tick,
+    /// The subtasks that the node has listed so far, while it registers.
+    pub listed_subtasks: BTreeMap<JobId, BTreeSet<SubtaskId>>,
+}
+
+/// Live state of a node that has registered with this scheduler process, or that may still run something.
+#[derive(Clone, Debug)]
+pub(crate) struct LiveNode {
+    pub connection: Option<NodeConnection>,
+    pub incarnation: NodeIncarnation,
+    /// When the node was last heard on any connection; 0 if not since this scheduler started.
+    pub last_heard: Tick,
+    /// The last contact before the current registration. Set until the node has listed all its attempts.
+    pub away_since: Option<Tick>,
+    /// Sequence number of the node's `NodeUp` record. Nothing is launched there before that is durable, so that a
+    /// restarted scheduler knows where something may run.
+    pub up_seq: u64,
+    /// Lease duration last sent to this node, in ns; 0 after expiry.
+    pub lease_ns: u64,
+    /// [`Cluster::is_node_ready`] and [`Cluster::is_node_usable`], as last sent to the node's jobs.
+    pub notified_usability: (bool, bool),
+    /// Users whose jobs failed to start here and started elsewhere, and when.
+    pub blamed_by: BTreeMap<u32, Tick>,
+    /// The node's cores; empty before its first registration.
+    pub cores: NodeCorePool,
+    /// The node's entry in `Cluster::free_nodes`.
+    pub free_node_key: Option<FreeNodeKey>,
+    pub speed_permille: u32,
+    /// Jobs that have cores on this node.
+    pub jobs: BTreeSet<JobId>,
+    /// Jobs that have a starter here, or have asked for one.
+    pub starter_jobs: BTreeSet<JobId>,
+    /// Ended attempts that a job's starter has announced and not reported yet.
+    pub outstanding_ends: BTreeMap<JobId, BTreeSet<(SubtaskId, Attempt)>>,
+    /// The last signal sent to each attempt. Stored because the order may be lost with a connection.
+    pub stop_signals: BTreeMap<JobId, BTreeMap<(SubtaskId, Attempt), u8>>,
+    pub subtasks_done: u64,
+    /// Total run time of the node's attempts, and their expected time on a typical node, in ns. The ratio is its speed.
+    pub speed_samples_ns: (u128, u128),
+}
+
+impl LiveNode {
+    pub fn unregistered() -> Self {
+        Self {
+            connection: None,
+            incarnation: NodeIncarnation::default(),
+            last_heard: 0,
+            away_since: None,
+            up_seq: 0,
+            lease_ns: 0,
+            notified_usability: (false, false),
+            blamed_by: BTreeMap::new(),
+            cores: NodeCorePool::default(),
+            free_node_key: None,
+            speed_permille: 1000,
+            jobs: BTreeSet::new(),
+            starter_jobs: BTreeSet::new(),
+            outstanding_ends: BTreeMap::new(),
+            stop_signals: BTreeMap::new(),
+            subtasks_done: 0,
+            speed_samples_ns: (0, 0),
+        }
+    }
+
+    pub fn has_listed_attempts(&self) -> bool {
+        self.connection.as_ref().is_some_and(|link| link.is_listing_complete)
+    }
+
+    /// The node's speed, in thousandths of a typical node's: measured once there is enough data, else as configured.
+    pub fn speed(&self) -> u32 {
+        const SPEED_SAMPLE_NS_MIN: u128 = 1_000_000_000;
+        let (took, usual) = self.speed_samples_ns;
+        if took < SPEED_SAMPLE_NS_MIN {
+            return self.speed_permille.max(1);
+        }
+        u32::try_from(usual * 1000 / took).unwrap_or(u32::MAX).clamp(50, 20_000)
+    }
+
+    /// Adds an attempt's run time and its expected time on a usual node. Old measurements fade.
+    pub fn add_speed_sample(&mut self, took_ns: u64, usual_ns: u64) {
+        const SPEED_WINDOW_NS: u128 = 600_000_000_000;
+        self.speed_samples_ns.0 += u128::from(took_ns);
+        self.speed_samples_ns.1 += u128::from(usual_ns);
+        if self.speed_samples_ns.0 > SPEED_WINDOW_NS {
+            self.speed_samples_ns = (self.speed_samples_ns.0 / 2, self.speed_samples_ns.1 / 2);
+        }
+    }
+
+    pub fn is_rebooted(&self, registration: &NodeRegistration) -> bool {
+        self.incarnation.start_count > 0 && self.incarnation.boot_id != registration.incarnation.boot_id
+    }
+
+    pub fn register(&mut self, now: Tick, registration: &NodeRegistration, lease_ns: u64) {
+        let booted_at =
+            if self.is_rebooted(registration) { now } else { now.saturating_sub(registration.uptime_ns) };
+        self.incarnation = registration.incarnation;
+        self.cores.set_topology(&registration.topology, registration.memory_max_bytes);
+        self.cores.device_pool.set_devices(&registration.devices);
+        if registration.speed_permille > 0 {
+            self.speed_permille = registration.speed_permille;
+        }
+        self.connection = Some(NodeConnection {
+            is_listing_complete: false,
+            heartbeats: 0,
+            booted_at,
+            listed_subtasks: BTreeMap::new(),
+        });
+        self.last_heard = now;
+        self.lease_ns = lease_ns;
+    }
+}
+
+impl Cluster {
+    /// Whether new work may start on a node.
+    pub(crate) fn is_node_usable(&self, id: NodeId) -> bool {
+        self.is_node_ready(id) && self.is_in_service(id)
+    }
+
+    /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
+    /// without them.
+    pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
+        self.is_node_ready(id) && (self.is_in_service(id) || self.is_step(job))
+    }
+
+    pub(crate) fn is_node_ready(&self, id: NodeId) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.has_listed_attempts() && node.up_seq <= self.durable_seq)
+    }
+
+    /// Whether a node is neither lost nor drained.
+    pub(crate) fn is_in_service(&self, id: NodeId) -> bool {
+        self.durable
+            .nodes
+            .get(&id)
+            .is_some_and(|node_record| node_record.is_up && node_record.drain_reason.is_none())
+    }
+
+    /// Makes nodes usable whose `NodeUp` record has become durable.
+    pub(crate) fn activate_durable_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        while let Some((_, node)) =
+            self.unsynced_node_ups.front().copied().filter(|(seq, _)| *seq <= self.durable_seq)
+        {
+            self.unsynced_node_ups.pop_front();
+            self.notify_node_usability(now, node, out);
+            self.needs_pass = true;
+        }
+    }
+
+    /// Records whether a job has a starter on a node. Returns whether that has changed.
+    pub(crate) fn set_has_starter(&mut self, id: JobId, node: NodeId, is_opened: bool) -> bool {
+        let (Some(live), Some(node_now)) = (self.jobs.get_mut(&id), self.nodes.get_mut(&node)) else {
+            return false;
+        };
+        if is_opened {
+            node_now.starter_jobs.insert(id);
+            live.starter_nodes.insert(node)
+        } else {
+            node_now.starter_jobs.remove(&id);
+            live.starter_nodes.remove(&node)
+        }
+    }
+
+    /// The node's state as shown to users.
+    pub(crate) fn node_state(&self, id: NodeId) -> NodeState {
+        let Some(node_record) = self.durable.nodes.get(&id) else { return NodeState::Lost };
+        let live = self.nodes.get(&id);
+        if !node_record.is_up {
+            NodeState::Lost
+        } else if live.is_none_or(|node| node.connection.is_none()) {
+            NodeState::Suspect
+        } else if node_record.drain_reason.is_none() {
+            NodeState::Up
+        } else if live.is_some_and(|node| node.jobs.is_empty()) {
+            NodeState::Drained
+        } else {
+            NodeState::Draining
+        }
+    }
+}

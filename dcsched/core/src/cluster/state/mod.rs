@@ -1,0 +1,14 @@
+//! The cluster's state: what the journal and snapshots store, and the live state of jobs and nodes.
+
+pub(super) mod core_pool;
+pub(super) mod device_pool;
+pub(super) mod durable;
+pub(super) mod history;
+pub(super) mod incidents;
+pub(super) mod job_records;
+pub(super) mod live_job;
+pub(super) mod live_node;
+pub(super) mod node_shares;
+pub(super) mod resource_amount;
+pub(super) mod snapshot;
+pub(super) mod time_axis;

@@ -1,0 +1,158 @@
+//! A job's cores, as node shares, with totals so that nothing iterates over all shares.
+
+use crate::cluster::NodeId;
+use dc_model::Tick;
+use std::collections::BTreeMap;
+
+/// Cores that one job has on one node.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeShare {
+    pub node: NodeId,
+    /// The node's core index for each of the share's core indices; `None` once released.
+    cores: Vec<Option<u32>>,
+    /// Number of cores that are not released.
+    pub core_count: u32,
+    /// Time of the last launch in this share.
+    pub last_launch: Option<Tick>,
+    pub memory_bytes: u64,
+    gpus: u64,
+}
+
+impl NodeShare {
+    pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64, gpus: u64) -> Self {
+        let (core_count, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
+        Self { node, cores, core_count, last_launch: None, memory_bytes, gpus }
+    }
+
+    /// Converts a core index of the share to the node's core index.
+    pub fn node_core_index(&self, index: u32) -> Option<u32> {
+        *self.cores.get(index as usize)?
+    }
+
+    pub fn held_cores(&self) -> Vec<u32> {
+        self.cores.iter().flatten().copied().collect()
+    }
+}
+
+/// The cores and memory that were released from a node share.
+#[derive(Debug)]
+pub(crate) struct ReleasedCores {
+    pub node: NodeId,
+    pub cores: Vec<u32>,
+    /// The share's memory once none of its cores is left, else 0.
+    pub memory_bytes: u64,
+    /// The job has no core of that node any more.
+    pub has_left_node: bool,
+}
+
+/// All node shares of a job.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct JobNodeShares {
+    /// The shares, by their number within the job.
+    by_number: BTreeMap<u32, NodeShare>,
+    next_number: u32,
+    /// Number of the job's cores on each node.
+    cores_by_node: BTreeMap<NodeId, u32>,
+    cores: u32,
+    gpus: u64,
+}
+
+impl JobNodeShares {
+    pub fn is_empty(&self) -> bool {
+        self.by_number.is_empty()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (u32, &NodeShare)> {
+        self.by_number.iter().map(|(number, node_share)| (*number, node_share))
+    }
+
+    pub fn on_launch(&mut self, number: u32, now: Tick) {
+        self.by_number.entry(number).and_modify(|node_share| node_share.last_launch = Some(now));
+    }
+
+    pub fn node_of(&self, number: u32) -> Option<NodeId> {
+        self.by_number.get(&number).map(|node_share| node_share.node)
+    }
+
+    pub fn cores(&self) -> u32 {
+        self.cores
+    }
+
+    pub fn gpus(&self) -> u64 {
+        self.gpus
+    }
+
+    pub fn cores_on(&self, node: NodeId) -> u32 {
+        self.cores_by_node.get(&node).copied().unwrap_or(0)
+    }
+
+    /// Number of nodes on which the job has cores.
+    pub fn node_count(&self) -> u32 {
+        self.cores_by_node.len() as u32
+    }
+
+    /// Adds a node share and returns its number.
+    pub fn add(&mut self, node_share: NodeShare) -> u32 {
+        let number = self.next_number;
+        self.next_number += 1;
+        self.cores += node_share.core_count;
+        self.gpus += node_share.gpus;
+        *self.cores_by_node.entry(node_share.node).or_insert(0) += node_share.core_count;
+        self.by_number.insert(number, node_share);
+        number
+    }
+
+    /// Releases these cores of a node share, given by the share's indices.
+    pub fn release(&mut self, number: u32, released: &[u32]) -> Option<ReleasedCores> {
+        let node_share = self.by_number.get_mut(&number)?;
+        let taken = released.iter().filter_map(|core| node_share.cores.get_mut(*core as usize)?.take());
+        let cores: Vec<u32> = taken.collect();
+        node_share.core_count -= cores.len() as u32;
+        let (node, memory_bytes) =
+            (node_share.node, if node_share.core_count == 0 { node_share.memory_bytes } else { 0 });
+        if node_share.core_count == 0 {
+            self.gpus -= node_share.gpus;
+            self.by_number.remove(&number);
+        }
+        self.subtract_cores(node, cores.len() as u32);
+        Some(ReleasedCores {
+            node,
+            cores,
+            memory_bytes,
+            has_left_node: !self.cores_by_node.contains_key(&node),
+        })
+    }
+
+    /// Removes and returns all shares on a node.
+    pub fn remove_on_node(&mut self, node: NodeId) -> Vec<(u32, NodeShare)> {
+        if !self.cores_by_node.contains_key(&node) {
+            return Vec::new();
+        }
+        let there = self
+            .by_number
+            .iter()
+            .filter(|(_, node_share)| node_share.node == node)
+            .map(|(number, _)| *number);
+        let there: Vec<u32> = there.collect();
+        let lost = there.into_iter().filter_map(|number| Some((number, self.by_number.remove(&number)?)));
+        let lost: Vec<(u32, NodeShare)> = lost.collect();
+        lost.iter().for_each(|(_, node_share)| self.subtract_cores(node, node_share.core_count));
+        self.gpus -= lost.iter().map(|(_, node_share)| node_share.gpus).sum::<u64>();
+        lost
+    }
+
+    pub fn take_all(&mut self) -> Vec<NodeShare> {
+        (self.cores, self.gpus, self.cores_by_node) = (0, 0, BTreeMap::new());
+        std::mem::take(&mut self.by_number).into_values().collect()
+    }
+
+    fn subtract_cores(&mut self, node: NodeId, cores: u32) {
+        self.cores -= cores;
+        if let Some(there) = self.cores_by_node.get_mut(&node) {
+            *there -= cores;
+            if *there == 0 {
+                self.cores_by_node.remove(&node);
+            }
+        }
+    }
+}

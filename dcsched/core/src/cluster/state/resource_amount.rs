@@ -1,0 +1,110 @@
+//! Cores, memory and counted resources of one node, as backfill and preemption count them.
+
+use super::core_pool::NodeCorePool;
+use dc_model::node::gres::{GPU, request_matches, split_gres_name};
+use dc_model::{GresCounts, GresDevice};
+
+#[derive(Clone, Default, Debug)]
+pub(crate) struct ResourceAmount {
+    pub cores: u32,
+    pub mem_bytes: u64,
+    /// Device names and counts.
+    devices: Vec<(String, u32)>,
+}
+
+impl ResourceAmount {
+    pub fn new(cores: u32, mem_bytes: u64, devices: &GresCounts) -> Self {
+        Self {
+            cores,
+            mem_bytes,
+            devices: devices.iter().map(|(kind, count)| (kind.to_owned(), count)).collect(),
+        }
+    }
+
+    pub fn from_devices(cores: u32, mem_bytes: u64, devices: &[GresDevice]) -> Self {
+        Self::new(cores, mem_bytes, &GresCounts::from_devices(devices))
+    }
+
+    /// All resources of an allocation's pool.
+    pub fn from_carved_pool(pool: &NodeCorePool) -> Self {
+        Self::from_devices(pool.carved_count(), pool.memory_bytes(), &pool.device_pool.all)
+    }
+
+    pub fn gpus(&self) -> u64 {
+        self.matching_device_counts(GPU).map(u64::from).sum()
+    }
+
+    pub fn has_devices(&self) -> bool {
+        !self.devices.is_empty()
+    }
+
+    /// The count of each device type that a request accepts.
+    fn matching_device_counts(&self, request: &str) -> impl Iterator<Item = u32> {
+        self.devices.iter().filter(move |it| request_matches(request, split_gres_name(&it.0))).map(|it| it.1)
+    }
+
+    /// Subtracts `other`, saturating at zero.
+    pub fn subtract(&mut self, other: &Self) {
+        self.cores = self.cores.saturating_sub(other.cores);
+        self.mem_bytes = self.mem_bytes.saturating_sub(other.mem_bytes);
+        for (name, count) in &other.devices {
+            let mut left = *count;
+            for is_exact in [true, false] {
+                let fitting = self.devices.iter_mut().filter(|it| {
+                    (it.0 == *name) == is_exact && request_matches(name, split_gres_name(&it.0))
+                });
+                for (_, has) in fitting {
+                    (*has, left) = (has.saturating_sub(left), left.saturating_sub(*has));
+                }
+            }
+        }
+    }
+
+    pub fn without(&self, other: &Self) -> Self {
+        let mut rest = self.clone();
+        rest.subtract(other);
+        rest
+    }
+
+    /// An amount with `cores` cores, and this amount's memory and devices once for each rank.
+    pub fn for_ranks(&self, ranks: u32, cores: u32) -> Self {
+        let devices = self.devices.iter().map(|(kind, count)| (kind.clone(), count.saturating_mul(ranks)));
+        Self { cores, mem_bytes: self.mem_bytes.saturating_mul(ranks.into()), devices: devices.collect() }
+    }
+
+    /// How many times this amount's memory and devices fit into `available`.
+    pub fn fit_count(&self, available: &Self) -> u32 {
+        self.fit_count_by(available, |name| available.matching_device_counts(name).sum())
+    }
+
+    /// Like [`Self::fit_count`], but holds whichever device type is picked on a node with several types.
+    pub fn guaranteed_fit_count(&self, available: &Self) -> u32 {
+        self.fit_count_by(available, |name| available.matching_device_counts(name).min().unwrap_or(0))
+    }
+
+    fn fit_count_by(&self, available: &Self, there: impl Fn(&str) -> u32) -> u32 {
+        let by_memory = available.mem_bytes.checked_div(self.mem_bytes).and_then(|it| u32::try_from(it).ok());
+        let by_devices = self.devices.iter().filter_map(|(kind, count)| there(kind).checked_div(*count));
+        by_devices.chain(by_memory).min().unwrap_or(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reserved_type_is_safe_from_requests_for_any_type() {
+        let gpu = |model: &str| GresDevice { kind: "gpu".into(), index: 0, numa: None, model: model.into() };
+        let asked = |text| ResourceAmount::new(0, 0, &GresCounts::parse(text).unwrap());
+        let mut spare = ResourceAmount::from_devices(8, 0, &["nvidia_a100", "t4", "t4"].map(gpu));
+        assert_eq!(asked("gpu:1").fit_count(&spare), 3);
+        spare.subtract(&asked("gpu:a100:1"));
+        assert_eq!(
+            ["gpu:1", "gpu:a100:1", "gpu:t4:1"].map(|it| asked(it).guaranteed_fit_count(&spare)),
+            [0, 0, 2]
+        );
+        spare.subtract(&asked("gpu:1"));
+        assert_eq!(asked("gpu:1").fit_count(&spare), 1);
+    }
+}

@@ -1,0 +1,265 @@
+//! The durable state of a cluster as bytes, for snapshots, and as text ordered by job and node number, for tests.
+
+use super::durable::{
+    AllocationEntry, DurableClusterState, JobEndInfo, JobEntry, NodeRecord, ReplayedJobState,
+};
+use super::live_job::{JobStateRef, LiveJob};
+use crate::cluster::jobs::array_lanes::ArrayLanePositions;
+use crate::cluster::{Cluster, ClusterConfig};
+use crate::job::{self, JobSpec};
+use dc_model::cluster::{AllocationRequest, ResourceRequest};
+use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LengthPrefixed};
+use dc_model::stored::StoredFormat;
+use dc_model::{SegmentedBuffer, Tick, layout};
+use std::fmt::Write as _;
+
+const SNAPSHOT_VERSION: u16 = 3;
+/// Snapshot format without restores, incidents and shared bytes of job records.
+const SNAPSHOT_VERSION_2: u16 = 2;
+/// Snapshot format of the first release: without timestamps, end reasons and allocations.
+const SNAPSHOT_VERSION_1: u16 = 1;
+
+impl Cluster {
+    /// Encodes the state after all records up to [`Cluster::last_seq`]. Large job records are shared and not copied.
+    #[must_use]
+    pub fn snapshot(&self) -> SegmentedBuffer {
+        let mut state = SegmentedBuffer::new();
+        let w = state.writer();
+        w.u16(SNAPSHOT_VERSION);
+        w.u64(self.durable.last_job);
+        w.u32(self.durable.last_node);
+        w.u64(self.durable.lease_ns);
+        let (boot, offset_ns) = self.durable.axis.unwrap_or_default();
+        w.raw(&boot);
+        w.u64(offset_ns);
+        StoredFormat::put(&self.durable.history, w);
+        w.u64(self.durable.last_job_at_restore);
+        StoredFormat::put(&self.durable.nodes, w);
+        w.u32(self.durable.jobs.len() as u32);
+        let mut put_record = super::job_records::job_record_encoder();
+        // Both maps are ordered by job number, and every live job is in `durable.jobs`.
+        let mut live = self.jobs.iter().peekable();
+        for (id, entry) in &self.durable.jobs {
+            let w = state.writer();
+            StoredFormat::put(&((*id, entry.uuid), (entry.key, entry.uid)), w);
+            LengthPrefixed::<StoredFormat>::put(&entry.resource_request, w);
+            put_record(&mut state, &entry.record);
+            write_job_times(state.writer(), entry);
+            let of_job = job_state(live.next_if(|(live, _)| *live == id).map(|(_, live)| &**live), entry);
+            let w = state.writer();
+            StoredFormat::put(&entry.incidents, w);
+            w.u8(u8::from(of_job.is_some()));
+            match of_job {
+                Some(JobStateRef::Unfinished(durable)) => durable.encode(w),
+                Some(JobStateRef::Archived(past)) => state.push(past.bytes()),
+                None => {}
+            }
+        }
+        StoredFormat::put(&self.durable.allocations, state.writer());
+        let has_axis_check = self.durable.axis_check != Default::default();
+        if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
+            StoredFormat::put(&self.durable.history.gpu_ms, state.writer());
+        }
+        if has_axis_check {
+            StoredFormat::put(&self.durable.axis_check, state.writer());
+        }
+        state
+    }
+
+    /// Decodes a snapshot. Apply later records with [`Cluster::replay`]. `spec` decodes a submitted job.
+    ///
+    /// # Errors
+    /// When the bytes are invalid or of another version, or a job's record and its state do not match.
+    pub fn from_snapshot(
+        config: ClusterConfig,
+        bytes: &[u8],
+        spec: &mut dyn FnMut(&ResourceRequest, &[u8]) -> Option<JobSpec>,
+    ) -> Result<Self, DecodeError> {
+        let mut durable = DurableClusterState::default();
+        if bytes.is_empty() {
+            return Ok(Self::from_durable(config, durable));
+        }
+        let r = &mut ByteReader::new(bytes);
+        let version = r.u16()?;
+        if !(SNAPSHOT_VERSION_1..=SNAPSHOT_VERSION).contains(&version) {
+            return Err(DecodeError::Unknown("version of a cluster's state"));
+        }
+        let last = (r.u64()?, r.u32()?);
+        durable.lease_ns = r.u64()?;
+        if version > SNAPSHOT_VERSION_1 {
+            let axis = (r.array()?, r.u64()?);
+            durable.axis = (axis != Default::default()).then_some(axis);
+            durable.history = StoredFormat::get(r)?;
+        }
+        if version > SNAPSHOT_VERSION_2 {
+            durable.last_job_at_restore = r.u64()?;
+        }
+        for _ in 0..r.count(13)? {
+            let (id, node_record) = (r.u32()?, StoredFormat::get(r)?);
+            if id > last.1 {
+                return Err(DecodeError::Invalid("node"));
+            }
+            durable.insert_node(id, node_record);
+        }
+        let mut get_record = super::job_records::job_record_decoder();
+        for _ in 0..r.count(54)? {
+            let ((id, uuid), (key, uid)): ((u64, _), _) = StoredFormat::get(r)?;
+            let resource_request: Box<ResourceRequest> = LengthPrefixed::<StoredFormat>::get(r)?;
+            let record = if version > SNAPSHOT_VERSION_2 {
+                get_record(r)?
+            } else {
+                durable.record_bases.store(uid, r.bytes()?.into())
+            };
+            let (started_at, end) =
+                if version > SNAPSHOT_VERSION_1 { read_job_times(r)? } else { (None, None) };
+            let incidents = if version > SNAPSHOT_VERSION_2 { StoredFormat::get(r)? } else { None };
+            let state = if r.bool()? { Some(job::DurableJobState::decode(r)?) } else { None };
+            let past = state.as_ref().and_then(job::ArchivedJobState::from_durable);
+            let replayed = match state {
+                None => None,
+                // A job that has ended decides nothing more, and its record is not decoded.
+                Some(_) if past.is_some() => past.map(ReplayedJobState::Archived),
+                Some(state) => {
+                    let spec =
+                        spec(&resource_request, &record.bytes()).ok_or(DecodeError::Invalid("job record"))?;
+                    if spec.needs.len() != state.subtasks.len() || spec.is_gang() != state.gang.is_some() {
+                        return Err(DecodeError::Invalid("state of a job"));
+                    }
+                    Some(ReplayedJobState::Unfinished(Box::new((spec, state))))
+                }
+            };
+            if id > last.0 {
+                return Err(DecodeError::Invalid("number of a job"));
+            }
+            durable.insert_job(
+                id,
+                JobEntry { uuid, key, uid, resource_request, record, incidents, started_at, end, replayed },
+            );
+        }
+        if version > SNAPSHOT_VERSION_1 {
+            durable.allocations = StoredFormat::get(r)?;
+            durable
+                .allocations
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|id| durable.assign_lane_positions(id));
+        }
+        durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        r.expect_end()?;
+        (durable.last_job, durable.last_node) = last;
+        Ok(Self::from_durable(config, durable))
+    }
+
+    /// The durable state as text, for comparison in tests.
+    #[must_use]
+    pub fn projection(&self) -> String {
+        let mut text = format!(
+            "last job {} node {} lease {}\n",
+            self.durable.last_job, self.durable.last_node, self.durable.lease_ns
+        );
+        for (id, node_record) in &self.durable.nodes {
+            let _ = writeln!(text, "node {id} {node_record:?}");
+        }
+        text += &self.durable.history.projection();
+        if self.durable.axis_check != Default::default() {
+            let _ = writeln!(text, "{:?}", self.durable.axis_check);
+        }
+        for (id, allocation) in &self.durable.allocations {
+            let _ = writeln!(text, "allocation {id} {allocation:?}");
+        }
+        for (id, entry) in &self.durable.jobs {
+            let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
+            let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
+            text.extend(entry.incidents.iter().map(|incidents| format!("{incidents:?}\n")));
+            match job_state(self.jobs.get(id).map(Box::as_ref), entry) {
+                Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
+                Some(JobStateRef::Archived(past)) => {
+                    text += &past.decode().map(|it| it.projection()).unwrap_or_default()
+                }
+                None => {}
+            }
+        }
+        text
+    }
+}
+
+layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<AllocationRequest>>::BYTES_MIN,
+|AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, positions }, w| {
+    // Until a node is lost, the positions follow from the names.
+    let has_positions = *has_lost_node && !positions.is_empty();
+    StoredFormat::put(&(*key, *uid), w);
+    StoredFormat::put(request, w);
+    w.u8(u8::from(started_at.is_some())
+        | u8::from(*is_freed) << 1
+        | u8::from(*has_lost_node) << 2
+        | u8::from(has_positions) << 3);
+    w.u64(started_at.unwrap_or(0));
+    StoredFormat::put(cpus_by_node, w);
+    StoredFormat::put(devices, w);
+    if has_positions {
+        StoredFormat::put(positions, w);
+    }
+},
+|r| {
+    let ((key, uid), request) = StoredFormat::get(r)?;
+    let (bits @ 0..=15, at) = (r.u8()?, r.u64()?) else { return Err(DecodeError::Invalid("allocation")) };
+    let (started_at, is_freed, has_lost_node) = ((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0);
+    let (cpus_by_node, devices) = StoredFormat::get(r)?;
+    let positions = if bits & 8 != 0 { StoredFormat::get(r)? } else { ArrayLanePositions::default() };
+    Ok(AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, positions })
+});
+
+layout!(StoredFormat: NodeRecord, 9,
+|NodeRecord { name, is_up, drain_reason, state_dir_id }, w| {
+    StoredFormat::put(name, w);
+    w.u8(u8::from(*is_up) | u8::from(drain_reason.is_some()) << 1 | u8::from(state_dir_id.is_some()) << 2);
+    w.bytes(drain_reason.as_deref().unwrap_or_default().as_bytes());
+    state_dir_id.iter().for_each(|state_dir_id| w.raw(state_dir_id));
+},
+|r| {
+    let (name, bits, reason): (_, u8, _) = StoredFormat::get(r)?;
+    let state_dir_id = if bits & 4 != 0 { Some(r.array()?) } else { None };
+    let node_record = NodeRecord { name, is_up: bits & 1 != 0, drain_reason: (bits & 2 != 0).then_some(reason), state_dir_id };
+    if bits > 7 { Err(DecodeError::Invalid("node")) } else { Ok(node_record) }
+});
+
+/// Writes when a job started and ended, and why.
+fn write_job_times(w: &mut ByteWriter, entry: &JobEntry) {
+    let state = entry.end.as_ref().and_then(|over| over.state);
+    w.u8(u8::from(entry.started_at.is_some())
+        | u8::from(entry.end.is_some()) << 1
+        | u8::from(state.is_some()) << 2);
+    state.iter().for_each(|state| StoredFormat::put(state, w));
+    entry.started_at.iter().for_each(|at| w.u64(*at));
+    if let Some(JobEndInfo { at, reason, .. }) = &entry.end {
+        w.u64(*at);
+        w.bytes(reason.as_bytes());
+    }
+}
+
+fn read_job_times(r: &mut ByteReader<'_>) -> Result<(Option<Tick>, Option<JobEndInfo>), DecodeError> {
+    let bits = r.u8()?;
+    if bits > 7 {
+        return Err(DecodeError::Invalid("times of a job"));
+    }
+    let state = if bits & 4 != 0 { Some(StoredFormat::get(r)?) } else { None };
+    let started_at = if bits & 1 != 0 { Some(r.u64()?) } else { None };
+    let over = if bits & 2 != 0 {
+        Some(JobEndInfo { at: r.u64()?, reason: StoredFormat::get(r)?, state })
+    } else {
+        None
+    };
+    Ok((started_at, over))
+}
+
+fn job_state<'a>(live: Option<&'a LiveJob>, entry: &'a JobEntry) -> Option<JobStateRef<'a>> {
+    match (live, &entry.replayed) {
+        (Some(live), _) => live.state(),
+        (None, Some(ReplayedJobState::Unfinished(open))) => Some(JobStateRef::Unfinished(&open.1)),
+        (None, Some(ReplayedJobState::Archived(past))) => Some(JobStateRef::Archived(past)),
+        (None, None) => None,
+    }
+}

@@ -1,0 +1,7 @@
+//! Requests from users and the cluster: block, cancel, pause and requeue.
+
+pub(super) mod block;
+pub(super) mod cancel;
+pub(super) mod pause;
+pub(super) mod requeue;
+pub(super) mod rules;

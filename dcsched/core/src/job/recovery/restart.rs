@@ -1,0 +1,80 @@
+//! The restart policy: whether a subtask runs again after its attempt failed. A pure function, to be replaced
+//! in the source.
+
+use dc_model::job::FailurePolicy;
+use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet};
+
+/// Whether a subtask is retried after a failed attempt. `failures` counts its failures in this run, including this one.
+pub(crate) fn should_retry(
+    restart_on_selects_retried_failures: &FailurePolicy,
+    outcome: Outcome,
+    advanced: bool,
+    failures: u32,
+) -> bool {
+    failures <= restart_on_selects_retried_failures.restarts
+        && is_retryable(outcome, advanced, restart_on_selects_retried_failures.restart_on)
+}
+
+/// Whether this kind of failure is retried, provided that restarts are left.
+///
+/// By default, signals, lack of memory and launch failures before exec are retried, since the environment causes them.
+/// A shell's status for a command killed by a signal counts both as that signal and as a status. Any other non-zero
+/// status comes from the kernel itself, and is retried only if the attempt got further than all before it or the user
+/// asks for it. A program that cannot be executed is never retried.
+#[must_use]
+pub fn is_retryable(outcome: Outcome, advanced: bool, restart_on: RestartCauseSet) -> bool {
+    let cause = match outcome {
+        Outcome::Signalled(_) | Outcome::OutOfMemory => RestartCause::Signal,
+        Outcome::Exited(_) if outcome.signal().is_some() && restart_on.contains(RestartCause::Signal) => {
+            RestartCause::Signal
+        }
+        Outcome::Exited(_) => RestartCause::Exit,
+        Outcome::NotLaunched { .. } if outcome.program_exit_status().is_some() => RestartCause::Exit,
+        Outcome::NotLaunched { stage: LaunchStage::Time, .. } => RestartCause::Signal,
+        Outcome::NotLaunched { stage, .. } if !stage.may_pass() => return false,
+        Outcome::NotLaunched { .. } => RestartCause::Node,
+    };
+    restart_on.contains(cause) || (advanced && restart_on.contains(RestartCause::Progress))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restart_on_selects_retried_failures() {
+        let exec = Outcome::NotLaunched { stage: LaunchStage::Exec, errno: 2 };
+        let clone = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 11 };
+        let full = Outcome::NotLaunched { stage: LaunchStage::Output, errno: 28 };
+        let late = Outcome::NotLaunched { stage: LaunchStage::Time, errno: 60 };
+        let default = "signal,node,progress";
+        for (outcome, advanced, restart_on, expected) in [
+            (Outcome::Signalled(9), false, default, true),
+            (Outcome::OutOfMemory, false, default, true),
+            (Outcome::Exited(1), false, default, false),
+            (Outcome::Exited(1), true, default, true),
+            (Outcome::Exited(139), false, default, true),
+            (Outcome::Exited(139), false, "signal", true),
+            (Outcome::Exited(139), false, "exit", true),
+            (Outcome::Exited(139), false, "node", false),
+            (exec, true, default, false),
+            (clone, false, default, true),
+            (Outcome::Signalled(9), true, "none", false),
+            (Outcome::Exited(1), true, "none", false),
+            (clone, true, "none", false),
+            (Outcome::Exited(1), false, "exit", true),
+            (Outcome::Signalled(9), false, "exit", false),
+            (Outcome::OutOfMemory, false, "exit,node", false),
+            (Outcome::Signalled(9), false, "progress", false),
+            (Outcome::Signalled(9), true, "progress", true),
+            (exec, true, "signal,node,progress,exit", false),
+            (clone, false, "signal,exit", false),
+            (late, false, default, true),
+            (late, false, "node,exit", false),
+            (full, true, "signal,node,progress,exit", false),
+        ] {
+            let got = is_retryable(outcome, advanced, RestartCauseSet::parse(restart_on).unwrap());
+            assert_eq!(got, expected, "{outcome:?} advanced {advanced} --restart-on {restart_on}");
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! A job's in-memory state: the subtask queue and the running attempts.
+
+pub(super) mod live;
+pub(super) mod queue;
+pub(super) mod running;
+pub(super) mod unreported;

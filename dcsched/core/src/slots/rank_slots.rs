@@ -1,0 +1,130 @@
+//! Assigns rank numbers. With as many ranks as subtasks each subtask has its own; otherwise it gets the lowest free
+//! one. If the user maps ranks to CPUs, each rank is tied to an entry of that map.
+
+use crate::core_pool::CpuBind;
+use crate::job::JobSpec;
+use dc_model::SubtaskId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The rank numbers of a job, and which of them are free.
+#[derive(Clone, Debug)]
+pub(super) struct RankSlots {
+    count: u32,
+    /// Rank i runs subtask i.
+    is_one_per_subtask: bool,
+    /// Free ranks, by CPU map entry; empty if each subtask has its own rank.
+    free: Vec<BTreeSet<u32>>,
+    free_count: u32,
+    /// CPU map entries in use: rank r has entry r modulo this. 0 without a map.
+    entries: u32,
+    /// Ranks held by several attempts, with the number of extra holders. Caused by attempts from before a restart that
+    /// were reported late.
+    shared: BTreeMap<u32, u32>,
+}
+
+impl RankSlots {
+    pub fn new(spec: &JobSpec) -> Self {
+        let is_one_per_subtask = spec.options.ranks as usize == spec.needs.len();
+        let entries = match spec.bind() {
+            CpuBind::Fixed(entries) => entries.len().min(spec.options.ranks.max(1) as usize) as u32,
+            _ => 0,
+        };
+        let mut free = vec![BTreeSet::new(); entries.max(1) as usize];
+        if !is_one_per_subtask {
+            let classes = free.len() as u32;
+            for rank in 0..spec.options.ranks {
+                free[(rank % classes) as usize].insert(rank);
+            }
+        }
+        Self {
+            count: spec.options.ranks,
+            is_one_per_subtask,
+            free,
+            free_count: spec.options.ranks,
+            entries,
+            shared: BTreeMap::new(),
+        }
+    }
+
+    pub fn count(&self) -> u32 {
+        self.count
+    }
+
+    pub fn is_one_per_subtask(&self) -> bool {
+        self.is_one_per_subtask
+    }
+
+    /// How many CPU map entries are in use; `None` without a map.
+    pub fn cpu_map_entries(&self) -> Option<u32> {
+        (self.entries > 0).then_some(self.entries)
+    }
+
+    pub fn has_free_rank(&self) -> bool {
+        self.is_one_per_subtask || self.free_count > 0
+    }
+
+    /// The number of free ranks; all of them if each subtask has its own.
+    pub fn free_count(&self) -> u32 {
+        if self.is_one_per_subtask { self.count } else { self.free_count }
+    }
+
+    /// The ranks that a subtask could take, best first: the lowest free one of each CPU map entry.
+    pub fn candidates(&self, subtask: SubtaskId) -> Vec<u32> {
+        if self.is_one_per_subtask {
+            return vec![subtask.0];
+        }
+        let mut lowest: Vec<u32> = self.free.iter().filter_map(BTreeSet::first).copied().collect();
+        lowest.sort_unstable();
+        lowest
+    }
+
+    /// Takes a free rank.
+    pub fn take(&mut self, rank: u32) {
+        if !self.is_one_per_subtask {
+            let class = self.class(rank);
+            self.free_count -= u32::from(self.free[class].remove(&rank));
+        }
+    }
+
+    /// Takes a rank, even if another attempt has it.
+    pub fn take_shared(&mut self, rank: u32) {
+        let class = self.class(rank);
+        if self.is_one_per_subtask || self.free[class].contains(&rank) {
+            self.take(rank);
+        } else if rank < self.count {
+            *self.shared.entry(rank).or_insert(0) += 1;
+        }
+    }
+
+    pub fn free(&mut self, rank: u32) {
+        if self.is_one_per_subtask || rank >= self.count {
+            return;
+        }
+        if let Some(more) = self.shared.get_mut(&rank) {
+            *more -= 1;
+            if *more == 0 {
+                self.shared.remove(&rank);
+            }
+            return;
+        }
+        let class = self.class(rank);
+        let fresh = self.free[class].insert(rank);
+        assert!(fresh, "lane {rank} was given back twice");
+        self.free_count += 1;
+    }
+
+    fn class(&self, rank: u32) -> usize {
+        rank as usize % self.free.len()
+    }
+
+    /// The CPU map entry that a rank is tied to.
+    pub fn cpu_map_entry(&self, rank: u32) -> Option<usize> {
+        (self.entries > 0).then(|| self.class(rank))
+    }
+
+    /// The rank for a subtask that takes over the cores of rank `predecessor`; `None` if it is tied to other CPUs.
+    pub fn successor_rank(&self, subtask: u32, predecessor: u32) -> Option<u32> {
+        let rank = if self.is_one_per_subtask { subtask } else { predecessor };
+        (self.class(rank) == self.class(predecessor)).then_some(rank)
+    }
+}

@@ -1,0 +1,149 @@
+//! Durable state outside the core: the usage ledger, crontabs, pending notifications and alarms. Its auxiliary records
+//! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
+
+use crate::cron::tables::{self, CronTables};
+use crate::daemon::alarms::records as alarms;
+use crate::daemon::alarms::records::DurableAlarmState;
+use crate::daemon::services::notify;
+use crate::daemon::services::notify::PendingNotifications;
+use dc_model::SegmentedBuffer;
+use dc_model::cluster::ClusterRecord;
+use dc_model::codec::{ByteLayout, ByteReader, DecodeError};
+use dc_model::stored::StoredFormat;
+use dcsched_accounting::ledger::UsageLedger;
+use dcsched_accounting::record;
+use dcsched_accounting::record::AccountingRecord;
+
+/// Trailer of a snapshot that includes auxiliary state. The last byte is the version.
+const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes\x01";
+
+/// The name of an auxiliary record type; `None` for other types.
+pub fn aux_record_name(kind: u16) -> Option<&'static str> {
+    match kind {
+        tables::CRON_INSTALLED_KIND => Some("cron-table"),
+        tables::CRON_RAN_KIND => Some("cron-run"),
+        notify::NOTIFICATION_KIND => Some("notification"),
+        alarms::ALARM_KIND => Some("alarm"),
+        alarms::BACKUP_KIND => Some("backup"),
+        crate::failover::keys::KEY_CHANGE_KIND => Some("keys"),
+        _ => record::ACCOUNTING_RECORD_KINDS.contains(&kind).then_some("books"),
+    }
+}
+
+#[derive(Default, Debug)]
+pub struct AuxState {
+    pub ledger: UsageLedger,
+    pub cron: CronTables,
+    pub notifications: PendingNotifications,
+    pub alarms: DurableAlarmState,
+}
+
+impl AuxState {
+    /// Applies a record if it is an auxiliary record.
+    pub fn on_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
+        match kind {
+            tables::CRON_INSTALLED_KIND => self.cron.on_installed(payload),
+            tables::CRON_RAN_KIND => self.cron.on_ran(payload),
+            notify::NOTIFICATION_KIND => self.notifications.on_aux_record(payload),
+            alarms::ALARM_KIND | alarms::BACKUP_KIND => self.alarms.on_aux_record(kind, payload),
+            _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => {
+                AccountingRecord::decode(kind, payload).map(|note| self.ledger.on_accounting_record(note))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub fn on_decision(&mut self, decision: &ClusterRecord) {
+        self.ledger.on_decision(decision);
+        self.notifications.on_decision(decision);
+    }
+
+    /// Appends the auxiliary state to the core's encoded state.
+    pub fn append_to_snapshot(&self, mut state: SegmentedBuffer) -> SegmentedBuffer {
+        let core_bytes = state.len() as u64;
+        let w = state.writer();
+        StoredFormat::put(&self.ledger, w);
+        self.cron.encode(w);
+        self.notifications.encode(w);
+        self.alarms.encode(w);
+        w.u64(core_bytes);
+        w.raw(AUX_SNAPSHOT_MAGIC);
+        state
+    }
+
+    /// Splits a snapshot into the core's bytes and this state. The first release wrote only the former.
+    pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
+        let Some(rest) = state.strip_suffix(AUX_SNAPSHOT_MAGIC) else { return Ok((state, Self::default())) };
+        let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
+        let r = &mut ByteReader::new(both);
+        let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
+        let aux_state = Self {
+            ledger: StoredFormat::get(r)?,
+            cron: CronTables::decode(r)?,
+            notifications: PendingNotifications::decode(r)?,
+            alarms: DurableAlarmState::decode(r)?,
+        };
+        r.expect_end()?;
+        Ok((core, aux_state))
+    }
+}
+
+impl crate::daemon::Daemon {
+    /// Applies an auxiliary record as a replay would, and appends it to the journal.
+    pub(crate) fn append_aux_record(
+        &mut self,
+        (kind, payload): (u16, Vec<u8>),
+    ) -> Result<(), crate::daemon::DaemonError> {
+        let applied = self.aux_state.on_record(kind, &payload);
+        applied.map_err(|error| {
+            crate::daemon::DaemonError::System(format!("its own record of type {kind} {error}"))
+        })?;
+        Ok(self.journal.append_aux(kind, payload)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dc_model::Record;
+    use dc_model::cluster::query::accounting::AccountingEntry;
+    use dc_model::cluster::{ResourceRequest, cron};
+
+    #[test]
+    fn aux_state_round_trips_through_snapshot() {
+        let entry = cron::CronEntry { line: 2, schedule: "@daily".into(), ..cron::CronEntry::default() };
+        let mut aux_state = AuxState::default();
+        for (kind, payload) in [
+            tables::encode_installed_record(
+                5,
+                1000,
+                &cron::CronTable { text: "text".into(), entries: vec![entry] },
+            ),
+            tables::encode_ran_record(
+                5,
+                0,
+                &tables::CronRunHistory { until_s: 2000, job: 3, note: "why".into() },
+            ),
+            notify::pending_notification(7, 5, &ResourceRequest::default(), b"record"),
+            alarms::encode_alarm_record(
+                alarms::BACKUP_KIND,
+                &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
+            ),
+            (alarms::ALARM_KIND, [&[1, 2][..], &[0; 24]].concat()),
+            AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),
+        ] {
+            aux_state.on_record(kind, &payload).unwrap();
+        }
+        aux_state.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
+        assert!(
+            aux_state.ledger.unwritten_entries().len() == 1
+                && aux_state.notifications.due().is_some()
+                && aux_state.cron.next_due_s().is_some()
+        );
+        let bytes = aux_state.append_to_snapshot(b"core".to_vec().into()).to_vec();
+        let (core, again) = AuxState::split_snapshot(&bytes).unwrap();
+        assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{aux_state:?}")));
+        let released = include_bytes!("../../../tests/formats/old/cluster.state");
+        assert_eq!(AuxState::split_snapshot(released).unwrap().0, released);
+    }
+}

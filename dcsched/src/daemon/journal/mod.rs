@@ -1,0 +1,349 @@
+//! The store as the daemon uses it: decisions are appended strictly in order, whatever the disk does, and
+//! durability is reported in the core's numbers.
+//!
+//! The core numbers decisions; the store numbers records. Where a long submission is several records these differ, so
+//! each decision's last record is kept until it is durable.
+
+pub(super) mod aux_state;
+pub mod records;
+pub(super) mod replay;
+
+use dc_model::SegmentedBuffer;
+use dc_model::cluster::{ClusterRecord, SchedulerPosition};
+use dcsched_store::{AppendError, AppendPriority, JournalStore, SnapshotError, StoreError, StoreProgress};
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::BorrowedFd;
+use tracing::{info, warn};
+
+/// A snapshot is due when the records to replay reach [`SNAPSHOT_TAIL_FACTOR`] times the size of the state, clamped to
+/// these bounds, and never before they reach the size of the state.
+const SNAPSHOT_TAIL_BYTES_MIN: u64 = 16 << 20;
+const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
+/// A queued job takes far fewer bytes in the state than in the journal, but about as long to write.
+const SNAPSHOT_TAIL_FACTOR: u64 = 4;
+
+/// Clients are not read while this many bytes wait for the store.
+const PAUSE_CLIENTS_BYTES: usize = 4 << 20;
+/// Nodes are not read either while this many bytes wait. Below that, leases are renewed however slow the disk is.
+/// Allows for the largest submission.
+const PAUSE_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
+
+/// The most submissions of one user that are not durable yet. Other users' records are synced with them.
+const UNSYNCED_JOBS_MAX: usize = 64;
+/// Replaces [`UNSYNCED_JOBS_MAX`] while no other user is connected.
+const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
+
+pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
+    let due = snapshot_bytes.saturating_mul(SNAPSHOT_TAIL_FACTOR);
+    tail_bytes > due.clamp(SNAPSHOT_TAIL_BYTES_MIN, SNAPSHOT_TAIL_BYTES_MAX).max(snapshot_bytes)
+}
+
+/// A record that the store has not accepted yet.
+#[derive(Debug)]
+struct QueuedJournalRecord {
+    kind: u16,
+    payload: Vec<u8>,
+    /// The decision whose last record this is.
+    completes: Option<u64>,
+}
+
+/// Which peers are not read for now, because the disk is behind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum JournalBackpressure {
+    Off,
+    Clients,
+    All,
+}
+
+#[derive(Debug, Default)]
+pub struct JournalUpdate {
+    /// All decisions up to this one are on disk.
+    pub durable_decision: Option<u64>,
+    /// Whether the disk has space for new work, if that has changed.
+    pub has_space: Option<bool>,
+}
+
+#[derive(Debug)]
+pub struct SchedulerJournal {
+    store: JournalStore,
+    /// The journal position at which this run of dcsched started.
+    start: SchedulerPosition,
+    /// A node has seen records that this journal lacks.
+    pub is_old_copy: bool,
+    /// Records that the store has not taken yet, in order.
+    queued: VecDeque<QueuedJournalRecord>,
+    queued_bytes: usize,
+    /// The last record of each decision that is not durable yet: (record, decision).
+    pending_decisions: VecDeque<(u64, u64)>,
+    /// The last record of each user's latest submissions.
+    submission_marks: BTreeMap<u32, VecDeque<u64>>,
+    /// The last record that the store took.
+    last_record: u64,
+    durable_record: u64,
+    /// The last decision that is completely in the store.
+    last_decision: u64,
+    is_full: bool,
+    /// The warning about the exhausted disk reserve has been logged.
+    is_exhausted: bool,
+    needs_sync: bool,
+    tail_bytes: u64,
+    snapshot_bytes: u64,
+    is_making_snapshot: bool,
+}
+
+impl SchedulerJournal {
+    /// `last_record`: the number of the open store's last record.
+    #[must_use]
+    pub fn new(store: JournalStore, last_record: u64, snapshot_bytes: u64) -> Self {
+        let history = u128::from_le_bytes(store.cluster().0) as u64;
+        Self {
+            store,
+            start: SchedulerPosition { history, run: super::clock::now(), record: last_record },
+            is_old_copy: false,
+            queued: VecDeque::new(),
+            queued_bytes: 0,
+            pending_decisions: VecDeque::new(),
+            submission_marks: BTreeMap::new(),
+            last_record,
+            durable_record: last_record,
+            last_decision: last_record,
+            is_full: false,
+            is_exhausted: false,
+            needs_sync: false,
+            tail_bytes: 0,
+            snapshot_bytes,
+            is_making_snapshot: false,
+        }
+    }
+
+    /// Readable when [`SchedulerJournal::on_progress`] has an update.
+    #[must_use]
+    pub fn ready_fd(&self) -> BorrowedFd<'_> {
+        self.store.ready_fd()
+    }
+
+    #[must_use]
+    pub fn epoch(&self) -> u32 {
+        self.store.epoch()
+    }
+
+    #[must_use]
+    pub fn start(&self) -> SchedulerPosition {
+        self.start
+    }
+
+    /// Appends a decision.
+    pub fn append(&mut self, decision: u64, record: &ClusterRecord) -> Result<(), StoreError> {
+        let records = records::encode(record);
+        let last = records.len().saturating_sub(1);
+        for (i, (kind, payload)) in records.into_iter().enumerate() {
+            self.queued_bytes += payload.len();
+            self.queued.push_back(QueuedJournalRecord {
+                kind,
+                payload,
+                completes: (i == last).then_some(decision),
+            });
+        }
+        if let ClusterRecord::Submitted { uid, .. } = record {
+            let mark = self.mark();
+            let marks = self.submission_marks.entry(*uid).or_default();
+            marks.push_front(mark);
+            marks.truncate(UNSYNCED_JOBS_ALONE_MAX);
+        }
+        self.flush_queued()
+    }
+
+    /// Appends an auxiliary record: one that is no decision of the core.
+    pub fn append_aux(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
+        self.queued_bytes += payload.len();
+        self.queued.push_back(QueuedJournalRecord { kind, payload, completes: None });
+        self.flush_queued()
+    }
+
+    /// The number of the last record that was appended.
+    #[must_use]
+    pub fn mark(&self) -> u64 {
+        self.last_record + self.queued.len() as u64
+    }
+
+    #[must_use]
+    pub fn durable_mark(&self) -> u64 {
+        self.durable_record
+    }
+
+    #[must_use]
+    pub fn is_durable(&self, mark: u64) -> bool {
+        mark <= self.durable_record
+    }
+
+    /// Whether a submission would neither wait nor be refused for lack of space.
+    #[must_use]
+    pub fn can_accept_jobs(&self) -> bool {
+        self.has_capacity() && !self.is_full
+    }
+
+    /// Moves waiting records into the store, as far as it takes them.
+    fn flush_queued(&mut self) -> Result<(), StoreError> {
+        while let Some(next) = self.queued.front() {
+            let room = if self.is_full { AppendPriority::Reserved } else { AppendPriority::Normal };
+            let record = match self.store.append(next.kind, &next.payload, room) {
+                Ok(record) => record,
+                // Decided before the disk was known to be full, so it may use the reserve; later decisions
+                // respect the limit.
+                Err(AppendError::Full(error)) if !self.is_full => {
+                    warn!("{error}");
+                    self.is_full = true;
+                    continue;
+                }
+                Err(AppendError::Full(_) | AppendError::Busy { .. }) => break,
+                Err(error @ AppendError::Exhausted { .. }) => {
+                    if !std::mem::replace(&mut self.is_exhausted, true) {
+                        warn!("{error}; scheduling is paused until then");
+                    }
+                    break;
+                }
+                Err(AppendError::Stopped(error)) => return Err(error),
+                Err(AppendError::TooLong { bytes }) => {
+                    // Impossible: pieces are cut to fit.
+                    debug_assert!(false, "a record of {bytes} bytes");
+                    break;
+                }
+            };
+            self.needs_sync = true;
+            self.last_record = record;
+            if let Some(decision) = next.completes {
+                self.pending_decisions.push_back((record, decision));
+                self.last_decision = decision;
+            }
+            self.queued_bytes -= next.payload.len();
+            self.queued.pop_front();
+            self.is_exhausted = false;
+        }
+        Ok(())
+    }
+
+    /// Whose messages are not to be read until more is written.
+    #[must_use]
+    pub fn backpressure(&self) -> JournalBackpressure {
+        match self.queued_bytes {
+            PAUSE_ALL_BYTES.. => JournalBackpressure::All,
+            PAUSE_CLIENTS_BYTES.. => JournalBackpressure::Clients,
+            _ if self.is_exhausted => JournalBackpressure::Clients,
+            _ => JournalBackpressure::Off,
+        }
+    }
+
+    /// Whether new work is refused for lack of space.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Whether a new job can be written without waiting behind others.
+    #[must_use]
+    pub fn has_capacity(&self) -> bool {
+        self.queued.is_empty()
+    }
+
+    /// Whether a user's new job can be written at once, within the user's share of a sync. `is_alone`: no other user is
+    /// connected.
+    #[must_use]
+    pub fn has_capacity_for(&self, uid: u32, is_alone: bool) -> bool {
+        let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
+        let oldest = self.submission_marks.get(&uid).and_then(|marks| marks.get(share - 1));
+        self.has_capacity() && oldest.is_none_or(|mark| self.is_durable(*mark))
+    }
+
+    /// Starts one sync for all appended records. Called once per loop iteration.
+    pub fn sync(&mut self) {
+        if std::mem::take(&mut self.needs_sync) {
+            self.store.sync();
+        }
+    }
+
+    /// Starts a commit to etcd, even without records.
+    pub fn send_heartbeat(&mut self) {
+        self.store.sync_with_heartbeat();
+    }
+
+    /// Collects the store's progress: durable records, disk space and snapshots.
+    ///
+    /// # Errors
+    /// When the journal has stopped: nothing more will be durable.
+    pub fn on_progress(&mut self) -> Result<JournalUpdate, StoreError> {
+        let progress: StoreProgress = self.store.progress();
+        if let Some(error) = progress.failed {
+            return Err(error);
+        }
+        self.tail_bytes = progress.tail_bytes;
+        self.durable_record = progress.durable_seq;
+        let mut update = JournalUpdate::default();
+        while let Some((record, decision)) = self.pending_decisions.front().copied() {
+            if record > progress.durable_seq {
+                break;
+            }
+            update.durable_decision = Some(decision);
+            self.pending_decisions.pop_front();
+        }
+        match (self.is_full, progress.full) {
+            (false, Some(error)) => {
+                warn!("no new work is accepted, the journal's disk is full: {error}");
+                self.is_full = true;
+                update.has_space = Some(false);
+            }
+            // `flush_queued` has found the disk full, but the core does not know yet.
+            (true, Some(_)) => update.has_space = Some(false),
+            (true, None) => {
+                info!("there is space for the journal again");
+                self.is_full = false;
+                update.has_space = Some(true);
+            }
+            (false, None) => {}
+        }
+        match progress.snapshot {
+            Some(Ok(done)) => {
+                self.is_making_snapshot = false;
+                info!(
+                    number = done.number,
+                    record = done.seq,
+                    files_removed = done.files_removed,
+                    "snapshot"
+                );
+            }
+            Some(Err(error)) => {
+                // The journal continues; the snapshot is retried after more records.
+                self.is_making_snapshot = false;
+                self.snapshot_bytes = self.snapshot_bytes.saturating_add(self.tail_bytes);
+                warn!("cannot write a snapshot: {error}");
+            }
+            None => {}
+        }
+        self.flush_queued()?;
+        Ok(update)
+    }
+
+    /// Whether a snapshot is due. If so, pass the state to [`SchedulerJournal::snapshot`].
+    #[must_use]
+    pub fn needs_snapshot(&self) -> bool {
+        let is_idle = !self.is_making_snapshot && !self.is_full && self.queued.is_empty();
+        is_idle && is_snapshot_due(self.tail_bytes, self.snapshot_bytes)
+    }
+
+    /// Starts writing a snapshot of the state, which covers all decisions so far.
+    pub fn snapshot(&mut self, state: SegmentedBuffer) -> Result<(), StoreError> {
+        self.snapshot_bytes = state.len() as u64;
+        match self.store.snapshot(state, self.last_record) {
+            Ok(()) => self.is_making_snapshot = true,
+            Err(SnapshotError::Stopped(error)) => return Err(error),
+            Err(error) => warn!("cannot write a snapshot: {error}"),
+        }
+        // No new snapshot starts before this one is reported.
+        self.tail_bytes = 0;
+        Ok(())
+    }
+
+    /// Makes everything durable and releases the directory.
+    pub fn close(self) -> Result<(), StoreError> {
+        self.store.close()
+    }
+}

@@ -1,0 +1,319 @@
+//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md). A
+//! submission too long for one record is split into pieces, which count only once the last is written.
+
+use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::codec::{
+    BoundedText, ByteFormat, ByteReader, ByteWriter, DecodeError, EnumLayout, LengthPrefixed,
+    UnflaggedOption, ZeroIsNone,
+};
+use dc_model::stored::StoredFormat;
+use dc_model::{GresCounts, Record, layout, layouts};
+use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, TYPE_EPOCH, describe_raw};
+use serde_json::{Value, json};
+
+pub const SUBMITTED_KIND: u16 = 16;
+/// A piece of a [`SUBMITTED_KIND`] record other than the last.
+pub const PIECE_KIND: u16 = 17;
+pub const LAST_PIECE_KIND: u16 = 18;
+
+/// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
+const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
+
+/// The format of the scheduler's journal.
+struct DecisionFormat;
+
+impl ByteFormat for DecisionFormat {}
+
+layouts! { DecisionFormat;
+    enum ClusterRecord: u16, "type of record" {
+        SUBMITTED_KIND => Submitted { job, uuid, key, uid, resource_request: LengthPrefixed<StoredFormat>, record },
+        19 => Job { job, record },
+        20 => Forgotten { job },
+        21 => NodeSeen { node, name: BoundedText<64> },
+        22 => NodeUp { node },
+        23 => NodeLost { node },
+        24 => NodeDrain { node, drain, reason: BoundedText<1024> },
+        25 => LeaseTold { lease_ns },
+        26 => NodeHome { node, home },
+        27 => NodeForgotten { node },
+        32 => JobBegan { job, at },
+        33 => JobOver { job, at, reason: BoundedText<4096>; state: UnflaggedOption<StoredFormat> },
+        34 => Axis { boot, offset_ns },
+        35 => Allocation { allocation, key, uid, resource_request: StoredFormat },
+        36 => AllocationHolds { allocation, node, cpus, devices },
+        37 => AllocationBegan { allocation, at },
+        38 => AllocationFreed { allocation },
+        39 => AllocationEnded { allocation },
+        40 => WaitOver { job, after: StoredFormat },
+        41 => Changed { job, change: StoredFormat },
+        42 => Requeued { job },
+        43 => FilesKept { job },
+        44 => Paused { job, until, ns },
+        45 => Interrupted { job, subtask, attempt, node },
+        46 => Rerun { job, subtask },
+        47 => Restored { last_job, attempts },
+        48 => Charged { account: BoundedText<64>, uid, consumed: StoredFormat; gpu_ms },
+        49 => Timed { kernel, cells, ns },
+        50 => AllocationDrops { allocation, node },
+        53 => Preempted { job, subtask, by, at, lost_ms; attempt: ZeroIsNone<StoredFormat> },
+        68 => StepLost { job, subtask, attempt, node },
+        76 => NodeBooted { node, boot, at },
+        77 => AxisGap { from, until, error_ns },
+        78 => NodeDown { job, ns, nodes, subtasks },
+        79 => StopNoted { job, note },
+        80 => PreemptionBar { job, subtask, is_barred },
+    }
+    enum StopNote: u8, "note on a stop" {
+        1 => Known { subtask, attempt }, 2 => Cancelled { subtask, attempt }, 3 => EndedFirst { subtask },
+    }
+}
+
+// A job's record has the same type and payload as in the job's own journal. It must be the last field.
+layout!(DecisionFormat: Record, 2,
+    |record, w| {
+        let (kind, payload) = dc_spool::journal::to_payload(record);
+        w.u16(kind);
+        w.raw(&payload);
+    },
+    |r| dc_spool::journal::from_payload(r.u16()?, r.raw(r.rest().len())?));
+
+/// Encodes a decision as type and payload; a long one as several records, in this order.
+#[must_use]
+pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
+    let (kind, payload) = DecisionFormat::to_payload(record);
+    if payload.len() <= PAYLOAD_BYTES_MAX {
+        return vec![(kind, payload)];
+    }
+    let pieces = payload.chunks(PIECE_BYTES);
+    let last = pieces.len().saturating_sub(1);
+    pieces
+        .enumerate()
+        .map(|(number, piece)| {
+            let mut w = ByteWriter { bytes: Vec::with_capacity(piece.len() + 4) };
+            w.u32(number as u32);
+            w.raw(piece);
+            (if number == last { LAST_PIECE_KIND } else { PIECE_KIND }, w.bytes)
+        })
+        .collect()
+}
+
+/// Decodes a decision from its type and payload. Does not handle pieces.
+pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
+    DecisionFormat::from_payload(kind, payload)
+}
+
+/// Reassembles decisions from the journal's records. Pieces without a last one are from a run that was
+/// killed, and were never acknowledged.
+#[derive(Default, Debug)]
+pub struct DecisionAssembler {
+    pieces: Vec<u8>,
+    count: u32,
+}
+
+impl DecisionAssembler {
+    /// Consumes the next record, and returns a decision once it is complete. Skips the store's own records and
+    /// auxiliary records.
+    ///
+    /// # Errors
+    /// Fails on an undecodable record, or a piece out of order.
+    pub fn push(&mut self, record: JournalRecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
+        if !matches!(record.kind, PIECE_KIND | LAST_PIECE_KIND) {
+            self.clear();
+            return if record.kind == TYPE_EPOCH || super::aux_state::aux_record_name(record.kind).is_some() {
+                Ok(None)
+            } else {
+                decode(record.kind, record.payload).map(Some)
+            };
+        }
+        let r = &mut ByteReader::new(record.payload);
+        let number = r.u32()?;
+        if number == 0 {
+            self.clear();
+        }
+        if number != self.count {
+            return Err(DecodeError::Invalid("piece of a submission"));
+        }
+        self.pieces.extend_from_slice(r.rest());
+        self.count += 1;
+        if record.kind == PIECE_KIND {
+            return Ok(None);
+        }
+        let whole = decode(SUBMITTED_KIND, &self.pieces);
+        self.clear();
+        whole.map(Some)
+    }
+
+    #[must_use]
+    pub fn has_pieces(&self) -> bool {
+        self.count > 0
+    }
+
+    fn clear(&mut self) {
+        (self.pieces, self.count) = (Vec::new(), 0);
+    }
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Describes a record for `dcsched dump`.
+#[must_use]
+pub fn describe(kind: u16, payload: &[u8]) -> RecordDescription {
+    let named = |name: &str, fields: Vec<(&str, Value)>| RecordDescription {
+        name: name.to_owned(),
+        fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
+    };
+    if let (PIECE_KIND | LAST_PIECE_KIND, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
+        let name = if kind == PIECE_KIND { "submitted-piece" } else { "submitted-last-piece" };
+        let number = u32::from_le_bytes(*number);
+        return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
+    }
+    if let Some(name) = super::aux_state::aux_record_name(kind) {
+        return named(name, vec![("kind", json!(kind)), ("bytes", json!(payload.len()))]);
+    }
+    match decode(kind, payload) {
+        Ok(ClusterRecord::Submitted { job, uuid, uid, resource_request, record, .. }) => {
+            let nodes = &resource_request.nodes;
+            let mut fields = vec![
+                ("job", json!(job)),
+                ("uuid", json!(uuid.to_string())),
+                ("uid", json!(uid)),
+                ("record_bytes", json!(record.len())),
+                ("detached", json!(resource_request.detached)),
+            ];
+            if nodes.nodes_min > 0 {
+                fields.push(("nodes_min", json!(nodes.nodes_min)));
+            }
+            if nodes.exclusive {
+                fields.push(("exclusive", json!(true)));
+            }
+            named("submitted", fields)
+        }
+        Ok(ClusterRecord::Job { job, record }) => {
+            named("job", vec![("job", json!(job)), ("decision", json!(format!("{record:?}")))])
+        }
+        Ok(ClusterRecord::JobBegan { job, at }) => {
+            named("job-began", vec![("job", json!(job)), ("at_ns", json!(at))])
+        }
+        Ok(ClusterRecord::JobOver { job, at, reason, state }) => {
+            let mut fields = vec![("job", json!(job)), ("at_ns", json!(at)), ("reason", json!(reason))];
+            fields.extend(state.map(|state| ("state", json!(state.as_str()))));
+            named("job-over", fields)
+        }
+        Ok(ClusterRecord::Paused { job, until, ns }) => {
+            named("paused", vec![("job", json!(job)), ("until_ns", json!(until)), ("ns", json!(ns))])
+        }
+        Ok(
+            record @ (ClusterRecord::Interrupted { job, subtask, attempt, node }
+            | ClusterRecord::StepLost { job, subtask, attempt, node }),
+        ) => named(
+            if matches!(record, ClusterRecord::StepLost { .. }) { "step-lost" } else { "interrupted" },
+            vec![
+                ("job", json!(job)),
+                ("subtask", json!(subtask.0)),
+                ("attempt", json!(attempt.0)),
+                ("node", json!(node)),
+            ],
+        ),
+        Ok(ClusterRecord::Preempted { job, subtask, by, lost_ms, .. }) => named(
+            "preempted",
+            vec![
+                ("job", json!(job)),
+                ("subtask", json!(subtask.map(|it| it.0))),
+                ("by", json!(by)),
+                ("lost_ms", json!(lost_ms)),
+            ],
+        ),
+        Ok(ClusterRecord::StopNoted { job, note }) => {
+            named("stop-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+        }
+        Ok(ClusterRecord::PreemptionBar { job, is_barred, .. }) => {
+            named("preemption-bar", vec![("job", json!(job)), ("barred", json!(is_barred))])
+        }
+        Ok(ClusterRecord::Rerun { job, subtask }) => {
+            named("rerun", vec![("job", json!(job)), ("subtask", json!(subtask.0))])
+        }
+        Ok(ClusterRecord::Restored { last_job, attempts }) => {
+            named("restored", vec![("last_job", json!(last_job)), ("attempts", json!(attempts))])
+        }
+        Ok(ClusterRecord::AllocationDrops { allocation, node }) => {
+            named("allocation-drops", vec![("allocation", json!(allocation)), ("node", json!(node))])
+        }
+        Ok(ClusterRecord::Axis { offset_ns, .. }) => named("axis", vec![("offset_ns", json!(offset_ns))]),
+        Ok(ClusterRecord::AxisGap { from, until, error_ns }) => named(
+            "axis-gap",
+            vec![("from_ns", json!(from)), ("until_ns", json!(until)), ("error_ns", json!(error_ns))],
+        ),
+        Ok(ClusterRecord::NodeBooted { node, at, .. }) => {
+            named("boot-time", vec![("node", json!(node)), ("at_ns", json!(at))])
+        }
+        Ok(ClusterRecord::NodeDown { job, ns, subtasks, .. }) => named(
+            "downtime",
+            vec![("job", json!(job)), ("ns", json!(ns)), ("attempts", json!(subtasks.len()))],
+        ),
+        Ok(ClusterRecord::Charged { account, uid, consumed, .. }) => named(
+            "charged",
+            vec![("account", json!(account)), ("uid", json!(uid)), ("core_ms", json!(consumed.total_ms))],
+        ),
+        Ok(ClusterRecord::Timed { kernel, cells, ns }) => named(
+            "timed",
+            vec![("kernel", json!(format!("{kernel:016x}"))), ("cells", json!(cells)), ("ns", json!(ns))],
+        ),
+        Ok(ClusterRecord::Forgotten { job }) => named("forgotten", vec![("job", json!(job))]),
+        Ok(ClusterRecord::Allocation { allocation, uid, resource_request, .. }) => {
+            let nodes = resource_request.nodes.nodes_min.max(1);
+            let fields = [("nodes", json!(nodes)), ("cores", json!(resource_request.cores))];
+            let of = vec![("allocation", json!(allocation)), ("uid", json!(uid))];
+            named("allocation", of.into_iter().chain(fields).collect())
+        }
+        Ok(ClusterRecord::AllocationHolds { allocation, node, cpus, devices }) => {
+            let cpus = json!(cpus.to_string());
+            named(
+                "allocation-holds",
+                vec![
+                    ("allocation", json!(allocation)),
+                    ("node", json!(node)),
+                    ("cpus", cpus),
+                    ("resources", json!(GresCounts::from_devices(&devices).to_string())),
+                ],
+            )
+        }
+        Ok(ClusterRecord::AllocationBegan { allocation, at }) => {
+            named("allocation-began", vec![("allocation", json!(allocation)), ("at_ns", json!(at))])
+        }
+        Ok(ClusterRecord::AllocationFreed { allocation }) => {
+            named("allocation-freed", vec![("allocation", json!(allocation))])
+        }
+        Ok(ClusterRecord::AllocationEnded { allocation }) => {
+            named("allocation-ended", vec![("allocation", json!(allocation))])
+        }
+        Ok(ClusterRecord::WaitOver { job, after }) => {
+            named("wait-over", vec![("job", json!(job)), ("after", json!(after.to_string()))])
+        }
+        Ok(ClusterRecord::Changed { job, change }) => {
+            named("changed", vec![("job", json!(job)), ("change", json!(format!("{change:?}")))])
+        }
+        Ok(ClusterRecord::FilesKept { job }) => named("files-kept", vec![("job", json!(job))]),
+        Ok(ClusterRecord::Requeued { job }) => named("requeued", vec![("job", json!(job))]),
+        Ok(ClusterRecord::NodeSeen { node, name }) => {
+            named("node-seen", vec![("node", json!(node)), ("name", json!(name))])
+        }
+        Ok(ClusterRecord::NodeUp { node }) => named("node-up", vec![("node", json!(node))]),
+        Ok(ClusterRecord::NodeLost { node }) => named("node-lost", vec![("node", json!(node))]),
+        Ok(ClusterRecord::LeaseTold { lease_ns }) => named("lease-told", vec![("lease_ns", json!(lease_ns))]),
+        Ok(ClusterRecord::NodeHome { node, home }) => {
+            named("node-home", vec![("node", json!(node)), ("home", json!(to_hex(&home)))])
+        }
+        Ok(ClusterRecord::NodeForgotten { node }) => named("node-forgotten", vec![("node", json!(node))]),
+        Ok(ClusterRecord::NodeDrain { node, drain, reason }) => named(
+            if drain { "node-drain" } else { "node-resume" },
+            vec![("node", json!(node)), ("reason", json!(reason))],
+        ),
+        Err(_) => describe_raw(kind, payload),
+    }
+}
+
+#[cfg(test)]
+#[path = "records_tests.rs"]
+mod tests;

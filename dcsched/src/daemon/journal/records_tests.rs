@@ -1,0 +1,287 @@
+//! Tests that the encoding of decisions is stable, and that arbitrary bytes never cause a panic.
+
+use super::*;
+use dc_model::cluster::{
+    AccountUsage, After, AllocationRequest, Change, Hold, NodeRequest, ResourceRequest, Waits, When,
+};
+use dc_model::{Attempt, CpuSet, JobEndState, JobUuid, StopReason, SubtaskId};
+use std::sync::Arc;
+
+fn submitted(record: &[u8]) -> ClusterRecord {
+    ClusterRecord::Submitted {
+        job: 7,
+        uuid: JobUuid(*b"0123456789abcdef"),
+        key: [0xee; 16],
+        uid: 1000,
+        resource_request: Box::new(ResourceRequest {
+            no_kill: false,
+            array_task: None,
+            no_requeue: false,
+            priority: 0,
+            task_time_s: None,
+            policy: None,
+            annotations: None,
+            step: None,
+            nodes: NodeRequest {
+                nodes_min: 1,
+                nodes_max: 2,
+                only: vec!["n1".into()],
+                ..NodeRequest::default()
+            },
+            time_limit_ns: Some(5),
+            detached: true,
+            keep_dirs: false,
+            inputs: vec![9],
+            allocation: None,
+            scheduling: Default::default(),
+            resume_state: Vec::new(),
+            own_allocation: None,
+            waits: Waits::default(),
+        }),
+        record: Arc::from(record),
+    }
+}
+
+fn sample_records() -> Vec<ClusterRecord> {
+    vec![
+        submitted(b"job record"),
+        ClusterRecord::Job { job: 7, record: Record::Granted { subtask: SubtaskId(3), attempt: Attempt(1) } },
+        ClusterRecord::Job { job: 7, record: Record::Stopping { reason: StopReason::Signal(15) } },
+        ClusterRecord::Forgotten { job: 7 },
+        ClusterRecord::Charged {
+            account: "sea".into(),
+            uid: 9,
+            consumed: AccountUsage { at: 1, recent_ms: 2, total_ms: 3 },
+            gpu_ms: 0,
+        },
+        ClusterRecord::Timed { kernel: 4, cells: 5, ns: 6 },
+        ClusterRecord::NodeSeen { node: 2, name: "n1".into() },
+        ClusterRecord::NodeUp { node: 2 },
+        ClusterRecord::NodeLost { node: 2 },
+        ClusterRecord::NodeDrain { node: 2, drain: true, reason: "disk".into() },
+        ClusterRecord::LeaseTold { lease_ns: 60_000_000_000 },
+        ClusterRecord::NodeHome { node: 2, home: [5; 16] },
+        ClusterRecord::NodeForgotten { node: 2 },
+        ClusterRecord::JobBegan { job: 7, at: 5 },
+        ClusterRecord::JobOver { state: None, job: 7, at: 9, reason: "n1: no".into() },
+        ClusterRecord::Axis { boot: *b"0123456789abcdef", offset_ns: 3 },
+        ClusterRecord::Allocation {
+            allocation: 8,
+            key: [0xee; 16],
+            uid: 1000,
+            resource_request: std::sync::Arc::new(AllocationRequest {
+                cores: 4,
+                time_limit_ns: Some(5),
+                ..AllocationRequest::default()
+            }),
+        },
+        ClusterRecord::AllocationHolds {
+            allocation: 8,
+            node: 2,
+            cpus: CpuSet::from_iter([0, 65]),
+            devices: Vec::new(),
+        },
+        ClusterRecord::AllocationBegan { allocation: 8, at: 9 },
+        ClusterRecord::AllocationFreed { allocation: 8 },
+        ClusterRecord::AllocationEnded { allocation: 8 },
+        ClusterRecord::WaitOver { job: 7, after: After::new(When::AfterOk, 6) },
+        ClusterRecord::Changed {
+            job: 7,
+            change: Box::new(Change {
+                held: Some(Hold::ByUser),
+                name: Some("ocean".into()),
+                ..Change::default()
+            }),
+        },
+        ClusterRecord::Requeued { job: 7 },
+        ClusterRecord::FilesKept { job: 7 },
+        ClusterRecord::Paused { job: 7, until: 9, ns: 2 },
+        ClusterRecord::Interrupted { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
+        ClusterRecord::Rerun { job: 7, subtask: SubtaskId(1) },
+        ClusterRecord::Preempted {
+            job: 7,
+            subtask: Some(SubtaskId(1)),
+            by: 8,
+            at: 9,
+            lost_ms: 10,
+            attempt: None,
+        },
+        ClusterRecord::Preempted {
+            job: 7,
+            subtask: Some(SubtaskId(1)),
+            by: 8,
+            at: 9,
+            lost_ms: 10,
+            attempt: Some(Attempt(2)),
+        },
+        ClusterRecord::StopNoted {
+            job: 7,
+            note: StopNote::Known { subtask: SubtaskId(1), attempt: Attempt(2) },
+        },
+        ClusterRecord::StopNoted {
+            job: 7,
+            note: StopNote::Cancelled { subtask: SubtaskId(1), attempt: Attempt(2) },
+        },
+        ClusterRecord::StopNoted { job: 7, note: StopNote::EndedFirst { subtask: None } },
+        ClusterRecord::PreemptionBar { job: 7, subtask: Some(SubtaskId(1)), is_barred: true },
+        ClusterRecord::Restored { last_job: 9, attempts: 2 },
+        ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
+        ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(JobEndState::NodeFailed) },
+        ClusterRecord::StepLost { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
+    ]
+}
+
+fn to_spaced_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
+}
+
+/// Reads the `TYPE: bytes` lines from docs/formats/journal-format.md.
+fn documented_bytes() -> Vec<String> {
+    let page = include_str!("../../../../docs/formats/journal-format.md");
+    let from = page.split("<!-- scheduler's records, held to the code by a test -->").nth(1).unwrap();
+    let lines =
+        from.lines().skip_while(|line| !line.starts_with("    ")).take_while(|line| line.starts_with("    "));
+    lines.map(|line| line.trim().to_owned()).collect()
+}
+
+#[test]
+fn time_record_encoding_is_stable() {
+    let (long, short) = (|it: i64| it.to_le_bytes().to_vec(), |it: u32| it.to_le_bytes().to_vec());
+    let gap = |error_ns| ClusterRecord::AxisGap { from: 1, until: 2, error_ns };
+    let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)] };
+    for (record, kind, bytes) in [
+        (
+            ClusterRecord::NodeBooted { node: 3, boot: [4; 16], at: 9 },
+            76,
+            vec![short(3), vec![4; 16], long(9)],
+        ),
+        (gap(None), 77, vec![long(1), long(2), vec![0]]),
+        (gap(Some(-3)), 77, vec![long(1), long(2), vec![1], long(-3)]),
+        (down, 78, vec![long(7), long(9), short(2), short(1), short(5)]),
+    ] {
+        assert_eq!(encode(&record), [(kind, bytes.concat())]);
+        assert_eq!(decode(kind, &bytes.concat()).unwrap(), record);
+    }
+}
+
+#[test]
+fn record_encoding_matches_documentation() {
+    let mut made = Vec::new();
+    for record in sample_records() {
+        let encoded = encode(&record);
+        let [(kind, payload)] = &encoded[..] else { panic!("{record:?} is several") };
+        assert_eq!(decode(*kind, payload).unwrap(), record);
+        for (i, line) in payload.chunks(16).enumerate() {
+            let kind = if i == 0 { format!("{kind}:") } else { "   ".into() };
+            made.push(format!("{kind} {}", to_spaced_hex(line)).trim().to_owned());
+        }
+    }
+    assert_eq!(made, documented_bytes(), "docs/formats/journal-format.md should have\n{}", made.join("\n"));
+}
+
+#[test]
+fn truncated_or_corrupt_records_never_panic() {
+    for record in sample_records() {
+        let (kind, payload) = encode(&record).remove(0);
+        for end in 0..payload.len() {
+            if let Ok(other) = decode(kind, &payload[..end]) {
+                assert_ne!(other, record);
+            }
+        }
+        for at in 0..payload.len() {
+            let mut other = payload.clone();
+            for value in [0, 1, 0x7f, 0xff] {
+                other[at] = value;
+                let _ = (decode(kind, &other), describe(kind, &other));
+            }
+        }
+    }
+    assert!(decode(15, &[]).is_err() && decode(99, &[]).is_err());
+}
+
+fn push(
+    assembler: &mut DecisionAssembler,
+    kind: u16,
+    payload: &[u8],
+) -> Result<Option<ClusterRecord>, DecodeError> {
+    assembler.push(JournalRecordRef { seq: 1, epoch: 1, kind, payload })
+}
+
+#[test]
+fn large_submission_is_split_and_reassembled() {
+    let long = submitted(&vec![5; 3 * PAYLOAD_BYTES_MAX]);
+    let pieces = encode(&long);
+    assert_eq!(
+        pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
+        [PIECE_KIND, PIECE_KIND, PIECE_KIND, LAST_PIECE_KIND]
+    );
+    assert!(pieces.iter().all(|(_, payload)| payload.len() <= PAYLOAD_BYTES_MAX));
+    let assembler = &mut DecisionAssembler::default();
+    let mut got = Vec::new();
+    for (kind, payload) in &pieces {
+        got.extend(push(assembler, *kind, payload).unwrap());
+    }
+    assert_eq!(got, std::slice::from_ref(&long));
+    // The writer was killed midway: these pieces are discarded.
+    push(assembler, pieces[0].0, &pieces[0].1).unwrap();
+    assert_eq!(push(assembler, TYPE_EPOCH, &[]), Ok(None));
+    assert!(push(assembler, pieces[1].0, &pieces[1].1).is_err(), "a piece without those before it");
+    let mut again = Vec::new();
+    for (kind, payload) in &pieces {
+        again.extend(push(assembler, *kind, payload).unwrap());
+    }
+    assert_eq!(again, [long]);
+}
+
+#[test]
+fn dump_describes_every_record_type() {
+    let described = |record: &ClusterRecord| {
+        let (kind, payload) = encode(record).remove(0);
+        describe(kind, &payload)
+    };
+    let names: Vec<_> = sample_records().iter().map(|record| described(record).name).collect();
+    let wanted = [
+        "submitted",
+        "job",
+        "job",
+        "forgotten",
+        "charged",
+        "timed",
+        "node-seen",
+        "node-up",
+        "node-lost",
+        "node-drain",
+        "lease-told",
+        "node-home",
+        "node-forgotten",
+        "job-began",
+        "job-over",
+        "axis",
+        "allocation",
+        "allocation-holds",
+        "allocation-began",
+        "allocation-freed",
+        "allocation-ended",
+        "wait-over",
+        "changed",
+        "requeued",
+        "files-kept",
+        "paused",
+        "interrupted",
+        "rerun",
+        "preempted",
+        "preempted",
+        "stop-noted",
+        "stop-noted",
+        "stop-noted",
+        "preemption-bar",
+        "restored",
+        "allocation-drops",
+        "job-over",
+        "step-lost",
+    ];
+    assert_eq!(names, wanted);
+    let fields = described(&sample_records()[1]).fields;
+    assert_eq!(fields[1].1, json!("Granted { subtask: SubtaskId(3), attempt: Attempt(1) }"));
+    assert_eq!(describe(99, &[1]).name, "type-99");
+}

@@ -1,0 +1,112 @@
+//! Sends large fence replies in pieces. All nodes are served from one copy, and each gets its next piece only when its
+//! socket has taken all other messages. So memory does not grow with the nodes, and lease renewals pass between the
+//! pieces.
+
+use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::{Daemon, clock};
+use dc_model::cluster::ToNode;
+use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
+use dc_model::{JobUuid, Tick};
+use dcsched_core::cluster::NodeId;
+use std::collections::BTreeMap;
+
+pub const PIECE_BYTES: usize = 64 << 10;
+/// No more pieces are queued while the connections together hold this many bytes of them.
+const QUEUED_BYTES_MAX: usize = 32 << 20;
+/// How long an answer is kept after its last use, for nodes that have lost a piece.
+const RETENTION_NS: u64 = 60_000_000_000;
+
+#[derive(Debug)]
+struct FenceDelivery {
+    piece_bytes: usize,
+    sent_bytes: usize,
+    /// The bytes of the last piece, until the socket has taken them.
+    queued_bytes: usize,
+    /// The connection on which the first piece was sent.
+    connection: Option<ConnectionId>,
+}
+
+impl FenceDelivery {
+    fn new(part: &MpiFence) -> Self {
+        let piece_bytes = if part.accepts_chunks { PIECE_BYTES } else { MpiFence::UNCHUNKED_BYTES_MAX };
+        Self { piece_bytes, sent_bytes: 0, queued_bytes: 0, connection: None }
+    }
+
+    fn next_piece(&mut self, answer: &MpiFence) -> MpiFence {
+        let (before, length) = (self.sent_bytes, answer.bytes.len());
+        self.sent_bytes = length.min(before + self.piece_bytes);
+        self.queued_bytes = self.sent_bytes - before;
+        let piece =
+            MpiFence::unchunked(answer.id, answer.nodes, answer.bytes[before..self.sent_bytes].to_vec());
+        MpiFence { bytes_before: before as u32, bytes_after: (length - self.sent_bytes) as u32, ..piece }
+    }
+}
+
+#[derive(Debug)]
+struct LargeFenceReply {
+    job: JobUuid,
+    whole: MpiFence,
+    deliveries: BTreeMap<NodeId, FenceDelivery>,
+    last_used: Tick,
+}
+
+#[derive(Default, Debug)]
+pub struct LargeFenceReplies(Vec<LargeFenceReply>);
+
+impl LargeFenceReplies {
+    /// Starts sending a reply to the senders of these parts.
+    pub fn add(&mut self, job: JobUuid, whole: MpiFence, parts: &BTreeMap<NodeId, MpiFence>) {
+        let deliveries = parts.iter().map(|(node, part)| (*node, FenceDelivery::new(part))).collect();
+        self.0.push(LargeFenceReply { job, whole, deliveries, last_used: 0 });
+    }
+
+    /// Resends the reply to this part, unless it is on its way. Returns whether the reply is still stored.
+    pub fn resend(&mut self, job: JobUuid, node: NodeId, part: &MpiFence) -> bool {
+        let answer = self.0.iter_mut().find(|answer| (answer.job, answer.whole.id) == (job, part.id));
+        answer.map(|answer| answer.deliveries.entry(node).or_insert(FenceDelivery::new(part))).is_some()
+    }
+
+    pub fn forget(&mut self, job: JobUuid, is_over: impl Fn(MpiFenceId) -> bool) {
+        self.0.retain(|answer| answer.job != job || !is_over(answer.whole.id));
+    }
+}
+
+impl Daemon {
+    /// Queues a piece for each node that is ready for one; returns whether there was any.
+    pub(crate) fn send_fence_pieces(&mut self) -> bool {
+        let (LargeFenceReplies(mut answers), now) =
+            (std::mem::take(&mut self.fences.large_replies), clock::now());
+        let mut queued_bytes = 0;
+        for answer in answers.iter_mut().filter(|answer| !answer.deliveries.is_empty()) {
+            answer.last_used = now;
+            answer.deliveries.retain(|node, delivery| {
+                // After a lost connection the node asks again.
+                let Some(&connection) = self.node_connections.get(node) else { return false };
+                if self.connections.get(connection).is_some_and(|connection| connection.is_drained()) {
+                    delivery.queued_bytes = 0;
+                }
+                let is_done = delivery.sent_bytes == answer.whole.bytes.len() && delivery.queued_bytes == 0;
+                *delivery.connection.get_or_insert(connection) == connection && !is_done
+            });
+            queued_bytes += answer.deliveries.values().map(|delivery| delivery.queued_bytes).sum::<usize>();
+        }
+        let mut has_sent = false;
+        for LargeFenceReply { job, whole, deliveries, .. } in &mut answers {
+            for (node, delivery) in deliveries {
+                let connection = delivery.connection.and_then(|connection| self.connections.get(connection));
+                if queued_bytes < QUEUED_BYTES_MAX
+                    && connection.is_some_and(|connection| connection.is_drained())
+                {
+                    let mut frames = Vec::new();
+                    ToStarter::FenceComplete(delivery.next_piece(whole)).encode(&mut frames);
+                    self.send_to_node(*node, &ToNode::StarterFrames { job: *job, frames });
+                    queued_bytes += delivery.queued_bytes;
+                    has_sent = true;
+                }
+            }
+        }
+        answers.retain(|answer| now < answer.last_used + RETENTION_NS);
+        self.fences.large_replies = LargeFenceReplies(answers);
+        has_sent
+    }
+}

@@ -1,0 +1,47 @@
+//! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
+
+use crate::daemon::Daemon;
+use dc_model::wire::ToStarter;
+use dc_model::{Attempt, JobUuid, StopReason, SubtaskId};
+use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::job::JobPhase;
+
+impl Daemon {
+    pub(crate) fn send_rerun_notice(
+        &mut self,
+        node: NodeId,
+        id: JobId,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    ) {
+        let Some(view) = self.core.job(id) else { return };
+        let Some(lost) = view.interruption(subtask) else { return };
+        let (here, there) = (self.node_name(node), self.node_name(lost.node));
+        let text = format!("rerun {} of job {id} on {here}: the run on {there} was interrupted", lost.reruns);
+        self.queue_for_starter(node, view.uuid(), &ToStarter::StderrNotice { subtask, attempt, text });
+    }
+
+    pub(crate) fn send_stop_notice(
+        &mut self,
+        node: NodeId,
+        job: JobUuid,
+        subtask: SubtaskId,
+        attempt: Attempt,
+    ) {
+        let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) else { return };
+        let text = match (view.phase(), view.node_of_lost_step(subtask, attempt)) {
+            (JobPhase::Stopping(StopReason::TimeLimit), _) if view.is_script() => {
+                format!("job {} has reached its time limit (-t), and is stopped", view.id)
+            }
+            (JobPhase::Running, Some(lost)) => {
+                let then = match view.resource_request().no_requeue {
+                    true => "it does not run again (--no-requeue)",
+                    false => "it runs again from its beginning",
+                };
+                format!("job {} is stopped: an srun step has lost {}; {then}", view.id, self.node_name(lost))
+            }
+            _ => return,
+        };
+        self.queue_for_starter(node, job, &ToStarter::StderrNotice { subtask, attempt, text });
+    }
+}

@@ -1,0 +1,100 @@
+//! The messages of preemption: requests to save, the fetching of checkpoints, and the lines for the victim's user.
+
+use crate::daemon::Daemon;
+use dc_model::cluster::ToNode;
+use dc_model::wire::ToStarter;
+use dc_model::{Attempt, JobUuid, SubtaskId, VERSION_6};
+use dcsched_core::cluster::{JobId, NodeId};
+use tracing::info;
+
+impl Daemon {
+    fn supports_version_6(&self, node: NodeId) -> bool {
+        self.node_facts.get(&node).is_some_and(|facts| facts.version >= VERSION_6)
+    }
+
+    pub(crate) fn request_checkpoint(
+        &mut self,
+        node: NodeId,
+        job: JobUuid,
+        (subtask, attempt): (SubtaskId, Attempt),
+        within_ns: u64,
+    ) {
+        const SIGCONT: u8 = 18;
+        let request = match self.supports_version_6(node) {
+            true => ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 },
+            // An older node does not answer, so its ranks get the whole grace period.
+            false => ToStarter::Signal {
+                signal: SIGCONT,
+                only: Some(subtask),
+                leaders_only: true,
+                wants_checkpoint: true,
+            },
+        };
+        self.queue_for_starter(node, job, &request);
+    }
+
+    /// Notifies the user of a preempted job. The messages that stop the job follow.
+    pub(crate) fn notify_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
+        info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
+        let Some(view) = self.core.job(id) else { return };
+        let Some(job) = view.job() else { return };
+        let (uuid, is_script) = (view.uuid(), view.is_script());
+        let running = match subtask {
+            Some(subtask) => job.running(subtask).cloned().into_iter().collect(),
+            None => job.all_running(),
+        };
+        let who = match subtask
+            .map(|it| (it, job.spec().options.array.as_ref().and_then(|array| array.index(it))))
+        {
+            Some((_, Some(index))) => format!("task {id}_{index}"),
+            Some((subtask, None)) => format!("subtask {subtask} of job {id}"),
+            None => format!("job {id}"),
+        };
+        let then = match is_script && view.resource_request().no_requeue {
+            true => "it does not run again (--no-requeue)",
+            false if job.protects_files() => "it starts again only if it has written no files (--restarts)",
+            false => "it starts again when cores are free",
+        };
+        let text = format!("{who} is preempted by job {by}; {then}");
+        for it in running.iter().filter(|_| is_script) {
+            let remark =
+                ToStarter::StderrNotice { subtask: it.subtask, attempt: it.attempt, text: text.clone() };
+            self.queue_for_starter(it.placement.node, uuid, &remark);
+        }
+        if let Some(first) = running.first().filter(|_| !is_script) {
+            self.send_notice(first.placement.node, uuid, &text);
+        }
+    }
+
+    /// Has the node fetch checkpoints before a preempted subtask or MPI job is launched there. `prints_notice`: this
+    /// subtask writes the notice to a detached job's output.
+    pub(crate) fn prepare_restart_after_preemption(
+        &mut self,
+        node: NodeId,
+        id: JobId,
+        (subtask, attempt): (SubtaskId, Attempt),
+        prints_notice: bool,
+    ) {
+        // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
+        let is_restored = id <= self.core.last_job_at_restore();
+        let Some(view) = self
+            .core
+            .job(id)
+            .filter(|view| (is_restored || view.preemptions().count > 0) && attempt > Attempt(1))
+        else {
+            return;
+        };
+        let (uuid, past) = (view.uuid(), view.preemptions());
+        let was_stopped =
+            past.count > 0 && (past.subtasks.is_empty() || past.subtasks.contains_key(&subtask));
+        if prints_notice && was_stopped && view.resource_request().detached && !view.is_script() {
+            let text =
+                format!("job {id} was preempted by job {}, and goes on on {}", past.by, self.node_name(node));
+            self.queue_for_starter(node, uuid, &ToStarter::StderrNotice { subtask, attempt, text });
+        }
+        if self.supports_version_6(node) {
+            self.broadcast_addresses_now();
+            self.send_to_node(node, &ToNode::FetchCheckpoints { job: uuid });
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Slurm's environment variables that depend on where a script or step runs. They are sent with each launch; the
+//! submitting command sets all others.
+
+use crate::daemon::Daemon;
+use dc_model::GresDevice;
+use dc_model::args::encode_variable_entry;
+use dc_model::job::{Array, JobRecord};
+use dc_model::node::gres::GPU;
+use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, format_counts, job_id};
+use dc_model::syntax::hostlist;
+use dc_model::wire::{AttemptLaunch, GangLaunch};
+use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::job::launch_order;
+
+type SlurmVariables = Vec<(&'static str, String)>;
+
+fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
+    let found = record.env.iter().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+    std::str::from_utf8(found?).ok()
+}
+
+/// The variables for a node's name and GPUs. `list` names the variable that lists the GPUs.
+fn node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
+    let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
+    let gpus: Vec<String> =
+        devices.iter().filter(|it| it.kind == GPU).map(|it| it.index.to_string()).collect();
+    if !gpus.is_empty() {
+        variables.extend([("SLURM_GPUS_ON_NODE", gpus.len().to_string()), (list, gpus.join(","))]);
+    }
+    variables
+}
+
+/// Adds the variables at the front, because the entry with a task's index must stay last.
+fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
+    launch.args.splice(..0, variables.iter().map(|(name, value)| encode_variable_entry(name, value)));
+}
+
+impl Daemon {
+    /// The variables of a script or task on `node` that its record lacks.
+    fn script_variables(
+        &self,
+        (id, task): (JobId, Option<u32>),
+        node: NodeId,
+        record: &JobRecord,
+    ) -> SlurmVariables {
+        let (nodes, number) = (self.core.nodes_of_script(id, node), job_id(id, task).to_string());
+        let list = hostlist::compress(nodes.iter().map(|(node, _)| self.node_name(*node)));
+        let cores = || nodes.iter().map(|(_, cores)| *cores);
+        let each: u32 = value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
+        let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
+        variables
+            .extend(["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE].map(|name| (name, number.clone())));
+        variables.extend(
+            ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "DC_JOB_NODELIST"].map(|name| (name, list.clone())),
+        );
+        // The record has these unless the nodes are whole.
+        variables.extend([
+            ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
+            ("SLURM_JOB_CPUS_PER_NODE", format_counts(cores())),
+            ("SLURM_TASKS_PER_NODE", format_counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
+        ]);
+        if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
+            variables.extend([
+                (
+                    "SLURM_JOB_PARTITION",
+                    Some(&*wants.scheduling.queue)
+                        .filter(|it| !it.is_empty())
+                        .unwrap_or(DEFAULT_PARTITION)
+                        .to_owned(),
+                ),
+                ("SLURM_JOB_ACCOUNT", wants.scheduling.account.clone()),
+                ("SLURM_JOB_QOS", wants.policy().qos.clone()),
+                ("SLURM_JOB_RESERVATION", wants.policy().reservation.clone()),
+            ]);
+        }
+        variables.retain(|(name, text)| !text.is_empty() && value(record, name).is_none());
+        variables
+    }
+
+    pub(crate) fn add_script_variables(
+        &self,
+        id: JobId,
+        node: NodeId,
+        record: &JobRecord,
+        launch: &mut AttemptLaunch,
+    ) {
+        // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
+        if self.core.job(id).is_some_and(|view| view.is_script()) && value(record, "SLURM_PROCID").is_some() {
+            let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+            let mut variables = self.script_variables((id, task), node, record);
+            let reruns =
+                self.core.job(id).and_then(|view| view.interruption(launch.subtask)).map(|it| it.reruns);
+            variables.extend(reruns.filter(|it| *it > 0).map(|it| ("SLURM_RESTART_COUNT", it.to_string())));
+            variables.extend(node_variables(
+                self.node_name(node),
+                &launch.resources.devices,
+                "SLURM_JOB_GPUS",
+            ));
+            prepend_variables(launch, &variables);
+        }
+    }
+
+    /// Adds Slurm's step variables to each rank. `nodes` has the node of each task.
+    pub(crate) fn add_step_variables(
+        &self,
+        id: JobId,
+        node: NodeId,
+        nodes: &[NodeId],
+        gang: &mut GangLaunch,
+    ) {
+        let Some(step) = self.core.job(id).and_then(|view| view.resource_request().step.as_ref()) else {
+            return;
+        };
+        let (nodes, tasks) = (launch_order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
+        let mut devices: Vec<GresDevice> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
+        devices.sort();
+        devices.dedup();
+        let mut shared = node_variables(self.node_name(node), &devices, "SLURM_STEP_GPUS");
+        shared.extend([
+            ("SLURM_STEP_ID", step.number.to_string()),
+            ("SLURM_STEPID", step.number.to_string()),
+            ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| self.node_name(*node)))),
+            ("SLURM_NODEID", nodes.iter().position(|it| *it == node).unwrap_or(0).to_string()),
+            ("SLURM_GTIDS", tasks().map(|task| task.rank.to_string()).collect::<Vec<_>>().join(",")),
+            ("SLURM_CPUS_ON_NODE", self.core.cores_on(id, node).to_string()),
+        ]);
+        for (local, task) in gang.ranks.iter_mut().flatten().enumerate() {
+            if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {
+                let mut bits = (0..u64::BITS).map(|bit| mask >> bit & 1 == 1);
+                task.resources.devices.retain(|device| device.kind != GPU || bits.next() == Some(true));
+            }
+            prepend_variables(task, &shared);
+            prepend_variables(
+                task,
+                &vec![("SLURM_PROCID", task.rank.to_string()), ("SLURM_LOCALID", local.to_string())],
+            );
+        }
+    }
+
+    /// Slurm's variables of a running script, for commands outside of it; a zero byte follows each.
+    pub(crate) fn running_script_variables(
+        &mut self,
+        uid: u32,
+        id: JobId,
+        task: Option<u32>,
+    ) -> Result<String, String> {
+        let is_own = self.core.job(id).is_some_and(|view| view.uid() == uid);
+        let at = self.core.placement_of(id, task).filter(|_| is_own).map(|at| at.node);
+        let found = at.and_then(|node| Some((node, self.job_cache.decoded(&self.core, id)?)));
+        let (node, described) = found.ok_or("Invalid job id specified")?;
+        let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
+        let stored = stored.map(|var| String::from_utf8_lossy(var) + "\0");
+        let mut placed = self.script_variables((id, task), node, &described.record);
+        let held = self.core.job(id).and_then(|view| view.resource_request().own_allocation.as_ref());
+        let gpus = held.map_or(&described.record.options.resources, |holds| &holds.resources).get(GPU);
+        placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
+        Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())
+    }
+}

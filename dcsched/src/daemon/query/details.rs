@@ -1,0 +1,268 @@
+//! Answers queries for job details, page by page, and for the cluster's settings.
+
+use super::rows;
+use crate::daemon::net::authorization;
+use crate::daemon::net::authorization::{Permission, Principal};
+use crate::daemon::{Daemon, clock};
+use dc_model::cluster::query::detail::{
+    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED,
+};
+use dc_model::cluster::{ResourceRequest, ToClient};
+use dc_model::job::{Array, JobRecord, OutputTarget, SUBTASKS_MAX, StdinOption};
+use dc_model::{SubtaskId, Tick};
+use dcsched_core::cluster::{JobId, JobView, UNMET_DEPENDENCY_PREFIX, is_large_job};
+use dcsched_core::job::{JobPhase, SubtaskPhase};
+use std::collections::BTreeSet;
+
+/// A page ends with the job that takes it above this estimated size.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// The scheduler's tick and the date, read at the same moment.
+#[derive(Clone, Copy)]
+struct ClockReading {
+    tick: Tick,
+    unix_ms: u64,
+}
+
+impl ClockReading {
+    fn to_unix_ms(self, tick: Tick) -> u64 {
+        (self.unix_ms + tick / 1_000_000).saturating_sub(self.tick / 1_000_000)
+    }
+}
+
+fn estimated_bytes(job: &JobDetail) -> usize {
+    let nodes = &job
+        .resource_request
+        .own_allocation
+        .as_ref()
+        .map_or(&job.resource_request.nodes, |holds| &holds.nodes);
+    let names =
+        nodes.only.len() + nodes.except.len() + job.runs.iter().map(|run| run.nodes.len()).sum::<usize>();
+    let waits = job.resource_request.waits.after.len();
+    250 + job.name.len() + 64 * job.runs.len() + 16 * (names + waits) + job.files.as_ref().map_or(0, |_| 1000)
+}
+
+fn files(record: &JobRecord) -> Box<JobRecordDetail> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let output = |to: &Option<OutputTarget>| match to {
+        Some(OutputTarget::File(pattern)) => text(pattern),
+        _ => String::new(),
+    };
+    let streams = &record.options.streams;
+    let number = |prefix: &[u8]| {
+        let value = record.env.iter().find_map(|entry| entry.strip_prefix(prefix));
+        value.and_then(|value| text(value).parse().ok()).unwrap_or(0)
+    };
+    Box::new(JobRecordDetail {
+        tasks: (!record.is_abridged()).then(|| (number(b"SLURM_NTASKS="), number(b"SLURM_CPUS_PER_TASK="))),
+        program: record.kernel.path.to_string_lossy().into_owned(),
+        cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
+        stdin: if let StdinOption::File(pattern) = &streams.stdin { text(pattern) } else { String::new() },
+        stdout: output(&streams.stdout),
+        stderr: output(&streams.stderr),
+    })
+}
+
+/// Returns Slurm's reason for a job's end, where the job's state does not show it.
+pub(crate) fn cause_of_end(view: &JobView<'_>) -> &'static str {
+    if view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX) { NEVER_SATISFIED } else { "" }
+}
+
+impl Daemon {
+    pub(crate) fn job_details_page(
+        &self,
+        version: u16,
+        principal: Principal,
+        request: u64,
+        selection: &JobDetailFilter,
+    ) -> ToClient {
+        let now = ClockReading { tick: clock::now(), unix_ms: clock::unix_ms() };
+        let ids: BTreeSet<JobId> = selection.ids.iter().copied().collect();
+        let uids: BTreeSet<u32> = selection.uids.iter().copied().collect();
+        let names: BTreeSet<&str> = selection.names.iter().map(String::as_str).collect();
+        let is_selected = |view: &JobView<'_>| {
+            let outer = view.resource_request().allocation;
+            (selection.include_ended || view.status().is_none())
+                && (selection.include_steps || outer.is_none())
+                && (ids.is_empty() || ids.contains(&view.id) || outer.is_some_and(|id| ids.contains(&id)))
+                && (uids.is_empty() || uids.contains(&view.uid()))
+                && (names.is_empty() || names.contains(self.job_cache.name(view.uuid())))
+        };
+        let candidates: Box<dyn Iterator<Item = JobId>> = match ids.is_empty() || selection.include_steps {
+            true => Box::new(self.core.jobs().skip_while(|id| *id < selection.first_id)),
+            false => Box::new(ids.range(selection.first_id..).copied()),
+        };
+        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        for view in candidates.filter_map(|id| self.core.job(id)).filter(is_selected) {
+            if bytes > PAGE_BYTES {
+                return ToClient::Details { request, jobs, next: view.id };
+            }
+            let has_files = selection.include_files
+                && authorization::is_authorized(
+                    self.own_uid,
+                    principal,
+                    Permission::Attach,
+                    Some(view.uid()),
+                );
+            let mut job = self.job_detail(&view, has_files, now);
+            if version < dc_model::VERSION_7 {
+                // An older command cannot read these fields.
+                (job.resource_request.no_kill, job.resource_request.array_task) = (false, None);
+            }
+            bytes += estimated_bytes(&job);
+            jobs.push(job);
+        }
+        ToClient::Details { request, jobs, next: 0 }
+    }
+
+    fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: ClockReading) -> JobDetail {
+        let (id, wants) = (view.id, view.resource_request());
+        let array = self.job_cache.arrays.get(&id);
+        let needs_record =
+            has_files || view.job().is_none() && (array.is_some() || wants.own_allocation.is_none());
+        let needs_full_record = has_files && !is_large_job(self.job_cache.job_size(id).subtasks as usize);
+        let decode = if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_needs };
+        let record = needs_record.then(|| decode(&view.record()).ok()).flatten();
+        let options = view.job().map(|job| &job.spec().options).or(record.as_ref().map(|it| &it.options));
+        let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);
+        let resources =
+            wants.own_allocation.as_ref().map(|it| &it.resources).or(options.map(|it| &it.resources));
+        let ranks = self.job_cache.job_size(id).ranks;
+        let mut shown = ResourceRequest { inputs: Vec::new(), resume_state: Vec::new(), ..wants.clone() };
+        if !wants.policy().queues.is_empty() {
+            [shown.scheduling.queue, _] = self.queue_and_account_labels(id).unwrap_or_default();
+        }
+        JobDetail {
+            id,
+            uid: view.uid(),
+            name: rows::truncate_text(self.job_cache.name(view.uuid())),
+            resource_request: Box::new(shown),
+            is_array: array.is_some(),
+            ranks,
+            resources: resources.cloned().unwrap_or_default(),
+            priority: self.core.job_priority(id),
+            submitted_ms: now.to_unix_ms(wants.scheduling.submitted),
+            begin_ms: wants.waits.begin_ns.map_or(0, |tick| now.to_unix_ms(tick)),
+            limit_ms: match array {
+                Some(_) => u64::from(task_s.unwrap_or(0)) * 1000,
+                None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
+            },
+            files: record.as_ref().filter(|_| has_files).map(files),
+            runs: match array {
+                Some(_) if view.status().is_some() => Vec::new(),
+                Some(array) => self.runs_of_tasks(view, array, ranks, now),
+                None => vec![self.run_of_job(view, now)],
+            },
+        }
+    }
+
+    /// The state of a job or task whose processes exist.
+    fn running_state(&self, view: &JobView<'_>) -> &'static str {
+        match view.phase() {
+            _ if view.resource_request().waits.is_requeued => "stopping",
+            JobPhase::Stopping(_) => "stopping",
+            _ if self.suspended_jobs.contains(&view.id) => "suspended",
+            _ => "running",
+        }
+    }
+
+    fn run_of_job(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
+        let state = match rows::state(view) {
+            // A script keeps its allocation while its node reconnects.
+            "waiting" if view.is_script() && view.first_launch().is_some() => self.running_state(view),
+            "running" => self.running_state(view),
+            state => state,
+        };
+        let waits = state == "waiting";
+        let nodes = if waits { Vec::new() } else { self.core.nodes_in_use(view.id) };
+        let started = view.first_launch().or((!nodes.is_empty()).then_some(now.tick)).filter(|_| !waits);
+        JobRunDetail {
+            tasks: None,
+            state: state.to_owned(),
+            cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_end(view) }.to_owned(),
+            signal: 0,
+            status: view.status().unwrap_or(0),
+            cores: match nodes.iter().map(|(_, cores)| cores).sum() {
+                0 => view.resource_request().scheduling.cores_min,
+                cores => cores,
+            },
+            nodes: nodes.into_iter().map(|(node, _)| self.node_name(node)).collect(),
+            started_ms: started.map_or(0, |tick| now.to_unix_ms(tick)),
+            ended_ms: view.status().and(view.ended_at()).map_or(0, |tick| now.to_unix_ms(tick)),
+            elapsed_ms: started
+                .map_or(0, |at| view.ended_at().unwrap_or(now.tick).saturating_sub(at) / 1_000_000),
+            restarts: u32::try_from(view.reruns()).unwrap_or(u32::MAX),
+        }
+    }
+
+    fn runs_of_tasks(
+        &self,
+        view: &JobView<'_>,
+        array: &Array,
+        at_once: u32,
+        now: ClockReading,
+    ) -> Vec<JobRunDetail> {
+        let wants = view.resource_request();
+        let at_once = wants.policy().lanes_or(at_once);
+        let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
+        let (mut runs, mut waiting) = (Vec::new(), Vec::new());
+        let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
+        for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
+            let state = match entry.phase {
+                SubtaskPhase::Waiting | SubtaskPhase::Granted => {
+                    waiting.push(index);
+                    continue;
+                }
+                SubtaskPhase::Computing if view.is_cancelled(subtask) => "stopping",
+                SubtaskPhase::Computing => self.running_state(view),
+                _ => continue,
+            };
+            let since = self
+                .aux_state
+                .ledger
+                .running_attempt(view.id, subtask)
+                .map_or(now.tick, |attempt| attempt.since);
+            runs.push(JobRunDetail {
+                tasks: Array::from_indices(vec![index]).ok(),
+                state: state.to_owned(),
+                nodes: self.node_names_of_task(view.id, entry.node),
+                cores,
+                started_ms: now.to_unix_ms(since),
+                elapsed_ms: now.tick.saturating_sub(since) / 1_000_000,
+                restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns),
+                ..JobRunDetail::default()
+            });
+        }
+        let tasks =
+            if view.job().is_some() { Array::from_indices(waiting).ok() } else { Some(array.clone()) };
+        if tasks.is_some() {
+            let is_at_limit = runs.len() >= at_once as usize;
+            let cause = match self.core.slurm_reason_code(view.id) {
+                "Priority" | "Resources" if is_at_limit => "JobArrayTaskLimit",
+                cause => cause,
+            };
+            let state = if matches!(view.phase(), JobPhase::Stopping(_)) { "cancelled" } else { "waiting" };
+            runs.push(JobRunDetail {
+                tasks,
+                state: state.to_owned(),
+                cause: cause.to_owned(),
+                cores,
+                ..JobRunDetail::default()
+            });
+        }
+        runs
+    }
+
+    pub(crate) fn cluster_setup(&self, uid: u32) -> ClusterInfo {
+        ClusterInfo {
+            name: self.settings.name.clone(),
+            min_job_age_ms: self.settings.min_job_age.as_millis() as u64,
+            lease_ms: self.settings.lease_ms(),
+            jobs_max: self.settings.core.jobs_max as u64,
+            tasks_max: self.settings.subtasks_max.min(SUBTASKS_MAX.into()),
+            accounts: self.core.accounts_of_user(uid),
+            queue: self.core.default_queue(uid),
+            now_ms: clock::unix_ms(),
+        }
+    }
+}

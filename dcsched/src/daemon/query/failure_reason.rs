@@ -1,0 +1,67 @@
+//! Why a job has failed, in one line: its node's message, or how its first failed subtask ended.
+
+use crate::daemon::Daemon;
+use dc_model::{LaunchStage, Outcome, SubtaskId, exit};
+use dc_sys::files::escaped;
+use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::job::SubtaskPhase;
+use std::io::Error;
+
+impl Daemon {
+    /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
+    pub(crate) fn failure_reason(&mut self, id: JobId) -> String {
+        let Some(view) = self.core.job(id) else { return String::new() };
+        if view.status().is_none_or(|status| status == exit::OK) {
+            return String::new();
+        }
+        if !view.end_reason().is_empty() {
+            return view.end_reason().to_owned();
+        }
+        if let Some(line) = self.job_cache.failure_reasons.get(&id) {
+            return line.clone();
+        }
+        let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
+        let line = self
+            .first_failure(&view)
+            .or_else(|| (view.status() == Some(exit::DC_ERROR)).then(by_command))
+            .unwrap_or_default();
+        self.job_cache.failure_reasons.insert(id, line.clone());
+        line
+    }
+
+    fn first_failure(&self, view: &JobView<'_>) -> Option<String> {
+        let durable = view.archived()?.decode().ok()?;
+        let mut failed =
+            (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
+        let (subtask, entry) = failed.next()?;
+        let outcome = entry.last_outcome.or_else(|| durable.gang.as_ref()?.last_outcome)?;
+        let record = dc_spool::job::decode(&view.record()).ok()?;
+        let how = match outcome {
+            Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => {
+                format!(
+                    "cannot execute {}: {}",
+                    escaped(record.program_of(SubtaskId(subtask))),
+                    Error::from_raw_os_error(errno)
+                )
+            }
+            Outcome::NotLaunched { stage: LaunchStage::Directory, errno } => {
+                format!("cannot enter {}: {}", escaped(&record.cwd), Error::from_raw_os_error(errno))
+            }
+            // Only a batch script has --no-requeue from its user.
+            Outcome::NODE_FAILED if !view.resource_request().detached => "the node failed".to_owned(),
+            outcome => outcome.to_string(),
+        };
+        let others = match failed.count() {
+            0 => String::new(),
+            others => format!("; {others} more have failed"),
+        };
+        if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {
+            let how = how.replace("--subtask-time", "-t");
+            return Some(match entry.node {
+                0 => format!("task {index} was cancelled{others}"),
+                node => format!("task {index} on {}: {how}{others}", self.node_name(node)),
+            });
+        }
+        Some(format!("subtask {subtask} on {}: {how}{others}", self.node_name(entry.node)))
+    }
+}

@@ -1,0 +1,8 @@
+//! Listings and details of jobs and nodes, and the cached data behind them.
+
+pub(super) mod details;
+pub(super) mod failure_reason;
+pub(super) mod job_cache;
+pub(super) mod listing;
+pub(super) mod progress;
+pub(super) mod rows;

@@ -1,0 +1,221 @@
+//! Builds the rows of node, job and subtask listings from the core's views and the daemon's own data.
+
+use crate::daemon::{Daemon, clock};
+use dc_model::SubtaskId;
+use dc_model::cluster::{JobRow, NodeRow, SubtaskRow};
+use dcsched_core::cluster::{JobId, JobView, NodeId, NodeView};
+use dcsched_core::job::{JobPhase, SubtaskPhase};
+
+const TEXT_BYTES_MAX: usize = 1000;
+
+fn ns_to_ms(ns: u64) -> u64 {
+    ns / 1_000_000
+}
+
+pub(crate) fn truncate_text(text: &str) -> String {
+    let mut end = text.len().min(TEXT_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text.get(..end).unwrap_or_default().to_owned()
+}
+
+pub(crate) fn state(view: &JobView<'_>) -> &'static str {
+    match view.phase() {
+        JobPhase::New => "waiting",
+        JobPhase::Running if view.cores_and_nodes().0 > 0 => "running",
+        JobPhase::Running => "waiting",
+        JobPhase::Stopping(_) => "stopping",
+        JobPhase::Merging | JobPhase::Merged => "merging",
+        JobPhase::Ended(status) => view.end_state(status).as_str(),
+    }
+}
+
+/// Remaining time at the rate so far, in ms; `None` before anything is done.
+fn extrapolate_remaining_ms(ran_ms: u64, done: u64, left: u64) -> Option<u64> {
+    let left_ms = (u128::from(ran_ms) * u128::from(left)).checked_div(u128::from(done))?;
+    Some(u64::try_from(left_ms).unwrap_or(u64::MAX))
+}
+
+impl Daemon {
+    pub(crate) fn node_rows(&self) -> Vec<NodeRow> {
+        self.core.nodes().map(|view| self.row_of_node(&view)).collect()
+    }
+
+    pub(crate) fn node_row(&self, node: NodeId) -> Option<NodeRow> {
+        self.core.node(node).map(|view| self.row_of_node(&view))
+    }
+
+    fn row_of_node(&self, view: &NodeView<'_>) -> NodeRow {
+        let facts = self.node_facts.get(&view.id).cloned().unwrap_or_default();
+        let (cores, cores_used) = view.total_and_used_cores();
+        let (heartbeats, heard) = view.heartbeats();
+        let (resources, resources_used) = view.resources();
+        let remark = self
+            .core
+            .maintenance_texts(view.id)
+            .next()
+            .or_else(|| self.providers.describe_node_origin(view.name()));
+        NodeRow {
+            number: view.id,
+            name: view.name().to_owned(),
+            state: view.state,
+            reason: truncate_text(view.drain_reason().or(remark.as_deref()).unwrap_or_default()),
+            fingerprint: self.node_fingerprint(view.name(), &facts),
+            address: facts.address,
+            cores,
+            cores_used,
+            memory_bytes: view.memory_bytes(),
+            ranks: if view.is_connected() { facts.ranks } else { 0 },
+            done: view.subtasks_done(),
+            heartbeats,
+            silent_ms: heard.map_or(0, |heard| ns_to_ms(clock::now().saturating_sub(heard))),
+            load_centi: facts.load_centi,
+            speed_permille: view.speed_permille(),
+            enforced: facts.enforced,
+            resources,
+            resources_used,
+        }
+    }
+
+    /// The row of a job; the reason for waiting is only looked up on request.
+    pub(crate) fn job_row(&mut self, id: JobId, with_reason: bool) -> Option<JobRow> {
+        let reason = match self.core.job(id)?.status() {
+            Some(_) => truncate_text(&self.failure_reason(id)),
+            None if with_reason => truncate_text(&self.core.pending_reason_text(id)),
+            None => String::new(),
+        };
+        let view = self.core.job(id)?;
+        let job = view.job();
+        let (cores, nodes) = view.cores_and_nodes();
+        let tally = self.job_cache.completion(&view);
+        let outline = self.job_cache.job_size(id);
+        let phase = view.phase();
+        let has_ended = matches!(phase, JobPhase::Ended(_));
+        let ran_ms = view.first_launch().map(|at| {
+            let until = view.ended_at().unwrap_or_else(clock::now);
+            ns_to_ms(until.saturating_sub(at))
+        });
+        let cells_done = tally.cells_done.saturating_add(self.progress.job_cells_done(id));
+        let left_ms = if cores == 0 || has_ended {
+            None
+        } else {
+            let left = tally.cells.saturating_sub(cells_done);
+            let learned = job.and_then(|job| job.cost_model().predict_ns(left));
+            learned
+                .map(|ns| ns_to_ms(ns / u64::from(cores)))
+                .or_else(|| extrapolate_remaining_ms(ran_ms?, cells_done, left))
+        };
+        let held = self.core.allocation_cores(id).map(|(_, cores)| cores);
+        let (cores, nodes) = match held.fold((0, 0), |(sum, count), cores| (sum + cores, count + 1)) {
+            (_, 0) => (cores, nodes),
+            held => held,
+        };
+        Some(JobRow {
+            id,
+            uuid: view.uuid(),
+            name: truncate_text(self.job_cache.name(view.uuid())),
+            uid: view.uid(),
+            state: state(&view).to_owned(),
+            reason,
+            status: view.status(),
+            ranks: outline.ranks,
+            cores,
+            nodes,
+            subtasks: outline.subtasks,
+            subtasks_done: tally.done,
+            cells: tally.cells,
+            cells_done,
+            ran_ms,
+            left_ms,
+        })
+    }
+
+    /// The row of one subtask of a job that has not started.
+    pub(crate) fn pending_subtask_row(&mut self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
+        let described = self.job_cache.decoded(&self.core, id)?;
+        let cells = described.record.subtasks.get(subtask)?.cells;
+        Some(SubtaskRow {
+            subtask,
+            state: SubtaskPhase::Waiting.display_name().to_owned(),
+            cells,
+            cells_done: 0,
+            attempt: dc_model::Attempt(0),
+            rank: None,
+            node: String::new(),
+            ran_ms: None,
+            left_ms: None,
+        })
+    }
+
+    /// The rows of an ended job's subtasks. The job's state is decoded once for all of them.
+    pub(crate) fn ended_subtask_rows(
+        &self,
+        id: JobId,
+        subtasks: impl Iterator<Item = SubtaskId>,
+    ) -> Vec<SubtaskRow> {
+        let view = self.core.job(id);
+        let past = view.and_then(|view| Some((view.archived()?.decode().ok()?, view.record())));
+        let Some((durable, Ok(record))) = past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
+        else {
+            return Vec::new();
+        };
+        let row = |subtask: SubtaskId| {
+            let (entry, cells) =
+                (durable.subtasks.get(subtask.index())?, record.subtasks.get(subtask)?.cells);
+            let is_done = matches!(
+                entry.phase,
+                SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed
+            );
+            let phase = match entry.phase {
+                SubtaskPhase::Computed if record.options.merges.is_empty() => SubtaskPhase::Completed,
+                phase => phase,
+            };
+            Some(SubtaskRow {
+                subtask,
+                state: phase.display_name().to_owned(),
+                cells,
+                cells_done: if is_done { cells } else { 0 },
+                attempt: entry.attempt,
+                rank: None,
+                node: if entry.node == 0 { String::new() } else { self.node_name(entry.node) },
+                ran_ms: None,
+                left_ms: None,
+            })
+        };
+        subtasks.filter_map(row).collect()
+    }
+
+    /// The row of one subtask of a job that has started and not ended.
+    pub(crate) fn subtask_row(&self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
+        let view = self.core.job(id)?;
+        let job = view.job()?;
+        let entry = job.durable().subtasks.get(subtask.index())?;
+        let need = job.spec().needs.get(subtask.index())?;
+        let running = job.running(subtask).filter(|running| running.predecessor.is_none());
+        let is_done =
+            matches!(entry.phase, SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed);
+        let node = if entry.node == 0 { String::new() } else { self.node_name(entry.node) };
+        let ran_ns = self.attempt_start_times.get(&(id, subtask)).filter(|_| running.is_some());
+        let ran_ms = ran_ns.map(|at| ns_to_ms(clock::now().saturating_sub(*at)));
+        let reported_cells =
+            running.and_then(|running| self.progress.cells_done(id, subtask, running.attempt));
+        let left = need.cells.saturating_sub(reported_cells.unwrap_or(0));
+        let predicted = job.cost_model().predict_ns(left / u64::from(need.cores.max(1))).map(ns_to_ms);
+        let left_ms = ran_ms.and_then(|ran| match reported_cells {
+            Some(reported_cells) => predicted.or_else(|| extrapolate_remaining_ms(ran, reported_cells, left)),
+            None => predicted.map(|whole| whole.saturating_sub(ran)),
+        });
+        Some(SubtaskRow {
+            subtask,
+            state: job.display_state(subtask).to_owned(),
+            cells: need.cells,
+            cells_done: if is_done { need.cells } else { reported_cells.unwrap_or(0) },
+            attempt: entry.attempt,
+            rank: running.map(|running| running.rank),
+            node,
+            ran_ms,
+            left_ms,
+        })
+    }
+}

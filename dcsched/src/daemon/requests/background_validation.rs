@@ -1,0 +1,73 @@
+//! Validates large submissions and builds their core state in a background thread, since that is slow with a million
+//! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
+
+use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
+use crate::daemon::inbox::ThreadInbox;
+use crate::daemon::net::connections::ConnectionId;
+use nix::errno::Errno;
+use std::os::fd::BorrowedFd;
+use std::sync::mpsc::{Sender, channel};
+
+#[derive(Debug)]
+struct ValidationTask {
+    connection: ConnectionId,
+    request: u64,
+    limits: SubmissionLimits,
+    sent: RawSubmission,
+    /// Whether the job was submitted before, so that the limits on subtasks do not apply.
+    is_resubmission: bool,
+}
+
+#[derive(Debug)]
+pub struct ValidationResult {
+    pub connection: ConnectionId,
+    /// The client's request id.
+    pub request: u64,
+    /// The checked submission, or why it is refused.
+    pub checked: Result<Box<ValidatedSubmission>, String>,
+}
+
+#[derive(Debug)]
+pub struct BackgroundValidator {
+    work: Sender<ValidationTask>,
+    done: ThreadInbox<ValidationResult>,
+}
+
+impl BackgroundValidator {
+    /// Starts the thread, which ends when this is dropped.
+    pub fn start() -> Result<Self, Errno> {
+        let (work, works) = channel::<ValidationTask>();
+        let done = ThreadInbox::spawn("submissions", move |post| {
+            for ValidationTask { connection, request, limits, sent, is_resubmission } in works {
+                let record = dc_spool::job::decode(&sent.record);
+                // The limit on subtasks is checked again when the result comes back.
+                let checked =
+                    submission::validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
+                post.send(ValidationResult { connection, request, checked });
+            }
+        })?;
+        Ok(Self { work, done })
+    }
+
+    pub fn enqueue(
+        &self,
+        connection: ConnectionId,
+        request: u64,
+        limits: SubmissionLimits,
+        sent: RawSubmission,
+        is_resubmission: bool,
+    ) {
+        // Cannot fail: the thread lives as long as the validator.
+        let _ = self.work.send(ValidationTask { connection, request, limits, sent, is_resubmission });
+    }
+
+    /// Readable when a submission was checked.
+    pub fn ready_fd(&self) -> BorrowedFd<'_> {
+        self.done.ready_fd()
+    }
+
+    /// Takes the submissions checked since the last call.
+    pub fn take_results(&self) -> Vec<ValidationResult> {
+        self.done.take()
+    }
+}

@@ -1,0 +1,116 @@
+//! Requests that hold, release, change or requeue jobs. A request applies to all jobs that it names, or to none.
+
+use crate::daemon::net::authorization;
+use crate::daemon::net::authorization::{Permission, Principal};
+use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::{Daemon, DaemonError, clock};
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::{Change, Hold, ToClient};
+use dcsched_core::cluster::{ClusterEvent, JobId};
+use tracing::info;
+
+const SECOND_NS: u64 = 1_000_000_000;
+
+impl Daemon {
+    pub(crate) fn on_change_jobs(
+        &mut self,
+        connection: ConnectionId,
+        principal: Principal,
+        request: u64,
+        jobs: &[JobId],
+        mut change: Box<Change>,
+    ) -> Result<(), DaemonError> {
+        let is_operator = authorization::is_authorized(self.own_uid, principal, Permission::Drain, None);
+        let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
+        change.task_time_s = None;
+        if let Some(begin_ns) = &mut change.begin_ns {
+            *begin_ns = if *begin_ns > 0 { clock::tick_from_begin_time(*begin_ns) } else { 0 };
+        }
+        for id in jobs {
+            if self.find_job_or_refuse(connection, request, JobRef::Id(*id)).is_none()
+                || !self.authorize_or_refuse(connection, principal, request, Permission::Change, Some(*id))
+            {
+                return Ok(());
+            }
+            let held = self.core.job(*id).map(|view| view.resource_request().waits.held);
+            let checked = match held {
+                Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
+                    Err(format!("job {id} is held by an operator"))
+                }
+                _ if !is_operator && change.priority.is_some() => {
+                    Err("only an operator may change a job's priority".to_owned())
+                }
+                _ if !is_operator && self.raises_running_time_limit(*id, &change) => {
+                    Err(format!("job {id} runs already: only an operator may raise its time limit"))
+                }
+                _ => self.core.check_change(*id, &self.adapt_change_to_job(*id, &change)),
+            };
+            if let Err(why) = checked {
+                self.refuse_request(connection, request, &format!("{why}{others}"));
+                return Ok(());
+            }
+        }
+        let changes: Vec<_> = jobs.iter().map(|id| (*id, self.adapt_change_to_job(*id, &change))).collect();
+        if let Err(why) = self.core.check_transfers(&changes) {
+            self.refuse_request(connection, request, &format!("{why}{others}"));
+            return Ok(());
+        }
+        let mut lines = Vec::new();
+        for (id, change) in &changes {
+            let owner = self.core.job(*id).map(|view| view.uid());
+            let mut change = Box::new(change.clone());
+            if change.held == Some(Hold::ByUser) && owner != principal.uid() {
+                change.held = Some(Hold::ByOperator);
+            }
+            info!(job = id, uid = principal.uid(), ?change, "change");
+            let is_held = change.held.is_some_and(|held| held != Hold::No);
+            let running = change.tasks.as_ref().map(|tasks| self.core.running_tasks(*id, tasks));
+            if change.requeue {
+                self.record_self_stop(connection, *id, running.as_deref())?;
+            }
+            let tasks = running.map_or(0, |running| running.len());
+            lines.push(match (change.requeue, change.held) {
+                _ if tasks == 1 => format!("1 task of job {id} is being stopped and requeued"),
+                _ if tasks > 1 => format!("{tasks} tasks of job {id} are being stopped and requeued"),
+                (true, _) => format!("job {id} is being stopped and requeued"),
+                (false, Some(_)) if is_held => format!("job {id} is held"),
+                (false, Some(_)) => format!("job {id} is released"),
+                (false, None) => format!("job {id} is changed"),
+            });
+            let name = change.name.clone();
+            self.step_core(ClusterEvent::Change { job: *id, change })?;
+            self.send_task_time_limit(*id);
+            if let Some((name, view)) = name.zip(self.core.job(*id)) {
+                self.job_cache.on_renamed(*id, view.uuid(), name);
+            }
+        }
+        self.reply_when_durable(connection, &ToClient::Text { request, text: lines.join("\n") });
+        Ok(())
+    }
+
+    /// Adapts a change to one job: for an array, the time limit applies to each task.
+    fn adapt_change_to_job(&self, id: JobId, change: &Change) -> Change {
+        let mut change = change.clone();
+        if self.job_cache.arrays.contains_key(&id)
+            && let Some(ns) = change.time_limit_ns.take()
+        {
+            change.task_time_s = Some(u32::try_from(ns.div_ceil(SECOND_NS)).unwrap_or(u32::MAX));
+        }
+        change
+    }
+
+    fn raises_running_time_limit(&self, id: JobId, change: &Change) -> bool {
+        let Some((view, new_ns)) = self.core.job(id).zip(change.time_limit_ns) else { return false };
+        let array = view.job().map(|job| &job.spec().options).filter(|options| options.array.is_some());
+        let old_ns =
+            array.map_or(view.time_limit_ns(), |it| Some(u64::from(it.failure.subtask_time_s?) * SECOND_NS));
+        self.core.is_job_running(id) && old_ns.is_some_and(|old_ns| new_ns == 0 || new_ns > old_ns)
+    }
+
+    /// Passes a changed time limit on to an array's running tasks.
+    pub(crate) fn send_task_time_limit(&mut self, id: JobId) {
+        if let Some(seconds) = self.core.job(id).and_then(|view| view.resource_request().task_time_s) {
+            self.signal_job(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
+        }
+    }
+}

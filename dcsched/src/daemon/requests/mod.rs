@@ -1,0 +1,13 @@
+//! Client requests that submit, change or stop jobs, or manage nodes.
+
+pub(super) mod array_tasks;
+pub(super) mod background_validation;
+pub(super) mod change;
+pub(super) mod dispatch;
+pub(super) mod grace;
+pub(super) mod operator;
+pub(super) mod queues;
+pub(super) mod self_stop;
+pub(super) mod stop;
+pub(super) mod submission;
+pub(super) mod submit;

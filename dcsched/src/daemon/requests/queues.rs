@@ -1,0 +1,268 @@
+//! The daemon's part of dc-queues(7): passes the policy to the core, answers queries about queues, and limits each
+//! user's connections.
+
+use super::submission::{self, RawSubmission};
+use crate::daemon::net::authorization::{Permission, Principal};
+use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::{Daemon, DaemonError, clock};
+use dc_model::Tick;
+use dc_model::cluster::client::WARNING_REQUEST_ID;
+use dc_model::cluster::{
+    PolicyRequest, ReservationRow, ResourceRequest, SchedulerQuery, SchedulingInfo, SiteStatus, ToClient,
+};
+use dc_model::codec::ByteWriter;
+use dc_model::job::JobRecord;
+use dcsched_core::cluster::{ClusterEvent, JobId};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The calendar is rebuilt at this interval, so that it follows changes of the clock.
+const CALENDAR_REFRESH_NS: u64 = 600_000_000_000;
+
+#[derive(Default, Debug)]
+pub struct QueuePolicyState {
+    pub calendar_due: Tick,
+    /// Each user's connections.
+    connections_by_user: BTreeMap<u32, BTreeSet<ConnectionId>>,
+}
+
+impl QueuePolicyState {
+    pub fn on_closed(&mut self, connection: ConnectionId, principal: Option<Principal>) {
+        let Some(uid) = principal.and_then(|principal| principal.uid()) else { return };
+        let Some(links) = self.connections_by_user.get_mut(&uid) else { return };
+        links.remove(&connection);
+        if links.is_empty() {
+            self.connections_by_user.remove(&uid);
+        }
+    }
+
+    /// Whether all connected commands are one user's.
+    #[must_use]
+    pub fn has_one_user(&self) -> bool {
+        self.connections_by_user.len() <= 1
+    }
+}
+
+/// Hashes everything that a job's time per cell is assumed to depend on. Returns 0 for a job that resumes an earlier
+/// run.
+pub fn runtime_estimate_key(uid: u32, wants: &ResourceRequest, record: &JobRecord) -> u64 {
+    if !wants.resume_state.is_empty() {
+        return 0;
+    }
+    let mut w = ByteWriter::new();
+    let (nodes, cores) =
+        wants.own_allocation.as_ref().map_or((0, 0), |holds| (holds.nodes.nodes_min, holds.cores));
+    [uid, record.options.cores, nodes, cores].into_iter().for_each(|value| w.u32(value));
+    record.programs.iter().chain([&record.kernel]).for_each(|file| w.raw(&file.hash.0.to_le_bytes()));
+    record.argv.iter().for_each(|arg| w.bytes(arg));
+    // Without cells only the same work on as many MPI ranks takes the same time.
+    if record.subtasks.iter().all(|subtask| subtask.cells == 1) {
+        w.u32(if record.options.mpi.is_some() { record.options.ranks } else { 0 });
+        w.bytes(record.cwd.as_os_str().as_encoded_bytes());
+        record.subtasks.iter().for_each(|subtask| subtask.args.iter().for_each(|arg| w.bytes(arg)));
+    }
+    dc_sys::hash::hash64(&w.bytes)
+}
+
+impl Daemon {
+    /// Passes the policy and the calendar to the core, if that is due.
+    pub(crate) fn refresh_policy_if_due(&mut self) -> Result<(), DaemonError> {
+        let now = clock::now();
+        if now < self.queues.calendar_due {
+            return Ok(());
+        }
+        self.queues.calendar_due = now.saturating_add(CALENDAR_REFRESH_NS);
+        let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
+        let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned(TimeZone::system());
+        self.step_core(self.settings.site_policy.to_cluster_event(&local, now))
+    }
+
+    /// One line for each reason for which the policy holds jobs that it once admitted.
+    pub(crate) fn held_job_warnings(&self) -> Vec<String> {
+        let mut reasons = std::collections::BTreeMap::new();
+        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold(id)?))) {
+            reasons.entry(why).or_insert((id, 0)).1 += 1;
+        }
+        let line = |((why, keys), (first, count))| {
+            let jobs = if count == 1 {
+                format!("job {first} is")
+            } else {
+                format!("{count} jobs from {first} on are")
+            };
+            format!("{jobs} held: {why}; dcctl update JOB {keys} moves a job")
+        };
+        reasons.into_iter().map(line).collect()
+    }
+
+    /// One line for each name in dc.toml that is no user's.
+    pub(crate) fn unknown_user_warnings(&self) -> Vec<String> {
+        let names = self.settings.site_policy.unknown_users.iter();
+        names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
+    }
+
+    /// A line about nodes of queues, reservations and maintenances that have never joined: their names may be misspelt.
+    pub(crate) fn unknown_node_warning(&self) -> Option<String> {
+        let mut names = self.settings.site_policy.node_names();
+        self.core.nodes().for_each(|node| _ = names.remove(node.name()));
+        let first = names.pop_first()?;
+        let more = if names.is_empty() { String::new() } else { format!(" and {} more", names.len()) };
+        Some(format!("dc.toml names nodes that have not joined: {first}{more}"))
+    }
+
+    /// Counts a connection for its user; an error is the reason to close it.
+    pub(crate) fn count_user_connection(
+        &mut self,
+        connection: ConnectionId,
+        principal: Option<Principal>,
+    ) -> Result<(), String> {
+        let Some(uid) = principal.and_then(|principal| principal.uid()) else { return Ok(()) };
+        let links = self.queues.connections_by_user.entry(uid).or_default();
+        let local_max = self.settings.connection_limits.per_user_max;
+        let (max, key) = match self.settings.site_policy.connections_per_user_max {
+            Some(max) if links.len() as u64 >= max => (max, "limits.connections"),
+            _ if principal == Some(Principal::Local(uid))
+                && self.connections.local_counts(uid).1 > local_max =>
+            {
+                (local_max as u64, "connections_from_one_max")
+            }
+            _ => {
+                links.insert(connection);
+                return Ok(());
+            }
+        };
+        Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
+    }
+
+    /// Warns the submitting client if the job will not end in time, will get no mail, or gets a shorter grace period.
+    pub(crate) fn warn_submitter(&mut self, connection: ConnectionId, job: JobId, of_grace: Option<String>) {
+        let of_time =
+            self.core.job(job).and_then(|view| self.core.time_limit_warning(view.resource_request()));
+        let all = of_time.into_iter().chain(self.mail_warning(job)).chain(of_grace);
+        if let Some(text) = all.reduce(|a, b| a + "; " + &b) {
+            self.send_to_client(connection, &ToClient::Text { request: WARNING_REQUEST_ID, text });
+        }
+    }
+
+    pub(crate) fn on_inquiry(
+        &mut self,
+        connection: ConnectionId,
+        principal: Principal,
+        request: u64,
+        inquiry: SchedulerQuery,
+    ) -> Result<(), DaemonError> {
+        let (true, Some(uid)) = (
+            self.authorize_or_refuse(connection, principal, request, Permission::List, None),
+            principal.uid(),
+        ) else {
+            return Ok(());
+        };
+        self.step_core(ClusterEvent::Deadline)?;
+        let answer = match inquiry {
+            SchedulerQuery::QueueStatus => Ok(ToClient::QueueStatus {
+                request,
+                queues: self.core.queue_rows(),
+                shares: self.core.share_rows(),
+            }),
+            SchedulerQuery::Site => {
+                let site = SiteStatus { reservations: self.reservation_rows(), ..self.core.site_info() };
+                Ok(ToClient::Site { request, site: Box::new(site) })
+            }
+            SchedulerQuery::Nodes(ticket) => {
+                self.eligible_nodes_reply(request, uid, &ticket, &PolicyRequest::default())
+            }
+            SchedulerQuery::NodesFor(ticket, policy) => {
+                self.eligible_nodes_reply(request, uid, &ticket, &policy)
+            }
+            SchedulerQuery::Details(selection) => {
+                let version = self.protocol_version(connection);
+                Ok(self.job_details_page(version, principal, request, &selection))
+            }
+            SchedulerQuery::Cores { node } => {
+                Ok(ToClient::Cores { request, cores: self.node_core_usage(node) })
+            }
+            SchedulerQuery::Alarms => self.alarm_rows().map(|alarms| ToClient::Alarms { request, alarms }),
+            SchedulerQuery::ClusterInfo { uid } => {
+                Ok(ToClient::ClusterInfo { request, setup: self.cluster_setup(uid) })
+            }
+            SchedulerQuery::Labels(ids) => {
+                let jobs = ids
+                    .iter()
+                    .take(SchedulerQuery::JOBS_MAX)
+                    .map(|id| self.queue_and_account_labels(*id).unwrap_or_default());
+                Ok(ToClient::Labels { request, jobs: jobs.collect() })
+            }
+            SchedulerQuery::Variables { job, task } => {
+                self.running_script_variables(uid, job, task).map(|text| ToClient::Text { request, text })
+            }
+            SchedulerQuery::TestSubmit { resource_request, record } => {
+                let warning = self.dry_run_submission(RawSubmission {
+                    uid,
+                    key: [0; 16],
+                    wants: resource_request,
+                    record,
+                });
+                warning.map(|text| ToClient::Text { request, text: text.unwrap_or_default() })
+            }
+        };
+        match answer {
+            Ok(answer) => self.send_to_client(connection, &answer),
+            Err(why) => self.refuse_request(connection, request, &why),
+        }
+        Ok(())
+    }
+
+    fn eligible_nodes_reply(
+        &self,
+        request: u64,
+        uid: u32,
+        ticket: &SchedulingInfo,
+        policy: &PolicyRequest,
+    ) -> Result<ToClient, String> {
+        let is_allowed = self.core.eligible_node_filter(uid, ticket, policy)?;
+        let all = self.node_rows().into_iter().chain(self.future_node_rows());
+        Ok(ToClient::Nodes { request, nodes: all.filter(|row| is_allowed(&row.name)).collect() })
+    }
+
+    /// A job's queues and its account. A list of queues that is too long for a label is cut to its first.
+    pub(crate) fn queue_and_account_labels(&self, id: JobId) -> Option<[String; 2]> {
+        let ticket = &self.core.job(id)?.resource_request().scheduling;
+        let queues = Some(self.core.queue_label(id))
+            .filter(|list| SchedulingInfo::from_names(Some(list), None).is_ok());
+        Some([queues.unwrap_or_else(|| ticket.queue.clone()), ticket.account.clone()])
+    }
+
+    fn reservation_rows(&self) -> Vec<ReservationRow> {
+        let zone = TimeZone::system();
+        let unix_ms = |time| zone.to_timestamp(time).map_or(u64::MAX, |at| at.as_millisecond().max(0) as u64);
+        let row = |(at, it): (usize, &dc_config::policy::ReservationSettings)| ReservationRow {
+            name: it.name.clone(),
+            nodes: dc_model::syntax::hostlist::parse(&it.nodes, dc_config::NODES_MAX).unwrap_or_default(),
+            from_ms: unix_ms(it.from),
+            until_ms: unix_ms(it.until),
+            users: it.users.clone().unwrap_or_else(|| vec!["all".to_owned()]),
+            accounts: it.accounts.clone().unwrap_or_default(),
+            jobs: self.core.reservation_job_count(at),
+        };
+        self.config.policy.reservations.iter().enumerate().map(row).collect()
+    }
+
+    fn dry_run_submission(&mut self, sent: RawSubmission) -> Result<Option<String>, String> {
+        let record = dc_spool::job::decode(&sent.record);
+        if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
+            return Err("only a batch script can be checked with --test-only".to_owned());
+        }
+        // One task stands for the array; the scheduling info has the number of tasks.
+        submission::check_subtask_count(
+            sent.wants.scheduling.subtasks.into(),
+            self.submission_limits(sent.uid, &sent.wants),
+        )?;
+        let checked = submission::validate_submission(
+            self.submission_limits(sent.uid, &sent.wants),
+            sent,
+            record,
+            |_| false,
+        )?;
+        self.core.dry_run_submission(checked.submission)
+    }
+}

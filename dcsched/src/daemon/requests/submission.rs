@@ -1,0 +1,252 @@
+//! Validates a submission and converts it for the core. It is decoded once, and every length is checked before anything
+//! is stored, so that an accepted job never needs a message too long for the wire.
+
+use crate::daemon::query::job_cache::DecodedJob;
+use dc_model::cluster::ResourceRequest;
+use dc_model::job::{JobRecord, RunInputs};
+use dc_model::node::tmpdir;
+use dc_model::syntax::size;
+use dc_model::wire::{StarterHello, StarterPlacement};
+use dc_model::{JobUuid, Topology};
+use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
+use dcsched_core::cluster::{DecodedSubmission, JobSubmission, is_large_job};
+use dcsched_core::job::JobSpec;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
+
+const NAME_BYTES_MAX: usize = 1024;
+/// Linux's limit on the length of a path.
+const PATH_BYTES_MAX: usize = 4096;
+/// Limit on the total size of one subtask's arguments.
+const ARGS_BYTES_MAX: usize = 4 << 20;
+/// Limit on the encoded `RunInputs`.
+const INPUTS_BYTES_MAX: usize = 64 << 10;
+/// Overhead of an `Open` message besides the record and the `Hello`.
+const OPEN_SPARE_BYTES: usize = 4096;
+/// Limit on the size of an `Open` message.
+const OPEN_BYTES_MAX: usize = 15 << 20;
+/// Limit on node names in a request; there are never so many nodes.
+const NODE_NAMES_MAX: usize = 65_536;
+
+/// Job records up to this size are decoded in the event loop; larger ones in the background.
+const INLINE_DECODE_BYTES_MAX: usize = 64 << 10;
+
+/// A submission as received from the client.
+#[derive(Debug)]
+pub struct RawSubmission {
+    pub uid: u32,
+    pub key: [u8; 16],
+    pub wants: Box<ResourceRequest>,
+    pub record: Vec<u8>,
+}
+
+/// A submission that has passed validation.
+#[derive(Debug)]
+pub struct ValidatedSubmission {
+    pub submission: JobSubmission,
+    /// The job's record and inputs, for its launches.
+    pub described: DecodedJob,
+}
+
+/// Decodes a job record, unless it is large in bytes or subtasks.
+#[must_use]
+pub fn decode_if_small(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
+    let record = (bytes.len() <= INLINE_DECODE_BYTES_MAX).then(|| dc_spool::job::decode(bytes))?;
+    let is_large = record.as_ref().is_ok_and(|record| is_large_job(record.subtasks.len() as usize));
+    (!is_large).then_some(record)
+}
+
+/// The UUID of a job record, from its header alone.
+#[must_use]
+pub fn peek_job_uuid(bytes: &[u8]) -> Option<JobUuid> {
+    RecordFileHeader::decode(RecordFileKind::Job, bytes).ok().map(|(header, ..)| header.job)
+}
+
+/// Limits for a job record.
+#[derive(Clone, Copy, Debug)]
+pub struct SubmissionLimits {
+    /// The longest record, in bytes.
+    pub bytes_max: usize,
+    /// Subtasks still available under the cluster's limit.
+    pub subtasks_left: u64,
+    /// The most subtasks of one user. The core applies this limit too, but only after the job was built.
+    pub user_subtasks_max: Option<u64>,
+    /// The time limit for the tasks of an array that has none.
+    pub task_time_s: Option<u32>,
+}
+
+/// A job on a cluster learns its cores later, one node share at a time.
+fn empty_topology() -> Topology {
+    Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() }
+}
+
+/// Builds the core's job spec. Returns `None` if the state to resume from does not belong to the job.
+#[must_use]
+pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<JobSpec> {
+    JobSpec::from_record(record, empty_topology()).resuming_from(&wants.resume_state).ok()
+}
+
+/// The core's spec from the submitted bytes; `None` if they are no job record.
+#[must_use]
+pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
+    dc_spool::job::decode_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
+}
+
+/// Checks the number of subtasks against the limit; an error is one line.
+pub fn check_subtask_count(subtasks: u64, limits: SubmissionLimits) -> Result<(), String> {
+    if let Some(max) = limits.user_subtasks_max.filter(|max| subtasks > *max) {
+        return Err(format!(
+            "the job needs {subtasks} subtasks, and a user may have {max} subtasks (limits.subtasks in dc.toml): \
+             submit a smaller one"
+        ));
+    }
+    if subtasks <= limits.subtasks_left {
+        return Ok(());
+    }
+    Err(format!(
+        "the job has {subtasks} subtasks, and the scheduler has room for only {} more \
+         (scheduler.subtasks_max in dc.toml)",
+        limits.subtasks_left
+    ))
+}
+
+/// Checks a submission and its decoded record (`is_known`: whether a job of that UUID exists); an error is
+/// one line.
+pub fn validate_submission(
+    limits: SubmissionLimits,
+    sent: RawSubmission,
+    record: Result<JobRecord, HeaderError>,
+    is_known: impl FnOnce(JobUuid) -> bool,
+) -> Result<ValidatedSubmission, String> {
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes } = sent;
+    if bytes.len() > limits.bytes_max {
+        let (has, most) = (size::format_size(bytes.len() as u64), size::format_size(limits.bytes_max as u64));
+        return Err(format!(
+            "the job's subtasks, arguments and environment take {has}, and this scheduler takes {most}: submit the list \
+             in parts, have the kernel read long arguments from a file by its DC_SUBTASK, or ask for a higher \
+             submit_bytes_max in the scheduler's dc.toml"
+        ));
+    }
+    let mut record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
+    // A resubmission of a known job gets its old answer, regardless of the limit.
+    check_subtask_count(u64::from(record.subtasks.len()), limits)
+        .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
+    if limits.task_time_s.is_some()
+        && record.options.array.is_some()
+        && record.options.failure.subtask_time_s.is_none()
+    {
+        record.options.failure.subtask_time_s = limits.task_time_s;
+        bytes = dc_spool::job::encode(&record);
+    }
+    check_lengths(&record)?;
+    let lists =
+        resource_request.own_allocation.iter().map(|holds| &holds.nodes).chain([&resource_request.nodes]);
+    let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
+    if resource_request.inputs.len() > INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
+        return Err("the job's resource request is too long".to_owned());
+    }
+    let inputs = RunInputs::decode(&resource_request.inputs)
+        .map_err(|error| format!("the job's launch options cannot be read: {error}"))?;
+    if record.options.mpi.is_some() && inputs.launcher.is_none() {
+        return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
+    }
+    // An `Open` repeats no field of the record or the inputs more than a few times, so it always fits for a small
+    // record.
+    if bytes.len() > INLINE_DECODE_BYTES_MAX {
+        check_open_message_size(&record, &inputs)?;
+    }
+    let spec = spec_from_record(&resource_request, &record)
+        .ok_or("the job's saved state is invalid, so it cannot be resumed")?;
+    resource_request.scheduling.kernel = super::queues::runtime_estimate_key(uid, &resource_request, &record);
+    let (uuid, decoded) = (record.uuid, DecodedSubmission::from_spec(spec));
+    let submission = JobSubmission { uuid, key, uid, resource_request, record: Arc::from(bytes), decoded };
+    Ok(ValidatedSubmission { submission, described: DecodedJob { record, inputs } })
+}
+
+fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
+    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None, 0).len();
+    let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
+    if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
+        return Err(format!(
+            "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
+        ));
+    }
+    Ok(())
+}
+
+fn check_lengths(record: &JobRecord) -> Result<(), String> {
+    let too_long = |what: &str, bytes: usize, max: usize| {
+        if bytes > max { Err(format!("{what} has {bytes} bytes; the limit is {max}")) } else { Ok(()) }
+    };
+    let path = |path: &Path| path.as_os_str().len();
+    too_long("the job's name", record.name.len(), NAME_BYTES_MAX)?;
+    too_long("the kernel's path", path(&record.kernel.path), PATH_BYTES_MAX)?;
+    too_long("the working directory", path(&record.cwd), PATH_BYTES_MAX)?;
+    if let Some(domain) = &record.domain {
+        too_long("the domain's path", path(&domain.file.path), PATH_BYTES_MAX)?;
+    }
+    let mut all = 0;
+    for subtask in record.subtasks.iter() {
+        let bytes = subtask.args.iter().map(|arg| arg.len() + 4).sum::<usize>();
+        too_long("a subtask's list of arguments", bytes, ARGS_BYTES_MAX)?;
+        all += bytes;
+    }
+    if record.options.mpi.is_some() {
+        // A gang is launched by one message.
+        too_long("all arguments of an MPI job together", all, ARGS_BYTES_MAX)?;
+    }
+    Ok(())
+}
+
+/// The `--mem` of a batch script that limits a job.
+#[derive(Clone, Copy, Debug)]
+pub enum ScriptMemory {
+    None,
+    /// The job is a script or an array.
+    Own,
+    /// The job is a step of a script that has this many bytes on each node.
+    OfParent(u64),
+}
+
+/// The Hello of a job's starter, as a frame. Its spool is empty where each node has a directory of its own. `fresh`: the job's first starter on this
+/// node; `place`: its place in the job; `tmp_dir`: the base of a script's TMPDIR, unless its user has named one.
+#[must_use]
+pub fn hello_frame(
+    record: &JobRecord,
+    inputs: &RunInputs,
+    fresh: bool,
+    place: Option<StarterPlacement>,
+    memory: ScriptMemory,
+    tmp_dir: Option<&Path>,
+    grace_max_ms: u64,
+) -> Vec<u8> {
+    let mut hello =
+        StarterHello::from_record(record, Path::new(OsStr::from_bytes(&inputs.shared_directory)), inputs);
+    hello.streams.is_first_open = fresh;
+    hello.placement = place;
+    if hello.grace_ms > grace_max_ms {
+        // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
+        hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
+    }
+    if !matches!(memory, ScriptMemory::OfParent(_)) {
+        tmpdir::strip_script_tmpdir(&mut hello.env);
+    }
+    match memory {
+        ScriptMemory::None => {}
+        ScriptMemory::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
+        ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
+    }
+    if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
+        hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));
+    }
+    hello.limits = record.limits.clone();
+    let mut frame = Vec::new();
+    dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);
+    frame
+}
+
+#[cfg(test)]
+#[path = "submission_tests.rs"]
+mod tests;

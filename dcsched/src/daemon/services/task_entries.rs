@@ -1,0 +1,161 @@
+//! Accounting entries of array tasks: one for each task that ran, and lists of indices for the others.
+
+use super::usage::format_node_list;
+use crate::daemon::{Daemon, DaemonError, clock};
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
+use dc_model::job::Array;
+use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
+use dcsched_accounting::record::AccountingRecord;
+use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::job::{JobPhase, SubtaskPhase};
+
+/// Ranges in one entry: each takes up to 33 bytes of its text.
+const RANGES_PER_ENTRY_MAX: usize = 30;
+/// Limit on the list entries per state, so that all fit into one journal record.
+const LISTS_MAX: usize = 200;
+
+/// An entry without usage, with the names of the array.
+fn empty_task_entry(array: &AccountingEntry, first: u32, tasks: String) -> AccountingEntry {
+    AccountingEntry {
+        id: array.id,
+        position: u64::from(first) + 1,
+        tasks,
+        uid: array.uid,
+        asked_bytes: array.asked_bytes,
+        submitted_ms: array.submitted_ms,
+        ended_ms: array.ended_ms,
+        name: array.name.clone(),
+        account: array.account.clone(),
+        queue: array.queue.clone(),
+        kernel: array.kernel.clone(),
+        comment: array.comment.clone(),
+        wckey: array.wckey.clone(),
+        qos: array.qos.clone(),
+        reservation: array.reservation.clone(),
+        licenses: array.licenses.clone(),
+        features: array.features.clone(),
+        ..AccountingEntry::default()
+    }
+}
+
+fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> AccountingEntry {
+    let state = JobEndState::from_outcome(outcome, true).as_str().to_owned();
+    let signal = if let Outcome::Signalled(signal) = outcome { signal.into() } else { 0 };
+    AccountingEntry { status: outcome.exit_status().into(), signal, state, ended_ms, ..task }
+}
+
+fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<AccountingEntry> {
+    let Ok(indices) = Array::from_indices(indices) else { return Vec::new() };
+    let (firsts, texts): (Vec<_>, Vec<_>) = indices.items().take(RANGES_PER_ENTRY_MAX * LISTS_MAX).unzip();
+    let index_list_entries =
+        firsts.into_iter().step_by(RANGES_PER_ENTRY_MAX).zip(texts.chunks(RANGES_PER_ENTRY_MAX));
+    index_list_entries
+        .map(|(first, texts)| empty_task_entry(array, first, format!("[{}]", texts.join(","))))
+        .collect()
+}
+
+impl Daemon {
+    /// Journals the accounting entry of an array task if this decision ends its last attempt.
+    pub(crate) fn account_task_end(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
+        let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
+        let (subtask, outcome) = match *record {
+            _ if !self.job_cache.arrays.contains_key(&job) => return Ok(()),
+            Record::Done { subtask, .. } => (subtask, Some(Outcome::Exited(exit::OK))),
+            Record::AttemptFailed { subtask, outcome, retry, .. } => (subtask, (!retry).then_some(outcome)),
+            Record::GivenUp { subtask, .. } => (subtask, is_ending().then_some(Outcome::CANCELLED)),
+            _ => return Ok(()),
+        };
+        if self.aux_state.ledger.running_attempt(job, subtask).is_none() {
+            return Ok(());
+        }
+        let ended_ms = clock::unix_ms().saturating_sub(self.accounting.reported_usage.age_ns / 1_000_000);
+        let mut task = self.accounting_entry(job).and_then(|array| {
+            Some(with_outcome(self.running_task_entry(&array, subtask)?, outcome?, ended_ms))
+        });
+        if let Some(task) =
+            task.as_mut().filter(|it| it.preemptions > 0 && it.status == u64::from(exit::CANCELLED))
+            && self.core.job(job).is_some_and(|view| view.resource_request().no_requeue)
+        {
+            JobEndState::Preempted.as_str().clone_into(&mut task.state);
+        }
+        // An empty record replaces one whose decision was cut off the journal.
+        self.append_aux_record(AccountingRecord::Closing(task.into_iter().collect()).encode())
+    }
+
+    /// The nodes of an array's task whose script runs on `first`, beginning with that one.
+    pub(crate) fn node_names_of_task(&self, array: JobId, first: NodeId) -> Vec<String> {
+        let others = self.core.nodes_of_script(array, first).into_iter().map(|(node, _)| node);
+        let others = others.filter(|node| *node != first);
+        std::iter::once(first).chain(others).map(|node| self.node_name(node)).collect()
+    }
+
+    fn running_task_entry(&self, array: &AccountingEntry, subtask: SubtaskId) -> Option<AccountingEntry> {
+        let running = self.aux_state.ledger.running_attempt(array.id, subtask)?;
+        let view = self.core.job(array.id)?;
+        let job = view.job()?;
+        let options = &job.spec().options;
+        let index = options.array.as_ref()?.index(subtask)?;
+        let node = job.durable().subtasks.get(subtask.index())?.node;
+        let (cores, used) = (u64::from(options.cores.max(1)), running.used.unwrap_or_default());
+        let age_ms = clock::now().saturating_sub(running.since) / 1_000_000;
+        let elapsed_ms = running.used.map_or(age_ms, |used| used.core_us / cores / 1000);
+        let uncounted_ms =
+            self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
+                / 1_000_000;
+        let gpus = match view.resource_request().own_allocation {
+            Some(_) => array.gpus / u64::from(view.resource_request().policy().lanes_or(options.ranks)),
+            None => options.resources.get(dc_model::node::gres::GPU).unwrap_or(0).into(),
+        };
+        let names = if node == 0 { Vec::new() } else { self.node_names_of_task(array.id, node) };
+        Some(AccountingEntry {
+            gpus,
+            gpu_ms: elapsed_ms.saturating_mul(gpus),
+            state: "running".to_owned(),
+            started_ms: clock::unix_ms()
+                .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))
+                .max(array.started_ms),
+            elapsed_ms,
+            limit_ms: u64::from(options.failure.subtask_time_s.unwrap_or(0)) * 1000,
+            cores,
+            nodes: names.len().max(1) as u64,
+            nodelist: format_node_list(names),
+            subtasks: 1,
+            restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns.into()),
+            preemptions: view.preemptions().subtasks.get(&subtask).map_or(0, |count| (*count).into()),
+            cpu_ms: used.cpu_us / 1000,
+            peak_bytes: used.peak_bytes,
+            core_ms: elapsed_ms.saturating_mul(cores),
+            ..empty_task_entry(array, index, index.to_string())
+        })
+    }
+
+    /// Entries for the tasks that have no final entry: those that run, wait, or were cancelled while waiting.
+    pub(crate) fn unclosed_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
+        let Some(indices) = self.job_cache.arrays.get(&array.id) else { return Vec::new() };
+        let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
+        let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
+        for (subtask, index) in (0..).map(SubtaskId).zip(indices.indices()) {
+            let state = states.and_then(|states| states.get(subtask.index()));
+            let outcome = state.and_then(|state| state.last_outcome);
+            match state.map_or(SubtaskPhase::Waiting, |state| state.phase) {
+                SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed => {}
+                SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
+                SubtaskPhase::Computing => entries.extend(self.running_task_entry(array, subtask)),
+                _ if self.aux_state.ledger.was_stopped(array.id, subtask) => {}
+                SubtaskPhase::Waiting | SubtaskPhase::Granted if array.ended_ms == NOT_ENDED => {
+                    waiting.push(index)
+                }
+                SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => cancelled.push(index),
+            }
+        }
+        entries.extend(
+            index_list_entries(array, waiting)
+                .into_iter()
+                .map(|list| AccountingEntry { state: "waiting".to_owned(), ..list }),
+        );
+        // Cancelled tasks end with their array: a time that changed between two pages would list them twice.
+        let cancel = |list| with_outcome(list, Outcome::CANCELLED, array.ended_ms);
+        entries.extend(index_list_entries(array, cancelled).into_iter().map(cancel));
+        entries
+    }
+}

@@ -1,0 +1,169 @@
+//! Warnings before a time limit: `--signal`, and mails. The scheduler sends them, since its clock enforces the limit
+//! whether or not a client is attached.
+
+use crate::daemon::{Daemon, clock};
+use dc_model::cluster::MailEvents;
+use dc_model::job::TimeLimitWarning;
+use dc_model::wire::ToStarter;
+use dc_model::{SubtaskId, Tick};
+use dcsched_core::cluster::JobId;
+use std::collections::{BTreeMap, BTreeSet};
+use tracing::info;
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// If a script's signal is due before its start, it has this long to set its handlers, or half of its time.
+const SCRIPT_STARTUP_NS: u64 = 30 * SECOND_NS;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum TimeLimitWarningKind {
+    Signal,
+    /// A mail at this percentage of the limit.
+    Mail(u64),
+}
+
+/// Identifies a warning. The subtask is set if the limit applies to each task of an array.
+type TimeLimitWarningKey = (JobId, Option<SubtaskId>, TimeLimitWarningKind);
+
+/// Which jobs are to be warned, and when.
+#[derive(Debug, Default)]
+pub struct TimeLimitWarnings {
+    due: BTreeSet<(Tick, TimeLimitWarningKey)>,
+    /// Due times of the warnings planned since this scheduler started; `None` if already sent.
+    planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
+}
+
+impl TimeLimitWarnings {
+    /// When the next warning is due.
+    #[must_use]
+    pub fn due(&self) -> Option<Tick> {
+        self.due.first().map(|(due, _)| *due)
+    }
+
+    /// Drops the warnings of a task that has ended, or of the whole job if `task` is `None`.
+    pub fn on_ended(&mut self, job: JobId, task: Option<SubtaskId>) {
+        let last = (job, task.or(Some(SubtaskId(u32::MAX))), TimeLimitWarningKind::Mail(u64::MAX));
+        while let Some((&key, &due)) =
+            self.planned.range((job, task, TimeLimitWarningKind::Signal)..=last).next()
+        {
+            self.planned.remove(&key);
+            due.map(|due| self.due.remove(&(due, key)));
+        }
+    }
+
+    /// Sets or moves a warning, unless it was sent. `due` is `None` if there is no limit.
+    fn plan(&mut self, key: TimeLimitWarningKey, due: Option<Tick>) {
+        match self.planned.get(&key) {
+            Some(None) => return,
+            Some(Some(old)) => drop(self.due.remove(&(*old, key))),
+            None => {}
+        }
+        self.planned.remove(&key);
+        self.planned.extend(due.map(|due| (key, Some(due))));
+        self.due.extend(due.map(|due| (due, key)));
+    }
+}
+
+impl Daemon {
+    fn has_warnings(&self, job: JobId) -> bool {
+        let machine = self.core.job(job).and_then(|view| view.job());
+        machine.is_some_and(|it| {
+            it.spec().options.failure.warning.is_some() || self.mail_events(job) != MailEvents::NONE
+        })
+    }
+
+    /// Plans the warnings that belong to a running attempt.
+    pub(crate) fn plan_warnings(&mut self, job: JobId, subtask: SubtaskId) {
+        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
+            return;
+        };
+        let (options, mail_on) = (&machine.spec().options, self.mail_events(job));
+        if !self.has_warnings(job) {
+            return;
+        }
+        let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
+        let run = match task {
+            Some(task) => {
+                let started = self.aux_state.ledger.running_attempt(job, task).map(|attempt| attempt.since);
+                started.zip(options.failure.subtask_time_s.map(|seconds| u64::from(seconds) * SECOND_NS))
+            }
+            None => view.first_launch().zip(view.time_limit_ns()),
+        };
+        if let Some(warning) = options.failure.warning {
+            let due = run.map(|(started, limit_ns)| {
+                let ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
+                started.saturating_add(if ns == 0 && view.is_script() {
+                    SCRIPT_STARTUP_NS.min(limit_ns / 2)
+                } else {
+                    ns
+                })
+            });
+            self.warnings.plan((job, task, TimeLimitWarningKind::Signal), due);
+        }
+        let sends_mails = task.is_none() || mail_on.contains(MailEvents::ARRAY_TASKS);
+        for (percent, _) in
+            MailEvents::AT_PERCENT.into_iter().filter(|(_, on)| sends_mails && mail_on.contains(*on))
+        {
+            let due = run.map(|(started, limit_ns)| started.saturating_add(limit_ns / 100 * percent));
+            // An earlier scheduler may have sent those that are overdue.
+            self.warnings.plan(
+                (job, task, TimeLimitWarningKind::Mail(percent)),
+                due.filter(|due| *due > clock::now()),
+            );
+        }
+    }
+
+    /// Plans the warnings of a job that ran before this scheduler started, or whose deadline has moved.
+    pub(crate) fn replan_warnings(&mut self, job: JobId) {
+        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.has_warnings(job))
+        else {
+            return;
+        };
+        let running = match machine.spec().options.array {
+            Some(_) => machine.all_running().iter().map(|running| running.subtask).collect(),
+            None => vec![SubtaskId(0)],
+        };
+        running.into_iter().for_each(|subtask| self.plan_warnings(job, subtask));
+    }
+
+    pub(crate) fn send_due_warnings(&mut self) {
+        let now = clock::now();
+        while self.warnings.due().is_some_and(|due| due <= now)
+            && let Some((_, key @ (job, task, kind))) = self.warnings.due.pop_first()
+        {
+            if kind == TimeLimitWarningKind::Signal && self.core.may_be_stalled(now, job) {
+                self.warnings.plan(key, Some(now + SECOND_NS / 4));
+                continue;
+            }
+            self.warnings.planned.insert(key, None);
+            match kind {
+                TimeLimitWarningKind::Signal => self.signal_before_limit(job, task),
+                TimeLimitWarningKind::Mail(percent) => {
+                    self.queue_mail(job, task, &format!("Reached {percent}% of time limit"))
+                }
+            }
+        }
+    }
+
+    /// Without `B:` a script's signal is for its steps. A task without an allocation runs its dcruns itself: its starter
+    /// finds their ranks.
+    fn signal_before_limit(&mut self, job: JobId, task: Option<SubtaskId>) {
+        let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
+            return;
+        };
+        let Some(TimeLimitWarning { signal, leaders_only, .. }) = machine.spec().options.failure.warning
+        else {
+            return;
+        };
+        let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
+        let is_own = leaders_only || view.resource_request().own_allocation.is_none();
+        if view.is_script() && !leaders_only {
+            for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
+                self.signal_job(step, &message(None));
+            }
+        }
+        if is_own {
+            self.signal_job(job, &message(task));
+        }
+        info!(job, signal, "the job is near its time limit: signalling it");
+    }
+}

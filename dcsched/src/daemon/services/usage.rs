@@ -1,0 +1,296 @@
+//! Journals accounting records ahead of the decisions that they belong to, and builds the accounting entries of jobs.
+
+use crate::daemon::query::rows;
+use crate::daemon::{Daemon, DaemonError, clock};
+use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::query::accounting::{AccountingEntry, TEXT_BYTES_MAX};
+use dc_model::node::gres::GPU;
+use dc_model::wire::AttemptUsage;
+use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
+use dcsched_accounting::record::{AccountingRecord, Clock, Used};
+use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::job::DurableJobState;
+
+const SIGKILL: u8 = 9;
+
+/// The `nodelist` of an entry. It ends with `...` if the names do not fit.
+pub(crate) fn format_node_list(names: impl IntoIterator<Item = String>) -> String {
+    let (mut list, mut bytes) = (Vec::new(), "...".len());
+    for name in names {
+        bytes += name.len() + 1;
+        if bytes > TEXT_BYTES_MAX {
+            list.push("...".to_owned());
+            break;
+        }
+        list.push(name);
+    }
+    list.join(",")
+}
+
+impl Daemon {
+    /// Journals the accounting records for a decision. Call before the decision is appended.
+    pub(crate) fn account_for_decision(&mut self, decision: &ClusterRecord) -> Result<(), DaemonError> {
+        match *decision {
+            ClusterRecord::Submitted { .. }
+            | ClusterRecord::JobBegan { .. }
+            | ClusterRecord::JobOver { .. }
+            | ClusterRecord::Paused { .. }
+            | ClusterRecord::NodeDown { .. }
+            | ClusterRecord::Preempted { .. }
+            | ClusterRecord::Requeued { .. } => {
+                self.record_clock()?;
+            }
+            ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
+                self.record_held_cores(
+                    allocation,
+                    self.core.allocation_cores(allocation).map(|(_, cores)| cores).sum(),
+                )?;
+            }
+            // A running script loses a node, or gets a replacement.
+            ClusterRecord::AllocationDrops { allocation, .. }
+            | ClusterRecord::AllocationHolds { allocation, .. }
+                if self.aux_state.ledger.is_running(allocation)
+                    && self.core.unreported_nodes().is_empty() =>
+            {
+                self.record_held_cores(
+                    allocation,
+                    self.core.allocation_cores(allocation).map(|(_, cores)| cores).sum(),
+                )?;
+            }
+            ClusterRecord::Job { job, ref record } => {
+                self.account_for_job_record(job, record)?;
+                self.account_task_end(job, record)?;
+            }
+            _ => {}
+        }
+        self.aux_state.on_decision(decision);
+        Ok(())
+    }
+
+    fn account_for_job_record(&mut self, job: JobId, record: &Record) -> Result<(), DaemonError> {
+        match *record {
+            Record::Launched { .. } => self.record_clock(),
+            Record::Node { cores, .. }
+                if self.core.job(job).is_some_and(|it| it.resource_request().nodes.exclusive) =>
+            {
+                self.record_held_cores(job, cores)
+            }
+            Record::Measured { subtask, ran_ns, kept_ns: checkpointed_ns, .. } => {
+                let reported = self.take_reported_usage();
+                self.record_attempt_usage(job, subtask, ran_ns, AttemptUsage { checkpointed_ns, ..reported })
+            }
+            Record::GivenUp { subtask, .. } | Record::AttemptFailed { subtask, .. } => {
+                // Attempts that were lost, cancelled or timed out are not measured: the clock gives their run time.
+                let unreported =
+                    self.aux_state.ledger.running_attempt(job, subtask).filter(|it| it.used.is_none());
+                let Some(running) = unreported else { return Ok(()) };
+                let reported = self.take_reported_usage();
+                let by_clock_ns = clock::now().saturating_sub(reported.age_ns).saturating_sub(running.since);
+                // A killed attempt has left no processes, and the end of a lease may have killed it long ago.
+                let ran_ns = match self.accounting.reported_run {
+                    Some((Outcome::Signalled(SIGKILL), ran_ns)) => ran_ns.min(by_clock_ns),
+                    _ => by_clock_ns,
+                };
+                self.record_attempt_usage(
+                    job,
+                    subtask,
+                    if self.shares_rank(job, subtask) { 0 } else { ran_ns },
+                    reported,
+                )
+            }
+            Record::Ended { status } => {
+                let Some(state) = self.core.job(job).map(|view| view.end_state(status)) else {
+                    return Ok(());
+                };
+                self.journal_notification(job, status, state)?;
+                self.metrics.on_ended(state);
+                let Some(entry) = self.final_accounting_entry(job, status) else { return Ok(()) };
+                let mut entries = self.unclosed_task_entries(&entry);
+                entries.push(entry);
+                self.append_aux_record(AccountingRecord::Closing(entries).encode())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes the reported usage. CPU time and memory are reset, since they count for one attempt only.
+    fn take_reported_usage(&mut self) -> AttemptUsage {
+        let reported = self.accounting.reported_usage;
+        self.accounting.reported_usage =
+            AttemptUsage { cpu_us: 0, peak_bytes: 0, checkpointed_ns: 0, ..reported };
+        reported
+    }
+
+    fn record_clock(&mut self) -> Result<(), DaemonError> {
+        let tick = clock::now();
+        if tick.abs_diff(self.aux_state.ledger.clock().tick) < clock::CLOCK_RECORD_RESOLUTION_NS {
+            return Ok(());
+        }
+        self.append_aux_record(
+            AccountingRecord::Clock(Clock { tick, unix_ms: clock::date_ms(tick) }).encode(),
+        )
+    }
+
+    fn record_held_cores(&mut self, job: JobId, cores: u32) -> Result<(), DaemonError> {
+        self.record_clock()?;
+        self.append_aux_record(AccountingRecord::Holds { job, cores }.encode())
+    }
+
+    /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
+    fn shares_rank(&self, job: JobId, subtask: SubtaskId) -> bool {
+        self.core.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
+            && self.aux_state.ledger.running_attempt(job, subtask).is_some_and(|it| it.shares_rank)
+    }
+
+    fn record_attempt_usage(
+        &mut self,
+        job: JobId,
+        subtask: SubtaskId,
+        ran_ns: u64,
+        usage: AttemptUsage,
+    ) -> Result<(), DaemonError> {
+        let Some(spec) = self.core.job(job).and_then(|view| view.job()).map(|job| job.spec()) else {
+            return Ok(());
+        };
+        let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
+        let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
+        let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
+        let used = Used {
+            core_us: core_us(ran_ns),
+            lost_us: core_us(ran_ns.saturating_sub(usage.checkpointed_ns)),
+            cpu_us: process.cpu_us,
+            peak_bytes: process.peak_bytes,
+            cells: need.cells,
+        };
+        self.append_aux_record(AccountingRecord::Used { job, subtask, used }.encode())
+    }
+
+    /// Builds the accounting entry of a job that has not ended.
+    pub(crate) fn accounting_entry(&mut self, job: JobId) -> Option<AccountingEntry> {
+        let described = self.job_cache.decoded(&self.core, job)?;
+        let (view, record) = (self.core.job(job)?, &described.record);
+        let wants = view.resource_request();
+        let parent = wants.allocation.and_then(|id| self.core.job(id));
+        let (ticket, policy) = (
+            &parent.unwrap_or(view).resource_request().scheduling,
+            parent.unwrap_or(view).resource_request().policy(),
+        );
+        let used = self.aux_state.ledger.accounting_entry(
+            job,
+            wants.allocation.unwrap_or(0),
+            view.ended_at().unwrap_or_else(clock::now),
+        );
+        // Behind an interpreter or a wrapper the kernel is the program that it runs.
+        let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
+        let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
+        Some(AccountingEntry {
+            gpus,
+            gpu_ms,
+            qos: policy.qos.clone(),
+            reservation: policy.reservation.clone(),
+            licenses: wants.policy().licenses.to_string(),
+            features: wants.policy().constraint.to_string(),
+            uid: view.uid().into(),
+            restarts: if view.is_script() { view.reruns() } else { used.restarts },
+            preemptions: view.preemptions().count,
+            preempted_by: view.preemptions().by,
+            limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
+            subtasks: record.subtasks.len().into(),
+            asked_bytes: view.job().map_or(0, |job| job.max_need().mem_bytes),
+            name: record.name.clone(),
+            account: ticket.account.clone(),
+            queue: ticket.queue.clone(),
+            kernel: if wants.own_allocation.is_some() || record.options.array.is_some() {
+                "(script)".to_owned()
+            } else {
+                program.to_string_lossy().into_owned()
+            },
+            state: rows::state(&view).to_owned(),
+            nodelist: format_node_list(self.aux_state.ledger.nodes(job).map(|node| self.node_name(node))),
+            comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
+            wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
+            step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {
+                Some(task) => format!("{task}.{}", step.number),
+                None => step.number.to_string(),
+            }),
+            ..used
+        })
+    }
+
+    /// Returns a job's peak number of GPUs and its GPU time. Outside allocations, GPUs come and go with cores.
+    fn gpu_usage(&self, view: &JobView<'_>, used: &AccountingEntry) -> (u64, u64) {
+        let gpus_in = |request: &GresCounts| u64::from(request.get(GPU).unwrap_or(0));
+        if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
+            let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
+            let gpus = self.core.gpus_held(view.id).max(asked);
+            return (gpus, gpus.saturating_mul(used.elapsed_ms));
+        }
+        let Some(job) = view.job() else { return (0, 0) };
+        let (each, cores) = (gpus_in(&job.spec().options.resources), u64::from(job.max_need().cores.max(1)));
+        let gpus = each * used.cores.div_ceil(cores).min(job.spec().options.ranks.into());
+        (gpus, (used.core_ms / cores).saturating_mul(each).min(gpus.saturating_mul(used.elapsed_ms)))
+    }
+
+    fn final_accounting_entry(&mut self, job: JobId, status: u8) -> Option<AccountingEntry> {
+        let (mut entry, described) = (self.accounting_entry(job)?, self.job_cache.decoded(&self.core, job)?);
+        let view = self.core.job(job)?;
+        let age_ms = clock::now().saturating_sub(view.ended_at()?) / 1_000_000;
+        entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);
+        let was_abandoned = entry.lost_ms > 0 || view.interruption(SubtaskId(0)).is_some();
+        let is_reinstated = view.is_script() && status == exit::OK && entry.restarts == 0 && was_abandoned;
+        if is_reinstated {
+            uncount_presumed_loss(&mut entry, view.resource_request().own_allocation.is_some());
+        }
+        // For a script that ended while its node was disconnected, the node knows the run time best.
+        let is_late = self.accounting.reported_usage.age_ns > 0
+            && self.aux_state.ledger.accounting_entry(job, 0, 0).restarts == 0;
+        let is_one_script =
+            view.resource_request().own_allocation.is_some() && !self.job_cache.arrays.contains_key(&job);
+        if let Some((_, ran_ns)) =
+            self.accounting.reported_run.filter(|_| is_one_script && (is_reinstated || is_late))
+        {
+            set_run_time(&mut entry, ran_ns / 1_000_000);
+        }
+        let cells =
+            described.record.subtasks.iter().map(|it| u128::from(it.cells)).filter(|cells| *cells > 0);
+        let (most, sum, count) =
+            cells.fold((0, 0, 0), |(most, sum, count), it| (it.max(most), sum + it, count + 1));
+        let useful_ms = if status == exit::OK { entry.core_ms.saturating_sub(entry.lost_ms) } else { 0 };
+        Some(AccountingEntry {
+            status: status.into(),
+            signal: terminating_signal(&view, status).into(),
+            cause: crate::daemon::query::details::cause_of_end(&view).to_owned(),
+            balance_permille: (most * count * 1000).checked_div(sum).unwrap_or(0) as u64,
+            saved_ms: useful_ms.saturating_mul(described.inputs.saved_permille.into()) / 1000,
+            ..entry
+        })
+    }
+}
+
+/// The signal that a failed job has its status from; 0 if a process exited with that status.
+fn terminating_signal(view: &JobView<'_>, status: u8) -> u8 {
+    let Some(signal) = Outcome::Exited(status).signal() else { return 0 };
+    let has = |state: &DurableJobState| {
+        state.subtasks.iter().any(|it| it.last_outcome == Some(Outcome::Signalled(signal)))
+    };
+    let archived = || view.archived().and_then(|past| past.decode().ok()).is_some_and(|state| has(&state));
+    if view.job().map_or_else(archived, |job| has(job.durable())) { signal } else { 0 }
+}
+
+/// Corrects the entry of a script that was abandoned with its node, and turned out to have ended in time.
+fn uncount_presumed_loss(entry: &mut AccountingEntry, holds_cores: bool) {
+    entry.elapsed_ms = entry.elapsed_ms.min(entry.ended_ms - entry.started_ms);
+    let lost_ms = std::mem::take(&mut entry.lost_ms);
+    let excess_ms =
+        if holds_cores { entry.core_ms.saturating_sub(entry.elapsed_ms * entry.cores) } else { lost_ms };
+    entry.core_ms = entry.core_ms.saturating_sub(excess_ms);
+    entry.charged_ms = entry.charged_ms.saturating_sub(excess_ms);
+}
+
+/// Replaces the run time in a script's entry, and adjusts the core and GPU time to match.
+fn set_run_time(entry: &mut AccountingEntry, ran_ms: u64) {
+    let core_ms =
+        entry.core_ms.saturating_add(ran_ms * entry.cores).saturating_sub(entry.elapsed_ms * entry.cores);
+    entry.charged_ms = entry.charged_ms.saturating_add(core_ms).saturating_sub(entry.core_ms);
+    (entry.elapsed_ms, entry.core_ms, entry.gpu_ms) = (ran_ms, core_ms, entry.gpus.saturating_mul(ran_ms));
+}

@@ -1,0 +1,273 @@
+//! Starts a daemon from a configuration: the state directory is opened and replayed, then connections are
+//! accepted.
+
+use super::journal::SchedulerJournal;
+use super::net::connections::ConnectionTable;
+use super::net::listeners::SchedulerListeners;
+use super::net::poller::EventPoller;
+use super::query::job_cache::JobCache;
+use super::requests::background_validation::BackgroundValidator;
+use super::signals::DaemonSignals;
+use super::subscriptions::registry::SubscriberRegistry;
+use super::{
+    Daemon, DaemonError, DaemonLeadership, DaemonOptions, DaemonSettings, JournalReplay, MetricsServer,
+    settings,
+};
+use dc_config::{SiteConfig, UserDirs};
+use dcsched_core::cluster::ClusterEvent;
+use dcsched_store::{JournalStore, RecoveredState, StoreError, StoreOptions};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+use tracing::{info, warn};
+
+/// Limit on bytes in memory that wait for the disk: the longest submission fits beside others.
+const PENDING_BYTES: u64 = 24 << 20;
+/// A start and each snapshot read a whole segment into memory.
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+pub fn load_config(options: &DaemonOptions) -> Result<SiteConfig, DaemonError> {
+    let user_dirs = UserDirs::from_environment();
+    let config = match &options.config {
+        Some(path) => dc_config::read_config_file(path, &user_dirs),
+        None => dc_config::load(&user_dirs),
+    };
+    config.map_err(|error| DaemonError::Startup(error.to_string()))
+}
+
+/// Checks the configuration and returns its path, if there is a file.
+pub fn check_config(options: &DaemonOptions) -> Result<Option<PathBuf>, DaemonError> {
+    let config = load_config(options)?;
+    DaemonSettings::from_config(&config).map_err(DaemonError::Startup)?;
+    Ok(config.file)
+}
+
+pub(crate) fn store_options() -> StoreOptions {
+    StoreOptions { pending_bytes: PENDING_BYTES, segment_bytes: SEGMENT_BYTES, ..StoreOptions::default() }
+}
+
+/// Opens the state directory; for a cluster of one user it is made if missing.
+fn store(settings: &DaemonSettings) -> Result<(JournalStore, RecoveredState), DaemonError> {
+    let open = || JournalStore::open_on(Arc::new(dc_sys::files::RealDisk), &settings.state, store_options());
+    let opened = match open() {
+        Err(StoreError::NotInitialized { dir }) if settings.is_single_user => {
+            if let Some(above) = dir.parent() {
+                let _ = std::fs::create_dir_all(above);
+            }
+            let cluster =
+                dcsched_store::init(&dir).map_err(|error| DaemonError::Startup(error.to_string()))?;
+            info!(%cluster, "created {} for a new cluster", dir.display());
+            open()
+        }
+        other => other,
+    };
+    opened.map_err(|error| DaemonError::Startup(error.to_string()))
+}
+
+/// Raises the limit on open files, since each connection takes a descriptor.
+fn raise_open_file_limit(settings: &DaemonSettings) {
+    let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
+    if soft < hard {
+        let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
+    }
+    // For the journal, listeners and files that are read.
+    let wanted = (settings.connection_limits.connections_max as u64).saturating_add(100);
+    if hard < wanted {
+        warn!(
+            "the limit on open files is {hard}: fewer than {} connections can be open (ulimit -n)",
+            settings.connection_limits.connections_max
+        );
+    }
+}
+
+fn system_error(errno: nix::errno::Errno) -> DaemonError {
+    DaemonError::System(errno.desc().to_owned())
+}
+
+/// Runs the scheduler until a signal ends it.
+pub fn run(options: DaemonOptions) -> Result<(), DaemonError> {
+    let start = DaemonStartup::new(options)?;
+    if let Some(failover) = start.config.failover.clone() {
+        return crate::failover::run(start, &failover);
+    }
+    let mut daemon = start.open_standalone()?;
+    daemon.serve()?;
+    daemon.shut_down()
+}
+
+/// A dcsched process that has read its configuration but not opened its state.
+pub(crate) struct DaemonStartup {
+    pub options: DaemonOptions,
+    pub config: SiteConfig,
+    pub settings: DaemonSettings,
+    pub signals: DaemonSignals,
+    huge_pages: super::HugePageCollapser,
+    started: Instant,
+}
+
+/// The replayed state and its store, once the new epoch is durable.
+pub(crate) struct OpenedState {
+    pub store: JournalStore,
+    pub replay: JournalReplay,
+    pub snapshot_bytes: u64,
+    pub read_ms: u64,
+    /// The boot and the offset of the time axis.
+    pub axis: ([u8; 16], u64),
+    pub metrics: MetricsServer,
+    pub leadership: Option<DaemonLeadership>,
+}
+
+impl DaemonStartup {
+    pub fn new(options: DaemonOptions) -> Result<Self, DaemonError> {
+        let signals = DaemonSignals::install().map_err(system_error)?;
+        let config = load_config(&options)?;
+        let settings = DaemonSettings::from_config(&config).map_err(DaemonError::Startup)?;
+        raise_open_file_limit(&settings);
+        let (huge_pages, started) = (super::HugePageCollapser::from_current_heap_end(), Instant::now());
+        Ok(Self { options, config, settings, signals, huge_pages, started })
+    }
+
+    pub fn elapsed_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Opens the state and builds the daemon, without fail-over.
+    pub fn open_standalone(self) -> Result<Daemon, DaemonError> {
+        let settings = &self.settings;
+        let (store, recovered) = store(settings)?;
+        recovered.warnings.iter().for_each(|note| warn!("{note}"));
+        // The store's epoch record of this run is not among the recovered ones.
+        let replay = JournalReplay::from_snapshot(
+            settings.core,
+            &settings.state,
+            &recovered.state,
+            &recovered.records,
+        )?;
+        let (snapshot_bytes, axis) = (
+            recovered.state.len() as u64,
+            super::clock::init_time_axis(replay.core.time_axis(), replay.aux_state.ledger.clock(), 0),
+        );
+        drop(recovered);
+        let (metrics, read_ms) =
+            (MetricsServer::start(settings).map_err(DaemonError::Startup)?, self.elapsed_ms());
+        self.into_daemon(OpenedState {
+            store,
+            replay,
+            snapshot_bytes,
+            read_ms,
+            axis,
+            metrics,
+            leadership: None,
+        })
+    }
+
+    pub fn into_daemon(self, opened: OpenedState) -> Result<Daemon, DaemonError> {
+        let Self { options, config, settings, signals, huge_pages, .. } = self;
+        let OpenedState {
+            mut store,
+            replay,
+            snapshot_bytes,
+            read_ms,
+            axis: (boot, offset_ns),
+            metrics,
+            leadership,
+        } = opened;
+        let JournalReplay { mut core, aux_state, .. } = replay;
+        let (cluster, epoch) = (store.cluster(), store.epoch());
+        // Only this run's epoch record is on disk beyond the replayed ones.
+        let last_record = store.progress().durable_seq;
+        core.set_last_seq(last_record);
+        let journal = SchedulerJournal::new(store, last_record, snapshot_bytes);
+        let listeners = SchedulerListeners::open(&settings, settings::cluster_id(cluster))
+            .map_err(DaemonError::Startup)?;
+        let providers =
+            super::providers::NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
+        let poller = EventPoller::new().map_err(system_error)?;
+        let mut daemon = Daemon {
+            options,
+            config,
+            core,
+            journal,
+            leadership,
+            poller,
+            signals,
+            listeners,
+            connections: ConnectionTable::default(),
+            node_connections: BTreeMap::new(),
+            address_broadcast_due: None,
+            keys: super::net::peers::KeyDistribution::default(),
+            registering: BTreeMap::new(),
+            node_facts: BTreeMap::new(),
+            last_forwarded_reports: BTreeMap::new(),
+            job_cache: JobCache::default(),
+            queues: super::requests::queues::QueuePolicyState::default(),
+            subscribers: SubscriberRegistry::default(),
+            congested_subscribers: BTreeSet::new(),
+            pending_merge_requests: BTreeSet::new(),
+            pending_requests: BTreeMap::new(),
+            last_request: 0,
+            deferred_replies: VecDeque::new(),
+            starter_outbox: BTreeMap::new(),
+            starter_nodes: BTreeMap::new(),
+            sent_node_lists: super::nodes::node_lists::SentNodeLists::default(),
+            providers,
+            fences: super::nodes::fences::MpiFences::default(),
+            progress: super::query::progress::RankProgressTable::default(),
+            warnings: super::services::time_limit_warnings::TimeLimitWarnings::default(),
+            mails: super::services::mail::MailQueue::default(),
+            alarms: super::alarms::AlarmMonitor::new(&settings),
+            clocks: super::clock_skew::ClockSkewMonitor::default(),
+            cron_lateness: super::services::cron::CronLateness::default(),
+            outdated_nodes: Vec::new(),
+            attempt_start_times: BTreeMap::new(),
+            continued_jobs: Default::default(),
+            suspended_jobs: BTreeSet::new(),
+            connections_with_input: BTreeSet::new(),
+            connections_to_close: Vec::new(),
+            parked: VecDeque::new(),
+            validator: BackgroundValidator::start().map_err(system_error)?,
+            aux_state,
+            accounting: super::services::accounting::AccountingWorker::start(settings.accounting_db.clone())
+                .map_err(system_error)?,
+            metrics,
+            internal_submit_error: None,
+            actions: Vec::new(),
+            refusal_log_limiter: super::net::lifecycle::LogRateLimiter::default(),
+            keep_alive_due: 0,
+            needs_heap_trim: false,
+            huge_pages,
+            own_uid: nix::unistd::geteuid().as_raw(),
+            settings,
+        };
+        daemon.unknown_user_warnings().iter().for_each(|line| warn!("{line}"));
+        daemon.refresh_policy_if_due()?;
+        let is_guessed = daemon.core.time_axis().is_some_and(|(known, _)| known != boot);
+        daemon.step_core(ClusterEvent::Resumed { last: daemon.aux_state.ledger.clock().tick, is_guessed })?;
+        daemon.step_core(ClusterEvent::Start)?;
+        daemon.step_core(ClusterEvent::TimeAxis { boot, offset_ns })?;
+        // Finds out whether the disk is full already.
+        daemon.on_journal_progress()?;
+        daemon.update_cluster_date()?;
+        daemon.job_cache.rebuild(&daemon.core);
+        if daemon.leadership.is_some() {
+            // dc.toml may have changed while this member was a standby.
+            daemon.reload_quietly();
+            daemon.journal_key_changes()?;
+        }
+        info!(
+            %cluster,
+            epoch,
+            jobs = daemon.core.unfinished_job_count(),
+            nodes = daemon.core.nodes().count(),
+            read_ms,
+            "dcsched {} runs: state {}",
+            env!("CARGO_PKG_VERSION"),
+            daemon.settings.state.display()
+        );
+        daemon.register_descriptors()?;
+        daemon.log_listeners();
+        Ok(daemon)
+    }
+}

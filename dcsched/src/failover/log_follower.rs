@@ -1,0 +1,199 @@
+//! Reads the log into a standby's copy, and claims the leadership when the core's rules allow it.
+
+use super::log::{EtcdLogEntry, EtcdLogError, HeadSwapOutcome, entry_bytes};
+use super::member::FailoverMember;
+use super::standby_state::StandbyState;
+use crate::daemon::{DaemonError, clock};
+use dc_model::Tick;
+use dcsched_core::failover::{CommitSpan, LogHead, LogPoint, Standby, StandbyFault, StandbyStep};
+use dcsched_core::wall_clock;
+use dcsched_store::{TYPE_EPOCH, epoch_payload};
+
+/// Target size of one read of the log. The number of entries to request is derived from the sizes of the last ones.
+const READ_TARGET_BYTES: u64 = 2 << 20;
+const READ_ENTRIES_MAX: u32 = 1024;
+/// Attempts per claim, since a response may be lost.
+const CLAIM_TRIES: usize = 3;
+
+/// The result of reading the etcd log once.
+pub enum LogPollOutcome {
+    /// More entries are waiting.
+    Behind,
+    UpToDate,
+    /// The leadership may be claimed by replacing this head, which may be absent.
+    Claimable(Option<LogHead>),
+    NoAnswer(EtcdLogError),
+}
+
+/// A claim that etcd has confirmed.
+pub struct LeadershipClaim {
+    pub head: LogHead,
+    pub sent: Tick,
+    /// The boot and the offset of the time axis.
+    pub axis: ([u8; 16], u64),
+}
+
+pub struct LogFollower {
+    pub member: FailoverMember,
+    pub copy: StandbyState,
+    pub standby: Standby,
+    /// The end of the standby's journal, once the log has confirmed it.
+    confirmed_end: Option<LogPoint>,
+    read_entries: u32,
+    report_due: Tick,
+}
+
+impl LogFollower {
+    pub fn new(member: FailoverMember, copy: StandbyState) -> Result<Self, DaemonError> {
+        let run = getrandom::u64().map_err(|error| DaemonError::System(format!("getrandom: {error}")))?;
+        let standby = Standby::new(member.name.clone(), run.max(1), member.timing);
+        Ok(Self { member, copy, standby, confirmed_end: None, read_entries: 1, report_due: 0 })
+    }
+
+    /// Reads the log once, and applies what is new.
+    pub fn poll(&mut self) -> Result<LogPollOutcome, DaemonError> {
+        self.member.reload_config_if_due();
+        let behind = self
+            .standby
+            .head()
+            .map(|head| head.end.bytes.saturating_sub(self.confirmed_end.unwrap_or_default().bytes));
+        let expected_bytes = behind.unwrap_or(0).min(READ_TARGET_BYTES);
+        let (head, entries) = match self.member.log.read(
+            self.copy.own_position().position.record,
+            self.read_entries,
+            expected_bytes,
+        ) {
+            Ok(read) => read,
+            Err(error @ EtcdLogError::Value(_)) => return Err(DaemonError::Startup(error.to_string())),
+            Err(error) => {
+                self.read_entries = 1;
+                return Ok(LogPollOutcome::NoAnswer(error));
+            }
+        };
+        let now = clock::since_boot();
+        let mut step = self.standby.on_head(now, head.as_ref(), self.copy.own_position());
+        if step == StandbyStep::Read {
+            self.apply(&entries)?;
+            step = self.standby.on_head(now, head.as_ref(), self.copy.own_position());
+        }
+        Ok(match step {
+            StandbyStep::Stop(fault) => return Err(self.fault_to_error(&fault)),
+            StandbyStep::Claim => LogPollOutcome::Claimable(head),
+            StandbyStep::Read => LogPollOutcome::Behind,
+            StandbyStep::Wait => {
+                head.iter()
+                    .try_for_each(|head| self.copy.mark_as_member(head.end.position.epoch, head.run_id))?;
+                self.confirmed_end = head.map(|head| head.end);
+                LogPollOutcome::UpToDate
+            }
+        })
+    }
+
+    fn apply(&mut self, entries: &[EtcdLogEntry]) -> Result<(), DaemonError> {
+        let mut own = self.copy.own_position();
+        let Some(last) = entries.last() else { return Err(self.fault_to_error(&StandbyFault::Gap)) };
+        for of_epoch in entries.chunk_by(|a, b| a.span.end.position.epoch == b.span.end.position.epoch) {
+            let mut skipped = 0;
+            for EtcdLogEntry { span, records } in of_epoch {
+                skipped += Standby::overlap(own, *span).map_err(|fault| self.fault_to_error(&fault))?;
+                if span.end.position.record - span.before.record != records.len() as u64 {
+                    return Err(self.fault_to_error(&StandbyFault::Diverged));
+                }
+                (own.position, own.run_id) = (span.end.position, span.run_id);
+            }
+            self.copy.append(of_epoch, skipped as usize)?;
+        }
+        if self
+            .confirmed_end
+            .replace(last.span.end)
+            .is_none_or(|old| old.position.epoch != own.position.epoch)
+        {
+            self.report_due = 0;
+        }
+        let bytes: u64 = entries.iter().map(|entry| entry_bytes(&entry.records)).sum();
+        let fitting = READ_TARGET_BYTES * entries.len() as u64 / bytes.max(1);
+        self.read_entries = fitting.clamp(1, (4 * self.read_entries).min(READ_ENTRIES_MAX).into()) as u32;
+        Ok(())
+    }
+
+    /// Publishes the standby's position once per heartbeat. A failure shows at the next read.
+    pub fn maybe_report(&mut self) {
+        let now = clock::since_boot();
+        if let Some((has, head)) =
+            self.confirmed_end.zip(self.standby.head()).filter(|_| now >= self.report_due)
+        {
+            self.report_due = now + self.member.timing.heartbeat_ns();
+            let date_ns = clock::offset_ns(self.copy.replay.aux_state.ledger.clock());
+            let own_ns = clock::host_offset_ns(self.standby.tick_min(now));
+            // An older leader cannot read a report that has this field, so a right clock leaves it out.
+            let ahead_ns =
+                if wall_clock::clocks_agree(own_ns, date_ns) { 0 } else { own_ns.saturating_sub(date_ns) };
+            let _ = self.member.publish_report(has, head.end.tick, ahead_ns / 1_000_000_000);
+        }
+    }
+
+    /// Tries to replace the head, and to begin the next epoch. If the answers are lost although the claim was
+    /// applied, this member reads the claim like another's.
+    pub fn claim(
+        &mut self,
+        old: Option<&LogHead>,
+    ) -> Result<Result<Option<LeadershipClaim>, EtcdLogError>, DaemonError> {
+        let (own, sent) = (self.copy.own_position(), clock::since_boot());
+        let recorded_clock = self.copy.replay.aux_state.ledger.clock();
+        let axis = clock::init_time_axis(
+            self.copy.replay.core.time_axis(),
+            recorded_clock,
+            self.standby.tick_min(sent),
+        );
+        // A copy of this state that continues alone never reaches the epochs of a new log.
+        let first_epoch = self.copy.replica.next_epoch()?.max(clock::epoch_from_wall_clock());
+        let mut head = self.standby.claim(own, first_epoch, clock::now()).ok_or_else(|| {
+            DaemonError::Startup("the cluster has no number left for another epoch".to_owned())
+        })?;
+        let records = vec![(TYPE_EPOCH, epoch_payload(head.end.position.epoch))];
+        head.end.bytes += entry_bytes(&records);
+        let entry = EtcdLogEntry { span: CommitSpan::new(self.standby.head(), own.position, &head), records };
+        let mut commit = || self.member.log.commit(old, &head, Some(&entry));
+        match (1..CLAIM_TRIES).find_map(|_| commit().ok()).map_or_else(commit, Ok) {
+            Ok(HeadSwapOutcome::Done) => {
+                self.copy.append(&[entry], 0)?;
+                Ok(Ok(Some(LeadershipClaim { head, sent, axis })))
+            }
+            Ok(HeadSwapOutcome::Conflict(_)) => Ok(Ok(None)),
+            Err(error) => Ok(Err(error)),
+        }
+    }
+
+    fn fault_to_error(&self, fault: &StandbyFault) -> DaemonError {
+        const REPLACE: &str = "move its files away, and run dcsched restore --standby with a new backup";
+        const RESET: &str = "stop all dcscheds, and run dcsched failover off --force on the last leader";
+        let record = self.copy.own_position().position.record;
+        DaemonError::Startup(match fault {
+            StandbyFault::NoLog => format!(
+                "etcd has no log of this cluster: check failover.etcd and cluster.name; if etcd has lost its data, {RESET}"
+            ),
+            StandbyFault::OtherCluster => format!(
+                "etcd has the log of another cluster with this name: change cluster.name, or if this host is to join that cluster, {REPLACE}"
+            ),
+            StandbyFault::Ended(member) => {
+                format!("fail-over was turned off on {member}, so this state is out of date: {REPLACE}")
+            }
+            StandbyFault::SameName => format!(
+                "another dcsched leads as {}: give each its own name in [failover], or leave it out",
+                self.member.name
+            ),
+            StandbyFault::Ahead if !self.copy.own_position().is_member => format!(
+                "this state was restored or has run alone, and etcd has an older log: to join the others, {REPLACE}; to replace them, stop them and run dcsched failover off --force here"
+            ),
+            StandbyFault::Ahead => format!(
+                "this state has record {record}, which etcd's log lacks: etcd was rolled back; {RESET}"
+            ),
+            StandbyFault::Gap => {
+                format!("etcd's log does not reach back to record {record} of this state: {REPLACE}")
+            }
+            StandbyFault::Diverged => {
+                format!("this state differs from etcd's log at record {record}: {REPLACE}")
+            }
+        })
+    }
+}

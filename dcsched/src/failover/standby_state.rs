@@ -1,0 +1,122 @@
+//! A standby's copy of the leader's state: the journal, the state in memory, the accounting database and the key files.
+
+use super::keys::ReplicatedKeyFiles;
+use super::log::EtcdLogEntry;
+use crate::daemon::services::accounting;
+use crate::daemon::{DaemonError, DaemonSettings, JournalReplay, is_snapshot_due, store_options};
+use dc_model::Record;
+use dc_model::cluster::ClusterRecord;
+use dcsched_accounting::record;
+use dcsched_accounting::record::AccountingRecord;
+use dcsched_core::failover::{JournalPosition, LocalJournalState};
+use dcsched_store::{FailoverMembership, JournalRecordRef, StoreError, StoreReplica};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tracing::{info, warn};
+
+pub struct StandbyState {
+    pub replica: StoreReplica,
+    pub replay: JournalReplay,
+    pub keys: ReplicatedKeyFiles,
+    pub snapshot_bytes: u64,
+    accounting_db: PathBuf,
+}
+
+impl StandbyState {
+    pub fn open(settings: &DaemonSettings) -> Result<Self, DaemonError> {
+        let opened =
+            StoreReplica::open_on(Arc::new(dc_sys::files::RealDisk), &settings.state, store_options());
+        let (replica, recovered) = opened.map_err(|error| match error {
+            StoreError::NotInitialized { dir } => DaemonError::Startup(format!(
+                "{} has no state: a new member gets it by dcsched restore --standby, a new cluster by dcsched init",
+                dc_sys::files::escaped(&dir)
+            )),
+            error => DaemonError::Startup(error.to_string()),
+        })?;
+        if replica.membership().is_some() {
+            // A leader would make a new key, which no node trusts.
+            dc_net::KeyPair::read(&settings.key).map_err(|error| DaemonError::Startup(error.to_string()))?;
+        }
+        recovered.warnings.iter().for_each(|note| warn!("{note}"));
+        let replay = JournalReplay::from_snapshot(
+            settings.core,
+            &settings.state,
+            &recovered.state,
+            &recovered.records,
+        )?;
+        let mut keys =
+            ReplicatedKeyFiles::open(settings).map_err(|error| DaemonError::Startup(error.to_string()))?;
+        recovered.records.iter().for_each(|record| keys.on_stored(record.kind, record.payload));
+        let snapshot_bytes = recovered.state.len() as u64;
+        Ok(Self { replica, replay, keys, snapshot_bytes, accounting_db: settings.accounting_db.clone() })
+    }
+
+    pub fn own_position(&self) -> LocalJournalState {
+        let (epoch, record) = self.replica.last_position();
+        let position = JournalPosition { epoch, record };
+        let membership = self.replica.membership();
+        let run_id = membership.filter(|it| it.epoch == epoch).map_or(0, |it| it.run);
+        LocalJournalState {
+            cluster: self.replica.cluster().0,
+            position,
+            run_id,
+            is_member: membership.is_some(),
+        }
+    }
+
+    /// Marks the directory as a member's, in this epoch of this leader.
+    pub fn mark_as_member(&mut self, epoch: u32, run: u64) -> Result<(), StoreError> {
+        self.replica.set_membership(Some(FailoverMembership { epoch, run }))
+    }
+
+    /// Applies and stores the records of consecutive entries of one epoch, skipping the first `overlap`. The accounting
+    /// database and the keys are written first, so that a crash repeats their changes and never skips them.
+    pub fn append(&mut self, entries: &[EtcdLogEntry], overlap: usize) -> Result<(), DaemonError> {
+        let Some(EtcdLogEntry { span, .. }) = entries.first() else { return Ok(()) };
+        let epoch = span.end.position.epoch;
+        self.mark_as_member(epoch, span.run_id)?;
+        let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
+        let records = all.map(|(kind, payload)| (*kind, &payload[..]));
+        for (seq, (kind, payload)) in (self.own_position().position.record + 1..).zip(records.clone()) {
+            self.mirror_accounting_write(kind, payload)?;
+            self.keys.apply(kind, payload).map_err(DaemonError::System)?;
+            let decision =
+                self.replay.apply_record(JournalRecordRef { seq, epoch, kind, payload }).map_err(|why| {
+                    DaemonError::Startup(format!(
+                        "the leader's {why}: if the leader is newer, upgrade this dcsched"
+                    ))
+                })?;
+            if let Some(ClusterRecord::Job { job, record: Record::Ended { .. } }) = decision {
+                self.replay.core.shrink_replayed(job);
+            }
+        }
+        self.replica.append(epoch, records)?;
+        self.replica.warnings.drain(..).for_each(|note| warn!("{note}"));
+        Ok(())
+    }
+
+    /// Writes the ended jobs that the leader has written to its own database.
+    fn mirror_accounting_write(&self, kind: u16, payload: &[u8]) -> Result<(), DaemonError> {
+        let Some(Ok(AccountingRecord::Booked { count })) =
+            record::ACCOUNTING_RECORD_KINDS.contains(&kind).then(|| AccountingRecord::decode(kind, payload))
+        else {
+            return Ok(());
+        };
+        let closed: Vec<_> =
+            self.replay.aux_state.ledger.unwritten_entries().iter().take(count as usize).cloned().collect();
+        accounting::write_accounting_entries(&self.accounting_db, &closed).map_err(DaemonError::System)
+    }
+
+    pub fn maybe_snapshot(&mut self) {
+        let is_whole = !self.replay.has_partial_decision() && !self.keys.has_partial_change();
+        if !is_whole || !is_snapshot_due(self.replica.tail_bytes(), self.snapshot_bytes) {
+            return;
+        }
+        let state = self.replay.aux_state.append_to_snapshot(self.replay.core.snapshot());
+        self.snapshot_bytes = state.len() as u64;
+        match self.replica.snapshot(&state) {
+            Ok(done) => info!(number = done.number, record = done.seq, "snapshot"),
+            Err(error) => warn!("cannot write a snapshot: {error}"),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Converts the tables of dc-queues(7) into the core's policy: user names into uids, and local times into scheduler
+//! ticks.
+
+use dc_config::policy::WeeklyHours;
+use dc_config::{NODES_MAX, SiteConfig, SocketUsers};
+use dc_model::Tick;
+use dc_model::syntax::hostlist;
+use dcsched_core::cluster::{
+    AccountPolicy, AllowList, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures, OperatorReservation,
+    QosPolicy, QueuePolicy, SchedulingPolicy, SiteCalendar, SiteLicense,
+};
+use jiff::civil::DateTime;
+use jiff::{ToSpan, Zoned};
+use nix::unistd::User;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+const NS_PER_MS: u64 = 1_000_000;
+/// Limit on the bytes of one user's jobs if dc.toml says "auto".
+const DEFAULT_USER_BYTES_MAX: u64 = 1 << 30;
+/// Number of days for which the queues' opening hours are computed.
+const CALENDAR_DAYS_AHEAD: i64 = 31;
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct SitePolicy {
+    pub policy: SchedulingPolicy,
+    pub connections_per_user_max: Option<u64>,
+    /// Configured user names that this host does not know. They are ignored: a deleted user must not stop the
+    /// scheduler.
+    pub unknown_users: BTreeSet<String>,
+    hours: Vec<Option<Vec<WeeklyHours>>>,
+    maintenance: Vec<(Range<DateTime>, MaintenanceWindow)>,
+}
+
+fn to_filter<T: Ord>(items: Option<impl IntoIterator<Item = T>>) -> AllowList<T> {
+    items.map_or(AllowList::All, |items| AllowList::Only(items.into_iter().collect()))
+}
+
+fn nodes(list: Option<&str>) -> AllowList<String> {
+    to_filter(list.map(|list| hostlist::parse(list, NODES_MAX).unwrap_or_default()))
+}
+
+fn users(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> AllowList<u32> {
+    let uid = |name: &String| {
+        let uid = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
+        unknown.extend(uid.is_none().then(|| name.clone()));
+        uid
+    };
+    to_filter(names.map(|names| names.iter().filter_map(uid)))
+}
+
+impl SitePolicy {
+    #[must_use]
+    pub fn from_config(config: &SiteConfig) -> Self {
+        let (order, scheduler, mut unknown) = (&config.policy, &config.scheduler, BTreeSet::new());
+        let limits = |jobs, cores, gpus| JobLimits { jobs, cores, gpus, ..JobLimits::default() };
+        let queues = order.queues.iter().map(|it| QueuePolicy {
+            name: it.name.clone(),
+            nodes: nodes(it.nodes.as_deref()),
+            users: users(it.users.as_deref(), &mut unknown),
+            accounts: to_filter(it.accounts.clone()),
+            priority: it.priority,
+            time_default_ns: it.time_default.or(it.time_max).map(|ms| ms * NS_PER_MS),
+            time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
+            per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
+            per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
+            preempts: it
+                .preempts
+                .iter()
+                .filter_map(|name| order.queues.iter().position(|it| it.name == *name))
+                .collect(),
+            preempt_grace_ns: it.preempt_grace * NS_PER_MS,
+            preempt_after_ns: it.preempt_after.unwrap_or(0) * NS_PER_MS,
+        });
+        let queues = queues.chain(order.queues.is_empty().then(QueuePolicy::default)).collect();
+        let accounts = order.accounts.iter().map(|it| AccountPolicy {
+            name: it.name.clone(),
+            parent: it.parent.map_or(0, |at| at + 1),
+            users: users(it.users.as_deref(), &mut unknown),
+            shares: it.shares,
+            budget: it.budget,
+            limits: limits(it.jobs, it.cores, it.gpus),
+        });
+        let accounts = [AccountPolicy::default()].into_iter().chain(accounts).collect();
+        let qos = order.qos.iter().map(|it| QosPolicy {
+            name: it.name.clone(),
+            users: users(it.users.as_deref(), &mut unknown),
+            accounts: to_filter(it.accounts.clone()),
+            queues: to_filter(it.queues.clone()),
+            priority: it.priority,
+            time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
+            per_user: JobLimits {
+                runs: it.running_per_user,
+                ..limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user)
+            },
+            limits: limits(None, it.cores, it.gpus),
+        });
+        let qos = qos.collect();
+        let reserved = order.reservations.iter().map(|it| OperatorReservation {
+            name: it.name.clone(),
+            nodes: nodes(Some(&it.nodes)),
+            users: users(it.users.as_deref(), &mut unknown),
+            accounts: to_filter(it.accounts.clone()),
+        });
+        let (usual, own) = config.features();
+        let auto = |value: u64| (scheduler.users != SocketUsers::Own).then_some(value);
+        let policy = SchedulingPolicy {
+            queues,
+            accounts,
+            qos,
+            licenses: order
+                .licenses
+                .iter()
+                .map(|it| SiteLicense { name: it.name.clone(), count: it.count })
+                .collect(),
+            operator_reservations: reserved.collect(),
+            features: NodeFeatures::new(
+                usual.to_vec(),
+                own.map(|(node, it)| (node.to_string(), it.into())).collect(),
+            ),
+            cores_per_gpu: order.priority.gpu_cores,
+            user_limits: JobLimits {
+                jobs: order.limits.jobs.or(auto(scheduler.jobs_max.div_ceil(2))),
+                subtasks: order.limits.subtasks.or(auto(scheduler.subtasks_max.div_ceil(2))),
+                bytes: order.limits.bytes.or(auto(DEFAULT_USER_BYTES_MAX)),
+                cores: order.limits.cores,
+                gpus: order.limits.gpus,
+                runs: None,
+            },
+            age_weight: order.priority.age,
+            size_weight: order.priority.size,
+            share_weight: order.priority.fair_share,
+            age_max_ns: order.priority.age_max * NS_PER_MS,
+            overdue_ns: order.priority.overdue * NS_PER_MS,
+            half_life_ns: order.priority.half_life * NS_PER_MS,
+            backfill_depth: order.priority.reservations as usize,
+            ..SchedulingPolicy::default()
+        };
+        let maintenance = order.maintenance.iter().map(|it| {
+            let (nodes, exempt_users) =
+                (nodes(it.nodes.as_deref()), users(it.users.as_deref(), &mut unknown));
+            let notice_ns = it.notice * NS_PER_MS;
+            (
+                it.from..it.until,
+                MaintenanceWindow {
+                    name: it.name.clone(),
+                    nodes,
+                    during: 0..0,
+                    notice_ns,
+                    exempt_users,
+                    reservation: None,
+                },
+            )
+        });
+        let reserved = order.reservations.iter().enumerate().map(|(at, it)| {
+            let closed = MaintenanceWindow {
+                name: it.name.clone(),
+                nodes: nodes(Some(&it.nodes)),
+                during: 0..0,
+                notice_ns: it.notice * NS_PER_MS,
+                exempt_users: AllowList::Only(BTreeSet::new()),
+                reservation: Some(at),
+            };
+            (it.from..it.until, closed)
+        });
+        Self {
+            policy,
+            connections_per_user_max: order.limits.connections.or(auto(scheduler.connections_max / 2)),
+            hours: order.queues.iter().map(|it| it.hours.clone()).collect(),
+            maintenance: maintenance.chain(reserved).collect(),
+            unknown_users: unknown,
+        }
+    }
+
+    /// All nodes that a queue, a reservation or a maintenance lists.
+    #[must_use]
+    pub fn node_names(&self) -> BTreeSet<&str> {
+        let lists = self
+            .policy
+            .queues
+            .iter()
+            .map(|it| &it.nodes)
+            .chain(self.maintenance.iter().map(|it| &it.1.nodes));
+        lists.flat_map(AllowList::listed).map(String::as_str).collect()
+    }
+
+    /// Returns the event that applies this policy. `local` and `now` are the same instant.
+    #[must_use]
+    pub fn to_cluster_event(&self, local: &Zoned, now: Tick) -> ClusterEvent {
+        let tick = |time: DateTime| {
+            let Ok(at) = local.time_zone().to_timestamp(time) else { return Tick::MAX };
+            let ns = i128::from(now) + at.as_nanosecond() - local.timestamp().as_nanosecond();
+            Tick::try_from(ns.max(0)).unwrap_or(Tick::MAX)
+        };
+        let windows = |all: &Vec<WeeklyHours>| {
+            let mut windows = Vec::new();
+            for day in (-1..=CALENDAR_DAYS_AHEAD).map(|days| local.date().saturating_add(days.days())) {
+                let at =
+                    |minutes: u16| tick(DateTime::from(day).saturating_add(i64::from(minutes).minutes()));
+                let today =
+                    all.iter().filter(|it| it.opens_on(day.weekday().to_monday_zero_offset() as usize));
+                windows
+                    .extend(today.map(|it| at(it.minutes.0)..at(it.minutes.1)).filter(|it| !it.is_empty()));
+            }
+            windows.sort_by_key(|window| window.start);
+            windows
+        };
+        let maintenance = self
+            .maintenance
+            .iter()
+            .map(|(time, it)| MaintenanceWindow { during: tick(time.start)..tick(time.end), ..it.clone() });
+        let calendar = SiteCalendar {
+            open_windows: self.hours.iter().map(|hours| hours.as_ref().map(windows)).collect(),
+            maintenance: maintenance.filter(|it| it.during.end > now).collect(),
+        };
+        ClusterEvent::Policy(Box::new((self.policy.clone(), calendar)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rules(text: &str) -> SitePolicy {
+        SitePolicy::from_config(
+            &SiteConfig::parse("/dc.toml".as_ref(), text.as_bytes(), &Default::default()).unwrap(),
+        )
+    }
+
+    #[test]
+    fn empty_config_yields_default_policy() {
+        assert_eq!(rules("").policy, SchedulingPolicy::default());
+    }
+
+    #[test]
+    fn night_window_is_shorter_when_dst_starts() {
+        const HOUR: u64 = 3_600_000 * NS_PER_MS;
+        let zone = jiff::tz::TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let saturday = jiff::civil::date(2027, 3, 27).to_zoned(zone).unwrap();
+        let event = rules("[[queues]]\nname = 'night'\nhours = ['Sat-Sun 20:00-06:00']")
+            .to_cluster_event(&saturday, 0);
+        let ClusterEvent::Policy(both) = event else { panic!() };
+        let hours = both.1.open_windows[0].iter().flatten().map(|it| (it.start / HOUR, it.end / HOUR));
+        assert_eq!(hours.take(3).collect::<Vec<_>>(), [(20, 29), (43, 53), (187, 197)]);
+    }
+}

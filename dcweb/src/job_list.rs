@@ -1,0 +1,119 @@
+//! A cache of the cluster's job list. The whole list serves filters and counts, and is fetched less often the longer
+//! that takes. Displayed rows are fetched fresh. Nothing is fetched without a request.
+
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
+use crate::lock;
+use crate::rows::{Job, JobStateGroup};
+use dc_client::{JobFields, JobState, SchedulerConnection};
+use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
+use dc_model::cluster::{Hold, JobRow};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+const LIST_TTL_MIN: Duration = Duration::from_millis(300);
+/// The list is cached this many times as long as it took to fetch, which bounds the scheduler's time spent on it.
+const LIST_TTL_FACTOR: u32 = 20;
+const LIST_TTL_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub struct ClusterJobList {
+    pub rows: Vec<(JobRow, &'static str)>,
+    queues: OnceLock<Vec<String>>,
+}
+
+impl ClusterJobList {
+    /// Returns each row's queues, comma-separated. Fetched on first use.
+    pub fn queues(&self, cluster: &WebSchedulerClient) -> Result<&[String]> {
+        if let Some(queues) = self.queues.get() {
+            return Ok(queues);
+        }
+        let rows: Vec<_> = self.rows.iter().map(|(row, _)| row.clone()).collect();
+        let labels = cluster.query(|connection| connection.job_labels(&rows))?;
+        Ok(self.queues.get_or_init(|| labels.into_iter().map(|[queue, _]| queue).collect()))
+    }
+}
+
+#[derive(Default)]
+struct CachedJobList {
+    list: Arc<ClusterJobList>,
+    expires_at: Option<Instant>,
+}
+
+#[derive(Default)]
+pub struct JobListCache(Mutex<CachedJobList>);
+
+impl JobListCache {
+    /// Returns all jobs. On an error, returns the last fetched list with it.
+    pub fn list(&self, cluster: &WebSchedulerClient) -> (Arc<ClusterJobList>, Option<HttpError>) {
+        let mut cached = lock(&self.0);
+        let started_at = Instant::now();
+        if cached.expires_at.is_none_or(|due| due <= started_at) {
+            let rows = match cluster.query(|connection| connection.list_jobs(Vec::new(), true, &())) {
+                Ok(rows) => rows.into_iter().map(|row| (JobState::from_row(&row).word(), row)),
+                Err(error) => return (Arc::clone(&cached.list), Some(error)),
+            };
+            cached.list = Arc::new(ClusterJobList {
+                rows: rows.map(|(state, row)| (row, state)).collect(),
+                ..ClusterJobList::default()
+            });
+            cached.expires_at = Some(
+                Instant::now() + (started_at.elapsed() * LIST_TTL_FACTOR).clamp(LIST_TTL_MIN, LIST_TTL_MAX),
+            );
+        }
+        (Arc::clone(&cached.list), None)
+    }
+
+    pub fn invalidate(&self) {
+        lock(&self.0).expires_at = None;
+    }
+}
+
+/// Fetches the current state of these jobs. Jobs that the scheduler does not know are omitted.
+pub fn fetch_current_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u64, Job>> {
+    if ids.is_empty() {
+        return Ok(HashMap::new());
+    }
+    let ask = |connection: &mut SchedulerConnection| {
+        let rows = connection.list_jobs(ids.to_vec(), true, &())?;
+        let labels = connection.job_labels(&rows)?;
+        let selection =
+            JobDetailFilter { ids: ids.to_vec(), include_ended: true, ..JobDetailFilter::default() };
+        let has_details = connection.version() >= dc_model::VERSION_6;
+        Ok((rows, labels, if has_details { connection.job_details(selection)? } else { Vec::new() }))
+    };
+    let (rows, labels, details) = cluster.query(ask)?;
+    let details: HashMap<u64, JobDetail> = details.into_iter().map(|detail| (detail.id, detail)).collect();
+    let complete =
+        |(row, labels): (JobRow, _)| (row.id, job_from_row(cluster, &row, labels, details.get(&row.id)));
+    Ok(rows.into_iter().zip(labels).map(complete).collect())
+}
+
+pub fn job_from_row(
+    cluster: &WebSchedulerClient,
+    row: &JobRow,
+    labels: [String; 2],
+    detail: Option<&JobDetail>,
+) -> Job {
+    let fields = JobFields::from_row(row, cluster.user_name(row.uid), labels);
+    let is_permitted = row.uid == nix::unistd::geteuid().as_raw() || cluster.is_operator();
+    let held = detail.is_some_and(|detail| detail.resource_request.waits.held != Hold::No);
+    let is_script = detail.is_some_and(|detail| detail.resource_request.own_allocation.is_some());
+    let actions = match JobStateGroup::from_state_word(fields.state) {
+        JobStateGroup::Waiting if is_permitted => vec!["cancel", if held { "release" } else { "hold" }],
+        JobStateGroup::Running if is_permitted && is_script => vec!["cancel", "requeue", "signal"],
+        JobStateGroup::Running if is_permitted => vec!["cancel", "signal"],
+        _ => Vec::new(),
+    };
+    Job {
+        key: row.id.to_string(),
+        source: "cluster",
+        fields,
+        held,
+        submitted_unix_ms: detail.map(|detail| detail.submitted_ms).filter(|ms| *ms > 0),
+        limit_ms: detail.map(|detail| detail.limit_ms).filter(|ms| *ms > 0),
+        actions,
+        viewable: is_permitted,
+    }
+}

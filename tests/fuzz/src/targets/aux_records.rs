@@ -1,0 +1,95 @@
+//! Fuzz target for the auxiliary records 56 to 63 of a scheduler's journal (accounting, cron tables, notifications),
+//! and their part of a snapshot.
+
+use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::{ClusterRecord, ResourceRequest, cron};
+use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::{Attempt, Record, SubtaskId};
+use dcsched::daemon::AuxState;
+use dcsched_accounting::record::{AccountingRecord, Clock, Used};
+
+const JOB: u64 = 7;
+/// Pseudo record types for decisions of the job, with which auxiliary records take effect.
+const DONE: u16 = 0;
+const ENDED: u16 = 1;
+
+/// Applies records, each a type and a payload with its length.
+fn replay(data: &[u8]) -> Result<AuxState, DecodeError> {
+    let (mut aux_state, r) = (AuxState::default(), &mut ByteReader::new(data));
+    let decision = |record| ClusterRecord::Job { job: JOB, record };
+    while !r.rest().is_empty() {
+        match (r.u8()?.into(), r.bytes()?) {
+            (DONE, _) => aux_state.on_decision(&decision(Record::Done {
+                subtask: SubtaskId(0),
+                attempt: Attempt(1),
+                result: None,
+            })),
+            (ENDED, _) => aux_state.on_decision(&decision(Record::Ended { status: 0 })),
+            (kind, payload) => aux_state.on_record(kind, payload)?,
+        }
+    }
+    Ok(aux_state)
+}
+
+fn snapshot(aux_state: &AuxState) -> Vec<u8> {
+    aux_state.append_to_snapshot(Vec::new().into()).to_vec()
+}
+
+/// Reads the input as records and as a snapshot; an accepted state must survive a snapshot.
+pub fn run(data: &[u8]) {
+    for aux_state in
+        [replay(data), AuxState::split_snapshot(data).map(|(_, aux_state)| aux_state)].into_iter().flatten()
+    {
+        let bytes = snapshot(&aux_state);
+        let (_, again) = AuxState::split_snapshot(&bytes).expect("what was written can be read");
+        assert_eq!(snapshot(&again), bytes);
+        assert_eq!(
+            again.ledger.accounting_entry(JOB, 0, u64::MAX),
+            aux_state.ledger.accounting_entry(JOB, 0, u64::MAX)
+        );
+    }
+}
+
+pub fn seeds() -> Vec<Vec<u8>> {
+    let entry = |schedule: &str| cron::CronEntry {
+        schedule: schedule.into(),
+        zone: "UTC".into(),
+        ..cron::CronEntry::default()
+    };
+    let [mut installed, mut owed] = [ByteWriter::new(), ByteWriter::new()];
+    // User 0, in 1970.
+    installed.raw(&[0; 12]);
+    cron::CronTable { text: "text".into(), entries: ["*/5 1-3 L * fri#2", "@every 90m"].map(entry).into() }
+        .encode(&mut installed);
+    owed.u64(JOB);
+    owed.u32(0);
+    owed.bytes(&ResourceRequest::default().to_bytes());
+    let closing = |position| {
+        AccountingRecord::Closing(vec![AccountingEntry { id: JOB, position, ..AccountingEntry::default() }])
+            .encode()
+    };
+    let running = vec![
+        AccountingRecord::Clock(Clock { tick: 1, unix_ms: 2 }).encode(),
+        AccountingRecord::Holds { job: JOB, cores: 4 }.encode(),
+        AccountingRecord::Used { job: JOB, subtask: SubtaskId(0), used: Used::default() }.encode(),
+    ];
+    let end = vec![
+        closing(1),
+        (DONE, Vec::new()),
+        (63, owed.bytes),
+        closing(0),
+        (ENDED, Vec::new()),
+        AccountingRecord::Booked { count: 1 }.encode(),
+    ];
+    let mut seeds = Vec::new();
+    for records in [running.clone(), [running, end].concat(), vec![(61, installed.bytes), (62, vec![0; 28])]]
+    {
+        let mut w = ByteWriter::new();
+        for (kind, payload) in records {
+            w.u8(kind as u8);
+            w.bytes(&payload);
+        }
+        seeds.extend([snapshot(&replay(&w.bytes).expect("a seed is valid")), w.bytes]);
+    }
+    seeds
+}

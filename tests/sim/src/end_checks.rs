@@ -1,0 +1,115 @@
+//! Checks at the end of a run: every job ends, with a status that the simulated faults explain, and no starter remains.
+
+use crate::checker::AttemptTrace;
+use crate::random_jobs::{SimJob, job_index};
+use crate::run::{ClusterSimulation, FAULTS_END, LEASE, SECOND};
+use crate::violation::ClusterViolation;
+use crate::work::{SimJobKind, SimSubmitCommand};
+use dc_model::cluster::{ClusterRecord, When};
+use dc_model::{Outcome, SubtaskId, Tick, exit};
+use dc_starter::rules::REPORT_RETENTION_LEASES;
+
+/// Jobs that have not ended by then are stuck.
+const STUCK_AFTER: Tick = FAULTS_END + 3600 * SECOND;
+
+impl ClusterSimulation {
+    /// Runs the final checks if all jobs have ended. Returns whether the run is over.
+    pub fn check_end(&mut self) -> bool {
+        let now = self.queue.now;
+        if !self.jobs.iter().all(SimJob::is_finished) {
+            self.last_busy_at = now;
+            if now > STUCK_AFTER {
+                let left = (0..self.jobs.len()).filter(|job| !self.jobs[*job].is_finished());
+                self.checker.fail(ClusterViolation::Stuck(left.collect()));
+            }
+            return false;
+        }
+        // The last faults come just after the last end, while starters are being closed.
+        self.faults_end = self.faults_end.min(now + 2 * SECOND);
+        let quiet = self.last_busy_at.max(self.faults_end);
+        let mut is_clean = true;
+        for (at, node) in self.nodes.iter().enumerate() {
+            let Some(job) = node.machine.starters.keys().next() else { continue };
+            is_clean = false;
+            // Without a scheduler, a starter has to end by its own timers.
+            let alone = quiet
+                + self.config.lease_terms.outage_max_ns
+                + Tick::from(REPORT_RETENTION_LEASES + 5) * LEASE;
+            let link = node.link.as_ref().filter(|link| !link.has_fault);
+            let due = link.map_or(alone, |link| quiet.max(link.since) + LEASE);
+            self.checker
+                .require(now < due, ClusterViolation::StarterRemains { node: at, job: job_index(*job) });
+        }
+        if is_clean {
+            (0..self.jobs.len()).for_each(|job| self.check_status(job));
+        }
+        is_clean
+    }
+
+    fn check_status(&mut self, at: usize) {
+        let job = &self.jobs[at];
+        let Some(status) = job.status else { return };
+        self.checker.count(match job.work.kind {
+            _ if job.work.launcher == SimSubmitCommand::Mpirun => "mpirun steps",
+            _ if job.request.step.is_some() => "srun steps",
+            _ if job.parent_run.is_some() => "steps",
+            SimJobKind::Plain => "plain jobs",
+            SimJobKind::Gang => "MPI jobs",
+            SimJobKind::Script => "scripts",
+            SimJobKind::Array => "arrays",
+        });
+        self.check_own_ends(at, status);
+        let job = &self.jobs[at];
+        if status != 0 {
+            return self.checker.require(
+                self.is_failure_explained(at, status),
+                ClusterViolation::UnexplainedFailure(at, status),
+            );
+        }
+        for (subtask, need) in (0..).map(SubtaskId).zip(&job.work.needs) {
+            let is_done = need.cells == 0 || self.checker.committed.contains(&(at, subtask));
+            self.checker.require(is_done, ClusterViolation::SubtaskLost(at, subtask));
+        }
+    }
+
+    fn is_failure_explained(&self, at: usize, status: u8) -> bool {
+        let job = &self.jobs[at];
+        let runs = || self.checker.attempts_of_job(at).map(|(_, run)| run);
+        let is_unmet = job.dependency.is_some_and(|(when, other)| match when {
+            When::AfterOk | When::AfterCorr => self.jobs[other].status != Some(0),
+            When::AfterNotOk => self.jobs[other].status == Some(0),
+            When::After | When::AfterAny => false,
+        });
+        let is_orphan = job.parent_run.is_some_and(|(script, attempt)| {
+            self.checker.attempts[&(script, SubtaskId(0), attempt)].is_excused
+        });
+        // The journal has no time for a launch. A lost launch may have preceded any reboot since the job started, or
+        // since its submission if a pause has shifted that start.
+        let was_paused = self
+            .disk
+            .records
+            .iter()
+            .any(|it| matches!(it, ClusterRecord::Paused { job: id, .. } if Some(*id) == job.id));
+        let since = if was_paused { job.submitted } else { runs().map(|run| run.ordered_at).min() };
+        // A wrong clock may hide the time of a boot.
+        let is_in_doubt = |run: &AttemptTrace| {
+            !run.has_started && (Some(self.nodes[run.node].booted) > since || self.faults.wrong_clocks > 0)
+        };
+        let is_interrupted = job.request.no_requeue && runs().any(|run| run.is_excused || is_in_doubt(run));
+        // Without other faults, a job that fits on any node must find a good one.
+        let is_narrow = job.work.cores_needed_at_once() == 1
+            && job.request.allocation.is_none()
+            && job.request.own_allocation.as_ref().is_none_or(|holds| holds.nodes.nodes_min == 1);
+        let must_move = is_narrow && job.request.detached && !self.faults.loses_nodes();
+        runs().any(|run| run.exit_status == Some(status))
+            || is_unmet && [exit::DC_ERROR, exit::CANCELLED].contains(&status)
+            || is_orphan
+            || job.request.step.is_some()
+                && job.parent_run.is_some_and(|(script, attempt)| {
+                    self.has_fault_hit_steps((script, SubtaskId(0), attempt))
+                })
+            || job.request.no_requeue && status == exit::CANCELLED && runs().any(|run| run.is_preempted)
+            || is_interrupted && status == Outcome::NODE_FAILED.exit_status()
+            || !must_move && runs().any(|run| run.has_failed_to_start)
+    }
+}
