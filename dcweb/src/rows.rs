@@ -1,7 +1,7 @@
 //! The JSON types in which the REST interface lists jobs.
 
 use dc_client::JobFields;
-use dc_client::report::JobRunReport as Figures;
+use dc_client::report::JobRunReport;
 use dc_model::job::JobSubtasks;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -61,7 +61,7 @@ struct Slowest {
 }
 
 impl Report {
-    pub fn from_figures(it: &Figures, subtasks: &JobSubtasks) -> Self {
+    pub fn from_figures(it: &JobRunReport, subtasks: &JobSubtasks) -> Self {
         let slowest = it.slowest.as_ref().and_then(|slowest| {
             let name = subtasks.get(slowest.subtask)?.display_name(slowest.subtask);
             Some(Slowest { subtask: slowest.subtask.0, name, ran_ns: slowest.ran_ns })

@@ -27,7 +27,7 @@ impl ConfigDiff {
     /// [`crate::NodeConfigSettings::entries`].
     #[must_use]
     pub fn between(old: &[EffectiveSetting], new: &[EffectiveSetting]) -> Self {
-        let mut diff_configs = Self::default();
+        let mut diff = Self::default();
         let mut all: BTreeMap<String, (Option<&EffectiveSetting>, Option<&EffectiveSetting>)> =
             BTreeMap::new();
         for entry in old {
@@ -42,10 +42,10 @@ impl ConfigDiff {
                 (old, new) => old.or(new),
             };
             if let Some(entry) = changed {
-                diff_configs.add_key(entry.key.is_reloadable(), name);
+                diff.add_key(entry.key.is_reloadable(), name);
             }
         }
-        diff_configs
+        diff
     }
 
     fn add_key(&mut self, is_live: bool, name: String) {
@@ -56,7 +56,7 @@ impl ConfigDiff {
 /// Compares two files. Keys of `[node]` are reported as such, keys of `[[nodes]]` with the node's name.
 #[must_use]
 pub fn diff_configs(old: &SiteConfig, new: &SiteConfig) -> ConfigDiff {
-    let mut diff_configs = ConfigDiff::between(&old.entries, &new.entries);
+    let mut diff = ConfigDiff::between(&old.entries, &new.entries);
     let empty = NodeTable::default();
     let mut names: Vec<_> = old.nodes.keys().chain(new.nodes.keys()).collect();
     names.sort();
@@ -81,8 +81,8 @@ pub fn diff_configs(old: &SiteConfig, new: &SiteConfig) -> ConfigDiff {
         };
         let one = ConfigDiff::between(&written(old), &written(new));
         let named = |key: &String| key.replacen("node.", &format!("nodes.{name}."), 1);
-        diff_configs.live.extend(one.live.iter().map(named));
-        diff_configs.needs_restart.extend(one.needs_restart.iter().map(named));
+        diff.live.extend(one.live.iter().map(named));
+        diff.needs_restart.extend(one.needs_restart.iter().map(named));
     }
-    diff_configs
+    diff
 }

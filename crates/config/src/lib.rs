@@ -11,7 +11,7 @@
 
 mod choices;
 mod config;
-mod diff;
+pub mod diff;
 mod endpoint;
 mod error;
 mod failover;

@@ -106,13 +106,13 @@ mod tests {
     #[test]
     fn only_periodic_axes_reach_beyond_the_grid() {
         let block = GridBlock { x0: 0, y0: 1, x1: 9, y1: 4 };
-        for (text, expand_block) in
+        for (text, around) in
             [("2", "0 0 10 5"), ("2 x", "-2 0 11 5"), ("2 y", "0 -1 10 6"), ("1 xy", "-1 0 10 5")]
         {
             let halo = HaloSpec::parse(text).unwrap();
             assert_eq!(
                 (halo.to_string(), halo.expand_block(block, 10, 5).to_string()),
-                (text.into(), expand_block.into())
+                (text.into(), around.into())
             );
         }
         assert_eq!(HaloSpec::parse("1 z"), None);

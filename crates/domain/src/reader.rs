@@ -2,8 +2,8 @@
 
 use super::{CellInterpretation, Domain, DomainError, DomainSelection};
 use crate::formats::{esri, netcdf, netpbm, npy};
-use crate::netcdf::NETCDF_MAGIC as NETCDF;
-use crate::npy::NPY_MAGIC as NPY;
+use crate::netcdf::NETCDF_MAGIC;
+use crate::npy::NPY_MAGIC;
 
 /// Number of leading bytes that determine the format.
 const FORMAT_DETECTION_BYTES: usize = 32;
@@ -86,14 +86,14 @@ impl DomainReader {
         let DomainReaderState::Detecting(begin) = &mut self.state else { return Ok(()) };
         let begin = std::mem::take(begin);
         let (meaning, condition, len_bytes) = (self.meaning, self.selection.condition, self.len_bytes);
-        if begin.starts_with(NETCDF) {
+        if begin.starts_with(NETCDF_MAGIC) {
             let selection = self.selection.clone();
             self.state = DomainReaderState::NetCdf(Box::new(netcdf::NetCdfDecoder::new(
                 meaning, selection, len_bytes,
             )));
             return self.push(&begin);
         }
-        self.state = if begin.starts_with(NPY) {
+        self.state = if begin.starts_with(NPY_MAGIC) {
             DomainReaderState::Npy(Box::new(npy::NpyDecoder::new(meaning, condition, len_bytes)))
         } else if let Some(encoding) = esri::encoding(&begin) {
             DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, encoding, len_bytes)))

@@ -97,14 +97,14 @@ fn uncomment_header(text: &[u8]) -> Cow<'_, [u8]> {
 fn detect_delimiter(text: &[u8]) -> u8 {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     for line in lines.filter(|line| !line.starts_with(b"#")).take(HEADER_SEARCH_ROWS) {
-        if let Some([detect_delimiter]) = line.strip_prefix(b"sep=") {
-            return *detect_delimiter;
+        if let Some([delimiter]) = line.strip_prefix(b"sep=") {
+            return *delimiter;
         }
         let plain: Vec<u8> = line.split(|byte| *byte == b'"').step_by(2).flatten().copied().collect();
-        let count = |detect_delimiter: u8| plain.iter().filter(|byte| **byte == detect_delimiter).count();
-        let most = [b'\t', b';', b','].into_iter().max_by_key(|detect_delimiter| count(*detect_delimiter));
-        if let Some(detect_delimiter) = most.filter(|detect_delimiter| count(*detect_delimiter) > 0) {
-            return detect_delimiter;
+        let count = |delimiter: u8| plain.iter().filter(|byte| **byte == delimiter).count();
+        let most = [b'\t', b';', b','].into_iter().max_by_key(|delimiter| count(*delimiter));
+        if let Some(delimiter) = most.filter(|delimiter| count(*delimiter) > 0) {
+            return delimiter;
         }
     }
     b','
@@ -143,7 +143,7 @@ fn skippable_line_len(text: &[u8]) -> Option<usize> {
 
 /// Returns the line on which an unclosed quoted field starts. Without this check the field would swallow the rest of
 /// the file.
-fn find_unclosed_quote(bytes: &[u8], detect_delimiter: u8) -> Option<u64> {
+fn find_unclosed_quote(bytes: &[u8], delimiter: u8) -> Option<u64> {
     enum CsvScanState {
         LineStart,
         FieldStart,
@@ -166,7 +166,7 @@ fn find_unclosed_quote(bytes: &[u8], detect_delimiter: u8) -> Option<u64> {
             (CsvScanState::LineStart, b'#') => CsvScanState::Comment,
             (_, b'\n') => CsvScanState::LineStart,
             (CsvScanState::Comment, _) => CsvScanState::Comment,
-            (_, byte) if *byte == detect_delimiter => CsvScanState::FieldStart,
+            (_, byte) if *byte == delimiter => CsvScanState::FieldStart,
             _ => CsvScanState::Unquoted,
         };
         line += u64::from(*byte == b'\n');

@@ -12,7 +12,7 @@ const LARGEST_WEIGHT_CELLS: f64 = 1e6;
 /// # Errors
 /// The list has no weight, or a line is not a non-negative number.
 pub fn parse_weights(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, SubtaskListError> {
-    let mut parse_weights = Vec::new();
+    let mut weights = Vec::new();
     for (line, text) in (1..).zip(text::normalize_text(bytes).split(|byte| *byte == b'\n')) {
         let text = text.trim_ascii();
         if text.is_empty() || text.starts_with(b"#") {
@@ -26,17 +26,17 @@ pub fn parse_weights(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, S
                 problem: ListLineError::InvalidWeight { found: found.escape_debug().to_string() },
             }
         })?;
-        parse_weights.push(weight);
+        weights.push(weight);
     }
-    let most = parse_weights.iter().copied().fold(0.0, f64::max);
+    let most = weights.iter().copied().fold(0.0, f64::max);
     let is_whole = |weight: &f64| weight.fract() == 0.0 && *weight < 9e15;
-    let scale = if parse_weights.iter().all(is_whole) { 1.0 } else { LARGEST_WEIGHT_CELLS / most };
+    let scale = if weights.iter().all(is_whole) { 1.0 } else { LARGEST_WEIGHT_CELLS / most };
     let subtask =
         |weight: f64| Subtask::unnamed(((weight * scale).round() as u64).max(1), default_cores.max(1));
-    if parse_weights.is_empty() {
+    if weights.is_empty() {
         Err(SubtaskListError::NoWeights)
     } else {
-        Ok(parse_weights.into_iter().map(subtask).collect())
+        Ok(weights.into_iter().map(subtask).collect())
     }
 }
 

@@ -77,9 +77,9 @@ pub fn task_runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
 /// Sums [`task_runs`] by node.
 #[must_use]
 pub fn tasks_per_node(task_runs: &[(u32, u32)]) -> Vec<u32> {
-    let mut format_counts = vec![0; task_runs.iter().map(|(node, _)| *node as usize + 1).max().unwrap_or(0)];
-    task_runs.iter().for_each(|(node, tasks)| format_counts[*node as usize] += tasks);
-    format_counts
+    let mut counts = vec![0; task_runs.iter().map(|(node, _)| *node as usize + 1).max().unwrap_or(0)];
+    task_runs.iter().for_each(|(node, tasks)| counts[*node as usize] += tasks);
+    counts
 }
 
 #[cfg(test)]

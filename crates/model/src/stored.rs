@@ -3,7 +3,7 @@
 //! version of the file: `dcsched/tests/formats/stored_bytes.rs` has the golden bytes.
 
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
-use crate::cluster::query::accounting::{AccountingEntry as BookEntry, AccountingRow};
+use crate::cluster::query::accounting::{AccountingEntry, AccountingRow};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
     JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
@@ -73,17 +73,17 @@ layouts! { StoredFormat;
 /// Set in an accounting entry's stored `id` if the added fields follow the original ones.
 const HAS_ADDED_FIELDS: u64 = 1 << 63;
 
-layout!(StoredFormat: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
+layout!(StoredFormat: AccountingEntry, 8 * AccountingEntry::ORIGINAL_FIELD_COUNTS.0 + 4 * AccountingEntry::ORIGINAL_FIELD_COUNTS.1,
 |entry, w| {
     if entry.has_added_fields() {
-        BookEntry { id: entry.id | HAS_ADDED_FIELDS, ..entry.clone() }.put_original_fields(w);
+        AccountingEntry { id: entry.id | HAS_ADDED_FIELDS, ..entry.clone() }.put_original_fields(w);
         entry.put_added_fields(w);
     } else {
         entry.put_original_fields(w);
     }
 },
 |r| {
-    let mut entry = BookEntry::get_original_fields(r)?;
+    let mut entry = AccountingEntry::get_original_fields(r)?;
     if entry.id & HAS_ADDED_FIELDS != 0 {
         entry.id ^= HAS_ADDED_FIELDS;
         entry.get_added_fields(r)?;

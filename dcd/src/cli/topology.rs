@@ -63,16 +63,16 @@ pub fn discover_usable(
     source: &TopologySource,
     cpus: Option<&CpuSet>,
 ) -> Result<DiscoveredTopology, TopologyError> {
-    let discover_usable = discover_topology(source)?;
+    let discovered = discover_topology(source)?;
     match cpus {
-        Some(cpus) => discover_usable.restricted_to(cpus),
-        None => Ok(discover_usable),
+        Some(cpus) => discovered.restricted_to(cpus),
+        None => Ok(discovered),
     }
 }
 
 /// The topology as JSON; dcd(8) lists the fields.
-fn topology_json(discover_usable: &DiscoveredTopology) -> Value {
-    let topology = &discover_usable.topology;
+fn topology_json(discovered: &DiscoveredTopology) -> Value {
+    let topology = &discovered.topology;
     let cpus = |set: &CpuSet| set.iter().collect::<Vec<u32>>();
     let os_index = |index: u32| topology.numa.get(index as usize).map(|numa| numa.os_index);
     let domains: Vec<Value> = topology
@@ -93,7 +93,7 @@ fn topology_json(discover_usable: &DiscoveredTopology) -> Value {
             })
         })
         .collect();
-    let memory_only: Vec<Value> = discover_usable
+    let memory_only: Vec<Value> = discovered
         .memory_only
         .iter()
         .map(|node| {
@@ -103,10 +103,10 @@ fn topology_json(discover_usable: &DiscoveredTopology) -> Value {
         .collect();
     json!({
         "host": topology.host,
-        "described_by": discover_usable.described_by,
-        "cache_kind": discover_usable.cache_level,
+        "described_by": discovered.described_by,
+        "cache_kind": discovered.cache_level,
         "allowed": cpus(&topology.cpus()),
-        "left_out": cpus(&discover_usable.unused_cpus),
+        "left_out": cpus(&discovered.unused_cpus),
         "domains": domains,
         "cores": cores,
         "memory_only": memory_only,

@@ -180,11 +180,11 @@ impl JobStreamSession<'_> {
     fn take_input_request(&mut self, input: &ToStarter) -> bool {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return false };
         let key = (*subtask, *attempt);
-        let take_input_request = self.input_requests.get(&key) == Some(at);
-        if take_input_request {
+        let is_wanted = self.input_requests.get(&key) == Some(at);
+        if is_wanted {
             self.input_requests.remove(&key);
         }
-        take_input_request
+        is_wanted
     }
 
     fn on_replaced(&mut self) -> Result<(), PeerConnectionEnd> {

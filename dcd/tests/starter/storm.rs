@@ -346,7 +346,7 @@ impl StarterStressTest {
     /// Compares everything with the model.
     fn check(&mut self, is_served: bool) {
         let own = self.read_files();
-        let stress_with_output_to_dcrun = self.plan.stdout == OutputSink::Dcrun;
+        let shown = self.plan.stdout == OutputSink::Dcrun;
         for (key, it) in &self.all {
             let Some((outcome, stopped)) = it.ended else { panic!("{key:?} never ended: {it:?}") };
             let is_alone = !it.stopped_by_us && !it.disturbed && is_served;
@@ -357,7 +357,7 @@ impl StarterStressTest {
             }
             let ran = !matches!(outcome, Outcome::NotLaunched { .. });
             let is_whole = is_alone && ran;
-            let stdout = if stress_with_output_to_dcrun { Some(&it.seen[0]) } else { own.get(key) };
+            let stdout = if shown { Some(&it.seen[0]) } else { own.get(key) };
             if let Some(seen) = stdout {
                 assert!(!seen.contains(OVERLAP_MARKER), "{key:?} began too early: {seen}");
                 assert!(expected.starts_with(&seen[..]), "{key:?}: {seen:?} of {expected:?}");
@@ -370,11 +370,7 @@ impl StarterStressTest {
                 assert_eq!(it.result_len, len, "{key:?}");
             }
             if is_served && it.started {
-                assert_eq!(
-                    it.stream_ends,
-                    [u32::from(stress_with_output_to_dcrun), 1],
-                    "{key:?}: each stream ends once"
-                );
+                assert_eq!(it.stream_ends, [u32::from(shown), 1], "{key:?}: each stream ends once");
             }
             assert!(it.stream_ends.iter().all(|stream_ends| *stream_ends < 2), "{key:?}");
             if ran && is_alone {

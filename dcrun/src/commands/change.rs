@@ -142,12 +142,12 @@ pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Chan
             .map(|keys| keys.contains(&key).then_some(value));
             let texts =
                 PolicyOptionTexts { qos, reservation, constraint, licenses, ..PolicyOptionTexts::default() };
-            let (parse_setting, policy) =
+            let (read, policy) =
                 (texts.parse()?.1.unwrap_or_default(), change.policy.get_or_insert_default());
-            qos.inspect(|_| policy.qos = Some(parse_setting.qos.clone()));
-            reservation.inspect(|_| policy.reservation = Some(parse_setting.reservation.clone()));
-            constraint.inspect(|_| policy.constraint = Some(parse_setting.constraint.clone()));
-            licenses.inspect(|_| policy.licenses = Some(parse_setting.licenses.clone()));
+            qos.inspect(|_| policy.qos = Some(read.qos.clone()));
+            reservation.inspect(|_| policy.reservation = Some(read.reservation.clone()));
+            constraint.inspect(|_| policy.constraint = Some(read.constraint.clone()));
+            licenses.inspect(|_| policy.licenses = Some(read.licenses.clone()));
             change.ticket.get_or_insert_default();
         }
         "account" => {

@@ -34,8 +34,8 @@ pub const EXIT_PARTIAL_FAILURE: u8 = 1;
 pub struct SchedulerArgs {
     /// The scheduler's address, instead of DC_SCHED or dc.toml
     #[arg(long, global = true, value_name = "ADDRESS")]
-    sched: Option<String>,
-    /// [`Target::outage_wait`].
+    pub sched: Option<String>,
+    /// [`SchedulerTarget::outage_wait`].
     #[arg(skip)]
     pub outage_wait: Option<std::time::Duration>,
 }
@@ -129,7 +129,7 @@ pub fn run_by_name(name: &str) -> Option<ExitCode> {
 
 /// A command's standard output, and the name that prefixes its error messages.
 pub struct CommandPrinter<'a> {
-    name: &'static str,
+    pub name: &'static str,
     pub out: &'a mut dyn Write,
 }
 

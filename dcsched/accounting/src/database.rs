@@ -76,8 +76,8 @@ pub(crate) fn has_jobs_table(connection: &Connection) -> Result<bool, Accounting
 type SqlColumn = (&'static str, &'static str, &'static str);
 
 fn columns() -> impl Iterator<Item = SqlColumn> {
-    let numbers = AccountingEntry::NUMBERS.iter().map(|name| (*name, "INTEGER", "0"));
-    numbers.chain(AccountingEntry::TEXTS.iter().map(|name| (*name, "TEXT", "''")))
+    let numbers = AccountingEntry::NUMBER_FIELDS.iter().map(|name| (*name, "INTEGER", "0"));
+    numbers.chain(AccountingEntry::TEXT_FIELDS.iter().map(|name| (*name, "TEXT", "''")))
 }
 
 /// Lists all columns for an SQL statement. Each `missing` column is replaced by its default value.
@@ -107,7 +107,7 @@ fn insert_entries(
     table: &'static str,
     entries: impl IntoIterator<Item = AccountingEntry>,
 ) -> rusqlite::Result<()> {
-    let marks = "?, ".repeat(AccountingEntry::NUMBERS.len() + AccountingEntry::TEXTS.len());
+    let marks = "?, ".repeat(AccountingEntry::NUMBER_FIELDS.len() + AccountingEntry::TEXT_FIELDS.len());
     let month = "strftime('%Y-%m', ? / 1000, 'unixepoch', 'localtime')";
     let mut statement = connection.prepare(&format!(
         "INSERT OR IGNORE INTO {table} ({}, month) VALUES ({marks}{month})",
@@ -158,10 +158,10 @@ impl AccountingReader {
     pub fn query_sums(&self, query: &AccountingQuery) -> Result<Vec<AccountingTotals>, AccountingDbError> {
         let is_key = |name: &&str| query.group_by.iter().any(|key| key == name);
         let keys: Vec<_> =
-            AccountingTotals::TEXTS.iter().map(|name| if is_key(name) { name } else { "''" }).collect();
+            AccountingTotals::TEXT_FIELDS.iter().map(|name| if is_key(name) { name } else { "''" }).collect();
         let keys = keys.join(", ");
         let total = |column: &str| format!("CAST(total({column}) AS INTEGER)");
-        let totals = AccountingTotals::NUMBERS.iter().map(|name| match *name {
+        let totals = AccountingTotals::NUMBER_FIELDS.iter().map(|name| match *name {
             "jobs" => "count(*)".to_owned(),
             "failed" => total("status != 0"),
             "peak_bytes" => "max(peak_bytes)".to_owned(),
@@ -318,9 +318,9 @@ mod tests {
         let path = dir.path().join("books");
         write_entries(&path, [entry(1)]).unwrap();
         let old = Connection::open(&path).unwrap();
-        for name in AccountingEntry::NUMBERS[AccountingEntry::FIRST.0..]
+        for name in AccountingEntry::NUMBER_FIELDS[AccountingEntry::ORIGINAL_FIELD_COUNTS.0..]
             .iter()
-            .chain(&AccountingEntry::TEXTS[AccountingEntry::FIRST.1..])
+            .chain(&AccountingEntry::TEXT_FIELDS[AccountingEntry::ORIGINAL_FIELD_COUNTS.1..])
         {
             old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
         }
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn documentation_lists_every_column() {
         let page = include_str!("../../../docs/design/accounting.md");
-        for name in AccountingEntry::NUMBERS.iter().chain(AccountingEntry::TEXTS) {
+        for name in AccountingEntry::NUMBER_FIELDS.iter().chain(AccountingEntry::TEXT_FIELDS) {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }

@@ -10,11 +10,11 @@ const START_S: u64 = 1_767_614_400;
 
 fn next_three_dates(mut next: impl FnMut(u64) -> u64) -> String {
     let mut at = START_S;
-    let next_three_dates = [(); 3].map(|()| {
+    let dates = [(); 3].map(|()| {
         at = next(at);
         Timestamp::from_second(at as i64).unwrap().strftime("%a %m-%d").to_string()
     });
-    next_three_dates.join(", ")
+    dates.join(", ")
 }
 
 #[test]

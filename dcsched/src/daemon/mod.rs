@@ -11,7 +11,7 @@ mod clock_skew;
 mod event_loop;
 mod heap;
 mod inbox;
-mod journal;
+pub mod journal;
 mod leadership;
 pub(crate) mod net;
 mod nodes;

@@ -123,7 +123,7 @@ fn listen(at: &[SocketAddr], limiter: &ConnectionLimiter) -> Result<Vec<TlsAccep
         }
     }
     match last {
-        Some(to_relay_error) if acceptors.is_empty() => Err(to_relay_error),
+        Some(error) if acceptors.is_empty() => Err(error),
         _ => Ok(acceptors),
     }
 }

@@ -3,7 +3,9 @@
 
 use crate::read::{self, RecoveredRecords, StateDirScan};
 use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, TYPE_EPOCH, epoch_payload};
-use crate::{ClusterUuid, StoreError, copy_detection, fsck, identity, layout, lock, member, snapshot};
+use crate::{
+    ClusterUuid, StoreError, copy_detection, fsck, identity, layout, lock, member, read_cluster_id, snapshot,
+};
 use dc_spool::header::HEADER_BYTES;
 use dc_spool::journal::frame::{self, FramePosition};
 use dc_spool::lock::JobLock;

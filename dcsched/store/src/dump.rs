@@ -2,7 +2,7 @@
 
 use crate::read::{self, JournalRecordRef, StoreTail};
 use crate::segment::TYPE_EPOCH;
-use crate::{StoreError, identity, layout};
+use crate::{StoreError, layout, read_cluster_id};
 use dc_model::codec::ByteReader;
 use dc_spool::journal::frame;
 use dc_sys::files::{OpenDir, escaped};

@@ -3,7 +3,9 @@
 
 use crate::read::{self, StoreTail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
-use crate::{ClusterUuid, FORMAT_VERSION, StoreError, copy_detection, identity, layout, lock, snapshot};
+use crate::{
+    ClusterUuid, FORMAT_VERSION, StoreError, copy_detection, layout, lock, read_cluster_id, snapshot,
+};
 use dc_spool::journal::frame;
 use dc_sys::files::{FileError, FileOp, OpenDir, TMP_PREFIX};
 use std::fmt;

@@ -163,11 +163,15 @@ fn sample_decisions() -> Vec<ClusterRecord> {
 fn sample_aux_records() -> Vec<(u16, Vec<u8>)> {
     let mut entry = AccountingEntry::default();
     let (numbers, texts) = entry.fields_mut();
-    numbers.into_iter().take(AccountingEntry::FIRST.0).zip(1..).for_each(|(field, number)| *field = number);
+    numbers
+        .into_iter()
+        .take(AccountingEntry::ORIGINAL_FIELD_COUNTS.0)
+        .zip(1..)
+        .for_each(|(field, number)| *field = number);
     texts
         .into_iter()
-        .take(AccountingEntry::FIRST.1)
-        .zip(AccountingEntry::TEXTS)
+        .take(AccountingEntry::ORIGINAL_FIELD_COUNTS.1)
+        .zip(AccountingEntry::TEXT_FIELDS)
         .for_each(|(field, name)| *field = (*name).to_owned());
     let used = Used { core_us: 1, cpu_us: 2, peak_bytes: 3, lost_us: 4, cells: 5 };
     let line = |overlap| cron::CronEntry {

@@ -132,7 +132,7 @@ pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Resp
             ],
             until_ms: accounting::NOT_ENDED,
             group_by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
-            ..books::AccountingQuery::default()
+            ..accounting::AccountingQuery::default()
         };
         let row = |it: AccountingTotals| {
             let AccountingTotals {

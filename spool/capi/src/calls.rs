@@ -51,27 +51,18 @@ pub fn layout_from_number(number: i32) -> Result<Layout, CApiError> {
     known.ok_or_else(|| CApiError::invalid(format!("there is no layout {number}: see enum dc_layout")))
 }
 
-pub fn result(
-    dtype_from_number: Dtype,
-    values_per_cell: u32,
-    layout_from_number: Layout,
-    data: &[u8],
-) -> Result<(), CApiError> {
-    with_kernel(|kernel| {
-        kernel.result(dtype_from_number, layout_from_number, values_per_cell, data).map(drop)
-    })
+pub fn result(dtype: Dtype, values_per_cell: u32, layout: Layout, data: &[u8]) -> Result<(), CApiError> {
+    with_kernel(|kernel| kernel.result(dtype, layout, values_per_cell, data).map(drop))
 }
 
 pub fn result_array(
-    dtype_from_number: Dtype,
+    dtype: Dtype,
     values_per_cell: u32,
-    layout_from_number: Layout,
+    layout: Layout,
     shape: &[u64],
     data: &[u8],
 ) -> Result<(), CApiError> {
-    with_kernel(|kernel| {
-        kernel.result_array(dtype_from_number, layout_from_number, values_per_cell, shape, data).map(drop)
-    })
+    with_kernel(|kernel| kernel.result_array(dtype, layout, values_per_cell, shape, data).map(drop))
 }
 
 pub fn subtasks() -> Result<u32, CApiError> {

@@ -11,7 +11,7 @@ mod writer;
 
 pub use codec::RECORD_TYPES;
 use dc_model::Record;
-use dc_model::codec::{ByteWriter as Bytes, DecodeError};
+use dc_model::codec::{ByteWriter, DecodeError};
 pub use error::JournalError;
 pub use frame::{FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use reader::{
@@ -24,7 +24,7 @@ pub use writer::{FIRST_CHUNK_BYTES, JournalWriter, RESERVE_BYTES};
 /// Encodes a record as its journal type number and payload, for storing it elsewhere.
 #[must_use]
 pub fn to_payload(record: &Record) -> (u16, Vec<u8>) {
-    let mut bytes = Bytes::new();
+    let mut bytes = ByteWriter::new();
     codec::encode(record, &mut bytes);
     (codec::type_number(record), bytes.bytes)
 }

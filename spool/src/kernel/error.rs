@@ -115,9 +115,9 @@ fn format_shape(lengths: &[u64]) -> String {
 
 /// The shape of an array of all cells of a block.
 fn block_shape(block: &GridBlock, values: u64) -> Vec<u64> {
-    let mut format_shape = vec![block.height().into(), block.width().into()];
-    format_shape.extend((values > 1).then_some(values));
-    format_shape
+    let mut shape = vec![block.height().into(), block.width().into()];
+    shape.extend((values > 1).then_some(values));
+    shape
 }
 
 impl From<ResultFormatError> for KernelError {

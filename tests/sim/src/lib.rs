@@ -18,7 +18,7 @@ mod orders;
 mod preempt;
 mod random_jobs;
 mod ranks;
-mod run;
+pub(crate) mod run;
 mod scheduler;
 mod starter;
 mod steps;

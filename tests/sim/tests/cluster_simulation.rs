@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use dc_sim::{FaultRates, PlantedClusterBug, failover, run};
+use dc_sim::{FaultRates, PlantedClusterBug, failover, run_simulation};
 use std::collections::BTreeMap;
 use std::ops::Range;
 

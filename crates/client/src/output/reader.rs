@@ -128,10 +128,10 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
                 events.into_iter().for_each(|event| self.on_skipped(event));
             }
             OutputReaderCommand::AttemptEnded(id, key) => {
-                drop(self.nodes.get_mut(&id).map(|node| node.outstanding.on_ended(key)))
+                _ = self.nodes.get_mut(&id).map(|node| node.outstanding.on_ended(key));
             }
             OutputReaderCommand::AttemptAbandoned(id, key) => {
-                drop(self.nodes.get_mut(&id).map(|node| node.outstanding.on_abandoned(key)))
+                _ = self.nodes.get_mut(&id).map(|node| node.outstanding.on_abandoned(key));
             }
             OutputReaderCommand::ConnectFinished(id, result) => {
                 let has_ended = self.job_ended_at.is_some();

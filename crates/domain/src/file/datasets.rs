@@ -32,9 +32,7 @@ pub(super) fn open(
         return Ok(Some(OpenDataset { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));
     }
     match &first_bytes(file, PREFIX_BYTES)?[..] {
-        read_prefix if read_prefix.starts_with(NETCDF_MAGIC) => {
-            netcdf(Box::new(ClassicNetCdfFile::open(own()?)?))
-        }
+        prefix if prefix.starts_with(NETCDF_MAGIC) => netcdf(Box::new(ClassicNetCdfFile::open(own()?)?)),
         [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
         [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
             let (data, map) = tiff::open(own()?, selection.indices.first().copied().unwrap_or(0))?;
@@ -166,8 +164,8 @@ impl<S: SlabSource> ArrayDataset for SlabDataset<S> {
                     return Err(beyond());
                 }
                 self.cached_slab.1 = Vec::new();
-                let (read_prefix, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
-                self.cached_slab = (variable.begin + read_prefix, values);
+                let (offset, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
+                self.cached_slab = (variable.begin + offset, values);
             }
             let there =
                 self.cached_slab.1.get((at - self.cached_slab.0) as usize..).filter(|rest| !rest.is_empty());

@@ -40,15 +40,15 @@ macro_rules! layouts {
         $($rest:tt)*
     ) => {
         #[allow(unused_parens)]
-        impl<$($generics)*> $crate::codec::Layout<$name> for $format {
+        impl<$($generics)*> $crate::codec::ByteLayout<$name> for $format {
             const BYTES_MIN: usize = $crate::layout_fields!(@min $name, $format; $($fields)*);
 
-            fn put(value: &$name, w: &mut $crate::codec::Writer) {
+            fn put(value: &$name, w: &mut $crate::codec::ByteWriter) {
                 let $crate::layout_fields!(@all [$name] { $($fields)* }) = value;
                 $crate::layout_fields!(@put w, $format; $($fields)*);
             }
 
-            fn get(r: &mut $crate::codec::Reader<'_>) -> Result<$name, $crate::codec::DecodeError> {
+            fn get(r: &mut $crate::codec::ByteReader<'_>) -> Result<$name, $crate::codec::DecodeError> {
                 $crate::layout_fields!(@get r, $format; $($fields)*);
                 let value = $crate::layout_fields!(@all [$name] { $($fields)* });
                 $(if !$check(&value) {
@@ -76,7 +76,7 @@ macro_rules! layouts {
                 }
             }
 
-            fn put_fields(value: &$name, w: &mut $crate::codec::Writer) {
+            fn put_fields(value: &$name, w: &mut $crate::codec::ByteWriter) {
                 match value {
                     $($crate::layout_fields!(@all [$name::$variant] $({ $($named)* })? $(($($tuple)*))?)
                         $(if $guard)? => {
@@ -87,7 +87,7 @@ macro_rules! layouts {
 
             fn get_fields(
                 tag: $tag_type,
-                r: &mut $crate::codec::Reader<'_>,
+                r: &mut $crate::codec::ByteReader<'_>,
             ) -> Result<$name, $crate::codec::DecodeError> {
                 match tag {
                     $($tag => {
@@ -99,17 +99,17 @@ macro_rules! layouts {
             }
         }
 
-        impl<$($generics)*> $crate::codec::Layout<$name> for $format {
+        impl<$($generics)*> $crate::codec::ByteLayout<$name> for $format {
             const BYTES_MIN: usize = size_of::<$tag_type>();
 
-            fn put(value: &$name, w: &mut $crate::codec::Writer) {
+            fn put(value: &$name, w: &mut $crate::codec::ByteWriter) {
                 let tag = <Self as $crate::codec::EnumLayout<$name>>::tag(value);
-                <Self as $crate::codec::Layout<$tag_type>>::put(&tag, w);
+                <Self as $crate::codec::ByteLayout<$tag_type>>::put(&tag, w);
                 <Self as $crate::codec::EnumLayout<$name>>::put_fields(value, w);
             }
 
-            fn get(r: &mut $crate::codec::Reader<'_>) -> Result<$name, $crate::codec::DecodeError> {
-                let tag = <Self as $crate::codec::Layout<$tag_type>>::get(r)?;
+            fn get(r: &mut $crate::codec::ByteReader<'_>) -> Result<$name, $crate::codec::DecodeError> {
+                let tag = <Self as $crate::codec::ByteLayout<$tag_type>>::get(r)?;
                 <Self as $crate::codec::EnumLayout<$name>>::get_fields(tag, r)
             }
         }
@@ -147,7 +147,7 @@ macro_rules! layout_fields {
     ) => {
         $(let ($($field),+) = $crate::layout_fields!(@call get, $($layout,)? $format; $r)?;)*
         $($(let ($($late),+) =
-            $r.appended(|r| $crate::layout_fields!(@call get, $($late_layout,)? $format; r))?.unwrap_or_default();)+)?
+            $r.read_if_remaining(|r| $crate::layout_fields!(@call get, $($late_layout,)? $format; r))?.unwrap_or_default();)+)?
     };
     (@min $name:ident, $format:ty; $($($field:ident)|+ $(: $layout:ty)?),* $(,)? $(; $($late:tt)*)?) => {
         0 $(+ $crate::codec::bytes_min::<$crate::layout_fields!(@first $($layout,)? $format), $name, _>(
@@ -155,7 +155,7 @@ macro_rules! layout_fields {
         ))*
     };
     (@call $method:ident, $layout:ty $(, $unused:ty)?; $($argument:expr),+) => {
-        <$layout as $crate::codec::Layout<_>>::$method($($argument),+)
+        <$layout as $crate::codec::ByteLayout<_>>::$method($($argument),+)
     };
     (@first $layout:ty $(, $unused:ty)?) => { $layout };
     (@ref $field:ident) => { $field };

@@ -69,7 +69,7 @@ macro_rules! options {
             pub(super) fn put_section(&self, tag: u16, w: &mut $crate::codec::ByteWriter) {
                 match tag {
                     $($($tag if !self.$field.eq(&$default) => $crate::job::section::put(w, tag, |w| {
-                        <$layout as $crate::codec::Layout<$type>>::put(&self.$field, w);
+                        <$layout as $crate::codec::ByteLayout<$type>>::put(&self.$field, w);
                     }),)?)+
                     _ => {}
                 }
@@ -83,7 +83,7 @@ macro_rules! options {
             ) -> Result<bool, $crate::codec::DecodeError> {
                 let is_default = match tag {
                     $($($tag => {
-                        self.$field = <$layout as $crate::codec::Layout<$type>>::get(r)?;
+                        self.$field = <$layout as $crate::codec::ByteLayout<$type>>::get(r)?;
                         self.$field.eq(&$default)
                     })?)+
                     _ => return Ok(false),

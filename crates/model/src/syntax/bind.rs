@@ -211,7 +211,7 @@ mod tests {
 
     fn fixed(text: &str) -> Vec<String> {
         match parse(text).unwrap().bind {
-            CpuBind::Fixed(parse_entries) => parse_entries.iter().map(ToString::to_string).collect(),
+            CpuBind::Fixed(entries) => entries.iter().map(ToString::to_string).collect(),
             other => panic!("{text}: {other:?}"),
         }
     }

@@ -23,8 +23,8 @@ use std::path::PathBuf;
 /// A command of dc: the one beside this program, else its name, to be found on PATH.
 #[must_use]
 pub fn find_dc_program(name: &str) -> PathBuf {
-    let spawn_detached = std::env::current_exe().map(|own| own.with_file_name(name));
-    spawn_detached.ok().filter(|path| path.is_file()).unwrap_or_else(|| name.into())
+    let beside = std::env::current_exe().map(|own| own.with_file_name(name));
+    beside.ok().filter(|path| path.is_file()).unwrap_or_else(|| name.into())
 }
 
 /// Runs `work` in a thread that is never joined.

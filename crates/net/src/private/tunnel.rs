@@ -4,7 +4,7 @@
 //! a kind, the number of a connection, a length, and that many bytes. Each connection has a window of its own,
 //! so that output that is read slowly delays no heartbeat. The bytes are TLS from end to end.
 
-use super::{reach, spawn_detached};
+use super::{connect_to_any, spawn_detached};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};

@@ -256,6 +256,6 @@ fn ignores_sigint(pid: Pid) -> bool {
 }
 
 fn describe_process(pid: Pid) -> String {
-    let describe_process = std::fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
-    format!("{} (pid {pid})", escaped(OsStr::from_bytes(describe_process.trim_ascii_end())))
+    let name = std::fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
+    format!("{} (pid {pid})", escaped(OsStr::from_bytes(name.trim_ascii_end())))
 }

@@ -30,7 +30,7 @@ pub enum StarterStartError {
     #[error(transparent)]
     Privileged(#[from] super::dc_exec_client::DcExecClientError),
     /// The starter exited at once.
-    #[error("the starter ended at once ({how}){}", colon_prefixed(.said))]
+    #[error("the starter ended at once ({how}){}", colon_prefixed(.stderr))]
     Ended {
         how: String,
         /// The starter's error output, escaped.

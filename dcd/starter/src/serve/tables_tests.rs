@@ -12,10 +12,10 @@ fn documented_rows(head: &str) -> Vec<&'static str> {
 }
 
 macro_rules! written {
-    ($of:ident) => {{
+    ($of:ident, $state:ident, $event:ident, $action:ident) => {{
         let mut lines = Vec::new();
-        for state in $of::StarterLeaseState::ALL {
-            for event in $of::StarterLeaseEvent::ALL {
+        for state in $of::$state::ALL {
+            for event in $of::$event::ALL {
                 let (after, acts) = $of::transition(*state, *event);
                 if after == *state && acts.is_empty() {
                     continue;
@@ -25,9 +25,9 @@ macro_rules! written {
                 lines.push(format!("| {state} | {event} | {after} | {} |", acts.join(", ")));
             }
         }
-        let words = $of::StarterLeaseState::ALL.iter().map(|s| s.word());
-        let words = words.chain($of::StarterLeaseEvent::ALL.iter().map(|e| e.word()));
-        for word in words.chain($of::StarterLeaseAction::ALL.iter().map(|a| a.word())) {
+        let words = $of::$state::ALL.iter().map(|s| s.word());
+        let words = words.chain($of::$event::ALL.iter().map(|e| e.word()));
+        for word in words.chain($of::$action::ALL.iter().map(|a| a.word())) {
             assert!(STATES_DOC.contains(&format!("- **{word}**: ")), "{word} is not explained");
         }
         lines
@@ -36,12 +36,20 @@ macro_rules! written {
 
 #[test]
 fn documented_lease_transitions_match_code() {
-    assert_eq!(documented_rows("lease"), written!(lease), "the page on the left, the code on the right");
+    assert_eq!(
+        documented_rows("lease"),
+        written!(lease, StarterLeaseState, StarterLeaseEvent, StarterLeaseAction),
+        "the page on the left, the code on the right"
+    );
 }
 
 #[test]
 fn documented_control_transitions_match_code() {
-    assert_eq!(documented_rows("control"), written!(link), "the page on the left, the code on the right");
+    assert_eq!(
+        documented_rows("control"),
+        written!(connection, ControlLinkState, ControlLinkEvent, ControlLinkAction),
+        "the page on the left, the code on the right"
+    );
 }
 
 /// An expired lease kills all ranks, and only a new lease lets ranks run again.

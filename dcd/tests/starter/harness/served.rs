@@ -187,8 +187,8 @@ impl ServingStarterHarness {
 
     pub fn wait_for_disconnect(&mut self) -> StarterDisconnect {
         loop {
-            if let Err(wait_for_disconnect) = self.read_event() {
-                return wait_for_disconnect;
+            if let Err(error) = self.read_event() {
+                return error;
             }
         }
     }

@@ -53,7 +53,7 @@ pub struct DcacctCli {
     #[arg(short = 'X', long)]
     allocations: bool,
     /// Sums instead of jobs, of all users and times unless named
-    #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXTS.to_vec())]
+    #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXT_FIELDS.to_vec())]
     by: Vec<String>,
     /// Columns, with commas between
     #[arg(short = 'o', long, value_name = "COLUMNS")]

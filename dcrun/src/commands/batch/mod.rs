@@ -110,7 +110,7 @@ pub fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliE
     Ok(status)
 }
 
-pub(super) struct BatchSubmitResult {
+pub(crate) struct BatchSubmitResult {
     /// The job's number; `None` with `--test-only`.
     pub id: Option<u64>,
     /// A human-readable summary of the resources that the script gets.

@@ -1,9 +1,9 @@
 //! `dcctl stacks`: asks all nodes of a job for backtraces at the same time, and prints them as one tree.
 
 use super::super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs};
-use super::{ExecTargetHost, ExecTargetJob, find};
 use super::backtrace_tree;
 use super::backtrace_tree::BacktraceTree;
+use super::{ExecTargetHost, ExecTargetJob, find};
 use dc_model::cluster::data::ThreadBacktrace;
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;

@@ -71,7 +71,7 @@ impl<B: Backend> RunLoop<B> {
                 let reporter = self.backend.reporter();
                 match reporter.on_signal(signal) {
                     SignalAction::Interrupt | SignalAction::Terminate(_) | SignalAction::Detach(_) => {
-                        drop(reporter.merge_stopper.stop(signal))
+                        reporter.merge_stopper.stop(signal);
                     }
                     SignalAction::KillNow => drop(reporter.merge_stopper.stop(nix::libc::SIGKILL as u8)),
                     SignalAction::PrintStatus

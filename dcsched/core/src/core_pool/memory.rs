@@ -75,9 +75,9 @@ impl PoolMemory {
         let mut rest = bytes;
         for (domain, count) in counts {
             let want = part(*count);
-            let allocate = if may_spill { want.min(self.domains[*domain as usize].left) } else { want };
-            given[*domain as usize] = allocate;
-            rest -= allocate;
+            let amount = if may_spill { want.min(self.domains[*domain as usize].left) } else { want };
+            given[*domain as usize] = amount;
+            rest -= amount;
         }
         if may_spill {
             let own = counts.iter().map(|(domain, _)| *domain as usize);

@@ -13,7 +13,7 @@ pub(super) const SIGTERM: u8 = 15;
 
 /// How an attempt ended, as the starter reports it.
 #[derive(Clone, Debug)]
-pub(super) struct JobAttemptEnd {
+pub(crate) struct JobAttemptEnd {
     pub outcome: Outcome,
     pub stopped: bool,
     pub checkpoint: Option<Restart>,

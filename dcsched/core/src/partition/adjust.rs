@@ -57,10 +57,10 @@ const SEARCHED_PARTS_MAX: u32 = 64;
 fn best_split(
     sums: &DomainSums<'_>,
     region: DomainRegion,
-    build_cut_tree: &CutTree,
+    tree: &CutTree,
 ) -> Option<(u64, Vec<DomainRegion>)> {
     let region = sums.shrink_to_fit(region);
-    let CutTree::Cut { axis, low, high, low_parts, parts } = build_cut_tree else {
+    let CutTree::Cut { axis, low, high, low_parts, parts } = tree else {
         return Some((region.cost, vec![region]));
     };
     let positions = sums.cut_positions(region, *axis, *low_parts, *parts).into_iter().flatten();

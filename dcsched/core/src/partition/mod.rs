@@ -72,9 +72,7 @@ impl<'a> DomainSplitter<'a> {
     #[must_use]
     pub fn split(&self, parts: u32) -> Vec<DomainBlock> {
         let mut pieces = self.split_nested(parts);
-        pieces.sort_unstable_by_key(|block_from_region| {
-            (block_from_region.block.y0, block_from_region.block.x0)
-        });
+        pieces.sort_unstable_by_key(|piece| (piece.block.y0, piece.block.x0));
         pieces
     }
 

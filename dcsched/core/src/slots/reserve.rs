@@ -157,10 +157,10 @@ impl SlotAllocator {
         let fits = used.0 + takes.0 <= reserved.domain_allowance.0
             && used.1 + takes.1 <= reserved.domain_allowance.1
             && used.2 + takes.2 <= reserved.share_allowance_bytes;
-        let try_fit_beside_reservation = fits || takes == (0, 0, 0);
-        if try_fit_beside_reservation {
+        let leaves_room = fits || takes == (0, 0, 0);
+        if leaves_room {
             reserved.overtaking.insert(placement.serial, takes);
         }
-        try_fit_beside_reservation
+        leaves_room
     }
 }

@@ -259,8 +259,8 @@ impl TranscriptRunner {
             }
             "crash" => {
                 self.log.truncate(self.durable);
-                let parse_spec = self.job.spec().clone();
-                self.job = Job::replay(parse_spec, &self.log).expect("its own journal");
+                let spec = self.job.spec().clone();
+                self.job = Job::replay(spec, &self.log).expect("its own journal");
                 return Err(format!("replayed {} records\n", self.log.len()));
             }
             other => panic!("unknown command {other:?}"),

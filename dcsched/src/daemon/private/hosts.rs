@@ -12,7 +12,7 @@ use dc_config::UserDirs;
 use dc_net::private::{
     AllowedTunnelPorts, NodeBootIdentity, NodeLaunchOrigin, PrivateDaemonDir, spawn_detached, write_secret,
 };
-use dcsched_core::cluster::ClusterEvent as CoreEvent;
+use dcsched_core::cluster::ClusterEvent;
 use nix::unistd::{User, dup2_stdout, geteuid};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -279,7 +279,7 @@ impl HostCluster<'_> {
             self.warn(host, &format!("no node: {why}"));
             self.agent_pool.agents[host].tunnel.close();
             if let Some(node) = private.registered_node(host).map(|view| view.id) {
-                let drain = CoreEvent::Drain {
+                let drain = ClusterEvent::Drain {
                     node,
                     drain: true,
                     reason: crate::daemon::requests::dispatch::sanitize_line(&why),

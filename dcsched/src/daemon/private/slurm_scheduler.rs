@@ -13,7 +13,7 @@ use dc_net::private::{
     AllowedTunnelPorts, NodeBootIdentity, PrivateDaemonDir, SIGTERM_DRAIN_REASON, discovery, spawn_detached,
     write_secret,
 };
-use dcsched_core::cluster::ClusterEvent as CoreEvent;
+use dcsched_core::cluster::ClusterEvent;
 use dcsched_core::job::JobPhase;
 use nix::sys::signal::Signal;
 use std::collections::{BTreeMap, BTreeSet};
@@ -318,7 +318,7 @@ impl PrivateScheduler {
             // A journal that has failed ends the next turn.
             let _ = self
                 .daemon
-                .step_core(CoreEvent::Stop { job, reason: StopReason::Signal(Signal::SIGTERM as u8) });
+                .step_core(ClusterEvent::Stop { job, reason: StopReason::Signal(Signal::SIGTERM as u8) });
         }
     }
 }

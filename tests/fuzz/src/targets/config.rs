@@ -1,6 +1,6 @@
 //! dc.toml: any text is either a valid configuration, or has errors at positions within it.
 
-use dc_config::{ConfigError, SiteConfig, UserDirs, diff};
+use dc_config::{ConfigError, SiteConfig, UserDirs, diff_configs};
 use dc_net::PeerName;
 use std::path::Path;
 

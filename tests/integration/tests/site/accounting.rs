@@ -15,9 +15,9 @@ const WAIT_FOR_GO: &str = "while [ ! -e go ]; do sleep 0.05; done";
 
 /// Runs a command that must succeed, and returns its output.
 fn output_of(cluster: &OneHostCluster, name: &str, args: &[&str]) -> String {
-    let (status, output_of, err) = cluster.run_captured(name, args);
+    let (status, out, err) = cluster.run_captured(name, args);
     assert_eq!(status, 0, "{name} {args:?}: {err}");
-    output_of
+    out
 }
 
 fn accounting_rows(cluster: &OneHostCluster, args: &[&str]) -> Vec<Value> {

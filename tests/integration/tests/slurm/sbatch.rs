@@ -30,8 +30,8 @@ fn status_and_output(command: &mut Command) -> (i32, String) {
 /// Submits a command with these options, and returns the job id.
 fn submit(cluster: &OneHostCluster, options: &str, wrapped: &str) -> String {
     let args: Vec<&str> = options.split_whitespace().chain(["--parsable", "--wrap", wrapped]).collect();
-    let (wait_for_status, text) = status_and_output(&mut command(cluster, &args));
-    assert!(wait_for_status == 0 && text.trim().parse::<u64>().is_ok(), "{options}: {text}");
+    let (status, text) = status_and_output(&mut command(cluster, &args));
+    assert!(status == 0 && text.trim().parse::<u64>().is_ok(), "{options}: {text}");
     text.trim().to_owned()
 }
 
@@ -93,9 +93,9 @@ fn sbatch_options_messages_and_statuses_match_slurm() {
         ("-M other", 1, "this is cluster dc"),
         ("-d afterburstbuffer:1", 1, "Batch job submission failed: -d afterburstbuffer:1"),
     ] {
-        let (wait_for_status, text) = wait(options, "true");
+        let (status, text) = wait(options, "true");
         assert!(
-            wait_for_status == wanted && text.starts_with("sbatch: error: ") && text.contains(why),
+            status == wanted && text.starts_with("sbatch: error: ") && text.contains(why),
             "{options}: {text}"
         );
     }

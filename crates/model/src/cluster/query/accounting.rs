@@ -84,7 +84,7 @@ pub trait AccountingRow: Default {
 
 macro_rules! row {
     ($(#[$doc:meta])* $name:ident { numbers: $($number:ident),+; texts: $($text:ident),+; }) => {
-        $row! {
+        $crate::cluster::query::accounting::row! {
             $(#[$doc])*
             $name { numbers: $($number),+; texts: $($text),+; first: (Self::NUMBER_FIELDS.len(), Self::TEXT_FIELDS.len()); }
         }

@@ -47,7 +47,7 @@ impl RankProgressTracker {
 
     fn take_updates(&mut self) -> Vec<RankProgress> {
         let Some(file) = &self.file else { return Vec::new() };
-        let take_updates = self.attempts.iter_mut().filter_map(|((subtask, attempt), (rank, last_sent))| {
+        let updates = self.attempts.iter_mut().filter_map(|((subtask, attempt), (rank, last_sent))| {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
             let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
             let found = (cells, checkpoints, progress.polls_for_checkpoints);
@@ -55,7 +55,7 @@ impl RankProgressTracker {
             let has_changed = last_sent.replace(found) != Some(found);
             has_changed.then_some(RankProgress { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
-        take_updates.take(PROGRESS_RANKS_MAX).collect()
+        updates.take(PROGRESS_RANKS_MAX).collect()
     }
 }
 

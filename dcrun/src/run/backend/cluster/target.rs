@@ -6,7 +6,7 @@ use crate::messages;
 use crate::run::prepare::ProcessEnv;
 use crate::run::request::{NewJobRequest, RunOptions, SchedulerChoice, Verbosity};
 use dc_client::{ALLOCATION_VARIABLE, ClusterError, SchedulerAddressSource, SchedulerTarget};
-use dc_config::UserDirs as ConfigSurroundings;
+use dc_config::UserDirs;
 use std::ffi::OsStr;
 use std::path::Path;
 
@@ -57,7 +57,7 @@ fn find_with(
 ) -> Result<Option<SchedulerTarget>, ClusterError> {
     let var = |name: &str| at.var(name).map(OsStr::to_owned);
     let look = |named: SchedulerAddressSource<'_>| {
-        SchedulerTarget::find(named, &ConfigSurroundings::from_variables(var), var, &at.cwd)
+        SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &at.cwd)
     };
     let own = |socket: &str| {
         Ok(look(SchedulerAddressSource::FromOption(socket))?

@@ -26,9 +26,9 @@ pub fn check_gang(spec: &JobSpec) -> Result<u32, MpiSetupError> {
     if fitting_gang_ranks(&others).is_none() {
         return Err(MpiSetupError::Bind { ranks });
     }
-    let launcher_description = spec.needs.iter().fold(0u64, |sum, need| sum.saturating_add(need.mem_bytes));
+    let requested_bytes = spec.needs.iter().fold(0u64, |sum, need| sum.saturating_add(need.mem_bytes));
     let pool = CorePool::new(&spec.topology, spec.bind().clone(), spec.ranks_per_core, spec.memory_max_bytes);
-    Err(MpiSetupError::Memory { ranks, launcher_description, node: pool.memory_bytes() })
+    Err(MpiSetupError::Memory { ranks, requested_bytes, node: pool.memory_bytes() })
 }
 
 /// The total cores of all ranks, and the cores per rank if equal for all. A rank needs those of its largest subtask.
@@ -58,10 +58,10 @@ mod tests {
         assert_eq!(check_gang(&gang(4, 0)), Ok(4));
         assert!(matches!(check_gang(&gang(5, 0)), Err(MpiSetupError::Cores { needed: 5, allowed: 4, .. })));
         assert_eq!(check_gang(&gang(4, 1 << 29)), Ok(4));
-        let launcher_description = 3 << 30;
+        let requested_bytes = 3 << 30;
         assert_eq!(
-            check_gang(&gang(4, launcher_description / 4)),
-            Err(MpiSetupError::Memory { ranks: 4, launcher_description, node: 2 << 30 }),
+            check_gang(&gang(4, requested_bytes / 4)),
+            Err(MpiSetupError::Memory { ranks: 4, requested_bytes, node: 2 << 30 }),
             "each fits, but not all at once"
         );
         let map = |cpus: &[u32]| CpuBind::Fixed(cpus.iter().map(|cpu| CpuSet::from_iter([*cpu])).collect());

@@ -102,12 +102,12 @@ pub enum MpiSetupError {
     #[error(
         "the {ranks} ranks of an MPI job run at once, and with {} of memory do not fit together on a node \
          that has {}; ask for less with --mem, or for fewer with -n",
-        size::format_size(*wanted), size::format_size(*node >> 20 << 20)
+        size::format_size(*requested_bytes), size::format_size(*node >> 20 << 20)
     )]
     Memory {
         ranks: u32,
         /// Total memory requested, in bytes.
-        launcher_description: u64,
+        requested_bytes: u64,
         /// Memory available, in bytes.
         node: u64,
     },

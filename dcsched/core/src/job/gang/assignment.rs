@@ -25,8 +25,8 @@ pub(crate) fn assign_by_speed(needs: &[SubtaskNeed], speeds: &[u32]) -> Subtasks
     if live.len() <= speeds.len() || speeds.is_empty() {
         return (0..speeds.len()).map(|rank| live.get(rank).map(|one| one.0).into_iter().collect()).collect();
     }
-    let longest = |assign_to_ranks: &SubtasksByRank| {
-        let ranks = needs_per_rank(assign_to_ranks, needs).into_iter().zip(speeds);
+    let longest = |lists: &SubtasksByRank| {
+        let ranks = needs_per_rank(lists, needs).into_iter().zip(speeds);
         ranks.map(|(need, speed)| relative_time(need.cells.into(), *speed)).max().unwrap_or(0)
     };
     let runs = assign_consecutive(&live, speeds);
@@ -43,7 +43,7 @@ fn relative_time(cells: u128, speed: u32) -> u128 {
 fn assign_consecutive(mut rest: &[(SubtaskId, u128)], speeds: &[u32]) -> SubtasksByRank {
     let mut cells: u128 = rest.iter().map(|(_, cells)| cells).sum();
     let mut total_speed: u128 = speeds.iter().map(|speed| u128::from(*speed)).sum();
-    let mut assign_to_ranks = Vec::with_capacity(speeds.len());
+    let mut lists = Vec::with_capacity(speeds.len());
     for (later, speed) in (0..speeds.len()).rev().zip(speeds) {
         let share = cells * u128::from(*speed) / total_speed.max(1);
         let (mut count, mut taken) = (1, rest[0].1);
@@ -51,10 +51,10 @@ fn assign_consecutive(mut rest: &[(SubtaskId, u128)], speeds: &[u32]) -> Subtask
             taken += rest[count].1;
             count += 1;
         }
-        assign_to_ranks.push(rest[..count].iter().map(|(id, _)| *id).collect());
+        lists.push(rest[..count].iter().map(|(id, _)| *id).collect());
         (rest, cells, total_speed) = (&rest[count..], cells - taken, total_speed - u128::from(*speed));
     }
-    assign_to_ranks
+    lists
 }
 
 /// Assigns the longest subtasks first, each to the rank that would finish it soonest. Returns `None` if that leaves a
@@ -67,7 +67,7 @@ fn assign_longest_first(mut live: Vec<(SubtaskId, u128)>, speeds: &[u32]) -> Opt
         loads.entry(*speed).or_default().insert((0, rank));
     }
     live.sort_unstable_by_key(|(id, cells)| (Reverse(*cells), *id));
-    let mut assign_to_ranks = vec![Vec::new(); speeds.len()];
+    let mut lists = vec![Vec::new(); speeds.len()];
     for (id, cells) in live {
         let allowed = loads.iter_mut().filter(|(speed, _)| id != first || **speed == speeds[0]);
         let (_, ranks) = allowed.min_by_key(|(speed, ranks)| {
@@ -75,19 +75,16 @@ fn assign_longest_first(mut live: Vec<(SubtaskId, u128)>, speeds: &[u32]) -> Opt
         })?;
         let (load, rank) = ranks.pop_first()?;
         ranks.insert((load + cells, rank));
-        assign_to_ranks[rank].push(id);
+        lists[rank].push(id);
     }
-    assign_to_ranks.iter_mut().for_each(|list| list.sort_unstable());
-    let with_first = assign_to_ranks.iter().position(|list| list.first() == Some(&first))?;
-    assign_to_ranks.swap(0, with_first);
-    assign_to_ranks.iter().all(|list| !list.is_empty()).then_some(assign_to_ranks)
+    lists.iter_mut().for_each(|list| list.sort_unstable());
+    let with_first = lists.iter().position(|list| list.first() == Some(&first))?;
+    lists.swap(0, with_first);
+    lists.iter().all(|list| !list.is_empty()).then_some(lists)
 }
 
 /// The combined need of each rank's subtasks.
-pub(crate) fn needs_per_rank(
-    assign_to_ranks: &[Vec<SubtaskId>],
-    subtasks: &[SubtaskNeed],
-) -> Vec<SubtaskNeed> {
+pub(crate) fn needs_per_rank(lists: &[Vec<SubtaskId>], subtasks: &[SubtaskNeed]) -> Vec<SubtaskNeed> {
     let of_rank = |list: &Vec<SubtaskId>| {
         list.iter().map(|id| subtasks[id.index()]).fold(
             SubtaskNeed { cells: 0, cores: 1, mem_bytes: 0 },
@@ -98,7 +95,7 @@ pub(crate) fn needs_per_rank(
             },
         )
     };
-    assign_to_ranks.iter().map(of_rank).collect()
+    lists.iter().map(of_rank).collect()
 }
 
 #[cfg(test)]
@@ -125,10 +122,10 @@ mod tests {
             cells in prop::collection::vec(1u64..1000, 5..30),
             speeds in prop::collection::vec(1u32..6, 1..6),
         ) {
-            let assign_to_ranks = divided(&cells, &speeds);
-            prop_assert!(assign_to_ranks.len() == speeds.len() && assign_to_ranks.iter().all(|list| !list.is_empty()));
-            prop_assert_eq!(assign_to_ranks[0][0], 0);
-            let mut all = assign_to_ranks.concat();
+            let lists = divided(&cells, &speeds);
+            prop_assert!(lists.len() == speeds.len() && lists.iter().all(|list| !list.is_empty()));
+            prop_assert_eq!(lists[0][0], 0);
+            let mut all = lists.concat();
             all.sort_unstable();
             prop_assert_eq!(all, (0..cells.len() as u32).collect::<Vec<_>>());
         }

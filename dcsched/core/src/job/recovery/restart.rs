@@ -5,14 +5,8 @@ use dc_model::job::FailurePolicy;
 use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet};
 
 /// Whether a subtask is retried after a failed attempt. `failures` counts its failures in this run, including this one.
-pub(crate) fn should_retry(
-    restart_on_selects_retried_failures: &FailurePolicy,
-    outcome: Outcome,
-    advanced: bool,
-    failures: u32,
-) -> bool {
-    failures <= restart_on_selects_retried_failures.restarts
-        && is_retryable(outcome, advanced, restart_on_selects_retried_failures.restart_on)
+pub(crate) fn should_retry(policy: &FailurePolicy, outcome: Outcome, advanced: bool, failures: u32) -> bool {
+    failures <= policy.restarts && is_retryable(outcome, advanced, policy.restart_on)
 }
 
 /// Whether this kind of failure is retried, provided that restarts are left.

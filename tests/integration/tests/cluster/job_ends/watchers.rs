@@ -144,8 +144,8 @@ fn a_watcher_that_cannot_write_the_merged_file_leaves_the_job_waiting() {
         &["-n", "1", "--result", "stdout", "--merge", "concat:sub/all", "echo", "a"],
     );
     fs::remove_dir(cluster.path("sub")).unwrap();
-    let (wait_for_status, _, err) = cluster.run_captured("dcrun", &["--attach", &id]);
-    assert!(wait_for_status == 125 && err.contains("cannot merge") && err.contains("goes on"), "{err}");
+    let (status, _, err) = cluster.run_captured("dcrun", &["--attach", &id]);
+    assert!(status == 125 && err.contains("cannot merge") && err.contains("goes on"), "{err}");
     fs::create_dir(cluster.path("sub")).unwrap();
     assert_eq!(
         (cluster.run_captured("dcrun", &["--attach", &id]).0, &*text(&cluster, "sub/all")),

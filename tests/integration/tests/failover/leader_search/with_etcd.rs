@@ -44,10 +44,10 @@ fn start_services(heads: &FailoverCluster, head: usize) -> [HostProcess; 2] {
     let word = told.split_whitespace().find(|word| word.starts_with("dcknow")).expect(&told);
     out(head, "dcd", &format!("join --submit {word}"));
     heads.host(head).sh("rm -r $XDG_STATE_HOME/dc/client").run().assert_status(0);
-    let start_services = ["vouch", "relay"].map(|it| heads.command(head, "dcsched").arg(it).start());
-    start_services[0].wait_for_stderr("vouches for");
-    start_services[1].wait_for_stderr("listens at");
-    start_services
+    let services = ["vouch", "relay"].map(|it| heads.command(head, "dcsched").arg(it).start());
+    services[0].wait_for_stderr("vouches for");
+    services[1].wait_for_stderr("listens at");
+    services
 }
 
 #[test]
