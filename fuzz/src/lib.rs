@@ -16,10 +16,10 @@ pub fn init(name: &str) {
 /// # Panics
 /// If the target fails, which is what libFuzzer looks for.
 pub fn run(name: &str, data: &[u8]) {
-    static TARGET: OnceLock<&dc_fuzz::Target> = OnceLock::new();
+    static TARGET: OnceLock<&dc_fuzz::FuzzTarget> = OnceLock::new();
     dc_fuzz::run_guarded(TARGET.get_or_init(|| target(name)), data);
 }
 
-fn target(name: &str) -> &'static dc_fuzz::Target {
+fn target(name: &str) -> &'static dc_fuzz::FuzzTarget {
     dc_fuzz::target(name).expect("a target of that name")
 }

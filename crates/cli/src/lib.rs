@@ -1,8 +1,11 @@
 //! Functions shared by all commands: argument parsing, error messages and exit statuses.
 
+#[cfg(feature = "tables")]
 pub mod columns;
 pub mod slurm;
+#[cfg(feature = "tables")]
 pub mod table;
+#[cfg(feature = "tables")]
 pub mod times;
 
 use clap::Parser;

@@ -2,8 +2,8 @@
 //! result is a header followed by its payload, so that a round holds many small results or a piece of a large one.
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_sys::files::{Dir};
-use dc_spool::result::{Dtype, Layout, Reader, Results, Writer};
+use dc_spool::result::{Dtype, Layout, ResultReader, ResultStore, ResultWriter};
+use dc_sys::files::Dir;
 use std::error::Error;
 use std::path::Path;
 
@@ -25,8 +25,8 @@ impl Wanted {
     }
 }
 
-pub fn open(directory: &Path, job: JobUuid) -> Option<Results> {
-    Results::open(&Dir::open(directory).ok()?, job).ok()
+pub fn open(directory: &Path, job: JobUuid) -> Option<ResultStore> {
+    ResultStore::open(&Dir::open(directory).ok()?, job).ok()
 }
 
 /// A position in the byte stream of a list of results.
@@ -63,13 +63,13 @@ impl Cursor<'_> {
 
 /// Reads the result stream of this node. An unreadable result keeps its place in the stream, and the root rejects it.
 pub struct Source<'a> {
-    results: Option<Results>,
+    results: Option<ResultStore>,
     cursor: Cursor<'a>,
-    reader: Option<Reader>,
+    reader: Option<ResultReader>,
 }
 
 impl<'a> Source<'a> {
-    pub fn new(results: Option<Results>, share: &'a [Wanted]) -> Self {
+    pub fn new(results: Option<ResultStore>, share: &'a [Wanted]) -> Self {
         Self { results, cursor: Cursor { left: share, at: 0 }, reader: None }
     }
 
@@ -97,7 +97,7 @@ impl<'a> Source<'a> {
     }
 
     fn head(&self) -> [u8; HEAD_BYTES] {
-        let Some(head) = self.reader.as_ref().map(Reader::head) else { return [0; HEAD_BYTES] };
+        let Some(head) = self.reader.as_ref().map(ResultReader::head) else { return [0; HEAD_BYTES] };
         let [a, b, c, d] = head.values_per_cell.to_le_bytes();
         [head.dtype as u8, head.layout as u8, 1, 0, a, b, c, d]
     }
@@ -106,15 +106,15 @@ impl<'a> Source<'a> {
 /// Writes the stream of one node into the root's directory. A copy gets its name when it is complete and has the
 /// journal's checksum.
 pub struct Copies<'a> {
-    results: &'a Results,
+    results: &'a ResultStore,
     cursor: Cursor<'a>,
     head: [u8; HEAD_BYTES],
     /// `None` for the rest of a result that has failed.
-    writer: Option<Writer>,
+    writer: Option<ResultWriter>,
 }
 
 impl<'a> Copies<'a> {
-    pub fn new(results: &'a Results, share: &'a [Wanted]) -> Self {
+    pub fn new(results: &'a ResultStore, share: &'a [Wanted]) -> Self {
         Self { results, cursor: Cursor { left: share, at: 0 }, head: [0; HEAD_BYTES], writer: None }
     }
 
@@ -157,7 +157,7 @@ impl<'a> Copies<'a> {
         Ok(())
     }
 
-    fn begin(&self, one: Wanted) -> Result<Writer, Box<dyn Error>> {
+    fn begin(&self, one: Wanted) -> Result<ResultWriter, Box<dyn Error>> {
         let [dtype, layout, 1, _, values @ ..] = self.head else {
             return Err("its node cannot read it as it was committed".into());
         };

@@ -10,7 +10,7 @@ mod files;
 mod transfer;
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
-use dc_spool::result::Results;
+use dc_spool::result::ResultStore;
 use files::{Copies, Source, Wanted};
 use mpi::collective::SystemOperation;
 use mpi::topology::SimpleCommunicator;
@@ -76,7 +76,7 @@ fn watch() -> SyncSender<bool> {
 /// Runs the gather; returns this process's exit status.
 fn gather(
     world: &SimpleCommunicator,
-    own: Option<Results>,
+    own: Option<ResultStore>,
     (directory, job): (&Path, JobUuid),
     moved: &SyncSender<bool>,
 ) -> Result<u8, String> {
@@ -139,7 +139,7 @@ fn share_out(
     world: &SimpleCommunicator,
     root: i32,
     wanted: &[Wanted],
-    own: Option<&Results>,
+    own: Option<&ResultStore>,
 ) -> (Vec<Vec<Wanted>>, Option<SubtaskId>) {
     let bid = if world.rank() == root { AT_ROOT } else { world.rank() };
     let present = own.and_then(|own| own.list().ok()).unwrap_or_default();

@@ -54,7 +54,7 @@ pub struct StarterJob {
     pub files: StreamFiles,
     /// The subtasks of a gang.
     pub gang_subtasks: Vec<SubtaskId>,
-    /// See [`GangSets::awaits_copies`].
+    /// See [`GangCheckpointSets::awaits_copies`].
     awaits_copies: bool,
     /// Other nodes, or the copies on them, decide which of the gang's sets may be pruned.
     needs_agreement: bool,

@@ -62,7 +62,7 @@ pub struct StarterProcess {
 
 impl StarterProcess {
     /// Starts a starter in a new session, with an empty signal mask and no ignored signals (ranks inherit both),
-    /// sharing standard error. The starter carries the job's tag, so that [`dc_host::sweep::sweep_job`] finds it too:
+    /// sharing standard error. The starter carries the job's tag, so that [`dc_host::sweep::kill_job_processes`] finds it too:
     /// one that briefly outlives dcrun must not launch anything while the next run is starting.
     pub fn spawn(exe: &Path, progress: BorrowedFd<'_>, job: JobUuid) -> Result<Self, StarterSpawnError> {
         let pair = || UnixStream::pair().map_err(StarterSpawnError::Sockets);

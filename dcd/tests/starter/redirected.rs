@@ -210,7 +210,7 @@ fn is_pipe_full(path: &std::path::Path) -> bool {
     nix::poll::poll(&mut fds, 0_u8).unwrap() == 0
 }
 
-/// `InputThen::Lost` for an attempt that has ended comes too late: it is no failure, and the process id,
+/// `InputContinuation::Lost` for an attempt that has ended comes too late: it is no failure, and the process id,
 /// which may have been reused, is not signalled.
 #[test]
 fn input_lost_after_the_end_is_ignored() {

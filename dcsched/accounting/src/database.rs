@@ -144,7 +144,7 @@ impl AccountingReader {
         Ok(Self(connection))
     }
 
-    /// Returns the first [`PAGE_JOBS`] matching jobs, ordered by end time.
+    /// Returns the first [`JOBS_PER_PAGE`] matching jobs, ordered by end time.
     pub fn query_jobs(&self, query: &AccountingQuery) -> Result<Vec<AccountingEntry>, AccountingDbError> {
         let (selected, values) = build_select(
             [&column_list(&missing_columns(&self.0)?), &column_list(&[])],

@@ -30,7 +30,7 @@ fn smooth(old: u64, new: u64) -> u64 {
 }
 
 impl GrantWindow {
-    /// Creates a window that stays at [`GRANTS_MIN`] until the first sync. `group_ns` is the group-commit delay, and
+    /// Creates a window that stays at [`GRANTS_MIN`] until the first sync. `group_commit_ns` is the group-commit delay, and
     /// `slots` the number of ranks that can run at once.
     #[must_use]
     pub fn new(group_commit_ns: u64, slots: u32) -> Self {

@@ -140,7 +140,7 @@ impl ChildLaunchReport {
 
 /// The child's main function: never returns to the parent's code.
 pub extern "C" fn run(argument: *mut c_void) -> c_int {
-    // SAFETY: the parent's `Orders` stay in place until exec or exit; only the report is written.
+    // SAFETY: the parent's `ChildParams` stay in place until exec or exit; only the report is written.
     unsafe {
         let params = &*argument.cast::<ChildParams>();
         if let Err((stage, errno)) = set_up_and_exec(params) {

@@ -83,7 +83,7 @@ unsafe fn arch_syscall(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 unsafe fn arch_syscall(number: usize, [a, b, c, d, e, f]: [usize; 6]) -> isize {
     use nix::libc;
-    // SAFETY: as the caller guarantees; errno is not used by the parent, which waits (see `CAN_HOLD`).
+    // SAFETY: as the caller guarantees; errno is not used by the parent, which waits (see `HAS_RAW_SYSCALLS`).
     let result = unsafe { libc::syscall(number as c_long, a, b, c, d, e, f) };
     if result < 0 { -(Errno::last_raw() as isize) } else { result as isize }
 }

@@ -1,6 +1,6 @@
 //! A job's directory on this node, and the operations on it: done by this process if the job belongs to its
 //! own user, or by `dc-exec` if dcd runs as a user of its own. Both ways behave the same. Everything except
-//! [`JobDir::new`] may block.
+//! [`NodeJobDir::new`] may block.
 
 use super::connect::{StarterConnectError, connect_socket};
 use super::dc_exec_client::{DcExecClient, DcExecClientError, UserJob};

@@ -40,7 +40,7 @@ impl StarterLock {
     /// Takes the lock in this directory, without waiting.
     ///
     /// # Errors
-    /// When the file cannot be created; `Ok(Err(HeldElsewhere))` when another process holds the lock.
+    /// When the file cannot be created; `Ok(Err(StarterLockBusy))` when another process holds the lock.
     pub fn try_acquire(dir: impl AsFd) -> io::Result<Result<Self, StarterLockBusy>> {
         let flags = OFlag::O_CREAT | OFlag::O_RDWR | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         loop {

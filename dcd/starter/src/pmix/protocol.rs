@@ -107,7 +107,7 @@ pub struct PmixWorldInfo {
 pub enum ToPmixServer {
     PmixJobInfo(PmixJobInfo),
     PmixWorldInfo(PmixWorldInfo),
-    /// Answers [`FromServer::Collective`] or [`FromServer::Request`].
+    /// Answers [`FromPmixServer::Collective`] or [`FromPmixServer::Request`].
     MpiServiceReply {
         ticket: u32,
         reply: MpiServiceReply,

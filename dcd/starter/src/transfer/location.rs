@@ -96,7 +96,7 @@ impl CheckpointLocation<'_> {
         OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
-    /// The checkpoints of each subtask from attempts before the given one; at most [`LISTED`] for each. They
+    /// The checkpoints of each subtask from attempts before the given one; at most [`LISTED_PER_SUBTASK_MAX`] for each. They
     /// are listed by name: reading them would take minutes where they are large.
     pub fn list_newest(
         &mut self,

@@ -287,7 +287,10 @@ fn variables_in_source_match_man_page() {
         "crates/client/src",
         "crates/host/src",
         "crates/vouch/src",
+        "crates/domain/src",
+        "crates/sys/src",
         "dcd/src",
+        "dcd/starter/src",
         "dcrun/src",
         "spool/src",
         "spool/capi/src",
@@ -590,7 +593,8 @@ fn files_named_in_documents_exist() {
 /// Each event with its fields, from the enum's variants in the code, under their JSON names.
 fn events_in_code() -> BTreeMap<String, WordSet> {
     let code = read("dcrun/src/run/ui/events.rs");
-    let body = code.split("pub enum Event<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
+    let body =
+        code.split("pub enum JsonEvent<'a> {").nth(1).and_then(|rest| rest.split("\n}").next()).unwrap();
     let mut events: BTreeMap<String, WordSet> = BTreeMap::new();
     let mut last = String::new();
     for line in body.lines() {

@@ -8,7 +8,7 @@ const LABEL_BYTES_MAX: usize = 64;
 
 /// A job's queue, account and size. A command sets `queue` and `account`, or leaves them empty for the user's defaults.
 /// The scheduler fills in these defaults and all other fields before it stores the job.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct SchedulingInfo {
     pub queue: String,
     pub account: String,
@@ -27,6 +27,26 @@ pub struct SchedulingInfo {
     pub cells: u64,
     /// Cells per core of the longest subtask.
     pub longest: u64,
+}
+
+/// `dcsched dump` prints this text, so the type keeps its released name there.
+impl std::fmt::Debug for SchedulingInfo {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { queue, account, submitted, kernel, subtasks, cores, cores_min, mem_bytes, cells, longest } =
+            self;
+        f.debug_struct("Ticket")
+            .field("queue", queue)
+            .field("account", account)
+            .field("submitted", submitted)
+            .field("kernel", kernel)
+            .field("subtasks", subtasks)
+            .field("cores", cores)
+            .field("cores_min", cores_min)
+            .field("mem_bytes", mem_bytes)
+            .field("cells", cells)
+            .field("longest", longest)
+            .finish()
+    }
 }
 
 impl SchedulingInfo {
