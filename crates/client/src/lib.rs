@@ -21,7 +21,6 @@ pub mod follow;
 pub mod history;
 mod job;
 mod job_fields;
-pub mod mailbox;
 pub mod nodes;
 pub mod output;
 pub mod replica;

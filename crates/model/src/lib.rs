@@ -7,6 +7,7 @@ pub mod codec;
 pub mod cost;
 mod end_state;
 pub mod exit;
+pub mod format;
 pub mod ids;
 pub mod job;
 pub mod lease;

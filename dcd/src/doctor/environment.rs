@@ -1,7 +1,7 @@
 //! Checks of things outside dcd itself: its port, the machine's cores, installed MPI launchers.
 
 use super::{DoctorFinding, DoctorHostFacts, PortAvailability};
-use dc_host::draw::amount::count_with_noun;
+use dc_model::format::count_with_noun;
 use dc_sys::files::escaped;
 
 pub(super) fn check_port(facts: &DoctorHostFacts) -> DoctorFinding {

@@ -1,7 +1,7 @@
 //! Checks of the node's files: the spool, the state directory, the key.
 
 use super::{DoctorFinding, DoctorHostFacts};
-use dc_host::draw::amount::format_memory;
+use dc_model::format::format_memory;
 use dc_sys::files::escaped;
 
 /// Free space below which the check warns, in bytes: results and checkpoints need room.

@@ -1,7 +1,7 @@
 //! Checks of resources that ranks use up: open files, processes, shared memory, overcommitted memory.
 
 use super::{DoctorFinding, DoctorHostFacts};
-use dc_host::draw::amount::{count_with_noun, format_count, format_memory};
+use dc_model::format::{count_with_noun, format_count, format_memory};
 
 /// Open files of a starter itself, at most.
 const STARTER_FILES: u64 = 64;

@@ -12,7 +12,6 @@ use crate::signals::SignalReceiver;
 use dc_cli::{CliError, print_error_line};
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
-use dc_client::mailbox::Mailbox;
 use dc_client::{
     ALLOCATION_VARIABLE, ClusterError, InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, PreparedSubmission,
     SchedulerAddressSource, SchedulerConnection, SchedulerTarget,
@@ -21,6 +20,7 @@ use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{FromClient, SchedulerQuery};
 use dc_model::slurm::split_job_id;
 use dc_model::{Record, exit};
+use dc_sys::mailbox::Mailbox;
 use nix::libc::{SIGTERM, SIGURG, SIGWINCH};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::ffi::OsString;

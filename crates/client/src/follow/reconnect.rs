@@ -2,11 +2,11 @@
 //! growing delays.
 
 use super::{SubscriptionError, SubscriptionUpdate};
-use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use crate::scheduler::request::answered_request_id;
 use crate::{ClusterError, REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget};
 use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, ToClient};
+use dc_sys::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use nix::poll::{PollFd, PollFlags};
 use std::collections::VecDeque;
 use std::os::fd::AsFd;

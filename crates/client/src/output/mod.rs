@@ -7,13 +7,13 @@ mod skipped;
 
 pub use node::MissingOutput;
 
-use crate::mailbox::Mailbox;
 use crate::nodes::{NodeConnector, NodeUnreachable};
 use crate::replica::{JobReplica, PlacedAttempt};
 use dc_model::cluster::NodeRow;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_node_client::client::JobStreamClient;
+use dc_sys::mailbox::Mailbox;
 use dcsched_core::job::DurableJobState;
 use outstanding::OutputStreamKey;
 use reader::JobOutputReader;

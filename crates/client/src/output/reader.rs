@@ -9,12 +9,12 @@ use super::node::{NODE_RETRY_DELAY_MIN, NodeStreamState, OutputSourceNode, Remai
 use super::outstanding::OutputStreamKey;
 use super::skipped::SkippedEvent;
 use super::{OutputReaderCommand, OutputReaderConfig, OutputReaderEvent};
-use crate::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use crate::nodes::NodeConnector;
 use dc_model::SubtaskId;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::{FromStarter, OutputFrame};
 use dc_node_client::client::{JobStreamError, JobStreamEvent};
+use dc_sys::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Write};

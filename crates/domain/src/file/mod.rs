@@ -2,7 +2,6 @@
 
 mod datasets;
 mod frame;
-pub mod library;
 mod netcdf4;
 mod raw;
 mod tiff;

@@ -4,9 +4,9 @@
 #![allow(unsafe_code)]
 
 use super::datasets::{SlabDataset, SlabSource, first_bytes, to_big_endian, try_alloc_buffer, unreadable};
-use super::library::LibrarySpec;
 use crate::DomainError;
 use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
+use dc_sys::library::LibrarySpec;
 use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeMap;
 use std::ffi::{CStr, CString};

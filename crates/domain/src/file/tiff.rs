@@ -5,10 +5,10 @@
 #![allow(unsafe_code)]
 
 use super::datasets::{SlabDataset, SlabSource, to_big_endian, try_alloc_buffer};
-use super::library::LibrarySpec;
 use crate::dtype::Dtype;
 use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfVariable};
 use crate::{DomainError, GeoReference};
+use dc_sys::library::LibrarySpec;
 use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 use std::fs::File;

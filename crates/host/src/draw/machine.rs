@@ -1,8 +1,8 @@
 //! Draws a machine: packages, NUMA domains with their memory, caches, cores with their hardware threads.
 
-use super::amount::{count_with_noun, format_memory};
 use super::canvas::TextCanvas;
 use crate::topology::{DiscoveredTopology, MemoryOnlyNode};
+use dc_model::format::{count_with_noun, format_memory};
 use dc_model::{CpuCore, CpuSet};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
 //! Formats values as text for users: numbers, boxes, and the diagram of a machine. Prints nothing itself.
 
-pub mod amount;
 pub mod canvas;
 pub mod machine;

@@ -10,7 +10,7 @@ use super::abi::{
 use super::callbacks::CALLBACK_TABLE_LEN;
 use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
 use super::{callbacks, locality};
-use dc_domain::file::library::{LibraryLoadError, open};
+use dc_sys::library::{LibraryLoadError, open};
 use nix::libc::{self, c_char, c_int, c_void};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};

@@ -1,9 +1,9 @@
 //! The journal thread: writes records in batches, syncs them and reports the last durable one. The first error is
 //! reported and ends the thread.
 
-use dc_client::mailbox::Mailbox;
 use dc_model::Record;
 use dc_spool::journal::JournalWriter;
+use dc_sys::mailbox::Mailbox;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 

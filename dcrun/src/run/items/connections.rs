@@ -1,13 +1,13 @@
 //! Maintains a connection to the item dispatcher on each node that runs ranks of the job.
 
 use super::pump::ItemPumpCommand;
-use dc_client::mailbox::Mailbox;
 use dc_client::nodes::NodeConnector;
 use dc_model::cluster::{DataRequest, NodeRow};
 use dc_model::{JobUuid, VERSION_6};
 use dc_net::LinkConn;
 use dc_node_client::blocking::BlockingConn;
 use dc_node_client::duplex::DuplexByteStream;
+use dc_sys::mailbox::Mailbox;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

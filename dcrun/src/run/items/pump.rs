@@ -8,15 +8,15 @@ use super::{ItemProgress, ItemPumpEvent};
 use crate::run::ui::console;
 use crate::run::ui::console::ConsoleWriter;
 use crate::run::ui::reporter::ReporterMessage;
-use dc_client::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
-use dc_host::draw::amount::count_with_noun;
 use dc_items::dispatcher::{
     ItemDispatcher, ItemDispatcherActions, ItemDispatcherEvent, ItemDispatcherSettings,
 };
 use dc_items::{ItemFormat, dispatcher};
 use dc_model::cluster::DataRequest;
+use dc_model::format::count_with_noun;
 use dc_model::{JobUuid, exit, job};
 use dc_net::LinkConn;
+use dc_sys::mailbox::{MAILBOX_RECHECK_INTERVAL, Mailbox};
 use nix::poll::{PollFd, PollFlags, ppoll};
 use std::mem::take;
 use std::os::fd::AsFd;

@@ -6,12 +6,12 @@ use crate::run::backend::journal::{JournalThread, JournalThreadEvent};
 use crate::run::event_loop::{Backend, RunExitSummary};
 use crate::run::prepare;
 use crate::signals::with_signals_unblocked;
-use dc_client::mailbox::Mailbox;
 use dc_model::syntax::shell::quoted;
 use dc_model::{Record, exit};
 use dc_spool::layout;
 use dc_spool::spool::Spool;
 use dc_sys::files::OpenDir;
+use dc_sys::mailbox::Mailbox;
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::io;
 

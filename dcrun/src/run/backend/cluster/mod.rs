@@ -38,7 +38,6 @@ use crate::run::{event_loop, prepare};
 use crate::signals::has_terminal;
 use backend::{ClusterBackend, ClusterBackendMessage, ClusterBackendSetup};
 use dc_client::follow::{JobAttachment, JobSubscription};
-use dc_client::mailbox::Mailbox;
 use dc_client::nodes::SocketNodeConnector;
 use dc_client::replica::JobReplica;
 use dc_client::{
@@ -50,6 +49,7 @@ use dc_model::cluster::client::JobRef;
 use dc_model::job::{JobRecord, OutputTarget, RunInputs, StdinSource};
 use dc_model::syntax::pattern::FilePattern;
 use dc_model::wire::{OutputSink, StarterHello};
+use dc_sys::mailbox::Mailbox;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::backend::ClusterBackend;
 use dc_client::output::{MissingOutput, OutputReaderEvent};
-use dc_host::draw::amount::count_with_noun;
+use dc_model::format::count_with_noun;
 use dc_model::wire::{InputContinuation, ToStarter};
 
 /// The reason is printed for at most this many nodes; the others are only named.

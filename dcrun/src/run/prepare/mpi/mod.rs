@@ -15,7 +15,7 @@ mod wrapped;
 use super::{JobSetupError, ProcessEnv, kernel};
 use crate::error::DcrunError;
 use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_parts};
-use dc_host::draw::amount::{count_with_noun, format_count};
+use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::NodeMpiHint;
 use dc_model::syntax::size;
 use dc_model::{MpiFamily, exit};

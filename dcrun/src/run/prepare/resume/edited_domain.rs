@@ -9,7 +9,7 @@ use crate::run::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource}
 use dc_domain::file::DomainFile;
 use dc_domain::mesh::MeshOrigin;
 use dc_domain::{Domain, file};
-use dc_host::draw::amount::{count_with_noun, format_count};
+use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::{BlockVersion, DomainBlocks, DomainIdentity, JobRecord, JobSubtasks};
 use dc_model::{GridBlock, Subtask, SubtaskId};
 use dc_spool::journal::JobJournalReplay;

@@ -4,8 +4,8 @@
 #![allow(unsafe_code)]
 
 use dc_domain::DomainError;
-use dc_domain::file::library::{LibraryDependency, LibrarySpec};
 use dc_domain::mesh::MeshGraph;
+use dc_sys::library::{LibraryDependency, LibrarySpec};
 use nix::libc::{self, c_int, c_void};
 use std::os::fd::AsFd;
 use std::ptr::null_mut;

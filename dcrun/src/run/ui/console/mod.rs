@@ -9,7 +9,7 @@ mod thread;
 pub use event_file::EventFile;
 
 use super::show::progress::JobProgress;
-use dc_client::mailbox::Mailbox;
+use dc_sys::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::io;
 use std::os::fd::AsFd;

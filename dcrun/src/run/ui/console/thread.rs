@@ -8,9 +8,9 @@ use crate::run::ui::events;
 use crate::run::ui::events::JsonEvent;
 use crate::run::ui::show::progress::JobProgress;
 use dc_cli::times::ListingTime;
-use dc_client::mailbox::Mailbox;
 use dc_model::wire::{FrameBuffer, OutputFrame};
 use dc_starter::stdio::label;
+use dc_sys::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read};
@@ -122,7 +122,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             fds.extend(file.blocked_fd().map(|fd| PollFd::new(fd, PollFlags::POLLOUT)));
         }
         // Errors such as EINTR are ignored: readiness is checked below.
-        let _ = poll(&mut fds, dc_client::mailbox::mailbox_poll_timeout());
+        let _ = poll(&mut fds, dc_sys::mailbox::mailbox_poll_timeout());
     }
 
     /// Runs a command. Returns true if it was `Finish`.

@@ -12,10 +12,9 @@ use crate::run::ui::show::progress::JobProgress;
 use crate::run::ui::show::{failure, state};
 use crate::run::ui::{events, show};
 use dc_client::replica::PlacedAttempt;
-use dc_host::draw::amount;
-use dc_host::draw::amount::plural;
+use dc_model::format::plural;
 use dc_model::syntax::size;
-use dc_model::{LaunchStage, Outcome, Record, Restart, RestartCause, StopReason, exit};
+use dc_model::{LaunchStage, Outcome, Record, Restart, RestartCause, StopReason, exit, format};
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 use dcsched_core::job::{JobPhase, NextRestartPoint, is_retryable};
@@ -135,7 +134,7 @@ impl Reporter {
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
         self.print_verbose(|| {
             let how = if outcome.is_success() { "done".to_owned() } else { failure::outcome(outcome) };
-            let took = amount::format_duration(ran_ns);
+            let took = format::format_duration(ran_ns);
             format!("rank {rank}: subtask {subtask}, attempt {attempt}: {how} after {took}")
         });
         self.emit_event(|| JsonEvent::Ended {
@@ -261,7 +260,7 @@ impl Reporter {
     pub fn report_starter_lost(&self, pid: i32, how: &str, protects_files: bool) {
         let job = &self.job;
         let running = job.all_running().len() as u64;
-        let ranks = amount::plural(running, "rank", "ranks");
+        let ranks = format::plural(running, "rank", "ranks");
         let then = if job.durable().phase == JobPhase::Running && !(protects_files && running > 0) {
             "restarting the starter and its ranks"
         } else {

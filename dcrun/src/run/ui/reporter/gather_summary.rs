@@ -2,7 +2,7 @@
 
 use super::Reporter;
 use crate::run::ui::events::JsonEvent;
-use dc_host::draw::amount::{count_with_noun, format_duration};
+use dc_model::format::{count_with_noun, format_duration};
 use dc_sys::files::escaped;
 use std::path::PathBuf;
 

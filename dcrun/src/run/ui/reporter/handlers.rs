@@ -9,11 +9,10 @@ use crate::run::ui::events::JsonEvent;
 use crate::run::ui::show::failure;
 use crate::signals::{SignalAction, suspend_self};
 use dc_client::replica::{InconsistentRecordError, PlacedAttempt, ReplicaEndedAttempt};
-use dc_host::draw::amount;
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
 use dc_model::job::TimeLimitWarning;
 use dc_model::wire::{FromStarter, StarterHello};
-use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, exit};
+use dc_model::{Attempt, GiveUp, Outcome, Record, StopReason, exit, format};
 use nix::libc::{SIGCONT, SIGSTOP};
 use nix::sys::signal::Signal;
 
@@ -171,7 +170,7 @@ impl Reporter {
         if ranks != known {
             self.print_unless_quiet(format!(
                 "it runs on {}",
-                amount::count_with_noun(u64::from(ranks), "rank", "ranks")
+                format::count_with_noun(u64::from(ranks), "rank", "ranks")
             ));
         }
     }
@@ -183,7 +182,7 @@ impl Reporter {
 
     /// Reports that the ranks are sent the time limit warning signal.
     pub fn report_time_warning(&self, warning: TimeLimitWarning) {
-        let left = amount::format_duration(warning.before_ms.saturating_mul(1_000_000));
+        let left = format::format_duration(warning.before_ms.saturating_mul(1_000_000));
         let name = failure::signal_name(warning.signal);
         self.print_unless_quiet(format!("the time limit is reached in {left}: the ranks get signal {name}"));
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dc_host::draw::amount::count_with_noun;
+use dc_model::format::count_with_noun;
 
 /// Counts messages that differ only in their digits.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! How balanced a job is, in one or two lines.
 
-use super::amount::{count_with_noun, format_count};
+use super::format::{count_with_noun, format_count};
 use crate::run::prepare::plan::JobPlan;
 
 /// For a job with costs: balance, predicted efficiency, and a better number of blocks if there is one.

@@ -11,4 +11,5 @@ pub mod progress;
 pub mod report;
 pub mod state;
 
-pub use dc_host::draw::{amount, canvas};
+pub use dc_host::draw::canvas;
+pub use dc_model::format;

@@ -1,7 +1,7 @@
 //! A plan as a page of text, or as events. Both are written piece by piece: a plan may have millions of lines.
 
-use super::amount::{count_with_noun, format_count, format_precise_duration, plural};
 use super::canvas::TextCanvas;
+use super::format::{count_with_noun, format_count, format_precise_duration, plural};
 use super::{balance, map};
 use crate::run::prepare::learned::PredictionSource;
 use crate::run::prepare::plan::{JobPlan, TimeForecast};

@@ -1,6 +1,6 @@
 //! A job's progress, as numbers and as text.
 
-use super::amount::{count_with_noun, format_count, format_duration, percent, plural};
+use super::format::{count_with_noun, format_count, format_duration, percent, plural};
 
 /// A snapshot of a job's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

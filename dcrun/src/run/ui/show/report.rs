@@ -1,6 +1,6 @@
 //! Formats a job's report, as text and as a JSON event.
 
-use super::amount::{count_with_noun, format_count, format_precise_duration, plural};
+use super::format::{count_with_noun, format_count, format_precise_duration, plural};
 use crate::run::prepare::learned::LearnedSplitSaving;
 use crate::run::ui::events::{JsonEvent, SlowestSubtaskJson};
 use dc_client::report::{

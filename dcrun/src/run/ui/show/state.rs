@@ -1,6 +1,6 @@
 //! Formats the status shown at the first Ctrl-C: the job's progress and its running ranks.
 
-use super::amount::{format_count, format_duration};
+use super::format::{format_count, format_duration};
 use super::progress::JobProgress;
 use dc_model::{Attempt, Rank, SubtaskId};
 
@@ -34,7 +34,7 @@ pub fn lines(progress: &JobProgress, rows: &[RunningRankRow]) -> Vec<String> {
         let cells = match row.cells_done {
             Some(done) => format!("{} of {} cells", format_count(done), format_count(row.cells)),
             None => {
-                format!("{} {}", format_count(row.cells), super::amount::plural(row.cells, "cell", "cells"))
+                format!("{} {}", format_count(row.cells), super::format::plural(row.cells, "cell", "cells"))
             }
         };
         lines.push(format!(

@@ -2,11 +2,10 @@
 //! cache. A large machine is drawn with less detail.
 
 use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, cells};
-use dc_host::draw::amount;
-use dc_host::draw::amount::{format_count, plural};
 use dc_host::draw::canvas::TextCanvas;
 use dc_host::topology::{DiscoveredTopology, MemoryOnlyNode};
-use dc_model::CpuSet;
+use dc_model::format::{format_count, plural};
+use dc_model::{CpuSet, format};
 use std::collections::BTreeSet;
 
 /// Limit on the lines for cores. Above it, each cache gets one line, then each domain, then each package.
@@ -279,5 +278,5 @@ fn memory(node: &MemoryOnlyNode) -> String {
 
 /// Formats memory as `64 GiB, `; empty if unknown.
 fn bytes(bytes: u64) -> String {
-    if bytes == 0 { String::new() } else { amount::format_memory(bytes) + ", " }
+    if bytes == 0 { String::new() } else { format::format_memory(bytes) + ", " }
 }

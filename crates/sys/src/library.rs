@@ -3,7 +3,7 @@
 //! Unsafe because it calls the dynamic loader, and makes function pointers of addresses.
 #![allow(unsafe_code)]
 
-use crate::DomainError;
+use dc_domain::DomainError;
 use dc_model::syntax::escape::{escape_controls, escaped};
 use nix::libc::{self, c_int, c_void};
 use std::ffi::{CStr, CString};
@@ -180,7 +180,7 @@ macro_rules! functions {
         struct $api { $($name: $type,)+ }
 
         impl $api {
-            fn load(wanted: &$crate::file::library::LibrarySpec) -> Result<Self, $crate::DomainError> {
+            fn load(wanted: &$LibrarySpec) -> Result<Self, $dc_domain::DomainError> {
                 let library = wanted.load()?;
                 let text = |name: &'static str| std::ffi::CStr::from_bytes_until_nul(name.as_bytes()).unwrap_or_default();
                 // SAFETY: the types are those of the library's header.
