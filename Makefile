@@ -10,7 +10,7 @@ MANDIR = $(DESTDIR)$(PREFIX)/share/man
 COMPLETIONDIR = $(DESTDIR)$(PREFIX)/share/bash-completion/completions
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 
-.PHONY: build gather demo check fuzz trust soak bench deb dist rpm install clean
+.PHONY: build gather demo test check fuzz trust soak bench deb dist rpm install clean
 
 build:
 	@pkg-config --exists hwloc || { echo "make build: hwloc's development files are missing: install libhwloc-dev and" \
@@ -26,6 +26,10 @@ gather:
 demo:
 	tools/deps --for demo
 	examples/ocean/demo
+
+# The inner loop: unit tests, and dcrun on one machine. Installs nothing.
+test:
+	tools/check --quick
 
 check:
 	tools/deps --for check

@@ -74,25 +74,9 @@ impl ListingTime {
     }
 }
 
+/// Formats a duration as squeue does; empty if there is none.
 pub fn format_duration(ms: Option<u64>) -> String {
-    let Some(s) = ms.map(|ms| ms / 1000) else { return String::new() };
-    let (days, hours, minutes, seconds) = (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60);
-    match (days, hours) {
-        (0, 0) => format!("{minutes}:{seconds:02}"),
-        (0, _) => format!("{hours}:{minutes:02}:{seconds:02}"),
-        _ => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
-    }
-}
-
-/// Formats a memory size such as `62.7G`, in the binary units that `--mem` takes.
-pub fn format_memory(bytes: u64) -> String {
-    let units = ["K", "M", "G", "T", "P"];
-    let (mut value, mut unit) = (bytes as f64 / 1024.0, 0);
-    while value >= 1000.0 && unit + 1 < units.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1}{}", units.get(unit).copied().unwrap_or_default())
+    ms.map(dc_model::format::format_clock).unwrap_or_default()
 }
 
 /// Converts hundredths or thousandths to a decimal number.
@@ -103,6 +87,7 @@ pub fn fixed_point_to_f64(value: u32, denominator: u32) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_model::format::format_short_memory;
 
     #[test]
     fn clock_times_are_local_and_dated_unless_today() {
@@ -125,7 +110,7 @@ mod tests {
         );
         assert_eq!((formatted(90_061), format_duration(None)), ("1-01:01:01".into(), String::new()));
         assert_eq!(
-            (format_memory(0), format_memory(1 << 30), format_memory(1023 << 30)),
+            (format_short_memory(0), format_short_memory(1 << 30), format_short_memory(1023 << 30)),
             ("0.0K".into(), "1.0G".into(), "1.0T".into())
         );
     }

@@ -1,24 +1,42 @@
 //! Formats numbers for users: durations, counts, percentages and memory sizes.
 
-/// A duration: `0.4 s`, `12 s`, `1:05`, `2:03:04`, `3-04:05:06`.
+/// A duration as squeue prints it: `0:05`, `2:03:04`, `3-04:05:06`.
+#[must_use]
+pub fn format_clock(ms: u64) -> String {
+    let padded = format_padded_clock(ms);
+    let zeros = ["00:0", "00:", "0"].into_iter().find(|zeros| padded.starts_with(zeros));
+    padded[zeros.map_or(0, str::len)..].to_owned()
+}
+
+/// A duration as sacct prints it: `00:00:05`, `3-04:05:06`.
+#[must_use]
+pub fn format_padded_clock(ms: u64) -> String {
+    let s = ms / 1000;
+    let days = if s < 86_400 { String::new() } else { format!("{}-", s / 86_400) };
+    format!("{days}{:02}:{:02}:{:02}", s / 3600 % 24, s / 60 % 60, s % 60)
+}
+
+/// A duration in a message: `0.4 s`, `12 s`, and from a minute on as [`format_clock`].
 #[must_use]
 pub fn format_duration(ns: u64) -> String {
-    let s = ns / 1_000_000_000;
-    let (days, hours, minutes, seconds) = (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) if s < 10 => format!("{}.{} s", s, ns / 100_000_000 % 10),
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, _) => format!("{minutes}:{seconds:02}"),
-        (0, _, _) => format!("{hours}:{minutes:02}:{seconds:02}"),
-        _ => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
+    match ns / 1_000_000_000 {
+        s @ 0..10 => format!("{s}.{} s", ns / 100_000_000 % 10),
+        s @ 10..60 => format!("{s} s"),
+        _ => format_clock(ns / 1_000_000),
     }
+}
+
+/// Seconds with three decimals and no unit.
+#[must_use]
+pub fn format_seconds(ns: u64) -> String {
+    format!("{}.{:03}", ns / 1_000_000_000, ns / 1_000_000 % 1000)
 }
 
 /// A duration for comparison with others: three decimals below 100 seconds.
 #[must_use]
 pub fn format_precise_duration(ns: u64) -> String {
     match ns {
-        0..100_000_000_000 => format!("{}.{:03} s", ns / 1_000_000_000, ns / 1_000_000 % 1000),
+        0..100_000_000_000 => format_seconds(ns) + " s",
         _ => format_duration(ns),
     }
 }
@@ -55,18 +73,37 @@ pub fn count_with_noun(n: u64, one: &'static str, many: &'static str) -> String 
     format!("{} {}", format_count(n), plural(n, one, many))
 }
 
+/// Returns a size in the first binary unit in which it is below `limit`, and that unit's letter.
+fn scaled(bytes: u64, limit: f64) -> (f64, char) {
+    let mut scaled = (bytes as f64 / 1024.0, 'K');
+    for unit in ['M', 'G', 'T', 'P'] {
+        if scaled.0 >= limit {
+            scaled = (scaled.0 / 1024.0, unit);
+        }
+    }
+    scaled
+}
+
 /// An amount of memory: `64 GiB`, `1.5 TiB`; rounded.
 #[must_use]
 pub fn format_memory(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    let mut size = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while size >= 1024.0 && unit + 1 < UNITS.len() {
-        size /= 1024.0;
-        unit += 1;
-    }
+    let (size, unit) = scaled(bytes, 1024.0);
     let digits = usize::from(size < 10.0 && size.fract() > 0.05);
-    format!("{size:.digits$} {}", UNITS[unit])
+    format!("{size:.digits$} {unit}iB")
+}
+
+/// An amount of memory for a table's column, in the units of `--mem`: `62.7G`.
+#[must_use]
+pub fn format_short_memory(bytes: u64) -> String {
+    let (size, unit) = scaled(bytes, 1000.0);
+    format!("{size:.1}{unit}")
+}
+
+/// The size of a file: `512 B`, `1.5 KiB`.
+#[must_use]
+pub fn format_file_size(bytes: u64) -> String {
+    let (size, unit) = scaled(bytes, 1024.0);
+    if bytes < 1024 { format!("{bytes} B") } else { format!("{size:.1} {unit}iB") }
 }
 
 #[cfg(test)]
@@ -79,6 +116,21 @@ mod tests {
         let shown: Vec<_> =
             [0, s * 4 / 10, 9 * s, 59 * s, 65 * s, 3600 * s, 90_061 * s].map(format_duration).into();
         assert_eq!(shown, ["0.0 s", "0.4 s", "9.0 s", "59 s", "1:05", "1:00:00", "1-01:01:01"]);
+    }
+
+    #[test]
+    fn clocks_are_those_of_squeue_and_sacct() {
+        let ms = [0, 5, 600, 3600, 36_000, 86_400, 90_061].map(|s| s * 1000);
+        assert_eq!(
+            ms.map(format_clock),
+            ["0:00", "0:05", "10:00", "1:00:00", "10:00:00", "1-00:00:00", "1-01:01:01"]
+        );
+        assert_eq!([5000, 90_061_999].map(format_padded_clock), ["00:00:05", "1-01:01:01"]);
+    }
+
+    #[test]
+    fn file_sizes_below_a_kibibyte_are_exact() {
+        assert_eq!([1023, 1536, 1 << 20].map(format_file_size), ["1023 B", "1.5 KiB", "1.0 MiB"]);
     }
 
     #[test]

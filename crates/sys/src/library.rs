@@ -1,9 +1,8 @@
-//! C libraries that are loaded when a file needs them, so that dc builds and runs without them.
+//! C libraries that are loaded when they are needed, so that dc builds and runs without them.
 //!
 //! Unsafe because it calls the dynamic loader, and makes function pointers of addresses.
 #![allow(unsafe_code)]
 
-use dc_domain::DomainError;
 use dc_model::syntax::escape::{escape_controls, escaped};
 use nix::libc::{self, c_int, c_void};
 use std::ffi::{CStr, CString};
@@ -35,6 +34,10 @@ pub struct LibraryDependency {
     pub remedy: &'static str,
 }
 
+/// A library or a function that cannot be loaded. The text says what to do about it.
+#[derive(Debug)]
+pub struct LibraryError(pub String);
+
 /// A loaded library. It is never unloaded.
 #[derive(Debug)]
 pub struct LoadedLibrary {
@@ -48,7 +51,7 @@ impl LibrarySpec {
     ///
     /// # Errors
     /// The message says how to install the library, or why the loader rejects it.
-    pub fn load(&self) -> Result<LoadedLibrary, DomainError> {
+    pub fn load(&self) -> Result<LoadedLibrary, LibraryError> {
         let Self { purpose, name, variable, install, .. } = self;
         let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
         let files =
@@ -80,7 +83,7 @@ impl LibrarySpec {
                 )
             }
         };
-        Err(DomainError::Unreadable(format!("{purpose} needs {name}, which {why}")))
+        Err(LibraryError(format!("{purpose} needs {name}, which {why}")))
     }
 
     /// The dependency is loaded only after a failure: its symbols would replace those of a build that has its own.
@@ -126,10 +129,7 @@ pub enum LibraryLoadError {
 }
 
 /// Loads a path, or a name that the system looks up. `scope` is `RTLD_LOCAL` or `RTLD_GLOBAL`.
-///
-/// # Errors
-/// Distinguishes a missing file from an unusable one.
-pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
+fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
     let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LibraryLoadError::NotFound)?;
     if name.as_bytes().contains(&b'/') && !file.exists() {
         return Err(LibraryLoadError::NotFound);
@@ -150,22 +150,30 @@ pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> 
 }
 
 impl LoadedLibrary {
+    /// Loads exactly this file, and makes its symbols visible to the plug-ins that it loads.
+    ///
+    /// # Errors
+    /// Distinguishes a missing file from an unusable one.
+    pub fn open_global(name: &'static str, file: &Path) -> Result<Self, LibraryLoadError> {
+        Ok(Self { handle: open(file, libc::RTLD_GLOBAL)?, name })
+    }
+
+    #[must_use]
+    pub fn symbol(&self, name: &CStr) -> Option<*mut c_void> {
+        // SAFETY: the handle is open, and the name a C string.
+        Some(unsafe { libc::dlsym(self.handle, name.as_ptr()) }).filter(|address| !address.is_null())
+    }
+
     /// # Safety
     /// `F` is the pointer type of this function.
     ///
     /// # Errors
     /// When the library lacks the function.
-    pub unsafe fn function<F: Copy>(&self, name: &CStr) -> Result<F, DomainError> {
+    pub unsafe fn function<F: Copy>(&self, name: &CStr) -> Result<F, LibraryError> {
         const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
-        // SAFETY: the handle is open, and the name a C string.
-        let address = unsafe { libc::dlsym(self.handle, name.as_ptr()) };
-        if address.is_null() {
-            let name = name.to_string_lossy();
-            return Err(DomainError::Unreadable(format!(
-                "this {} lacks {name}: install a newer one",
-                self.name
-            )));
-        }
+        let address = self.symbol(name).ok_or_else(|| {
+            LibraryError(format!("this {} lacks {}: install a newer one", self.name, name.to_string_lossy()))
+        })?;
         // SAFETY: by the caller's contract.
         Ok(unsafe { std::mem::transmute_copy(&address) })
     }
@@ -180,8 +188,8 @@ macro_rules! functions {
         struct $api { $($name: $type,)+ }
 
         impl $api {
-            fn load(wanted: &$LibrarySpec) -> Result<Self, $dc_domain::DomainError> {
-                let library = wanted.load()?;
+            fn load(spec: &$crate::library::LibrarySpec) -> Result<Self, $crate::library::LibraryError> {
+                let library = spec.load()?;
                 let text = |name: &'static str| std::ffi::CStr::from_bytes_until_nul(name.as_bytes()).unwrap_or_default();
                 // SAFETY: the types are those of the library's header.
                 Ok(unsafe { Self { $($name: library.function(text(concat!(stringify!($name), "\0")))?,)+ } })

@@ -57,8 +57,31 @@ impl<T> Mailbox<T> {
         }
     }
 
+    /// Returns all items, in order, and clears the readiness.
+    #[must_use]
+    pub fn take(&self) -> Vec<T> {
+        let mut items = Vec::new();
+        self.drain(&mut items);
+        items
+    }
+
+    #[must_use]
+    pub fn queued_count(&self) -> usize {
+        self.queue().len()
+    }
+
     fn queue(&self) -> MutexGuard<'_, Vec<T>> {
         self.0.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<T: Send + 'static> Mailbox<T> {
+    /// Starts a named thread that writes to a new mailbox.
+    pub fn from_thread(name: &str, run: impl FnOnce(Self) + Send + 'static) -> std::io::Result<Self> {
+        let mailbox = Self::new()?;
+        let sender = mailbox.clone();
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || run(sender))?;
+        Ok(mailbox)
     }
 }
 

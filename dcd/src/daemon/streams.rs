@@ -3,7 +3,6 @@
 
 use super::clock;
 use super::{NodeDaemon, NodeSystem, WorkerMessage};
-use crate::data::mailbox::ThreadMailbox;
 use crate::data::{
     PeerPortAddress, PeerPortContext, PeerPortError, PeerPortEvent, PeerPortEventSender, RunningPeerPort,
     StreamNotice,
@@ -13,6 +12,7 @@ use dc_model::JobUuid;
 use dc_model::wire::FromStarter;
 use dc_net::LocalSocketPolicy;
 use dc_spool::layout::FILE_MODE;
+use dc_sys::mailbox::Mailbox;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -24,13 +24,13 @@ const SOCKET: &str = "peer.sock";
 
 /// The commands attached to each job. The last one gets the streams; the others wait until it disconnects.
 #[derive(Debug, Default)]
-pub(super) struct AttachedCommands(BTreeMap<JobUuid, Vec<(u64, ThreadMailbox<StreamNotice>)>>);
+pub(super) struct AttachedCommands(BTreeMap<JobUuid, Vec<(u64, Mailbox<StreamNotice>)>>);
 
 impl AttachedCommands {
     /// Forwards a rank's input request to the command that has the job's streams.
     pub fn forward_input_request(&self, job: JobUuid, request: FromStarter) {
         if let Some((_, to)) = self.0.get(&job).and_then(|attached| attached.last()) {
-            to.send(StreamNotice::InputRequest(request));
+            to.push(StreamNotice::InputRequest(request));
         }
     }
 
@@ -46,7 +46,7 @@ impl NodeDaemon {
             PeerPortEvent::Attach { job, number, to } => {
                 let attached = self.system.streams.0.entry(job).or_default();
                 if let Some((_, before)) = attached.last() {
-                    before.send(StreamNotice::Replaced);
+                    before.push(StreamNotice::Replaced);
                 }
                 attached.push((number, to));
                 if self.agent.jobs.contains_key(&job) {
@@ -64,7 +64,7 @@ impl NodeDaemon {
                 match attached.last() {
                     None => drop(self.system.streams.0.remove(&job)),
                     Some((_, next)) if had_streams => {
-                        next.send(StreamNotice::Returned);
+                        next.push(StreamNotice::Returned);
                         self.repeat_input_requests(job);
                     }
                     Some(_) => {}

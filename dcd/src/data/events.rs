@@ -1,9 +1,9 @@
 //! Events from connections to the daemon's loop, so that this module need not depend on the daemon.
 
-use super::mailbox::ThreadMailbox;
 use super::stream::StreamNotice;
 use dc_model::JobUuid;
 use dc_model::wire::ToStarter;
+use dc_sys::mailbox::Mailbox;
 use std::sync::Arc;
 
 /// A message from a connection's thread to the daemon's loop.
@@ -13,7 +13,7 @@ pub(crate) enum PeerPortEvent {
     Attach {
         job: JobUuid,
         number: u64,
-        to: ThreadMailbox<StreamNotice>,
+        to: Mailbox<StreamNotice>,
     },
     Detach {
         job: JobUuid,

@@ -13,7 +13,6 @@ pub mod broadcast;
 pub(crate) mod copies;
 mod events;
 mod exec_session;
-pub(crate) mod mailbox;
 pub(crate) mod nodes;
 mod port;
 mod receipts;

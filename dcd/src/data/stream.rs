@@ -5,7 +5,6 @@
 
 use super::access::may_access_job;
 use super::events::PeerPortEvent;
-use super::mailbox::ThreadMailbox;
 use super::receipts::OutputReceipts;
 use super::serve::{PeerConnectionEnd, PeerPortContext, next_message, wait};
 use dc_model::cluster::peer::{FETCHED_STREAMS_MAX, FromPeer, StreamEnd, ToPeer};
@@ -17,8 +16,10 @@ use dc_starter::client::dc_exec_client::DcExecClient;
 use dc_starter::client::{
     NodeJobDir, StarterConnectError, StarterLiveness, StarterOutputEvent, StarterOutputReader,
 };
+use dc_sys::mailbox::Mailbox;
 use nix::poll::PollFlags;
 use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -92,7 +93,7 @@ pub(super) fn serve(
     request: AttachRequest,
     serving: &PeerPortContext,
 ) -> Result<(), PeerConnectionEnd> {
-    let mailbox = ThreadMailbox::new()
+    let mailbox = Mailbox::new()
         .map_err(|error| PeerConnectionEnd::Refused(format!("no descriptor is left: {error}")))?;
     let now = clock::boottime_ns();
     let (connect_delay_ns, job) = (CONNECT_RETRY_NS[0], request.job);
@@ -319,7 +320,7 @@ impl JobStreamSession<'_> {
         }
     }
 
-    fn wait(&mut self, mailbox: &ThreadMailbox<StreamNotice>) -> Result<(), PeerConnectionEnd> {
+    fn wait(&mut self, mailbox: &Mailbox<StreamNotice>) -> Result<(), PeerConnectionEnd> {
         let is_congested = self.conn.session().is_congested();
         let mut until = self.last_sent_ns.saturating_add(KEEP_ALIVE_INTERVAL_NS);
         let mut others = vec![(mailbox.as_fd(), PollFlags::POLLIN)];

@@ -3,7 +3,7 @@
 use super::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD, STARTER_ROLE_ARG};
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
 use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, peek_exited_child, reap, reap_blocking, signal_process,
+    ProcessTermination, WaitTarget, peek_exited_child, reap_blocking, signal_process,
 };
 use dc_host::process::tag;
 use dc_model::JobUuid;
@@ -86,12 +86,6 @@ impl StarterProcess {
     #[must_use]
     pub fn peek_exit(&self) -> Option<ProcessTermination> {
         peek_exited_child(WaitTarget::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
-    }
-
-    /// Reaps the starter if it has ended. Never blocks.
-    #[must_use]
-    pub fn try_reap(&self) -> Option<ProcessTermination> {
-        reap(WaitTarget::Pid(self.pid)).ok().flatten().map(|(_, end)| end)
     }
 
     /// Waits for the starter to end, and reaps it.

@@ -1,5 +1,4 @@
 //! Files broadcast to nodes: through a tree with dead nodes, verified, cached, and in a job's directory.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::Outcome;

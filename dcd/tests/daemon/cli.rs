@@ -1,5 +1,4 @@
 //! dcd's commands for operators: show the topology, check the host, check the configuration.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use dc_test_support::text;
 use serde_json::Value;

@@ -1,6 +1,5 @@
 //! Checkpoints survive the loss of their node: copied to a partner node and sent to the node where the
 //! subtask restarts, or kept in a directory that all nodes share. The kernel is this program itself.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::cluster::data::NodeAddress;

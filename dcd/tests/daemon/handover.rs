@@ -1,5 +1,4 @@
 //! Work that a killed dcd leaves half done does not block the next dcd.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::Outcome;

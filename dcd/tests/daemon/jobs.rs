@@ -1,5 +1,4 @@
 //! A node's daemon and its scheduler: jobs from their opening to their closing.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::Outcome;

@@ -1,5 +1,4 @@
 //! dcd's commands for keys and membership: keygen, and join against a fake scheduler.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRules, KeyAdmission, KeyPair, LinkConn, LinkEvent,

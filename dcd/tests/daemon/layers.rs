@@ -1,5 +1,4 @@
 //! Imports between dcd's parts point one way, as ARCHITECTURE.md says.
-#![allow(clippy::unwrap_used)] // A test fails by a panic.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
 //! dcd as a process, with a scripted scheduler.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod broadcast;
 mod cli;

@@ -1,5 +1,4 @@
 //! A node's daemon and its scheduler: registration, and messages that are refused.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::cluster::node::FromNode;

@@ -1,5 +1,4 @@
 //! Crashes, lost connections and restarts of dcd, its scheduler and a starter.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::Outcome;

@@ -1,5 +1,4 @@
 //! Results fetched from a node: whole, many, damaged, missing, from nodes that are unreachable or malicious.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, FROM_DATA, ResultRequest};

@@ -1,5 +1,4 @@
 //! A node's peer port: the streams of its jobs, over TLS and locally; slow, dead and misbehaving commands.
-#![allow(clippy::unwrap_used)]
 
 use crate::cluster::*;
 use dc_model::Outcome;

@@ -1,5 +1,4 @@
 //! Checkpoints and results in the starter: where an attempt restarts from, what it left, what is pruned.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_model::wire::{AttemptLaunch, FromStarter};

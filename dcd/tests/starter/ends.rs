@@ -1,5 +1,4 @@
 //! Ends of attempts: stops with grace, ignored signals, escaped processes, fork loops, the starter's end.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_model::Outcome;

@@ -1,5 +1,4 @@
 //! Launches: what ran, with which arguments, how it ended, and at which stage a failed launch failed.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, shell_launch};
 use dc_model::{LaunchStage, Outcome};

@@ -1,5 +1,4 @@
 //! The lease of a serving starter: at its end all ranks are killed, and the ends are reported later.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::served::{LONG_LEASE, ServingStarterHarness};
 use crate::harness::{DEADLINE, proc, shell_launch};

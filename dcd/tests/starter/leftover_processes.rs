@@ -1,5 +1,4 @@
 //! Processes that ranks leave running: they may finish their work, and are killed and named if they do not.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc};
 use dc_model::wire::{FromStarter, OutputSink, StreamPlan};

@@ -1,4 +1,5 @@
 //! The starter as a process, with a scripted owner.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod checkpoints;
 mod ends;

@@ -1,7 +1,6 @@
 //! Prelaunched attempts: they start only when their predecessor has ended, at once if it already has, and never if they
 //! are stopped first.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_host::process::children;

@@ -1,6 +1,5 @@
 //! A benchmark, not a test of correctness: launches per second, beside posix_spawn in the same run.
 //! `cargo test --release -p dcd --test starter -- --ignored --nocapture rate::`
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, shell_launch};
 use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};

@@ -1,5 +1,4 @@
 //! SIGKILL of a job's leading process at random moments: no output or status is lost, doubled or changed.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::served::{
     LONG_LEASE, STARTER_EXE, ServingStarterHarness, StarterCloseGuard, hello, job_dir, output_event,

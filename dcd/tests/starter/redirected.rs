@@ -1,5 +1,4 @@
 //! Streams that do not go to dcrun: relayed standard input, output in files and results.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, shell_launch};
 use dc_model::job::StdinSource;

@@ -1,5 +1,4 @@
 //! What a rank is given: arguments, environment, CPUs, descriptors, signals.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_host::process::syscalls::cpu_affinity;

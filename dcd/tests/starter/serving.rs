@@ -1,5 +1,4 @@
 //! A serving starter: connections come and go, and nothing is lost, doubled or harmed by it.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::served::{
     CONTROL, LONG_LEASE, STARTER_EXE, ServingStarterHarness, StarterCloseGuard, job_dir, output_event,

@@ -3,7 +3,6 @@
 //! with the expected outcome; its output is complete and in order; at the end no process or file is left.
 //!
 //! `STORM_SEED` repeats one storm, `STORM_STEPS` makes it longer.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{DEADLINE, HarnessEvent, StarterHarness, proc, shell_launch};
 use dc_host::process::children;

@@ -1,5 +1,4 @@
 //! Output: whole lines, every byte, bounded memory, and one rank's flood does not block another's control.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_model::Outcome;

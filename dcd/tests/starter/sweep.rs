@@ -1,6 +1,5 @@
 //! Cleanup of processes that are left when starter and dcrun were killed. Each test runs one of the parts below in a
 //! process of its own, because orphans are adopted by whole processes.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use crate::harness::{StarterHarness, proc};
 use dc_test_support::process;

@@ -105,8 +105,8 @@ pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Chan
     let wrong = |why: String| format!("{}: {why}", escaped(setting));
     match key.to_ascii_lowercase().as_str() {
         "time" | "timelimit" => {
-            let limit = timespec::parse(value).map_err(|error| wrong(error.to_string()))?;
-            change.time_limit_ns = Some(limit.map_or(0, |limit| limit.ms.saturating_mul(1_000_000)));
+            let limit = value.parse::<timespec::TimeLimit>().map_err(|error| wrong(error.to_string()))?;
+            change.time_limit_ns = Some(limit.ns().unwrap_or(0));
         }
         "begin" | "starttime" => {
             change.begin_ns = Some(begin_time::relative_to_delay(

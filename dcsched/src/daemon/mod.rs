@@ -10,7 +10,6 @@ pub(crate) mod clock;
 mod clock_skew;
 mod event_loop;
 mod heap;
-mod inbox;
 pub mod journal;
 mod leadership;
 pub(crate) mod net;

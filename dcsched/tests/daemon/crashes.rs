@@ -1,6 +1,5 @@
 //! The daemon is killed, or its disk fails: everything acknowledged is there, and what was not kept was not
 //! acknowledged.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
 use dc_model::cluster::client::JobRef;

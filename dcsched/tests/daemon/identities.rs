@@ -1,5 +1,4 @@
 //! dcsched's commands for keys, tokens and peers, run as a user would.
-#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 use dc_net::{ClusterId, JoinToken, JoinTokenState, KeyPair, PeerRole, PeersFile, TokensFile};
 use dc_test_support::text;

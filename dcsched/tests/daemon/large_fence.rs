@@ -1,6 +1,5 @@
 //! The address exchange of a large MPI job, between a real scheduler and imitated nodes. `DC_FENCE_NODES` sets their
 //! number; tools/trust runs 128.
-#![allow(clippy::unwrap_used)] // A test fails by a panic.
 
 use crate::harness::{DEADLINE, FakeClusterNode, FakeNodeMessage, TestScheduler, record, uuid};
 use dc_model::cluster::{FromNode, ResourceRequest, ToClient};

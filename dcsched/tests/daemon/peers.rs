@@ -1,5 +1,4 @@
 //! Peers of all kinds: with TLS, tokens, other versions, invalid messages, in floods, or never reading.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
 use dc_model::cluster::client::JobRef;

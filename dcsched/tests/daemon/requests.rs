@@ -1,5 +1,4 @@
 //! The daemon as nodes and commands see it: the course of a job, permissions, restarts.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use crate::harness::*;
 use dc_model::cluster::client::JobRef;

@@ -1,6 +1,5 @@
 //! The scheduler's state as written by earlier releases: all jobs are there, and continue.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_model::cluster::ResourceRequest;
 use dc_model::{StopReason, Topology};

@@ -2,6 +2,7 @@
 
 use super::CliError;
 use super::inspected::InspectedSpool;
+use dc_model::format::format_seconds;
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, StopReason, SubtaskId, exit};
 use dc_spool::journal::JournalTail;
 use serde_json::{Value, json};
@@ -37,10 +38,6 @@ pub fn run(args: &SpoolDumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
             Ok(exit::OK)
         }
     }
-}
-
-fn format_seconds(ns: u64) -> String {
-    format!("{}.{:03}", ns / 1_000_000_000, ns / 1_000_000 % 1000)
 }
 
 fn who(subtask: SubtaskId, attempt: Attempt) -> String {

@@ -1,5 +1,4 @@
 //! Tests of `dcspool ls`, `verify` and `dump` on intact and damaged job directories.
-#![allow(clippy::unwrap_used)]
 
 use dc_model::job::{JobOptions, JobRecord, JobSubtasks};
 use dc_model::{Attempt, CpuSet, JobUuid, Outcome, Rank, Record, Restart, Subtask, SubtaskId};

@@ -1,5 +1,4 @@
 //! Tests of dcspool as a shell kernel uses it: standalone, and as a rank of a job.
-#![allow(clippy::unwrap_used)]
 
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_spool::checkpoint::{CheckpointStore, Region};

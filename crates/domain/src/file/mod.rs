@@ -219,6 +219,12 @@ fn read_mesh_from(
     MeshGraph::from_metis_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
 }
 
+impl From<dc_sys::library::LibraryError> for DomainError {
+    fn from(error: dc_sys::library::LibraryError) -> Self {
+        Self::Unreadable(error.0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,7 +43,7 @@ fn lock_library() -> MutexGuard<'static, ()> {
 
 type ListIdsFn = unsafe extern "C" fn(c_int, *mut c_int, *mut c_int) -> c_int;
 
-crate::functions! {
+dc_sys::functions! {
     struct NetCdfApi {
         nc_open: unsafe extern "C" fn(*const c_char, c_int, *mut c_int) -> c_int,
         nc_open_mem: unsafe extern "C" fn(*const c_char, c_int, usize, *mut c_void, *mut c_int) -> c_int,

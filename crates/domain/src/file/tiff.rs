@@ -53,7 +53,7 @@ type FieldQueryFn = unsafe extern "C" fn(*const c_void) -> c_int;
 type SetHandler = unsafe extern "C" fn(*const c_void) -> *const c_void;
 type DecodeFn = unsafe extern "C" fn(TiffHandle, u32, *mut c_void, isize) -> isize;
 
-crate::functions! {
+dc_sys::functions! {
     struct TiffApi {
         TIFFFdOpen: unsafe extern "C" fn(c_int, *const c_char, *const c_char) -> TiffHandle,
         TIFFClose: unsafe extern "C" fn(TiffHandle),

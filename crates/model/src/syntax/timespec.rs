@@ -69,6 +69,42 @@ pub fn parse(text: &str) -> Result<Option<TimeSpec>, TimeSpecError> {
     Ok((ms > 0).then_some(TimeSpec { ms }))
 }
 
+/// A job's time limit, as `-t` and `TimeLimit=` take it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum TimeLimit {
+    #[default]
+    Unlimited,
+    Limited(TimeSpec),
+}
+
+impl TimeLimit {
+    #[must_use]
+    pub fn duration(self) -> Option<Duration> {
+        match self {
+            Self::Unlimited => None,
+            Self::Limited(time) => Some(time.duration()),
+        }
+    }
+
+    /// The limit as requests and the journal carry it.
+    #[must_use]
+    pub fn ns(self) -> Option<u64> {
+        self.duration().map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX))
+    }
+}
+
+impl std::str::FromStr for TimeLimit {
+    type Err = TimeSpecError;
+
+    /// Takes the forms of [`parse`]. As in Slurm, `0`, `-1`, `unlimited` and `infinite` are no limit.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if ["unlimited", "infinite", "-1"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+            return Ok(Self::Unlimited);
+        }
+        Ok(parse(text)?.map_or(Self::Unlimited, Self::Limited))
+    }
+}
+
 fn is_number(field: &str) -> bool {
     !field.is_empty() && field.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -77,12 +113,7 @@ impl fmt::Display for TimeSpec {
     /// Slurm's format: `[d-]hh:mm:ss`, with milliseconds if there are any. [`parse`] accepts it without
     /// milliseconds.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let days = self.ms / DAY_MS;
-        if days > 0 {
-            write!(f, "{days}-")?;
-        }
-        let (hours, minutes) = (self.ms % DAY_MS / HOUR_MS, self.ms % HOUR_MS / MINUTE_MS);
-        write!(f, "{hours:02}:{minutes:02}:{:02}", self.ms % MINUTE_MS / SECOND_MS)?;
+        f.write_str(&crate::format::format_padded_clock(self.ms))?;
         match self.ms % SECOND_MS {
             0 => Ok(()),
             ms => write!(f, ".{ms:03}"),
@@ -102,6 +133,15 @@ pub fn parse_squeue_time_left(text: &str) -> Option<std::time::Duration> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn slurms_words_for_no_limit_are_unlimited() {
+        for text in ["0", "0:00", "-1", "UNLIMITED", "infinite"] {
+            assert_eq!(text.parse(), Ok(TimeLimit::Unlimited), "{text}");
+        }
+        assert_eq!("90s".parse().map(TimeLimit::ns), Ok(Some(90_000_000_000)));
+        assert_eq!("-2".parse::<TimeLimit>(), Err(TimeSpecError::Syntax));
+    }
 
     fn ms(text: &str) -> Option<u64> {
         parse(text).unwrap_or_else(|e| panic!("{text:?}: {e}")).map(|time| time.ms)

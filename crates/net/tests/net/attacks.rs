@@ -1,6 +1,5 @@
 //! Tests against hostile peers: wrong keys, wrong protocols, slow and many connections, and replayed bytes.
 
-#![allow(clippy::unwrap_used)]
 
 use crate::harness::*;
 use dc_net::*;

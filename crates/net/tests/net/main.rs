@@ -1,4 +1,5 @@
 //! Connections between real sockets.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod attacks;
 mod harness;

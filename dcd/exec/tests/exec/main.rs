@@ -1,4 +1,5 @@
 //! dc-exec as a process, in namespaces of its own.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod faults;
 mod harness;

@@ -21,7 +21,6 @@ pub(crate) use partners::CopyTarget;
 pub(crate) use store::{CopyStore, ResultOwner, StoredCopy};
 
 use super::nodes::KnownNodes;
-use crate::data::mailbox::ThreadMailbox;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::job::JobRecord;
 use dc_model::wire::MpiFence;
@@ -29,6 +28,7 @@ use dc_model::{JobUuid, Restart, SubtaskId};
 use dc_starter::checkpoint::safe_sets::SafeSetContribution;
 use dc_starter::client::{NodeJobDir, NodeJobDirs, StarterLiveness};
 use dc_starter::transfer::receive_checkpoint_changes;
+use dc_sys::mailbox::Mailbox;
 use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -76,7 +76,7 @@ pub(crate) struct CopyService {
     known_nodes: KnownNodes,
     store: CopyStore,
     job_dirs: NodeJobDirs,
-    replicator: Option<ThreadMailbox<ReplicatorMessage>>,
+    replicator: Option<Mailbox<ReplicatorMessage>>,
     is_enabled: bool,
 }
 
@@ -92,7 +92,7 @@ impl CopyService {
         let store = CopyStore::new(state);
         let is_enabled = matches!(target, Some(CopyTarget::NextNode | CopyTarget::Named(_)));
         let replicator = target.and_then(|target| {
-            let mailbox = ThreadMailbox::new().ok()?;
+            let mailbox = Mailbox::new().ok()?;
             let partners = PartnerNodes::new(known_nodes.clone(), job_dirs.clone(), target);
             let thread = replicator::CopyReplicator::new(
                 partners,
@@ -117,7 +117,7 @@ impl CopyService {
 
     fn notify_replicator(&self, what: ReplicatorMessage) {
         if let Some(replicator) = &self.replicator {
-            replicator.send(what);
+            replicator.push(what);
         }
     }
 
@@ -167,7 +167,7 @@ impl CopyService {
                     while replicator.queued_count() >= QUEUED_REPORTS_MAX {
                         std::thread::sleep(Duration::from_millis(10));
                     }
-                    replicator.send(ReplicatorMessage::NewCheckpoint(job_dir.job(), subtask, restart));
+                    replicator.push(ReplicatorMessage::NewCheckpoint(job_dir.job(), subtask, restart));
                 });
                 debug!(job = %job_dir.job(), "the starter has stopped reporting checkpoints: {over}");
                 if !matches!(job_dir.liveness(), Ok(StarterLiveness::Alive)) {

@@ -7,7 +7,6 @@ use super::orphaned::OrphanedCopies;
 use super::partners::{CopyOutcome, PartnerNodes};
 use super::reported::ReportedCheckpoints;
 use super::{CopyEvent, CopyEventSender, CopyStore, ReplicatorMessage};
-use crate::data::mailbox::ThreadMailbox;
 use dc_model::JobUuid;
 use dc_model::cluster::data::{DataRequest, NO_REPLICATION_NOTICE, NodeAddress};
 use dc_model::syntax::escape::escape_controls;
@@ -16,8 +15,10 @@ use dc_spool::checkpoint::CheckpointStore;
 use dc_starter::client::NodeJobDirs;
 use dc_starter::transfer::changes::{CheckpointWatcher, WatchedSubtask};
 use dc_sys::files::OpenDir;
+use dc_sys::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::collections::BTreeMap;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use tracing::warn;
 
@@ -46,7 +47,7 @@ pub(super) struct CopyReplicator {
     ring: Vec<NodeAddress>,
     store: CopyStore,
     job_dirs: NodeJobDirs,
-    mailbox: ThreadMailbox<ReplicatorMessage>,
+    mailbox: Mailbox<ReplicatorMessage>,
     notify: CopyEventSender,
     orphaned: OrphanedCopies,
     /// New checkpoints of this user's jobs.
@@ -68,7 +69,7 @@ impl CopyReplicator {
         partners: PartnerNodes,
         store: CopyStore,
         job_dirs: NodeJobDirs,
-        mailbox: ThreadMailbox<ReplicatorMessage>,
+        mailbox: Mailbox<ReplicatorMessage>,
         notify: CopyEventSender,
     ) -> Self {
         Self {

@@ -84,7 +84,7 @@ impl DcExecClient {
             DcExecOutcome::Started => Ok(pid),
             other => {
                 let _ = reap_blocking(pid);
-                self.into_result(other).and(Err(self.no_reply_error()))
+                self.reply_to_result(other).and(Err(self.no_reply_error()))
             }
         }
     }
@@ -107,7 +107,7 @@ impl DcExecClient {
             return Ok(Some(pid));
         }
         let _ = reap_blocking(pid);
-        self.into_result(reply).map(|_| None)
+        self.reply_to_result(reply).map(|_| None)
     }
 
     /// Connects to the job's starter.
@@ -167,16 +167,16 @@ impl DcExecClient {
     }
 
     fn call(&self, request: &DcExecRequest, pidfd: Option<BorrowedFd<'_>>) -> Result<(), DcExecClientError> {
-        self.request_and_reap(request, pidfd).and_then(|reply| self.into_result(reply)).map(drop)
+        self.request_and_reap(request, pidfd).and_then(|reply| self.reply_to_result(reply)).map(drop)
     }
 
     fn call_for_fd(&self, request: &DcExecRequest) -> Result<OwnedFd, DcExecClientError> {
         self.request_and_reap(request, None)
-            .and_then(|reply| self.into_result(reply))?
+            .and_then(|reply| self.reply_to_result(reply))?
             .ok_or_else(|| self.no_reply_error())
     }
 
-    fn into_result(&self, reply: DcExecOutcome) -> Result<Option<OwnedFd>, DcExecClientError> {
+    fn reply_to_result(&self, reply: DcExecOutcome) -> Result<Option<OwnedFd>, DcExecClientError> {
         match reply {
             DcExecOutcome::Done(handed) => Ok(handed),
             DcExecOutcome::Refused { stage, errno, text } => {

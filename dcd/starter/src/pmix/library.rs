@@ -10,8 +10,8 @@ use super::abi::{
 use super::callbacks::CALLBACK_TABLE_LEN;
 use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
 use super::{callbacks, locality};
-use dc_sys::library::{LibraryLoadError, open};
-use nix::libc::{self, c_char, c_int, c_void};
+use dc_sys::library::{LibraryLoadError, LoadedLibrary};
+use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -87,11 +87,11 @@ fn encode_list(generate: PmixGenerateFn, list: &[u8]) -> Result<CString, String>
 }
 
 /// Loads the job's own libpmix, whose path may be empty; else the system's.
-fn load(own: &[u8]) -> Result<*mut c_void, String> {
+fn load(own: &[u8]) -> Result<LoadedLibrary, String> {
     let mut refusal = None;
     for file in [own, LIBRARY.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
-        match open(Path::new(OsStr::from_bytes(file)), libc::RTLD_GLOBAL) {
-            Ok(handle) => return Ok(handle),
+        match LoadedLibrary::open_global("libpmix", Path::new(OsStr::from_bytes(file))) {
+            Ok(library) => return Ok(library),
             Err(LibraryLoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
             Err(LibraryLoadError::NotFound) => {}
         }
@@ -104,12 +104,9 @@ fn load(own: &[u8]) -> Result<*mut c_void, String> {
 impl PmixLibrary {
     pub fn init(job: PmixJobInfo, socket: UnixStream) -> Result<Self, String> {
         let functions = callbacks::init_callbacks(&job.nspace, job.node, socket);
-        let handle = load(&job.library)?;
-        let find = |name: &CStr| {
-            // SAFETY: the library is open.
-            let found = unsafe { libc::dlsym(handle, name.as_ptr()) };
-            (!found.is_null()).then_some(found).ok_or(format!("libpmix has no {}", name.to_string_lossy()))
-        };
+        let library = load(&job.library)?;
+        let find =
+            |name: &CStr| library.symbol(name).ok_or(format!("libpmix has no {}", name.to_string_lossy()));
         let directory = c_string(job.directory.as_os_str().as_bytes())?;
         let host = c_string(job.hosts.get(job.node as usize).map_or(&b"localhost"[..], |host| host))?;
         // SAFETY: the types are those of the library's headers; strings and structs outlive the calls that take them.

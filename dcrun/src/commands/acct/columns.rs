@@ -1,9 +1,10 @@
 //! The columns of dcacct. Names and formats follow sacct where it has the same column.
 
 use dc_cli::columns::TableColumn;
-use dc_cli::times::format_memory;
+use dc_model::format::format_short_memory;
 use dc_model::Outcome;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED};
+use dc_model::format::format_padded_clock;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -27,19 +28,19 @@ pub const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
     TableColumn::left_aligned("submit", |it| format_unless_zero(it.submitted_ms, format_local_date)),
     TableColumn::left_aligned("start", |it| format_unless_zero(it.started_ms, format_local_date)),
     TableColumn::left_aligned("end", |it| format_local_date(it.ended_ms)),
-    TableColumn::numeric("elapsed", |it| format_duration(it.elapsed_ms)),
+    TableColumn::numeric("elapsed", |it| format_padded_clock(it.elapsed_ms)),
     TableColumn::numeric("elapsedraw", |it| (it.elapsed_ms / 1000).to_string()),
-    TableColumn::numeric("timelimit", |it| format_unless_zero(it.limit_ms, format_duration)),
+    TableColumn::numeric("timelimit", |it| format_unless_zero(it.limit_ms, format_padded_clock)),
     TableColumn::numeric("ncpus", |it| it.cores.to_string()),
     TableColumn::numeric("nnodes", |it| it.nodes.to_string()),
     TableColumn::left_aligned("nodelist", |it| it.nodelist.clone()),
-    TableColumn::numeric("totalcpu", |it| format_duration(it.cpu_ms)),
-    TableColumn::numeric("cputime", |it| format_duration(it.core_ms)),
+    TableColumn::numeric("totalcpu", |it| format_padded_clock(it.cpu_ms)),
+    TableColumn::numeric("cputime", |it| format_padded_clock(it.core_ms)),
     TableColumn::numeric("cputimeraw", |it| (it.core_ms / 1000).to_string()),
     TableColumn::numeric("gpus", |it| it.gpus.to_string()),
-    TableColumn::numeric("gputime", |it| format_duration(it.gpu_ms)),
-    TableColumn::numeric("reqmem", |it| format_unless_zero(it.asked_bytes, format_memory)),
-    TableColumn::numeric("maxrss", |it| format_unless_zero(it.peak_bytes, format_memory)),
+    TableColumn::numeric("gputime", |it| format_padded_clock(it.gpu_ms)),
+    TableColumn::numeric("reqmem", |it| format_unless_zero(it.asked_bytes, format_short_memory)),
+    TableColumn::numeric("maxrss", |it| format_unless_zero(it.peak_bytes, format_short_memory)),
     TableColumn::numeric("subtasks", |it| it.subtasks.to_string()),
     TableColumn::numeric("cells", |it| it.cells.to_string()),
     TableColumn::numeric("rate", |it| cells_per_s(it).map(|rate| format!("{rate:.1}")).unwrap_or_default()),
@@ -49,8 +50,8 @@ pub const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
     TableColumn::numeric("restarts", |it| it.restarts.to_string()),
     TableColumn::numeric("preemptions", |it| it.preemptions.to_string()),
     TableColumn::numeric("preemptedby", |it| format_unless_zero(it.preempted_by, |id| id.to_string())),
-    TableColumn::numeric("lost", |it| format_duration(it.lost_ms)),
-    TableColumn::numeric("saved", |it| format_duration(it.saved_ms)),
+    TableColumn::numeric("lost", |it| format_padded_clock(it.lost_ms)),
+    TableColumn::numeric("saved", |it| format_padded_clock(it.saved_ms)),
 ];
 pub const DEFAULT_JOB_COLUMNS: &str =
     "jobid,parent,jobname,user,account,ncpus,elapsed,totalcpu,maxrss,state,exitcode";
@@ -68,7 +69,7 @@ pub const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
     TableColumn::numeric("cpuhours", |it| format_hours(it.cpu_ms)),
     TableColumn::numeric("losthours", |it| format_hours(it.lost_ms)),
     TableColumn::numeric("savedhours", |it| format_hours(it.saved_ms)),
-    TableColumn::numeric("maxrss", |it| format_unless_zero(it.peak_bytes, format_memory)),
+    TableColumn::numeric("maxrss", |it| format_unless_zero(it.peak_bytes, format_short_memory)),
     TableColumn::numeric("cells", |it| it.cells.to_string()),
     TableColumn::numeric("restarts", |it| it.restarts.to_string()),
 ];
@@ -107,17 +108,6 @@ fn exit_code(job: &AccountingEntry) -> String {
 fn format_local_date(ms: u64) -> String {
     let time = Timestamp::from_millisecond(ms as i64).map(|at| at.to_zoned(TimeZone::system()));
     time.map(|time| time.strftime("%FT%T").to_string()).unwrap_or_default()
-}
-
-fn format_duration(ms: u64) -> String {
-    let s = ms / 1000;
-    format!(
-        "{}{:02}:{:02}:{:02}",
-        format_unless_zero(s / 86_400, |days| format!("{days}-")),
-        s / 3600 % 24,
-        s / 60 % 60,
-        s % 60
-    )
 }
 
 fn format_hours(ms: u64) -> String {

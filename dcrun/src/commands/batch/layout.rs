@@ -146,11 +146,13 @@ impl BatchLayout {
         let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
         let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
         let range = options.nodes.as_deref().map(range).transpose()?;
-        let time =
-            options.time.as_deref().filter(|given| !given.eq_ignore_ascii_case("unlimited")).map(|given| {
-                timespec::parse(given).map_err(|error| format!("-t {}: {error}", given.escape_debug()))
-            });
-        let (time, mem_bytes) = (time.transpose()?.flatten(), bytes("--mem", options.mem.as_deref())?);
+        let time = options.time.as_deref().map(|given| {
+            given
+                .parse::<timespec::TimeLimit>()
+                .map_err(|error| format!("-t {}: {error}", given.escape_debug()))
+        });
+        let (time, mem_bytes) =
+            (time.transpose()?.unwrap_or_default(), bytes("--mem", options.mem.as_deref())?);
         let core_bytes = bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?.unwrap_or(0);
         // As in Slurm, --mem=0 is all memory.
         let is_whole = options.exclusive || mem_bytes == Some(0);
@@ -183,7 +185,7 @@ impl BatchLayout {
             },
             cores: if is_whole { 0 } else { cores },
             resources,
-            time_limit_ns: time.map(|time| time.ms.saturating_mul(1_000_000)),
+            time_limit_ns: time.ns(),
         };
         // A node that has been absent since the scheduler started is listed with 0 cores. If the other nodes are not
         // enough, assume that it is like the largest of them.

@@ -4,6 +4,7 @@ use super::{RequestError, failure};
 use crate::run::cli::DcrunArgs;
 use dc_model::cluster::{PolicyOptionTexts, PolicyRequest, SchedulingInfo};
 use dc_model::job::{JobOptions, TimeLimitWarning};
+use dc_model::syntax::timespec::TimeLimit;
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -151,15 +152,12 @@ pub fn parse_grace(given: &OsStr) -> Result<Duration, RequestError> {
 
 /// Parses a time limit. Returns `None` for 0 and for Slurm's words for unlimited.
 fn parse_time_limit(option: &'static str, given: &str) -> Result<Option<Duration>, RequestError> {
-    if ["unlimited", "infinite", "-1"].contains(&given.to_ascii_lowercase().as_str()) {
-        return Ok(None);
-    }
-    let limit = dc_model::syntax::timespec::parse(given).map_err(|e| RequestError::Time {
+    let limit = given.parse::<TimeLimit>().map_err(|e| RequestError::Time {
         option,
         given: given.to_owned(),
         why: e.to_string(),
     })?;
-    Ok(limit.map(|limit| Duration::from_millis(limit.ms)))
+    Ok(limit.duration())
 }
 
 /// The value of `--subtask-time`, in seconds.

@@ -3,10 +3,9 @@
 use super::format::{SlurmFormatField, field};
 use super::job::{self, SlurmJobRow};
 use super::state::{CANCELLED, COMPLETED, PENDING};
-use super::values::{
-    NULL_TEXT, format_date, format_host_list, format_short_duration, format_time_limit, look_up_user, text_or,
-};
+use super::values::{NULL_TEXT, format_date, format_host_list, format_time_limit, look_up_user, text_or};
 use dc_model::cluster::JobAnnotations;
+use dc_model::format::format_clock;
 
 /// The fields that need [`dc_model::cluster::query::detail::Selection::files`].
 pub const FIELDS_NEEDING_FILES: &[&str] =
@@ -86,7 +85,7 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('i', "JobArrayID", "JOBID", SlurmJobRow::display_id),
     field('j', "Name", "NAME", |it| it.detail.name.clone()),
     field('k', "Comment", "COMMENT", |it| note_or_null(it, |notes| &notes.comment)),
-    field('l', "TimeLimit", "TIME_LIMIT", |it| format_time_limit(it.detail.limit_ms, format_short_duration)),
+    field('l', "TimeLimit", "TIME_LIMIT", |it| format_time_limit(it.detail.limit_ms, format_clock)),
     field('m', "MinMemory", "MIN_MEMORY", SlurmJobRow::memory),
     field('n', "ReqNodes", "REQ_NODES", |it| {
         format_host_list(job::node_request(&it.detail).only.iter().map(String::as_str))
@@ -122,12 +121,12 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     }),
     field('L', "TimeLeft", "TIME_LEFT", |it| {
         if it.detail.limit_ms == 0 {
-            format_time_limit(0, format_short_duration)
+            format_time_limit(0, format_clock)
         } else {
-            format_short_duration(it.time_left_ms())
+            format_clock(it.time_left_ms())
         }
     }),
-    field('M', "TimeUsed", "TIME", |it| format_short_duration(it.run.elapsed_ms)),
+    field('M', "TimeUsed", "TIME", |it| format_clock(it.run.elapsed_ms)),
     field('N', "NodeList", "NODELIST", SlurmJobRow::node_list),
     field('O', "Contiguous", "CONTIGUOUS", always_zero),
     field('P', "Partition", "PARTITION", SlurmJobRow::partitions),

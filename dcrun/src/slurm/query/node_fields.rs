@@ -1,12 +1,13 @@
 //! The fields of sinfo, in the order of `%all`. A row is a group of nodes of one partition.
 
 use super::format::{SlurmFormatField, field};
-use super::values::{NULL_TEXT, format_host_list, format_short_duration, text_or};
+use super::values::{NULL_TEXT, format_host_list, text_or};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::GresCounts;
 use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{NodeRow, NodeState, QueueRow};
+use dc_model::format::format_clock;
 use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -219,9 +220,7 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('f', "Features", "AVAIL_FEATURES", features),
     field('g', "Groups", "GROUPS", |_| "all".to_owned()),
     field('h', "OverSubscribe", "OVERSUBSCRIBE", |_| "NO".to_owned()),
-    field('l', "Time", "TIMELIMIT", |it| {
-        it.queue.time_max_ms.map_or("infinite".to_owned(), format_short_duration)
-    }),
+    field('l', "Time", "TIMELIMIT", |it| it.queue.time_max_ms.map_or("infinite".to_owned(), format_clock)),
     field('m', "Memory", "MEMORY", |it| it.format_minimum(|row| row.memory_bytes >> 20)),
     field('n', "NodeHost", "HOSTNAMES", |it| it.common_value(|node| node.row.name.clone())),
     field('o', "NodeAddr", "NODE_ADDR", |it| it.common_value(SinfoNode::address)),
@@ -244,7 +243,7 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('H', "TimeStamp", "TIMESTAMP", |_| "Unknown".to_owned()),
     field('I', "PriorityJobFactor", "PRIO_JOB_FACTOR", |it| it.queue.priority.to_string()),
     field('L', "DefaultTime", "DEFAULTTIME", |it| {
-        it.queue.time_default_ms.map_or("n/a".to_owned(), format_short_duration)
+        it.queue.time_default_ms.map_or("n/a".to_owned(), format_clock)
     }),
     field('N', "NodeList", "NODELIST", SinfoNodeGroup::node_list),
     field('O', "CPUsLoad", "CPU_LOAD", format_load_range),

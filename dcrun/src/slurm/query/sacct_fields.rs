@@ -5,12 +5,12 @@ use super::job::{self, SlurmJobRow};
 use super::state::{CANCELLED, SlurmJobState, TIMEOUT};
 use super::table::{SlurmTableField, field};
 use super::values::{
-    self, NULL_TEXT, SlurmSizeUnit, format_date, format_full_duration, format_size, format_time_limit,
-    look_up_user,
+    self, NULL_TEXT, SlurmSizeUnit, format_date, format_size, format_time_limit, look_up_user,
 };
 use dc_model::cluster::PolicyRequest;
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
 use dc_model::cluster::query::detail::JobRecordDetail;
+use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
 use dc_model::{GresCounts, slurm};
 use std::rc::Rc;
@@ -141,7 +141,7 @@ impl SacctRow {
 fn format_cpu_time(ms: u64) -> String {
     match ms {
         1..3_600_000 => format!("{:02}:{:02}.{:03}", ms / 60_000, ms / 1000 % 60, ms % 1000),
-        _ => format_full_duration(ms),
+        _ => format_padded_clock(ms),
     }
 }
 
@@ -169,7 +169,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("AllocNodes", 10, |it| it.entry.nodes.to_string()),
     field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.tres() } else { String::new() }),
     field("AveCPU", 10, |it| {
-        it.only_for_step(format_full_duration(it.entry.cpu_ms / it.entry.subtasks.max(1)))
+        it.only_for_step(format_padded_clock(it.entry.cpu_ms / it.entry.subtasks.max(1)))
     }),
     field("AveDiskRead", 14, not_measured),
     field("AveDiskWrite", 14, not_measured),
@@ -180,10 +180,10 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Comment", 14, |it| it.only_for_job(&it.entry.comment)),
     field("Constraints", 19, |it| it.only_for_job(&it.entry.features)),
     field("ConsumedEnergy", 14, not_measured),
-    field("CPUTime", 10, |it| format_full_duration(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
+    field("CPUTime", 10, |it| format_padded_clock(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
     field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cores).to_string()),
     field("DerivedExitCode", 15, not_measured),
-    field("Elapsed", 10, |it| format_full_duration(it.entry.elapsed_ms)),
+    field("Elapsed", 10, |it| format_padded_clock(it.entry.elapsed_ms)),
     field("ElapsedRaw", 10, |it| (it.entry.elapsed_ms / 1000).to_string()),
     field("Eligible", 19, |it| {
         format_date(it.job.as_ref().map_or(it.entry.submitted_ms, |job| job.eligible_ms()), "Unknown")
@@ -210,7 +210,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("NodeList", 15, node_list),
     field("NTasks", 8, |it| it.only_for_step(it.entry.subtasks)),
     field("Partition", 10, |it| it.only_for_job(super::partition_name(&it.entry.queue))),
-    field("Planned", 10, |it| it.only_for_job(format_full_duration(it.waited_ms()))),
+    field("Planned", 10, |it| it.only_for_job(format_padded_clock(it.waited_ms()))),
     field("Priority", 10, |it| it.squeue_field('Q')),
     field("QOS", 10, |it| it.only_for_job(values::text_or(&it.entry.qos, PolicyRequest::DEFAULT_QOS))),
     field("Reason", 22, |it| {
@@ -226,7 +226,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("ReqNodes", 8, |it| it.node_count().to_string()),
     field("ReqTRES", 10, |it| it.only_for_job(it.tres())),
     field("Reservation", 20, |it| it.only_for_job(&it.entry.reservation)),
-    field("Reserved", 10, |it| it.only_for_job(format_full_duration(it.waited_ms()))),
+    field("Reserved", 10, |it| it.only_for_job(format_padded_clock(it.waited_ms()))),
     field("Restarts", 8, |it| it.only_for_job(it.entry.restarts)),
     field("Start", 19, |it| {
         format_date(it.entry.started_ms, if it.state.has_ended() { "None" } else { "Unknown" })
@@ -237,7 +237,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("StdOut", 20, |it| it.stream_path(|files| &files.stdout)),
     field("Submit", 19, |it| format_date(it.entry.submitted_ms, "Unknown")),
     field("SystemCPU", 10, not_measured),
-    field("Timelimit", 10, |it| it.only_for_job(format_time_limit(it.entry.limit_ms, format_full_duration))),
+    field("Timelimit", 10, |it| it.only_for_job(format_time_limit(it.entry.limit_ms, format_padded_clock))),
     field("TimelimitRaw", 10, |it| {
         it.only_for_job(format_time_limit(it.entry.limit_ms, |ms| ms.div_ceil(60_000).to_string()))
     }),

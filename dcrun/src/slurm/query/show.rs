@@ -4,15 +4,13 @@ use super::format::escape_for_terminal;
 use super::job::SlurmJobRow;
 use super::job_fields::is_script;
 use super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres, format_load};
-use super::values::{
-    self, NULL_TEXT, SlurmSizeUnit, format_date, format_full_duration, format_time_limit, look_up_user,
-    text_or,
-};
+use super::values::{self, NULL_TEXT, SlurmSizeUnit, format_date, format_time_limit, look_up_user, text_or};
 use crate::commands::CommandPrinter;
 use dc_cli::CliError;
 use dc_model::GresCounts;
 use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{LicenseRow, ReservationRow};
+use dc_model::format::format_padded_clock;
 
 pub const NO_RESERVATIONS_MESSAGE: &str = "No reservations in the system";
 
@@ -55,8 +53,8 @@ pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
         ),
         format!(
             "RunTime={} TimeLimit={} TimeMin=N/A",
-            format_full_duration(run.elapsed_ms),
-            format_time_limit(detail.limit_ms, format_full_duration)
+            format_padded_clock(run.elapsed_ms),
+            format_time_limit(detail.limit_ms, format_padded_clock)
         ),
         format!("SubmitTime={} EligibleTime={}", when(detail.submitted_ms), when(job.eligible_ms())),
         format!("StartTime={} EndTime={} Deadline=N/A", when(job.start_ms()), when(job.end_ms())),
@@ -141,14 +139,14 @@ pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
         'M',
         SlurmSizeUnit::LargestExact,
     );
-    let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_full_duration);
+    let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_padded_clock);
     vec![
         format!("PartitionName={}", it.partition_name()),
         "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL".to_owned(),
         format!("AllocNodes=ALL Default={} QoS=N/A", if it.is_default() { "YES" } else { "NO" }),
         format!(
             "DefaultTime={} Hidden=NO",
-            queue.time_default_ms.map_or("NONE".to_owned(), format_full_duration)
+            queue.time_default_ms.map_or("NONE".to_owned(), format_padded_clock)
         ),
         format!("MaxNodes=UNLIMITED MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
         format!("Nodes={}", text_or(&it.node_list(), NULL_TEXT)),
@@ -193,7 +191,7 @@ fn reservation_values(it: &ReservationRow) -> [String; 5] {
         if is_active { "ACTIVE" } else { "INACTIVE" }.to_owned(),
         format_date(it.from_ms, "Unknown"),
         format_date(it.until_ms, "Unknown"),
-        format_full_duration(it.until_ms.saturating_sub(it.from_ms)),
+        format_padded_clock(it.until_ms.saturating_sub(it.from_ms)),
         values::format_host_list(it.nodes.iter().map(String::as_str)),
     ]
 }

@@ -16,6 +16,7 @@ use clap::Parser;
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::query::detail::{JobDetailFilter, JobRunDetail};
+use dc_model::format::format_clock;
 use dc_model::syntax::escape::escaped;
 use std::cmp::Reverse;
 
@@ -288,10 +289,8 @@ const STEP_FIELDS: &[SlurmFormatField<SlurmStepRow>] = &[
     field('A', "NumTasks", "TASKS", |it| it.detail.ranks.to_string()),
     field('i', "StepID", "STEPID", step_id),
     field('j', "StepName", "NAME", |it| it.detail.name.clone()),
-    field('l', "TimeLimit", "LIMIT", |it| {
-        values::format_time_limit(it.detail.limit_ms, values::format_short_duration)
-    }),
-    field('M', "TimeUsed", "TIME", |it| values::format_short_duration(first_run(it).elapsed_ms)),
+    field('l', "TimeLimit", "LIMIT", |it| values::format_time_limit(it.detail.limit_ms, format_clock)),
+    field('M', "TimeUsed", "TIME", |it| format_clock(first_run(it).elapsed_ms)),
     field('N', "Nodes", "NODELIST", |it| {
         values::format_host_list(first_run(it).nodes.iter().map(String::as_str))
     }),

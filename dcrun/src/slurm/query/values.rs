@@ -43,21 +43,6 @@ pub fn timestamp_heading() -> String {
     Zoned::now().strftime("%a %b %d %T %Y").to_string()
 }
 
-/// Formats a duration as squeue does: `1:05`, `2:01:05`, `3-02:01:05`.
-pub fn format_short_duration(ms: u64) -> String {
-    dc_cli::times::format_duration(Some(ms))
-}
-
-/// Formats a duration as sacct and scontrol do: `00:01:05`, `3-02:01:05`.
-pub fn format_full_duration(ms: u64) -> String {
-    let s = ms / 1000;
-    if s >= 86_400 {
-        format_short_duration(ms)
-    } else {
-        format!("{:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60)
-    }
-}
-
 /// Formats a time limit; 0 means unlimited.
 pub fn format_time_limit(ms: u64, form: fn(u64) -> String) -> String {
     if ms == 0 { "UNLIMITED".to_owned() } else { form(ms) }
@@ -151,6 +136,6 @@ mod tests {
             ["4000M", "3.91G"]
         );
         assert_eq!(format_size(u64::MAX, 'K', SlurmSizeUnit::LargestExact), "16384P");
-        assert_eq!([65_000, 90_061_000].map(format_full_duration), ["00:01:05", "1-01:01:01"]);
+        assert_eq!([65_000, 90_061_000].map(format_padded_clock), ["00:01:05", "1-01:01:01"]);
     }
 }

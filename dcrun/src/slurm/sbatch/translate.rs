@@ -5,6 +5,7 @@ use crate::commands::batch::options::BatchOptions;
 use crate::commands::filter;
 use dc_cli::CliError;
 use dc_model::syntax::pattern::PAD_WIDTH_MAX;
+use dc_model::syntax::timespec::TimeLimit;
 use std::collections::BTreeSet;
 
 /// The value that Slurm substitutes for `%a` outside an array.
@@ -19,8 +20,7 @@ pub fn translate_options(options: &mut BatchOptions, script: &str) -> Result<Opt
         given.take_if(|text| text.is_empty());
     }
     options.dependency.take_if(|given| given == "0");
-    options.time.take_if(|given| ["-1", "infinite", "unlimited"].contains(&&*given.to_lowercase()));
-    if options.time.as_deref().is_some_and(|given| dc_model::syntax::timespec::parse(given).is_err()) {
+    if options.time.as_deref().is_some_and(|given| given.parse::<TimeLimit>().is_err()) {
         return Err(bad_option_error("Invalid --time specification"));
     }
     let is_array = options.array.is_some();

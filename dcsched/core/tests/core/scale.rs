@@ -1,7 +1,6 @@
 //! Measures a job's state machine with a million subtasks on a thousand nodes of 128 cores: bytes per subtask and time
 //! per step. Run by hand, built for release: `cargo test --release -p dcsched-core --test scale -- --ignored
 //! --nocapture`.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 // This test measures time and prints results.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 

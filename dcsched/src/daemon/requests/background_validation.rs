@@ -2,10 +2,10 @@
 //! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
 
 use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
-use crate::daemon::inbox::ThreadInbox;
 use crate::daemon::net::connections::ConnectionId;
+use dc_sys::mailbox::Mailbox;
 use nix::errno::Errno;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{Sender, channel};
 
 #[derive(Debug)]
@@ -30,20 +30,20 @@ pub struct ValidationResult {
 #[derive(Debug)]
 pub struct BackgroundValidator {
     work: Sender<ValidationTask>,
-    done: ThreadInbox<ValidationResult>,
+    done: Mailbox<ValidationResult>,
 }
 
 impl BackgroundValidator {
     /// Starts the thread, which ends when this is dropped.
     pub fn start() -> Result<Self, Errno> {
         let (work, works) = channel::<ValidationTask>();
-        let done = ThreadInbox::spawn("submissions", move |post| {
+        let done = Mailbox::from_thread("submissions", move |post| {
             for ValidationTask { connection, request, limits, sent, is_resubmission } in works {
                 let record = dc_spool::job::decode(&sent.record);
                 // The limit on subtasks is checked again when the result comes back.
                 let checked =
                     submission::validate_submission(limits, sent, record, |_| is_resubmission).map(Box::new);
-                post.send(ValidationResult { connection, request, checked });
+                post.push(ValidationResult { connection, request, checked });
             }
         })?;
         Ok(Self { work, done })
@@ -63,7 +63,7 @@ impl BackgroundValidator {
 
     /// Readable when a submission was checked.
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
-        self.done.ready_fd()
+        self.done.as_fd()
     }
 
     /// Takes the submissions checked since the last call.

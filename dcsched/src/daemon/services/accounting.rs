@@ -1,7 +1,6 @@
 //! The thread that owns the accounting database: it writes the entries of ended jobs and answers dcacct. The event loop
 //! never waits for it.
 
-use crate::daemon::inbox::ThreadInbox;
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::{ConnectionId, ParkedRequest};
 use crate::daemon::{Daemon, DaemonError, clock};
@@ -10,13 +9,14 @@ use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE,
 };
 use dc_model::wire::AttemptUsage;
+use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::job::JobPhase;
 use nix::errno::Errno;
 use nix::unistd::{Uid, User};
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
@@ -57,7 +57,7 @@ enum AccountingWriteState {
 
 pub struct AccountingWorker {
     work: Sender<AccountingTask>,
-    done: ThreadInbox<AccountingResult>,
+    done: Mailbox<AccountingResult>,
     write_state: AccountingWriteState,
     pub last_write_error: Option<String>,
     /// CPU time and memory of the report that the core is deciding on.
@@ -69,8 +69,8 @@ pub struct AccountingWorker {
 impl AccountingWorker {
     pub fn start(path: PathBuf) -> Result<Self, Errno> {
         let (work, works) = channel();
-        let done = ThreadInbox::spawn("books", move |post| {
-            works.iter().for_each(|work| post.send(run_task(&path, work)))
+        let done = Mailbox::from_thread("books", move |post| {
+            works.iter().for_each(|work| post.push(run_task(&path, work)))
         })?;
         Ok(Self {
             work,
@@ -83,7 +83,7 @@ impl AccountingWorker {
     }
 
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
-        self.done.ready_fd()
+        self.done.as_fd()
     }
 
     pub fn next_write_due(&self) -> Option<u64> {

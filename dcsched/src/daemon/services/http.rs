@@ -1,9 +1,9 @@
 //! Serves the monitoring pages over HTTP, one request for each connection. Threads do the I/O and ask the loop
 //! for the text, so a slow client delays no decision, and a loop that hangs shows as status 503.
 
-use crate::daemon::inbox::{InboxSender, ThreadInbox};
 use dc_config::ServiceEndpoint;
 use dc_net::{LocalListener, LocalSocketPolicy};
+use dc_sys::mailbox::Mailbox;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::fs::File;
@@ -42,7 +42,7 @@ pub struct MonitoringRequest {
 pub fn serve(
     place: &ServiceEndpoint,
     policy: LocalSocketPolicy,
-) -> Result<ThreadInbox<MonitoringRequest>, String> {
+) -> Result<Mailbox<MonitoringRequest>, String> {
     let accept: Box<dyn Fn() -> Option<OwnedFd> + Send> = match place {
         ServiceEndpoint::Tcp(at) => {
             let listener = TcpListener::bind(&at.addresses()[..]).map_err(|error| error.to_string())?;
@@ -69,7 +69,7 @@ pub fn serve(
             }
         }
     };
-    ThreadInbox::spawn("metrics", run).map_err(|errno| errno.desc().to_owned())
+    Mailbox::from_thread("metrics", run).map_err(|error| error.to_string())
 }
 
 fn wait_readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
@@ -90,10 +90,10 @@ fn read_request(stream: &mut File) -> Option<(String, String)> {
     }
 }
 
-fn handle_connection(mut stream: File, post: &InboxSender<MonitoringRequest>) {
+fn handle_connection(mut stream: File, post: &Mailbox<MonitoringRequest>) {
     let ask = |page, kind| {
         let (answer, answered) = channel();
-        post.send(MonitoringRequest { page, answer });
+        post.push(MonitoringRequest { page, answer });
         match answered
             .recv_timeout(HTTP_TIMEOUT)
             .unwrap_or_else(|_| Err("the scheduler's loop hangs".to_owned()))

@@ -1,16 +1,16 @@
 //! The pages `/metrics`, in OpenMetrics text, and `/health`; dcsched(8) lists both.
 
 use super::http::{self, MonitoringPage, MonitoringRequest};
-use crate::daemon::inbox::ThreadInbox;
 use crate::daemon::journal::JournalBackpressure;
 use crate::daemon::query::rows;
 use crate::daemon::{Daemon, DaemonSettings, clock};
 use dc_model::JobEndState;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::HeadHostStatus;
+use dc_sys::mailbox::Mailbox;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 
 const HEALTHY_HELP: &str = "1 if /health answers ok";
 
@@ -30,7 +30,7 @@ pub struct MetricsServer {
     /// When this dcsched started, in seconds since 1970.
     started_s: u64,
     ended_job_counts: BTreeMap<&'static str, u64>,
-    requests: Option<ThreadInbox<MonitoringRequest>>,
+    requests: Option<Mailbox<MonitoringRequest>>,
 }
 
 impl MetricsServer {
@@ -48,12 +48,12 @@ impl MetricsServer {
     }
 
     pub fn ready_fd(&self) -> Option<BorrowedFd<'_>> {
-        self.requests.as_ref().map(ThreadInbox::ready_fd)
+        self.requests.as_ref().map(AsFd::as_fd)
     }
 
     /// Answers the waiting requests of a member that does not lead.
     pub fn answer_as_standby(&self, health: Result<(), String>, has_quorum: bool, host: HeadHostStatus) {
-        for MonitoringRequest { page, answer } in self.requests.iter().flat_map(ThreadInbox::take) {
+        for MonitoringRequest { page, answer } in self.requests.iter().flat_map(Mailbox::take) {
             let _ = answer.send(match page {
                 MonitoringPage::Metrics => {
                     let mut text = String::new();
@@ -103,7 +103,7 @@ fn write_disk_metrics(text: &mut String, host: HeadHostStatus) {
 
 impl Daemon {
     pub(crate) fn serve_monitoring_requests(&self) {
-        for MonitoringRequest { page, answer } in self.metrics.requests.iter().flat_map(ThreadInbox::take) {
+        for MonitoringRequest { page, answer } in self.metrics.requests.iter().flat_map(Mailbox::take) {
             let _ = answer.send(match page {
                 MonitoringPage::Metrics => Ok(self.metrics_text()),
                 MonitoringPage::Health => self.health().map(|()| "ok\n".to_owned()),

@@ -1,5 +1,4 @@
 //! Tests the C interface from C and C++, with the static and the shared library, and checks the header against both.
-#![allow(clippy::unwrap_used)]
 
 use crate::build::{crate_dir, library, run_ok};
 use dc_spool::result::{Dtype, Layout};

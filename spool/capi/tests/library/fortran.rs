@@ -1,5 +1,4 @@
 //! Tests the Fortran module with a program that uses all of it, and checks its constants against the C header.
-#![allow(clippy::unwrap_used)]
 
 use crate::build::{crate_dir, library, run_ok};
 use std::process::Command;

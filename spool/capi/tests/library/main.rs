@@ -1,4 +1,5 @@
 //! The C library, from C, Fortran and Python.
+#![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod build;
 mod c;

@@ -1,5 +1,4 @@
 //! `dc_next` under dcrun, from C, Fortran and Python.
-#![allow(clippy::unwrap_used)]
 
 use crate::build::{crate_dir, library, run_ok};
 use dc_integration::{FinishedCommand, TestDir};

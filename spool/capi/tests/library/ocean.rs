@@ -1,6 +1,5 @@
 //! Tests the ocean example: its climate against the closed form, its coordinates against the grid, and bit-identical
 //! results after kills.
-#![allow(clippy::unwrap_used)]
 
 use crate::build::{crate_dir, library, run_ok};
 use dc_model::{Attempt, JobUuid, SubtaskId};

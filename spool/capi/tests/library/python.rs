@@ -1,5 +1,4 @@
 //! Runs the Python module's tests in `test_dcspool.py`, and checks its names against the C header.
-#![allow(clippy::unwrap_used)]
 
 use crate::build::{crate_dir, library, run_ok};
 use std::process::Command;

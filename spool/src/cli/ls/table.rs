@@ -5,6 +5,7 @@ use super::super::inventory::SubtaskFiles;
 use super::super::states::{JobDisplayState, JournalSummary, SubtaskDisplayState};
 use super::{SpoolListing, state_word};
 use dc_model::SubtaskId;
+use dc_model::format::format_file_size;
 use dc_model::job::JobRecord;
 use dc_model::syntax::shell::quoted;
 use dc_sys::files::escaped;
@@ -69,7 +70,7 @@ fn print_job_summary(
     let replay = &listing.journal.replay;
     let bytes = listing.journal.segments.iter().map(|segment| segment.valid_bytes).sum();
     let (epochs, records) = (replay.epoch, replay.records.len());
-    writeln!(out, "journal     {records} records in {epochs} epochs, {}", format_size(bytes))?;
+    writeln!(out, "journal     {records} records in {epochs} epochs, {}", format_file_size(bytes))?;
     if listing.journal.replay.tail != dc_spool::journal::JournalTail::Clean && !listing.is_locked {
         writeln!(out, "            {}", replay.tail)?;
     }
@@ -126,14 +127,14 @@ fn row(
         .checkpoints
         .iter()
         .rev()
-        .map(|(at, len)| format!("{at} ({})", format_size(*len)))
+        .map(|(at, len)| format!("{at} ({})", format_file_size(*len)))
         .collect();
     [
         id.to_string(),
         name.to_owned(),
         state.to_owned(),
         attempt,
-        result.map_or("-".to_owned(), |(of, len)| format!("attempt {of} ({})", format_size(*len))),
+        result.map_or("-".to_owned(), |(of, len)| format!("attempt {of} ({})", format_file_size(*len))),
         if checkpoints.is_empty() { "-".to_owned() } else { checkpoints.join(", ") },
     ]
 }
@@ -155,22 +156,4 @@ fn print_columns(rows: &[SpoolTableRow], out: &mut dyn Write) -> io::Result<()> 
         )?;
     }
     Ok(())
-}
-
-/// Formats a size with a binary unit.
-fn format_size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut unit = UNITS[0];
-    for next in &UNITS[1..] {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        unit = next;
-    }
-    format!("{value:.1} {unit}")
 }

@@ -1,5 +1,4 @@
 //! `dcrun --map`, `--combine` and `--reduce`. `back_ends.rs` has a word count on each back end.
-#![allow(clippy::unwrap_used)]
 
 use dc_integration::{OneHostCluster, TestCommand, TestDir, until};
 use std::collections::BTreeMap;

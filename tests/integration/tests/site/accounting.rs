@@ -1,6 +1,5 @@
 //! Accounting, recurring jobs, `--notify` and monitoring, in a cluster of two nodes with two cores each.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{TestDir, built_path, until};

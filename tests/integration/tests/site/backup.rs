@@ -1,6 +1,5 @@
 //! `dcsched backup` and `dcsched restore`, and state directories that were copied back.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::{OneHostCluster, built_path, until};
 use nix::sys::signal::{Signal, kill};

@@ -1,6 +1,5 @@
 //! The day fields of a table that dccron installs.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::OneHostCluster;
 use std::process::Command;

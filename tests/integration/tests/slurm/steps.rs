@@ -1,6 +1,5 @@
 //! srun, salloc and the environment of scripts, on two nodes with two cores each. `from_slurm` compares more with a real Slurm.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until, workspace_root};

@@ -1,6 +1,5 @@
 //! dcweb's pages in Chromium. The tests are in browser/test_pages.py.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_integration::{TestDir, workspace_root};
 use std::path::Path;

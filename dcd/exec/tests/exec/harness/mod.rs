@@ -2,7 +2,6 @@
 //! for the starter. The host is invisible outside and ends with the test. Only root can create one.
 
 #![allow(dead_code)] // Each test file uses some of it.
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, Stage};
 use std::ffi::CString;

@@ -31,7 +31,7 @@ const WEIGHT_SUM_MAX: u64 = 1 << 29;
 
 type MetisArrayPtr = *mut c_void;
 
-dc_domain::functions! {
+dc_sys::functions! {
     struct MetisApi {
         METIS_SetDefaultOptions: unsafe extern "C" fn(MetisArrayPtr) -> c_int,
         METIS_PartGraphKway:

@@ -8,6 +8,7 @@ use crate::run::prepare::plan::{JobPlan, TimeForecast};
 use crate::run::ui::events;
 use crate::run::ui::events::{JsonEvent, PredictionJson};
 use dc_host::topology::DiscoveredTopology;
+use dc_model::format::format_seconds;
 use dc_model::job::JobRecord;
 use dc_model::{CpuBind, CpuSet, Subtask, SubtaskId, Topology, args};
 use dc_sys::files::escaped;
@@ -72,7 +73,8 @@ pub fn write_page(
         };
         let block = subtask.block.map_or_else(|| "-".to_owned(), |block| block.to_string());
         let name = subtask.display_name(SubtaskId(id as u32));
-        let seconds = predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", seconds(ns)));
+        let seconds =
+            predicted_ns(plan, id).map_or(String::new(), |ns| format!("  {:>9}", format_seconds(ns)));
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
     writeln!(out)?;
@@ -252,10 +254,6 @@ fn format_age(then_s: u64) -> String {
 
 fn predicted_ns(plan: &JobPlan, id: usize) -> Option<u64> {
     plan.forecast.as_ref()?.subtask_ns.get(id).copied()
-}
-
-fn seconds(ns: u64) -> String {
-    format!("{}.{:03}", ns / 1_000_000_000, ns / 1_000_000 % 1000)
 }
 
 fn shown_cpus(cpus: &CpuSet) -> String {

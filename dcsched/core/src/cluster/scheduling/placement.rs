@@ -176,7 +176,7 @@ impl Cluster {
         let cores_per_node = if request.exclusive { 1 } else { demand.piece };
         let nodes_min = if request.nodes_min > 1 { self.nodes_needed(id) as usize } else { 1 };
         let needed = WholeJobRequest {
-            nodes_min: nodes_min,
+            nodes_min,
             cores_per_node,
             ranks: GangShape::default(),
             is_exclusive: request.exclusive,

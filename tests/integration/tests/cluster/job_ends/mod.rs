@@ -1,6 +1,5 @@
 //! Detached jobs, from submission to the reports after their end: why one failed can be found out later.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 mod watchers;
 

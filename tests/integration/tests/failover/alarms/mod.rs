@@ -1,6 +1,5 @@
 //! The alarm command, mail, the rules for Prometheus, and backups that are sent to another host.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 mod command;
 mod failover;

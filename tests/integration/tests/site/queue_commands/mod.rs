@@ -1,7 +1,6 @@
 //! dcinfo, dcqueue, dccancel and dcctl with a dcsched and two dcds of one user on this host; and reloading
 //! dc.toml during a job.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 mod queues;
 

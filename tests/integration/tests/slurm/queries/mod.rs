@@ -1,7 +1,6 @@
 //! squeue, scancel, sacct, sinfo, scontrol and sacctmgr, in a cluster of two nodes with two cores each. The
 //! layouts and messages are those of Slurm 22.05.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 mod outage;
 
@@ -116,6 +115,7 @@ fn squeue_lists_and_scancel_selects() {
     );
     site.assert_output("scontrol hold 99", "Invalid job id specified for job 99\n[1]");
     site.assert_output("scontrol requeue 3", "Job is pending execution for job 3\n[1]");
+    site.assert_output("scontrol update job 4 timelimit=unlimited; squeue -hj4 -o %l", "UNLIMITED\n");
     site.assert_output(
         "scontrol update jobid=4 TimeLimit=10 Name=late && scontrol update job 4 timelimit+=5",
         "",

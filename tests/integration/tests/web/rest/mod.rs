@@ -1,6 +1,5 @@
 //! dcweb's REST interface, as programs use it.
 
-#![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 mod cluster;
 mod guard;
