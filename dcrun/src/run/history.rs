@@ -1,5 +1,7 @@
 //! The history of a user's jobs: a file of JSON lines beside the job directories. Jobs still run if it cannot be
 //! written.
+//!
+//! It has the start and end of each run, and is read by `--list` and by a `--resume` without a directory.
 
 use super::prepare::{JobSetupError, ProcessEnv, read_account, state_directory};
 use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};

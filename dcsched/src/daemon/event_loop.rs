@@ -1,5 +1,7 @@
 //! The event loop. Each iteration reads what is ready, lets the core decide, writes the decisions to the journal, and
 //! sends the messages whose decisions are durable.
+//!
+//! The decisions of one iteration share one sync, and its orders for a node are sent together.
 
 use super::net::connections::{ConnectionId, FIRST_CONNECTION_TOKEN, ParkedRequest};
 use super::net::listeners::{FIRST_PORT_TOKEN, LOCAL_SOCKET_TOKEN};

@@ -1,5 +1,8 @@
 //! The job record: the only description of a job, written when it starts. The core's decisions, the starter's orders
 //! and the displayed information derive from it. dc-spool writes it to a file.
+//!
+//! The record holds the table of subtasks, so a resume never partitions again, and a later release cannot change a job
+//! that has started. On a resume only an edit of the domain changes the record.
 
 mod abridged;
 mod array;

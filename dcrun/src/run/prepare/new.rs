@@ -1,5 +1,8 @@
 //! Makes a new job for this machine, or its plan. Slow steps are started first, and the job's directory is made last,
 //! when all of the user's input has been checked.
+//!
+//! The job exists once its file `job` has been renamed into place. Only then are its cores chosen among the host's
+//! other dcruns, and claimed.
 
 use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, spans_nodes, uuid};
 use super::files::broadcast;

@@ -1,4 +1,6 @@
 //! Attaches clients to jobs as subscribers, and handles the results of their merges.
+//!
+//! Of a job's subscribers, the first that may merge is asked to.
 
 use super::registry::SubscriberCatchUp;
 use super::subscriber::JobSubscriber;

@@ -1,5 +1,8 @@
 //! A cluster job's files on this host. A job that can be resumed without its scheduler (`--continue`) has its own
 //! directory, whose journal mirrors the scheduler's records.
+//!
+//! That directory is the same as a local job's. Attempts that its journal lacks after a crash are found by their files,
+//! and their numbers are skipped.
 
 use super::backend::{ClusterBackend, ClusterBackendMessage};
 use crate::run::backend::journal::{JournalThread, JournalThreadEvent};

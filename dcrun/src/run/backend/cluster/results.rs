@@ -1,4 +1,7 @@
 //! Fetches results from their nodes into a local directory, where they are merged as for a local job.
+//!
+//! A result that its node cannot deliver comes from a partner's copy, or is computed again. Large results and those of
+//! MPI jobs are gathered by MPI first (`mpi_gather.rs`).
 
 use super::backend::ClusterBackend;
 use super::mpi_gather::MpiGather;

@@ -1,5 +1,8 @@
 //! The local back end: feeds events to the job's state machine and performs its actions, with its own starter and
 //! journal. `handlers.rs` handles input, `actions.rs` the actions, `shutdown.rs` the end.
+//!
+//! A starter that dies is replaced within the run. Its ranks are killed first, and their attempts do not count as
+//! failures.
 
 mod actions;
 mod handlers;

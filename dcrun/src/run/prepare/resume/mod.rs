@@ -1,4 +1,8 @@
 //! Resumes a job: finds and locks it, compares it with what it was, and cleans up after its last run.
+//!
+//! In order: the directory is locked and read, the journal is replayed, kernel and domain are compared with those of
+//! the first run, the last run's processes are killed, and a new journal segment is opened. No run writes into an
+//! earlier run's segment, so a torn tail is never overwritten.
 
 pub(super) mod edited_domain;
 pub(super) mod past_runs;

@@ -3,6 +3,8 @@
 //! A node counts its lease from sending the heartbeat that is answered, by its own clock; the scheduler
 //! counts from its answer, which is later. So a node has paused or killed all it ran before the scheduler reassigns
 //! that work, as long as its clock is slower by no more than the allowed drift.
+//!
+//! A lease belongs to a node, so one heartbeat serves all its jobs. dcd passes the lease on to each starter.
 
 use crate::cluster::{Cluster, ClusterAction, ClusterConfig, NodeId};
 use dc_model::Tick;

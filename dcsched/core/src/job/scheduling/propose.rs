@@ -1,5 +1,8 @@
 //! Decides a job's next actions: grants, launches, the merge and the end. Each function reads only the queues and is
 //! idempotent.
+//!
+//! Subtasks are granted longest first, some ahead of their launch. A grant names no rank and no cores. These are chosen
+//! at the launch, so no subtask waits for a slow rank, and no core waits for the disk.
 
 use crate::core_pool::RankPlacement;
 use crate::job::event::JobAction;
