@@ -57,7 +57,7 @@ def _package(built: Path) -> Dict[str, bytes]:
 def build_wheel(
     wheel_directory: str, config_settings: Optional[Dict[str, Any]] = None, metadata_directory: Optional[str] = None
 ) -> str:
-    """Writes the wheel and gives its name, as PEP 517 asks for."""
+    """Writes the wheel and returns its name, as PEP 517 requires."""
     if not (ROOT / "Cargo.toml").exists():
         raise RuntimeError("the module is built in dc's source tree: use pip 21.3 or newer, or a git URL")
     version = _version()

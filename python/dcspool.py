@@ -1,6 +1,6 @@
 """The kernel's side of dc for Python: restore, checkpoint, progress, result.
 
-A kernel is a program that dcrun starts once for each subtask. With these calls it goes on from its last checkpoint
+A kernel is a program that dcrun starts once for each subtask. With these calls it resumes from its last checkpoint
 after a failure, shows its progress, and hands over its result:
 
     import array, dcspool
@@ -162,7 +162,7 @@ _libc = ctypes.CDLL(None)
 
 
 def _places() -> Iterable[str]:
-    """Where the library may be, the first first."""
+    """Paths where the library may be, in search order."""
     given = os.environ.get("DC_LIB")
     if given:
         if os.path.isdir(given):
@@ -293,7 +293,7 @@ def _count(value: int, what: str) -> int:
 
 
 def restore(regions: Regions) -> Optional[int]:
-    """Fills the regions, {id: buffer}, from the checkpoint to go on from. Returns its step, or None where there is none.
+    """Fills the regions, {id: buffer}, from the checkpoint to resume from. Returns its step, or None where there is none.
 
     Ids and lengths must be exactly those that were written; else MismatchError, and nothing is changed.
     """
@@ -311,7 +311,7 @@ def checkpoint_due() -> bool:
 def checkpoint(step: int, regions: Regions) -> None:
     """Writes a checkpoint of the regions, {id: buffer}; it is safely on disk on return.
 
-    After an exception nothing of it is left, the checkpoints before it stay, and the program may go on.
+    After an exception nothing of it is left, the checkpoints before it stay, and the program may continue.
     """
     keep: List[Any] = []
     table, count = _regions(regions, False, keep)
@@ -319,7 +319,7 @@ def checkpoint(step: int, regions: Regions) -> None:
 
 
 def progress(cells: int) -> None:
-    """Says how many of the subtask's cells are done."""
+    """Reports how many of the subtask's cells are done."""
     _checked(_lib().dc_progress(_count(cells, "progress")))
 
 
@@ -460,7 +460,7 @@ def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units
 
 
 def _masked_integers(values: Any, layout: Optional[str], values_per_cell: int) -> bytes:
-    """They need a description, which says what is missing."""
+    """Masked integers need a description, which says what is missing."""
     own = block()
     if own is None or os.environ.get("DC_MERGE") != "grid":
         raise InvalidError("integers have no NaN for masked values: give a.filled(VALUE), or a.astype(float)")
@@ -480,7 +480,7 @@ def result(
 ) -> None:
     """Hands over the result; it is safely on disk on return, and counts when the subtask then succeeds.
 
-    `data` is a buffer, whose type tells that of the values, or a sequence of numbers with `dtype` ("f8"). bytes without
+    `data` is a buffer, whose type gives that of the values, or a sequence of numbers with `dtype` ("f8"). bytes without
     a `dtype` are just that (layout "bytes"); else the layout is "effective", or "block" for every cell of the block.
 
     In a job that merges into a grid an array of two axes has the block's shape, (rows, columns), or (rows, columns, values)
@@ -583,13 +583,13 @@ def subtask() -> int:
 
 
 def rank() -> int:
-    """The lane it runs in, from 0."""
+    """The rank that runs this subtask, from 0."""
     _environment()
     return _lib().dc_rank()
 
 
 def attempt() -> int:
-    """Its attempt, from 1."""
+    """This subtask's attempt, from 1."""
     _environment()
     return _lib().dc_attempt()
 
@@ -601,7 +601,7 @@ def cells() -> int:
 
 
 def _environment() -> None:
-    """The exception for an environment that cannot be used, which functions that return numbers do not tell."""
+    """The exception for an environment that cannot be used, which functions that return numbers cannot report."""
     _checked(_lib().dc_checkpoint_due())
 
 

@@ -76,7 +76,7 @@ class Backlog:
         return call
 
     def returned(self, number: int) -> None:
-        """Its worker is busy with a call that takes longer than expected."""
+        """The call's worker is busy with a call that takes longer than expected."""
         call = self.remove(number)
         self._is_crowded = True
         self._seconds.pop(call.name, None)

@@ -79,7 +79,7 @@ class Blobs:
         self._tell(worker, "reply", request, None if blob is None else blob.data[offset : offset + 8 * PIECE])
 
     def on_holds(self, worker: int, key: int, node: str, place: Any) -> None:
-        """Without a place the worker could not fetch it."""
+        """No `place` means that the worker could not fetch the blob."""
         copy = self._copies.get(key, {}).get(node)
         if copy is not None:
             copy.holder, copy.place = (None if place is None else worker), place

@@ -18,7 +18,7 @@ CREATE, METHOD, STOP = "create", "method", "stop"
 
 
 class WorkerDied(BrokenProcessPool):
-    """A call was running each time that a worker died, three times. The executor goes on."""
+    """A call was running each time that a worker died, three times. The executor stays usable."""
 
 
 WorkerDied.__module__ = "dc"
@@ -62,7 +62,7 @@ class Call:
         self.deaths = 0
 
     def begin(self) -> bool:
-        """False if it was cancelled. Otherwise it can no longer be."""
+        """False if the call was cancelled. Otherwise it can no longer be."""
         self.begun = self.begun or self.future.set_running_or_notify_cancel()
         return self.begun
 
@@ -82,7 +82,7 @@ class Call:
             self.future.set_exception(error)
 
     def cancel(self) -> bool:
-        """False if it has begun."""
+        """False if the call has started."""
         return not self.begun and self.future.cancel() and not self.begin()
 
 

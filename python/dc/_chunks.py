@@ -126,7 +126,7 @@ class Chunks:
         call.future.add_done_callback(lambda _: post(functools.partial(self._settle, number)))
 
     def _cut(self, number: int, kept: int) -> None:
-        """The worker is in a long item, and will begin no more than the first `kept`."""
+        """The worker is in a long item, and will start no more than the first `kept`."""
         running = self._running.get(number)
         if running is not None and kept < len(running.items):
             self._again.appendleft((running.start + kept, running.items[kept:]))
@@ -152,7 +152,7 @@ class Chunks:
     def _take(self, start: int, items: List[Any], value: Any, done: int, error: Optional[bytes], seconds: float) -> None:
         tried = done + (error is not None)
         if tried > len(items):
-            # It was cut, and after a death ran again beyond the cut.
+            # The chunk was cut, and after a death ran again beyond the cut.
             self._again.appendleft((start, items))
             return
         if tried < len(items):

@@ -168,7 +168,7 @@ class Executor(concurrent.futures.Executor):
         *,
         memory: int = 256 << 20,
     ) -> Iterator[Tuple[K, V]]:
-        """Gives each key that `map` yields for any input, with its values combined by `reduce`, sorted by key.
+        """Yields each key that `map` yields for any input, with its values combined by `reduce`, sorted by key.
 
         `reduce` must be associative and commutative, as `operator.add` is for numbers: workers use it too. Pairs beyond
         about `memory` bytes go to temporary files. Returns when all inputs are mapped.
@@ -207,7 +207,7 @@ class Executor(concurrent.futures.Executor):
 
 
 class Actor:
-    """An object in a worker. `actor.method(...)` gives a future; calls run one at a time, in order. Tasks may use it too."""
+    """An object in a worker. `actor.method(...)` returns a future; calls run one at a time, in order. Tasks may use it too."""
 
     def __init__(self, token: str, name: str) -> None:
         self._dc_token, self._dc_name = token, name

@@ -112,7 +112,7 @@ class Hub(Backend):
             self.soon(self._cancel if cancel else lambda: None)
 
     def stop(self) -> None:
-        """Cancels what waits, and ends what runs."""
+        """Cancels pending calls, and ends running ones."""
         self.close(cancel=True)
         self.soon(lambda: self._break(BrokenProcessPool("the executor was interrupted")))
 
@@ -264,7 +264,7 @@ class Hub(Backend):
         for worker in self._joined:
             self._tell(worker, "path", _job.search_path())
 
-    # What dcrun says.
+    # Frames from dcrun.
 
     def _read_frames(self, data: bytes) -> None:
         for kind, number, body in self._reader.frames(data):

@@ -11,7 +11,7 @@ _WORKER = "import sys; sys.path[:] = sys.argv[1:]; from dc._worker import main; 
 
 
 def _dcrun() -> str:
-    """That of the wheel, else that of the installation, else that of PATH."""
+    """The wheel's dcrun, else the installation's, else the one in PATH."""
     package = os.path.dirname(os.path.realpath(__file__))
     prefix, _, rest = package.rpartition("/lib/dc/python/")
     for directory in [f"{package}/bin", *([f"{prefix}/bin"] if rest == "dc" else []), *os.get_exec_path()]:

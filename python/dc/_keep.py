@@ -103,7 +103,7 @@ class Keep:
         return OSError(f"cannot keep results in {self._path}: {error}")
 
     def load(self, items: Sequence[Any], results: Results) -> List[int]:
-        """Puts the kept results; gives the positions of the others."""
+        """Puts the stored results; returns the positions of the others."""
         self._arguments = [_Digest({}).of(item) for item in items]
         kept = {}
         try:
@@ -111,7 +111,7 @@ class Keep:
                 query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
                 for position, arguments, value in file.execute(query, self._key):
                     if position < len(items) and arguments == self._arguments[position]:
-                        with suppress(Exception):  # Its class has gone, for example: it is computed again.
+                        with suppress(Exception):  # A result whose class is gone, for example, is recomputed.
                             kept[position] = _unpack.unpack(value)
                 query = "SELECT count(*) FROM results WHERE name = ?"
                 others = 0 if kept else file.execute(query, self._key[:1]).fetchone()[0]

@@ -236,7 +236,7 @@ class _Snapshot:
         self.functions[function] = function.__code__, function.__defaults__
         used = {name: self.main.get(name, _ABSENT) for name in names_in(function.__code__)[0]}
         self.globals.update(used)
-        # It is packed by its name only while it has that name.
+        # A function is packed by name only while it has that name.
         self.globals.setdefault(function.__qualname__, self.main.get(function.__qualname__, _ABSENT))
         cells = closure_of(function)
         self.cells.extend(zip(function.__closure__ or (), cells.values()))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _FUNCTIONS = 32
 
 local = threading.local()
-# Running chunks: when each is to end, its number, its length, and its items after the first that have not begun.
+# Running chunks: when each is to end, its number, its length, and its items after the first that have not started.
 _chunks: Dict[int, Tuple[float, Optional[int], int, Iterator[Any]]] = {}
 
 
@@ -92,7 +92,7 @@ def combine(table: Dict[Any, Any], pairs: Any, reduce: Callable[[Any, Any], Any]
 
 
 def cut_chunks(now: float) -> Iterator[Tuple[int, int]]:
-    """Ends chunks that take too long after their present item. Gives their numbers, and how many items they have begun."""
+    """Ends chunks that take too long after their present item. Returns their numbers, and how many items they have started."""
     for end, number, length, rest in list(_chunks.values()):
         left = len(list(rest)) if now > end else 0
         if left and number is not None:

@@ -1,7 +1,7 @@
 """Calls that tasks submit, on the caller's side. See _nested.py.
 
 A scope is a running task that has submitted calls. Each such call is offered twice: to any worker, by a ticket that dcrun
-deals like an item, and to the workers of the scopes above it, which steal it while their tasks wait. The first to ask runs
+dispatches like an item, and to the workers of the scopes above it, which steal it while their tasks wait. The first to ask runs
 it. A waiting task can therefore always run what it waits for, and tasks never pile up on a worker beyond the depth of
 their nesting.
 """
@@ -128,7 +128,7 @@ class Scopes:
             scope.request = None
 
     def is_claimable(self, child: Child) -> bool:
-        """Also if it was claimed before: dcrun deals a ticket again only after a death."""
+        """Also if it was claimed before: dcrun dispatches a ticket again only after a death."""
         return child.key in self._children and child.thief is None
 
     def forget(self, child: Child) -> Child:
@@ -166,7 +166,7 @@ class Scopes:
             scope.request = None
 
     def on_gone(self, worker: int) -> None:
-        """Its tasks run again, and submit their calls again. Calls that it stole from living tasks are offered again."""
+        """The worker's tasks run again, and submit their calls again. Calls that it stole from living tasks are offered again."""
         for key in [key for key in self._scopes if key[0] == worker]:
             self.on_close(*key)
         for child in list(self._children.values()):

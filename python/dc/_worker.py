@@ -38,7 +38,7 @@ class Worker:
         self._stage: Optional[Stage] = None
         self._mapped = Mapped(self.link.ask, self.link.tell)
         self._items: SimpleQueue[Optional[Tuple[int, bytes]]] = SimpleQueue()
-        # When the main thread began its present work; None while it waits for an item.
+        # When the main thread started its present work; None while it waits for an item.
         self._busy_since: Optional[float] = time.perf_counter()
         _unpack.map_blob = self._mapped.map
 
@@ -96,7 +96,7 @@ class Worker:
         return OUTCOME.pack(EMPTY, time.perf_counter() - began)
 
     def _tick(self) -> None:
-        """Nothing waits behind a long call: earlier answers are sent, and later items are given back."""
+        """Nothing waits behind a long call: earlier answers are sent, and later items are returned."""
         has_peers = os.environ.get("DC_NTASKS") != "1"
         while not self._has_ended.wait(_TICK):
             now, since = time.perf_counter(), self._busy_since
@@ -135,7 +135,7 @@ class Worker:
 
     def _on_drop(self, key: int) -> None:
         self._mapped.drop(key)
-        # They may have it mapped.
+        # Cached functions may have the blob mapped.
         _unpack.functions.clear()
 
     def _on_finished(self, number: int, answer: bytes) -> None:
@@ -179,7 +179,7 @@ def start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
 
 def main() -> None:
     global current
-    # Its globals become the caller's.
+    # The globals of `__main__` become the caller's.
     for name in ("main", "sys"):
         delattr(sys.modules["__main__"], name)
     current = Worker()
