@@ -1,4 +1,5 @@
-//! dcrun: runs a kernel over many subtasks. This file parses the command line and dispatches to a back end.
+//! One executable with several names: dcrun, the queue commands, Slurm's commands and the starter.
+//! This file only dispatches.
 
 mod abort;
 mod commands;

@@ -35,7 +35,7 @@ pub enum ConfigError {
     #[error("{} {why}: this file is not trusted; to use it anyway, name it in {}", escaped(.path), crate::CONFIG_VARIABLE)]
     Untrusted { path: PathBuf, why: String },
     /// The file has problems; each is reported on its own line.
-    #[error("{}", told(.path, .mistakes))]
+    #[error("{}", describe_problems(.path, .mistakes))]
     Mistakes {
         path: PathBuf,
         /// In the order of the file; never empty.
@@ -46,7 +46,7 @@ pub enum ConfigError {
     Missing(String),
 }
 
-fn told(path: &std::path::Path, mistakes: &[ConfigProblem]) -> String {
+fn describe_problems(path: &std::path::Path, mistakes: &[ConfigProblem]) -> String {
     let line = |m: &ConfigProblem| format!("{}:{}:{}: {}", escaped(path), m.line, m.column, m.message);
     let mut lines: Vec<String> = mistakes.iter().take(PROBLEMS_REPORTED_MAX).map(line).collect();
     if mistakes.len() > PROBLEMS_REPORTED_MAX {

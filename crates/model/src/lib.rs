@@ -1,4 +1,4 @@
-//! The shared data types of dc: ids, subtasks, topology, decisions, wire messages, domain readers. Only
+//! The shared data types of dc: ids, subtasks, topology, decisions, wire messages, formatting. Only
 //! conversions between bytes and values: no I/O, and no access to processes or files.
 
 pub mod args;

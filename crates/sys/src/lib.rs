@@ -1,4 +1,5 @@
-//! What dc needs of the operating system in every program: durable files, and their checksums.
+//! What several programs need of the operating system: durable files and their checksums, the mailbox between
+//! threads, and the loader of C libraries.
 
 pub mod library;
 pub mod mailbox;

@@ -1,7 +1,6 @@
 //! Prelaunched attempts: they start only when their predecessor has ended, at once if it already has, and never if they
 //! are stopped first.
 
-
 use crate::harness::{StarterHarness, proc, shell_launch};
 use dc_host::process::children;
 use dc_host::process::syscalls::signal_process;

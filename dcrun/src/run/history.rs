@@ -63,8 +63,8 @@ impl HistoryWriter {
     }
 
     /// Records the end of the run. `is_kept`: the scheduler keeps work that can be resumed.
-    pub fn record_end(&self, standing: JobRunProgress, is_kept: bool) {
-        let JobRunProgress { state, done, failed, total } = standing;
+    pub fn record_end(&self, progress: JobRunProgress, is_kept: bool) {
+        let JobRunProgress { state, done, failed, total } = progress;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
         self.append_line(&JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }

@@ -1,5 +1,4 @@
-//! dcrun's event loop, over a back end: this machine or a cluster. The back end passes the job's records to the
-//! reporter; signals, deadlines, the merge and the shutdown are handled here.
+//! The command dcrun itself. This file parses the command line and chooses a back end.
 
 pub mod backend;
 pub mod cli;

@@ -82,8 +82,8 @@ fn raise_open_file_limit(settings: &DaemonSettings) {
     }
 }
 
-fn system_error(errno: nix::errno::Errno) -> DaemonError {
-    DaemonError::System(errno.desc().to_owned())
+fn system_error(error: impl Into<std::io::Error>) -> DaemonError {
+    DaemonError::System(error.into().to_string())
 }
 
 /// Runs the scheduler until a signal ends it.

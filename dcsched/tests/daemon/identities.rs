@@ -82,8 +82,8 @@ fn init_with_nodes_creates_all_keys() {
     fs::write(home.join("dc.toml"), toml).unwrap();
     let in_force = run_ok(home, &["--check-config"]);
     assert!(in_force.contains("/st/client/key\" # line"), "{in_force}");
-    let surroundings = dc_config::UserDirs::default();
-    let config = dc_config::read_config_file(&home.join("dc.toml"), &surroundings).unwrap();
+    let user_dirs = dc_config::UserDirs::default();
+    let config = dc_config::read_config_file(&home.join("dc.toml"), &user_dirs).unwrap();
     let node = config.node(&dc_net::PeerName::parse("n2").unwrap(), "h").unwrap();
     assert!(peers.get(KeyPair::read(&node.key).unwrap().fingerprint()).is_some());
     // The other commands use it too.

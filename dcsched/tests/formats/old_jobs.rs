@@ -2,7 +2,6 @@
 //! failed, one whose dcrun was killed. They are read, replayed and continued. The files are stored without
 //! their trailing zeros.
 
-
 use dc_model::job::{JobRecord, MergeKind};
 use dc_model::{Attempt, CpuBind, RestartCauseSet, Topology};
 use dc_spool::journal::{JournalTail, read_all};

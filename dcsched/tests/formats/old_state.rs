@@ -1,6 +1,5 @@
 //! The scheduler's state as written by earlier releases: all jobs are there, and continue.
 
-
 use dc_model::cluster::ResourceRequest;
 use dc_model::{StopReason, Topology};
 use dcsched::daemon::journal::records::DecisionAssembler;

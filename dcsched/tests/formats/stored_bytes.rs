@@ -1,6 +1,5 @@
 //! Golden bytes of what the scheduler stores: journal records and a snapshot, with fields that all differ.
 
-
 use dc_model::cluster::cron::{self, CronOverlap};
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow};
 use dc_model::cluster::{

@@ -1,7 +1,6 @@
 //! Many seeds of the simulated node, with and without planted bugs. `DC_SEED=n` runs that seed, `DC_SEEDS=n`
 //! runs n seeds from DC_SEED or 0 on.
 
-
 use dcsched::sim::{InjectedJobBug, JobFaultRates, JobSimReport, simulate_job};
 use std::ops::Range;
 

@@ -3,7 +3,6 @@
 //! A transcript in `order/` is a dc.toml, then commands after `>`, each followed by what happens. Time begins
 //! on Monday, 2027-03-01, at 00:00. `DC_REWRITE=1` writes the transcripts anew.
 
-
 use dc_model::cluster::{
     Change, ClusterRecord, Hold, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
 };

@@ -1,6 +1,5 @@
 //! Tests against hostile peers: wrong keys, wrong protocols, slow and many connections, and replayed bytes.
 
-
 use crate::harness::*;
 use dc_net::*;
 use dc_test_support::wait::DEADLINE;

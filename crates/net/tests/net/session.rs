@@ -1,7 +1,6 @@
 //! A session between two authenticated sides: greeting, frames, queues, deadlines, goodbyes; and the limits
 //! for each side.
 
-
 use crate::harness::*;
 use dc_model::ProtocolVersions;
 use dc_net::*;

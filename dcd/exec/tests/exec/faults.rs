@@ -1,6 +1,5 @@
 //! Makes every step fail from outside, by strace(1): nothing is started, and the step is reported.
 
-
 use crate::harness::{ANN, DC, DcExecResponse, DcExecTestHost, host, start};
 use dc_exec::{DcExecOutcome, DcExecRequest, Stage};
 use std::fs;

@@ -1,7 +1,6 @@
 //! Tests of dcd's requests for a running job: files, connections, signals and removal; also while a hostile user swaps
 //! names that are being checked.
 
-
 use crate::harness::{ANN, BOB, DcExecTestHost, host, request, start};
 use dc_exec::{DcExecOutcome, DcExecRequest, DcExecVerb, Stage};
 use nix::libc::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};

@@ -1,6 +1,5 @@
 //! Requests that are refused, at which step, and that they start and change nothing.
 
-
 use crate::harness::{ANN, BOB, DC, DcExecTestHost, ZED, as_user, host, request, start};
 use dc_exec::{DcExecOutcome, DcExecRequest, DcExecVerb, Stage};
 use std::fs;

@@ -1,6 +1,5 @@
 //! Tests of the state of a started process: identity, groups, capabilities, environment, descriptors, signals.
 
-
 use crate::harness::{ANN, DC, DcExecTestHost, as_user, host, start};
 use dc_exec::{DcExecOutcome, DcExecRequest};
 use std::collections::BTreeSet;

@@ -280,7 +280,7 @@ impl DrainThread {
             match read(&self.pipe, &mut scratch[..room]) {
                 Ok(0) => return None,
                 Ok(count) => {
-                    self.remaining_bytes = self.remaining_bytes.map(|owed| owed - count);
+                    self.remaining_bytes = self.remaining_bytes.map(|remaining| remaining - count);
                     return Some(count);
                 }
                 Err(Errno::EINTR | Errno::EAGAIN) => {}

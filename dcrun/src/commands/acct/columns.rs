@@ -1,10 +1,10 @@
 //! The columns of dcacct. Names and formats follow sacct where it has the same column.
 
 use dc_cli::columns::TableColumn;
-use dc_model::format::format_short_memory;
 use dc_model::Outcome;
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED};
 use dc_model::format::format_padded_clock;
+use dc_model::format::format_short_memory;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 

@@ -226,8 +226,8 @@ impl<B: Backend> RunLoop<B> {
                     reason.into_iter().for_each(|reason| self.backend.stop(reason));
                 }
                 ReporterMessage::Input(read) => {
-                    let trouble = reporter.input.as_mut().and_then(|input| input.on_read(read));
-                    trouble.into_iter().for_each(|text| reporter.print(text));
+                    let problems = reporter.input.as_mut().and_then(|input| input.on_read(read));
+                    problems.into_iter().for_each(|text| reporter.print(text));
                 }
                 ReporterMessage::Items(event) => items::on_pump_event(&mut self.backend, event),
                 ReporterMessage::Gathered(gathered) => reporter.report_gather(&gathered),

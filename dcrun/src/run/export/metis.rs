@@ -7,29 +7,29 @@ use dc_model::{GridBlock, SubtaskId};
 use std::io::Write;
 
 pub fn write_partition(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
-    let seats = &export.plan.assignments;
+    let assignments = &export.plan.assignments;
     let order = export.domain.and_then(Domain::mesh_order);
     // A rank for each part: the file is for another machine, whatever cores this one has.
     if let Some(order) = order.filter(|_| export.record.options.ranks == export.record.subtasks.len()) {
         return write_mesh_ranks(export, order, 0.., out);
     }
-    if let Some(id) = seats.iter().position(Option::is_none).map(|at| SubtaskId(at as u32)) {
+    if let Some(id) = assignments.iter().position(Option::is_none).map(|at| SubtaskId(at as u32)) {
         let name =
             export.record.subtasks.get(id).map_or_else(|| id.to_string(), |subtask| subtask.display_name(id));
         return Err(PlanExportError::NoRank { name });
     }
     let ranks = export.record.options.ranks;
     let mut is_used = vec![false; ranks as usize];
-    seats.iter().flatten().for_each(|(rank, _)| is_used[*rank as usize] = true);
+    assignments.iter().flatten().for_each(|(rank, _)| is_used[*rank as usize] = true);
     if let Some(rank) = (0..).zip(&is_used).find_map(|(rank, used)| (!used).then_some(rank)) {
         return Err(PlanExportError::IdleRank { format: "metis", rank, ranks });
     }
     match (export.domain, order) {
         (_, Some(order)) => {
-            write_mesh_ranks(export, order, seats.iter().flatten().map(|(rank, _)| *rank), out)
+            write_mesh_ranks(export, order, assignments.iter().flatten().map(|(rank, _)| *rank), out)
         }
         (Some(domain), None) => write_cell_ranks(export, domain, out),
-        (None, None) => Ok(seats.iter().flatten().try_for_each(|(rank, _)| writeln!(out, "{rank}"))?),
+        (None, None) => Ok(assignments.iter().flatten().try_for_each(|(rank, _)| writeln!(out, "{rank}"))?),
     }
 }
 

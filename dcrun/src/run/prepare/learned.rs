@@ -97,7 +97,7 @@ impl KernelTimingStore {
         let (shape, old) = (shape(topology), arguments(record));
         let arguments = unit.key(old);
         let read = |kernel| dir.as_ref().map_or(Ok(None), |dir| dir.read(kernel));
-        let (found, trouble) = match read(kernel) {
+        let (found, read_error) = match read(kernel) {
             Ok(found) => (found, None),
             Err(error) => (None, Some(error)),
         };
@@ -116,7 +116,7 @@ impl KernelTimingStore {
             shape,
             arguments,
             timings,
-            error: trouble,
+            error: read_error,
             times,
             domain: copy,
             learnable: None,

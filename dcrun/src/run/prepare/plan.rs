@@ -189,9 +189,9 @@ impl<'a> PredictionCores<'a> {
     }
 
     fn slot_allocator(&self) -> SlotAllocator {
-        let mut seats = SlotAllocator::new(&self.spec);
-        self.node_shares.iter().for_each(|part| seats.add_node_share(part));
-        seats
+        let mut allocator = SlotAllocator::new(&self.spec);
+        self.node_shares.iter().for_each(|part| allocator.add_node_share(part));
+        allocator
     }
 
     /// How many subtasks can run at once, if each needs the most cores of any and the mean memory.
@@ -414,8 +414,8 @@ impl PlanSimulation {
     /// out).
     fn run_all(&mut self, work: OrderedSubtasks<'_>, time: impl Fn(SubtaskId) -> u64) {
         let mut ready = self.allocator.new_ready_queue();
-        let part = |seats: &SlotAllocator, subtask: SubtaskId| {
-            seats.resource_class(subtask, work.needs[subtask.index()])
+        let part = |allocator: &SlotAllocator, subtask: SubtaskId| {
+            allocator.resource_class(subtask, work.needs[subtask.index()])
         };
         let at = |place: u32| work.order[place as usize];
         let places: Vec<u32> =

@@ -136,6 +136,9 @@ mod tests {
             ["4000M", "3.91G"]
         );
         assert_eq!(format_size(u64::MAX, 'K', SlurmSizeUnit::LargestExact), "16384P");
-        assert_eq!([65_000, 90_061_000].map(format_padded_clock), ["00:01:05", "1-01:01:01"]);
+        assert_eq!(
+            [65_000, 90_061_000].map(dc_model::format::format_padded_clock),
+            ["00:01:05", "1-01:01:01"]
+        );
     }
 }

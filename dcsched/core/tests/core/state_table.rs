@@ -1,6 +1,5 @@
 //! Checks docs/design/job-states.md against the code: every cell of its two tables is tried.
 
-
 use dc_model::{Attempt, CpuSet, GiveUp, Outcome, Rank, Record, StopReason, SubtaskId};
 use dcsched_core::job::{DurableSubtaskState, JobPhase, SubtaskPhase};
 

@@ -4,7 +4,6 @@
 use super::submission::{self, RawSubmission, SubmissionLimits, ValidatedSubmission};
 use crate::daemon::net::connections::ConnectionId;
 use dc_sys::mailbox::Mailbox;
-use nix::errno::Errno;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{Sender, channel};
 
@@ -35,7 +34,7 @@ pub struct BackgroundValidator {
 
 impl BackgroundValidator {
     /// Starts the thread, which ends when this is dropped.
-    pub fn start() -> Result<Self, Errno> {
+    pub fn start() -> std::io::Result<Self> {
         let (work, works) = channel::<ValidationTask>();
         let done = Mailbox::from_thread("submissions", move |post| {
             for ValidationTask { connection, request, limits, sent, is_resubmission } in works {

@@ -13,7 +13,6 @@ use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::job::JobPhase;
-use nix::errno::Errno;
 use nix::unistd::{Uid, User};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -67,7 +66,7 @@ pub struct AccountingWorker {
 }
 
 impl AccountingWorker {
-    pub fn start(path: PathBuf) -> Result<Self, Errno> {
+    pub fn start(path: PathBuf) -> std::io::Result<Self> {
         let (work, works) = channel();
         let done = Mailbox::from_thread("books", move |post| {
             works.iter().for_each(|work| post.push(run_task(&path, work)))

@@ -56,14 +56,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
         zone: "UTC".into(),
         ..cron::CronEntry::default()
     };
-    let [mut installed, mut owed] = [ByteWriter::new(), ByteWriter::new()];
+    let [mut installed, mut pending] = [ByteWriter::new(), ByteWriter::new()];
     // User 0, in 1970.
     installed.raw(&[0; 12]);
     cron::CronTable { text: "text".into(), entries: ["*/5 1-3 L * fri#2", "@every 90m"].map(entry).into() }
         .encode(&mut installed);
-    owed.u64(JOB);
-    owed.u32(0);
-    owed.bytes(&ResourceRequest::default().to_bytes());
+    pending.u64(JOB);
+    pending.u32(0);
+    pending.bytes(&ResourceRequest::default().to_bytes());
     let closing = |position| {
         AccountingRecord::Closing(vec![AccountingEntry { id: JOB, position, ..AccountingEntry::default() }])
             .encode()
@@ -76,7 +76,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let end = vec![
         closing(1),
         (DONE, Vec::new()),
-        (63, owed.bytes),
+        (63, pending.bytes),
         closing(0),
         (ENDED, Vec::new()),
         AccountingRecord::Booked { count: 1 }.encode(),

@@ -1,7 +1,6 @@
 //! Options, variables, statuses, functions and commands: the manual pages list exactly what the programs
 //! have. Each list is compared in both directions, and differences are named.
 
-
 use dc_integration::{built_path, workspace_root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

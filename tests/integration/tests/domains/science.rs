@@ -1,7 +1,6 @@
 //! The files that scientists have: NetCDF-4, GeoTIFF, raw values, meshes and tables; and results that xarray and GDAL
 //! open. The tests that need those two are in science/test_science.py.
 
-
 use dc_domain::{CellInterpretation, DomainSelection};
 use dc_integration::installation::{Installation, man_page_blocks};
 use dc_integration::{ClusterSpec, TestCluster, TestCommand, TestDir, built_path, workspace_root};

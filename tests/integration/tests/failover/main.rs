@@ -1,5 +1,4 @@
-//! Fail-over between three heads with a real etcd, on virtual hosts. The evidence is what jobs write themselves, the
-//! replies that commands got, and the members' files.
+//! Keeping a site in service: fail-over with etcd, the search for the leader, and alarms.
 
 mod alarms;
 mod leader_search;

@@ -1,6 +1,5 @@
 //! Accounting, recurring jobs, `--notify` and monitoring, in a cluster of two nodes with two cores each.
 
-
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{TestDir, built_path, until};
 use dc_model::cluster::query::accounting::{AccountingEntry, JOBS_PER_PAGE};

@@ -1,6 +1,5 @@
 //! `dcsched backup` and `dcsched restore`, and state directories that were copied back.
 
-
 use dc_integration::{OneHostCluster, built_path, until};
 use nix::sys::signal::{Signal, kill};
 use std::fs;

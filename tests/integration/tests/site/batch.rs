@@ -1,6 +1,5 @@
 //! Batch scripts in a cluster of one user: two nodes with two cores each.
 
-
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{PtySession, TestCommand, built_path, until};
 use serde_json::Value;

@@ -1,6 +1,5 @@
 //! A batch script on hosts without the scheduler: its dcruns reach it with the user's key there.
 
-
 use dc_integration::{ClusterSpec, TestCluster, built_path};
 use std::fs;
 

@@ -1,6 +1,5 @@
 //! The day fields of a table that dccron installs.
 
-
 use dc_integration::OneHostCluster;
 use std::process::Command;
 

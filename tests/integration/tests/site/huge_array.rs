@@ -1,6 +1,5 @@
 //! An array above a limit is refused by its count, before memory is spent on its tasks.
 
-
 use dc_integration::OneHostCluster;
 use nix::sys::resource::{UsageWho, getrusage};
 

@@ -1,7 +1,6 @@
 //! Features, QOS, reservations, licenses, several queues and GPU limits through the real commands. The transcripts in
 //! dcsched/tests/simulation/order have the rules themselves.
 
-
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::until;
 

@@ -1,6 +1,5 @@
 //! sbatch, and what the options of Slurm's headers ask for, in a cluster of two nodes with two cores each.
 
-
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until};
 use nix::sys::signal::{Signal, kill};

@@ -1,6 +1,5 @@
 //! srun, salloc and the environment of scripts, on two nodes with two cores each. `from_slurm` compares more with a real Slurm.
 
-
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until, workspace_root};
 use std::fs;

@@ -1,6 +1,5 @@
 //! dcweb's pages in Chromium. The tests are in browser/test_pages.py.
 
-
 use dc_integration::{TestDir, workspace_root};
 use std::path::Path;
 use std::time::Duration;

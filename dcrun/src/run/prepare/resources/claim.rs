@@ -189,28 +189,28 @@ fn used_cores(spec: &JobSpec) -> (Vec<bool>, CpuSet) {
     });
     let spec = without_memory.as_ref().unwrap_or(spec);
     let needs = &spec.needs;
-    let mut seats = SlotAllocator::new(spec);
+    let mut allocator = SlotAllocator::new(spec);
     let work = OrderedSubtasks { order: &subtasks, needs };
-    let mut ready = seats.new_ready_queue();
-    let part = |seats: &SlotAllocator, place: u32| {
+    let mut ready = allocator.new_ready_queue();
+    let part = |allocator: &SlotAllocator, place: u32| {
         let subtask = subtasks[place as usize];
-        seats.resource_class(subtask, needs[subtask.index()])
+        allocator.resource_class(subtask, needs[subtask.index()])
     };
     let places: Vec<u32> = (0..subtasks.len() as u32).collect();
-    ready.fill(&places, |place| part(&seats, place));
+    ready.fill(&places, |place| part(&allocator, place));
     drop(places);
     let mut used = vec![false; spec.topology.cores.len()];
     let mut cpus = CpuSet::new();
     while let Some(first) = ready.first() {
-        let slot = seats.try_assign_next(&ready, work);
+        let slot = allocator.try_assign_next(&ready, work);
         // A subtask that finds no room is left out.
         let place = slot.as_ref().map_or(first, |slot| slot.position);
-        ready.remove(place, part(&seats, place));
+        ready.remove(place, part(&allocator, place));
         if let Some(SlotAssignment { placement, .. }) = slot {
-            seats.cores_of(&placement).for_each(|core| used[core as usize] = true);
+            allocator.cores_of(&placement).for_each(|core| used[core as usize] = true);
             cpus = cpus.union(&placement.cpus);
         }
-        if used.iter().all(|is_used| *is_used) || !seats.has_free_slot() {
+        if used.iter().all(|is_used| *is_used) || !allocator.has_free_slot() {
             break;
         }
     }

@@ -11,7 +11,7 @@ use dc_model::syntax::shell::quoted;
 
 /// The name of a job's state.
 fn state_name(past: &LoggedJob) -> &'static str {
-    past.progress.map_or("unknown", |standing| standing.state.word())
+    past.progress.map_or("unknown", |progress| progress.state.word())
 }
 
 /// The progress of a cluster's job is logged at its end only.
@@ -20,7 +20,7 @@ fn counts(past: &LoggedJob) -> Option<JobRunProgress> {
 }
 
 fn done_column(past: &LoggedJob) -> String {
-    counts(past).map(|standing| format!("{}/{}", standing.done, standing.total)).unwrap_or_default()
+    counts(past).map(|progress| format!("{}/{}", progress.done, progress.total)).unwrap_or_default()
 }
 
 fn files_column(past: &LoggedJob) -> String {
@@ -56,8 +56,8 @@ pub fn events(jobs: &[LoggedJob]) -> Vec<u8> {
         let event = JsonEvent::Past {
             uuid: &past.uuid,
             state: state_name(past),
-            done: counts(past).map(|standing| standing.done),
-            subtasks_total: counts(past).map(|standing| standing.total),
+            done: counts(past).map(|progress| progress.done),
+            subtasks_total: counts(past).map(|progress| progress.total),
             began_unix_s: past.started_unix_s,
             ended_unix_s: past.ended_unix_s,
             directory: &past.cwd.to_string_lossy(),

@@ -101,7 +101,7 @@ impl RunningAttempts {
             None => self.set_unchained(unchained, subtask, true),
             Some((ahead, _)) => {
                 let is_there = self.update_links(ahead, |ahead| ahead.successor = Some(subtask));
-                assert!(is_there, "a follower's forerunner runs");
+                assert!(is_there, "the predecessor of a prelaunched attempt runs");
             }
         }
     }

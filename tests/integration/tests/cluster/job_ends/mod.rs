@@ -1,6 +1,5 @@
 //! Detached jobs, from submission to the reports after their end: why one failed can be found out later.
 
-
 mod watchers;
 
 use dc_integration::{OneHostCluster, until};

@@ -1,6 +1,5 @@
 //! The alarm command, mail, the rules for Prometheus, and backups that are sent to another host.
 
-
 mod command;
 mod failover;
 mod mail;

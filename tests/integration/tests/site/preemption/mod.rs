@@ -1,7 +1,6 @@
 //! dc-preemption(7), on two hosts of two cores that keep their checkpoints to themselves. The kernels save on request
 //! only, so a start from a step above 0 proves the request.
 
-
 mod in_vain;
 mod one_host;
 mod own_ends;

@@ -1,7 +1,6 @@
 //! dcinfo, dcqueue, dccancel and dcctl with a dcsched and two dcds of one user on this host; and reloading
 //! dc.toml during a job.
 
-
 mod queues;
 
 use dc_integration::{OneHostCluster, built_path, until, workspace_root};

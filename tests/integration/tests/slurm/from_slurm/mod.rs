@@ -1,5 +1,4 @@
 //! What people bring from Slurm: sbatch scripts, and workflow tools that call Slurm's commands.
 
-
 mod scripts;
 mod tools;

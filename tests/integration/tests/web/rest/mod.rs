@@ -1,6 +1,5 @@
 //! dcweb's REST interface, as programs use it.
 
-
 mod cluster;
 mod guard;
 mod local;

@@ -59,8 +59,8 @@ impl<'a> LoadedPackage<'a> {
 }
 
 /// Sums the cells of these cores.
-pub fn cells<'a, 'b: 'a>(seats: impl Iterator<Item = &'a LoadedCore<'b>>) -> u64 {
-    seats.map(|loaded_core| loaded_core.load.cells).sum()
+pub fn cells<'a, 'b: 'a>(cores: impl Iterator<Item = &'a LoadedCore<'b>>) -> u64 {
+    cores.map(|loaded_core| loaded_core.load.cells).sum()
 }
 
 /// Groups a machine's cores, with their loads, by package. `cells_of` returns a subtask's cells.
