@@ -3,7 +3,7 @@
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::result::{Dtype, Layout, ResultReader, ResultStore, ResultWriter};
-use dc_sys::files::Dir;
+use dc_sys::files::OpenDir;
 use std::error::Error;
 use std::path::Path;
 
@@ -26,7 +26,7 @@ impl Wanted {
 }
 
 pub fn open(directory: &Path, job: JobUuid) -> Option<ResultStore> {
-    ResultStore::open(&Dir::open(directory).ok()?, job).ok()
+    ResultStore::open(&OpenDir::open(directory).ok()?, job).ok()
 }
 
 /// A position in the byte stream of a list of results.
@@ -97,7 +97,7 @@ impl<'a> Source<'a> {
     }
 
     fn head(&self) -> [u8; HEAD_BYTES] {
-        let Some(head) = self.reader.as_ref().map(ResultReader::head) else { return [0; HEAD_BYTES] };
+        let Some(head) = self.reader.as_ref().map(ResultReader::format) else { return [0; HEAD_BYTES] };
         let [a, b, c, d] = head.values_per_cell.to_le_bytes();
         [head.dtype as u8, head.layout as u8, 1, 0, a, b, c, d]
     }
