@@ -19,8 +19,7 @@ fn python(test_dir: &TestDir) -> Option<&'static str> {
 }
 
 fn unittest(test_dir: &TestDir, modules: &str) -> Option<TestCommand> {
-    let path =
-        format!("{0}/spool/capi/python:{0}/tests/integration/tests/executor", workspace_root().display());
+    let path = format!("{0}/python:{0}/tests/integration/tests/python/executor", workspace_root().display());
     let ask =
         test_dir.command(python(test_dir)?).args("-m unittest -v").args(modules).env("PYTHONPATH", path);
     // Without compiled modules each worker would take several times as long to start.
@@ -62,7 +61,7 @@ fn python_executor_runs_in_a_slurm_allocation() {
     let Some(slurm) = SlurmCluster::start("the executor", SlurmProctrack::Parents, 2, "") else { return };
     // One executor at a time has the allocation.
     let script = format!(
-        "export NODES=2 PYTHONPATH=$SOURCE/spool/capi/python:$SOURCE/tests/integration/tests/executor
+        "export NODES=2 PYTHONPATH=$SOURCE/python:$SOURCE/tests/integration/tests/python/executor
          salloc -N2 -n4 {python} -m unittest test_beyond"
     );
     slurm.sh(&script).start().finish_within(LONG_DEADLINE).assert_status(0);

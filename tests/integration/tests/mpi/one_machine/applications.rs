@@ -11,7 +11,7 @@ fn run(script: &str, program: &str) {
     }
     let bash = test_dir
         .command("bash")
-        .arg(workspace_root().join("tests/integration/tests/mpi/applications").join(script));
+        .arg(workspace_root().join("tests/integration/tests/mpi/one_machine/applications").join(script));
     print!("{}", bash.start().finish_within(Duration::from_secs(900)).assert_status(0).stdout_text());
     test_dir.assert_no_processes();
 }

@@ -15,7 +15,7 @@ fn check_tool_outcomes(tool: &str, setup: &str) {
     };
     let Some(site) = site else { return };
     let line = format!(
-        "export USER=root PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$SOURCE/tests/integration/tests/from_slurm/tools\n\
+        "export USER=root PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=$SOURCE/tests/integration/tests/slurm/from_slurm/tools\n\
          {setup}\n\"$python\" ${{PYTHONPATH%%:*}}/with_{tool}.py 2>stderr ||\n\
          {{ tail -n 30 logs/*.err .snakemake/slurm_logs/*/* stderr >&2; exit 1; }}"
     );
