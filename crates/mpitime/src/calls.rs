@@ -58,7 +58,7 @@ replace! {
     finalize (): Finalize;
     waits (a): Barrier File_close File_sync Win_complete Win_wait Win_free Win_unlock_all Win_flush_all;
     waits (a b): Wait Comm_dup Win_fence Win_unlock Win_flush Win_lock_all Win_test;
-    waits (a b c): Waitall TestFormat Comm_create Win_start;
+    waits (a b c): Waitall Test Comm_create Win_start;
     waits (a b c d): Waitany Testall Probe Comm_split Win_lock;
     waits (a b c d e): Bcast Waitsome Testany Testsome Iprobe Mprobe Mrecv Comm_split_type File_open File_read_all
         File_write_all;
