@@ -36,7 +36,7 @@ impl AlarmCondition {
     }
 }
 
-/// A condition and its subject, such as a node's name.
+/// Identifies an alarm by its condition and its subject, such as a node's name.
 pub type AlarmKey = (AlarmCondition, String);
 
 /// The result of a health check. A subject without a finding is healthy.
@@ -127,8 +127,8 @@ impl ActiveAlarms {
         self.0.values()
     }
 
-    /// The alarms for the next run of the alarm command: the oldest unreported change, and all with its condition and
-    /// phase.
+    /// Returns the alarms for the next run of the alarm command: the one with the oldest unreported change, and all
+    /// others with the same condition and phase.
     #[must_use]
     pub fn next_report(&self) -> Vec<Alarm> {
         let mut unreported: Vec<_> = self.iter().filter(|alarm| alarm.phase != AlarmPhase::On).collect();
@@ -141,14 +141,14 @@ impl ActiveAlarms {
     }
 }
 
-/// For each alarm, since when the findings have contradicted its phase. Not durable: a new scheduler counts from its
-/// start.
+/// For each alarm, the time since which health checks have contradicted its phase. Not durable: a new scheduler counts
+/// from its start.
 #[derive(Default, Debug)]
 pub struct AlarmHoldTimers(BTreeMap<AlarmKey, Tick>);
 
 impl AlarmHoldTimers {
-    /// Processes the findings of one check. Returns the changed alarms, which the caller journals and passes to
-    /// [`ActiveAlarms::update`].
+    /// Raises and clears alarms from the findings of one health check. Returns the changed alarms, which the caller
+    /// journals and passes to [`ActiveAlarms::update`].
     pub fn check(
         &mut self,
         (now, now_s): (Tick, u64),

@@ -55,8 +55,8 @@ fn ranks_fit_on_nodes(ranks: &[u32], nodes: &[u32], request: &NodeRequest) -> bo
     GangShape { ranks, ..GangShape::default() }.distribute_over(nodes, request).1
 }
 
-/// The most ranks for the gang's node at this index while `left` ranks are unplaced. Ranks are spread evenly over the
-/// requested number of nodes.
+/// The most ranks to place on the gang's node with index `at` while `left` ranks are unplaced. Ranks are spread evenly
+/// over the requested number of nodes.
 pub(crate) fn max_ranks_on_node(request: &NodeRequest, at: usize, left: u32) -> u32 {
     let even = left.div_ceil(request.nodes_min.saturating_sub(at as u32).max(1));
     if request.ranks_per_node > 0 { even.min(request.ranks_per_node) } else { even }

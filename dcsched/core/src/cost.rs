@@ -16,8 +16,8 @@ pub struct SubtaskCost {
 }
 
 impl SubtaskCost {
-    /// `cells / cores` in units of 2^-64. Two different times differ by more than one unit, as cores are
-    /// below 2^32: so their order is exact.
+    /// The subtask's time, `cells / cores`, in units of 2^-64. Two different times differ by more than one unit, as
+    /// cores are below 2^32: so their order is exact.
     fn fixed_point_time(self) -> u128 {
         (u128::from(self.cells) << 64) / u128::from(self.cores.max(1))
     }

@@ -9,8 +9,8 @@ const SLOPE_BITS: u32 = 24;
 /// With this many observations or more, outliers are capped at a multiple of the expected time plus the mean time.
 const OUTLIER_CAP_OBSERVATIONS_MIN: u64 = 8;
 const OUTLIER_FACTOR: u64 = 2;
-/// A line is fitted only if the cells' variance is at least their squared mean over this: a standard
-/// deviation of an eighth of the mean. Cells closer together give only noise for the slope.
+/// A line is fitted only if the variance of the observed cell counts is at least their squared mean divided by this: a
+/// standard deviation of an eighth of the mean. Counts closer together give only noise for the slope.
 const MIN_VARIANCE_DIVISOR: u128 = 64;
 
 /// Predicts a kernel's run time on a node: by a linear fit where the data allow one, else by the mean time per cell.
@@ -20,7 +20,7 @@ pub struct CostModel {
 }
 
 impl From<CostSums> for CostModel {
-    /// Impossible sums count as no observation.
+    /// Restores a cost model from stored sums. Impossible sums give a model without observations.
     fn from(sums: CostSums) -> Self {
         Self { sums: if sums.is_plausible() { sums } else { CostSums::default() } }
     }
@@ -97,7 +97,8 @@ impl CostModel {
         Some(u64::try_from(share).unwrap_or(u64::MAX).max(longest))
     }
 
-    /// The cap for an observed time. Longer times are attributed to the environment.
+    /// The longest run time, in ns, that is recorded for a subtask with this many cells. Longer times are attributed to
+    /// the environment.
     fn outlier_cap_ns(&self, cells: u64) -> u64 {
         if self.sums.weight < OUTLIER_CAP_OBSERVATIONS_MIN * WEIGHT_ONE {
             return u64::MAX;
@@ -107,7 +108,8 @@ impl CostModel {
         expected_ns.saturating_mul(OUTLIER_FACTOR).saturating_add(mean_ns)
     }
 
-    /// Returns `a` in ns and `b` in 2^-24 ns per unit of cells, if both are at least 0 and the cell counts vary enough.
+    /// Fits run time as `a + b · cells`. Returns `a` in ns and `b` in 2^-24 ns per unit of cells, if both are at least
+    /// 0 and the cell counts vary enough.
     fn linear_fit(&self) -> Option<(u128, u128)> {
         let CostSums { x, y, xx, xy, .. } = self.sums;
         let n = u128::from(self.sums.weight);

@@ -4,10 +4,10 @@
 pub const GRANTS_MIN: u32 = 64;
 /// Largest grant window, however slow the disk.
 const GRANTS_MAX: u32 = 4096;
-/// The window covers the launches during this many syncs.
+/// The grant window holds enough grants for the launches during this many disk syncs.
 const SYNCS_AHEAD: u64 = 4;
 
-/// Rates are in launches per this many ns.
+/// Launch rates are counted in launches per this many ns.
 const RATE_PERIOD_NS: u64 = 1_000_000_000_000;
 
 /// The number of grants to keep ahead, computed from a job's launch rate and the disk's sync time.
@@ -30,8 +30,8 @@ fn smooth(old: u64, new: u64) -> u64 {
 }
 
 impl GrantWindow {
-    /// Creates a window that stays at [`GRANTS_MIN`] until the first sync. `group_commit_ns` is the group-commit delay, and
-    /// `slots` the number of ranks that can run at once.
+    /// Creates a grant window that stays at [`GRANT_WINDOW_MIN`] until the first sync. `group_commit_ns` is the
+    /// group-commit delay, and `slots` the number of ranks that can run at once.
     #[must_use]
     pub fn new(group_commit_ns: u64, slots: u32) -> Self {
         Self {

@@ -1,7 +1,7 @@
 //! Decides which host's wall clock to trust. A clock is represented by its offset from the scheduler's monotonic time
 //! axis, so setting a clock shows as a changed offset. docs/design/time-states.md has the table.
 
-/// Clocks that differ by no more than this agree.
+/// Two wall clocks agree if they differ by no more than this many ns.
 pub const CLOCK_TOLERANCE_NS: u64 = 30_000_000_000;
 
 #[must_use]

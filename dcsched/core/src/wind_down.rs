@@ -36,7 +36,7 @@ impl WindDownRankState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WindDownAdvice {
     Continue,
-    /// Start no subtask that takes longer than this.
+    /// Start no subtask that takes longer than this many ns.
     Horizon(u64),
     /// Stop: all further work would be lost.
     Stop,
@@ -64,7 +64,8 @@ impl WindDownPlanner {
         self.ranks.remove(&rank);
     }
 
-    /// Records a rank's report: its attempt's checkpoint count, and that `done` of its `cells` are done.
+    /// Records a rank's progress report: how many checkpoints its attempt has written, and that `done` of its `cells`
+    /// are computed.
     pub fn on_report(&mut self, now: Tick, rank: Rank, checkpoints: u32, (done, cells): (u64, u64)) {
         let Some(progress) = self.ranks.get_mut(&rank) else { return };
         if checkpoints > progress.checkpoints {
@@ -96,7 +97,8 @@ impl WindDownPlanner {
         self.ranks.values().all(|progress| !progress.is_checkpoint_pending)
     }
 
-    /// Returns what to do now, given that ranks may compute until `deadline`.
+    /// Decides whether a run near its time limit should continue, start only short subtasks, or stop. Ranks may compute
+    /// until `deadline`.
     #[must_use]
     pub fn advise(&self, now: Tick, deadline: Tick) -> WindDownAdvice {
         let left = deadline.saturating_sub(now);

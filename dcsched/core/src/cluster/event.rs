@@ -51,7 +51,8 @@ pub enum DecodedSubmission {
 }
 
 impl DecodedSubmission {
-    /// Slow for a job with many subtasks.
+    /// Wraps a job's spec, and creates the state machine if the job is large. That is slow for a job with many
+    /// subtasks.
     #[must_use]
     pub fn from_spec(spec: JobSpec) -> Self {
         if is_large_job(spec.needs.len()) {
@@ -96,7 +97,7 @@ pub enum ClusterEvent {
         /// The time since `last` is estimated from this host's time of day.
         is_guessed: bool,
     },
-    /// A connected node booted at this time.
+    /// A connected node reports when it booted.
     Booted {
         node: NodeId,
         at: dc_model::Tick,
@@ -111,7 +112,8 @@ pub enum ClusterEvent {
     Durable {
         seq: u64,
     },
-    /// The disk has become full, or has space again. A full disk only takes job ends and cancels.
+    /// The scheduler's disk has become full, or has space again. On a full disk only job ends and cancels are
+    /// journalled.
     DiskSpace {
         has_space: bool,
     },
@@ -204,14 +206,14 @@ pub enum ClusterEvent {
         job: JobId,
         change: Box<Change>,
     },
-    /// Counts of checkpoints that ranks have written, for the choice of preemption victims.
+    /// Reports how many checkpoints a job's ranks have written, for the choice of preemption victims.
     Checkpoints {
         job: JobId,
         progress: Vec<dc_model::cluster::RankProgress>,
-        /// The kernel asks whether checkpoints are due.
+        /// Whether the job's kernel polls dc to learn when a checkpoint is due.
         polls_for_checkpoints: bool,
     },
-    /// The journal's times are CLOCK_BOOTTIME of this boot plus an offset.
+    /// Sets the journal's time axis: its times are CLOCK_BOOTTIME of this boot plus an offset.
     TimeAxis {
         boot: [u8; 16],
         offset_ns: u64,
@@ -226,7 +228,7 @@ pub enum ClusterEvent {
         job: JobId,
         subtasks: Vec<SubtaskId>,
     },
-    /// A job's merge has failed, and refuses these results.
+    /// A job's merge has failed and rejects the results of these subtasks.
     ResultsRefused {
         job: JobId,
         subtasks: Vec<SubtaskId>,
@@ -252,7 +254,8 @@ pub enum ClusterEvent {
 /// What the cluster's state machine asks the daemon to do, in this order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterAction {
-    /// The end of a script that an earlier event has reported. Its records follow.
+    /// Announces the deferred end of a job script, which an earlier event has reported. The journal records of that end
+    /// follow.
     DeferredEnd {
         usage: dc_model::wire::AttemptUsage,
         outcome: dc_model::Outcome,
@@ -340,7 +343,7 @@ pub enum ClusterAction {
         /// Restart only from sets of checkpoints older than this.
         before: Option<Restart>,
     },
-    /// Signal this attempt, SIGKILL after the grace.
+    /// Send a signal to an attempt, and SIGKILL after the grace period.
     Stop {
         node: NodeId,
         job: JobUuid,
@@ -348,7 +351,7 @@ pub enum ClusterAction {
         attempt: Attempt,
         signal: u8,
     },
-    /// There is no further subtask for the process of this attempt.
+    /// Tell the persistent worker that runs this attempt that there is no further subtask for it.
     DismissWorker {
         node: NodeId,
         job: JobUuid,
@@ -363,7 +366,7 @@ pub enum ClusterAction {
         attempt: Attempt,
         within_ns: u64,
     },
-    /// A starter's reports up to this number are on disk, or need not be.
+    /// Acknowledge a starter's reports up to this number: they are on disk, or need not be.
     Acknowledge {
         node: NodeId,
         job: JobUuid,

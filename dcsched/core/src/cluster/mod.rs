@@ -71,8 +71,8 @@ pub struct ClusterConfig {
     pub drift_permille: u32,
     /// Extra time after a lease and its drift before a lost node's work is reassigned, in ns.
     pub lease_margin_ns: u64,
-    /// After this silence in ns, or a lease if that is shorter, a node may be down, and its jobs' time limits are
-    /// deferred.
+    /// After a node has been silent for this many ns, or for a lease if that is shorter, it may be down, and its jobs'
+    /// time limits are deferred.
     pub silence_ns: u64,
     /// All nodes may be suspended together: while all are silent, none is lost.
     pub is_suspendable: bool,
@@ -119,14 +119,15 @@ pub struct Cluster {
     seq: u64,
     durable_seq: u64,
     sync_requested_seq: u64,
-    /// A record that is not yet durable, and since when. Measures the duration of a sync.
+    /// The sequence number of a journal record that is not yet durable, and since when it waits. Used to measure the
+    /// duration of a sync.
     sync_in_flight: Option<(u64, Tick)>,
     /// Duration of the last sync, in ns.
     last_sync_ns: u64,
     /// False while the disk is so full that only job ends and cancels are journalled.
     has_disk_space: bool,
     has_started: bool,
-    /// Boxed, because rising keys leave the nodes of a map half empty.
+    /// The live state of each job. Boxed, because rising keys leave the nodes of a map half empty.
     jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
@@ -153,13 +154,13 @@ pub struct Cluster {
     shorten_record: Option<ShortenRecordFn>,
     /// Free capacity or demand changed since the last scheduling pass.
     needs_pass: bool,
-    /// Nodes that may still run what was launched before the restart.
+    /// Nodes that may still run attempts launched before the scheduler's restart.
     unreported_nodes: BTreeSet<NodeId>,
-    /// Jobs with attempts that are unaccounted for since the restart.
+    /// Jobs with attempts that are unaccounted for since the scheduler's restart.
     unreconciled_jobs: BTreeSet<JobId>,
     /// Scripts that may have to move to other nodes.
     scripts_to_check: BTreeSet<JobId>,
-    /// Set while an end report is handled: the latest end among the attempts of that job.
+    /// While a report of ended attempts is handled: the latest end time among the attempts of its job.
     reported_end: Option<Tick>,
     /// Jobs with a deadline, ordered by [`LiveJob::next_deadline`].
     job_deadlines: BTreeSet<(Tick, JobId)>,

@@ -7,7 +7,7 @@ use dc_model::CpuBind;
 use std::cmp::Ordering;
 
 impl UnitGroupLoad {
-    /// Compares running cells per core, after adding `more` to each side.
+    /// Compares two groups of cores by their running cells per core, after adding the load `more` to each.
     fn cmp_load(&self, other: &Self, more: u128) -> Ordering {
         let crossed =
             |a: &Self, b: &Self| a.load.saturating_add(more).saturating_mul(u128::from(b.units.max(1)));
@@ -16,7 +16,7 @@ impl UnitGroupLoad {
 }
 
 impl CorePool {
-    /// Chooses units for a need, and the memory that goes with them.
+    /// Chooses the cores or hardware threads for a subtask, and the memory that goes with them.
     pub(super) fn choose_units(
         &self,
         need: SubtaskNeed,
@@ -76,7 +76,7 @@ impl CorePool {
         self.choose_among(need, hint, &|unit| unit.domain == domain as usize && is_available(unit))
     }
 
-    /// Chooses units among those that the predicate accepts.
+    /// Chooses a subtask's cores or hardware threads among those that `is_available` accepts.
     fn choose_among(
         &self,
         need: SubtaskNeed,
@@ -131,7 +131,7 @@ impl CorePool {
         best.map(|(index, _)| index)
     }
 
-    /// The lowest occupancy such that `wanted` available units are at or below it.
+    /// The lowest occupancy level at or below which there are `wanted` available cores or hardware threads.
     fn occupancy_needed(
         &self,
         wanted: u32,
@@ -143,7 +143,7 @@ impl CorePool {
         Some(*levels.select_nth_unstable(at).1)
     }
 
-    /// The least occupied available units, lowest numbers first.
+    /// Chooses the `wanted` least occupied of the available cores or hardware threads, preferring the lowest numbers.
     fn lowest_numbered_units(
         &self,
         wanted: u32,
@@ -161,7 +161,8 @@ impl CorePool {
         Some(units)
     }
 
-    /// Chooses `wanted` available units: all below `level`, and the rest from those at it.
+    /// Chooses `wanted` available cores or hardware threads: all whose occupancy is below `level`, and the rest from
+    /// those at that level.
     fn least_loaded_units(
         &self,
         cells: u64,
@@ -224,7 +225,7 @@ impl CorePool {
         groups
     }
 
-    /// Compares domains by their cells per core after adding `cells`; ties by index.
+    /// Compares two NUMA domains by their cells per core after adding `cells`; ties by index.
     fn cmp_domains(&self, a: usize, b: usize, cells: u64) -> Ordering {
         self.domains[a].usage.cmp_load(&self.domains[b].usage, load_per_core(cells, 1)).then(a.cmp(&b))
     }

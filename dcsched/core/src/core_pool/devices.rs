@@ -5,7 +5,7 @@ use dc_model::{GresCounts, GresDevice};
 
 #[derive(Clone, Debug)]
 pub(super) struct PoolDevices {
-    /// The request of each rank.
+    /// The devices that each rank requests.
     per_rank: GresCounts,
     free: Vec<GresDevice>,
     /// How many ranks the devices suffice for.
@@ -35,7 +35,7 @@ impl CorePool {
         self.devices.as_ref().map_or(u32::MAX, |devices| devices.slots)
     }
 
-    /// All domains, those with the most free devices first; none if no device has a domain.
+    /// Returns all NUMA domains, those with the most free devices first; empty if no device belongs to a domain.
     pub(super) fn domains_by_devices(&self) -> Vec<u32> {
         let homes = self
             .devices

@@ -23,7 +23,8 @@ pub(super) struct PoolMemory {
 }
 
 impl PoolMemory {
-    /// Starts with all memory free. No domain gets more than the node's limit.
+    /// Creates the memory accounts of a node and its NUMA domains, with all memory free. No domain gets more than the
+    /// node's limit.
     pub fn new(topology: &Topology, domains: usize, max_bytes: Option<u64>) -> Self {
         let bytes = |domain: usize| topology.numa.get(domain).map_or(0, |numa| numa.memory_bytes);
         let sum = (0..domains).fold(0u64, |sum, domain| sum.saturating_add(bytes(domain)));

@@ -38,13 +38,13 @@ pub enum PlacementShortage {
     Memory,
 }
 
-/// The chosen units, and the memory taken from each NUMA domain.
+/// The cores or hardware threads chosen for a launch, and the memory taken from each NUMA domain.
 type UnitsAndMemory = (Vec<u32>, Vec<(u32, u64)>);
 
 /// Where a launch prefers to be placed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlacementHint<'a> {
-    /// Exactly these cores (or threads).
+    /// Place the launch on exactly these cores (or hardware threads).
     pub units: Option<&'a [u32]>,
     /// Use the lowest cores of the first of these NUMA domains with capacity. If empty, choose by cost.
     pub domains: &'a [u32],
@@ -59,9 +59,9 @@ pub struct CorePool {
     ranks_per_core: u32,
     /// The allocation units: cores, or hardware threads.
     units: Vec<CpuUnit>,
-    /// Ranks on each core, by [`Topology::cores`].
+    /// The number of ranks on each core, indexed like [`Topology::cores`].
     ranks_of_cores: Vec<u32>,
-    /// Units that share an L3 and a NUMA domain.
+    /// The size and load of each group of units that share an L3 cache and a NUMA domain.
     cache_groups: Vec<UnitGroupLoad>,
     domains: Vec<PoolNumaDomain>,
     /// All CPUs of each package, where ranks are bound to those.
@@ -183,7 +183,7 @@ impl CorePool {
         self
     }
 
-    /// The pool's cores, or hardware threads if ranks are bound to those. No launch can have more.
+    /// The number of the pool's cores, or of its hardware threads if ranks are bound to those. No launch can have more.
     #[must_use]
     pub fn cores(&self) -> u32 {
         self.unit_count
@@ -201,7 +201,7 @@ impl CorePool {
         self.running_cells
     }
 
-    /// How many ranks with such a need can run at once if nothing else runs.
+    /// How many ranks that each need these cores and memory can run at once if nothing else runs.
     #[must_use]
     pub fn max_concurrent_ranks(&self, need: SubtaskNeed) -> u32 {
         let (count, wanted) = (self.cores(), need.cores.max(1));
@@ -255,7 +255,8 @@ impl CorePool {
         self.best_single_domain(need).is_none()
     }
 
-    /// The NUMA domain that could meet the need alone if idle. Among several, the one with the most free memory.
+    /// The NUMA domain that could hold a subtask's cores and memory alone if it were idle. Among several, the one with
+    /// the most free memory.
     #[must_use]
     pub fn best_single_domain(&self, need: SubtaskNeed) -> Option<u32> {
         let can = |domain: &u32| {
@@ -272,13 +273,13 @@ impl CorePool {
         (self.memory.capacity_bytes(domain), self.domains[domain as usize].usage.units)
     }
 
-    /// The domain of a placement's first core.
+    /// The NUMA domain of a placement's first core.
     #[must_use]
     pub fn domain_of(&self, placement: &RankPlacement) -> u32 {
         placement.cores.first().map_or(0, |index| self.units[*index as usize].domain as u32)
     }
 
-    /// How many of a placement's cores are in a domain.
+    /// How many of a placement's cores are in a NUMA domain.
     #[must_use]
     pub fn cores_in(&self, placement: &RankPlacement, domain: u32) -> u32 {
         let is_in = |index: &&u32| self.units[**index as usize].domain == domain as usize;
@@ -357,7 +358,7 @@ impl CorePool {
         self.free_devices(&placement.devices);
     }
 
-    /// Checks the explicitly requested units, and finds memory for them.
+    /// Checks that the cores or hardware threads that a launch names are available, and finds memory for them.
     fn choose_exact_units(
         &self,
         units: &[u32],
@@ -370,7 +371,7 @@ impl CorePool {
         Ok((units.to_vec(), memory))
     }
 
-    /// The domains of these units, and how many are in each.
+    /// The NUMA domains of these cores or hardware threads, each with how many of them it has.
     fn domains_of(&self, units: &[u32]) -> Vec<(u32, u32)> {
         let mut counts: BTreeMap<u32, u32> = BTreeMap::new();
         for index in units {
@@ -391,7 +392,7 @@ impl CorePool {
     }
 }
 
-/// The load on each of `cores` cores by this many cells, in units of 2^-20 cells.
+/// The load per core when this many cells are spread over `cores` cores, in units of 2^-20 cells.
 fn load_per_core(cells: u64, cores: u32) -> u128 {
     (u128::from(cells) << 20) / u128::from(cores.max(1))
 }

@@ -20,7 +20,7 @@ pub struct RankPlacement {
     /// The CPUs of the node share, if the rank is unbound.
     pub allowed_cpus: CpuSet,
     pub devices: Vec<GresDevice>,
-    /// The time limit in seconds, if longer than the user's.
+    /// The attempt's time limit in seconds, if dc has raised it above the user's.
     pub time_s: u32,
     /// How many threads the rank can run with a core each (a hardware thread each, if bound to those).
     pub threads: u32,
@@ -44,7 +44,7 @@ impl RankPlacement {
 }
 
 impl CorePool {
-    /// Makes the placement of a launch on these units.
+    /// Builds the placement of a launch on these cores or hardware threads, with the CPUs that it is bound to.
     pub(super) fn build_placement(
         &self,
         units: Vec<u32>,

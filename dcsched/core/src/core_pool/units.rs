@@ -18,7 +18,8 @@ pub(super) struct CpuUnit {
     pub is_released: bool,
 }
 
-/// A unit's rank count, then its use by other jobs. The lowest is allocated first.
+/// How occupied a core or hardware thread is: its rank count, then its use by other jobs. The lowest is allocated
+/// first.
 pub(super) type UnitOccupancy = (u32, u32);
 
 impl CpuUnit {
@@ -31,7 +32,8 @@ fn is_by_thread(bind: &CpuBind) -> bool {
     matches!(bind, CpuBind::Thread | CpuBind::Fixed(_))
 }
 
-/// The units of one core, by their CPUs.
+/// Splits a core into allocation units, each given by its CPUs: the whole core, or its hardware threads if ranks are
+/// bound to those.
 pub(super) fn units_of_core(core: &CpuCore, bind: &CpuBind) -> Vec<CpuSet> {
     if is_by_thread(bind) {
         core.cpus.iter().map(|cpu| CpuSet::from_iter([cpu])).collect()

@@ -10,7 +10,7 @@ use dc_model::cost::KernelMeasurements;
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
-/// Constraints on a split, besides its number of blocks.
+/// Constraints on how a domain is split into blocks, besides their number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SplitConstraints {
     /// The number of blocks that run at a time.
@@ -19,17 +19,19 @@ pub struct SplitConstraints {
     pub area_max: Option<u64>,
 }
 
-/// The last run's blocks are kept unless others are predicted to be faster by this, in thousandths.
+/// The last run's blocks are kept unless their predicted time exceeds that of the best new split by this ratio, in
+/// thousandths.
 const KEEP_LAST_SPLIT_PERMILLE: u128 = 1010;
 /// The equal-cell split is kept unless another is predicted to be faster by this ratio, in thousandths.
 const KEEP_PLAIN_SPLIT_PERMILLE: u128 = 1030;
 /// The last split with moved cuts is used unless a new split is predicted to be faster by this ratio, in thousandths.
 const KEEP_ADJUSTED_SPLIT_PERMILLE: u128 = 1050;
-/// A last split that is slower than this ratio is not adjusted: its cuts would move too far and distort the blocks.
+/// The last run's split is not adjusted if it is slower than a new one by more than this ratio, in thousandths: its
+/// cuts would move too far and distort the blocks.
 const ADJUSTABLE_SPLIT_PERMILLE: u128 = 1600;
 
-/// Returns as many blocks as `plain` has, of equal predicted time, in the order of their cuts. Returns `None` if
-/// `plain` is as good.
+/// Splits the domain by the cost field into blocks of equal predicted time, as many as the equal-cell split `plain`
+/// has, in the order of their cuts. Returns `None` if `plain` is as good.
 #[must_use]
 pub fn split_by_cost_field(
     measurements: &KernelMeasurements,

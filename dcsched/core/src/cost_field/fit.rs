@@ -18,9 +18,9 @@ const STARTUP_FRACTION: f64 = 0.03;
 
 pub(super) struct FittedCostField {
     pub field: CostField,
-    /// The time of a rank without cells.
+    /// The start-up time of a rank, in ns: what it would take without any cells.
     pub start_ns: u64,
-    /// Whether no field explains all runs.
+    /// Whether the runs contradict each other, so that no cost field explains all of them.
     pub is_contradictory: bool,
 }
 

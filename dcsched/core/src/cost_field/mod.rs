@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 /// The largest grid that gets a cost field, in cells. Splitting by the field takes about 3 bytes per cell.
 pub const COST_FIELD_CELLS_MAX: u64 = 1 << 28;
 
-/// Adds a run's timings to the measurements, and refits the field if it does not explain them.
+/// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them.
 pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mut run: Vec<RankTiming>) {
     let verdict = noise::assess_run(measurements, domain, &mut run);
     measurements.add_run(run);
@@ -57,7 +57,8 @@ pub fn predict_block_times(
     })
 }
 
-/// The domain with each weight multiplied by the field, and scaled to 16 bits. The same cells are effective.
+/// Returns the domain with each cell's weight multiplied by the cost field, and scaled to 16 bits. The same cells are
+/// effective.
 #[must_use]
 pub fn weighted_domain(domain: &Domain, field: Option<&CostField>) -> Option<Domain> {
     if domain.full_block().area() > COST_FIELD_CELLS_MAX {
@@ -96,7 +97,7 @@ impl<'a> BlockTimeEstimator<'a> {
         (cost > 0.0).then(|| Self { start_ns, unit_ns: (ns - start_ns * count) / cost, ..unit })
     }
 
-    /// The time of a rank with these blocks.
+    /// Estimates the time in ns of a rank that computes these blocks.
     fn estimate_ns(&self, blocks: &[GridBlock]) -> f64 {
         let cost = |block: &GridBlock| match self.field {
             Some(field) => split_by_tiles(*block, field.tile_size)
@@ -108,7 +109,7 @@ impl<'a> BlockTimeEstimator<'a> {
     }
 }
 
-/// The parts of a block in each tile that it touches.
+/// Splits a block into its parts in each tile of the cost field that it touches.
 fn split_by_tiles(block: GridBlock, (width, height): (u32, u32)) -> impl Iterator<Item = GridBlock> {
     let spans = |from: u32, to: u32, step: u32| {
         let step = step.max(1);

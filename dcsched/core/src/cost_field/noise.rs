@@ -6,7 +6,7 @@ use dc_model::GridBlock;
 use dc_model::cost::{KernelMeasurements, RankTiming};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bounds of the noise of a time, as the standard deviation of its logarithm.
+/// Lower and upper bound for the noise of a measured time, as the standard deviation of its logarithm.
 const NOISE_BOUNDS: (f64, f64) = (0.01, 0.2);
 /// With fewer timings than this, noise cannot be estimated and [`NOISE_ASSUMED`] is used.
 const NOISE_SAMPLES_MIN: usize = 16;
@@ -15,12 +15,13 @@ const NOISE_ASSUMED: f64 = 0.04;
 const CORE_SLOWDOWN_MAX: f64 = 3.5;
 
 pub(super) struct RunNoiseVerdict {
-    /// Whether the field may stay as it is.
+    /// Whether noise and slow cores explain the run, so that the cost field may stay as it is.
     pub is_explained: bool,
     pub noise: f64,
 }
 
-/// Marks the times that may come from a slow core as doubted.
+/// Compares a run with the cost field: estimates its noise, decides whether the field explains it, and marks the
+/// timings that may come from a slow core.
 pub(super) fn assess_run(
     measurements: &KernelMeasurements,
     domain: &Domain,
@@ -74,7 +75,8 @@ pub(super) fn assess_run(
     RunNoiseVerdict { is_explained, noise }
 }
 
-/// Returns the indices of the slowest core's timings, if all exceed the limit. An unbound rank counts as its own core.
+/// Returns the indices of the slowest core's timings, if the `excess` over the prediction is above `limit` for all of
+/// them. An unbound rank counts as its own core.
 fn slow_core_timings(run: &[RankTiming], excess: &[f64], limit: f64) -> BTreeSet<usize> {
     let mut cores: BTreeMap<(u64, usize), BTreeSet<usize>> = BTreeMap::new();
     for (i, timing) in run.iter().enumerate() {
@@ -113,7 +115,7 @@ fn noise_between_runs(last: &[RankTiming], run: &[RankTiming]) -> Option<f64> {
     Some(quantile(&mut sizes, 2).max(few) / 0.675)
 }
 
-/// For each timing, the timings of adjacent blocks, found on a raster of 16 points per block.
+/// For each timing of a run, the indices of the timings of adjacent blocks, found on a raster of 16 points per block.
 fn neighbours(domain: &Domain, run: &[RankTiming]) -> Vec<BTreeSet<usize>> {
     let side = 4 * (run.len().isqrt() + 1);
     let point =

@@ -4,7 +4,7 @@
 //! the field is already steep (iteratively reweighted least squares), so that edges become sharp and gentle slopes stay
 //! gentle.
 
-/// A step changes no logarithm by more than this.
+/// The most that one solver step may change the logarithm of a cost.
 const LOG_STEP_MAX: f64 = 0.7;
 /// Damps changes of the start-up cost, which has no neighbour to constrain it.
 const STARTUP_DAMPING: f64 = 10.0;
@@ -13,9 +13,10 @@ const STARTUP_DAMPING: f64 = 10.0;
 pub(super) struct CostFieldPrior {
     /// The weight of the smoothness penalty relative to the residuals of the times.
     pub stiffness: f64,
-    /// A slope is steep from this change of the logarithm over the whole grid.
+    /// A slope of the cost field counts as steep if, over the whole grid, it would change the logarithm of the cost by
+    /// this much or more.
     pub steep: f64,
-    /// A steep slope is penalised by this power of it; 2 gives a smooth field.
+    /// The exponent with which a steep slope of the cost field is penalised; 2 gives a smooth field.
     pub power: f64,
     pub rounds: u32,
     /// Iterations of conjugate gradients in a round.
@@ -29,7 +30,7 @@ impl CostFieldPrior {
     }
 }
 
-/// A measured time: the sum of some unknown costs, times a factor of its run.
+/// One equation of the cost field fit: a measured time equals the sum of some unknown costs, times a factor of its run.
 pub(super) struct TimingEquation {
     pub run: usize,
     /// Indices of unknowns, each with its coefficient. The last is the start-up cost.
@@ -53,7 +54,7 @@ struct SmoothnessWeights {
 }
 
 impl SmoothnessWeights {
-    /// Sets `out` to the gradient of the penalty at `values`.
+    /// Sets `out` to the gradient of the smoothness penalty at `values`.
     fn penalty_gradient(&self, values: &[f64], out: &mut [f64]) {
         out.fill(0.0);
         for (ties, step) in [(&self.right, 1), (&self.down, self.columns)] {
@@ -67,7 +68,8 @@ impl SmoothnessWeights {
 }
 
 impl CostFitProblem {
-    /// Improves `log_costs`. Returns the root mean square of the logarithms of measured over fitted times.
+    /// Fits the tiles' costs to the measured times, starting from the current `log_costs`. Returns the root mean square
+    /// of the logarithms of measured over fitted times.
     pub fn solve(&mut self, prior: &CostFieldPrior, noise: f64) -> f64 {
         for _ in 0..prior.rounds {
             let step = self.gauss_newton_step(prior, noise);
@@ -81,7 +83,8 @@ impl CostFitProblem {
         (dot(&residuals, &residuals) / residuals.len().max(1) as f64).sqrt()
     }
 
-    /// For each equation: the share of each unknown in its time, and its residual.
+    /// Linearises the fit at the current costs. Returns for each equation the share of each unknown in its time, and
+    /// its residual.
     fn linearised(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
         let costs: Vec<f64> = self.log_costs.iter().map(|log| log.exp()).collect();
         let of_row = |row: &TimingEquation| {
@@ -94,7 +97,7 @@ impl CostFitProblem {
         (shares, residuals)
     }
 
-    /// Removes each run's mean: runs may differ by any factor.
+    /// Subtracts from each equation's value the mean of its run, because runs may differ by any factor.
     fn centre(&self, values: &mut [f64]) {
         let mut sums = vec![(0.0, 0.0); self.runs];
         for (row, value) in self.rows.iter().zip(&*values) {
@@ -173,7 +176,7 @@ impl CostFitProblem {
     }
 }
 
-/// The mean of each value and the eight around it.
+/// Blurs a grid of values: each becomes the mean of itself and the eight around it.
 fn blurred(values: &[f64], columns: usize) -> Vec<f64> {
     let around = |at: usize, end: usize| at.saturating_sub(1)..end.min(at + 2);
     let mean = |i: usize| {

@@ -3,7 +3,8 @@
 use super::FailoverTiming;
 use dc_model::Tick;
 
-/// After this many takeover times without contact to the nodes, isolated members may try again.
+/// After the leader has had no contact to the nodes for this many takeover times, members that resigned as isolated may
+/// try leading again.
 const ISOLATION_RETRY_TAKEOVERS: u64 = 200;
 
 /// The leader's right to act. A standby takes over only a full takeover time after it saw the last commit, which is
@@ -21,7 +22,8 @@ impl LeaderLease {
         Self { timing, sent }
     }
 
-    /// Extends the lease. `sent` is the time of the commit's first try, since that try may be the one that was applied.
+    /// Extends the leader's lease after a commit was confirmed. `sent` is the time of the commit's first try, since
+    /// that try may be the one that was applied.
     pub fn on_confirmed(&mut self, sent: Tick) {
         self.sent = self.sent.max(sent);
     }
@@ -61,7 +63,8 @@ impl IsolationDetector {
         silence_ns > if is_registered { timing.lease_ns() } else { 2 * timing.takeover_ns }
     }
 
-    /// Decides from the numbers of responsive and silent nodes. Called once per heartbeat.
+    /// Decides from the numbers of responsive and silent nodes whether the leader stays or hands over. Called once per
+    /// heartbeat.
     pub fn on_node_counts<'a>(
         &mut self,
         now: Tick,

@@ -27,14 +27,14 @@ impl FailoverTiming {
         self.takeover_ns / 6
     }
 
-    /// How long a confirmed commit lets the leader act. The rest of the takeover time allows for clock drift and one
-    /// turn of the event loop.
+    /// How long a confirmed commit to the shared log lets the leader act, in ns. The rest of the takeover time allows
+    /// for clock drift and one turn of the event loop.
     #[must_use]
     pub fn lease_ns(self) -> u64 {
         self.takeover_ns / 3 * 2
     }
 
-    /// The time between two reads of a standby that has caught up.
+    /// The time between two reads of the shared log by a standby that has caught up, in ns.
     #[must_use]
     pub fn poll_ns(self) -> u64 {
         self.takeover_ns / 30
@@ -69,7 +69,8 @@ pub enum LeaderTerm {
     Ended,
 }
 
-/// The shared value that every commit replaces: the current leader and the end of the log.
+/// The head of the shared fail-over log, which every commit replaces: it names the current leader and the end of the
+/// log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogHead {
     pub cluster: [u8; 16],
@@ -96,7 +97,7 @@ impl LogHead {
     }
 }
 
-/// The part of the journal in one commit. Its records all belong to the epoch of its end.
+/// The range of journal records in one commit to the shared log. They all belong to the epoch of its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommitSpan {
     pub before: JournalPosition,

@@ -5,9 +5,9 @@ use super::{FailoverMemberReport, LogHead, LogPoint};
 /// Retention limits of the shared log, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogRetentionLimits {
-    /// Bytes deleted at once; more would stall the store.
+    /// How many bytes of the log are deleted at once; more would stall the store.
     pub step_bytes: u64,
-    /// Bytes always retained, for a new member between its backup and its start.
+    /// How many bytes of the log are always retained, for a new member between its backup and its start.
     pub retained_bytes_min: u64,
     /// The most bytes retained for a lagging member.
     pub lag_bytes_max: u64,
@@ -20,7 +20,7 @@ impl LogRetentionLimits {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogRetentionPlan {
-    /// The ends of the retained deletion steps, oldest first. Stored beside the log.
+    /// The log positions that end the chunks still to be deleted, oldest first. Stored beside the log.
     pub steps: Vec<LogPoint>,
     /// All entries up to this record are to be deleted.
     pub delete_through: Option<u64>,

@@ -16,13 +16,14 @@ pub struct LocalJournalState {
 }
 
 impl LocalJournalState {
-    /// Compares the run id too: after a rollback of the log, two leaders may have used the same epoch.
+    /// Whether the local journal ends in this epoch. Compares the run id too: after a rollback of the log, two leaders
+    /// may have used the same epoch.
     fn is_in_epoch(self, epoch: u32, run_id: u64) -> bool {
         self.position.epoch == epoch && (self.run_id == run_id || self.run_id == 0 || run_id == 0)
     }
 }
 
-/// Why a state directory cannot follow the log.
+/// Why a standby cannot follow the shared log with its state directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StandbyFault {
     /// The store has lost the log.
@@ -42,10 +43,10 @@ pub enum StandbyFault {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StandbyStep {
-    /// Apply the next entries.
+    /// Read the next entries of the shared log and apply them.
     Read,
     Wait,
-    /// Replace the log head that was read, if any, by [`Standby::claim`].
+    /// Take the leadership: replace the log head that was read, if any, by the one from [`Standby::claim_leadership`].
     Claim,
     Stop(StandbyFault),
 }
@@ -62,7 +63,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// `run_id` is a random number above 0.
+    /// Creates a standby that has not read the shared log yet. `run_id` is a random number above 0.
     #[must_use]
     pub fn new(name: String, run_id: u64, timing: FailoverTiming) -> Self {
         Self { name, run_id, timing, last_head: None, first_commits: 0 }

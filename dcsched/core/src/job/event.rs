@@ -69,7 +69,7 @@ pub enum JobEvent {
         /// The part of the run time that a gang's rank spent outside MPI, in ns; 0 if not measured.
         worked_ns: u64,
     },
-    /// The run ends after this time: subtasks that are predicted to take longer do not start.
+    /// The job's run ends in `left_ns`: subtasks that are predicted to take longer do not start.
     Horizon {
         left_ns: u64,
     },
@@ -152,7 +152,7 @@ pub enum JobEvent {
         attempt: Attempt,
         node: u32,
     },
-    /// The launch of a gang's ranks has never reached this node.
+    /// Repeat the launch of a gang's ranks on this node, which the first order has never reached.
     Relaunch {
         node: u32,
     },
@@ -168,8 +168,7 @@ pub enum JobEvent {
     ResultsLost {
         subtasks: Vec<SubtaskId>,
     },
-    /// The merge has ended because it refuses committed results: their subtasks are computed again by the
-    /// next run.
+    /// The merge has ended because it rejects committed results: their subtasks are computed again by the next run.
     ResultsRefused {
         /// The subtasks of those results; at least one.
         subtasks: Vec<SubtaskId>,
@@ -229,7 +228,7 @@ pub enum JobAction {
         node_share: u32,
         signal: u8,
     },
-    /// The answer to [`JobEvent::NextRequested`] if no subtask follows.
+    /// Tell a persistent worker that no further subtask follows, in answer to [`JobEvent::NextRequested`].
     DismissWorker {
         subtask: SubtaskId,
         attempt: Attempt,

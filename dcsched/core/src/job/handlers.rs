@@ -1,11 +1,11 @@
-//! A job's main event handlers. They change the durable state only through `commit`.
+//! A job's main event handlers. They change the durable state only through `commit_record`.
 
 use super::event::JobAction;
 use super::state::durable::JobPhase;
 use super::{DurableSubtaskState, Job, RunningAttempt};
 use dc_model::{Attempt, GiveUp, Outcome, Record, Restart, ResultMeta, StopReason, SubtaskId, exit};
 
-/// Starters that may be lost in a row, without a successful subtask in between, before the job stops.
+/// How many starters may be lost in a row, without a successful subtask in between, before the job stops.
 pub(super) const STARTER_LOSSES_MAX: u32 = 8;
 
 const SIGINT: u8 = 2;
@@ -152,7 +152,8 @@ impl Job {
         }
     }
 
-    /// The merged file is in place, or the merge failed and the job ends with an error.
+    /// Handles the end of a job's merge: either the merged file is in place, or the merge failed and the job ends with
+    /// an error.
     pub(super) fn on_merge_ended(&mut self, status: u8, out: &mut Vec<JobAction>) {
         if !self.live.is_merging {
             return;

@@ -38,7 +38,7 @@ use recovery::adopt::AdoptedAttempt;
 use runtime::live::JobRuntime;
 use std::sync::Arc;
 
-/// A journal that contradicts itself.
+/// The error for a job's journal that contradicts itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobReplayError {
     /// The record that contradicts those before it.
@@ -79,7 +79,7 @@ pub struct Job {
     cancelled: std::collections::BTreeSet<SubtaskId>,
     /// Why the job was stopped, once it has ended.
     stop_reason: Option<dc_model::StopReason>,
-    /// See [`JobEvent::Yield`].
+    /// Whether the job gives free cores back for other jobs, and so prelaunches nothing; see [`JobEvent::Yield`].
     is_yielding: bool,
     max_need: MaxSubtaskNeed,
     observed_memory: recovery::resize::ObservedMemoryUse,
@@ -170,8 +170,8 @@ impl Job {
         self.step_all(now, [event], out);
     }
 
-    /// Handles several events before proposing any action. Used when a node share joins together with the attempts that
-    /// run on it, so that nothing is launched on cores in use.
+    /// Handles several events of a job before proposing any action. Used when a node share joins together with the
+    /// attempts that run on it, so that nothing is launched on cores in use.
     pub fn step_all(
         &mut self,
         now: Tick,

@@ -38,7 +38,7 @@ impl MaxSubtaskNeed {
     }
 }
 
-/// The input of the core's decisions: the job record's options and needs, and the machine.
+/// The fixed input of a job's state machine: the options and subtask needs from the job record, and the machine.
 #[derive(Clone, Debug)]
 pub struct JobSpec {
     pub needs: Vec<SubtaskNeed>,
@@ -154,7 +154,7 @@ impl JobSpec {
         }
     }
 
-    /// [`Self::weighted_need`] of all subtasks.
+    /// The needs of all subtasks, with expected times in place of cells as in [`Self::weighted_need`].
     #[must_use]
     pub fn weighted_needs(&self) -> Cow<'_, [SubtaskNeed]> {
         match self.expected_ns(0) {

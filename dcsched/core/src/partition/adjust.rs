@@ -10,10 +10,11 @@ enum CutTree {
     Cut { axis: CutAxis, low: Box<CutTree>, high: Box<CutTree>, low_parts: u32, parts: u32 },
 }
 
-/// No bisection produces a deeper tree than this.
+/// The deepest bisection tree that is reconstructed. No bisection produces a deeper one.
 const DEPTH_MAX: u32 = 64;
 
-/// The moved blocks in the order of the cuts; `None` if the blocks come from no bisection, or a side has too few cells.
+/// Moves the cuts between the blocks of an earlier split so that they balance the cost in `sums`. Returns the blocks in
+/// the order of the cuts; `None` if they come from no bisection, or a side has too few cells.
 pub(super) fn move_cuts(sums: &DomainSums<'_>, blocks: &[GridBlock]) -> Option<Vec<DomainRegion>> {
     let tree = build_cut_tree(&mut blocks.to_vec(), DEPTH_MAX)?;
     best_split(sums, sums.whole(), &tree).map(|(_, leaves)| leaves)
@@ -50,7 +51,8 @@ fn build_cut_tree(blocks: &mut [GridBlock], depth: u32) -> Option<CutTree> {
     Some(CutTree::Cut { axis, low, high, low_parts: at as u32, parts: parts as u32 })
 }
 
-/// Regions of up to this many blocks try both positions around each cut; the work grows with its square.
+/// When cuts are moved, regions of up to this many blocks try both positions around each cut. The work grows with the
+/// square of this number.
 const SEARCHED_PARTS_MAX: u32 = 64;
 
 /// Returns the cost of the costliest block, and the blocks, of the best split of a region along `tree`.

@@ -25,7 +25,7 @@ pub struct BlockCountChoice {
 }
 
 impl BlockCountChoice {
-    /// Whether the makespan is at most 1.02 of sum / slots.
+    /// Whether the predicted makespan is at most 1.02 times the ideal, total cost / slots.
     #[must_use]
     pub fn is_good(&self) -> bool {
         u128::from(self.makespan) * u128::from(self.slots) * 1000

@@ -48,7 +48,8 @@ pub fn split(domain: &Domain, parts: u32) -> Vec<DomainBlock> {
     DomainSplitter::new(domain).split(parts)
 }
 
-/// The number of blocks for `slots` subtasks at a time; see [`DomainSplitter::choose_block_count`].
+/// Chooses the number of blocks for a domain of which `slots` subtasks run at a time; see
+/// [`DomainSplitter::choose_block_count`].
 #[must_use]
 pub fn choose_block_count(domain: &Domain, slots: u32) -> BlockCountChoice {
     DomainSplitter::new(domain).choose_block_count(slots)
@@ -83,7 +84,7 @@ impl<'a> DomainSplitter<'a> {
         search::split(&self.sums, parts).into_iter().map(block_from_region).collect()
     }
 
-    /// As [`Self::split_nested`], with no rectangle of more than `area_max` cells.
+    /// Splits the domain like [`Self::split_nested`], but with no block of more than `area_max` cells.
     ///
     /// # Errors
     /// If the area limit requires more than `parts` blocks.

@@ -22,7 +22,7 @@ impl CutAxis {
     }
 }
 
-/// A rectangle with effective cells.
+/// A rectangle of the domain that contains effective cells, with its cost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct DomainRegion {
     pub(super) block: GridBlock,
@@ -44,8 +44,8 @@ impl DomainRegion {
         u64::from(longer) <= u64::from(aspect) * u64::from(shorter)
     }
 
-    /// The axes along which the shrunk region may be cut: the longer one, and the shorter one if the halves stay within
-    /// `aspect`.
+    /// The axes along which a region, shrunk to its effective cells, may be cut: the longer one, and the shorter one if
+    /// the halves stay within the aspect ratio `aspect`.
     pub(super) fn cut_axes(&self, aspect: u32) -> impl Iterator<Item = CutAxis> + use<> {
         let (longer, shorter) = self.side_lengths();
         let (long, short) = if self.block.width() >= self.block.height() {
@@ -131,8 +131,9 @@ impl<'a> DomainSums<'a> {
         DomainRegion { block, ..region }
     }
 
-    /// The two cut positions along `axis` between which the low side's cost passes `share` / `of` of the total, nearer
-    /// one first. A position is `None` unless both sides keep cells, which holds for every cut inside a shrunk region.
+    /// Finds where to cut a region along `axis` so that the low side gets `share` / `of` of its cost. Returns the two
+    /// positions around that point, the nearer one first. A position is `None` unless both sides keep cells, which
+    /// holds for every cut inside a shrunk region.
     pub(super) fn cut_positions(
         &self,
         region: DomainRegion,
@@ -154,7 +155,7 @@ impl<'a> DomainSums<'a> {
         }
     }
 
-    /// The low and the high side of a cut.
+    /// Cuts a region at position `at` along `axis`, and returns the low and the high side.
     pub(super) fn split_at(
         &self,
         region: DomainRegion,

@@ -8,14 +8,15 @@ use super::region::{DomainRegion, DomainSums};
 /// and keeps a block's perimeter within 1.16 times a square's.
 const ASPECT_RATIO_LIMITS: [u32; 3] = [3, 6, u32::MAX];
 
-/// If the costliest part is within this ratio of the mean, no looser aspect ratio is tried.
+/// If the costliest block of a split is within this many thousandths of the mean, no looser aspect ratio is tried.
 const GOOD_BALANCE_PERMILLE: u64 = 1020;
 
-/// Cuts examined in one try: this many, plus [`STEPS_PER_PART`] per part.
+/// How many cuts one try of the search for a split may examine, plus [`STEPS_PER_PART`] per part.
 const STEPS_PER_TRY: u64 = 8_000;
-/// Without backtracking, a split takes one step per part.
+/// Further cuts that a try of the search may examine for each part. Without backtracking, a split takes one step per
+/// part.
 const STEPS_PER_PART: u64 = 2;
-/// No further try starts after this many cuts in total.
+/// The search for a split starts no further try after examining this many cuts in total.
 const STEPS_TOTAL: u64 = 50_000;
 
 /// The state of a search for cuts in one domain.

@@ -20,9 +20,9 @@ pub(super) enum SummedQuantity {
 pub(super) struct SummedAreaTable<'a> {
     domain: &'a Domain,
     quantity: SummedQuantity,
-    /// Columns between two sums of a row: divides 64, or is a multiple of it.
+    /// The number of columns between two stored sums of a row: divides 64, or is a multiple of it.
     tile: u32,
-    /// Rows between two sums of a column.
+    /// The number of rows between two stored sums of a column.
     strip: u32,
     nx: usize,
     /// The sum over rows below `strip * (i / (nx + 1) + 1)` and columns below `i % (nx + 1)`, by i.

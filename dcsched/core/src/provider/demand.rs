@@ -9,9 +9,9 @@ const NODE_STARTUP_NS: u64 = 60_000_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ProviderJobDemand {
     pub pieces: u64,
-    /// Cores of a piece.
+    /// The cores of each piece, which must be on one node.
     pub cores: u32,
-    /// Memory of a piece.
+    /// The memory of each piece, in bytes.
     pub mem_bytes: u64,
     /// The most pieces on a node; 0: any number.
     pub per_node: u32,

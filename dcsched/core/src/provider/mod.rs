@@ -12,7 +12,8 @@ use dc_model::Tick;
 use std::collections::BTreeMap;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The back-off after a failure. It doubles with each further failure, up to [`BACKOFF_DOUBLINGS_MAX`] times.
+/// How long a provider requests no nodes after a failure, in ns. It doubles with each further failure, up to
+/// [`BACKOFF_DOUBLINGS_MAX`] times.
 const BACKOFF_NS: u64 = 60 * SECOND_NS;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The time in which the first node of a running loan must register.
@@ -31,7 +32,7 @@ pub struct ProviderRules {
     pub idle_ns: u64,
 }
 
-/// The state of a loan in the other system.
+/// The state of a loan: a job in another batch system that provides nodes to dc.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum LoanPhase {
     #[default]
@@ -44,7 +45,7 @@ pub enum LoanPhase {
     Failed,
 }
 
-/// A loan as listed by the other batch system.
+/// A loan, which is a job that provides nodes to dc, as the other batch system lists it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LoanListing {
     pub phase: LoanPhase,
@@ -54,7 +55,7 @@ pub struct LoanListing {
     pub state_text: String,
 }
 
-/// The activity of a loan's nodes.
+/// The activity of the nodes that one job in another batch system provides.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LoanUsage {
     pub connected: u32,
@@ -189,7 +190,8 @@ impl ProviderPlanner {
         }
     }
 
-    /// Returns the next command, given the waiting jobs that fit the provider's nodes.
+    /// Decides whether to submit or cancel a job in the other batch system next, given the waiting jobs that fit the
+    /// provider's nodes.
     pub fn decide(&mut self, now: Tick, wanted: &[ProviderNodeDemand]) -> Option<ProviderOrder> {
         self.demand_since = (!wanted.is_empty()).then(|| self.demand_since.unwrap_or(now));
         self.backoff.take_if(|(until, _)| *until <= now);

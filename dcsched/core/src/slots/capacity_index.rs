@@ -5,8 +5,8 @@ use crate::core_pool::RankDistribution;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A node share's sort key. By cost: fewest running cells per core weighted by speed, then the fastest. Block: the
-/// lowest number. Cyclic: by node.
+/// The key by which node shares are ordered for a launch. With distribution by cost: fewest running cells per core
+/// weighted by speed, then the fastest. Block: the lowest number. Cyclic: by node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct NodeShareSortKey {
     load: u128,

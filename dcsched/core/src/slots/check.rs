@@ -42,7 +42,7 @@ pub enum UnplaceableReason {
     CpuMapEntry { rank: Rank, cpus: CpuSet, subtask: SubtaskId, wanted: u32 },
 }
 
-/// Checks every need against the idle node.
+/// Checks that each subtask's cores and memory, and the job's CPU map, fit on the idle node.
 pub fn check_job_fits(spec: &JobSpec) -> Result<(), UnplaceableReason> {
     let live = || (0..).map(SubtaskId).zip(&spec.needs).filter(|(_, need)| need.cells > 0);
     if let CpuBind::Fixed(entries) = spec.bind() {

@@ -34,7 +34,8 @@ use rank_slots::RankSlots;
 use reserve::SlotReservation;
 use std::collections::BTreeSet;
 
-/// How many subtasks of about the same memory are examined behind one that waits for memory.
+/// When the first subtask in the queue waits for memory, this many later ones of about the same memory are examined for
+/// overtaking it.
 const LOOK_AHEAD_MAX: usize = 16;
 
 /// The rank and cores assigned to a subtask.
@@ -75,7 +76,7 @@ enum OvertakePolicy {
 pub struct SlotAllocator {
     rank_slots: RankSlots,
     node_shares: NodeShareSet,
-    /// The reservation for the first waiting subtask.
+    /// The NUMA domain or node share that is reserved for the first waiting subtask.
     reservation: Option<SlotReservation>,
     ranks_per_core: u32,
     has_memory: bool,
@@ -121,7 +122,7 @@ impl SlotAllocator {
         self.node_shares.set_node_withdrawn(node, is_withdrawn);
     }
 
-    /// Drops the reservation, because the needs that it was made for have changed.
+    /// Drops the reservation for the first waiting subtask, because the needs that it was made for have changed.
     pub fn clear_reservation(&mut self) {
         (self.reservation, self.unplaceable_subtask) = (None, None);
     }
@@ -206,7 +207,7 @@ impl SlotAllocator {
         self.node_shares.adopt(node_share, cores, need)
     }
 
-    /// How many subtasks with such a need can run at once.
+    /// How many subtasks that each need these cores and memory can run at once.
     #[must_use]
     pub fn max_concurrent_ranks(&self, need: SubtaskNeed) -> u32 {
         let over_parts = |need: SubtaskNeed, most: u32| {
@@ -253,7 +254,7 @@ impl SlotAllocator {
         }
     }
 
-    /// The cores of a placement, by the topology's, whatever ranks are bound to.
+    /// The cores of a placement as indices into its node share's topology, whatever ranks are bound to.
     pub fn cores_of(&self, placement: &RankPlacement) -> impl Iterator<Item = u32> {
         self.node_shares
             .get(placement.node_share)

@@ -47,7 +47,8 @@ pub(super) struct NodeShareSet {
     settings: RankLayoutSettings,
     /// The user's map of CPUs, by entry.
     cpu_map: Vec<CpuSet>,
-    /// Boxed: a B-tree leaf reserves space for eleven values, and thousands of jobs have only a core or two.
+    /// The node shares by number. Boxed, because a B-tree leaf reserves space for eleven values, and thousands of jobs
+    /// have only a core or two.
     all: BTreeMap<u32, Box<NodeShareSlots>>,
     nodes: BTreeMap<u32, NodeRankCount>,
     shares_by_node: BTreeSet<(u32, u32)>,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug)]
 pub(super) struct RankSlots {
     count: u32,
-    /// Rank i runs subtask i.
+    /// Whether there are as many ranks as subtasks, so that rank i runs subtask i.
     is_one_per_subtask: bool,
     /// Free ranks, by CPU map entry; empty if each subtask has its own rank.
     free: Vec<BTreeSet<u32>>,

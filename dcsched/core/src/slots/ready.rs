@@ -72,7 +72,7 @@ impl StartOrderQueue {
         self.all.is_empty()
     }
 
-    /// The first `each` positions of every class, lowest first.
+    /// The first `each` queued positions of every resource class, lowest first.
     #[must_use]
     pub fn class_heads(&self, each: usize) -> Vec<u32> {
         let classes: &[BTreeSet<u32>] =

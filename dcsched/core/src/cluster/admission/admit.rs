@@ -11,7 +11,7 @@ use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;
 
 impl SchedulingPolicy {
-    /// The longest time limit that the queue and the QOS of such a job allow.
+    /// The longest time limit, in ns, that the queue and the QOS allow a job with this user and resource request.
     fn time_max_ns(&self, uid: u32, request: &ResourceRequest) -> Option<u64> {
         let account = self.choose_account(uid, &request.scheduling.account).ok()?;
         let queue = self.choose_queue(uid, account, &request.scheduling.queue).ok()?;
@@ -97,14 +97,15 @@ impl QueuePolicy {
 }
 
 impl Cluster {
-    /// The queue that a user's job with this queue and account name would get. An error is one line.
+    /// Returns the queue that a user's job would get with the queue and account names in `named`. An error is a
+    /// one-line message.
     pub(crate) fn queue_for_user(&self, uid: u32, named: &SchedulingInfo) -> Result<&QueuePolicy, String> {
         let policy = &self.queue_index.policy;
         let queue = policy.choose_queue(uid, policy.choose_account(uid, &named.account)?, &named.queue)?;
         Ok(&policy.queues[queue])
     }
 
-    /// The requested queues that admit a job; at least one.
+    /// Returns the indices of those requested queues that admit a job; at least one.
     fn admitting_queues(
         &self,
         uid: u32,
@@ -150,7 +151,8 @@ impl Cluster {
         self.policy_hold(id).map(|(why, _)| why)
     }
 
-    /// [`Cluster::policy_hold_reason`], with the `dcctl update` keys that would lift the hold.
+    /// Returns why the site's policy holds a job, like [`Cluster::policy_hold_reason`], and the `dcctl update` keys
+    /// that would lift the hold.
     #[must_use]
     pub fn policy_hold(&self, id: JobId) -> Option<(String, &'static str)> {
         let entry = self
@@ -212,7 +214,8 @@ impl Cluster {
         Ok(self.time_limit_warning(&job.resource_request))
     }
 
-    /// Completes the job's scheduling info and time limit, or refuses the job.
+    /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
+    /// job.
     pub(crate) fn admit(&mut self, job: &mut JobSubmission) -> Result<(), String> {
         // Only a job change sets priority and task time, after its own checks.
         (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
@@ -231,7 +234,8 @@ impl Cluster {
         self.admit_to_named_queue(job)
     }
 
-    /// A step has the queue, account, QOS, reservation and licenses of its allocation, and a constraint of its own.
+    /// Gives a step the queue, account, QOS, reservation and licenses of its allocation. The step keeps its own
+    /// constraint.
     fn inherit_allocation_policy(&self, outer: JobId, request: &mut ResourceRequest) -> Result<(), String> {
         let none = ResourceRequest::default();
         let outer = self.durable.jobs.get(&outer).map_or(&none, |entry| &entry.resource_request);
@@ -252,7 +256,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The load that a job needs at its start, to check against limits.
+    /// The cores, GPUs and runs that a job needs at its start, to check against the site's limits.
     pub(crate) fn load_at_start(&self, job: &JobSubmission, queue: usize) -> JobLoad {
         JobLoad {
             cores: job.resource_request.scheduling.cores_min.into(),
@@ -388,7 +392,8 @@ impl Cluster {
         scheduling.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
     }
 
-    /// Checks a new time limit of a waiting job against its QOS and any of its queues; 0: none.
+    /// Checks a waiting job's new time limit against its QOS and queues, one of which has to allow it. `ns` is 0 for no
+    /// limit.
     pub(crate) fn check_time_limit(&self, id: JobId, ns: u64) -> Result<(), String> {
         let check = |subqueue: &crate::cluster::priority::queue_index::Subqueue| {
             self.queue_index.policy.check_time(

@@ -25,7 +25,7 @@ enum AftercorrVerdict {
     Cancelled,
 }
 
-/// The job that an array's tasks wait for.
+/// The job that an array names in an `aftercorr` dependency, with the states of its tasks.
 pub(crate) struct AftercorrTarget<'a> {
     tasks: Option<(Cow<'a, Array>, Cow<'a, DurableJobState>)>,
     /// The verdict for tasks whose counterpart is missing or has not ended.
@@ -56,7 +56,8 @@ impl Cluster {
         after.copied().filter(|after| after.when == When::AfterCorr)
     }
 
-    /// The tasks of a job, if they can wait singly. An array with an allocation would hold nodes that the other needs.
+    /// Returns a job's array if its tasks can wait one by one for an `aftercorr` dependency. An array with an
+    /// allocation cannot: it would hold nodes that the other array needs.
     fn independent_array_tasks(&self, id: JobId) -> Option<&Array> {
         let spec = self.jobs.get(&id)?.job.as_ref()?.spec();
         spec.options.array.as_ref().filter(|_| !spec.is_gang() && self.allocation_of(id).is_none())
@@ -119,7 +120,8 @@ impl Cluster {
         }
     }
 
-    /// The task with this index, or all tasks, grouped in the order of [`AftercorrVerdict`].
+    /// Sorts an array's task with this index, or all its tasks, into those that run, wait and are cancelled: the order
+    /// of [`AftercorrVerdict`].
     fn tasks_by_verdict(&self, id: JobId, index: Option<u32>) -> Option<[Vec<SubtaskId>; 3]> {
         let array = self.independent_array_tasks(id)?;
         let others: Vec<_> =

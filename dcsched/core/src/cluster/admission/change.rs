@@ -7,7 +7,7 @@ use dc_model::cluster::{Change, ClusterRecord};
 use dc_model::job::Array;
 use dc_model::{SubtaskId, Tick};
 
-/// Returns a job record with another job name. Must be deterministic.
+/// A function that returns a copy of an encoded job record with another job name. Must be deterministic.
 pub type RenameJobFn = fn(&[u8], &str) -> Option<Vec<u8>>;
 
 impl Cluster {
@@ -18,7 +18,7 @@ impl Cluster {
         self
     }
 
-    /// Whether a job has had cores since it last waited.
+    /// Whether a job is running: it has had cores since it was last queued.
     #[must_use]
     pub fn is_job_running(&self, id: JobId) -> bool {
         let has_started = self.durable.allocations.get(&id).is_some_and(|held| held.started_at.is_some())
@@ -26,7 +26,7 @@ impl Cluster {
         has_started && !self.is_being_requeued(id)
     }
 
-    /// Whether a job can be changed. An error is one line.
+    /// Checks that a job can be held, released, updated or requeued as `change` asks. An error is a one-line message.
     pub fn check_change(&self, id: JobId, change: &Change) -> Result<(), String> {
         let Some(live) = self.jobs.get(&id) else {
             return Err(format!("there is no job {id}"));
@@ -73,7 +73,7 @@ impl Cluster {
         }
     }
 
-    /// The running tasks among these array indices. Only they can be requeued.
+    /// Returns the running tasks of an array job among these indices. Only they can be requeued.
     #[must_use]
     pub fn running_tasks(&self, id: JobId, tasks: &Array) -> Vec<SubtaskId> {
         let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };

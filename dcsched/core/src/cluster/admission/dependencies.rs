@@ -24,10 +24,10 @@ pub(crate) struct DependencyTracker {
     to_check: BTreeSet<JobId>,
     /// For each job, the jobs that depend on it.
     dependents: BTreeMap<JobId, BTreeSet<JobId>>,
-    /// Dependencies on single array tasks: the array, the task's index, and the dependent job.
+    /// Dependencies on single array tasks, each as the array job, the task's index, and the dependent job.
     task_dependents: BTreeSet<(JobId, u32, JobId)>,
-    /// When a job first saw that such a task had started. No record has that time, so a delay restarts with the
-    /// scheduler.
+    /// When a dependent job first saw that the array task it waits for had started. No record has that time, so a
+    /// dependency's delay restarts with the scheduler.
     task_start_times: BTreeMap<(JobId, JobId, u32), Tick>,
     /// Jobs that have not ended, by user and name; without those in another job's allocation.
     jobs_by_name: BTreeSet<SingletonKey>,
@@ -93,7 +93,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a job is known, and has no task of this index.
+    /// Whether the job is known and has no array task with this index.
     fn is_task_missing(&self, id: JobId, index: u32) -> bool {
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
         let has = |spec: &crate::job::JobSpec| {
@@ -152,7 +152,8 @@ impl Cluster {
         }
     }
 
-    /// A job's user and name, unless it is in another job's allocation.
+    /// The user and job name by which `singleton` dependencies compare a job; `None` for a job in another job's
+    /// allocation.
     fn singleton_key(&self, id: JobId) -> Option<SingletonKey> {
         let entry = self.durable.jobs.get(&id).filter(|entry| entry.resource_request.allocation.is_none())?;
         Some((entry.uid, (self.dependencies.read_job_name?)(&entry.record.bytes())?, id))
@@ -284,8 +285,8 @@ impl Cluster {
         }
     }
 
-    /// When the job or task that `id` waits for started, or ended without starting; and, once it has ended, its exit
-    /// status if that is still known.
+    /// Returns how far the job or task that `id` waits for has got: when it started, or ended without starting; and,
+    /// once it has ended, its exit status if that is still known.
     fn dependency_progress(&self, id: JobId, after: After) -> (Option<Tick>, Option<Option<u8>>) {
         let Some(view) = self.job(after.job) else { return (Some(0), Some(None)) };
         let over = self.jobs.get(&after.job).and_then(|live| live.ended_at);
@@ -322,7 +323,7 @@ impl Cluster {
         }
     }
 
-    /// The first thing that a job waits for, in words.
+    /// The pending reason of a held-back job: the first thing that it waits for.
     pub(crate) fn held_back_text(&self, id: JobId) -> Option<String> {
         let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
         if waits.is_requeued {

@@ -9,7 +9,7 @@ fn node_request_of(job: &JobSubmission) -> &NodeRequest {
     job.resource_request.own_allocation.as_ref().map_or(&job.resource_request.nodes, |holds| &holds.nodes)
 }
 
-/// The nodes that a job is checked against.
+/// The nodes that a submitted job may use, for the check that it can ever run.
 struct EligibleNodes {
     /// The nodes' IDs; `None` for all nodes of the job's queue or allocation.
     only: Option<BTreeSet<NodeId>>,
@@ -81,7 +81,8 @@ impl Cluster {
         }
     }
 
-    /// The nodes that meet this choice of a job's constraint, and its reservation. `None` if their sizes are unknown.
+    /// Returns the nodes that match alternative number `choice` of a job's constraint and are within its reservation.
+    /// `None` if their sizes are unknown.
     fn constrained_nodes(&self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
         let (asked, policy) = (job.resource_request.policy(), &self.queue_index.policy);
         let outer = job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none());

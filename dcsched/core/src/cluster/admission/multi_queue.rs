@@ -82,7 +82,8 @@ impl Cluster {
         names.filter_map(|name| self.queue_index.policy.find_queue(name)).collect()
     }
 
-    /// A job's queue name; all its queues, separated by commas, until it has started in one.
+    /// The queue name to show for a job. A job that names several queues shows all, separated by commas, until it has
+    /// started in one.
     #[must_use]
     pub fn queue_label(&self, id: JobId) -> String {
         let Some(entry) = self.durable.jobs.get(&id) else { return String::new() };

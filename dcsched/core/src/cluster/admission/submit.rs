@@ -12,7 +12,7 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::{StopReason, Tick, exit};
 
 impl Cluster {
-    /// Accepts a new job, or answers with the existing one of the same key.
+    /// Accepts a submitted job, or answers with the existing job that has the same idempotency key.
     pub(crate) fn on_submit(
         &mut self,
         now: Tick,

@@ -9,7 +9,8 @@ use dc_model::cluster::{Change, PolicyChange, SchedulingInfo};
 use std::collections::BTreeMap;
 
 impl Cluster {
-    /// Whether all these jobs together can get the queue and account of their changes. An error is one line.
+    /// Checks that all these jobs together can move to the queues and accounts that their changes name. An error is a
+    /// one-line message.
     pub fn check_transfers(&mut self, changes: &[(JobId, Change)]) -> Result<(), String> {
         let mut arrived = BTreeMap::new();
         changes.iter().try_for_each(|(id, change)| {
@@ -49,7 +50,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The changed job, as its new queue admits it.
+    /// Builds the submission that a changed job would be, and admits it to its new queue.
     fn resubmission(
         &mut self,
         id: JobId,
@@ -112,8 +113,8 @@ impl Cluster {
         self.check_job_fits(job)
     }
 
-    /// Checks the limits that are new to a job. `arrived`: by limit counter, the load of the jobs before it in the same
-    /// request.
+    /// Checks a moved job against the limits that did not apply to it before. `arrived` holds, by limit counter, the
+    /// load of the jobs moved earlier in the same request.
     fn check_destination_limits(
         &mut self,
         id: JobId,

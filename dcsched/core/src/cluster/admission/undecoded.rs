@@ -10,7 +10,8 @@ use dc_model::cluster::ResourceRequest;
 /// Decodes a submitted job into its spec. Must be deterministic.
 pub type DecodeSpecFn = fn(&ResourceRequest, &[u8]) -> Option<JobSpec>;
 
-/// One pass decodes jobs ahead until they have this many subtasks. The others wait for the next pass.
+/// One scheduling pass decodes pending jobs in advance until they have this many subtasks together. The others wait for
+/// the next pass.
 const DECODE_AHEAD_SUBTASKS_MAX: usize = 10_000;
 
 impl Cluster {

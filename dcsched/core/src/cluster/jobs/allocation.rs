@@ -42,7 +42,7 @@ impl LiveAllocation {
 }
 
 impl Cluster {
-    /// The pools that a job in an allocation takes cores from, by node.
+    /// The core pools, by node, from which a job in an allocation takes its cores.
     pub(crate) fn allocation_pools(
         &self,
         id: JobId,
@@ -125,7 +125,7 @@ impl Cluster {
             .is_some_and(|it| it.started_at.is_some() && it.missing_node_count() > 0)
     }
 
-    /// Creates an allocation, or answers with the existing one of the same key.
+    /// Creates an allocation, or answers with the existing allocation that has the same idempotency key.
     pub(crate) fn on_allocate(
         &mut self,
         request: ClientRequestId,
@@ -231,7 +231,7 @@ impl Cluster {
         true
     }
 
-    /// The nodes that an allocation could have now; fewer than it lacks if there are not enough.
+    /// Returns free nodes that a waiting allocation could get now; fewer than it lacks if there are not enough.
     pub(crate) fn nodes_for_allocation(&self, id: JobId, scan_budget: &mut u32) -> Vec<NodeId> {
         let Some(allocation) = self.durable.allocations.get(&id).filter(|it| it.missing_node_count() > 0)
         else {
@@ -311,7 +311,8 @@ impl Cluster {
         self.update_free_node(node_id);
     }
 
-    /// A node has registered with all cores free: allocations get theirs back before any job does.
+    /// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
+    /// take them.
     pub(crate) fn restore_allocation_cores(&mut self, node: NodeId) {
         let holders =
             self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&node));
@@ -354,7 +355,7 @@ impl Cluster {
         self.needs_pass = true;
     }
 
-    /// After a restart: restores allocations from the journal. They get their cores on a node when it
+    /// Restores allocations from the journal after a scheduler restart. They get their cores on a node when it
     /// registers.
     pub(crate) fn recover_allocations(&mut self) {
         for id in self.durable.allocations.keys().copied().collect::<Vec<_>>() {
@@ -416,7 +417,8 @@ impl Cluster {
         self.stop_allocation(now, id, reason, out);
     }
 
-    /// After a restart: continues to free allocations, and frees those whose job has ended.
+    /// After a scheduler restart, continues to free the allocations that were being freed, and frees those whose job
+    /// has ended.
     pub(crate) fn resume_freeing_allocations(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let has_ended = |id: &JobId| self.jobs.get(id).is_some_and(|live| live.ended_at.is_some());
         for id in self.durable.allocations.keys().copied().filter(has_ended).collect::<Vec<_>>() {

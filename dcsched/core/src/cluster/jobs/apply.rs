@@ -357,8 +357,8 @@ impl Cluster {
         }
     }
 
-    /// Notes a job directory in which no starter has run, to be removed with the job. Launches that were in transit are
-    /// repeated once the node has reported its attempts.
+    /// Remembers a job's directory on a node in which no starter has run, so that it is removed when the job ends.
+    /// Launches that were in transit are repeated once the node has reported its attempts.
     pub(crate) fn on_unused_directory(
         &mut self,
         node: NodeId,
@@ -376,7 +376,8 @@ impl Cluster {
         }
     }
 
-    /// The job with this uuid, if it has not ended; else whether nodes should remove its directories.
+    /// Returns the unfinished job with this UUID. If there is none, the error says whether nodes should remove the
+    /// job's directories.
     pub(crate) fn unfinished_job_by_uuid(&self, uuid: dc_model::JobUuid) -> Result<JobId, bool> {
         let id = self.durable.job_by_uuid.get(&uuid).copied();
         let continues = |id: &JobId| self.jobs.get(id).is_some_and(|live| live.ended_at.is_none());
@@ -434,7 +435,7 @@ impl Cluster {
         self.step_job(now, id, JobEvent::Begin, out);
     }
 
-    /// Queues a job as its submitted bytes.
+    /// Adds a job to the queue without decoding it: it stays stored as its submitted bytes.
     pub(crate) fn add_undecoded_job(&mut self, now: Tick, id: JobId) {
         if self.decode_spec.is_none() {
             return;

@@ -12,8 +12,9 @@ use dc_model::{Tick, layouts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Numbers an array's nodes from 0. With L lanes, position p is in lane p mod L, and the scripts run on the first L
-/// positions. A replacement takes the position of a lost node, so that the other tasks keep their nodes.
+/// The position of each node in the allocation of an array with multi-node tasks, from 0. With L lanes, position p is
+/// in lane p mod L, and the scripts run on the first L positions. A replacement takes the position of a lost node, so
+/// that the other tasks keep their nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ArrayLanePositions {
     by_node: BTreeMap<NodeId, u32>,
@@ -121,7 +122,7 @@ impl Cluster {
         inside.copied().filter(move |id| self.array_task_of(*id) == Some(index))
     }
 
-    /// Refuses the job of a task that does not run: nothing would end it.
+    /// Refuses a job submitted by an array task that is not running, because nothing would end that job.
     pub(crate) fn check_parent_task(&self, request: &ResourceRequest) -> Result<(), String> {
         match request.allocation.zip(request.array_task) {
             Some((array, index)) if self.placement_of(array, Some(index)).is_none() => {
@@ -131,8 +132,8 @@ impl Cluster {
         }
     }
 
-    /// How many lanes an array has nodes in service and pending tasks for, from 1 to its limit. `None` if the job is no
-    /// array of several lanes, or node sizes are unknown since a restart.
+    /// How many lanes an array could use, given the nodes in service and its pending tasks: from 1 to its limit. `None`
+    /// if the job is no array of several lanes, or node sizes are unknown since a restart.
     fn possible_lane_count(&self, id: JobId, scan_budget: &mut u32) -> Option<u32> {
         let (request, job) = (&self.durable.jobs.get(&id)?.resource_request, self.decoded_job(id)?);
         let (holds, asked) =

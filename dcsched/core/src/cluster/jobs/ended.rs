@@ -13,7 +13,7 @@ pub type ShortenRecordFn = fn(&[u8]) -> Option<Vec<u8>>;
 const JOB_OVERHEAD_BYTES: u64 = 1024;
 
 impl Cluster {
-    /// Drops the submitted lists of jobs that have ended. Call before replay.
+    /// Sets the function that strips the submitted lists from the records of ended jobs. Call before replay.
     #[must_use]
     pub fn with_short_records(mut self, shorten_record: ShortenRecordFn) -> Self {
         self.shorten_record = Some(shorten_record);
@@ -98,7 +98,7 @@ impl Cluster {
         self.shorten_job_record(id, Some(&past));
     }
 
-    /// Drops the lists of an ended job's record, unless a resume needs them.
+    /// Shortens an ended job's record by dropping the lists that were submitted with it, unless a resume needs them.
     fn shorten_job_record(&mut self, id: JobId, past: Option<&ArchivedJobState>) {
         let Some(entry) = self.durable.jobs.get_mut(&id) else { return };
         let is_resumable = past.is_some_and(|past| entry.is_resumable(past));

@@ -9,11 +9,12 @@ use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A gather may take this long, plus a second for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
+/// The base time limit of a gather job, in ns. A second is added for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
 const GATHER_BASE_TIME_NS: u64 = 60 * SECOND_NS;
 const GATHER_BYTES_PER_S_MIN: u64 = 10 << 20;
 
-/// A job's gather. Stored until the merging job ends, so that each job has only one.
+/// The gather job that brings another job's results to one node. Stored until the merging job ends, so that each job
+/// has only one.
 #[derive(Debug)]
 pub(crate) struct GatherJob {
     pub id: JobId,
@@ -26,7 +27,8 @@ impl Cluster {
         !self.durable.allocations.contains_key(&id) && self.job(id).is_some_and(|job| job.waits_for_merge())
     }
 
-    /// Returns the cores for the gather of job `of`, or why it cannot start at once. Sets the gather's time limit.
+    /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
+    /// node, or why it cannot start at once.
     pub(crate) fn admit_gather(
         &self,
         of: JobId,
@@ -97,7 +99,8 @@ impl Cluster {
         }
     }
 
-    /// Stops all gathers after a restart, when they have no cores. Their dcruns fetch the results directly.
+    /// Stops all gather jobs after a scheduler restart, which leaves them without cores. Their dcruns then fetch the
+    /// results directly.
     pub(crate) fn stop_gathers(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let gathers = self.durable.jobs.iter().filter(|(_, entry)| {
             entry.end.is_none()

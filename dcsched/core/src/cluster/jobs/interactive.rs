@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, JobId};
 use dc_model::SubtaskId;
 use dc_model::cluster::ResourceRequest;
 
-/// Whether a request is an interactive job's. Batch scripts are always detached.
+/// Whether a resource request is that of an interactive job. Batch scripts differ in that they are always detached.
 pub(crate) fn is_interactive(request: &ResourceRequest) -> bool {
     !request.detached && request.no_requeue && request.own_allocation.is_some()
 }
@@ -23,25 +23,27 @@ impl Cluster {
         self.is_client_absent(id) && self.jobs.get(&id).is_some_and(|live| live.had_subscriber)
     }
 
-    /// Whether an interactive job with `--no-kill` holds a node that can run its placeholder.
+    /// Whether an interactive job with `--no-kill` still holds a node that can run its placeholder script.
     pub(crate) fn can_move_placeholder(&self, id: JobId) -> bool {
         let is_left = |node: &_| self.is_in_service(*node) && !self.has_node_refused(*node, id);
         self.has_movable_placeholder(id)
             && self.allocation_cpus(id).is_some_and(|holds| holds.keys().any(is_left))
     }
 
-    /// Whether the placeholder of an interactive job with `--no-kill` was lost, and is not launched again yet.
+    /// Whether the placeholder script of an interactive job with `--no-kill` was lost, and is not launched again yet.
     pub(crate) fn has_lost_placeholder(&self, id: JobId) -> bool {
         let interruption = || self.job(id)?.interruption(SubtaskId(0))?.attempt;
         self.has_movable_placeholder(id) && interruption().is_some() && !self.is_being_stopped(id)
     }
 
-    /// Whether a lost placeholder is about to be launched on another of the job's nodes. The job's steps run on.
+    /// Whether an interactive job's lost placeholder script is about to be launched on another of the job's nodes. The
+    /// job's steps run on.
     pub(crate) fn is_moving_placeholder(&self, id: JobId) -> bool {
         self.has_lost_placeholder(id) && self.can_move_placeholder(id)
     }
 
-    /// Whether a job's latest launch is that of a moved placeholder, and so not the job's start.
+    /// Whether an interactive job's latest launch only moved its placeholder script to another node, and so is not the
+    /// job's start.
     pub(crate) fn has_moved_placeholder(&self, id: JobId) -> bool {
         self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.reruns() > 0)
     }

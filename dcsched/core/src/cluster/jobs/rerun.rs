@@ -18,7 +18,8 @@ impl JobEntry {
 }
 
 impl Cluster {
-    /// Whether a job would fail if it were stopped after it has written files.
+    /// Whether a job fails instead of running again if it is stopped after it has written files, which a rerun would
+    /// overwrite.
     #[must_use]
     pub fn protects_files(&self, id: JobId) -> bool {
         self.job(id).and_then(|view| view.job()).is_some_and(|job| job.protects_files())
@@ -42,20 +43,21 @@ impl Cluster {
         }
     }
 
-    /// The node and the outcome of the attempt that was not run again.
+    /// Returns the node name and the outcome of the job's attempt that was not run again because that would overwrite
+    /// its files.
     fn attempt_denied_rerun(&self, id: JobId) -> Option<(&str, Outcome)> {
         let job = self.job(id)?.job()?;
         let entry = &job.durable().subtasks[job.refused_rerun()?.index()];
         Some((self.node_name(entry.node), entry.last_outcome?))
     }
 
-    /// The job that preempted this one, if this one ends because of that.
+    /// Returns the job that preempted this one, if the preemption ends this job because it may not run again.
     pub(crate) fn fatal_preemptor(&self, id: JobId) -> Option<JobId> {
         let entry = self.durable.jobs.get(&id).filter(|entry| entry.is_run_preempted())?;
         self.attempt_denied_rerun(id).map(|_| entry.incidents().preemptions.by)
     }
 
-    /// Why a job has ended, if it was not run again.
+    /// The end reason of a job that was not run again because that would overwrite its files.
     pub(crate) fn denied_rerun_text(&self, id: JobId) -> Option<String> {
         let (node, outcome) = self.attempt_denied_rerun(id)?;
         Some(match self.fatal_preemptor(id) {

@@ -8,7 +8,8 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
 use dc_model::job::RunInputs;
 
-/// A client gets a job's record and state in one message; a longer record would lose its lists on the way.
+/// The largest size in bytes of a resumable job's record and state together. A client gets both in one message; a
+/// longer record would lose its lists on the way.
 const RESUMABLE_BYTES_MAX: usize = 14 << 20;
 
 impl JobEntry {
@@ -43,7 +44,8 @@ impl JobEntry {
 }
 
 impl Cluster {
-    /// Records that the files of a job that is about to end early are kept, if it may have any.
+    /// Journals that nodes keep a job's checkpoints and results for a resume. For a job that is about to end early and
+    /// may have such files.
     pub(crate) fn keep_files_for_resume(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         let (Some(job_entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
         let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);

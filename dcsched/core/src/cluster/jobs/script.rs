@@ -15,7 +15,7 @@ impl Cluster {
         self.job(id).is_some_and(|view| view.is_script())
     }
 
-    /// The outcome that is recorded for an attempt that has ended by itself.
+    /// Returns the outcome to record for an attempt that has ended without being stopped by dc.
     pub(crate) fn effective_outcome(&self, id: JobId, outcome: Outcome) -> Outcome {
         let lacked_memory =
             self.durable.jobs.get(&id).is_some_and(|it| it.incidents().has_step_out_of_memory);
@@ -26,7 +26,8 @@ impl Cluster {
         }
     }
 
-    /// Reinstates the abandoned attempts whose ends a node announces, unless a later attempt was launched.
+    /// Takes back a script's abandoned attempts that a registering node lists as ended, so that their ends count. Not
+    /// if a later attempt was launched.
     pub(crate) fn reinstate_attempts(
         &mut self,
         now: Tick,
@@ -105,7 +106,8 @@ impl Cluster {
             && !self.is_moving_placeholder(id)
     }
 
-    /// Whether a script still has this node. The tasks of an array without an allocation have those that they run on.
+    /// Whether a script's allocation still includes this node. True for an array without an allocation, whose tasks
+    /// hold the nodes that they run on.
     pub(crate) fn holds_node(&self, script: JobId, node: NodeId) -> bool {
         self.allocation_cpus(script).is_none_or(|holds| holds.contains_key(&node))
     }

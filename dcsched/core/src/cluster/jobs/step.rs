@@ -13,7 +13,8 @@ use dc_model::{CpuBind, GresCounts, GresDevice, Record, StopReason, SubtaskId, T
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The cores of a task go to other jobs at its end, so its steps get no grace period.
+/// Stop reason for the steps of an ended array task: as by SIGKILL. The task's cores go to other jobs at its end, so
+/// its steps get no grace period.
 const STOPPED_BY_SIGKILL: StopReason = StopReason::Signal(9);
 const NODE_CONFIG_UNAVAILABLE: &str = "Requested node configuration is not available";
 
@@ -60,7 +61,7 @@ pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskI
 struct StepNodeDemand {
     tasks: u32,
     cores: u32,
-    /// The devices of each task, or of all.
+    /// The devices that the step needs on the node, and how many times: once for each task, or once for all.
     devices: (GresCounts, u32),
 }
 
@@ -84,7 +85,8 @@ impl StepNodeDemand {
         slurm::tasks_per_node(&runs).into_iter().map(share).collect()
     }
 
-    /// The number of cores that the share takes from a pool, if they and its devices are free.
+    /// The number of cores that a step would take from this node's pool; `None` unless those cores and the step's
+    /// devices are free.
     fn cores_taken_from(&self, pool: &NodeCorePool, may_overcommit: bool) -> Option<u32> {
         let cores = if may_overcommit { self.cores.min(pool.carved_count()) } else { self.cores };
         let (devices, times) = &self.devices;
@@ -94,7 +96,8 @@ impl StepNodeDemand {
     }
 }
 
-/// The first of these pools that fit the shares, one after another, with the cores to take from each.
+/// Chooses a node for each of a step's per-node demands, in order: the next of `pools` that fits it. Returns the nodes,
+/// with the number of cores to take from each.
 fn choose_step_nodes<'a>(
     shares: &[StepNodeDemand],
     may_overcommit: bool,
@@ -120,7 +123,8 @@ impl Cluster {
         Some(((request.allocation?, step.task), request, step))
     }
 
-    /// The steps and other jobs that have not ended in a script. With `task`, those of other tasks are left out.
+    /// Returns the unfinished steps and other jobs that run in a script. With `task`, those of the array's other tasks
+    /// are left out.
     #[must_use]
     pub fn steps_of(&self, script: JobId, task: Option<u32>) -> Vec<JobId> {
         let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
@@ -133,7 +137,7 @@ impl Cluster {
         ids.into_iter().collect()
     }
 
-    /// Where a script or one of its tasks runs.
+    /// The node and cores on which a running script, or the array task with this index, is placed.
     #[must_use]
     pub fn placement_of(&self, script: JobId, task: Option<u32>) -> Option<&RankPlacement> {
         let job = self.job(script).filter(|view| view.is_script())?.job()?;
@@ -190,7 +194,8 @@ impl Cluster {
         self.jobs.get(&id).map_or(0, |live| live.node_shares.cores_on(node))
     }
 
-    /// Numbers a new step, or refuses one that its script has no room for even when it is idle.
+    /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even
+    /// if all were free.
     pub(crate) fn admit_step(&self, job: &mut JobSubmission) -> Result<(), String> {
         let (spec, request) = (job.decoded.spec(), &mut *job.resource_request);
         let is_step = spec.options.is_step
@@ -249,7 +254,7 @@ impl Cluster {
             .filter(move |node| visited.insert(*node))
     }
 
-    /// Copies of the script's pools on these nodes, with all cores free.
+    /// Returns copies of the script's core pools on the nodes that a step requests, with all cores free.
     fn idle_pools<'a>(
         &'a self,
         script: JobId,
@@ -349,7 +354,8 @@ impl Cluster {
         PlacementResult::Placed
     }
 
-    /// Ends a step that can never start: for lack of this node, or else for its size.
+    /// Fails a waiting step that can never start: because its script has lost node `lost`, or, without one, because the
+    /// step is too large.
     fn fail_waiting_step(
         &mut self,
         now: Tick,
@@ -391,7 +397,8 @@ impl Cluster {
         })
     }
 
-    /// Takes the cores of a step's shares. `chosen` returns the node and the number of cores of the share at an index.
+    /// Takes a step's cores on each of its nodes, and returns the events that tell the job. `chosen` returns the node
+    /// and the number of cores for the demand at an index of `shares`.
     fn take_step_cores(
         &mut self,
         now: Tick,
@@ -482,7 +489,7 @@ impl Cluster {
         }
     }
 
-    /// Kills the steps and other jobs of an array's task whose attempt this decision ends.
+    /// Kills the steps and other jobs of an array task if this journal record ends the task's attempt.
     pub(crate) fn stop_steps_of_task(
         &mut self,
         now: Tick,

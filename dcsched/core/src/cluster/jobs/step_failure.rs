@@ -9,11 +9,12 @@ use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
 const SIGTERM: u8 = 15;
-/// Reruns after which a step fails instead, unless its node is lost: a task may kill its own starter each time.
+/// After this many reruns of a script, a step that loses tasks fails instead of causing another, unless its node is
+/// lost. A task may kill its own starter each time.
 const SCRIPT_RERUNS_MAX: u32 = 8;
 
-/// Reported ends of scripts whose steps still have tasks on other nodes. mpirun exits as soon as one of its nodes dies,
-/// long before that node's lease ends.
+/// End reports of scripts that are held back because the scripts' steps still have tasks on other nodes. mpirun exits
+/// as soon as one of its nodes dies, long before that node's lease ends.
 #[derive(Default, Debug)]
 pub(crate) struct DeferredScriptEnds(BTreeMap<(JobId, SubtaskId), DeferredScriptEnd>);
 
@@ -32,8 +33,8 @@ impl DeferredScriptEnds {
 }
 
 impl Cluster {
-    /// Handles a step that has lost tasks on `node`, or cannot start without it. Returns whether its script is stopped
-    /// for that.
+    /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
+    /// whether the script is being stopped because of the loss.
     pub(crate) fn interrupt_script(
         &mut self,
         step: JobId,
@@ -68,7 +69,8 @@ impl Cluster {
         true
     }
 
-    /// Keeps a lost run from completing when its node comes back: it may have ended only because its step had.
+    /// Journals a lost step for a script's abandoned run, so that the run does not count as completed when its node
+    /// comes back. It may have ended only because its step had.
     fn invalidate_late_end(
         &mut self,
         id: JobId,
@@ -87,7 +89,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a job is a step whose script does not outlive the loss of its tasks.
+    /// Whether a job is a step whose script is stopped and requeued if the step loses tasks.
     pub(crate) fn does_step_loss_requeue_script(&self, step: JobId) -> bool {
         let script = self.step_request_of(step).and_then(|((script, _), ..)| self.durable.jobs.get(&script));
         script.is_some_and(|script| !script.resource_request.no_kill)
@@ -127,7 +129,8 @@ impl Cluster {
         self.job(script).is_some_and(|view| view.node_of_lost_step(subtask, attempt).is_some())
     }
 
-    /// Signals the runs of a script that have lost a step, once each: a run may be adopted only later.
+    /// Sends SIGTERM, once each, to the runs of a script that have lost a step. After a scheduler restart such a run
+    /// may be adopted only later.
     pub(crate) fn stop_interrupted_runs(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let (Some(entry), Some(job)) = (self.durable.jobs.get(&id), self.job(id).and_then(|view| view.job()))
         else {

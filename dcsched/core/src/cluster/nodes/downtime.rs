@@ -10,9 +10,10 @@ use dc_model::cluster::ClusterRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A shorter stall is just the usual time between two attempts.
+/// The shortest stall of a job that is credited, in ns. A shorter one is just the usual time between two attempts.
 const STALL_NS_MIN: u64 = 1_000_000_000;
-/// Number of time credits that are remembered for a job. Each is at most one outage of a node.
+/// How many time credits, the periods taken off its run time, are remembered for a job. Each is at most one outage of a
+/// node.
 const TIME_CREDITS_MAX: usize = 8;
 
 /// A period in which no attempt of a job is known to have run.
@@ -42,7 +43,7 @@ pub(crate) struct JobDowntimes {
     /// Pauses that nodes reported while the outage's length was still an estimate.
     pub deferred_pauses: Vec<(JobId, Range<Tick>)>,
     jobs: BTreeMap<JobId, FaultedJob>,
-    /// Faulted jobs whose state has changed in this step.
+    /// Jobs hit by a fault whose state has changed during the current event.
     changed: BTreeSet<JobId>,
     /// When stalls are next checked.
     pub next_check: Option<Tick>,
@@ -55,7 +56,7 @@ impl JobDowntimes {
         }
     }
 
-    /// Whether a job has a stall that may still be credited.
+    /// Whether a job has a stall, a period without a running attempt, that may still be taken off its run time.
     pub fn has_stall(&self, id: JobId) -> bool {
         self.jobs.get(&id).is_some_and(|faulted| faulted.stall.is_some())
     }
@@ -99,13 +100,15 @@ impl JobDowntimes {
 }
 
 impl Cluster {
-    /// When a node was last known to work. After a restart that is the previous scheduler's last sign of life.
+    /// When a node was last known to work. After a scheduler restart, until the node is heard, that is when the
+    /// previous scheduler last ran.
     pub(crate) fn last_contact(&self, now: Tick, node: NodeId) -> Tick {
         let heard = self.nodes.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
         heard.or(self.downtime.previous_scheduler_seen).unwrap_or(now)
     }
 
-    /// Whether a job's run time may be standing still. No time limit warning is sent then.
+    /// Whether a job may be stalled by a fault, so that its run time does not advance. No time limit warning is sent
+    /// then.
     #[must_use]
     pub fn may_be_stalled(&self, now: Tick, id: JobId) -> bool {
         let opened = self.jobs.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
@@ -139,7 +142,8 @@ impl Cluster {
         }
     }
 
-    /// Returns when an attempt whose end is reported last ran. Only an end that dc did not cause has an age.
+    /// Returns when an attempt whose end is reported last ran, and moves the start of the job's stall up to then.
+    /// `age_ns`, the time since the end, is known only for an end that dc did not cause.
     pub(crate) fn record_last_run(&mut self, now: Tick, id: JobId, ran_ns: u64, age_ns: Option<u64>) -> Tick {
         let Some(entry) = self.durable.jobs.get(&id) else { return now };
         let started_at = entry.started_at.unwrap_or(now);
@@ -154,7 +158,8 @@ impl Cluster {
         end
     }
 
-    /// Credits a job for running nothing on a node since this time. Call before its attempts there are abandoned.
+    /// Credits a job for the time since `since` in which a failed node ran nothing of it. Call before the job's
+    /// attempts there are abandoned.
     pub(crate) fn credit_downtime(
         &mut self,
         now: Tick,
@@ -206,7 +211,8 @@ impl Cluster {
         }
     }
 
-    /// Since when a job has only waited for a node that is down `since`; `None` if the job continued without that node.
+    /// Returns since when a job has only waited for `node`, which went down at `since`; `None` if the job continued
+    /// without that node.
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
@@ -228,7 +234,8 @@ impl Cluster {
         steps.try_fold(since, |latest, step| Some(latest.max(self.stalled_since(*step, node, since)?)))
     }
 
-    /// Credits a job of which a returning node reports no attempt. The node may only have held idle cores for it.
+    /// Credits a job for a node's downtime when the node returns and reports no attempt of it. The node may only have
+    /// held idle cores for the job.
     pub(crate) fn credit_lost_attempts(
         &mut self,
         now: Tick,
@@ -244,7 +251,8 @@ impl Cluster {
         }
     }
 
-    /// Credits a job's stall, which ends at `end` unless a launch has ended it.
+    /// Ends a job's stall and takes it off the job's run time. The stall lasts until `end`, unless a launch has ended
+    /// it earlier.
     pub(crate) fn end_stall(&mut self, end: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let Some(stall) = self.downtime.jobs.get_mut(&id).and_then(|faulted| faulted.stall.take()) else {
             return;

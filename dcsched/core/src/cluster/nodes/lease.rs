@@ -11,7 +11,7 @@ use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// When each node's work is reassigned, unless a heartbeat comes first.
+/// The nodes' leases: for each node, when its work is reassigned unless a heartbeat comes first.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct NodeLeases {
     by_expiry: BTreeSet<(Tick, NodeId)>,
@@ -65,7 +65,7 @@ impl NodeLeases {
         self.last_contact = (now, self.expiry_of.len());
     }
 
-    /// For how long all nodes have been silent, if they were several.
+    /// The time in ns since any node was heard; `None` unless several nodes had a lease then.
     pub fn common_silence_ns(&self, now: Tick) -> Option<u64> {
         (self.last_contact.1 > 1).then(|| now.saturating_sub(self.last_contact.0))
     }
@@ -83,7 +83,7 @@ impl NodeLeases {
 }
 
 impl Cluster {
-    /// A heartbeat renews the lease, unless the node's work was already reassigned.
+    /// Renews a node's lease on its heartbeat, unless the node's work was already reassigned.
     pub(crate) fn on_heartbeat(&mut self, now: Tick, id: NodeId, number: u64, out: &mut Vec<ClusterAction>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Some(link) = node.connection.as_mut() else { return };

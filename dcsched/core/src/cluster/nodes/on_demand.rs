@@ -6,7 +6,8 @@ use crate::provider::{ProviderJobDemand, ProviderRules};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 
-/// Maximum number of pending jobs whose demand is computed. The others count once these have started.
+/// Maximum number of pending jobs whose demand for on-demand nodes is computed. The others count once these have
+/// started.
 const DEMANDS_MAX: usize = 1000;
 
 #[derive(Default, Debug)]
@@ -20,7 +21,7 @@ pub(crate) struct OnDemandNodes {
 }
 
 impl Cluster {
-    /// Accepts jobs that need this provider's nodes.
+    /// Registers a provider of on-demand nodes, so that jobs that need its nodes are accepted.
     pub fn add_provider(&mut self, rules: &ProviderRules) {
         self.on_demand.providers.push(*rules);
         self.on_demand
@@ -114,7 +115,7 @@ impl Cluster {
         })
     }
 
-    /// The node demand of the first pending jobs.
+    /// Returns what the first pending jobs need of on-demand nodes.
     #[must_use]
     pub fn node_demands(&self, now: Tick) -> Vec<ProviderJobDemand> {
         self.pending_jobs
@@ -125,7 +126,7 @@ impl Cluster {
             .collect()
     }
 
-    /// The node demand of a job, if a new node could help it.
+    /// Returns what a pending job needs of on-demand nodes, if a new node could help it.
     #[must_use]
     pub fn node_demand_of(&self, now: Tick, id: JobId) -> Option<ProviderJobDemand> {
         let (entry, live) =

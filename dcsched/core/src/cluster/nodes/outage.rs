@@ -7,7 +7,8 @@ use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use std::ops::Range;
 
-/// A repeated report of a pause differs by its time in transit; less than this is not a new pause.
+/// The shortest pause of a job that is credited, in ns. Repeated reports of one pause differ by their time in transit,
+/// and that difference is not a new pause.
 const PAUSE_MIN_NS: u64 = 50_000_000;
 /// Delay before a time limit is checked again while the job's run time is uncertain.
 pub(crate) const TIME_LIMIT_DEFERRAL_NS: u64 = 1_000_000_000;
@@ -49,8 +50,8 @@ impl Cluster {
         }
     }
 
-    /// Takes the uncredited part of a period off a job's run time, and refunds this load for it. Returns whether there
-    /// was such a part.
+    /// Takes a period off a job's run time, as far as it is not yet credited, and refunds the usage of `load` for it.
+    /// Returns whether anything was credited.
     pub(crate) fn credit_time(
         &mut self,
         now: Tick,
@@ -78,7 +79,8 @@ impl Cluster {
         true
     }
 
-    /// A script's time limit counts from its launch, which an outage may have delayed or lost.
+    /// Credits a script for the time between the start of its allocation and its launch. Its time limit counts from the
+    /// launch, which an outage may have delayed or lost.
     pub(crate) fn credit_delayed_launch(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let started_at = self.durable.allocations.get(&id).and_then(|held| held.started_at);
         let ns = started_at.map_or(0, |started_at| now.saturating_sub(started_at));
@@ -125,8 +127,8 @@ impl Cluster {
         terms.keeps_ranks() && self.leases.common_silence_ns(now).is_some_and(|ns| silence.contains(&ns))
     }
 
-    /// Whether nodes stay up although their leases have ended. Idle ones do too: a restarted scheduler needs several
-    /// silent nodes to see that it is still isolated.
+    /// Whether expired leases are extended because the scheduler seems isolated while jobs run. Idle nodes stay up too:
+    /// a restarted scheduler needs several silent nodes to see that it is still isolated.
     pub(crate) fn should_extend_expired_leases(&self, now: Tick) -> bool {
         let runs = |id: &JobId| self.job(*id).is_some_and(|job| job.phase() == JobPhase::Running);
         self.is_scheduler_isolated(now)

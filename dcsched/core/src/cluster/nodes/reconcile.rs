@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const SIGKILL: u8 = 9;
 
 impl Cluster {
-    /// After replay: recovers all jobs, and waits up to a lease for the nodes that were up.
+    /// Starts the scheduler after replay: recovers all jobs, and waits up to a lease for the nodes that were up.
     pub(crate) fn on_start(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.has_started = true;
         self.downtime.previous_scheduler_seen.get_or_insert(now);
@@ -374,7 +374,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a gang's launch had time to reach a node long before the node was last heard.
+    /// Whether a gang was launched so long before a node was last heard that the launch had time to reach that node.
     fn is_launch_old(&self, id: JobId, attempt: Attempt, last_contact: Tick) -> bool {
         let started_at =
             self.durable.jobs.get(&id).and_then(|entry| entry.started_at).filter(|_| attempt == Attempt(1));
@@ -382,8 +382,9 @@ impl Cluster {
             .is_some_and(|started_at| last_contact.saturating_sub(started_at) > 2 * self.config.lease_ns)
     }
 
-    /// Whether an attempt that its node does not know has never started. A node keeps the job's directory otherwise,
-    /// unless a reboot has emptied its file system, or the job has ended in a history that a restore has lost.
+    /// Whether the launch of an attempt never reached its node, given that the node does not know the attempt. Had it
+    /// arrived, the node would have kept the job's directory, unless a reboot has emptied its file system, or the job
+    /// has ended in a history that a restore has lost.
     fn was_lost_in_transit(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt), booted: Tick) -> bool {
         let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
             return false;
@@ -397,7 +398,8 @@ impl Cluster {
             && live.started_attempts.get(&subtask) != Some(&attempt)
     }
 
-    /// Attempts that should run on a node; of a script also those from before a restart.
+    /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
+    /// restart.
     pub(crate) fn attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
         let Some(live) = self.jobs.get(&id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
@@ -441,7 +443,7 @@ impl Cluster {
         }
     }
 
-    /// Removes a reported end from those that are outstanding on a node.
+    /// Removes an attempt whose end has now been reported from the ends that a node announced when it registered.
     pub(crate) fn on_end_reported(
         &mut self,
         now: Tick,

@@ -6,7 +6,7 @@ use dc_model::wire::{FileFootprint, FromStarter};
 use dc_model::{JobUuid, Tick};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Reports that wait to be acknowledged.
+/// Starters' reports that wait to be acknowledged.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct PendingReportAcks {
     /// Reports with the journal sequence number that each waits for, in rising order.
@@ -57,7 +57,7 @@ impl Cluster {
             || self.deferred_ends.has_job(id)
     }
 
-    /// Acknowledges the reports of a gang once its end is recorded.
+    /// Acknowledges the held-back starter reports of a gang once the gang's end is recorded.
     pub(crate) fn acknowledge_gang(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         if self.acks.held_for_gangs.contains_key(&id) && !self.has_unrecorded_ends(id) {
             for (starter, number) in self.acks.held_for_gangs.remove(&id).unwrap_or_default() {

@@ -9,12 +9,13 @@ use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
 /// After failing to start on this many nodes, the job is taken to be at fault.
 const NODES_TRIED_MAX: usize = 8;
 const USERS_TO_DRAIN: usize = 2;
-/// How long a failure counts against a node.
+/// How long a job's failure to start counts against a node, in ns.
 const BLAME_EXPIRY_NS: u64 = 3_600_000_000_000;
-/// Keeps the reason of a drain within its record.
+/// The most characters of a start failure's message in a node's drain reason, so that the reason fits into its journal
+/// record.
 const DRAIN_REASON_CHARS_MAX: usize = 200;
 
-/// The outcome of an attempt that was ordered and never executed.
+/// The outcome of an attempt whose launch was ordered, but which never started.
 pub(crate) const UNSTARTED_OUTCOME: Outcome = Outcome::NotLaunched { stage: LaunchStage::Clone, errno: 0 };
 
 /// The end event for an abandoned attempt, which does not count as a failure.
@@ -32,7 +33,8 @@ pub(crate) fn abandoned_end_event((subtask, attempt): (SubtaskId, Attempt), outc
 }
 
 impl Cluster {
-    /// Whether the nodes that have not refused a job are too few for it, or too many have.
+    /// Whether a job cannot run because of refusals: too few suitable nodes are left for it, or too many have refused
+    /// it.
     #[must_use]
     pub fn is_refused_by_nodes(&self, id: JobId) -> bool {
         let waits = !self.has_preempted_in_vain(id);
@@ -80,7 +82,8 @@ impl Cluster {
             && cores >= entry.resource_request.scheduling.cores_min.into()
     }
 
-    /// Keeps a job off a node. `subtask`: the one that has failed there; `None`: the whole job.
+    /// Keeps a job off a node. `subtask` is the subtask that failed to start there, or `None` if the node refused the
+    /// whole job.
     pub(crate) fn exclude_node(&mut self, id: JobId, node: NodeId, subtask: Option<SubtaskId>, why: String) {
         let is_new = !self.has_node_refused(node, id);
         if is_new && let (Some(live), Some(there)) = (self.jobs.get_mut(&id), self.nodes.get(&node)) {
@@ -89,8 +92,8 @@ impl Cluster {
         }
     }
 
-    /// Handles an attempt that failed to start. Returns whether it waits for another node; otherwise the failure
-    /// counts.
+    /// Tries to move an attempt that failed to start to another node. Returns whether it now waits for one; otherwise
+    /// the failure counts.
     pub(crate) fn retry_elsewhere(
         &mut self,
         now: Tick,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
-/// The least time between SIGTERM and SIGKILL.
+/// The least time between SIGTERM and SIGKILL for a preemption victim, in ns.
 const KILL_AFTER_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
 
 /// A preemption victim: a whole job, or one subtask of a job that continues.
@@ -26,19 +26,20 @@ pub(crate) type VictimKey = (JobId, Option<SubtaskId>);
 pub(crate) struct PreemptionState {
     /// For each queue, the length of the longest chain of queues that preempt it. Empty if no queue preempts.
     tiers: Vec<u8>,
-    /// Claims of preempting jobs, the oldest first.
+    /// The claims of preempting jobs on the cores that their victims will free, the oldest first.
     pub claims: Vec<PreemptionClaim>,
     pub victims: BTreeMap<VictimKey, PreemptionVictim>,
     /// Jobs that launch nothing on a node, because subtasks of theirs are victims there.
     withdrawn: BTreeSet<(JobId, NodeId)>,
-    /// MPI jobs that have just been stopped, and can continue with fewer ranks.
+    /// MPI jobs that a preemption has just stopped, and that can continue with fewer ranks.
     pub shrunk_gangs: Vec<JobId>,
     pub checkpoint_marks: CheckpointMarks,
-    /// The queues in which the last pass found a job that will preempt further once it has proven that it can start.
+    /// The queues in which the last scheduling pass found a job that will preempt further once it has proven that it
+    /// can start.
     pub queues_awaiting_proof: BTreeSet<usize>,
-    /// No victims are looked for before this time.
+    /// No preemption victims are looked for before this time.
     pub next_search: Tick,
-    /// When a pass is due although nothing has happened.
+    /// When a scheduling pass is due for preemption although no event has come.
     next_deadline: Option<Tick>,
 }
 
@@ -46,15 +47,15 @@ pub(crate) struct PreemptionState {
 pub(crate) struct PreemptionClaim {
     pub priority_key: PriorityKey,
     pub claimed: BTreeMap<NodeId, ResourceAmount>,
-    /// The number of running jobs or tasks that the claim adds.
+    /// The number of running jobs or array tasks that the preempting job adds when it starts on the claimed cores.
     pub runs: u64,
-    /// The victims that the claim counts on; some may be another job's.
+    /// The victims whose cores the preempting job counts on; some may have been chosen by another job.
     pub victims: BTreeSet<VictimKey>,
     pub stop_group: VictimStopGroup,
 }
 
-/// Which victims of a claim are of no use to its job without each other. None of these stops before all have
-/// checkpointed.
+/// Which victims of a preempting job are stopped together, because their cores are of no use to it without each other.
+/// None of a group stops before all have checkpointed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum VictimStopGroup {
     None,
@@ -114,7 +115,7 @@ impl PreemptionState {
         self.claims.iter().find(|claim| claim.priority_key.id == id)
     }
 
-    /// Applies a changed policy. Claims are dropped, because their subqueues are rebuilt.
+    /// Applies a changed scheduling policy. Preemption claims are dropped, because their subqueues are rebuilt.
     pub fn set_policy(&mut self, policy: &SchedulingPolicy) {
         let edges = || {
             policy.queues.iter().enumerate().flat_map(|(at, it)| it.preempts.iter().map(move |to| (at, *to)))
@@ -139,8 +140,8 @@ impl Cluster {
         self.preemption.is_enabled()
     }
 
-    /// The free part of a node that claims of other jobs leave; `None` if there are none. Where two jobs claim the
-    /// same node, the older claim goes first, but only with what it has claimed.
+    /// The free resources of a node that the preemption claims of other jobs leave to this job; `None` if there are no
+    /// such claims. Where two jobs claim the same node, the older claim goes first, but only with what it has claimed.
     pub(crate) fn unclaimed_amount(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
         if self.preemption.withdrawn.contains(&(id, node)) {
             return Some(ResourceAmount::default());
@@ -164,8 +165,8 @@ impl Cluster {
         Some(left)
     }
 
-    /// Whether the job being scheduled would preempt a claim's job as soon as that had started. It takes the claimed
-    /// cores instead, so that no victim stops for a job that never runs.
+    /// Whether the job being scheduled would preempt the owner of this preemption claim as soon as that had started. It
+    /// takes the claimed cores instead, so that no victim stops for a job that never runs.
     fn overrides_claim(&self, claim: &PreemptionClaim) -> bool {
         let Some(eligibility) = &self.queue_index.eligibility else { return false };
         let (queues, other) =
@@ -175,7 +176,8 @@ impl Cluster {
             && self.preemption.claim_of(eligibility.priority_key.id).is_none()
     }
 
-    /// Whether a job that could override this one's claim is about to search for more victims.
+    /// Whether a more urgent job, which could take over the cores that this job has claimed by preemption, is about to
+    /// search for more victims.
     fn may_be_overridden(&self, id: JobId) -> bool {
         let Some(subqueue) = self.queue_index.subqueue_of(id) else { return false };
         self.preemption
@@ -184,7 +186,8 @@ impl Cluster {
             .any(|queue| self.queue_index.policy.queues[*queue].preempts.contains(&subqueue.queue))
     }
 
-    /// Drops the claims on a node that the job being scheduled overrides. Their jobs search for victims again.
+    /// Drops the preemption claims on a node that the job being scheduled overrides. Their jobs search for victims
+    /// again.
     pub(crate) fn override_claims(&mut self, node: NodeId) {
         let is_lost =
             |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && self.overrides_claim(claim);
@@ -194,13 +197,14 @@ impl Cluster {
         self.needs_pass |= !lost.is_empty();
     }
 
-    /// The cores that a job has on each node of its claim.
+    /// The number of cores that a preempting job already has on each node where it has claimed cores.
     pub(crate) fn cores_on_claimed_nodes(&self, id: JobId) -> Vec<(NodeId, u32)> {
         let nodes = self.preemption.claim_of(id).into_iter().flat_map(|claim| claim.claimed.keys());
         nodes.map(|node| (*node, self.cores_on(id, *node))).collect()
     }
 
-    /// Reduces a job's claim by the cores that the job got since it `had` these.
+    /// Reduces a job's preemption claim by the cores that it has got since. `had` holds its earlier core count on each
+    /// claimed node.
     pub(crate) fn reduce_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
         let has = self.cores_on_claimed_nodes(id);
         let Some(claim) = self.preemption.claims.iter_mut().find(|claim| claim.priority_key.id == id) else {
@@ -215,7 +219,8 @@ impl Cluster {
         claim.claimed.retain(|_, slot| slot.cores > 0);
     }
 
-    /// Whether a claim's nodes are usable, and a victim has yet to leave one of them.
+    /// Whether a preemption claim is still worth waiting for: its nodes are usable, and a victim has yet to leave one
+    /// of them.
     pub(crate) fn is_claim_pending(&self, claim: &PreemptionClaim) -> bool {
         let is_there =
             |victim: &PreemptionVictim| victim.nodes.iter().any(|node| claim.claimed.contains_key(node));
@@ -223,7 +228,7 @@ impl Cluster {
             && self.preemption.victims.values().any(is_there)
     }
 
-    /// The running attempts of a victim, with their jobs.
+    /// The running attempts of a preemption victim, with their jobs.
     pub(crate) fn victim_attempts(&self, (id, subtask): VictimKey) -> Vec<(JobId, RunningAttempt)> {
         let job = |id: JobId| self.jobs.get(&id).and_then(|live| live.job.as_deref());
         if let Some(subtask) = subtask {
@@ -253,7 +258,7 @@ impl Cluster {
         })
     }
 
-    /// Makes a job or a subtask a victim, and asks it to checkpoint.
+    /// Makes a job or a subtask a preemption victim, and asks it to checkpoint.
     pub(crate) fn add_victim(
         &mut self,
         key: VictimKey,
@@ -329,7 +334,8 @@ impl Cluster {
         }
     }
 
-    /// Advances each victim by the table in docs/design/preemption-states.md.
+    /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
+    /// docs/design/preemption-states.md.
     pub(crate) fn advance_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.needs_pass |= self.preemption.next_deadline.take_if(|due| *due <= now).is_some();
         if !self.needs_pass || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
@@ -373,7 +379,8 @@ impl Cluster {
         }
     }
 
-    /// Records when a checkpointing victim is ready to stop. Returns whether a claim still needs the victim.
+    /// Records when a checkpointing preemption victim is ready to stop. Returns whether a preempting job still needs
+    /// its cores.
     fn update_checkpointing_victim(&self, now: Tick, key: VictimKey, victim: &mut PreemptionVictim) -> bool {
         let needs_it = |claim: &&PreemptionClaim| {
             claim.victims.contains(&key)
@@ -391,7 +398,8 @@ impl Cluster {
         true
     }
 
-    /// Advances one victim, and returns whether it still is one. `waits`: do not stop it yet, even if it is ready.
+    /// Moves one preemption victim to its next stage if that is due, and returns whether it still is a victim. With
+    /// `waits` it is not stopped yet, even if it is ready.
     fn advance_victim(
         &mut self,
         now: Tick,
@@ -440,7 +448,7 @@ impl Cluster {
         running.is_some_and(|it| it.attempt == attempt)
     }
 
-    /// Whether a victim still has its cores.
+    /// Whether a preemption victim still has its cores.
     fn has_victim_cores(&self, (id, subtask): VictimKey, victim: &PreemptionVictim) -> bool {
         if let Some(subtask) = subtask {
             return victim.attempt.is_some_and(|attempt| self.is_attempt_running(id, subtask, attempt));

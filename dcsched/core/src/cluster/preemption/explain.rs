@@ -5,7 +5,7 @@ use crate::cluster::query::status::display_duration;
 use crate::cluster::{Cluster, JobId};
 use std::collections::BTreeSet;
 
-/// The most jobs that one line of text lists.
+/// The most job numbers that one line of a preemption's explanation lists.
 const LISTED_JOBS_MAX: usize = 8;
 
 fn format_job_list(jobs: &BTreeSet<JobId>) -> String {
@@ -18,7 +18,7 @@ fn format_job_list(jobs: &BTreeSet<JobId>) -> String {
 }
 
 impl Cluster {
-    /// The pending reason of a job that waits for its victims.
+    /// The pending reason of a preempting job that waits for its victims to checkpoint or stop.
     pub(crate) fn claim_wait_text(&self, id: JobId) -> Option<String> {
         let claim = self.preemption.claim_of(id)?;
         let victims = self.preemption.victims.iter();

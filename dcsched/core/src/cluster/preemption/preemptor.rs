@@ -7,7 +7,8 @@ use dc_model::cluster::ClusterRecord;
 use dc_model::stored::StoredFormat;
 use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
 
-/// A shell that cannot execute a script's program has exited within this time.
+/// How long a job must run, in ns, to prove that it can start. A shell that cannot execute a script's program has
+/// exited within this time.
 const START_PROOF_NS: u64 = SECOND_NS;
 /// A shell's exit statuses for a program that it cannot execute.
 const EXEC_FAILURE_OUTCOMES: [Outcome; 2] = [Outcome::Exited(126), Outcome::Exited(127)];
@@ -31,7 +32,7 @@ layouts! { StoredFormat;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PreemptionScope {
     Nothing,
-    /// The fewest cores that the job can start on.
+    /// The job may preempt only for the fewest cores that it can start on.
     OneStart,
     All,
 }
@@ -45,8 +46,8 @@ impl Cluster {
         matches!(self.preemptor_state(id), PreemptorState::Barred { .. })
     }
 
-    /// Whether a job has preempted in vain and has started nowhere. Such a job does not wait for busy nodes to fail
-    /// there too.
+    /// Whether a job has preempted others and then failed to start anywhere. Such a job does not wait for busy nodes to
+    /// fail there too.
     pub(crate) fn has_preempted_in_vain(&self, id: JobId) -> bool {
         self.is_barred_from_preempting(id)
             && self.jobs.get(&id).is_some_and(|it| it.start_proven_at.is_none())

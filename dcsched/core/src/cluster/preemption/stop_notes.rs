@@ -9,7 +9,8 @@ use dc_model::stored::StoredFormat;
 use dc_model::{Attempt, SubtaskId, Tick, layouts};
 use std::collections::BTreeMap;
 
-/// Durable notes about a job's attempts that were ordered to stop. An entry is void once its attempt has ended.
+/// Which of a job's attempts have learned from the scheduler that they are being stopped, and which were cancelled.
+/// Durable; an entry is void once its attempt has ended.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct AttemptStopNotes {
     known: BTreeMap<SubtaskId, Attempt>,
@@ -43,7 +44,8 @@ impl AttemptStopNotes {
 }
 
 impl Cluster {
-    /// Records that any later end of a script's running attempt counts as a stop. `only`: one task, or `None` for all.
+    /// Journals that any later end of a script's running attempt counts as a stop. `only` limits this to one array
+    /// task.
     pub(crate) fn record_stop_known(
         &mut self,
         id: JobId,
@@ -74,7 +76,8 @@ impl Cluster {
             .is_some_and(|entry| entry.incidents().stops.is_stop_known(subtask, attempt))
     }
 
-    /// The script that a job belongs to, or is, with the subtask of its task where that is known.
+    /// Returns the script that a job runs in, or the job itself if it is a script. For an array, also the subtask of
+    /// the task where that is known.
     #[must_use]
     pub fn script_of(&self, id: JobId, task: Option<u32>) -> Option<(JobId, Option<SubtaskId>)> {
         let request = self.job(id)?.resource_request();
@@ -99,7 +102,8 @@ impl Cluster {
         }
     }
 
-    /// Call before a job is stopped. A step whose client is gone passes nothing on to its script.
+    /// Records that a step is denied to its script; call before any job is stopped. A step whose client is gone passes
+    /// nothing on to its script.
     pub(crate) fn on_step_stopping(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
             return;
@@ -112,7 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Call when a client subscribes to a job: the client of an abandoned step may have come back.
+    /// Records that a stopped or failed step is denied to its script when a client subscribes to it. The client of an
+    /// abandoned step may have come back.
     pub(crate) fn on_step_subscribed(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         let Some(view) = self.job(id).filter(|view| view.resource_request().allocation.is_some()) else {
             return;
@@ -122,7 +127,8 @@ impl Cluster {
         }
     }
 
-    /// Cancels tasks of an array. Running tasks are only noted: their nodes report whether the signal came in time.
+    /// Cancels tasks of an array. For running tasks only the request is journalled: their nodes report whether the
+    /// signal came in time.
     pub(crate) fn cancel_tasks(
         &mut self,
         now: Tick,

@@ -19,7 +19,7 @@ pub(crate) struct CheckpointMark {
     /// Time of the attempt's newest checkpoint, or of its launch.
     pub saved_at: Tick,
     pub checkpoints: u32,
-    /// The kernel asks whether checkpoints are due, so it would write one on request.
+    /// Whether the kernel polls dc to learn when a checkpoint is due, and so would write one on request.
     pub polls_for_checkpoints: bool,
 }
 
@@ -76,8 +76,8 @@ impl Cluster {
         }
     }
 
-    /// The checkpoint progress of a victim. For a whole job that is its newest checkpoint, since MPI ranks checkpoint
-    /// together.
+    /// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
+    /// checkpoint together.
     pub(crate) fn checkpoint_mark(&self, (id, subtask): VictimKey) -> CheckpointMark {
         let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
         let marks = self.preemption.checkpoint_marks.0.range(range).map(|(_, mark)| *mark);

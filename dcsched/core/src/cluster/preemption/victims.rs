@@ -12,12 +12,13 @@ use crate::job::{Job, RunningAttempt};
 use dc_model::CpuBind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Added to the cost of a script that cannot run again, so that it is the last choice.
+/// Added to the preemption cost of a script that cannot run again, in core-ms, so that it is the last choice of victim.
 const NO_RERUN_PENALTY_MS: u64 = 1 << 48;
-/// How many of the most expensive victims are tested one by one for whether the job starts without them.
+/// How many of the most expensive preemption victims are tested one by one for whether the preempting job starts
+/// without them.
 const SPARING_TRIALS_MAX: usize = 64;
 
-/// Running work that releases its cores together.
+/// Running work that can only be preempted as a whole, because it releases its cores together.
 #[derive(Debug)]
 struct PreemptibleUnit {
     keys: Vec<VictimKey>,
@@ -33,7 +34,7 @@ fn pieces<'a>(
 }
 
 impl Cluster {
-    /// Whether a queue preempts one whose jobs have cores.
+    /// Whether this queue may preempt another queue in which jobs currently have cores.
     pub(crate) fn could_preempt(&self, queue: usize) -> bool {
         self.queue_index.policy.queues[queue]
             .preempts
@@ -41,8 +42,8 @@ impl Cluster {
             .any(|other| self.queue_index.load_of_queue(*other).cores > 0)
     }
 
-    /// Preempts for the job being scheduled, if that lets it start. Returns whether the job has a claim then.
-    /// `examined` counts the running work that was looked at.
+    /// Chooses preemption victims for the job being scheduled and claims their cores, if that lets it start. Returns
+    /// whether it did. `examined` counts the running work that was looked at.
     pub(crate) fn preempt_for(
         &mut self,
         priority_key: PriorityKey,
@@ -157,8 +158,8 @@ impl Cluster {
             .min_by_key(|(chosen, _)| chosen.iter().map(|unit| u128::from(unit.cost_ms)).sum::<u128>())
     }
 
-    /// The first units that free `wanted` cores, less those that are not needed. All of `sorted` together must free
-    /// that many.
+    /// Chooses as victims the first units of `sorted` that free `wanted` cores, without those that turn out not to be
+    /// needed. All of `sorted` together must free that many.
     fn minimal_victims<'a>(
         &mut self,
         id: JobId,
@@ -198,7 +199,8 @@ impl Cluster {
         (chosen, slots)
     }
 
-    /// The running work that jobs of a queue can count on: what is being stopped anyway, and what they may preempt.
+    /// Returns the running work whose cores a queue's jobs can get: first what is being stopped anyway, then what they
+    /// may preempt.
     fn preemptible_units(&mut self, queue: usize) -> (Vec<PreemptibleUnit>, Vec<PreemptibleUnit>) {
         let (mut leaving, mut units, mut too_young) = (Vec::new(), Vec::new(), None);
         let queues = &self.queue_index.policy.queues;
@@ -314,7 +316,7 @@ fn have_own_cores(job: &Job, running: &[RunningAttempt], cores: usize) -> bool {
         && used().collect::<BTreeSet<_>>().len() == cores
 }
 
-/// Leaves out the most expensive units whose cores the job would not take.
+/// Removes from the chosen preemption victims the most expensive ones whose cores the job would not take.
 fn drop_unneeded_units<'a>(
     chosen: &[&'a PreemptibleUnit],
     slots: &TrialPlacement,

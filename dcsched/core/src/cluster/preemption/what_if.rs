@@ -20,7 +20,8 @@ pub(crate) struct ReleasableCores {
     pub node_share: (u32, usize, u64),
 }
 
-/// For each node, what the pending job would take, and how many cores that it may use would stay free.
+/// A simulated placement of a pending job: for each node, what the job would take, and how many cores that it may use
+/// would stay free.
 pub(crate) type TrialPlacement = BTreeMap<NodeId, (ResourceAmount, u32)>;
 
 pub(crate) fn placed_cores(slots: &TrialPlacement) -> u64 {
@@ -105,7 +106,8 @@ impl Cluster {
         Some(slots.into_iter().map(slot).collect())
     }
 
-    /// Ranks and cores on each node, for the fewest ranks that an MPI job can start with.
+    /// Simulates placing an MPI job with the fewest ranks that it can start with. Returns each node with its rank and
+    /// core counts.
     fn trial_gang_slots(
         &self,
         id: JobId,
@@ -128,7 +130,8 @@ impl Cluster {
         (slots.iter().map(|(_, ranks, _)| ranks).sum::<u32>() == ranks).then_some(slots)
     }
 
-    /// Ranks and cores on each node, for as many independent subtasks as fit.
+    /// Simulates placing as many of a job's independent subtasks as fit. Returns each node with its rank and core
+    /// counts.
     fn trial_subtask_slots(
         &self,
         id: JobId,

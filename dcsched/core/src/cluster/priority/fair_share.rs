@@ -65,7 +65,7 @@ impl UsageAssociation {
     }
 }
 
-/// `value` × 2^(-age / half-life), in integers, so that every machine decides alike.
+/// Decays a usage value by its age: `value` × 2^(-age / half-life). Uses integers, so that every machine decides alike.
 fn decayed(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
     const ONE: u64 = 1 << 31;
     const LN_2: u128 = 1_488_522_236;
@@ -91,8 +91,8 @@ impl QueueIndex {
         })
     }
 
-    /// Sorts associations by recent usage per share, from the top of the account tree down. An association's factor is
-    /// the fraction of other associations with jobs that are not before it.
+    /// Computes each association's fair-share factor. Associations are sorted by recent usage per share, from the top
+    /// of the account tree down; the factor is the fraction of other associations with jobs that do not come earlier.
     pub(crate) fn compute_fair_shares(&mut self) {
         let policy = &self.policy;
         self.account_usage_ms = vec![(0, 0); policy.accounts.len()];
@@ -128,7 +128,7 @@ impl QueueIndex {
         }
     }
 
-    /// The exhausted budget that blocks a subqueue, in words.
+    /// Describes the exhausted account budget that blocks a subqueue's jobs, if there is one.
     pub(crate) fn exhausted_budget_text(&self, subqueue: &Subqueue) -> Option<String> {
         self.policy.account_ancestry(self.associations[subqueue.association].account).find_map(|at| {
             let (account, used_ms) = (&self.policy.accounts[at], self.account_usage_ms.get(at)?.1);
@@ -162,12 +162,12 @@ impl Cluster {
         }
     }
 
-    /// The load that a job's association is being charged for.
+    /// The cores and GPUs of a job that its association is being charged for.
     pub(crate) fn charged_load(&self, id: crate::cluster::JobId) -> JobLoad {
         self.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
     }
 
-    /// Takes back the charge for this load of a job during this time.
+    /// Refunds to a job's association the usage that was charged for `load` during `time`.
     pub(crate) fn refund_usage(
         &mut self,
         id: crate::cluster::JobId,

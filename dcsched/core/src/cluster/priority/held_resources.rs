@@ -49,7 +49,7 @@ impl Cluster {
         self.nodes.get(&node).map_or(0, |node| count_gpus(&node.cores.device_pool.all))
     }
 
-    /// The smallest GPU count among these nodes that is not below the request.
+    /// The smallest GPU count among these nodes that is at least `asked`; `asked` if no node has that many.
     fn smallest_node_gpus(&self, nodes: impl Iterator<Item = NodeId>, asked: u64) -> u64 {
         let mut fewest = None;
         for gpus in nodes.map(|node| self.gpus_of_node(node)).filter(|gpus| *gpus >= asked) {
@@ -61,7 +61,7 @@ impl Cluster {
         fewest.unwrap_or(asked)
     }
 
-    /// The smallest amount of this resource that a job can add now.
+    /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
     pub(crate) fn min_to_start(&self, id: JobId, kind: LimitedResource) -> u64 {
         match kind {
             LimitedResource::Cores => self.min_cores_to_start(id),
@@ -100,7 +100,7 @@ impl Cluster {
             * if holds.cores == 0 { self.smallest_node_gpus(nodes, asked) } else { asked }
     }
 
-    /// How many times the GPUs of this many ranks fit into the limits of the job being scheduled.
+    /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.
     pub(crate) fn fit_count_in_gpu_limit(&self, id: JobId, ranks: u32) -> u32 {
         let left = self
             .queue_index

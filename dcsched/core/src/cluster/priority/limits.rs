@@ -5,7 +5,7 @@ use super::queue_index::QueueIndex;
 use crate::cluster::query::status::PendingReason;
 use dc_model::cluster::ResourceRequest;
 
-/// Jobs in allocations that a user may have, however low the limit on jobs is.
+/// A user may always have this many jobs inside allocations, however low the limit on jobs is.
 const STEP_LIMIT_MIN: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct JobLoad {
     pub bytes: u64,
     pub cores: u64,
     pub gpus: u64,
-    /// 1 for a job that has cores; for an array its running tasks.
+    /// The count against limits on running jobs: 1 for a job that has cores; for an array its running tasks.
     pub runs: u64,
 }
 
@@ -43,7 +43,7 @@ impl JobLoad {
         Self { jobs: 1, subtasks: request.scheduling.subtasks.into(), bytes, ..Self::default() }
     }
 
-    /// Replaces one summand of this sum.
+    /// Updates a total load: subtracts one job's `old` load and adds its `new` one.
     pub fn replace(&mut self, old: Self, new: Self) {
         self.jobs = self.jobs - old.jobs + new.jobs;
         self.subtasks = self.subtasks - old.subtasks + new.subtasks;
@@ -108,7 +108,7 @@ impl LimitCounter {
 }
 
 impl QueueIndex {
-    /// Finds or creates the counter of a scope, and returns its index.
+    /// Finds or creates the counter of the load within a limit's scope, and returns its index.
     pub(crate) fn counter_for_scope(&mut self, scope: LimitScope) -> usize {
         let (policy, half) = (&self.policy, |max: Option<u64>| max.map(|max| max.div_ceil(2)));
         *self.counter_by_scope.entry(scope).or_insert_with(|| {
@@ -203,7 +203,7 @@ impl QueueIndex {
         Ok(())
     }
 
-    /// The limit among these that keeps a job from getting the least that it needs.
+    /// Returns the pending reason if one of these limits leaves a job less than the least that it needs.
     pub(crate) fn blocking_limit(
         &self,
         limit_counters: &[usize],

@@ -10,7 +10,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-/// A job counts as short up to this time, and less so with each of [`SIZE_DOUBLINGS`] of it.
+/// A job up to this duration in ns gets the full priority for being short. That falls with each doubling of the
+/// duration, [`SIZE_DOUBLINGS`] times.
 const SHORT_JOB_NS: u64 = 60 * SECOND_NS;
 const SIZE_DOUBLINGS: u32 = 13;
 /// Only this many jobs of a subqueue gain age, and a longer subqueue counts as longer jobs. Otherwise a backlog of old
@@ -26,7 +27,7 @@ pub(crate) struct PriorityKey {
     overdue_since: Tick,
     priority: Reverse<u64>,
     pub id: JobId,
-    /// The position of the subqueue's queue among those that the job names.
+    /// For a job that names several queues, the position of this key's queue among them.
     queue_preference: usize,
     pub subqueue: usize,
 }
@@ -53,7 +54,8 @@ impl PriorityFactors {
     }
 }
 
-/// Merges the subqueues by the priority of their next jobs. The heads of visited subqueues may change meanwhile.
+/// An iterator over pending jobs by priority, which merges the subqueues by their next jobs. The first jobs of visited
+/// subqueues may change meanwhile.
 #[derive(Default)]
 pub(crate) struct PriorityWalk {
     last_head: Option<PriorityKey>,
@@ -107,7 +109,8 @@ impl Cluster {
         )
     }
 
-    /// Short jobs first lower the mean wait. Wide jobs first lower the longest, since they find no gaps.
+    /// A job's size factor in its priority, which favours short jobs and wide jobs. Short jobs first lower the mean
+    /// wait. Wide jobs first lower the longest, since they find no gaps.
     fn size_factor(&self, id: JobId, subqueue: &Subqueue) -> u64 {
         let expected_ns = self.best_case_duration(id, subqueue).expected_ns().unwrap_or(DAY_NS);
         let units =

@@ -20,15 +20,15 @@ pub struct SchedulingPolicy {
     /// The reservations of operators. The calendar has their times.
     pub operator_reservations: Vec<OperatorReservation>,
     pub features: NodeFeatures,
-    /// The cores that a GPU counts as in fair share.
+    /// How many cores one GPU counts as in fair share.
     pub cores_per_gpu: u64,
     pub user_limits: JobLimits,
     pub age_weight: u64,
     pub size_weight: u64,
     pub share_weight: u64,
-    /// The wait at which the age term has its full weight.
+    /// The waiting time, in ns, at which the age factor of a job's priority has its full weight.
     pub age_max_ns: u64,
-    /// The wait at the head of a subqueue after which a job goes before all priorities.
+    /// After waiting this many ns at the head of its subqueue, a job is overdue and goes before all priorities.
     pub overdue_ns: u64,
     pub half_life_ns: u64,
     /// Maximum number of backfill reservations in a queue.
@@ -161,7 +161,8 @@ pub struct AccountPolicy {
     pub limits: JobLimits,
 }
 
-/// The rules that depend on the time of day. The daemon renews them before they run out.
+/// The site's scheduling rules that depend on the time of day: queue opening hours and maintenance windows. The daemon
+/// renews them before they run out.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SiteCalendar {
     /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
@@ -187,7 +188,8 @@ impl MaintenanceWindow {
         format!("{} {}", if self.reservation.is_some() { "reservation" } else { "maintenance" }, self.name)
     }
 
-    /// Whether the window keeps a user, who names this reservation, from starting work of this length on its nodes.
+    /// Whether this maintenance window forbids starting work of this length on its nodes at `start`. `named` is the
+    /// reservation that the job of user `uid` names.
     pub(crate) fn blocks_start(
         &self,
         (uid, named): (u32, Option<usize>),

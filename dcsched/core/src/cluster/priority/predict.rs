@@ -20,8 +20,8 @@ impl DurationEstimate {
         self.predicted_ns.into_iter().chain(self.limit_ns).min()
     }
 
-    /// Adds half to the prediction, for a running job that a backfill reservation waits for. Half of all jobs outlast
-    /// an exact prediction, and the reserved nodes would be idle meanwhile.
+    /// Adds half to the predicted duration of a running job that a backfill reservation waits for. Half of all jobs
+    /// outlast an exact prediction, and the reserved nodes would be idle meanwhile.
     fn with_margin(self) -> Self {
         Self { predicted_ns: self.predicted_ns.map(|ns| ns.saturating_add(ns / 2)), ..self }
     }
@@ -35,7 +35,7 @@ impl DurationEstimate {
     }
 }
 
-/// Cells that the busiest of this many cores computes.
+/// The number of a job's cells that the busiest core computes when the job runs on `cores` cores.
 pub(crate) fn cells_on_busiest_core(scheduling: &SchedulingInfo, cores: u64) -> u64 {
     scheduling.cells.div_ceil(cores.min(scheduling.cores.into()).max(1)).max(scheduling.longest)
 }
@@ -61,7 +61,8 @@ impl Cluster {
             .is_some_and(|(live, entry)| can_yield_cores(live, &entry.resource_request))
     }
 
-    /// The time of `cells` per core: by the job's own finished subtasks, else by earlier jobs.
+    /// Predicts a job's time in ns for `cells` cells per core: from its own finished subtasks, else from earlier jobs
+    /// of its kernel.
     fn predict_ns(&self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
         let job = self.jobs.get(&id).and_then(|live| live.job.as_ref()).filter(|_| scheduling.longest > 0);
         let own = job.and_then(|job| job.cost_model().predict_ns(scheduling.longest));

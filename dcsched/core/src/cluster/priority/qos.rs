@@ -38,8 +38,9 @@ impl SchedulingPolicy {
         self.qos.iter().position(|qos| qos.name == request.qos_name())
     }
 
-    /// The QOS that a job names; without a name the default, or the first that is open to it if the default is
-    /// not. `None`: no rules apply. That holds for an undefined default, and for any name at a site without QOS.
+    /// Chooses a job's QOS: the one it names; without a name the default, or the first that is open to it if the
+    /// default is not. `None` means that no QOS rules apply: for an undefined default, and for any name at a site
+    /// without QOS.
     pub(crate) fn choose_qos(
         &self,
         (uid, account, queue): (u32, usize, usize),

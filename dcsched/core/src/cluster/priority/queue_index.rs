@@ -19,7 +19,8 @@ use dc_model::cluster::ResourceRequest;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// After this many jobs got nothing, a pass leaves each subqueue at its first job that gets nothing.
+/// Once this many jobs have got no cores in a scheduling pass, the pass leaves each subqueue at its first job that gets
+/// none.
 pub(crate) const SKIPPED_JOBS_MAX: usize = 256;
 
 /// Jobs and allocations that could use more cores.
@@ -140,7 +141,7 @@ pub(crate) struct QueueIndex {
     pub jobs_with_cores: BTreeSet<JobId>,
     /// Core-ms of each account with its descendants: with decay, and in total.
     pub account_usage_ms: Vec<(u64, u64)>,
-    /// When shares and priorities were computed; `None`: they are out of date.
+    /// When fair shares and priorities were last computed; `None` if they are out of date.
     pub refreshed_at: Option<Tick>,
     /// Eligibility of the job that is being scheduled.
     pub eligibility: Option<JobEligibility>,
@@ -155,7 +156,7 @@ pub(crate) struct QueueIndex {
     /// During a pass: the backfill reservations of the previous pass.
     pub previous_backfill: Vec<BackfillReservation>,
     next_tick: Tick,
-    /// When a pass is due although nothing has happened.
+    /// When a scheduling pass is due although no event has come.
     pub next_pass: Tick,
 }
 
@@ -182,7 +183,8 @@ impl QueueIndex {
             .chain(self.other_subqueues(id).iter().map(|subqueue| &self.subqueues[*subqueue]))
     }
 
-    /// Finds or creates a subqueue. An unknown queue stands for the first, an unknown account for the root.
+    /// Finds or creates the subqueue for a user's job, and returns its index. An unknown queue stands for the first, an
+    /// unknown account for the root.
     pub fn ensure_subqueue(&mut self, uid: u32, request: &ResourceRequest) -> usize {
         self.ensure_subqueue_in(self.policy.find_queue(&request.scheduling.queue).unwrap_or(0), uid, request)
     }
@@ -305,7 +307,8 @@ impl Cluster {
         (self.queue_index.calendar, self.queue_index.next_pass) = (calendar, 0);
     }
 
-    /// Builds the index. The heads of subqueues keep their waiting time since submission.
+    /// Rebuilds the queue index from all unfinished jobs. The first job of each subqueue keeps its waiting time since
+    /// submission.
     pub(crate) fn rebuild_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
         self.load_usage();
         self.update_queue_index(out);
@@ -316,7 +319,8 @@ impl Cluster {
         self.queue_index.refreshed_at = None;
     }
 
-    /// Advances the index's clock, before an event is handled.
+    /// Advances the queue index's clock before an event is handled, and journals usage and refreshes priorities when
+    /// that is due.
     pub(crate) fn advance_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.queue_index.now = now;
         if now >= self.queue_index.next_tick {
@@ -355,7 +359,7 @@ impl Cluster {
         self.queue_index.heads.extend(head);
     }
 
-    /// Brings the index up to date with all jobs that are marked as changed.
+    /// Brings the queue index up to date with all jobs that are marked as changed.
     pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.pending_jobs.changed.pop() {
             self.reindex_job(id, out);
@@ -388,7 +392,8 @@ impl Cluster {
         }
     }
 
-    /// Removes a job from the index. The next [`Cluster::update_queue_index`] adds it again by its scheduling info.
+    /// Removes a job from the queue index. The next [`Cluster::update_queue_index`] adds it again by its scheduling
+    /// info.
     pub(crate) fn remove_from_queue_index(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         if let Some(old) = self.queue_index.jobs.get(&id).copied() {
             self.update_indexed_job(id, old, JobLoad::default(), QueuePosition::NotPending, out);
@@ -474,7 +479,7 @@ impl Cluster {
         })
     }
 
-    /// A job's load. Cores within an allocation count for the allocation alone.
+    /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
     fn load_of_job(&self, id: JobId) -> JobLoad {
         let entry = self.durable.jobs.get(&id);
         let cores = match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {

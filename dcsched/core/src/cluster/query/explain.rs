@@ -5,7 +5,7 @@ use crate::job::JobPhase;
 use dc_model::cluster::NodeState;
 
 impl Cluster {
-    /// Why a job does not run, or not with more cores; empty where there is nothing to say.
+    /// Explains to the user why a job is not running; empty where there is nothing to say.
     #[must_use]
     pub fn pending_reason_text(&self, id: JobId) -> String {
         let (Some(live), Some(entry)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {

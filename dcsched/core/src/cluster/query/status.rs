@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::cluster::{QosRow, QueueRow, ShareRow, SiteStatus};
 use dc_model::{Tick, TimeSpec};
 
-/// The most nodes of a reservation that are listed by name.
+/// The most nodes of a backfill reservation that a pending reason lists by name.
 const LISTED_NODES_MAX: usize = 8;
 
 /// A duration for display, rounded up to whole seconds.
@@ -30,8 +30,8 @@ impl Cluster {
         display_duration(at.saturating_sub(self.queue_index.now))
     }
 
-    /// The rule of dc.toml that keeps a job from getting cores. For a multi-queue job that of its first queue, if all
-    /// its queues have one.
+    /// Returns the rule of dc.toml that keeps a job from getting cores. For a job that names several queues it is the
+    /// rule of the first, and only if all of them block the job.
     #[must_use]
     pub fn blocking_rule(&self, id: JobId) -> Option<PendingReason> {
         let mut per_subqueue =
@@ -41,7 +41,8 @@ impl Cluster {
         first.or_else(|| Some(PendingReason { code: "Licenses", text: self.license_wait_text(id)? }))
     }
 
-    /// [`Cluster::blocking_rule`] in words, or a maintenance or reservation that keeps a job from free nodes.
+    /// Describes the [`Cluster::blocking_rule`] of a job, or else the maintenance or reservation that keeps the job
+    /// from free nodes.
     pub(crate) fn blocking_rule_text(&self, id: JobId) -> Option<String> {
         self.queue_index.subqueue_of(id).filter(|subqueue| subqueue.pending.contains(&id))?;
         self.blocking_rule(id).map(|pending_reason| pending_reason.text).or_else(|| {
@@ -94,7 +95,7 @@ impl Cluster {
         Some(PendingReason { code, text })
     }
 
-    /// A job's backfill reservation, as a suffix for its pending reason.
+    /// Describes a job's backfill reservation, as a suffix for its pending reason.
     pub(crate) fn backfill_text(&self, id: JobId) -> Option<String> {
         let it = self.queue_index.backfill_reservations.iter().find(|it| it.job == id)?;
         let nodes = match it.nodes.len() {
@@ -206,7 +207,7 @@ impl Cluster {
         order.policy.queues.iter().enumerate().map(row).collect()
     }
 
-    /// Each account, followed by its users that have had a job.
+    /// Returns the rows of the fair-share list: each account, followed by its users that have had a job.
     #[must_use]
     pub fn share_rows(&self) -> Vec<ShareRow> {
         let (order, mut rows) = (&self.queue_index, Vec::new());
@@ -240,7 +241,7 @@ impl Cluster {
         rows
     }
 
-    /// Jobs that name a reservation and have not ended, by its index in the policy.
+    /// The number of unfinished jobs that name an operator's reservation, given by its index in the policy.
     #[must_use]
     pub fn reservation_job_count(&self, reservation: usize) -> u64 {
         self.queue_index.load_of_scope(LimitScope::Reservation(reservation)).jobs

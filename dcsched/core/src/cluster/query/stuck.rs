@@ -5,9 +5,9 @@ use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::Tick;
 
-/// How many pending jobs of each subqueue are examined. Later ones come to the front in time.
+/// How many pending jobs of each subqueue the search for stuck jobs examines. Later ones come to the front in time.
 const JOBS_PER_SUBQUEUE_MAX: usize = 8;
-/// Maximum number of jobs and nodes that one search examines.
+/// Maximum number of jobs and nodes that one search for stuck jobs examines.
 const STUCK_SCANS_MAX: usize = 20_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +26,8 @@ impl Cluster {
         all.any(|it| it.during.contains(&now) && it.nodes.contains(&self.node_name(node).to_owned()))
     }
 
-    /// The stuck job that has waited longest. The search is bounded, and starts with the highest priority.
+    /// Finds the job that has waited longest beside idle cores with no rule or other job to explain it. The search is
+    /// bounded, and starts with the highest priority.
     #[must_use]
     pub fn find_stuck_job(&self, now: Tick) -> Option<StuckJob> {
         self.queue_index.heads.first()?;

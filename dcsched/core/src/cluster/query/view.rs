@@ -59,7 +59,7 @@ impl<'a> JobView<'a> {
         self.entry.incidents().interruptions.get(&subtask).copied()
     }
 
-    /// The node whose loss under an srun step has ended this run of a script.
+    /// The node whose loss interrupted this attempt of a script, by taking tasks of one of its srun steps with it.
     #[must_use]
     pub fn node_of_lost_step(&self, subtask: SubtaskId, attempt: dc_model::Attempt) -> Option<NodeId> {
         let (lost, node) = *self.entry.incidents().lost_steps.get(&subtask)?;
@@ -194,7 +194,7 @@ impl<'a> NodeView<'a> {
         self.live.is_some_and(|node| node.connection.is_some())
     }
 
-    /// The run of the node's dcd that registered last.
+    /// Identifies the run of the node's dcd that registered last.
     #[must_use]
     pub fn incarnation(&self) -> Option<NodeIncarnation> {
         self.live.map(|node| node.incarnation).filter(|incarnation| incarnation.start_count > 0)
@@ -273,7 +273,7 @@ impl Cluster {
         live.into_iter().flat_map(|live| &live.pools).map(|(node, cores)| (*node, cores.carved_count()))
     }
 
-    /// The job that a user has submitted with this key.
+    /// The job that a user has submitted with this idempotency key.
     #[must_use]
     pub fn job_by_key(&self, uid: u32, key: [u8; 16]) -> Option<JobId> {
         self.durable.job_by_key.get(&(uid, key)).copied()
@@ -311,7 +311,8 @@ impl Cluster {
         self.durable.jobs.values().map(|entry| entry.resource_request.scheduling.submitted).max()
     }
 
-    /// [`Cluster::last_job`] after the latest restore from backup; 0 if there was none.
+    /// The highest job number just after the latest restore from backup, as [`Cluster::last_job`] was then; 0 if there
+    /// was no restore.
     #[must_use]
     pub fn last_job_at_restore(&self) -> JobId {
         self.durable.last_job_at_restore
@@ -356,7 +357,8 @@ impl Cluster {
         self.seq
     }
 
-    /// The boot and the offset in ns by which the journal's times are CLOCK_BOOTTIME plus that offset.
+    /// The journal's time axis: a boot ID and an offset in ns. The journal's times are CLOCK_BOOTTIME of that boot plus
+    /// the offset.
     #[must_use]
     pub fn time_axis(&self) -> Option<([u8; 16], u64)> {
         self.durable.axis

@@ -13,16 +13,16 @@ use dc_model::cluster::NodeRequest;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A reservation is reused for [`RESERVATION_REUSE_NS`] per this many nodes and node shares that it was computed from.
-/// That bounds the share of the scheduler's time that backfill takes.
+/// A backfill reservation is reused for [`RESERVATION_REUSE_NS`] per this many nodes and node shares that it was
+/// computed from. That bounds the share of the scheduler's time that backfill takes.
 const RESERVATION_REUSE_ITEMS: usize = 256;
 const RESERVATION_REUSE_NS: u64 = 20_000_000;
 
 #[derive(Clone, Debug)]
 pub(crate) struct BackfillReservation {
     pub job: JobId,
-    /// The queue, whether the job needs devices, and the operator's reservation that it names. A backlog for GPUs
-    /// must not use up the reservations of other jobs.
+    /// The class within which backfill reservations are limited: the queue, whether the job needs devices, and the
+    /// operator's reservation that it names. A backlog for GPUs must not use up the reservations of other jobs.
     class: (usize, bool, Option<usize>),
     /// Expected start of the job; `Tick::MAX` if the end of a job that it waits for is unknown.
     pub start: Tick,
@@ -75,7 +75,8 @@ struct BackfillCandidate {
     capacity: ResourceAmount,
     free_cores: u32,
     was_reserved: bool,
-    /// Resources of running jobs and earlier reservations, and until when.
+    /// The node's resources that running jobs and earlier backfill reservations hold, each with the time until which
+    /// they are held.
     busy: Vec<(Tick, ResourceAmount)>,
 }
 
@@ -87,7 +88,7 @@ impl BackfillCandidate {
     }
 }
 
-/// A job that a reservation is computed for.
+/// What a pending job needs, as input for computing its backfill reservation.
 struct BackfillRequest<'a> {
     request: &'a NodeRequest,
     whole: WholeJobRequest,
@@ -96,7 +97,8 @@ struct BackfillRequest<'a> {
 }
 
 impl BackfillRequest<'_> {
-    /// What the job would take of the first candidates that have capacity at this time, if these are enough.
+    /// Fits the job onto the first candidate nodes that have capacity at time `at`. Returns what it would take of each,
+    /// or `None` if they are not enough.
     fn fit_at<'a>(
         &self,
         candidates: &'a [BackfillCandidate],
@@ -134,7 +136,7 @@ impl BackfillRequest<'_> {
 }
 
 impl Cluster {
-    /// Reserves nodes for the job being scheduled, unless its queue has enough reservations.
+    /// Makes a backfill reservation for the job being scheduled, unless its queue has enough of them.
     pub(crate) fn reserve_for_backfill(&mut self, id: JobId, request: &NodeRequest, whole: WholeJobRequest) {
         let (order, Some(eligibility)) = (&self.queue_index, self.queue_index.eligibility) else { return };
         if order.backfill_reservations.iter().any(|it| it.job == id) {

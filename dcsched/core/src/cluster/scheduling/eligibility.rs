@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::{GresCounts, Tick};
 use std::collections::BTreeSet;
 
-/// What the rules allow the job that a scheduling pass is placing.
+/// What the site's rules and limits allow the job that a scheduling pass is placing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JobEligibility {
     pub priority_key: PriorityKey,
@@ -31,7 +31,7 @@ pub(crate) struct JobEligibility {
 }
 
 impl JobEligibility {
-    /// The duration that must fit before a maintenance.
+    /// The job's duration that must fit before a maintenance, in ns: its time limit, or else its predicted time.
     pub fn duration_bound_ns(&self) -> Option<u64> {
         self.duration.limit_ns.or(self.duration.predicted_ns)
     }
@@ -61,8 +61,8 @@ impl Cluster {
         u64::from(live.core_demand().piece.max(1)) * u64::from(self.nodes_needed(id))
     }
 
-    /// Applies the rules that do not depend on the node. `awaited`: limits at which an earlier job of this pass waits;
-    /// later jobs must not use up the cores that it needs.
+    /// Works out what a pending job may take under the rules that do not depend on the node. `awaited` holds the limits
+    /// at which an earlier job of this pass waits; later jobs must not use up the cores that it needs.
     pub(crate) fn check_eligibility(
         &mut self,
         priority_key: PriorityKey,
@@ -117,8 +117,9 @@ impl Cluster {
         })
     }
 
-    /// [`Cluster::holding_duration`] in the queue of a subqueue. `None` if the job has started in another of its queues
-    /// during this pass, or its time limit is too long for this one.
+    /// How long a job would hold its cores if it started in this subqueue's queue; see [`Cluster::holding_duration`].
+    /// `None` if the job has started in another of its queues during this pass, or its time limit is too long for this
+    /// one.
     fn duration_in_subqueue(&self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
         let (mut length, policy) = (self.holding_duration(id), &self.queue_index.policy);
         let Some(request) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else {
@@ -291,7 +292,7 @@ impl Cluster {
         delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
     }
 
-    /// An amount of this much memory, and of a job's devices for this many ranks.
+    /// Builds a resource amount of `mem_bytes` of memory and the devices that a job needs for this many ranks.
     pub(crate) fn needed_amount(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
         let mut need =
             ResourceAmount::new(0, 0, self.gres_request(id).unwrap_or(&GresCounts::NONE)).for_ranks(ranks, 0);
@@ -308,7 +309,8 @@ impl Cluster {
             .fold(self.fit_count_in_gpu_limit(id, ranks), u32::min)
     }
 
-    /// Counts resources that the job being scheduled has taken.
+    /// Subtracts resources that the job being scheduled has taken on a node from its limits and from the spare part of
+    /// backfill reservations.
     pub(crate) fn track_taken_resources(&mut self, node: NodeId, taken: &ResourceAmount) {
         self.override_claims(node);
         let Some(eligibility) = &mut self.queue_index.eligibility else { return };

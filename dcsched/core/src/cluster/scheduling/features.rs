@@ -15,7 +15,7 @@ pub struct NodeFeatures {
     all: BTreeSet<String>,
 }
 
-/// A set of nodes in which a pass has found no free core.
+/// A queue, reservation and constraint whose nodes had no free core in the current scheduling pass.
 #[derive(Debug)]
 pub(crate) struct ExhaustedNodeSet {
     queue: usize,
@@ -36,14 +36,14 @@ impl NodeFeatures {
         self.by_node.get(node).map_or(&self.default_features, |features| features)
     }
 
-    /// A feature in a constraint that no node has.
+    /// Returns a feature that a constraint names and no node has.
     pub(crate) fn unknown_feature<'a>(&self, constraint: &'a Constraint) -> Option<&'a str> {
         constraint.features().find(|name| !self.all.contains(*name))
     }
 }
 
 impl SchedulingPolicy {
-    /// Whether a job's reservation, and this choice of its constraint, allow a node.
+    /// Whether a node is within a job's reservation and matches alternative number `choice` of its constraint.
     pub(crate) fn allows_node(&self, request: &PolicyRequest, choice: usize, node: &str) -> bool {
         self.reservation_of(request)
             .is_none_or(|at| self.operator_reservations[at].nodes.contains(&node.to_owned()))

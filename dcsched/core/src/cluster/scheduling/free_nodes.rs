@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 /// Sort key of a node with free cores: most free cores first, then the fastest, then by node number.
 pub(crate) type FreeNodeKey = (Reverse<u32>, Reverse<u32>, NodeId);
 
-/// How many nodes a job is offered.
+/// Which of the nodes with free cores are offered to a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum NodeOfferMode {
     /// Enough nodes for the job's demand.
@@ -37,8 +37,8 @@ impl Cluster {
         self.free_nodes.extend(key);
     }
 
-    /// Nodes that have cores for a job, in the order of [`FreeNodeKey`]. `scan_budget`: how many more nodes may be
-    /// examined.
+    /// Returns the nodes whose free cores a job may take, in the order of [`FreeNodeKey`]. `scan_budget` counts down
+    /// how many more nodes may be examined.
     pub(crate) fn offered_nodes(
         &self,
         id: JobId,

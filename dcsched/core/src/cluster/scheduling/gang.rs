@@ -10,8 +10,8 @@ use crate::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 
-/// Refuses a gang that would wait for ever and reserve nodes meanwhile. `sizes`: cores and memory of each node;
-/// `scope_text` names the nodes in the error.
+/// Refuses a gang whose ranks can never fit on the nodes at once: it would wait for ever and reserve nodes meanwhile.
+/// `sizes` holds the cores and memory of each node; `scope_text` names the nodes in the error.
 pub(crate) fn check_gang_layout(
     spec: &JobSpec,
     request: &NodeRequest,
@@ -169,7 +169,8 @@ impl Cluster {
         PlacementResult::Placed
     }
 
-    /// The ranks and node request of a gang that may share cores, if its eligible nodes have too few cores for it.
+    /// Returns the oversubscribed shape and node request of a gang whose ranks may share cores, if its eligible nodes
+    /// have too few cores for it.
     pub(crate) fn oversubscribed_layout(
         &self,
         id: JobId,
@@ -188,8 +189,8 @@ impl Cluster {
         (spread.extra_ranks_per_core > 0).then(|| (spread, NodeRequest { nodes_max, ..request.clone() }))
     }
 
-    /// How many ranks and cores to place on each node. Fewer than all ranks if no more fit; empty if they fit on too
-    /// few nodes.
+    /// Distributes a gang's ranks over free nodes, and returns each node with its rank and core counts. Places fewer
+    /// than all ranks if no more fit; empty if they fit on too few nodes.
     pub(crate) fn distribute_ranks(
         &self,
         id: JobId,

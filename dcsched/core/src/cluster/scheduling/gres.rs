@@ -67,7 +67,8 @@ impl Cluster {
         self.gres_request(id).map_or(u32::MAX, |each| each.times_in(&pool.device_pool.free))
     }
 
-    /// How many ranks with devices one piece of a core demand stands for: all ranks, if the demand is a whole gang's.
+    /// For a job with devices, the number of ranks in the smallest unit of cores that it can take: all ranks if the
+    /// demand is a whole gang's, else 1.
     pub(crate) fn ranks_per_piece(&self, id: JobId, demand: CoreDemand) -> u32 {
         self.job_with_gres(id)
             .filter(|job| job.core_demand() == demand)
@@ -105,8 +106,8 @@ impl Cluster {
         self.step_job_with_events(now, id, events, out);
     }
 
-    /// In an allocation, a rank that asks for no resources shares all those on its node, and the script may use
-    /// all cores.
+    /// Widens a rank's placement inside an allocation: a rank that asks for no devices shares all those on its node,
+    /// and the script may use all cores.
     pub(crate) fn widen_placement_in_allocation(&self, id: JobId, placement: &mut RankPlacement) {
         let Some(allocation) = self.allocation_of(id) else { return };
         if self.shares_devices(id) {

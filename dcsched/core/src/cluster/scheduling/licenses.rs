@@ -32,7 +32,8 @@ pub(crate) struct LicenseClaim {
     job: JobId,
     license: usize,
     count: u64,
-    /// Jobs whose time limit ends by then may use the licenses; 0: none may.
+    /// The expected start of the pending job. Other jobs whose time limit ends by then may use the licenses; with 0
+    /// none may.
     start: Tick,
 }
 
@@ -94,12 +95,12 @@ impl Cluster {
         }
     }
 
-    /// The claims of other jobs on a license.
+    /// The claims that other pending jobs have on a license.
     fn other_license_claims(&self, id: JobId, license: usize) -> impl Iterator<Item = &LicenseClaim> {
         self.queue_index.license_usage.claims.iter().filter(move |it| it.license == license && it.job != id)
     }
 
-    /// How many of a license a job may take for this time.
+    /// How many units of a license a job with this time limit may take, given the claims of other pending jobs.
     fn licenses_left(&self, id: JobId, license: usize, limit_ns: Option<u64>) -> u64 {
         let end = limit_ns.map_or(Tick::MAX, |ns| self.queue_index.now.saturating_add(ns.max(1)));
         let claimed =
@@ -169,7 +170,7 @@ impl Cluster {
         self.licenses_of_job(id).into_iter().any(|(license, _)| self.licenses_left(id, license, None) > 0)
     }
 
-    /// Whether enough nodes are in service for a job. Without them its claim would only keep licenses idle.
+    /// Whether enough nodes are in service for a job. Without them its claim on licenses would only keep those idle.
     fn has_enough_usable_nodes(&self, eligibility: &JobEligibility) -> bool {
         let (id, held) =
             (eligibility.priority_key.id, self.durable.allocations.get(&eligibility.priority_key.id));
@@ -193,7 +194,7 @@ impl Cluster {
         self.queue_index.license_usage.claims.extend(claims);
     }
 
-    /// When time limits will have freed a job's licenses; 0 if that is unknown.
+    /// When the time limits of running jobs will have freed the licenses that a job needs; 0 if that is unknown.
     fn licenses_free_at(&self, id: JobId) -> Tick {
         let end = |holder: JobId| {
             let limit_ns =

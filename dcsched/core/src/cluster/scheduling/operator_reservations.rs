@@ -39,7 +39,7 @@ impl SchedulingPolicy {
 }
 
 impl SiteCalendar {
-    /// The time of a reservation; `0..0` if it is long over.
+    /// The period of the operator's reservation with this index; `0..0` if it is long over.
     pub(crate) fn reservation_window(&self, reservation: usize) -> Range<Tick> {
         let found = self.maintenance.iter().find(|it| it.reservation == Some(reservation));
         found.map_or(0..0, |it| it.during.clone())

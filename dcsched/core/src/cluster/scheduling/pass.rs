@@ -11,14 +11,15 @@ use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
 use std::collections::BTreeSet;
 
-/// Maximum number of nodes examined in one pass, with the same effect as [`SKIPPED_JOBS_MAX`].
+/// After examining this many nodes, a scheduling pass leaves each subqueue at its first job that gets no cores, as
+/// after [`SKIPPED_JOBS_MAX`] such jobs.
 const NODE_SCANS_MAX: u32 = 50_000;
 /// A pass stops preempting after this many failed victim searches, or after examining [`EXAMINED_WORK_MAX`] items of
 /// running work.
 const FAILED_SEARCHES_MAX: usize = 16;
 const EXAMINED_WORK_MAX: usize = 100_000;
-/// The next victim search waits [`SEARCH_DELAY_NS`] per this many examined items. That bounds the share of the
-/// scheduler's time that searches take.
+/// The next search for preemption victims waits [`SEARCH_DELAY_NS`] per this many items of running work that the last
+/// one examined. That bounds the share of the scheduler's time that searches take.
 const SEARCH_DELAY_ITEMS: usize = 256;
 const SEARCH_DELAY_NS: u64 = 10_000_000;
 
@@ -255,7 +256,7 @@ impl Cluster {
         VictimSearch { queues, ..VictimSearch::default() }
     }
 
-    /// Searches preemption victims for a job. Returns whether the job got a claim.
+    /// Searches preemption victims for a job. Returns whether it found some and claimed their cores.
     fn search_victims(
         &mut self,
         now: Tick,

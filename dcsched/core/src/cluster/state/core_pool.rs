@@ -14,7 +14,7 @@ pub(crate) struct NodeCorePool {
     free_per_domain: Vec<u32>,
     memory_bytes: u64,
     memory_free_bytes: u64,
-    /// The cores of a pool made by [`NodeCorePool::carve`]; empty for a node's own pool.
+    /// The cores of a pool that was split off another by [`NodeCorePool::carve`]; empty for a node's own pool.
     carved_cores: Vec<u32>,
     pub device_pool: DevicePool,
 }
@@ -50,7 +50,7 @@ impl NodeCorePool {
         self.is_free.len() as u32
     }
 
-    /// The number of cores of a pool made by [`NodeCorePool::carve`].
+    /// The number of cores of a pool that was split off another by [`NodeCorePool::carve`].
     pub fn carved_count(&self) -> u32 {
         self.carved_cores.len() as u32
     }
@@ -134,7 +134,8 @@ impl NodeCorePool {
         carved
     }
 
-    /// A pool of one core that stays available in this pool: the last free core, else the last of all.
+    /// Returns a new pool with one core, which also stays available in this pool: the last free core, else the last of
+    /// all.
     pub fn shared_single_core_pool(&self) -> Option<Self> {
         let free = self.is_free.iter().rposition(|is_free| *is_free).map(|core| core as u32);
         let core = free.or(self.carved_cores.last().copied()).or(self.core_count().checked_sub(1))?;
@@ -145,7 +146,8 @@ impl NodeCorePool {
         Some(all.carve(&[core]))
     }
 
-    /// A pool of the cores with these CPUs, or of all cores if `cpus` is empty. The cores stay available in this pool.
+    /// Returns a new pool of the cores with these CPUs, or of all cores if `cpus` is empty. The cores also stay
+    /// available in this pool.
     pub fn shared_pool(&self, cpus: &CpuSet, devices: &[GresDevice]) -> Self {
         let mut all = Self::default();
         self.topology.iter().for_each(|topology| all.set_topology(topology, self.memory_bytes));

@@ -38,7 +38,7 @@ impl DevicePool {
         self.assignments.iter().flat_map(|(_, devices)| devices)
     }
 
-    /// Takes these devices along with cores that are about to be taken.
+    /// Marks these devices as in use until all of `cores`, which the caller is about to take, are released.
     pub fn assign_with_cores(&mut self, cores: &[u32], mut devices: Vec<GresDevice>) {
         if !cores.is_empty() && !devices.is_empty() {
             devices.sort();

@@ -13,7 +13,7 @@ use dc_model::{CpuSet, JobEndState, JobUuid, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A record that contradicts the state before it.
+/// The error for a journal record that contradicts the cluster's state before it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterReplayError {
     /// What is wrong with the record.
@@ -37,7 +37,7 @@ pub(crate) struct JobEntry {
     pub key: [u8; 16],
     pub uid: u32,
     pub resource_request: Box<ResourceRequest>,
-    /// The job record as submitted; without its lists once the job has ended.
+    /// The encoded job record as submitted; without its submitted lists once the job has ended.
     pub record: StoredJobRecord,
     pub incidents: Option<Box<JobIncidents>>,
     /// When the job's first attempt ran, plus the time for which the job was paused.
@@ -62,7 +62,8 @@ impl JobEntry {
         self.incidents.as_deref().unwrap_or(&NONE)
     }
 
-    /// Holds an unfinished job after a restore, and skips attempt numbers.
+    /// Holds an unfinished job after a restore from backup, and skips `attempts` attempt numbers, which may have been
+    /// used since the backup.
     fn on_restored(&mut self, attempts: u32) {
         let used = match &self.replayed {
             Some(ReplayedJobState::Unfinished(open)) => {
@@ -181,7 +182,7 @@ pub(crate) struct DurableClusterState {
     /// The boot of the scheduler's host, and the offset in ns from its CLOCK_BOOTTIME to the journal's times.
     pub axis: Option<([u8; 16], u64)>,
     pub axis_check: super::time_axis::TimeAxisCheck,
-    /// Jobs stay undecoded until their first decision.
+    /// Whether replay leaves jobs undecoded until their first decision.
     pub defers_decoding: bool,
     pub rename: Option<RenameJobFn>,
 }
@@ -192,7 +193,8 @@ fn initial_replay_state(spec: JobSpec) -> ReplayedJobState {
 }
 
 impl DurableClusterState {
-    /// Applies one record. Decisions within a job are applied here only until the job is recovered.
+    /// Applies one journal record to the cluster's durable state. Decisions within a job are applied here only until
+    /// the job is recovered.
     pub fn apply_record(
         &mut self,
         record: &ClusterRecord,

@@ -5,10 +5,10 @@ use dc_model::layout;
 use dc_model::stored::StoredFormat;
 use std::collections::BTreeMap;
 
-/// The most kernels that are remembered; the least recently timed one is dropped first.
+/// The most kernels whose run times are remembered; the least recently timed one is dropped first.
 const TIMED_KERNELS_MAX: usize = 100_000;
 
-/// Cells per core, and their run time in ns.
+/// One measured run of a kernel: its cells per core, and their run time in ns.
 type KernelTiming = (u64, u64);
 
 #[derive(Clone, Default, Debug)]
@@ -38,7 +38,7 @@ impl UsageHistory {
         }
     }
 
-    /// The time of this many cells per core, at the mean rate of the kernel's last two runs.
+    /// Predicts a kernel's time in ns for this many cells per core, at the mean rate of its last two runs.
     pub fn predict_ns(&self, kernel: u64, cells: u64) -> Option<u64> {
         let [a, b] = self.runs.get(&kernel)?.1.map(|(of, ns)| mul_div(ns, cells, of));
         Some(a.midpoint(b))

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct JobIncidents {
-    /// Pauses up to this time are credited.
+    /// The time up to which the job's pauses have been taken off its run time.
     pub paused_until: Tick,
-    /// Lower attempt numbers may have been used before a restore.
+    /// The lowest number for the job's next attempts. Lower ones may have been used before a restore from backup.
     pub attempt_min: u32,
     /// A step of this run of the script has ended out of memory.
     pub has_step_out_of_memory: bool,
@@ -39,7 +39,8 @@ pub struct PreemptionHistory {
     latest: BTreeMap<Option<SubtaskId>, LatestPreemption>,
 }
 
-/// Enough of a preemption to undo its count, should the victim turn out to have ended first.
+/// The latest preemption of a job or subtask, with enough detail to undo its count should the victim turn out to have
+/// ended first.
 #[derive(Clone, Copy, Default, Debug)]
 struct LatestPreemption {
     /// Time of the preemption, and the preempting job.
@@ -113,7 +114,7 @@ layouts! { StoredFormat;
     struct ScriptInterruption { node, attempt: ZeroIsNone<StoredFormat>, reruns }
 }
 
-/// Flags that say what follows the interruptions, in this order.
+/// Flags in the encoding of a job's incidents that say which optional parts follow the interruptions, in this order.
 const HAS_PREEMPTIONS: u8 = 1 << 1;
 const HAS_LOST_STEPS: u8 = 1 << 2;
 const HAS_STOPS: u8 = 1 << 3;

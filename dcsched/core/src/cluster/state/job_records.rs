@@ -12,7 +12,7 @@ use std::sync::Arc;
 const DELTA_RECORD_SIZES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
 /// Maximum number of a user's base records that a new record is compared with.
 const BASES_MAX: usize = 16;
-/// This many equal bytes end a difference.
+/// When a job record is compared with its base, this many equal bytes end a difference.
 const DELTA_MATCH_BYTES: usize = 16;
 /// Maximum length of a single difference between a job record and its base.
 const DELTA_GAP_BYTES_MAX: usize = 512;
@@ -20,7 +20,8 @@ const DELTA_GAP_BYTES_MAX: usize = 512;
 #[derive(Clone, Debug)]
 pub(crate) struct StoredJobRecord {
     base: Arc<[u8]>,
-    /// Pairs of own bytes and a range of the base; empty: the record is the base.
+    /// The record's differences from its base: pairs of own bytes and a range of the base. Empty if the record equals
+    /// the base.
     delta: Box<[u8]>,
 }
 
@@ -66,7 +67,8 @@ fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
 }
 
-/// Encodes `record` as a delta from `base`. `None` if they differ in more than a quarter, or in a long stretch.
+/// Encodes `record` as a delta from `base`. `None` if they differ in more than a quarter of the bytes, or in a long
+/// stretch.
 fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
     let (mut w, mut rest, mut at) = (ByteWriter::new(), record, 0);
     while !rest.is_empty() {
@@ -92,7 +94,7 @@ fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
     Some(w.bytes[..].into())
 }
 
-/// Each user's base records, the most recently used last.
+/// For each user, the job records against which new records are stored as deltas, the most recently used last.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JobRecordBases(BTreeMap<u32, Vec<Arc<[u8]>>>);
 
@@ -112,14 +114,14 @@ impl JobRecordBases {
         stored
     }
 
-    /// Drops the bases that no job uses: the environment of an ended job is not kept.
+    /// Drops a user's base records that no job uses, so that the environment of an ended job is not kept.
     pub fn prune(&mut self, uid: u32) {
         self.0.entry(uid).and_modify(|bases| bases.retain(|base| Arc::strong_count(base) > 1));
     }
 }
 
-/// Returns a function that writes job records into a snapshot. Bases are numbered in the order of their first use,
-/// which carries their bytes.
+/// Returns a function that writes job records into a snapshot. Base records are numbered in the order of their first
+/// use, and their bytes are written only then.
 pub(crate) fn job_record_encoder() -> impl FnMut(&mut SegmentedBuffer, &StoredJobRecord) {
     let mut numbers = BTreeMap::new();
     move |state, StoredJobRecord { base, delta }| {

@@ -38,7 +38,8 @@ pub(crate) struct JobNodeFaults {
     pub leftover_dir_nodes: BTreeSet<NodeId>,
     /// Nodes that cannot run the job until their dcd restarts, and why.
     pub refused_by: BTreeMap<NodeId, (NodeIncarnation, String)>,
-    /// Refusing nodes that are not proven bad, with the subtask that failed there; `None` for the whole job.
+    /// Nodes on which the job failed to start but that are not yet proven bad, with the subtask that failed there;
+    /// `None` for the whole job.
     pub suspect_nodes: BTreeMap<NodeId, Option<dc_model::SubtaskId>>,
     /// The last notice from a node about the job, for users.
     pub last_notice: String,
@@ -66,7 +67,7 @@ pub(crate) struct LiveJob {
     pub needs_cores: bool,
     /// The job waits for a dependency, a start time or a release, and gets no cores.
     pub is_held_back: bool,
-    /// The end of an attempt was reported with a checkpoint.
+    /// Whether an attempt of the job has ended with a checkpoint.
     pub has_checkpoints: bool,
     pub subscriber_count: u32,
     pub had_subscriber: bool,
@@ -106,7 +107,7 @@ impl LiveJob {
         self.faults.get_or_insert_default()
     }
 
-    /// A job without a state machine yet.
+    /// Creates the live state of a job that is not decoded, and so has no state machine yet.
     pub fn undecoded() -> Box<Self> {
         Box::new(Self {
             job: None,

@@ -25,7 +25,7 @@ pub(crate) struct LiveNode {
     pub incarnation: NodeIncarnation,
     /// When the node was last heard on any connection; 0 if not since this scheduler started.
     pub last_heard: Tick,
-    /// The last contact before the current registration. Set until the node has listed all its attempts.
+    /// When the node was last heard before its current registration. Set until the node has listed all its attempts.
     pub away_since: Option<Tick>,
     /// Sequence number of the node's `NodeUp` record. Nothing is launched there before that is durable, so that a
     /// restarted scheduler knows where something may run.
@@ -91,7 +91,8 @@ impl LiveNode {
         u32::try_from(usual * 1000 / took).unwrap_or(u32::MAX).clamp(50, 20_000)
     }
 
-    /// Adds an attempt's run time and its expected time on a usual node. Old measurements fade.
+    /// Updates the node's measured speed with an attempt's run time and its expected time on a typical node. Old
+    /// measurements fade.
     pub fn add_speed_sample(&mut self, took_ns: u64, usual_ns: u64) {
         const SPEED_WINDOW_NS: u128 = 600_000_000_000;
         self.speed_samples_ns.0 += u128::from(took_ns);

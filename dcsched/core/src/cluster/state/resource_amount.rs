@@ -72,12 +72,13 @@ impl ResourceAmount {
         Self { cores, mem_bytes: self.mem_bytes.saturating_mul(ranks.into()), devices: devices.collect() }
     }
 
-    /// How many times this amount's memory and devices fit into `available`.
+    /// How many times this amount's memory and devices fit into `available`. Cores are not considered.
     pub fn fit_count(&self, available: &Self) -> u32 {
         self.fit_count_by(available, |name| available.matching_device_counts(name).sum())
     }
 
-    /// Like [`Self::fit_count`], but holds whichever device type is picked on a node with several types.
+    /// Like [`Self::fit_count`], but the count is guaranteed whichever device type is picked on a node with several
+    /// types.
     pub fn guaranteed_fit_count(&self, available: &Self) -> u32 {
         self.fit_count_by(available, |name| available.matching_device_counts(name).min().unwrap_or(0))
     }

@@ -20,7 +20,8 @@ const SNAPSHOT_VERSION_2: u16 = 2;
 const SNAPSHOT_VERSION_1: u16 = 1;
 
 impl Cluster {
-    /// Encodes the state after all records up to [`Cluster::last_seq`]. Large job records are shared and not copied.
+    /// Encodes a snapshot of the cluster's durable state after all records up to [`Cluster::last_seq`]. Large job
+    /// records are shared and not copied.
     #[must_use]
     pub fn snapshot(&self) -> SegmentedBuffer {
         let mut state = SegmentedBuffer::new();

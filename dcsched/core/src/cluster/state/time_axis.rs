@@ -8,9 +8,10 @@ use dc_model::stored::StoredFormat;
 use dc_model::{Tick, layouts};
 use std::collections::BTreeMap;
 
-/// A node's boot time is journalled again once it has drifted this far.
+/// A node's boot time is journalled again once it has drifted by this many ns.
 const BOOT_TIME_DRIFT_NS_MAX: u64 = 1_000_000_000;
-/// A smaller error in an estimated outage is ignored: it may be clock drift plus a message's time in transit.
+/// The smallest error in the estimated length of a scheduler outage that is corrected, in ns. A smaller one may be
+/// clock drift plus a message's time in transit.
 const GAP_ERROR_NS_MIN: u64 = 2 * BOOT_TIME_DRIFT_NS_MAX;
 
 /// Durable data for checking the time axis against the uptimes of nodes.
@@ -60,8 +61,8 @@ impl DurableClusterState {
 }
 
 impl Cluster {
-    /// Whether the length of the last outage is still an estimate. Time limits, start times and ages do not count
-    /// meanwhile.
+    /// Whether the length of the scheduler's last outage is still an estimate. Time limits, start times and ages do not
+    /// count meanwhile.
     #[must_use]
     pub fn is_time_guessed(&self) -> bool {
         self.durable.axis_check.gap.is_some()

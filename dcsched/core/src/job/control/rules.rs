@@ -43,7 +43,8 @@ impl Job {
             .max(Attempt(self.rules.attempt_min))
     }
 
-    /// Handles a script's lost attempt. Returns `true` if the subtask fails for it, `false` if it is to run again.
+    /// Handles the lost attempt of a script. Returns `true` if its subtask now fails because it may not be requeued,
+    /// `false` if it is to run again.
     pub(crate) fn on_interrupted(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) -> bool {
         let crate::job::DurableSubtaskState { phase, attempt, node, .. } =
             self.durable.subtasks[subtask.index()];

@@ -5,7 +5,8 @@ use dc_model::SubtaskId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Neighbours stay together if the run then takes at most this many thousandths of the bin-packed time.
+/// Ranks get consecutive subtasks if the run then takes at most this many thousandths of the time that bin packing
+/// would give.
 const KEEP_NEIGHBOURS_PERMILLE: u128 = 1020;
 
 type SubtasksByRank = Vec<Vec<SubtaskId>>;
@@ -39,7 +40,7 @@ fn relative_time(cells: u128, speed: u32) -> u128 {
     (cells << 20) / u128::from(speed.max(1))
 }
 
-/// Each rank gets consecutive subtasks, at least one, up to its share of the remaining cells.
+/// Assigns consecutive subtasks to each rank: at least one, and up to its share of the remaining cells.
 fn assign_consecutive(mut rest: &[(SubtaskId, u128)], speeds: &[u32]) -> SubtasksByRank {
     let mut cells: u128 = rest.iter().map(|(_, cells)| cells).sum();
     let mut total_speed: u128 = speeds.iter().map(|speed| u128::from(*speed)).sum();

@@ -5,11 +5,11 @@ use crate::core_pool::RankPlacement;
 use crate::job::SubtaskNeed;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many of the least loaded groups are tried for a swap.
+/// How many of the least loaded nodes or NUMA domains are tried for swapping a rank with the most loaded one.
 const SWAP_CANDIDATES: usize = 8;
-/// The most swaps in one decision.
+/// The most swaps of ranks when a gang's load is balanced once.
 const SWAPS_MAX: usize = 4096;
-/// Loads that differ by less than one part in this many are left as they are.
+/// Loads of nodes or NUMA domains that differ by less than one part in this many are not balanced.
 const IMBALANCE_DIVISOR: u128 = 50;
 
 /// The ranks on one node or NUMA domain.
@@ -30,8 +30,9 @@ impl RankLoadGroup {
     }
 }
 
-/// Swaps placements among those of `ranks` that need the same cores and memory. `home` returns the id and capacity of a
-/// placement's node or NUMA domain. Returns the ranks of each node or domain.
+/// Balances the load of nodes or NUMA domains by swapping placements among those of `ranks` that need the same cores
+/// and memory. `home` returns the id and capacity of a placement's node or NUMA domain. Returns the ranks of each node
+/// or domain.
 pub(crate) fn balance_placements(
     needs: &[SubtaskNeed],
     placements: &mut [RankPlacement],
@@ -52,7 +53,7 @@ pub(crate) fn balance_placements(
         .collect()
 }
 
-/// Lower ranks get the lower cores.
+/// Reorders the placements of equally sized ranks so that lower ranks get the lower cores.
 fn assign_cores_in_rank_order(needs: &[SubtaskNeed], placements: &mut [RankPlacement], ranks: &[usize]) {
     let size = |rank: &usize| (needs[*rank].cores, needs[*rank].mem_bytes);
     let mut sorted: Vec<_> = ranks.iter().map(|rank| (size(rank), placements[*rank].clone())).collect();
@@ -93,8 +94,8 @@ fn balance_by_swaps(
     }
 }
 
-/// Returns the positions of the two ranks whose difference in cells is nearest to `wanted` and below `limit`. Ranks of
-/// nearly equal cost stay with their neighbours.
+/// Chooses a costly and a cheap rank to swap: the two whose difference in cells is nearest to `wanted` and below
+/// `limit`. Returns their positions. Ranks of nearly equal cost stay with their neighbours.
 fn best_swap_pair(
     needs: &[SubtaskNeed],
     costly: &[usize],

@@ -41,9 +41,9 @@ pub(super) struct GangState {
     pub(super) node_shares: BTreeMap<u32, SlotAllocator>,
     /// Whether ranks may be in several node shares.
     pub(super) may_span_nodes: bool,
-    /// Nodes and NUMA domains get shares of the cells by their cores and speed.
+    /// Whether nodes and NUMA domains get shares of the cells according to their cores and speed.
     pub(super) balances_by_cost: bool,
-    /// Attempts may divide the subtasks differently.
+    /// Whether different attempts may divide the subtasks among the ranks differently.
     pub(super) assignment_may_vary: bool,
     /// On a cluster: the current node shares cannot hold all ranks.
     pub(super) is_unplaceable: bool,
@@ -56,11 +56,11 @@ pub(super) struct GangAttempt {
     pub attempt: Attempt,
     /// Each rank's cores, as far as they are known.
     pub placements: Vec<Option<RankPlacement>>,
-    /// How subtasks ended so far.
+    /// The ends of the attempt's subtasks that have been reported so far.
     pub ends: BTreeMap<SubtaskId, JobAttemptEnd>,
     /// The first subtask that failed by itself.
     first_failed: Option<SubtaskId>,
-    /// The first subtask that was stopped without the core's request, or one from a lost node share.
+    /// The first subtask that was stopped although the job had not asked for that, or one from a lost node share.
     pub first_lost: Option<SubtaskId>,
     /// Part of the gang is lost, which does not count as a failure.
     pub abandoned: Option<GiveUp>,
@@ -466,7 +466,7 @@ impl Job {
     }
 }
 
-/// The newest step for which every subtask has a checkpoint of this attempt, or a newer one.
+/// The newest checkpoint step that all subtasks of the gang have reached in this attempt.
 fn newest_common_checkpoint(gang_attempt: &GangAttempt) -> Option<Restart> {
     let of_attempt = |end: &JobAttemptEnd| end.checkpoint.filter(|left| left.attempt == gang_attempt.attempt);
     let steps: Option<Vec<u64>> =

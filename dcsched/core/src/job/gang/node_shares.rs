@@ -192,7 +192,8 @@ impl Job {
         }
     }
 
-    /// A node reports that it runs this subtask of the gang. A rank has the same cores for all its subtasks.
+    /// Adopts a subtask of the gang that a node reports as running, and returns whether that was possible. A rank has
+    /// the same cores for all its subtasks.
     pub(crate) fn try_adopt_in_gang(
         &mut self,
         adopted: AdoptedAttempt<'_>,

@@ -10,7 +10,7 @@ use crate::slots::{OrderedSubtasks, SlotAllocator};
 use dc_model::{Rank, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Speeds are rounded to this many thousandths.
+/// Node speeds are rounded to multiples of this many thousandths before a gang is balanced.
 const SPEED_STEP_PERMILLE: u32 = 50;
 
 impl GangState {

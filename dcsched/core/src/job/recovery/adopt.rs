@@ -111,7 +111,8 @@ impl Job {
         true
     }
 
-    /// Records a launch that did not reach the disk: output and result are fetched from the node that it names.
+    /// Journals the launch of an attempt that ran while the scheduler was down, if its record had not reached the disk.
+    /// Output and result are fetched from the node that the record names.
     pub(crate) fn on_ran_while_down(
         &mut self,
         (subtask, attempt): (SubtaskId, Attempt),

@@ -6,8 +6,9 @@ use dc_model::codec::ByteWriter;
 use dc_model::{Attempt, GiveUp, Record, SubtaskId};
 
 impl Job {
-    /// Starts an epoch in which nothing runs, and returns the state for [`crate::job::JobSpec::resuming_from`]. `used`
-    /// lists attempts that left files but may be missing from the journal; their numbers are skipped.
+    /// Prepares a local job for resuming in a cluster: starts an epoch in which nothing runs, and returns the state for
+    /// [`crate::job::JobSpec::resuming_from`]. `used` lists attempts that left files but may be missing from the
+    /// journal; their numbers are skipped.
     #[must_use]
     pub fn hand_over(&mut self, used: &[(SubtaskId, Attempt)], out: &mut Vec<JobAction>) -> Vec<u8> {
         self.on_begin(out);

@@ -50,7 +50,8 @@ impl Job {
         }
     }
 
-    /// Derives the file footprint from an attempt's end. Works also with nodes of an earlier release.
+    /// Infers from the way an attempt ended whether it may have written files or uses dc. Works also with nodes of an
+    /// earlier release.
     pub(crate) fn infer_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &JobAttemptEnd) {
         if end.checkpoint.is_some() {
             self.on_footprint(subtask, attempt, FileFootprint::Checkpointed);
@@ -61,7 +62,8 @@ impl Job {
         }
     }
 
-    /// Decides whether a subtask whose attempt is over must not run again, nor its gang.
+    /// Decides whether a subtask whose attempt is over must not run again, nor its gang, because that could overwrite
+    /// its files.
     pub(crate) fn refuses_rerun(&mut self, subtask: SubtaskId) -> bool {
         let attempt = self.durable.subtasks[subtask.index()].attempt;
         let is_asked_for = self.is_requeued(subtask, attempt) && !self.rules.is_preempted;
@@ -112,8 +114,8 @@ impl Job {
         self.fail_if_protected(first, why, out).then_some(first)
     }
 
-    /// Whether a gang's end, partly lost in a crash, forbids a rerun: the remaining records show its final failure or
-    /// the success of some ranks.
+    /// Whether a gang must not run again after a crash lost some records of its end: the remaining ones show its final
+    /// failure or the success of some ranks.
     pub(crate) fn has_protected_end(&self) -> bool {
         let has_ended = |entry: &crate::job::DurableSubtaskState| {
             matches!(entry.phase, SubtaskPhase::Failed | SubtaskPhase::Computed)

@@ -9,11 +9,12 @@ use dc_model::{Adjustment, LaunchStage, Outcome, Record, SubtaskId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Later subtasks get this share of what an earlier one took, in thousandths.
+/// Later subtasks get this multiple of the memory or time that an earlier one took, in thousandths.
 const MARGIN_PERMILLE: u32 = 1250;
-/// Requests change only by this ratio or more, so that they change a few times in a job.
+/// Memory and time requests change only by this ratio or more, in thousandths, so that they change only a few times in
+/// a job.
 const MIN_CHANGE_PERMILLE: u32 = 1100;
-/// Successes before requests are lowered.
+/// How many subtasks must have succeeded before the requests of later ones are lowered.
 const SAMPLES_MIN: u32 = 3;
 const TIMED_OUT: Outcome = Outcome::NotLaunched { stage: LaunchStage::Time, errno: 0 };
 
@@ -88,7 +89,8 @@ impl Job {
         retry
     }
 
-    /// The subtasks that restart with this one. They also grow together, since the ranks of a gang mostly need alike.
+    /// Returns the subtasks that restart together with this one: itself, or its whole gang. Their limits are also
+    /// raised together, since the ranks of a gang mostly need alike.
     pub(crate) fn restarted_with(&self, subtask: SubtaskId) -> Vec<SubtaskId> {
         self.gang.as_ref().map_or_else(|| vec![subtask], |gang| gang.subtasks_by_rank.concat())
     }
@@ -119,7 +121,7 @@ impl Job {
         true
     }
 
-    /// Learns from the memory of an attempt that has succeeded.
+    /// Adapts the memory requests of later subtasks to the peak memory of an attempt that has succeeded.
     pub(crate) fn adapt_memory_requests(
         &mut self,
         subtask: SubtaskId,
@@ -163,7 +165,8 @@ impl Job {
         }
     }
 
-    /// Learns from the time of an attempt that has succeeded. Time is never lowered: that would free nothing.
+    /// Raises the time limit of later subtasks if a successful attempt came close to it. Time is never lowered: that
+    /// would free nothing.
     pub(crate) fn adapt_time_limits(&mut self, ran_ns: u64, out: &mut Vec<JobAction>) {
         let (policy, later) = (self.spec.options.failure, self.durable.sizes.for_later_subtasks);
         let Some(asked_s) = policy.subtask_time_s.filter(|_| policy.growth.time_permille > 1000) else {

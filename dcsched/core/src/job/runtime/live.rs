@@ -32,16 +32,16 @@ pub struct JobRuntime {
     pub(crate) blocked: BTreeSet<SubtaskId>,
     /// The most cells that each subtask has reported in any attempt; absent: none reported.
     best_progress_cells: BTreeMap<SubtaskId, u64>,
-    /// The last record known to be on disk.
+    /// The sequence number of the job's last record known to be on disk.
     pub durable_seq: u64,
-    /// The last record for which a sync was requested.
+    /// The sequence number of the job's last record for which a sync was requested.
     pub sync_requested_seq: u64,
     /// Records of success that are not on disk yet, in order, with their subtasks.
     unsynced_successes: VecDeque<(u64, SubtaskId)>,
     uncommitted: BTreeSet<SubtaskId>,
-    /// The last success record, which must be durable before results are merged.
+    /// The sequence number of the last success record, which must be durable before results are merged.
     pub last_done_seq: u64,
-    /// The record that ends the job, and its status.
+    /// The sequence number of the record that ends the job, and the job's exit status.
     pub ended: Option<(u64, u8)>,
     /// Whether a merge was asked for and has not ended.
     pub is_merging: bool,
@@ -178,7 +178,7 @@ impl JobRuntime {
         self.uncommitted.contains(&subtask)
     }
 
-    /// Takes the subtasks that are too long out of the queue, and puts back those that are not.
+    /// Takes subtasks that would not finish before the run's end out of the queue, and puts back those that fit again.
     pub fn postpone(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
         let queued = self.queue.len();
         self.queue.set_horizon(spec, is_too_long);
@@ -205,7 +205,7 @@ impl JobRuntime {
         self.queue.on_granted(subtask, seq);
     }
 
-    /// Everything up to this record is on disk.
+    /// Handles a journal sync: all of the job's records up to `seq` are on disk.
     pub fn on_durable(&mut self, seq: u64) {
         self.durable_seq = self.durable_seq.max(seq);
         self.none_fits &= !self.queue.on_durable(self.durable_seq);
@@ -282,7 +282,7 @@ impl JobRuntime {
         self.running.get(subtask)
     }
 
-    /// The queue, for a gang.
+    /// The subtask queue, which a gang accesses directly.
     pub(crate) fn queue(&mut self) -> &mut SubtaskQueue {
         &mut self.queue
     }

@@ -7,8 +7,8 @@ use crate::slots::{OrderedSubtasks, SlotAllocator, StartOrderQueue};
 use dc_model::SubtaskId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Each resource class gets at least the window divided by this as grants, even beyond the window. So subtasks that
-/// wait for memory or a particular rank do not block others that could start.
+/// Each resource class of subtasks gets at least the grant window divided by this as grants, even beyond the window. So
+/// subtasks that wait for memory or a particular rank do not block others that could start.
 const CLASS_WINDOW_DIVISOR: u32 = 4;
 
 /// Subtasks that wait, in the order in which they start: longest first, ties by id.
@@ -25,12 +25,12 @@ pub(crate) struct SubtaskQueue {
     unsynced_grants: VecDeque<(u64, u32)>,
     /// Subtasks whose grant is durable.
     ready: StartOrderQueue,
-    /// Number of pending and ready subtasks, by class.
+    /// Number of granted subtasks in each resource class, whether the grant is durable yet or not.
     granted_by_class: Vec<u32>,
     /// Cores that all subtasks in the queue need together.
     total_cores: u64,
     window: u32,
-    /// Positions below this one are too long to start.
+    /// Subtasks at positions below this one in `order` would not finish before the run's end, and do not start.
     horizon: u32,
     /// Positions removed from the queue as too long, and whether each has its grant.
     postponed: BTreeMap<u32, bool>,
@@ -77,7 +77,7 @@ impl SubtaskQueue {
         }
     }
 
-    /// Takes out a subtask that is too long to start, if there is one.
+    /// Postpones one queued subtask that would not finish before the run's end, and returns it.
     pub fn postpone_next(&mut self, spec: &JobSpec) -> Option<SubtaskId> {
         let position = self
             .ready
@@ -148,7 +148,7 @@ impl SubtaskQueue {
         self.unsynced_grants.push_back((seq, position));
     }
 
-    /// Everything up to this record is on disk. Returns whether more subtasks are ready.
+    /// Makes the subtasks ready whose grant records up to `seq` are now on disk. Returns whether there were any.
     pub fn on_durable(&mut self, seq: u64) -> bool {
         let before = self.unsynced_grants.len();
         while let Some((granted_seq, position)) = self.unsynced_grants.front().copied() {

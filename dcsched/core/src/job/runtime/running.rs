@@ -38,8 +38,8 @@ type AttemptSize = (usize, u64);
 
 #[derive(Clone, Debug)]
 pub(crate) struct RunningAttempts {
-    /// Boxed: a slot stays allocated after its attempt has ended, and thousands of jobs wait for their last
-    /// attempts.
+    /// The running attempts. Boxed, because a map slot stays allocated after its attempt has ended, and thousands of
+    /// jobs wait for their last attempts.
     all: SlotMap<RunningAttemptKey, Box<RunningAttempt>>,
     key_by_subtask: Vec<Option<RunningAttemptKey>>,
     /// Index by node share. One set serves all shares, since most have only one core.

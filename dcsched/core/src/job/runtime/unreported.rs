@@ -17,7 +17,8 @@ impl UnreportedAttempts {
         self.all.is_empty()
     }
 
-    /// `node` is `None` if the attempt was granted and perhaps never launched. `rank_slot` is reserved for the attempt.
+    /// Adds a subtask's attempt as unreported. `node` is `None` if the attempt was granted and perhaps never launched.
+    /// `rank_slot` is reserved for the attempt.
     pub fn insert(&mut self, subtask: SubtaskId, node: Option<u32>, rank_slot: Option<Rank>) {
         self.remove(subtask);
         self.all.insert(subtask, (node, rank_slot));

@@ -43,8 +43,8 @@ impl GangShape {
         self.ranks.iter().map(|(_, cores)| *cores).min().unwrap_or(1)
     }
 
-    /// Removes the first ranks that fit on a node with this many cores, at most `ranks_max`. Returns their number and
-    /// the cores they use.
+    /// Places the gang's first ranks that fit on a node with this many cores, at most `ranks_max`, and removes them
+    /// from the shape. Returns their number and the cores they use.
     pub fn place_ranks(&mut self, cores: u32, ranks_max: u32) -> (u32, u32) {
         let places = self.oversubscribed_capacity(cores);
         let (mut placed, mut free) = (0, places);
@@ -64,7 +64,8 @@ impl GangShape {
         cores.saturating_mul(self.extra_ranks_per_core.saturating_add(1))
     }
 
-    /// How many ranks each of the idle nodes with these cores gets, and whether that is all ranks.
+    /// Distributes the gang's ranks over idle nodes with these core counts. Returns the number of ranks on each, and
+    /// whether all ranks were placed.
     #[must_use]
     pub fn distribute_over(mut self, nodes: &[u32], request: &NodeRequest) -> (Vec<u32>, bool) {
         let slot = |(at, cores): (usize, &u32)| {

@@ -10,7 +10,7 @@ use crate::job::state::durable::JobPhase;
 use crate::job::{Job, RunningAttempt, SubtaskPhase};
 use dc_model::{Attempt, Rank, Record, StopReason, SubtaskId, exit};
 
-/// A subtask predicted to take longer than this is neither prelaunched nor gets a prelaunched successor.
+/// A subtask predicted to take longer than this many ns is neither prelaunched nor gets a prelaunched successor.
 const PRELAUNCH_NS_MAX: u64 = 3_000_000;
 
 impl Job {
@@ -54,10 +54,10 @@ impl Job {
         }
     }
 
-    /// Prelaunches subtasks that are shorter than the request for the next one; the starter runs each the moment its
-    /// predecessor ends. The successor is bound to that slot, so both must be short: the job then ends at most one such
-    /// subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do, since
-    /// they are listed and accounted as running from their launch.
+    /// Prelaunches subtasks that take less time than a request for the next one would; the starter runs each the moment
+    /// its predecessor ends. The successor is bound to that slot, so both must be short: the job then ends at most one
+    /// such subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do,
+    /// since they are listed and accounted as running from their launch.
     fn prelaunch_next_attempts(&mut self, out: &mut Vec<JobAction>) {
         while !self.is_yielding && self.spec.options.array.is_none() {
             let Self { live, spec, cost_model, durable, .. } = &mut *self;
@@ -99,7 +99,7 @@ impl Job {
         out.push(JobAction::Launch { subtask, attempt, rank, placement, before, after });
     }
 
-    /// The merge starts when every subtask is computed and all those records are on disk.
+    /// Starts the merge once every subtask is computed and all those records are on disk.
     fn start_merge_if_due(&mut self, out: &mut Vec<JobAction>) {
         let due = self.spec.has_merge()
             && self.is_all_computed()
@@ -166,7 +166,8 @@ impl Job {
         self.unfinished_count == 0 && self.failed_count == 0
     }
 
-    /// The highest exit status of the final attempts that ended by themselves.
+    /// The job's exit status from its subtasks: the highest of the final attempts that ended without being stopped by
+    /// dc.
     fn status_of_subtasks(&self) -> u8 {
         if self.is_all_computed() {
             return exit::OK;

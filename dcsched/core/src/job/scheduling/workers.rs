@@ -13,8 +13,8 @@ impl Job {
         }
     }
 
-    /// Answers the waiting workers. The queue keeps its order: a worker is dismissed if the first subtask needs
-    /// different cores or memory.
+    /// Gives each persistent worker that waits in `dc_next` its next subtask, or dismisses it. The queue keeps its
+    /// order: a worker is dismissed if the first subtask needs different cores or memory.
     pub(crate) fn answer_waiting_workers(&mut self, out: &mut Vec<JobAction>) {
         let launches = self.durable.phase == JobPhase::Running
             && !(self.is_paused || self.rules.is_held || self.is_yielding)

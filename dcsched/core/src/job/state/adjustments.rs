@@ -6,7 +6,7 @@ use dc_model::{Adjustment, Record, SubtaskId};
 use std::collections::BTreeMap;
 
 const MIB: u64 = 1 << 20;
-/// No request is lowered below this.
+/// No subtask's memory request is lowered below this many bytes.
 const LOWERED_BYTES_MIN: u64 = 32 * MIB;
 
 /// The memory and time that a subtask gets after it had too little; 0 means not raised.
@@ -65,7 +65,7 @@ impl ResourceAdjustments {
         }
     }
 
-    /// The time limit of a subtask, where that is longer than the user's.
+    /// A subtask's raised time limit in seconds, where that is longer than the user's.
     pub(crate) fn time_s(&self, subtask: SubtaskId) -> u32 {
         self.raised_limits(subtask).time_s.max(self.for_later_subtasks.time_s)
     }

@@ -90,7 +90,7 @@ impl DurableJobState {
         Self { gang: spec.is_gang().then(|| DurableSubtaskState::new(1)), ..Self::new(&spec.needs) }
     }
 
-    /// Applies one record.
+    /// Applies one journal record to the job's durable state.
     ///
     /// # Errors
     /// [`InvalidJobRecord`] if the record contradicts the state, which then stays unchanged.

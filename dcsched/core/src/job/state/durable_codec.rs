@@ -43,7 +43,7 @@ impl DurableJobState {
         self.nodes.iter().for_each(|node| w.u32(*node));
     }
 
-    /// Decodes a state.
+    /// Decodes a job's durable state.
     ///
     /// # Errors
     /// When the bytes are invalid or of another version.

@@ -87,7 +87,7 @@ pub struct CheckpointHistory {
     pub restart_before: Option<Restart>,
 }
 
-/// Failed restarts from one checkpoint before an older one is used.
+/// After this many failed restarts in a row from one checkpoint, an older one is used.
 const SUSPECT_FAILURES_MAX: u32 = 2;
 
 impl DurableSubtaskState {
@@ -228,8 +228,8 @@ impl DurableSubtaskState {
         self.checkpoints.as_ref()?.restart_before
     }
 
-    /// A new checkpoint clears all suspicion; a failure without one counts against the checkpoint restarted
-    /// from.
+    /// Updates the checkpoint history after a failed attempt. A new checkpoint clears the count of failed restarts; a
+    /// failure without one counts against the checkpoint that the attempt restarted from.
     fn record_failed_restart(&mut self, checkpoint: Option<Restart>) {
         if checkpoint.is_none() && self.checkpoints.is_none() {
             return;

@@ -10,13 +10,13 @@ pub(crate) const SUBTASK_STATE_BYTES_MIN: usize = 1;
 
 // The first byte: the phase in its lowest three bits, then these flags.
 const PHASE_MASK: u8 = 0b0000_0111;
-/// The last attempt ended with status 0.
+/// Flag of an encoded subtask state: the last attempt ended with status 0.
 const HAS_SUCCEEDED: u8 = 0b0000_1000;
-/// The outcome of the last attempt follows.
+/// Flag of an encoded subtask state: the outcome of the last attempt follows.
 const HAS_LAST_OUTCOME: u8 = 0b0001_0000;
 const HAS_RESULT: u8 = 0b0010_0000;
 const HAS_CHECKPOINTS: u8 = 0b0100_0000;
-/// Attempt, rank, node and failure count follow; without this flag all are 0.
+/// Flag of an encoded subtask state: attempt, rank, node and failure count follow. Without it all are 0.
 const HAS_NUMBERS: u8 = 0b1000_0000;
 
 pub(crate) fn put_subtask_state(w: &mut ByteWriter, entry: &DurableSubtaskState) {
