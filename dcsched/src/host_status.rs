@@ -6,7 +6,8 @@ use nix::sys::stat::{Mode, fchmod};
 use std::path::Path;
 use std::time::Duration;
 
-/// A file in the state directory: the start of the last good backup in seconds since 1970, and a newline.
+/// The file in the state directory that holds the start time of the last successful backup: seconds since 1970, and a
+/// newline.
 const LAST_BACKUP_FILE: &str = "backed-up";
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -172,7 +172,7 @@ impl SitePolicy {
         }
     }
 
-    /// All nodes that a queue, a reservation or a maintenance lists.
+    /// Returns the names of all nodes that are listed by a queue, a reservation or a maintenance window.
     #[must_use]
     pub fn node_names(&self) -> BTreeSet<&str> {
         let lists = self

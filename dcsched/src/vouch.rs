@@ -23,7 +23,7 @@ pub struct EnrolmentProxyServer {
     signals: DaemonSignals,
 }
 
-/// Reads the configuration, and listens.
+/// Reads the configuration and opens the enrolment proxy's listening socket.
 pub fn open(named: Option<PathBuf>) -> Result<EnrolmentProxyServer, EnrolmentProxyError> {
     let signals = DaemonSignals::install().map_err(to_proxy_error)?;
     let user_dirs = UserDirs::from_environment();

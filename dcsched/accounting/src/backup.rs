@@ -7,10 +7,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long a copy waits for a write of the scheduler to end.
+/// How long a copy of the accounting database waits for the scheduler to finish a write.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Copies a database that may be in use, as of one moment. Writers wait meanwhile.
+/// Copies the accounting database as a consistent snapshot, even while it is in use. Writers wait meanwhile.
 pub fn copy_database(from: &Path, to: &Path) -> Result<(), AccountingDbError> {
     let (from, mut to) = (open(from)?, Connection::open(to)?);
     from.busy_timeout(BUSY_TIMEOUT)?;

@@ -35,8 +35,8 @@ pub enum AccountingDbError {
     TooManySums,
 }
 
-/// Writes entries durably in one transaction, and creates the file if it is missing. Skips entries that are already
-/// stored.
+/// Writes accounting entries durably to the database in one transaction, and creates the file if it is missing. Skips
+/// entries that are already stored.
 pub fn write_entries(
     path: &Path,
     entries: impl IntoIterator<Item = AccountingEntry>,
@@ -85,7 +85,7 @@ fn column_list(missing: &[SqlColumn]) -> String {
     columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
 }
 
-/// The columns that the file of an earlier release lacks.
+/// Returns the columns that the `jobs` table lacks because an earlier release created it.
 fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<SqlColumn>> {
     let statement = connection.prepare("SELECT * FROM jobs")?;
     let present: Vec<_> = statement.column_names().collect();
@@ -154,7 +154,7 @@ impl AccountingReader {
         self.query_rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {JOBS_PER_PAGE}"), values)
     }
 
-    /// Totals of ended jobs.
+    /// Returns the usage totals of the ended jobs that match `query`, one row per group.
     pub fn query_sums(&self, query: &AccountingQuery) -> Result<Vec<AccountingTotals>, AccountingDbError> {
         let is_key = |name: &&str| query.group_by.iter().any(|key| key == name);
         let keys: Vec<_> =
@@ -199,8 +199,8 @@ impl AccountingReader {
     }
 }
 
-/// Builds the statement that selects a query's jobs from both tables, and its parameters. `columns` has one list per
-/// table.
+/// Builds the SELECT statement, and its parameters, for the jobs that match `query` in the tables `jobs` and `recent`.
+/// `columns` has one column list per table.
 fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
     let mut values =
         query.start_key.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();

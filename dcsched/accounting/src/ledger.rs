@@ -10,7 +10,7 @@ use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// An attempt that was launched and has not ended.
+/// The start time and usage of an attempt that was launched and has not ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RunningAttemptUsage {
     pub since: Tick,
@@ -23,7 +23,7 @@ pub struct RunningAttemptUsage {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct JobUsageCounters {
     started_ms: u64,
-    /// `elapsed_us` and `held_us` are counted up to here; 0 while the job waits.
+    /// The tick up to which `elapsed_us` and `held_us` have been counted; 0 while the job waits.
     counted_until: Tick,
     elapsed_us: u64,
     held_cores: u64,
@@ -35,7 +35,7 @@ struct JobUsageCounters {
     used: Used,
     nodes: BTreeSet<u32>,
     running: BTreeMap<SubtaskId, RunningAttemptUsage>,
-    /// Tasks of an array that were stopped while they ran, and have an entry for that.
+    /// Array tasks that were cancelled while they ran, and already have an accounting entry that says so.
     stopped_tasks: BTreeSet<SubtaskId>,
 }
 
@@ -46,7 +46,7 @@ impl JobUsageCounters {
         (self.elapsed_us.saturating_add(us), self.held_us.saturating_add(us.saturating_mul(self.held_cores)))
     }
 
-    /// Returns whether the attempt was running.
+    /// Adds the usage of an ended attempt to the job's counters. Returns whether the attempt was running.
     fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) -> bool {
         let Some(running) = self.running.remove(&subtask) else { return false };
         let used = running.used.unwrap_or_default();
@@ -268,7 +268,7 @@ impl UsageLedger {
         self.counters_by_job.get(&job)?.running.get(&subtask).copied()
     }
 
-    /// Whether a task of an array has an entry as cancelled.
+    /// Whether an array task already has an accounting entry that marks it as cancelled.
     #[must_use]
     pub fn was_stopped(&self, job: u64, subtask: SubtaskId) -> bool {
         self.counters_by_job.get(&job).is_some_and(|counters| counters.stopped_tasks.contains(&subtask))

@@ -41,7 +41,7 @@ impl Used {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccountingRecord {
-    /// The time of the records that follow.
+    /// The time at which the following journal records were written.
     Clock(Clock),
     /// An attempt's usage. Takes effect with the decision that ends the attempt.
     Used { job: u64, subtask: SubtaskId, used: Used },
@@ -49,9 +49,10 @@ pub enum AccountingRecord {
     Holds { job: u64, cores: u32 },
     /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
     Closing(Vec<AccountingEntry>),
-    /// The entry of a task that was cancelled by an earlier decision, and has ended since. Only earlier releases wrote it.
+    /// The accounting entry of an array task that was cancelled by an earlier decision, and has ended since. Only
+    /// earlier releases wrote this record.
     Cancelled { subtask: SubtaskId, entry: Box<AccountingEntry> },
-    /// This many more entries of ended jobs, oldest first, were written to the database.
+    /// The oldest `count` unwritten accounting entries have been written to the database.
     Booked { count: u32 },
 }
 

@@ -61,7 +61,7 @@ pub struct EtcdClient {
 }
 
 impl EtcdClient {
-    /// Reads the credentials. The first call connects.
+    /// Creates an etcd client and reads its credential files. It connects at the first request.
     pub fn new(endpoints: Vec<String>, credentials: &EtcdCredentials<'_>) -> Result<Self, EtcdError> {
         let config = Agent::config_builder()
             .tls_config(credentials.load_tls_config()?)
@@ -92,7 +92,8 @@ impl EtcdClient {
         }
     }
 
-    /// Applies `then` if the guard holds or there is none, else `otherwise`. Reads see all earlier writes.
+    /// Runs an etcd transaction: applies `then` if the guard holds or there is none, else `otherwise`. Reads see all
+    /// earlier writes.
     pub fn txn(
         &mut self,
         guard: Option<TxnGuard<'_>>,
@@ -103,7 +104,7 @@ impl EtcdClient {
         self.post("kv/txn", &txn::encode_request(guard, then, otherwise), timeout, txn::decode_reply)
     }
 
-    /// Discards the values that were replaced or deleted up to this revision.
+    /// Compacts etcd's history: discards the values that were replaced or deleted up to etcd revision `revision`.
     pub fn compact(&mut self, revision: u64, timeout: Duration) -> Result<(), EtcdError> {
         self.post("kv/compaction", &json!({ "revision": revision.to_string() }), timeout, |_| Some(()))
     }

@@ -5,7 +5,7 @@ use crate::{EtcdClient, EtcdError};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A member has enough space if this many bytes, or a tenth of its quota, are free.
+/// An etcd member has enough space if this many bytes, or a tenth of its quota, are free.
 const FREE_BYTES_MIN: f64 = (16 << 20) as f64;
 
 /// Decides from a member's metrics page whether it has enough space. Before etcd 3.6 no other response has the quota.
@@ -20,7 +20,7 @@ fn has_free_space(metrics: &str) -> Option<bool> {
 }
 
 impl EtcdClient {
-    /// The space alarms, each with its member's id.
+    /// Fetches etcd's NOSPACE alarms, each with the id of its member.
     fn space_alarms(&mut self, timeout: Duration) -> Result<Vec<Value>, EtcdError> {
         self.post("maintenance/alarm", &json!({ "action": "GET" }), timeout, |answer| {
             Some(json_array_items(&answer["alarms"]).filter(|it| it["alarm"] == "NOSPACE").cloned().collect())

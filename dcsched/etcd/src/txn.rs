@@ -15,13 +15,13 @@ pub struct TxnGuard<'a> {
 #[derive(Clone, Copy, Debug)]
 pub enum TxnOp<'a> {
     Get(&'a str),
-    /// The first `limit` keys; 0 means all.
+    /// Reads the first `limit` keys of the range; 0 means all.
     List {
         from: &'a str,
         to: &'a str,
         limit: u32,
     },
-    /// The first key, without its value. A `to` of one zero byte means no end.
+    /// Reads the first key of the range, without its value. A `to` of one zero byte means no end.
     FirstKey {
         from: &'a str,
         to: &'a str,

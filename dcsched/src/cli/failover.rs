@@ -62,8 +62,8 @@ pub fn run(args: FailoverArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     }
 }
 
-/// Lists the members. Watches the log head for up to one takeover time: only a change there shows that the leader is
-/// alive.
+/// Prints the members of the fail-over. Watches the head of the etcd log for up to one takeover time: only a change
+/// there shows that the leader is alive.
 fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, CliError> {
     let timing = member.timing;
     let mut read = || with_retries(|| member.log.overview()).map_err(CliError::message);
@@ -138,8 +138,8 @@ fn disable_failover(
     Ok(exit::OK)
 }
 
-/// Runs a change of the peers or tokens. With fail-over it is made on the leader's host only, and counts once the
-/// leader has committed it.
+/// Runs `change`, which edits the peers file or the tokens file. With fail-over this is allowed on the leader's host
+/// only, and counts once the leader has committed it.
 pub fn change_keys_via_leader<T>(
     place: &StatePaths,
     change: impl FnOnce() -> Result<T, CliError>,

@@ -26,7 +26,7 @@ pub struct InitArgs {
     dir: Option<PathBuf>,
 }
 
-/// Makes the directory, and prints its cluster and the next steps.
+/// Runs `dcsched init`: creates the state directory, and prints its cluster id and the next steps.
 pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let name = PeerName::parse(&args.name).map_err(|error| CliError::message(format!("--name: {error}")))?;
     let nodes = args.nodes.as_deref().map(names).transpose()?;
@@ -55,7 +55,8 @@ pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     Ok(exit::OK)
 }
 
-/// Makes the store, or continues with one that an interrupted init left without a key or a peers file.
+/// Creates the store in the state directory, or reuses one that an interrupted `dcsched init` left without a key or a
+/// peers file.
 fn create_store(place: &StatePaths) -> Result<ClusterUuid, CliError> {
     match dcsched_store::init(&place.state) {
         Err(StoreError::AlreadyInitialized { .. }) if !place.key.exists() || !place.peers.exists() => {

@@ -15,7 +15,7 @@ pub struct RelayArgs {
     listen: Option<String>,
 }
 
-/// Runs until a signal ends it.
+/// Runs the relay until a signal ends it.
 pub fn run(args: RelayArgs) -> Result<u8, CliError> {
     super::run::init_logging();
     let options = RelayOptions { config: args.config, listen: args.listen };

@@ -16,7 +16,7 @@ pub struct DaemonArgs {
     pub(super) config: Option<PathBuf>,
 }
 
-/// Runs until a signal ends it.
+/// Runs the scheduler daemon until a signal ends it.
 pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
     // The daemon reports a configuration's mistakes.
     if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {

@@ -28,11 +28,11 @@ pub struct StatePaths {
     pub backup: Option<dc_config::BackupDestination>,
     /// The scheduler's addresses in dc.toml.
     pub addresses: Vec<dc_config::ServiceEndpoint>,
-    /// Set only if these paths belong to the scheduler in dc.toml.
+    /// The scheduler's access settings. Set only if these paths belong to the scheduler in dc.toml.
     pub access: Option<AccessSettings>,
 }
 
-/// Settings of the scheduler that a token or a key must fit.
+/// The scheduler settings that decide whether a new join token or trusted key can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AccessSettings {
     /// The users whose jobs the cluster runs.
@@ -83,14 +83,14 @@ impl StatePaths {
 }
 
 impl StatePathArgs {
-    /// Resolves the paths. If run as root, switches to the user who owns the state.
+    /// Resolves the paths of the scheduler's files. If run as root, switches to the user who owns the state directory.
     pub fn resolve_as_owner(&self) -> Result<StatePaths, CliError> {
         let place = self.resolve()?;
         dc_net::become_owner(&place.state)?;
         Ok(place)
     }
 
-    /// Resolves the paths without changing the user.
+    /// Resolves the paths of the scheduler's files without switching to their owner.
     pub fn resolve(&self) -> Result<StatePaths, CliError> {
         Ok(match &self.state {
             Some(state) => {

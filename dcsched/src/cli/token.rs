@@ -26,7 +26,7 @@ pub struct TokenArgs {
     key_for: Option<String>,
 }
 
-/// Prints only the token to standard output, and its description to standard error.
+/// Creates a join token. Prints only the token to standard output, and its description to standard error.
 pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
     let (role, owner) = (trust::role(&args.role)?, args.owner.as_deref().map(trust::name).transpose()?);

@@ -142,7 +142,7 @@ pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliError> 
     Ok(exit::OK)
 }
 
-/// Lists the keys, by role and name.
+/// Prints the trusted keys, sorted by role and name.
 pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
     let peers = PeersFile::open(&place.peers)?.peers();

@@ -12,7 +12,7 @@ pub struct VouchArgs {
     config: Option<PathBuf>,
 }
 
-/// Runs until a signal ends it.
+/// Runs the enrolment proxy until a signal ends it.
 pub fn run(args: VouchArgs) -> Result<u8, CliError> {
     if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
         dc_net::become_owner(&config.submit.key)?;

@@ -46,8 +46,8 @@ impl CronSchedule {
         }
     }
 
-    /// Refuses a schedule that no date matches. croner searches up to its last year, so this starts one cycle
-    /// of the calendar before that.
+    /// Fails if no date matches this cron schedule. The croner crate searches up to its last supported year, so the
+    /// search starts one cycle of the calendar before that.
     pub fn check_has_runs(&self) -> Result<(), String> {
         const YEAR_S: u64 = 31_556_952;
         self.next_run_after((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
@@ -77,8 +77,8 @@ impl CronSchedule {
     }
 }
 
-/// Splits off the weekday field if a day field is a step such as `*/2` and the other is not `*`. cronie then requires
-/// both fields to match, and croner either.
+/// Splits the weekday field off a cron schedule if one of the two day fields is a step such as `*/2` and the other is
+/// not `*`. In that case cronie requires both fields to match, while croner accepts either.
 fn split_weekday_if_day_step(text: &str) -> Option<(String, &str)> {
     let fields: Vec<_> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = fields[..] else { return None };
@@ -88,8 +88,8 @@ fn split_weekday_if_day_step(text: &str) -> Option<(String, &str)> {
     has_step.then(|| ([minute, hour, day, month].join(" "), weekday))
 }
 
-/// The form in which a new schedule is stored: with cronie's rule for the day fields spelled out by croner's
-/// `+`. Schedules that were stored without it keep their meaning.
+/// Converts a new cron schedule to the form in which it is stored: where cronie requires both day fields to match,
+/// croner's `+` is added to say so. Schedules that were stored without it keep their meaning.
 pub fn to_stored_form(text: &str) -> String {
     split_weekday_if_day_step(text)
         .map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))

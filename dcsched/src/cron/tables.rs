@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const CRON_INSTALLED_KIND: u16 = 61;
 pub const CRON_RAN_KIND: u16 = 62;
 
-/// As in cron(8), a clock change of this size is a correction: no run is made up or skipped because of it.
+/// A clock change of at least this many seconds counts as a correction, as in cron(8): no cron run is made up or
+/// skipped because of it.
 pub const CLOCK_CORRECTION_S: u64 = 3 * 3600;
 
 /// The outcome of a cron entry's runs so far.
@@ -21,7 +22,7 @@ pub struct CronRunHistory {
     pub until_s: u64,
     /// The job of the last run; 0 before the first.
     pub job: u64,
-    /// Why the last run that was due has no job.
+    /// Why no job was submitted for the last run that was due.
     pub note: String,
 }
 
@@ -50,7 +51,7 @@ pub fn encode_ran_record(uid: u32, index: usize, past: &CronRunHistory) -> (u16,
 #[derive(Debug)]
 pub struct CronEntryState {
     pub history: CronRunHistory,
-    /// The next run, or why there is none: the host may have lost the time zone.
+    /// The Unix time of the entry's next run, or why there is none: the host may have lost the time zone.
     pub next_s: Result<u64, String>,
 }
 
@@ -120,7 +121,7 @@ impl CronTables {
         self.by_user.get(&uid).map(|(table, _)| table.text.as_str())
     }
 
-    /// The time of the soonest run.
+    /// Returns the Unix time of the earliest upcoming cron run.
     pub fn next_due_s(&self) -> Option<u64> {
         self.upcoming_runs.first().map(|(at, ..)| *at)
     }
@@ -138,7 +139,8 @@ impl CronTables {
         })
     }
 
-    /// Returns the records that skip all runs up to `now_s`, which may have been submitted since the backup was taken.
+    /// Returns the journal records that skip all cron runs up to `now_s` after a restore. Those runs may have been
+    /// submitted since the backup was taken.
     pub fn skip_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let due = self.upcoming_runs.iter().take_while(|(at, ..)| *at <= now_s);
         let records = due.filter_map(|&(_, uid, index)| {
@@ -149,7 +151,8 @@ impl CronTables {
         records.collect()
     }
 
-    /// Returns the records that resume the entries after the clock was set back. A run at a fixed time is not repeated.
+    /// Returns the journal records that reschedule cron entries after the clock was set back. A run at a fixed time is
+    /// not repeated.
     pub fn rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let mut records = Vec::new();
         for (uid, (table, all)) in &self.by_user {
@@ -214,7 +217,8 @@ pub enum CronDecision {
     Skip(&'static str),
 }
 
-/// Decides on a run that is due. `is_missed`: the scheduler could not submit it on time.
+/// Decides whether a due cron run is submitted, waits for the previous job, or is skipped. `is_missed` means that the
+/// scheduler could not submit it on time.
 pub fn decide_run(entry: &CronEntry, is_missed: bool, previous: PreviousCronJob) -> CronDecision {
     match (previous, entry.overlap) {
         _ if is_missed && !entry.catches_up => CronDecision::Skip("skipped: its time was missed"),

@@ -8,15 +8,15 @@ use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{ClusterAction, JobId, NodeId, is_large_job};
 use tracing::{debug, error, info, warn};
 
-/// Frames queued for one starter are sent early above this many bytes.
+/// The frames queued for one starter are sent before the end of the loop iteration once they exceed this many bytes.
 const STARTER_BATCH_BYTES: usize = 1 << 20;
 /// The longest frame that a starter accepts.
 const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
 /// Upper bound on the encoded size of a gang's rank, without its arguments.
 const GANG_RANK_BYTES_MAX: usize = 4096;
 
-/// Returns the job's option, if any, with which an older starter would destroy a file or signal the script instead of
-/// its steps.
+/// Returns the name of a job option, if any, that needs a starter of version 6. With that option an older starter would
+/// destroy a file, or signal the job script instead of its steps.
 fn option_requiring_version_6(record: &dc_model::job::JobRecord) -> Option<&'static str> {
     let options = &record.options;
     let is_for_steps = options.failure.warning.is_some_and(|it| !it.leaders_only) && options.array.is_some();
@@ -351,7 +351,8 @@ impl Daemon {
         self.subscribers.changed_nodes.insert(node);
     }
 
-    /// Refuses jobs on behalf of nodes that are too old for them, so that they move to other nodes or fail.
+    /// Reports to the core that nodes refuse the jobs for which their dcd is too old, so that those jobs move to other
+    /// nodes or fail.
     pub(super) fn refuse_for_outdated_nodes(&mut self) -> Result<(), DaemonError> {
         while let Some((node, job, option)) = self.outdated_nodes.pop() {
             let why = format!("its dcd must be upgraded for {option}");

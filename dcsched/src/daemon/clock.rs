@@ -28,7 +28,8 @@ pub fn now() -> Tick {
     read_clock_ns(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
 }
 
-/// The time since the host's boot, in ns; unlike [`now`] it does not move with the axis.
+/// Returns the time since this host booted, in ns. Unlike [`now`] it does not include the offset of the scheduler's
+/// time axis.
 #[must_use]
 pub fn since_boot() -> Tick {
     read_clock_ns(ClockId::CLOCK_BOOTTIME)
@@ -40,7 +41,7 @@ pub fn host_unix_s() -> u64 {
     read_clock_ns(ClockId::CLOCK_REALTIME) / 1_000_000_000
 }
 
-/// Returns the Unix time in seconds, as an epoch that incrementing will never reach.
+/// Returns the Unix time in seconds for use as an epoch number, which incrementing an earlier epoch will never reach.
 #[must_use]
 pub fn epoch_from_wall_clock() -> u32 {
     u32::try_from(host_unix_s()).unwrap_or(0)
@@ -68,7 +69,7 @@ pub fn set_date_offset(ns: i64) {
     DATE_OFFSET_NS.store(ns, Ordering::Relaxed);
 }
 
-/// The cluster's date at a time, in ms since 1970.
+/// Converts the scheduler tick `at` to the cluster's date, in ms since 1970.
 #[must_use]
 pub fn date_ms(at: Tick) -> u64 {
     at.saturating_add_signed(date_offset_ns()) / 1_000_000

@@ -11,14 +11,15 @@ use std::collections::BTreeMap;
 use tracing::{info, warn};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The date follows this host's clock in steps of at least this much, so that it does not jitter.
+/// The cluster's date follows this host's clock in steps of at least this many ns, so that it does not jitter.
 const DATE_STEP_NS_MIN: u64 = 1_000_000;
-/// Interval between votes of the nodes' clocks while this host's clock is in doubt.
+/// How often the nodes' clocks are compared to decide the cluster's date, while this host's clock disagrees with that
+/// date.
 const VOTE_INTERVAL_NS: u64 = SECOND_NS / 10;
 /// Interval at which a node's boot time is given to the core again, since clocks drift.
 const BOOT_TIME_REFRESH_NS: u64 = 600 * SECOND_NS;
-/// Clock records per lease while jobs run. At most one interval goes uncharged if a node and the scheduler die
-/// together.
+/// How many clock readings are journalled per lease period while jobs run. At most one interval between them goes
+/// uncharged if a node and the scheduler die together.
 const CLOCK_RECORDS_PER_LEASE: u64 = 12;
 
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl ClockSkewMonitor {
 /// How far each clock is ahead of the right time, in ns.
 pub struct ClockErrors {
     pub host_ns: i64,
-    /// The date by which cron entries and begin times fall due.
+    /// The error of the cluster's date, by which cron entries and begin times fall due.
     pub date_ns: i64,
     pub nodes_ns: BTreeMap<NodeId, i64>,
 }
@@ -140,7 +141,8 @@ impl Daemon {
         self.on_date_set(before_s)
     }
 
-    /// The core has learnt that the last outage was shorter than this host's clock said, or longer.
+    /// Corrects the cluster's date after the core has learnt that the scheduler's last outage was shorter or longer
+    /// than this host's clock said.
     pub(super) fn on_axis_corrected(&mut self, error_ns: i64) {
         info!(
             "by a node's uptime, this host's clock was {} the cluster's time at the start",

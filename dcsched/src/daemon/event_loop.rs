@@ -19,16 +19,19 @@ const SIGNALS_TOKEN: u64 = 1;
 const VALIDATOR_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 1;
 const ACCOUNTING_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 2;
 const METRICS_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 3;
-/// This token only ends the wait: a private scheduler reads its events after the iteration.
+/// The poll token that wakes a private scheduler. It only ends the wait: the private scheduler reads its events after
+/// the loop iteration.
 pub(super) const PRIVATE_SCHEDULER_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 4;
 
 /// Limit on the messages processed per connection and loop iteration.
 const MESSAGES_PER_ITERATION_MAX: usize = 512;
-/// Limit on the submissions among them, so that a flood delays other users' requests little.
+/// Limit on the job submissions processed per connection and loop iteration, so that a flood delays other users'
+/// requests little.
 const SUBMISSIONS_PER_ITERATION_MAX: usize = 8;
-/// Replaces [`SUBMISSIONS_PER_ITERATION_MAX`] while no other user is connected.
+/// Limit on the job submissions per connection and loop iteration while only one user is connected; replaces
+/// [`SUBMISSIONS_PER_ITERATION_MAX`].
 const SUBMISSIONS_ALONE_MAX: usize = 32;
-/// Message kinds below this come from nodes, the others from commands.
+/// The first message kind that clients send; lower kinds come from nodes.
 const CLIENT_KINDS_FROM: u8 = 0x40;
 
 /// A decoded event from a connection.
@@ -46,7 +49,7 @@ pub(super) enum LoopControl {
 }
 
 impl Daemon {
-    /// Runs until a signal or a hand-over ends it.
+    /// Runs the event loop until a signal or a hand-over of the leadership ends it.
     pub(crate) fn serve(&mut self) -> Result<(), DaemonError> {
         let (mut ready, mut last_iteration) = (Vec::new(), clock::now());
         while matches!(self.poll_once(&mut ready, &mut last_iteration, u64::MAX)?, LoopControl::Continue) {}

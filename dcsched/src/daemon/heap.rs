@@ -7,7 +7,7 @@ use nix::libc;
 
 /// The heap is moved to huge pages each time it has grown by this much.
 const GROWTH_BYTES: usize = 8 << 20;
-/// Available from Linux 6.1; older kernels reject it.
+/// The `madvise` advice that collapses a range into huge pages. Available from Linux 6.1; older kernels reject it.
 const MADV_COLLAPSE: libc::c_int = 25;
 
 /// Moves the main thread's heap to huge pages as it grows. With thousands of running jobs a decision touches
@@ -18,12 +18,12 @@ const MADV_COLLAPSE: libc::c_int = 25;
 pub struct HugePageCollapser {
     /// The heap is collapsed up to this address. `None` if the system uses huge pages always or never.
     collapsed_until: Option<usize>,
-    /// 2 MiB on a host with pages of 4 KiB, and up to 512 MiB with larger ones.
+    /// The size of a huge page: 2 MiB on a host with pages of 4 KiB, and up to 512 MiB with larger ones.
     page_bytes: usize,
 }
 
 impl HugePageCollapser {
-    /// Creates a collapser for memory allocated from now on.
+    /// Creates a collapser that moves the heap memory allocated from now on to huge pages.
     #[must_use]
     pub fn from_current_heap_end() -> Self {
         let read = |name| {

@@ -33,11 +33,11 @@ pub(crate) struct DaemonLeadership {
     /// The previous leader, if it was another member.
     previous_leader: Option<String>,
     node_reachability: IsolationDetector,
-    /// When a commit was last requested, since boot.
+    /// When a commit to etcd was last requested, in ns since boot.
     last_commit_request: Tick,
-    /// When a hand-over was last considered, since boot.
+    /// When a hand-over of the leadership was last considered, in ns since boot.
     last_fitness_check: Tick,
-    /// Answers to joins that wait until the journal is durable up to a mark.
+    /// Replies to join requests, each with the journal record that must be durable before it is sent.
     deferred_joins: VecDeque<(u64, ConnectionId, Result<JoinGrant, JoinRefusal>)>,
     hand_over: Option<PendingHandOver>,
 }
@@ -79,7 +79,7 @@ impl DaemonLeadership {
         Err(DaemonError::StepsDown(format!("it hands over to {to}, {why}")))
     }
 
-    /// When the next heartbeat commit is due, since boot.
+    /// Returns when the leader's next heartbeat commit to etcd is due, in ns since boot.
     fn heartbeat_due(&self) -> Tick {
         self.leader
             .status()
@@ -94,7 +94,8 @@ impl DaemonLeadership {
 }
 
 impl Daemon {
-    /// Blocks while another member could have taken over. Called before anything leaves the process.
+    /// Blocks until the leader's lease is valid, since without it another head could have taken over. Called before
+    /// anything leaves the process.
     pub(super) fn ensure_leader_lease(&mut self) -> Result<(), DaemonError> {
         let Some(leading) = &mut self.leadership else { return Ok(()) };
         let now = clock::since_boot();
@@ -184,7 +185,8 @@ impl Daemon {
         payloads.into_iter().try_for_each(|payload| self.append_aux_record((KEY_CHANGE_KIND, payload)))
     }
 
-    /// Replies to a key change once every later leader would have the change.
+    /// Replies to a request that changed the trusted keys, once the change is committed, so that every later leader has
+    /// it.
     pub(super) fn reply_after_key_replication(
         &mut self,
         connection: ConnectionId,
@@ -199,7 +201,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Replies to a join once every later leader would have the new key.
+    /// Replies to a join request once the new key is committed, so that every later leader has it.
     pub(super) fn reply_to_join(
         &mut self,
         connection: ConnectionId,

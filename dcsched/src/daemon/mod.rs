@@ -126,7 +126,7 @@ pub struct Daemon {
     settings: DaemonSettings,
     core: Cluster,
     journal: SchedulerJournal,
-    /// Set with fail-over.
+    /// This head's state as leader; `None` without fail-over.
     leadership: Option<DaemonLeadership>,
     poller: EventPoller,
     signals: DaemonSignals,
@@ -146,7 +146,7 @@ pub struct Daemon {
     queues: requests::queues::QueuePolicyState,
     subscribers: SubscriberRegistry,
     congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
-    /// Subscribers to be asked to merge once they have been sent all earlier decisions.
+    /// Subscribers that will be asked to merge a job's results once they have been sent all earlier decisions.
     pending_merge_requests: BTreeSet<(ConnectionId, JobId, JobUuid)>,
     pending_requests: BTreeMap<u64, PendingClientRequest>,
     last_request: u64,
@@ -155,7 +155,7 @@ pub struct Daemon {
     starter_outbox: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
     /// The nodes where a job has a starter.
     starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// The list of its job's nodes that each starter was sent.
+    /// For each starter, the list of the job's nodes that it was sent.
     sent_node_lists: SentNodeLists,
     fences: nodes::fences::MpiFences,
     providers: providers::NodeProviders,
@@ -185,7 +185,7 @@ pub struct Daemon {
     aux_state: journal::aux_state::AuxState,
     accounting: services::accounting::AccountingWorker,
     metrics: services::metrics::MetricsServer,
-    /// Why the submission that the scheduler has just made for a user was refused.
+    /// The reason for refusal, if the job that the scheduler has just submitted on a user's behalf was refused.
     internal_submit_error: Option<String>,
     actions: Vec<ClusterAction>,
     refusal_log_limiter: net::lifecycle::LogRateLimiter,

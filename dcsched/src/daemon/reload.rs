@@ -10,7 +10,7 @@ impl Daemon {
     /// changes nothing.
     ///
     /// # Errors
-    /// The whole report, if something cannot be read.
+    /// Returns the whole report as the error if the configuration or the peers file cannot be read.
     pub(super) fn reload(&mut self) -> Result<String, String> {
         let mut lines = Vec::new();
         let configured = self.reload_configuration(&mut lines);

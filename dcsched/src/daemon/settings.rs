@@ -126,7 +126,7 @@ impl DaemonSettings {
         })
     }
 
-    /// Who may connect to the socket.
+    /// Returns which users may connect to the scheduler's Unix socket.
     #[must_use]
     pub fn local_socket_policy(&self) -> LocalSocketPolicy {
         if self.is_single_user { LocalSocketPolicy::Own } else { LocalSocketPolicy::Everyone }
@@ -158,7 +158,7 @@ impl DaemonSettings {
     }
 }
 
-/// The cluster's ID in keys and tokens: that of the state directory.
+/// Converts the state directory's cluster UUID to the cluster ID used in keys and tokens.
 #[must_use]
 pub fn cluster_id(uuid: dcsched_store::ClusterUuid) -> dc_net::ClusterId {
     dc_net::ClusterId(uuid.0)

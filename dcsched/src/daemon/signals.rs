@@ -16,8 +16,8 @@ pub enum SignalAction {
 pub struct DaemonSignals(SignalFd);
 
 impl DaemonSignals {
-    /// Blocks the signals and opens a descriptor for them. Call before any thread starts, so that no thread receives
-    /// one.
+    /// Blocks SIGTERM, SIGINT and SIGHUP, and opens a signalfd for them. Call before any thread starts, so that no
+    /// thread receives one.
     pub fn install() -> Result<Self, Errno> {
         let set: SigSet = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().collect();
         set.thread_block()?;

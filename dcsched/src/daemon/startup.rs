@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Instant;
 use tracing::{info, warn};
 
-/// Limit on bytes in memory that wait for the disk: the longest submission fits beside others.
+/// Limit on the journal bytes in memory that wait to be written to disk. The longest job submission fits beside others.
 const PENDING_BYTES: u64 = 24 << 20;
-/// A start and each snapshot read a whole segment into memory.
+/// Size of a journal segment. It is limited because a start and each snapshot read a whole segment into memory.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 pub fn load_config(options: &DaemonOptions) -> Result<SiteConfig, DaemonError> {
@@ -113,7 +113,7 @@ pub(crate) struct OpenedState {
     pub replay: JournalReplay,
     pub snapshot_bytes: u64,
     pub read_ms: u64,
-    /// The boot and the offset of the time axis.
+    /// The boot ID and the offset in ns of the scheduler's time axis.
     pub axis: ([u8; 16], u64),
     pub metrics: MetricsServer,
     pub leadership: Option<DaemonLeadership>,

@@ -7,12 +7,12 @@ use dc_model::Tick;
 use dc_model::syntax::escape::escape_controls;
 use tracing::{info, warn};
 
-/// The time between two compactions, and the least age of what they discard.
+/// The time between two compactions of etcd's history, and the minimum age of the history that they discard.
 const COMPACT_INTERVAL_NS: u64 = 30_000_000_000;
 
 pub struct HistoryCompactor {
     policy: CompactionPolicy,
-    /// The revision for the next compaction, and when that is due.
+    /// The etcd revision up to which the next compaction discards history, and when that is due.
     next: Option<(u64, Tick)>,
     /// The last check found keys that do not belong to dc.
     is_shared: bool,

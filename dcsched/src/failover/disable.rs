@@ -9,7 +9,7 @@ use dcsched_core::failover::{LeaderTerm, LocalJournalState, LogHead, LogPoint};
 use dcsched_store::{TYPE_EPOCH, epoch_payload};
 use std::time::Duration;
 
-/// Attempts for one request; each goes to the next etcd member.
+/// How often an etcd request is tried; each try goes to the next etcd member.
 const REQUEST_ATTEMPTS: usize = 6;
 
 /// Retries a failing etcd request.
@@ -31,7 +31,7 @@ fn ended_head(member: &FailoverMember, own: LocalJournalState) -> LogHead {
     }
 }
 
-/// Disables fail-over without losing records. Idempotent. Returns the last sequence number.
+/// Disables fail-over without losing journal records. Idempotent. Returns the number of the last journal record.
 pub fn turn_off(mut member: FailoverMember, settings: &DaemonSettings) -> Result<u64, DaemonError> {
     let no_quorum = |why| {
         DaemonError::Startup(format!("{why}; if etcd is lost for good, add --force on the last leader"))
@@ -89,8 +89,9 @@ fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, D
     }
 }
 
-/// Accepts the local state as it is, in an epoch that no other member will reach, and ends the log if etcd answers.
-/// Returns the last sequence number, and why the log could not be ended.
+/// Disables fail-over by force: accepts this host's state as it is, in an epoch that no other member will reach, and
+/// ends the log in etcd if etcd answers. Returns the number of the last journal record, and the reason if the log could
+/// not be ended.
 pub fn force_off(
     mut member: FailoverMember,
     settings: &DaemonSettings,

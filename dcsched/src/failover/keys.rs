@@ -19,10 +19,11 @@ enum KeyFileKind {
     Tokens,
 }
 
-/// Applying a change twice is harmless, so a standby may write the file before it stores the record.
+/// A change of the peers file or the tokens file, as journalled for the standbys. Applying a change twice is harmless,
+/// so a standby may write the file before it stores the record.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum KeyFileChange {
-    /// An empty text stands for a missing file.
+    /// Replaces the whole file. An empty text stands for a missing file.
     Whole {
         file: KeyFileKind,
         text: String,
@@ -77,12 +78,13 @@ impl KeyFileChange {
     }
 }
 
-/// Reassembles changes from their pieces.
+/// Reassembles changes of the peers and tokens files from the journal records into which they were split.
 #[derive(Default, Debug)]
 pub struct KeyChangeAssembler(Vec<u8>);
 
 impl KeyChangeAssembler {
-    /// Takes the journal's next record, of any type. A leader that died between two pieces has left no change.
+    /// Consumes the journal's next record, of any type, and returns a change of a key file once it is complete. If a
+    /// leader died between two pieces, its partial change is dropped.
     fn push(&mut self, kind: u16, payload: &[u8]) -> Result<Option<KeyFileChange>, DecodeError> {
         let (KEY_CHANGE_KIND, Some((flags, piece))) = (kind, payload.split_first()) else {
             self.0.clear();
@@ -122,7 +124,8 @@ impl ReplicatedKeyFiles {
         }
     }
 
-    /// On a leader: the payloads for what has changed since the last call. A file that cannot be read is left out.
+    /// On the leader: returns journal payloads for the changes of the peers and tokens files since the last call. A
+    /// file that cannot be read is left out.
     pub fn take_changes(&mut self) -> Vec<Vec<u8>> {
         let mut payloads = Vec::new();
         // In the order in which a join writes them, so that a token is never free after its key is trusted.
@@ -137,13 +140,15 @@ impl ReplicatedKeyFiles {
         payloads
     }
 
-    /// On a standby: takes a record that is on its disk, and so was applied.
+    /// On a standby: reads a record from its own journal without changing the key files, since a stored record was
+    /// already applied.
     pub fn on_stored(&mut self, kind: u16, payload: &[u8]) {
         // The snapshot never divides a change, so only a complete one can be unreadable.
         let _ = self.pieces.push(kind, payload);
     }
 
-    /// On a standby: applies the leader's next record, durably.
+    /// On a standby: durably applies the leader's next journal record to the peers or tokens file, if it completes a
+    /// change of one.
     pub fn apply(&mut self, kind: u16, payload: &[u8]) -> Result<(), String> {
         let change = self.pieces.push(kind, payload).map_err(|error| format!("a change of keys {error}"))?;
         let Some(change @ (KeyFileChange::Whole { file, .. } | KeyFileChange::Lines { file, .. })) = &change

@@ -12,16 +12,17 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::debug;
 
-/// Limit on the record bytes in one commit, unless it has a single record: etcd refuses requests above 1.5 MiB.
+/// Limit on the bytes of journal records in one commit to etcd. A commit of a single record may exceed it. etcd refuses
+/// requests above 1.5 MiB.
 const COMMIT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX / 2;
 
 /// State shared by the leader's threads.
 #[derive(Debug)]
 pub struct LeaderStatus {
     pub lease: LeaderLease,
-    /// The last head that etcd has confirmed.
+    /// The last head of the replicated log that etcd has confirmed.
     pub head: LogHead,
-    /// Members that could not hear most nodes while leading, for the next commit.
+    /// Members that could not hear most nodes while they led. The next commit writes this list to etcd.
     pub deaf_members: Vec<String>,
     /// Why the leadership is lost.
     pub lost_reason: Option<String>,
@@ -66,7 +67,8 @@ impl FailoverLeader {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until this member may act. A commit must be under way if its lease has ended.
+    /// Waits until the leader's lease is valid, so that it may act. A commit to etcd must be under way if the lease has
+    /// ended.
     ///
     /// # Errors
     /// Returns the reason why this member must step down.
@@ -87,7 +89,8 @@ impl FailoverLeader {
         }
     }
 
-    /// Commits records, which may be none, with a term. Repeats the request until etcd answers.
+    /// Commits journal records, possibly none, to the log in etcd, and sets the state of the leader's term to `term`.
+    /// Repeats the request until etcd answers.
     pub fn commit(&self, records: Vec<(u16, Vec<u8>)>, term: LeaderTerm) -> Result<(), String> {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         let (old, deaf) = match &*self.status() {

@@ -10,11 +10,11 @@ use dcsched_etcd::{EtcdClient, EtcdErrorCause, EtcdKeyValue, TxnGuard, TxnOp, Tx
 use std::time::Duration;
 use thiserror::Error;
 
-/// The first byte of every value.
+/// The format version, which is the first byte of every value that dc stores in etcd.
 const VALUE_FORMAT_VERSION: u8 = 1;
 /// Approximate bytes that etcd stores per entry, besides its records.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
-/// Sorts after all names and numbers.
+/// The upper bound of ranges of etcd keys: it sorts after all names and numbers.
 const KEY_RANGE_END: &str = "~";
 pub const ETCD_FULL_MESSAGE: &str = "etcd is full: make room as in A FULL ETCD of dc-failover(7)";
 
@@ -34,7 +34,7 @@ impl EtcdLogError {
         }
     }
 
-    /// The cause and its remedy, for an error that has lasted.
+    /// Describes the cause of a lasting etcd error and its remedy, for the operator.
     pub fn message_with_remedy(&self) -> String {
         match self.cause() {
             EtcdErrorCause::Full => format!("{ETCD_FULL_MESSAGE} ({self})"),
@@ -46,14 +46,14 @@ impl EtcdLogError {
     }
 }
 
-/// Consecutive records, as type and payload.
+/// One entry of the replicated log in etcd: consecutive journal records, each as type and payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EtcdLogEntry {
     pub span: CommitSpan,
     pub records: Vec<(u16, Vec<u8>)>,
 }
 
-/// The number of bytes that these records add to the log.
+/// Returns the number of bytes that these journal records add to the log in etcd.
 pub fn entry_bytes(records: &[(u16, Vec<u8>)]) -> u64 {
     let payloads: u64 = records.iter().map(|(_, payload)| payload.len() as u64 + 6).sum();
     if records.is_empty() { 0 } else { payloads + ENTRY_OVERHEAD_BYTES }
@@ -96,7 +96,7 @@ where
     r.expect_end().map(|()| value)
 }
 
-/// The values that an operation has read.
+/// Decodes the values that operation number `op` of an etcd transaction has read.
 fn decode_values<T>(reply: &TxnReply, op: usize) -> Result<Vec<T>, DecodeError>
 where
     EtcdValueFormat: ByteLayout<T>,
@@ -104,7 +104,8 @@ where
     reply.read_results.get(op).into_iter().flatten().map(decode).collect()
 }
 
-/// The head, the members' reports, and the steps of retention, at one revision.
+/// The head of the log, the members' reports, and the points at which the log is trimmed, all read at one etcd
+/// revision.
 #[derive(Debug)]
 pub struct EtcdLogOverview {
     pub head: Option<LogHead>,
@@ -116,7 +117,7 @@ pub struct EtcdLogOverview {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HeadSwapOutcome {
     Done,
-    /// The head was not the expected one, but this.
+    /// The log's head in etcd was not the expected one; holds the head that was found.
     Conflict(Option<LogHead>),
 }
 
@@ -137,7 +138,8 @@ impl EtcdLog {
         format!("{}{name}", self.prefix)
     }
 
-    /// An entry is named by its last record, so the first key from a record's on is the entry that holds it.
+    /// Returns the etcd key of a log entry. An entry is named by its last record, so the first key at or after a
+    /// record's number is the entry that holds that record.
     fn entry_key(&self, last_record: u64) -> String {
         self.key(&format!("log/{last_record:020}"))
     }
@@ -146,12 +148,13 @@ impl EtcdLog {
         self.key(&format!("members/{member}"))
     }
 
-    /// The timeout for a request that moves so many bytes, at a megabyte a second.
+    /// Returns the timeout for an etcd request that transfers `bytes`, allowing a second per megabyte.
     fn timeout_for(&self, bytes: u64) -> Duration {
         self.timeout + Duration::from_micros(bytes)
     }
 
-    /// The head, and up to `limit` entries with records after this one. `bytes`: their expected size.
+    /// Reads the log's head from etcd, and up to `limit` entries with journal records after number `after`. `bytes` is
+    /// their expected size.
     pub fn read(
         &mut self,
         after: u64,
@@ -164,7 +167,8 @@ impl EtcdLog {
         Ok((decode_values(&reply, 0)?.pop(), decode_values(&reply, 1)?))
     }
 
-    /// Replaces the head if it is `old`, and adds the entry. May be repeated after an error.
+    /// Atomically replaces the log's head in etcd if it is still `old`, and appends `entry`. May be repeated after an
+    /// error.
     pub fn commit(
         &mut self,
         old: Option<&LogHead>,
@@ -176,7 +180,7 @@ impl EtcdLog {
         self.swap_head(old, new, op.as_slice(), put.as_ref().map_or(0, |(_, value)| value.len() as u64))
     }
 
-    /// Replaces the head if it is `old`, and deletes all else.
+    /// Atomically replaces the log's head in etcd if it is still `old`, and deletes the cluster's other keys.
     pub fn clear(&mut self, old: Option<&LogHead>, new: &LogHead) -> Result<HeadSwapOutcome, EtcdLogError> {
         // All other keys sort after the head's.
         let (from, to) = (self.key("log/"), self.key(KEY_RANGE_END));
@@ -226,7 +230,8 @@ impl EtcdLog {
         })
     }
 
-    /// Replaces the steps if they are `old`, and deletes the entries up to a record.
+    /// Trims the log in etcd: replaces the list of retention points if it is still `old`, and deletes the entries up to
+    /// journal record `up_to`.
     pub fn trim(
         &mut self,
         old: &Vec<LogPoint>,

@@ -9,10 +9,11 @@ use dcsched_core::failover::{CommitSpan, LogHead, LogPoint, Standby, StandbyFaul
 use dcsched_core::wall_clock;
 use dcsched_store::{TYPE_EPOCH, epoch_payload};
 
-/// Target size of one read of the log. The number of entries to request is derived from the sizes of the last ones.
+/// Target size of one read of the log in etcd. The number of entries to request is derived from the sizes of the last
+/// ones.
 const READ_TARGET_BYTES: u64 = 2 << 20;
 const READ_ENTRIES_MAX: u32 = 1024;
-/// Attempts per claim, since a response may be lost.
+/// How often the etcd request that claims the leadership is tried, since a response may be lost.
 const CLAIM_TRIES: usize = 3;
 
 /// The result of reading the etcd log once.
@@ -20,16 +21,16 @@ pub enum LogPollOutcome {
     /// More entries are waiting.
     Behind,
     UpToDate,
-    /// The leadership may be claimed by replacing this head, which may be absent.
+    /// The leadership may be claimed by replacing this head of the etcd log, which may be absent.
     Claimable(Option<LogHead>),
     NoAnswer(EtcdLogError),
 }
 
-/// A claim that etcd has confirmed.
+/// A standby's claim to the leadership, once etcd has confirmed it.
 pub struct LeadershipClaim {
     pub head: LogHead,
     pub sent: Tick,
-    /// The boot and the offset of the time axis.
+    /// The boot ID and the offset in ns of the scheduler's time axis.
     pub axis: ([u8; 16], u64),
 }
 
@@ -50,7 +51,7 @@ impl LogFollower {
         Ok(Self { member, copy, standby, confirmed_end: None, read_entries: 1, report_due: 0 })
     }
 
-    /// Reads the log once, and applies what is new.
+    /// Reads the log in etcd once, and applies its new records to the standby's copy of the state.
     pub fn poll(&mut self) -> Result<LogPollOutcome, DaemonError> {
         self.member.reload_config_if_due();
         let behind = self
@@ -132,8 +133,8 @@ impl LogFollower {
         }
     }
 
-    /// Tries to replace the head, and to begin the next epoch. If the answers are lost although the claim was
-    /// applied, this member reads the claim like another's.
+    /// Tries to become the leader by replacing the head of the etcd log, which begins the next epoch. If etcd applied
+    /// the request but its answers were lost, this member later reads its own claim like another member's.
     pub fn claim(
         &mut self,
         old: Option<&LogHead>,

@@ -17,7 +17,7 @@ struct LogMaintainer {
     member: FailoverMember,
     leader: Arc<FailoverLeader>,
     compactor: HistoryCompactor,
-    /// The lines about members that were logged and still hold.
+    /// The warnings about fail-over members that were logged and still apply.
     logged: BTreeSet<String>,
 }
 

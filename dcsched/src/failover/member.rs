@@ -24,7 +24,7 @@ pub struct FailoverMember {
 }
 
 impl FailoverMember {
-    /// Reads the certificates; an error is one line.
+    /// Sets up this head as a fail-over member from dc.toml, and reads its etcd certificates. An error is one line.
     pub fn from_config(
         options: &DaemonOptions,
         config: &SiteConfig,
@@ -50,7 +50,7 @@ impl FailoverMember {
         })
     }
 
-    /// Publishes the member's journal position, and the time of the newest head that it has seen.
+    /// Writes this member's report to etcd: its journal position, and the time of the newest log head that it has seen.
     pub fn publish_report(
         &mut self,
         journal_end: LogPoint,
@@ -69,7 +69,7 @@ impl FailoverMember {
         })
     }
 
-    /// Follows changes of dc.toml: a standby is never told to reload, and etcd's members come and go.
+    /// Rereads dc.toml at intervals, because a standby is never told to reload, and etcd's members come and go.
     pub fn reload_config_if_due(&mut self) {
         let now = clock::since_boot();
         if now < self.reread_due {

@@ -30,14 +30,14 @@ use std::os::unix::ffi::OsStringExt;
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// Why new jobs are refused while a member's lag fills the log.
+/// Returns the message that refuses new jobs while the etcd log is full because standby `member` lags behind.
 pub(crate) fn lagging_standby_message(member: &str) -> String {
     format!(
         "no new jobs are taken: standby {member} is too far behind; repair it, or run dcsched failover forget {member}"
     )
 }
 
-/// Runs as a member until a signal ends it.
+/// Runs dcsched as a member of a fail-over, first as a standby and then perhaps as the leader, until a signal ends it.
 pub(crate) fn run(mut start: DaemonStartup, failover: &FailoverSettings) -> Result<(), DaemonError> {
     // Resolved at once: after an upgrade this path is the new program, and the running one has no name.
     let program =

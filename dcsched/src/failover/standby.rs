@@ -20,7 +20,7 @@ enum StandbyPhase {
     CatchingUp,
     /// The standby has caught up with the named current or last leader.
     Following(String),
-    /// etcd lets no member lead.
+    /// No member can lead, because etcd is failing for this cause.
     Blocked(EtcdErrorCause),
 }
 
@@ -47,7 +47,7 @@ impl<'a> StandbyLoop<'a> {
         }
     }
 
-    /// Runs until this member leads; `None` if a signal ends it.
+    /// Follows the log as a standby until this member has become the leader. Returns `None` if a signal ends it first.
     pub fn run(
         mut self,
         signals: &mut DaemonSignals,

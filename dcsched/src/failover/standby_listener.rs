@@ -12,11 +12,11 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::thread::JoinHandle;
 
-/// The most connections at once; further ones wait in the kernel's queue.
+/// Maximum number of connections that a standby holds open at once. Further ones wait in the operating system's queue.
 const CONNECTIONS_MAX: usize = 256;
-/// How long a connection is kept for the other side to read the text, in ns.
+/// How long a standby keeps a refused connection open, so that the other side can read the reason, in ns.
 const LINGER_NS: u64 = 5_000_000_000;
-/// The longest wait, in ms; also the pause in accepting after an error.
+/// Timeout of the standby listener's `poll`, in ms; also the pause in accepting after an error.
 const POLL_TIMEOUT_MS: u16 = 100;
 
 /// Refuses connections in a background thread. Dropping it closes the sockets.
@@ -27,7 +27,8 @@ pub struct StandbyListener {
 }
 
 impl StandbyListener {
-    /// Listens at the Unix socket. `at_ports`: etcd lets no member lead, and this one listens at the TLS ports too.
+    /// Starts refusing connections at the Unix socket with `text`. With `at_ports`, which is set when etcd lets no
+    /// member lead, it does so at the TLS ports too.
     pub fn start(
         settings: &DaemonSettings,
         cluster: ClusterId,
@@ -124,7 +125,8 @@ impl StandbyListenerLoop {
     }
 }
 
-/// Sends and reads; false once the other side has closed. Closing first could destroy the text on its way.
+/// Reads from and writes to a refused connection, and returns false once the other side has closed it. Closing first
+/// could destroy the refusal's text on its way.
 fn flush_and_check_open(conn: &mut LinkConn, now: u64) -> bool {
     conn.on_readable(now).and_then(|()| conn.on_writable(now)).is_ok() && conn.want_read()
 }

@@ -64,13 +64,14 @@ impl StandbyState {
         }
     }
 
-    /// Marks the directory as a member's, in this epoch of this leader.
+    /// Marks the state directory as belonging to a fail-over member, in this `epoch` and leader's `run`.
     pub fn mark_as_member(&mut self, epoch: u32, run: u64) -> Result<(), StoreError> {
         self.replica.set_membership(Some(FailoverMembership { epoch, run }))
     }
 
-    /// Applies and stores the records of consecutive entries of one epoch, skipping the first `overlap`. The accounting
-    /// database and the keys are written first, so that a crash repeats their changes and never skips them.
+    /// Applies and stores the journal records of consecutive etcd log entries of one epoch, skipping the first
+    /// `overlap` records. The accounting database and the key files are written first, so that a crash repeats their
+    /// changes and never skips them.
     pub fn append(&mut self, entries: &[EtcdLogEntry], overlap: usize) -> Result<(), DaemonError> {
         let Some(EtcdLogEntry { span, .. }) = entries.first() else { return Ok(()) };
         let epoch = span.end.position.epoch;
@@ -95,7 +96,8 @@ impl StandbyState {
         Ok(())
     }
 
-    /// Writes the ended jobs that the leader has written to its own database.
+    /// If the record says that the leader has written ended jobs to its accounting database, writes the same jobs to
+    /// this standby's.
     fn mirror_accounting_write(&self, kind: u16, payload: &[u8]) -> Result<(), DaemonError> {
         let Some(Ok(AccountingRecord::Booked { count })) =
             record::ACCOUNTING_RECORD_KINDS.contains(&kind).then(|| AccountingRecord::decode(kind, payload))

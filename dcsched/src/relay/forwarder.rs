@@ -106,7 +106,7 @@ impl ForwarderLoop {
         }
     }
 
-    /// Updates a pair's poll interest, or ends the pair.
+    /// Updates the epoll interest of a relayed connection's two sockets, or closes them if the connection is finished.
     fn update_interest(&mut self, id: u64) {
         let Some(registered) = self.pairs.get_mut(&id) else { return };
         if registered.pair.is_finished() {

@@ -21,10 +21,11 @@ use tracing::{debug, warn};
 const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
 const REPLY_TIMEOUT_NS: u64 = 2_000_000_000;
-/// Stack of a thread: nothing here needs more.
+/// Stack size of a relay handshake thread; nothing in it needs more.
 const STACK_BYTES: usize = 512 << 10;
 
-/// Settings of a session, which accepts only the message that names a node.
+/// Returns the link settings for the relay's handshake, which accept only the message that names the node to connect
+/// to.
 pub(super) fn session_settings() -> Result<LinkSettings, FrameRuleError> {
     let from = FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Node]);
     let rules: Vec<FrameRule> = RELAY_REQUEST_KINDS
@@ -38,7 +39,7 @@ pub(super) fn session_settings() -> Result<LinkSettings, FrameRuleError> {
     Ok(session_settings)
 }
 
-/// A connection that was just accepted.
+/// A connection that the relay has just accepted, and has yet to authenticate and connect to its node.
 pub(super) struct RelayHandshake {
     pub conn: LinkConn,
     pub from: SocketAddr,
@@ -56,7 +57,7 @@ impl Drop for HandshakeCountGuard {
 }
 
 impl RelayHandshake {
-    /// Starts a counted thread for the connection.
+    /// Starts a thread that performs this handshake. `count` is raised for as long as it runs.
     pub fn spawn(self, count: &Arc<AtomicUsize>) {
         count.fetch_add(1, Ordering::Relaxed);
         let count = HandshakeCountGuard(Arc::clone(count));
@@ -143,7 +144,8 @@ impl RelayHandshake {
         self.conn.on_tick(now)
     }
 
-    /// Sends the whole answer; `last` closes the session after it. Nothing more is read.
+    /// Sends the relay's whole reply to the client, and closes the session after it if `last` is set. Nothing more is
+    /// read.
     fn send_reply(&mut self, message: &RelayReply, last: bool) -> Result<(), String> {
         let end_ns = crate::daemon::now().saturating_add(REPLY_TIMEOUT_NS);
         self.conn.send(message.kind(), &message.body()).map_err(|error| error.to_string())?;

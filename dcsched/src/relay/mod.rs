@@ -30,19 +30,21 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use thiserror::Error;
 use tracing::{debug, info, warn};
 
-/// The most connections, if descriptors suffice: each takes two, and up to 32 KiB of buffers.
+/// Maximum number of relayed connections, if file descriptors suffice. Each takes two, and up to 32 KiB of buffers.
 const CONNECTIONS_MAX: usize = 8192;
-/// Limit per user and address. It is high because a job has one connection for each of its nodes.
+/// Maximum number of relayed connections per user and address. It is high because a job has one connection for each of
+/// its nodes.
 const CONNECTIONS_PER_USER_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 /// The most connections that are still being set up: each has a thread.
 const HANDSHAKES_MAX: usize = 256;
 /// The most unauthenticated connections from one address.
 const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 64;
-/// Descriptors besides connections: files that are read, the scheduler, listeners.
+/// File descriptors kept free for other uses than relayed connections: files that are read, the scheduler, listeners.
 const RESERVED_DESCRIPTORS: u64 = 64;
 /// Maximum number of connections accepted per address and loop iteration.
 const ACCEPTS_MAX: usize = 64;
-/// The longest wait, in ms: the peers file may have changed, threads may have ended.
+/// Timeout of the relay's `poll`, in ms. It must wake up because the peers file may have changed or handshake threads
+/// may have ended.
 const POLL_TIMEOUT_MS: u16 = 200;
 
 /// Command-line options of the relay.
@@ -141,7 +143,7 @@ fn connections_max() -> usize {
     room.clamp(1, CONNECTIONS_MAX)
 }
 
-/// Reads the configuration and the keys, and listens.
+/// Reads the relay's configuration and keys, and opens its listening sockets.
 pub fn open(options: &RelayOptions) -> Result<RelayServer, RelayServerError> {
     let signals = DaemonSignals::install().map_err(to_relay_error)?;
     let config = load_config(options)?;
@@ -169,7 +171,7 @@ pub fn open(options: &RelayOptions) -> Result<RelayServer, RelayServerError> {
 }
 
 impl RelayServer {
-    /// Relays until it is asked to end. That cuts its connections; commands and nodes reconnect and resume.
+    /// Runs the relay until a signal ends it. That cuts its connections; commands and nodes reconnect and resume.
     pub fn run(mut self) -> Result<(), RelayServerError> {
         for acceptor in &self.acceptors {
             let at = acceptor.local_addr().map_err(to_relay_error)?;

@@ -9,9 +9,10 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tracing::warn;
 
-/// Age at which the list is refreshed, in ns: a node that has left is forgotten after that.
+/// Age in ns at which the relay's list of node addresses is refreshed. A node that has left is forgotten after that.
 const CACHE_TTL_NS: u64 = 10_000_000_000;
-/// The shortest time between two questions to the scheduler, in ns, however many ask for unknown nodes.
+/// Minimum time in ns between two requests to the scheduler for its node list, however many clients ask for unknown
+/// nodes.
 const QUERY_INTERVAL_NS_MIN: u64 = 500_000_000;
 pub(super) struct RelayNodeDirectory {
     scheduler: OneShotSchedulerClient,

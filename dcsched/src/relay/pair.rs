@@ -11,13 +11,13 @@ pub(super) const CHUNK_BYTES: usize = 17 << 10;
 /// Limit on the chunks per direction and loop iteration, so that other connections are served too.
 const CHUNKS_MAX: usize = 8;
 
-/// One direction of a pair.
+/// The state of one direction of a relayed connection.
 #[derive(Default)]
 struct RelayDirection {
     backlog: Vec<u8>,
     start: usize,
     is_source_closed: bool,
-    /// The end was passed on, or the receiver is gone.
+    /// The sender's end of file was passed on, or the receiver is gone.
     is_finished: bool,
     /// Input is still read and dropped: closing the sender's socket with unread bytes would lose the last data that the
     /// receiver sent to it.
@@ -37,7 +37,7 @@ pub(super) struct RelayedSocketPair {
 }
 
 impl RelayedSocketPair {
-    /// `sides`: the command's socket and the node's; both non-blocking.
+    /// Creates a relayed connection. `sides` are the client's socket and the node's, both non-blocking.
     pub fn new(sides: [TcpStream; 2], permit: Option<ConnectionPermit>, description: String) -> Self {
         Self {
             sides,
@@ -52,13 +52,13 @@ impl RelayedSocketPair {
         &self.sides[side]
     }
 
-    /// Bytes moved: to the node, and from it.
+    /// Returns how many bytes were relayed to the node, and how many from it.
     pub fn bytes(&self) -> [u64; 2] {
         [self.directions[0].bytes, self.directions[1].bytes]
     }
 
-    /// The interest in a side. If it is empty, the socket must leave the poll set: a hang-up is always
-    /// reported.
+    /// Returns the epoll interest in one of the two sockets. If it is empty, the socket must leave the poll set: a
+    /// hang-up is always reported.
     pub fn interest(&self, side: usize) -> PollInterest {
         let (out, into) = (&self.directions[side], &self.directions[1 - side]);
         PollInterest {
@@ -74,12 +74,12 @@ impl RelayedSocketPair {
         }) || self.directions.iter().all(|direction| direction.is_receiver_gone)
     }
 
-    /// Whether one end is gone: the pair has only a short time left then.
+    /// Whether one end of the relayed connection is gone, so that the short idle timeout applies.
     pub fn is_broken(&self) -> bool {
         self.directions.iter().any(|direction| direction.is_receiver_gone)
     }
 
-    /// Handles a side's readiness. `scratch` is [`CHUNK_BYTES`] long.
+    /// Forwards bytes after socket `side` has become readable or writable. `scratch` is [`CHUNK_BYTES`] long.
     pub fn on_ready(&mut self, side: usize, read: bool, write: bool, scratch: &mut [u8]) {
         if write {
             self.forward_from(1 - side, scratch);
@@ -138,7 +138,7 @@ impl RelayDirection {
         true
     }
 
-    /// Sends new bytes; the rest becomes the backlog.
+    /// Writes newly read bytes to `sink`, and keeps what it does not take as the backlog.
     fn send_or_buffer(&mut self, mut bytes: &[u8], sink: &mut TcpStream) {
         while !bytes.is_empty() && !self.is_receiver_gone {
             match sink.write(bytes) {

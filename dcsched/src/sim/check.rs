@@ -12,8 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum JobInvariantViolation {
     /// A rank was started on cores that another one has.
     Overbooked(SubtaskId, Vec<u32>),
-    /// Ranks with all their cores in one domain got more memory than it has, or all ranks more than the node
-    /// has.
+    /// Ranks with all their cores in one NUMA domain got more memory than it has, or all ranks more than the node has.
     OverCommitted(SubtaskId),
     /// A rank runs on other CPUs than its CPU map entry.
     NotItsCpus(SubtaskId, CpuSet),
@@ -62,12 +61,13 @@ pub struct SimRankResources {
     /// The CPUs that the rank is bound to.
     pub cpus: CpuSet,
     pub rank: Rank,
-    /// The domain that holds all these CPUs, if one does.
+    /// The NUMA domain that holds all these CPUs, if one does.
     pub domain: Option<u32>,
 }
 
 impl SimRankResources {
-    /// The resources of a placement; the domain is found by the CPUs' numbers.
+    /// Converts the core's placement of a rank to the resources that its node sees. The NUMA domain is found by the
+    /// CPUs' numbers.
     #[must_use]
     pub fn from_placement(placement: &RankPlacement, rank: Rank, topology: &Topology) -> Self {
         let cpus = placement.cpus.clone();
@@ -102,7 +102,7 @@ pub struct JobInvariantChecker {
     pub violation: Option<JobInvariantViolation>,
 }
 
-/// The merge of the current run.
+/// How far the merge of results has come in the current simulated run of dcrun.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum SimMergeState {
     #[default]
@@ -143,14 +143,14 @@ impl JobInvariantChecker {
         self.merge = if succeeded { SimMergeState::Succeeded } else { SimMergeState::Requested };
     }
 
-    /// An attempt restarts from this checkpoint.
+    /// Checks that an attempt may restart from the checkpoint `from`.
     pub fn on_restart_from(&mut self, subtask: SubtaskId, attempt: Attempt, from: Option<Restart>) {
         if self.retries.is_suspect(subtask, from, self.gang.is_some()) {
             self.record_violation(JobInvariantViolation::SuspectAgain(subtask, attempt));
         }
     }
 
-    /// Records that have just become durable.
+    /// Checks the journal records that have just become durable, and notes their grants and commits.
     pub fn on_durable(&mut self, records: &[Record]) {
         for record in records {
             self.retries.on_durable(record, self.gang.is_some());
@@ -182,7 +182,7 @@ impl JobInvariantChecker {
         }
     }
 
-    /// A gang is about to be launched.
+    /// Checks that a gang is about to be launched whole, and beside no other attempt.
     pub fn on_gang_launch(&mut self, attempt: Attempt, subtasks: usize) {
         if self.gang != Some(subtasks) || !self.alive.is_empty() {
             self.record_violation(JobInvariantViolation::PartOfGang(attempt));
@@ -237,7 +237,8 @@ impl JobInvariantChecker {
         self.check_memory(subtask, spec);
     }
 
-    /// Memory that fits into a single domain comes from the domain of the cores, if all are in one.
+    /// Checks that the running ranks fit the memory of the node and of each NUMA domain. A rank's memory counts against
+    /// a domain if all its cores are there and the memory fits into it.
     fn check_memory(&mut self, subtask: SubtaskId, spec: &JobSpec) {
         let sum = self.alive.values().map(|(_, need)| need.mem_bytes).sum::<u64>();
         let node = spec.topology.numa.iter().map(|numa| numa.memory_bytes).sum::<u64>();
@@ -254,7 +255,7 @@ impl JobInvariantChecker {
         }
     }
 
-    /// A rank has ended; `produced`: successfully, with its result on disk.
+    /// Records that a rank has ended. `produced` means that it succeeded, with its result on disk.
     pub fn on_rank_ended(&mut self, key: JobSimAttemptKey, produced: bool) {
         self.alive.remove(&key);
         if produced {
@@ -262,7 +263,7 @@ impl JobInvariantChecker {
         }
     }
 
-    /// The job ended with status 0.
+    /// Checks that all `needed` subtasks are committed, after the job has ended with status 0.
     pub fn on_success(&mut self, needed: impl Iterator<Item = SubtaskId>) {
         for subtask in needed {
             if !self.committed.contains_key(&subtask) {
@@ -280,7 +281,7 @@ impl JobInvariantChecker {
         }
     }
 
-    /// No event is left and the job has not ended.
+    /// Records the violation that no event is left although the job has not ended.
     pub fn on_stuck(&mut self) {
         self.record_violation(JobInvariantViolation::Stuck);
     }

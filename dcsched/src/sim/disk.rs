@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const JOB: JobUuid = JobUuid(*b"a simulated job!");
 
-/// The records written, of which the first `durable` are certainly on disk.
+/// The journal of a simulated job: the records written, of which the first `durable` are certainly on disk.
 #[derive(Debug)]
 pub struct JobSimJournal {
     log: Vec<Record>,
@@ -71,7 +71,8 @@ impl JobSimJournal {
         Ok(&self.log[from..upto])
     }
 
-    /// Records read back after a crash are synced before anything builds on them.
+    /// Marks the records read back after a crash as durable, and returns those that were not before. They are synced
+    /// before anything builds on them.
     pub fn on_read_back(&mut self) -> &[Record] {
         let from = std::mem::replace(&mut self.durable, self.log.len());
         &self.log[from..]
@@ -110,7 +111,8 @@ impl OnDiskJournal {
         Ok(())
     }
 
-    /// Writes the records in progress, tears exactly those bytes, reads all back, and opens the next epoch.
+    /// Simulates a torn write in the real journal: writes the unsynced records, damages exactly those bytes, reads the
+    /// whole journal back, and opens the next epoch.
     fn tear_and_read(
         &mut self,
         random: &mut SimRng,

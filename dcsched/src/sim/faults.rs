@@ -19,7 +19,7 @@ impl JobFaultRates {
     pub const NONE: Self =
         Self { rank_killed: 0, rank_fails: 0, starter_killed: 0, dcrun_killed: 0, stopped: 0 };
 
-    /// Everything fails now and then.
+    /// Fault rates at which every kind of fault happens now and then.
     pub const ALL: Self =
         Self { rank_killed: 80, rank_fails: 40, starter_killed: 8, dcrun_killed: 12, stopped: 1 };
 }

@@ -8,7 +8,7 @@ use dcsched_core::cost::CostModel;
 use dcsched_core::job::{JobSpec, SubtaskNeed, fitting_gang_ranks};
 use dcsched_core::slots::check_job_fits;
 
-/// Memory of each domain, in bytes.
+/// Memory of each NUMA domain of a simulated machine, in bytes.
 const DOMAIN_BYTES: u64 = 1000;
 
 pub(super) fn random_spec(random: &mut SimRng) -> JobSpec {
@@ -105,7 +105,7 @@ pub(super) fn maybe_move_to_other_machine(random: &mut SimRng, spec: &JobSpec) -
     }
 }
 
-/// The cost model from earlier runs: none, the true one, or one that is wrong by any factor.
+/// Picks a random cost model, as if learnt in earlier runs: none, the true one, or one that is wrong by any factor.
 pub(super) fn random_cost_model(random: &mut SimRng) -> CostModel {
     let mut model = CostModel::default();
     let ns_per_cell = match random.below(4) {

@@ -27,7 +27,8 @@ pub struct SimRanks {
 }
 
 impl SimRanks {
-    /// Plans an attempt's course, from the files that ended attempts left.
+    /// Starts a simulated attempt from the newest usable checkpoint that earlier attempts left, and draws its outcome,
+    /// run time and checkpoints.
     pub fn launch(
         &mut self,
         random: &mut SimRng,
@@ -57,7 +58,7 @@ impl SimRanks {
         of(subtasks.first()?).iter().filter(usable).filter(by_all).max().copied()
     }
 
-    /// Plans the course of an attempt that restarts from this checkpoint.
+    /// Starts a simulated attempt from the checkpoint `from`, and draws its outcome, run time and checkpoints.
     pub fn launch_from(
         &mut self,
         random: &mut SimRng,
@@ -98,7 +99,7 @@ impl SimRanks {
         Some(process)
     }
 
-    /// A rank is killed at a random moment: some of its checkpoints are on disk.
+    /// Kills a simulated rank at a random moment, so that only some of its checkpoints are on disk.
     pub fn kill(&mut self, random: &mut SimRng, subtask: SubtaskId) -> Option<SimRankProcess> {
         let process = self.processes.remove(&subtask)?;
         let left = random.below(process.checkpoints.len() as u64 + 1) as usize;

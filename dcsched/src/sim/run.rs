@@ -56,7 +56,7 @@ struct SimLaunch {
     after: Option<(SubtaskId, Attempt)>,
 }
 
-/// Messages to the starter keep their order, so all take the same time.
+/// The simulated delay of a message to the starter. It is constant, so that messages keep their order.
 const TO_STARTER_NS: u64 = 250;
 
 struct JobSimulation {
@@ -168,7 +168,7 @@ fn spec_seen_by_core(spec: &JobSpec, injected_bug: InjectedJobBug) -> JobSpec {
 }
 
 impl JobSimulation {
-    /// A run of dcrun starts.
+    /// Starts a simulated run of dcrun: sends the core its first events.
     fn start_run(&mut self) {
         self.checker.on_run_started();
         self.step(JobEvent::Begin);
@@ -316,7 +316,7 @@ impl JobSimulation {
         self.is_starter_alive = true;
     }
 
-    /// The limit below which the starter looks for a checkpoint.
+    /// Returns the checkpoint that a restart must be older than, unless the injected bug makes the starter forget it.
     fn older_than(&self, before: Option<Restart>) -> Option<Restart> {
         before.filter(|_| self.injected_bug != InjectedJobBug::SuspectForgotten)
     }
@@ -348,7 +348,7 @@ impl JobSimulation {
             .schedule_after(process.duration_ns, ScheduledSimEvent::RankEnds { starter, subtask, attempt });
     }
 
-    /// All ranks restart from one set of checkpoints, and a rank's subtasks end with it.
+    /// Launches a simulated gang. All its ranks restart from one set of checkpoints, and a rank's subtasks end with it.
     fn on_launch_gang(&mut self, attempt: Attempt, members: &[GangMember], before: Option<Restart>) {
         let before = self.older_than(before);
         let members = match self.injected_bug {
@@ -395,7 +395,8 @@ impl JobSimulation {
         }
     }
 
-    /// The process that launches the ranks is killed, and the ranks with it, without the core's order.
+    /// Simulates that the process that launches a gang's ranks is killed, and the ranks with it, without the core
+    /// having ordered that.
     fn on_launcher_killed(&mut self) {
         let subtasks: Vec<_> = self.world.processes.keys().copied().collect();
         for subtask in subtasks {

@@ -3,9 +3,11 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// RFC 5322 allows 998 characters in a line, with a header's name.
+/// Longest line of a mail that is sent without encoding. RFC 5322 allows 998 characters in a line, including a header's
+/// name.
 const LINE_BYTES_MAX: usize = 900;
-/// The bytes whose base64 fits into a line of the body, and into an encoded word of the subject.
+/// How many bytes fit into one base64 line of a mail's body. The next constant is the same for an encoded word of the
+/// subject.
 const BODY_PIECE_BYTES: usize = 57;
 const WORD_BYTES: usize = 39;
 

@@ -13,17 +13,18 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-/// Shorter than the time limit of alarm and `--notify` commands, so that these can report the failure.
+/// Time limit for sending a mail by SMTP. It is shorter than the time limit of alarm and `--notify` commands, so that
+/// these can report the failure.
 const SEND_TIMEOUT: Duration = Duration::from_secs(dc_model::notify::NOTIFY_TIME_LIMIT_S - 10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses between tries to reach a server, which may be restarting.
 const RETRY_DELAYS_MS: [u64; 4] = [250, 750, 1500, 2500];
 const REPLY_LINE_BYTES_MAX: u64 = 1024;
 
-/// Sends as this process's user.
+/// Sends a mail through the SMTP `server`, with this process's user as the sender.
 ///
 /// # Errors
-/// One line. If the server refuses some addresses, the others have the mail.
+/// Returns a one-line error. If the server refuses only some addresses, the mail is still sent to the others.
 pub fn send(server: &HostPort, message: &MailMessage<'_>) -> Result<(), String> {
     if let Some(wrong) = message.to.iter().find(|to| !is_mail_address(to)) {
         return Err(format!("{} is not an address", escape_controls(wrong)));
@@ -107,7 +108,7 @@ impl SmtpSession {
         Ok(session)
     }
 
-    /// The first line of the next reply; it begins with the code.
+    /// Reads the SMTP server's next reply and returns its first line, which begins with the status code.
     fn read_reply(&mut self) -> Result<String, String> {
         let mut first = None;
         loop {
@@ -130,7 +131,8 @@ impl SmtpSession {
         self.read_reply()
     }
 
-    /// `code`: the first digit of a good reply. `what` names the step in an error.
+    /// Sends an SMTP command, and fails unless the reply begins with the digit `code`. `what` names the step in an
+    /// error.
     fn expect_reply(&mut self, command: &str, code: char, what: &str) -> Result<(), String> {
         let reply = self.send_command(command)?;
         if reply.starts_with(code) { Ok(()) } else { Err(format!("it refuses {what}: {reply}")) }

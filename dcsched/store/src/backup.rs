@@ -13,7 +13,7 @@ use dc_sys::files::{FileError, FileOp, OpenDir};
 use std::path::Path;
 use std::time::SystemTime;
 
-/// A directory in use is read this many times before an error counts as damage.
+/// How often a state directory that is in use is read before an error counts as damage.
 const TRIES_MAX: usize = 10;
 
 /// Whether [`copy_state_dir`] writes files with such a name.
@@ -48,7 +48,7 @@ fn read_whole(dir: &OpenDir, cluster: ClusterUuid) -> Result<StateDirScan, Store
     scan.error.take().map_or(Ok(scan), Err)
 }
 
-/// Locks a directory that is to become a state directory, and checks its mode.
+/// Checks that other users cannot enter a directory that is to become a state directory, and locks it.
 pub fn lock_state_dir(dir: &OpenDir) -> Result<JobLock, StoreError> {
     identity::check_mode(dir)?;
     lock::acquire_lock(dir)
@@ -76,19 +76,19 @@ impl OfflineStore {
         self.cluster
     }
 
-    /// The state of the newest snapshot.
+    /// Returns the encoded scheduler state in the newest snapshot.
     #[must_use]
     pub fn state(&self) -> &[u8] {
         self.scan.snapshot.as_ref().map_or(&[], |snapshot| &snapshot.state)
     }
 
-    /// The records after that snapshot.
+    /// Returns the journal records that follow the newest snapshot.
     #[must_use]
     pub fn records(&self) -> &RecoveredRecords {
         &self.scan.records
     }
 
-    /// The modification time of the newest segment, or of the identity if there is none.
+    /// Returns the modification time of the newest journal segment, or of the file `cluster` if there is none.
     pub fn modified(&self) -> Result<SystemTime, FileError> {
         let name =
             self.scan.segments.last().map_or(layout::CLUSTER_FILE.into(), |last| layout::segment_name(*last));
@@ -98,8 +98,8 @@ impl OfflineStore {
             .map_err(|error| FileError::io(FileOp::Stat, &path, error))
     }
 
-    /// Atomically appends records (type and payload) in a new epoch of at least `epoch_min`, and accepts the directory
-    /// as the original. Returns the epoch.
+    /// Makes a restored state directory usable: atomically appends `records` (type and payload) in a new epoch of at
+    /// least `epoch_min`, and stops treating the directory as a copy. Returns the epoch.
     pub fn restore(self, epoch_min: u32, records: &[(u16, Vec<u8>)]) -> Result<u32, StoreError> {
         let next = |last: u32, what| {
             last.checked_add(1)
@@ -123,7 +123,8 @@ impl OfflineStore {
         Ok(epoch)
     }
 
-    /// Accepts the directory unchanged as a standby's state.
+    /// Marks a restored state directory as a fail-over standby's, and stops treating it as a copy. Its journal stays
+    /// unchanged.
     pub fn restore_as_member(self) -> Result<(), StoreError> {
         member::write_membership(&self.dir, Some(member::FailoverMembership::default()))?;
         Ok(copy_detection::clear_running_mark(&self.dir)?)

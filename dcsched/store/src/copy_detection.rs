@@ -29,7 +29,8 @@ pub(crate) fn mark_running(dir: &OpenDir, segment: u32) -> Result<(), FileError>
     file.commit(RUNNING_FILE)
 }
 
-/// Marks a directory as a copy wherever it is put: no file has inode number 0.
+/// Writes a `running` file that marks the state directory as a copy wherever it is put, since it names inode number 0,
+/// which no file has.
 pub(crate) fn mark_as_copy(dir: &OpenDir) -> Result<(), FileError> {
     dir.replace(RUNNING_FILE, |out| writeln!(out, "{RUNNING_FILE} 0 0"))
 }
@@ -38,7 +39,8 @@ pub(crate) fn clear_running_mark(dir: &OpenDir) -> Result<(), FileError> {
     if dir.remove(RUNNING_FILE)? { dir.sync() } else { Ok(()) }
 }
 
-/// Whether the directory is a copy. A mark that cannot be parsed counts as one, since the store writes it atomically.
+/// Whether the state directory is a copy of one that was in use. A `running` file that cannot be parsed counts as
+/// proof, since the store writes it atomically.
 pub(crate) fn is_copy(dir: &OpenDir) -> Result<bool, FileError> {
     let bytes = match dir.read(RUNNING_FILE, BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(false),

@@ -19,7 +19,7 @@ pub struct RecordDescription {
     pub fields: Vec<(String, Value)>,
 }
 
-/// Describes a record of one of the caller's types.
+/// A callback that describes a journal record, given its type and payload, for the types that the store's user defines.
 pub type RecordDescriber<'a> = &'a dyn Fn(u16, &[u8]) -> RecordDescription;
 
 /// How a dump is printed.
@@ -56,7 +56,7 @@ fn describe_epoch_record(payload: &[u8]) -> Option<RecordDescription> {
 /// damage, which is returned.
 ///
 /// # Errors
-/// Outer: an error in writing to `out`. Inner: why not everything could be read.
+/// The outer error is a failure to write to `out`. The inner error says why the journal could not be read completely.
 pub fn dump(
     path: &Path,
     describe: RecordDescriber<'_>,

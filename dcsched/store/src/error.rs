@@ -81,7 +81,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Converts an error in the header of the file at `path`.
+    /// Converts an error in the header of the file at `path` to a store error.
     pub(crate) fn header(path: PathBuf, error: HeaderError) -> Self {
         match error {
             HeaderError::Foreign { expected, found } => {
@@ -92,7 +92,7 @@ impl StoreError {
     }
 }
 
-/// Why a record was refused. It got no number and left no trace.
+/// Why the journal refused to append a record. The record got no number and left no trace.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum AppendError {
     /// The disk is full: only records marked as reserved are taken until there is space again.

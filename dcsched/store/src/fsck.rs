@@ -128,7 +128,8 @@ fn check_in(dir: &OpenDir) -> Result<FsckReport, StoreError> {
     })
 }
 
-/// The highest number that any record, header or snapshot in the directory names.
+/// Returns the highest record sequence number that any record, segment header or snapshot in the state directory
+/// mentions.
 fn highest_known_seq(dir: &OpenDir, cluster: ClusterUuid, found: &read::StateDirScan) -> u64 {
     let mut highest = found.journal_end.seq.max(found.snapshot.as_ref().map_or(0, |s| s.position.seq));
     for number in &found.segments {

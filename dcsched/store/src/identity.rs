@@ -11,7 +11,7 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The version of the format that is written.
+/// The version of the state directory's format that this release writes.
 pub const FORMAT_VERSION: u16 = RecordFileKind::Cluster.version();
 
 /// A cluster's ID in every file and message: 128 random bits.

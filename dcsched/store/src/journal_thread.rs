@@ -9,11 +9,12 @@ use nix::sys::eventfd::EventFd;
 /// A second copy of the journal. The mirror gets each record first, so the disk never has a record that the mirror
 /// lacks.
 pub trait JournalMirror: Send {
-    /// Returns when the records (type and payload), which may be none, are durable. An error stops the journal.
+    /// Writes journal records (type and payload), possibly none, to the mirror, and returns when they are durable
+    /// there. An error stops the journal.
     fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String>;
 }
 
-/// Runs until the store is closed or the disk fails.
+/// Runs the thread that writes and syncs the journal, until the store is closed or the disk fails.
 pub(crate) fn run(
     mut writer: SegmentWriter,
     mut mirror: Option<Box<dyn JournalMirror>>,
@@ -59,7 +60,8 @@ fn fail(error: StoreError, queue: &AppendQueue, ready: &EventFd) {
     signal_ready(ready);
 }
 
-/// Makes the descriptor readable. Its counter cannot overflow: each read resets it, and each batch adds one.
+/// Makes the store's eventfd readable, to signal progress. Its counter cannot overflow: each read resets it, and each
+/// batch adds one.
 pub(crate) fn signal_ready(ready: &EventFd) {
     let _ = ready.write(1);
 }

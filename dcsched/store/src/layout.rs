@@ -3,21 +3,21 @@
 
 use std::ffi::OsStr;
 
-/// Holds the cluster's id. A directory with this file is a state directory.
+/// The file that holds the cluster's id. A directory with this file is a state directory.
 pub const CLUSTER_FILE: &str = "cluster";
-/// Exists from the start of a scheduler to its clean stop.
+/// The file that exists in the state directory from the start of a scheduler to its clean stop.
 pub(crate) const RUNNING_FILE: &str = "running";
 pub(crate) const MEMBER_FILE: &str = "member";
 pub(crate) const DIR_MODE: u32 = 0o700;
 /// Mode of every file in a state directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
 
-/// A segment of the journal: `journal.000001`.
+/// Returns the file name of a journal segment, such as `journal.000001`.
 pub(crate) fn segment_name(number: u32) -> String {
     format!("journal.{number:06}")
 }
 
-/// A snapshot: `snapshot.000001`.
+/// Returns the file name of a snapshot, such as `snapshot.000001`.
 pub(crate) fn snapshot_name(number: u32) -> String {
     format!("snapshot.{number:06}")
 }

@@ -5,7 +5,7 @@ use dc_spool::layout::LOCK_FILE;
 use dc_spool::lock::{JobLock, JobLockError};
 use dc_sys::files::{OpenDir, escaped};
 
-/// Takes the lock without waiting. The error names the current owner.
+/// Takes the state directory's lock without waiting. The error names the current owner.
 pub(crate) fn acquire_lock(dir: &OpenDir) -> Result<JobLock, StoreError> {
     let boot = boot_id();
     match JobLock::acquire_with_record(dir, &format!("{} {boot}", std::process::id())) {
@@ -17,7 +17,7 @@ pub(crate) fn acquire_lock(dir: &OpenDir) -> Result<JobLock, StoreError> {
     }
 }
 
-/// The process that has the lock, if any.
+/// Describes the process that holds the state directory's lock, if any.
 pub(crate) fn lock_holder(dir: &OpenDir) -> Option<String> {
     JobLock::is_held(dir).then(|| owner_description(dir, &boot_id()))
 }

@@ -7,7 +7,8 @@ use std::path::Path;
 
 const BYTES_MAX: u64 = 64;
 
-/// An epoch, and the number of the process that leads in it; zeros if they are not known.
+/// The content of a fail-over member's file `member`: an epoch, and the run id of the process that leads in it; zeros
+/// if they are not known.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct FailoverMembership {
     pub epoch: u32,

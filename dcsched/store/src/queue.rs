@@ -10,7 +10,7 @@ use dc_sys::files::FileError;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Whether a record may use the reserved space.
+/// Whether a journal record may use the disk space that is kept in reserve for when the disk is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendPriority {
     /// New work, which is refused early when the disk is full.
@@ -70,7 +70,7 @@ pub(crate) struct AppendQueueState {
     pub full: Option<FileError>,
     pub failed: Option<StoreError>,
     is_woken: bool,
-    /// A commit is wanted even without records.
+    /// A commit to the mirror is wanted even without records, as the leader's heartbeat.
     needs_heartbeat: bool,
     closing: bool,
     /// When to ask a full disk for space again.
@@ -181,7 +181,7 @@ impl AppendQueue {
         }
     }
 
-    /// Waits for work; `spare` is an empty batch whose memory is used again.
+    /// Waits for the journal thread's next task. `spare` is a used batch whose memory is used again.
     pub fn next_task(&self, mut spare: RecordBatch) -> JournalThreadTask {
         spare.clear();
         let mut state = self.lock();
@@ -219,7 +219,8 @@ impl AppendQueue {
         }
     }
 
-    /// Publishes the result of a commit, or of a retry for space.
+    /// Records the result of the journal thread's commit, or of its retry to allocate disk space, and wakes the threads
+    /// that wait for it.
     pub fn publish(
         &self,
         batch: &RecordBatch,

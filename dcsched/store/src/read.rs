@@ -53,7 +53,7 @@ pub struct JournalRecordRef<'a> {
     pub payload: &'a [u8],
 }
 
-/// A segment, as far as it was read.
+/// A journal segment in memory, as far as its records could be read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LoadedSegment {
     pub header: SegmentHeader,
@@ -148,8 +148,8 @@ pub(crate) fn list_file_numbers(dir: &OpenDir) -> Result<(Vec<u32>, Vec<u32>), F
     Ok((numbers(layout::parse_snapshot), numbers(layout::parse_segment)))
 }
 
-/// Reads a segment's header. A header of another cluster or a newer dc is an error at once; any other invalid header
-/// may never have been acknowledged.
+/// Reads a journal segment's header. A header of another cluster or a newer dc is the outer error; any other invalid
+/// header is the inner one, since it may never have been acknowledged.
 pub(crate) fn header(
     dir: &OpenDir,
     cluster: ClusterUuid,
@@ -174,7 +174,7 @@ struct StateDirReader<'a> {
     found: StateDirScan,
 }
 
-/// Where a segment must end, as a later segment says.
+/// Where a journal segment must end, according to the header of a later segment.
 #[derive(Clone, Copy)]
 struct ExpectedSegmentEnd {
     seq: u64,
@@ -260,7 +260,8 @@ impl StateDirReader<'_> {
         Err(StoreError::NoSnapshot { dir: self.dir.path().to_owned(), why })
     }
 
-    /// Compares the snapshot's record with the journal's, once reading has reached it.
+    /// Checks that the snapshot belongs to this journal by comparing the CRC of the last record it covers, once reading
+    /// has reached that record.
     fn match_snapshot_record(&mut self, at_seq: u64) -> Result<(), StoreError> {
         let position = self.found.snapshot.as_ref().map(|snapshot| snapshot.position);
         if let Some(position) = position.filter(|_| self.found.journal_end.seq == at_seq) {
@@ -299,7 +300,7 @@ impl StateDirReader<'_> {
         }
     }
 
-    /// A segment without a valid header: accepted if it was never acknowledged.
+    /// Reads a journal segment without a valid header. It is accepted if nothing in it was ever acknowledged.
     fn read_headerless_segment(
         &mut self,
         number: u32,
@@ -400,8 +401,8 @@ impl StateDirReader<'_> {
         }
     }
 
-    /// Skips to the end of the snapshot's record if that lies behind damage in this segment: earlier records
-    /// are not needed.
+    /// Skips damage in a journal segment if the last record that the snapshot covers lies behind it, since earlier
+    /// records are not needed. Returns whether it did.
     fn skip_damage_before_snapshot(&mut self, loaded: &mut LoadedSegment) -> bool {
         let Some(position) =
             self.found.snapshot.as_ref().map(|s| s.position).filter(|_| !self.is_snapshot_matched)
@@ -465,8 +466,8 @@ pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Resul
     })
 }
 
-/// Reads a segment up to a record, through a window that holds the longest record. Most of the current
-/// segment is reserved space.
+/// Returns the CRC of record `seq` in a journal segment. Reads through a window that holds the longest record, because
+/// most of the current segment is reserved space.
 fn record_crc_in_segment(
     segment: &ReadOnlyFile,
     shared: SegmentFrameParams,

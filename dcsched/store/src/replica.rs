@@ -36,7 +36,7 @@ pub struct StoreReplica {
 }
 
 impl StoreReplica {
-    /// Takes the directory's lock and reads it.
+    /// Locks a state directory, and reads its snapshot and journal.
     ///
     /// # Errors
     /// Fails if another process holds the lock, if acknowledged data is damaged or missing, or on an I/O error.
@@ -139,7 +139,8 @@ impl StoreReplica {
         Ok(())
     }
 
-    /// Makes records of one epoch durable. After an error the replica must be dropped.
+    /// Appends journal records of one epoch, and waits until they are durable. After an error the replica must be
+    /// dropped.
     pub fn append<'a>(
         &mut self,
         epoch: u32,
@@ -181,8 +182,8 @@ impl StoreReplica {
         Ok(())
     }
 
-    /// Writes a snapshot of the state after the last record. After a failure, the next one is due after as many records
-    /// again.
+    /// Writes a snapshot of the state as of the last journal record. If that fails, the next snapshot is due only after
+    /// as many records again.
     pub fn snapshot(&mut self, state: &SegmentedBuffer) -> Result<CompletedSnapshot, StoreError> {
         self.tail_bytes = 0;
         snapshot_thread::write(&self.dir, self.cluster, self.epoch, self.journal_end.seq, state)
@@ -214,8 +215,8 @@ fn warnings(scan: &read::StateDirScan) -> Vec<String> {
     warnings
 }
 
-/// Frees the space that the last run had reserved behind its end, which holds only zeros. On a full disk the
-/// new segment needs it.
+/// Frees the zero-filled space that the previous run had preallocated behind the end of its journal segment. On a full
+/// disk the new segment needs it.
 fn release_unused_space(dir: &OpenDir, number: u32, valid_bytes: u64) -> Result<(), FileError> {
     let name = layout::segment_name(number);
     if dir.len_bytes(&name)?.is_none_or(|len| len <= valid_bytes) {

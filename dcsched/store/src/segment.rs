@@ -13,10 +13,10 @@ pub const SEGMENT_HEADER_BYTES: usize = HEADER_BYTES + HEADER_EXTENSION_BYTES;
 /// Maximum size of a record's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
-/// The type of the store's own record, the first of each run: its epoch.
+/// Journal record type of the epoch record, which the store itself writes first in each run.
 pub const TYPE_EPOCH: u16 = 1;
 
-/// The first type that is the caller's; those below are the store's.
+/// The lowest journal record type that the store's user may append; those below are the store's own.
 pub const TYPE_FIRST: u16 = 16;
 
 /// The longest segment that is read.
@@ -53,7 +53,8 @@ impl SegmentHeader {
         header.encode(RecordFileKind::SchedulerJournal, &more.bytes)
     }
 
-    /// The values that all frames of this segment share: a record of another segment never matches them.
+    /// Returns the CRC seed and the epoch that all record frames of this segment share. A record of another segment
+    /// never matches them.
     pub(crate) fn shared(&self, cluster: ClusterUuid) -> SegmentFrameParams {
         SegmentFrameParams { seed: crc32c::crc32c(&self.encode(cluster)), epoch: self.epoch }
     }

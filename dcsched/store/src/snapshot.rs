@@ -11,10 +11,10 @@ use xxhash_rust::xxh3::Xxh3;
 
 pub const SNAPSHOT_HEADER_BYTES: usize = HEADER_BYTES + HEADER_EXTENSION_BYTES;
 
-/// Bytes of state in a chunk; the last may have fewer.
+/// Bytes of scheduler state in one chunk of a snapshot file; the last chunk may have fewer.
 pub const CHUNK_BYTES: usize = 1 << 20;
 
-/// Bytes before a chunk's state.
+/// Size of the header in front of each chunk of a snapshot file.
 pub const CHUNK_HEAD_BYTES: usize = 16;
 
 /// The largest state that is written or read: 4 GiB.
@@ -123,7 +123,7 @@ pub(crate) fn write(
     Ok(digest)
 }
 
-/// Fills in the head of a chunk, for which there is room, and pads the chunk.
+/// Fills in the header of a snapshot chunk, for which `chunk` has room at its start, and pads the chunk.
 fn finish_chunk(seed: u32, index: u32, chunk: &mut Vec<u8>) -> &[u8] {
     let len = (chunk.len() - CHUNK_HEAD_BYTES) as u32;
     chunk.resize(chunk.len().next_multiple_of(ALIGN), 0);
@@ -140,7 +140,7 @@ fn finish_chunk(seed: u32, index: u32, chunk: &mut Vec<u8>) -> &[u8] {
     chunk
 }
 
-/// The CRC of a chunk as in the file: over all but the CRC's own four bytes.
+/// Computes the CRC of a snapshot chunk as stored in the file, over all but the CRC's own four bytes.
 fn chunk_crc(seed: u32, chunk: &[u8]) -> u32 {
     let head = chunk.get(..12).unwrap_or_default();
     let rest = chunk.get(CHUNK_HEAD_BYTES..).unwrap_or_default();
@@ -159,7 +159,8 @@ pub(crate) fn read(
     Ok(LoadedSnapshot { state, ..found })
 }
 
-/// Verifies a snapshot in the memory of one chunk. The state goes to `take`, and is empty in the result.
+/// Verifies a snapshot while holding only one chunk in memory. The state is passed to `take` piece by piece, and is
+/// empty in the result.
 pub(crate) fn scan(
     dir: &OpenDir,
     cluster: ClusterUuid,

@@ -8,7 +8,7 @@ use crate::{ClusterUuid, StoreError, clean, layout, read};
 use dc_model::SegmentedBuffer;
 use dc_sys::files::OpenDir;
 
-/// Writes the state as of record `seq`, once that record is durable.
+/// Waits until journal record `seq` is durable, then writes a snapshot of the state as of that record.
 pub(crate) fn run(
     dir: &OpenDir,
     cluster: ClusterUuid,
@@ -25,7 +25,7 @@ pub(crate) fn run(
     Ok(done)
 }
 
-/// Writes the state as of the durable record `seq`.
+/// Writes and verifies a snapshot of the state as of the durable journal record `seq`, then removes obsolete files.
 pub(crate) fn write(
     dir: &OpenDir,
     cluster: ClusterUuid,

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-/// Sizes and times of a store.
+/// The segment size, disk reserve, memory limit and other settings of a journal store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreOptions {
     /// A new segment is started once the current one has this length.
@@ -49,7 +49,8 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// Space to keep allocated beyond what is durable: for all that may wait, a header, and the reserve.
+    /// Returns how much disk space to keep allocated beyond the durable end of the journal: for all records that may
+    /// wait in memory, a segment header, and the reserve.
     pub(crate) fn ahead_bytes(&self) -> u64 {
         self.reserve_bytes + self.pending_bytes + SEGMENT_HEADER_BYTES as u64
     }
@@ -144,8 +145,9 @@ impl JournalStore {
         Ok((Self::start(replica, None)?, recovered))
     }
 
-    /// Continues the epoch of a replica's last record, which this process must have appended. With a mirror,
-    /// records are written to the disk only after the mirror has them.
+    /// Turns a replica into a store with a background journal thread. It continues the epoch of the replica's last
+    /// record, which this process must have appended. With a mirror, records are written to the disk only after the
+    /// mirror has them.
     pub fn start(replica: StoreReplica, mirror: Option<Box<dyn JournalMirror>>) -> Result<Self, StoreError> {
         let StoreReplica { dir, cluster, epoch, options, writer, tail_bytes, journal_end, lock, .. } =
             replica;
@@ -190,7 +192,7 @@ impl JournalStore {
     /// next [`JournalStore::sync`], or earlier if much is waiting. Nothing may act on it before it is durable.
     ///
     /// # Errors
-    /// [`AppendError`]; the record has no number and no trace then.
+    /// Returns an [`AppendError`] if the record is refused; it then has no number and leaves no trace.
     ///
     /// # Panics
     /// When the type is below [`TYPE_FIRST`]: those are the store's own.
@@ -235,7 +237,7 @@ impl JournalStore {
         }
     }
 
-    /// Waits until a record is durable. For tools and shutdown; never in the loop.
+    /// Blocks until journal record `seq` is durable. For tools and shutdown; never call it in the event loop.
     pub fn wait_durable(&mut self, seq: u64) -> Result<(), StoreError> {
         self.queue.wait_durable(seq)
     }

@@ -14,7 +14,7 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 
-/// Retries of a reservation that signals interrupt.
+/// How often the allocation of disk space is retried when signals interrupt it.
 const INTERRUPTED_MAX: u32 = 100;
 
 #[derive(Debug)]
@@ -45,7 +45,8 @@ pub(crate) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Makes the segment after `last_segment`; its name is durable when this returns, its header with the first commit.
+    /// Starts an epoch by creating the journal segment after `last_segment`. Its name is durable when this returns, its
+    /// header with the first commit.
     ///
     /// # Errors
     /// On an I/O error, or without space for at least the reserve.
@@ -116,7 +117,7 @@ impl SegmentWriter {
         SegmentEnd { bytes: self.active.durable_bytes, seq: self.last_seq, crc: self.last_crc }
     }
 
-    /// Ends the epoch.
+    /// Ends this writer's epoch, and frees the unused space of its journal segment.
     pub fn finish(self) {
         self.release_unused_space(&self.active);
     }
@@ -152,7 +153,7 @@ impl SegmentWriter {
         Ok(self.last_seq)
     }
 
-    /// After a full disk: asks for space again, and resumes if there is some.
+    /// If the disk was full, tries again to allocate space for the journal, and resumes if there is some.
     pub fn retry_allocation(&mut self) -> Result<(), StoreError> {
         if self.full.take().is_some() {
             self.maybe_rotate()?;
@@ -161,8 +162,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Keeps the reserve, and space for all that may wait in memory, allocated beyond `end`. This batch fits
-    /// into the earlier reservation in any case, so a full disk is no error here.
+    /// Keeps disk space allocated beyond `end`: the reserve, and space for all records that may wait in memory. The
+    /// current batch fits into the earlier allocation in any case, so a full disk is no error here.
     fn maybe_reserve(&mut self, end: u64) -> Result<(), StoreError> {
         let ahead = end + self.options.ahead_bytes();
         let active = &mut self.active;
@@ -179,8 +180,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Starts a new segment when this one is long enough and completely durable. Without space for it this
-    /// one is continued.
+    /// Starts a new journal segment when the current one is long enough and completely durable. Without space for a new
+    /// one, the current one is continued.
     fn maybe_rotate(&mut self) -> Result<(), StoreError> {
         let long = self.active.durable_bytes >= self.options.segment_bytes;
         if !long || self.full.is_some() || !self.buffer.is_empty() {

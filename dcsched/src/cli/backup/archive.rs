@@ -20,7 +20,7 @@ const CHECKSUM_FILE: &str = "checksum";
 
 const ARCHIVE_VERSION: u64 = 1;
 const MANIFEST_BYTES_MAX: u64 = 4096;
-/// 32 hexadecimal digits and a newline.
+/// Length of the archive's checksum file: 32 hexadecimal digits and a newline.
 const CHECKSUM_BYTES: u64 = 33;
 const TAR_BLOCK_BYTES: usize = 512;
 

@@ -86,7 +86,8 @@ pub fn run(args: &BackupArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     Ok(exit::OK)
 }
 
-/// Makes new files private, and turns the file size limit into a write error, so that partial files are removed.
+/// Sets a umask that makes new files private, and blocks SIGXFSZ: exceeding the file size limit is then a write error,
+/// so that partial files are removed.
 pub fn prepare_writing() -> Result<(), CliError> {
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     Ok(SigSet::from(Signal::SIGXFSZ).thread_block()?)

@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 const JOBS_SKIPPED: u64 = 1_000_000;
 const JOBS_SKIPPED_PER_S: u64 = 100;
 const ATTEMPTS_SKIPPED: u64 = 1000;
-/// Limits that leave numbers for later restores.
+/// Maximum number of job ids that a restore skips. This limit and the next leave numbers for later restores.
 const JOBS_SKIPPED_MAX: u64 = 1_000_000_000_000;
 const ATTEMPTS_SKIPPED_MAX: u64 = 100_000_000;
 /// Timeout for probing whether an old scheduler still listens.
@@ -83,7 +83,8 @@ pub fn run(args: &RestoreArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     Ok(exit::OK)
 }
 
-/// Restores a standby. Nothing is skipped or held, because the log in etcd has all later records.
+/// Restores the state of a fail-over standby. No job ids are skipped and no jobs held, because the log in etcd has all
+/// later records.
 fn restore_as_standby(
     place: &StatePaths,
     source: Option<(String, Box<dyn Read>)>,
@@ -129,8 +130,8 @@ fn is_scheduler_reachable(address: &dc_config::ServiceEndpoint) -> bool {
     }
 }
 
-/// Estimates when a directory was copied. Copying may renew the times of files, so the last submission counts
-/// if it is earlier; the scheduler's time axis begins in 1970 too.
+/// Estimates when a state directory was copied, in seconds since 1970. Copying may renew the times of files, so the
+/// time of the last submission counts if it is earlier; the scheduler's time axis begins in 1970 too.
 fn estimate_copy_time_s(VerifiedState { store, core, .. }: &VerifiedState) -> Result<u64, CliError> {
     let submitted_ns = core.last_submission().filter(|ns| *ns > 0).unwrap_or(u64::MAX);
     Ok(unix_time(store.modified()?).min(Duration::from_nanos(submitted_ns)).as_secs())

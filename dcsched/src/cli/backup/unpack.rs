@@ -15,7 +15,8 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// The staging directory is inside the state directory, because that may be a mount point or have a root-owned parent.
+/// The directory into which a backup is unpacked. It is inside the state directory, because that may be a mount point
+/// or have a root-owned parent.
 const STAGING_DIR: &str = ".tmp-restore";
 /// Name under which the archive's dc.toml is saved in the state directory. Nothing reads it there.
 const SAVED_CONFIG: &str = "dc.toml.restored";
@@ -58,7 +59,7 @@ pub struct UnpackedBackup<'a> {
 }
 
 impl<'a> UnpackedBackup<'a> {
-    /// Reads a whole archive. The state directory must be missing or empty.
+    /// Unpacks a whole backup archive into the staging directory. The state directory must be missing or empty.
     pub fn read(place: &'a StatePaths, name: &str, source: impl Read) -> Result<Self, CliError> {
         let mut created = CleanupGuard::default();
         created.make_dirs(&place.state)?;
@@ -94,8 +95,8 @@ impl<'a> UnpackedBackup<'a> {
         Ok(files)
     }
 
-    /// Moves the files into place and returns warnings. Only a standby gets the tokens, since the etcd log records
-    /// which were used.
+    /// Moves the unpacked files into place and returns warnings. Only a standby gets the join tokens, since the etcd
+    /// log records which were used.
     pub fn install(mut self, is_standby: bool) -> Result<Vec<String>, FileError> {
         let (place, mut warnings) = (self.place, Vec::new());
         for name in list_file_names(&self.staging_dir)? {

@@ -8,16 +8,16 @@ use std::fs::File;
 use std::io;
 use std::process::Command;
 
-/// Shell script for the remote host; takes a directory, a name and a length. A broken connection looks like end of
-/// input there, so only the length shows that the archive is complete. Leftovers of killed transfers are removed after
-/// a day.
+/// Shell script that stores a backup archive on the remote host; takes a directory, a name and a length. A broken
+/// connection looks like end of input there, so only the length shows that the archive is complete. Leftovers of killed
+/// transfers are removed after a day.
 const RECEIVE_SCRIPT: &str = r#"set -e; umask 077; cd -- "$1"; part=".$2.$$"; trap 'rm -f -- "$part"' EXIT; trap exit HUP PIPE TERM; find . -maxdepth 1 -name ".$2.*" -mtime +0 -delete || true; cat >"$part"; [ $(wc -c <"$part") -eq "$3" ] || { echo "the archive is incomplete" >&2; exit 1; }; sync "$part"; mv -f -- "$part" "$2"; sync ."#;
 
 /// Makes ssh never prompt, and time out on a silent host.
 const SSH_OPTIONS: [&str; 4] = ["-T", "-oBatchMode=yes", "-oConnectTimeout=30", "-oServerAliveInterval=20"];
 
-/// Sends the archive, to be stored as `name`. The command reads the file itself, not a pipe, so it cannot mistake the
-/// death of this process for the archive's end.
+/// Sends a backup archive to `destination`, to be stored as `name`. ssh or the configured command reads the file
+/// itself, not a pipe, so it cannot mistake the death of this process for the archive's end.
 pub fn upload_archive(destination: &BackupDestination, archive: File, name: &str) -> Result<(), CliError> {
     let bytes = archive.metadata()?.len().to_string();
     let (mut command, what) = match destination {

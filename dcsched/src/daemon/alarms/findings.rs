@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 
 /// A disk's alarm ends this many percent below its threshold.
 const DISK_HYSTERESIS_PERCENT: u64 = 5;
-/// The subject of conditions that concern no single host.
+/// The name that an alarm gives as its subject when its condition concerns no single host.
 const CLUSTER_SUBJECT: &str = "cluster";
-/// How far a member's clock may be ahead; a later backup is ignored.
+/// How far a fail-over member's clock may be ahead, in seconds. A backup dated further in the future is ignored.
 const CLOCK_SKEW_MAX_S: u64 = 300;
 const BACKUP_LAG_MS_MAX: u64 = 60_000;
 
@@ -66,7 +66,7 @@ impl Daemon {
         self.alarms.host_sampler.get_or_init(watch).latest().unwrap_or_default()
     }
 
-    /// The last good backup on any member, in seconds since 1970; 0: none is known.
+    /// Returns the time of the last successful backup on any head, in seconds since 1970; 0 if none is known.
     pub(in crate::daemon) fn last_backup_s(&self) -> u64 {
         let latest = clock::unix_ms() / 1000 + CLOCK_SKEW_MAX_S;
         let known = [self.aux_state.alarms.backup.taken_s, self.host_status().backup_s];

@@ -23,7 +23,8 @@ use tracing::{info, warn};
 const CHECKS_PER_HOLD_TIME: u64 = 12;
 const CHECK_NS_MIN: u64 = 50_000_000;
 const CHECK_NS_MAX: u64 = 5_000_000_000;
-/// A summary with a longer list of subjects gives their number instead.
+/// Maximum length of the list of subjects in an alarm's summary. A longer list is replaced by its first subject and a
+/// count.
 const LIST_BYTES_MAX: usize = 200;
 /// Limit on the size of the alarm list, so that it fits into one message.
 const ANSWER_BYTES_MAX: usize = 14 << 20;
@@ -32,11 +33,11 @@ const ANSWER_BYTES_MAX: usize = 14 << 20;
 pub struct AlarmMonitor {
     timers: AlarmHoldTimers,
     check_due: Tick,
-    /// The journal's mark of the last change.
+    /// The number of the journal record with the last change of an alarm.
     mark: u64,
-    /// A change may be unreported.
+    /// An alarm may have changed without the site's alarm command having run for it.
     may_have_unreported: bool,
-    /// The alarms that the running command reports.
+    /// The alarms for which the site's alarm command is running now.
     being_reported: Vec<Alarm>,
     pub runner: BackgroundTaskQueue,
     host_sampler: OnceCell<BackgroundSampler<HeadHostStatus>>,
@@ -44,7 +45,8 @@ pub struct AlarmMonitor {
     is_takeover_handled: bool,
 }
 
-/// Builds one run of the alarm command, with its summary, for alarms of the same condition and phase.
+/// Builds the invocation of the site's alarm command, and a one-line summary, for alarms of the same condition and
+/// phase.
 fn alarm_command(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, SiteCommand)> {
     let first = alarms.first()?;
     let (event, condition) =
@@ -84,7 +86,7 @@ impl AlarmMonitor {
         }
     }
 
-    /// Makes the next check due at once, since a reload may have changed the hold time.
+    /// Makes the next check of the alarm conditions due at once, since a reload may have changed the hold time.
     pub fn check_soon(&mut self) {
         self.check_due = 0;
     }

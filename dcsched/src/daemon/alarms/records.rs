@@ -43,7 +43,7 @@ impl DurableAlarmState {
         r.expect_end()
     }
 
-    /// Writes nothing for a cluster that never had alarms.
+    /// Encodes the alarm state for a snapshot. Writes nothing for a cluster that never had alarms.
     pub fn encode(&self, w: &mut ByteWriter) {
         if *self != Self::default() {
             StoredFormat::put(&self.backup, w);

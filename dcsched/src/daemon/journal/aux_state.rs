@@ -71,7 +71,8 @@ impl AuxState {
         state
     }
 
-    /// Splits a snapshot into the core's bytes and this state. The first release wrote only the former.
+    /// Splits a snapshot into the scheduler core's bytes and the decoded auxiliary state. The first release wrote only
+    /// the former.
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let Some(rest) = state.strip_suffix(AUX_SNAPSHOT_MAGIC) else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;

@@ -19,18 +19,20 @@ use tracing::{info, warn};
 /// these bounds, and never before they reach the size of the state.
 const SNAPSHOT_TAIL_BYTES_MIN: u64 = 16 << 20;
 const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
-/// A queued job takes far fewer bytes in the state than in the journal, but about as long to write.
+/// A snapshot is due when the journal since the last one is this many times the size of the state. A queued job takes
+/// far fewer bytes in the state than in the journal, but about as long to write.
 const SNAPSHOT_TAIL_FACTOR: u64 = 4;
 
-/// Clients are not read while this many bytes wait for the store.
+/// Clients' messages are not read while this many bytes of records wait for the journal store.
 const PAUSE_CLIENTS_BYTES: usize = 4 << 20;
-/// Nodes are not read either while this many bytes wait. Below that, leases are renewed however slow the disk is.
-/// Allows for the largest submission.
+/// Nodes' messages are not read either while this many bytes of records wait for the journal store. Below that, leases
+/// are renewed however slow the disk is. Allows for the largest submission.
 const PAUSE_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
 
-/// The most submissions of one user that are not durable yet. Other users' records are synced with them.
+/// Limit on one user's job submissions that are not durable yet. Other users' records are synced with them.
 const UNSYNCED_JOBS_MAX: usize = 64;
-/// Replaces [`UNSYNCED_JOBS_MAX`] while no other user is connected.
+/// Limit on the job submissions that are not durable yet while only one user is connected; replaces
+/// [`UNSYNCED_JOBS_MAX`].
 const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
 
 pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
@@ -92,7 +94,7 @@ pub struct SchedulerJournal {
 }
 
 impl SchedulerJournal {
-    /// `last_record`: the number of the open store's last record.
+    /// Wraps an open journal store. `last_record` is the number of the store's last record.
     #[must_use]
     pub fn new(store: JournalStore, last_record: u64, snapshot_bytes: u64) -> Self {
         let history = u128::from_le_bytes(store.cluster().0) as u64;
@@ -116,7 +118,7 @@ impl SchedulerJournal {
         }
     }
 
-    /// Readable when [`SchedulerJournal::on_progress`] has an update.
+    /// Returns a descriptor that is readable when [`SchedulerJournal::on_progress`] has an update.
     #[must_use]
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
         self.store.ready_fd()
@@ -132,7 +134,7 @@ impl SchedulerJournal {
         self.start
     }
 
-    /// Appends a decision.
+    /// Appends a decision of the scheduler core to the journal, as one or more records.
     pub fn append(&mut self, decision: u64, record: &ClusterRecord) -> Result<(), StoreError> {
         let records = records::encode(record);
         let last = records.len().saturating_sub(1);
@@ -182,7 +184,7 @@ impl SchedulerJournal {
         self.has_capacity() && !self.is_full
     }
 
-    /// Moves waiting records into the store, as far as it takes them.
+    /// Moves queued records into the journal store until it accepts no more.
     fn flush_queued(&mut self) -> Result<(), StoreError> {
         while let Some(next) = self.queued.front() {
             let room = if self.is_full { AppendPriority::Reserved } else { AppendPriority::Normal };
@@ -222,7 +224,8 @@ impl SchedulerJournal {
         Ok(())
     }
 
-    /// Whose messages are not to be read until more is written.
+    /// Returns which peers (none, clients or all) must not be read from until the journal has caught up with its
+    /// backlog.
     #[must_use]
     pub fn backpressure(&self) -> JournalBackpressure {
         match self.queued_bytes {
@@ -245,8 +248,8 @@ impl SchedulerJournal {
         self.queued.is_empty()
     }
 
-    /// Whether a user's new job can be written at once, within the user's share of a sync. `is_alone`: no other user is
-    /// connected.
+    /// Whether a user's new job can be journalled at once, without exceeding the user's limit on unsynced submissions.
+    /// `is_alone` means that no other user is connected.
     #[must_use]
     pub fn has_capacity_for(&self, uid: u32, is_alone: bool) -> bool {
         let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
@@ -342,7 +345,7 @@ impl SchedulerJournal {
         Ok(())
     }
 
-    /// Makes everything durable and releases the directory.
+    /// Makes all journal records durable and releases the state directory.
     pub fn close(self) -> Result<(), StoreError> {
         self.store.close()
     }

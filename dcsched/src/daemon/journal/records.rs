@@ -12,11 +12,12 @@ use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, TYPE
 use serde_json::{Value, json};
 
 pub const SUBMITTED_KIND: u16 = 16;
-/// A piece of a [`SUBMITTED_KIND`] record other than the last.
+/// Journal record type of each piece but the last of a job submission that is too long for one record.
 pub const PIECE_KIND: u16 = 17;
 pub const LAST_PIECE_KIND: u16 = 18;
 
-/// Bytes of a submission in one piece, so that piece, number and frame fit into a record.
+/// How many bytes of a long job submission go into one piece, so that the piece, its number and the framing fit into a
+/// journal record.
 const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
 
 /// The format of the scheduler's journal.
@@ -97,7 +98,8 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
         .collect()
 }
 
-/// Decodes a decision from its type and payload. Does not handle pieces.
+/// Decodes a scheduler decision from a journal record's type and payload. Does not handle the pieces of a split
+/// submission.
 pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
     DecisionFormat::from_payload(kind, payload)
 }

@@ -52,7 +52,8 @@ impl JournalReplay {
         Ok(Some(decision))
     }
 
-    /// Whether only some pieces of a decision have been read. A snapshot would lose them.
+    /// Whether the replay has read only some of the records of a decision that is split into pieces. A snapshot taken
+    /// now would lose them.
     #[must_use]
     pub fn has_partial_decision(&self) -> bool {
         self.assembler.has_pieces()

@@ -44,7 +44,7 @@ impl Permission {
         Self::Enrol,
     ];
 
-    /// Returns the phrase that completes "user 7 may not …".
+    /// Returns this permission as a phrase that completes the error message "user 7 may not …".
     #[must_use]
     pub fn description(self) -> &'static str {
         match self {

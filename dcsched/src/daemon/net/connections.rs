@@ -15,7 +15,8 @@ pub type ConnectionId = u64;
 /// Connections use poll tokens from here up; lower ones belong to other descriptors.
 pub const FIRST_CONNECTION_TOKEN: ConnectionId = 64;
 
-/// Limit on a node's backlog, beside its connection's queue; a node further behind has to register again.
+/// Limit on the bytes waiting for a node in addition to its connection's send queue. A node further behind has to
+/// register again.
 const NODE_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// The kind of peer, as far as it is known.
@@ -29,10 +30,10 @@ pub enum PeerKind {
     Client,
 }
 
-/// Above this backlog only urgent messages are sent.
+/// A connection with more than this many bytes queued is congested, and is sent only urgent messages.
 const CONGESTED_BYTES: usize = 1 << 20;
-/// A client's requests are not read while it has this many unread bytes. A subscriber never has so much waiting,
-/// because its acknowledgements must always be read.
+/// A client's requests are not read while this many bytes of replies wait for it. A subscriber never has so much
+/// waiting, because its acknowledgements must always be read.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
 /// Data from a node's registration.
@@ -86,7 +87,7 @@ pub struct FlushOutcome {
     pub resumed: Vec<ConnectionId>,
 }
 
-/// The backlog is full: the connection has to be closed.
+/// Error: a connection's backlog of unsent messages is full, so the connection has to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BacklogOverflow;
 
@@ -118,7 +119,7 @@ impl PeerConnection {
         }
     }
 
-    /// Whether reading is paused because the disk is behind.
+    /// Whether reading from this connection is paused because the journal's disk is behind.
     #[must_use]
     pub fn is_read_paused(&self, backpressure: JournalBackpressure) -> bool {
         match backpressure {
@@ -135,13 +136,13 @@ impl PeerConnection {
         waits && self.peer_kind == PeerKind::Client
     }
 
-    /// Whether the backlog is so long that only urgent messages are to be sent.
+    /// Whether so much is queued for this connection that only urgent messages should be sent.
     #[must_use]
     pub fn is_congested(&mut self) -> bool {
         !self.backlog.is_empty() || self.conn.session().queued_bytes() > CONGESTED_BYTES
     }
 
-    /// Whether the socket has taken all messages.
+    /// Whether all messages for this connection have been written to its socket.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.backlog.is_empty() && !self.conn.want_write()

@@ -30,7 +30,8 @@ impl Daemon {
         }
     }
 
-    /// Checks that a job of this user runs on the node that vouches; returns the node's number, 0 for this host.
+    /// Checks that `job` belongs to user `uid` and runs on the node that asks to enrol the user's key. Returns that
+    /// node's id, or 0 for a request from this host.
     fn node_of_job(
         &self,
         connection: ConnectionId,
@@ -114,7 +115,7 @@ impl Daemon {
     }
 }
 
-/// The user whose key is recorded: named by the kernel, a submit host or a node.
+/// Looks up the user whose key is being enrolled, as identified by the operating system, a submit host or a node.
 fn resolve_user(principal: Principal, named: &str) -> Result<User, String> {
     let (found, who) = match principal {
         Principal::SubmitHost | Principal::Node => {

@@ -13,9 +13,10 @@ use tracing::{debug, info, warn};
 
 /// Maximum number of connections accepted per listener and loop iteration.
 const ACCEPTS_MAX: usize = 64;
-/// Local connections beyond a user's limit that wait for their refusal.
+/// How many Unix socket connections beyond a user's limit are accepted, only so that they can be told why they are
+/// refused.
 const OVER_LIMIT_CONNECTIONS_MAX: usize = 4;
-/// Log lines about refused connections, per second: a flood must not fill the log's disk.
+/// Maximum number of log lines per second about refused connections: a flood must not fill the log's disk.
 const REFUSAL_LOGS_MAX: u32 = 10;
 const REFUSAL_LOG_WINDOW_NS: u64 = 1_000_000_000;
 
@@ -254,7 +255,7 @@ impl Daemon {
     }
 }
 
-/// TCP keep-alive finds dead hosts: a command may be silent for hours.
+/// Enables TCP keep-alive on a connection to detect dead hosts, since a live client may be silent for hours.
 fn enable_tcp_keep_alive(conn: &LinkConn) {
     const IDLE_S: u32 = 30;
     const INTERVAL_S: u32 = 10;

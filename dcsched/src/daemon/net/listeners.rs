@@ -19,14 +19,14 @@ use std::sync::Arc;
 /// Limit on bytes queued for one connection: the longest message, and room for answers behind it.
 pub const OUTBOX_BYTES_MAX: usize = 20 << 20;
 
-/// A client may be silent while its job runs or its user has suspended it, so the timeout is long. TCP keep-alive finds
-/// dead hosts.
+/// How long a connection may be idle. It is long because a client may be silent while its job runs or its user has
+/// suspended it. TCP keep-alive finds dead hosts.
 const IDLE_TIMEOUT_NS: u64 = 24 * 3600 * 1_000_000_000;
 
-/// The message kinds that are accepted, by sender.
+/// Builds the rules that say which message kinds each type of sender may send, and how long they may be.
 ///
 /// # Errors
-/// One line, if the tables contradict each other: a bug.
+/// Returns a one-line error if the tables of message kinds contradict each other, which is a bug.
 pub fn session_rules() -> Result<FrameRules, String> {
     let of = |table: &[MessageKindSpec], from: FrameSenderSet| {
         let rule = move |kind: &MessageKindSpec| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 };
@@ -122,14 +122,14 @@ impl SchedulerListeners {
         self.fds(kind).into_iter().all(|(fd, token)| poller.set_interest(fd, token, interest).is_ok())
     }
 
-    /// Stops accepting for a moment.
+    /// Stops accepting connections at one kind of listener for [`ACCEPT_PAUSE_NS`].
     pub fn pause(&mut self, poller: &EventPoller, kind: ListenerKind, now_ns: u64) {
         if self.set_interest(poller, kind, PollInterest::default()) {
             self.paused_until[kind as usize] = Some(now_ns.saturating_add(ACCEPT_PAUSE_NS));
         }
     }
 
-    /// Resumes accepting where the pause is over.
+    /// Resumes accepting connections at the listeners whose pause is over.
     pub fn resume_if_due(&mut self, poller: &EventPoller, now_ns: u64) {
         for kind in [ListenerKind::Local, ListenerKind::Tls] {
             let is_over = self.paused_until[kind as usize].is_some_and(|until| now_ns >= until);
@@ -203,7 +203,7 @@ impl TlsListener {
         last_error.map_or(Ok(()), |error| Err(format!("the peers file was not reloaded: {error}")))
     }
 
-    /// The peers, if they have changed or a key has expired since the last call.
+    /// Returns the trusted peers if the peers file has changed or a key has expired since the last call.
     pub fn take_changed_peers(&mut self) -> Option<Arc<TrustedPeers>> {
         let (peers, now) = (self.peers.peers(), UnixSeconds::now());
         let (old, end) = &self.effective_peers;

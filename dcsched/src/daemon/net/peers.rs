@@ -10,7 +10,8 @@ use dc_net::{KeyFingerprint, PeerName, PeerRole, PeersChange, TrustedPeers, Unix
 use dcsched_core::cluster::NodeId;
 use tracing::{info, warn};
 
-/// Delay after a change, so that a thousand nodes that register together cause one broadcast.
+/// Delay between a node connecting or disconnecting and the broadcast of node addresses, so that a thousand nodes that
+/// register together cause one broadcast.
 const BROADCAST_DELAY_NS: u64 = 200_000_000;
 /// How often the peers file is checked for changes by other processes, in ns.
 const PEERS_FILE_POLL_NS: u64 = 1_000_000_000;
@@ -46,7 +47,8 @@ impl Daemon {
         self.address_broadcast_due.get_or_insert(clock::now().saturating_add(BROADCAST_DELAY_NS));
     }
 
-    /// Skips the delay, because a job needs checkpoints from nodes that may have just registered.
+    /// Sends a pending broadcast of node addresses without the usual delay, because a job needs checkpoints from nodes
+    /// that may have just registered.
     pub(crate) fn broadcast_addresses_now(&mut self) {
         self.address_broadcast_due = self.address_broadcast_due.map(|_| 0);
         self.broadcast_addresses_if_due();
@@ -63,7 +65,8 @@ impl Daemon {
         all.into_iter().for_each(|node| self.send_to_node(node, &message));
     }
 
-    /// Call before a launch. A node that has just come back needs the other nodes' addresses to find its checkpoints.
+    /// Sends a node the other nodes' addresses ahead of a pending broadcast, if it is about to restart a subtask: a
+    /// node that has just come back needs them to find the checkpoints. Call before a launch.
     pub(crate) fn send_peers_for_restart(&mut self, node: NodeId, attempt: Attempt) {
         let Some(due) = self.address_broadcast_due.filter(|_| attempt > Attempt(1)) else { return };
         if self.node_facts.get_mut(&node).is_some_and(|facts| facts.early_peers.replace(due) != Some(due)) {
@@ -99,7 +102,7 @@ impl Daemon {
         }
     }
 
-    /// Acts on a change of the peers, whoever made it, and on the expiry of a key.
+    /// Checks for changes of the peers file, whoever made them, and for expired keys, and applies both.
     pub(crate) fn poll_key_changes(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
         if self.key_check_due().is_some_and(|due| due <= now) {

@@ -54,7 +54,7 @@ impl EventPoller {
         self.epoll.add(fd, EpollEvent::new(interest.flags(), token))
     }
 
-    /// Changes the interest in a descriptor.
+    /// Changes which epoll events are awaited on a descriptor.
     pub fn set_interest(&self, fd: impl AsFd, token: u64, interest: PollInterest) -> Result<(), Errno> {
         self.epoll.modify(fd, &mut EpollEvent::new(interest.flags(), token))
     }

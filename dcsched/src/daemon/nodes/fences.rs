@@ -11,7 +11,7 @@ use dc_model::{JobUuid, Tick};
 use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The least time between two requests for the missing parts of an exchange, however many nodes wait.
+/// Minimum time between two requests for the missing contributions to an MPI fence, however many nodes wait.
 const REQUEST_INTERVAL_NS: u64 = 1_000_000_000;
 
 #[derive(Default, Debug)]
@@ -33,7 +33,8 @@ impl MpiFences {
         self.large_replies.forget(job, |_| true);
     }
 
-    /// Records the part sent by one of a job's `nodes`. Returns a small message to send, and its receivers.
+    /// Records one node's contribution to an MPI fence; `nodes` are all nodes of the job. Returns a small message to
+    /// send in response, if any, and the nodes to send it to.
     fn on_contribution(
         &mut self,
         now: Tick,

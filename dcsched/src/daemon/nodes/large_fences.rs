@@ -11,9 +11,10 @@ use dcsched_core::cluster::NodeId;
 use std::collections::BTreeMap;
 
 pub const PIECE_BYTES: usize = 64 << 10;
-/// No more pieces are queued while the connections together hold this many bytes of them.
+/// Limit on the bytes of MPI fence replies that are queued on all connections together. At the limit no more pieces are
+/// queued.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
-/// How long an answer is kept after its last use, for nodes that have lost a piece.
+/// How long a large MPI fence reply is kept after its last use, for nodes that have lost a piece of it.
 const RETENTION_NS: u64 = 60_000_000_000;
 
 #[derive(Debug)]
@@ -54,13 +55,14 @@ struct LargeFenceReply {
 pub struct LargeFenceReplies(Vec<LargeFenceReply>);
 
 impl LargeFenceReplies {
-    /// Starts sending a reply to the senders of these parts.
+    /// Starts sending a large MPI fence reply to the nodes that contributed `parts`.
     pub fn add(&mut self, job: JobUuid, whole: MpiFence, parts: &BTreeMap<NodeId, MpiFence>) {
         let deliveries = parts.iter().map(|(node, part)| (*node, FenceDelivery::new(part))).collect();
         self.0.push(LargeFenceReply { job, whole, deliveries, last_used: 0 });
     }
 
-    /// Resends the reply to this part, unless it is on its way. Returns whether the reply is still stored.
+    /// Sends the stored reply to an MPI fence again to a node that repeated its contribution, unless the reply is
+    /// already on its way. Returns whether the reply is still stored.
     pub fn resend(&mut self, job: JobUuid, node: NodeId, part: &MpiFence) -> bool {
         let answer = self.0.iter_mut().find(|answer| (answer.job, answer.whole.id) == (job, part.id));
         answer.map(|answer| answer.deliveries.entry(node).or_insert(FenceDelivery::new(part))).is_some()
@@ -72,7 +74,8 @@ impl LargeFenceReplies {
 }
 
 impl Daemon {
-    /// Queues a piece for each node that is ready for one; returns whether there was any.
+    /// Queues the next piece of a large MPI fence reply for each node whose socket has drained. Returns whether any
+    /// piece was queued.
     pub(crate) fn send_fence_pieces(&mut self) -> bool {
         let (LargeFenceReplies(mut answers), now) =
             (std::mem::take(&mut self.fences.large_replies), clock::now());

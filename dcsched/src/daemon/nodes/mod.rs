@@ -46,7 +46,7 @@ pub struct NodeRuntimeInfo {
     pub version: u16,
     /// The journal position last sent to the node.
     pub sent_journal_record: u64,
-    /// The due time of the last address list that this node was sent ahead of the others.
+    /// The due time of the last address broadcast that this node was sent early, ahead of the other nodes.
     pub early_peers: Option<u64>,
 }
 
@@ -149,7 +149,7 @@ impl Daemon {
         self.starter_outbox.remove(&(node, job));
     }
 
-    /// Sends a line to the job's subscribers, as if from its starter.
+    /// Sends a line of text to a job's subscribers, as if it came from the job's starter on `node`.
     pub(super) fn send_notice(&mut self, node: NodeId, job: JobUuid, text: &str) {
         let mut frame = Vec::new();
         FromStarter::Notice { text: text.to_owned() }.encode(&mut frame);
@@ -335,7 +335,7 @@ impl Daemon {
         Ok(Ok(()))
     }
 
-    /// Checks a registration; an error says why it is refused.
+    /// Checks the name in a node's registration against its key. An error says why the registration is refused.
     fn check_register(
         &self,
         principal: Option<Principal>,
@@ -417,7 +417,7 @@ impl Daemon {
         node.and_then(|node| self.node_connections.get(&node)).or_else(|| self.registering.get(name)).copied()
     }
 
-    /// Sends a node that the core has accepted its id, the lease terms and the keys.
+    /// Sends a newly accepted node its id, the lease terms and the trusted keys.
     pub(super) fn send_welcome(&mut self, name: &str, node: NodeId) {
         let Some(connection) = self.registering.get(name).copied() else { return };
         let Some(it) = self.connections.get_mut(connection) else { return };

@@ -18,7 +18,8 @@ pub struct SentNodeLists {
 }
 
 impl SentNodeLists {
-    /// Makes the next launch send all nodes, to a starter that is new or may have missed messages.
+    /// Forgets which of its job's nodes a starter knows, so that the next launch sends it the whole list. For a starter
+    /// that is new or may have missed messages.
     pub fn reset_starter(&mut self, job: JobId, node: NodeId) {
         self.known_node_counts.remove(&(job, node));
     }
@@ -34,7 +35,8 @@ impl SentNodeLists {
 }
 
 impl Daemon {
-    /// Computes a new starter's position in its job.
+    /// Computes what a new starter is told about its place in the job: the job id, its node's name and index, and the
+    /// most ranks it may run.
     pub(crate) fn starter_placement(&mut self, node: NodeId, id: JobId) -> Option<StarterPlacement> {
         self.sent_node_lists.reset_starter(id, node);
         let threads = self.node_facts.get(&node).map_or(0, |facts| facts.threads);
@@ -66,7 +68,7 @@ impl Daemon {
         Some(place(job.durable().node_index(node).unwrap_or(0), ranks_max))
     }
 
-    /// Before a launch: sends the nodes that joined the job since the last launch there.
+    /// Sends a starter the names of the nodes that joined its job since its last launch. Call before a launch.
     pub(crate) fn send_job_nodes(&mut self, node: NodeId, id: JobId) {
         let Some(view) = self.core.job(id) else { return };
         let Some(job) = view.job().filter(|job| !job.spec().is_gang()) else { return };
@@ -80,7 +82,7 @@ impl Daemon {
         self.queue_for_starter(node, uuid, &ToStarter::Nodes { first, names });
     }
 
-    /// Before a gang's launch: sends its nodes. `nodes`: the node of each rank.
+    /// Sends a starter the names of a gang's nodes, before the gang is launched. `nodes` has the node of each rank.
     pub(crate) fn send_gang_nodes(&mut self, node: NodeId, job: JobUuid, nodes: &[NodeId]) {
         let names = self.node_name_bytes(&launch_order::distinct_nodes(nodes));
         self.queue_for_starter(node, job, &ToStarter::Nodes { first: 0, names });

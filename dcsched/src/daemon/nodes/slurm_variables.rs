@@ -19,7 +19,8 @@ fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
     std::str::from_utf8(found?).ok()
 }
 
-/// The variables for a node's name and GPUs. `list` names the variable that lists the GPUs.
+/// Returns the Slurm environment variables for a node's name and GPUs. `list` is the name of the variable that lists
+/// the GPUs.
 fn node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
     let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
     let gpus: Vec<String> =
@@ -30,13 +31,15 @@ fn node_variables(name: String, devices: &[GresDevice], list: &'static str) -> S
     variables
 }
 
-/// Adds the variables at the front, because the entry with a task's index must stay last.
+/// Adds environment variables at the front of a launch's entries, because the entry with an array task's index must
+/// stay last.
 fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
     launch.args.splice(..0, variables.iter().map(|(name, value)| encode_variable_entry(name, value)));
 }
 
 impl Daemon {
-    /// The variables of a script or task on `node` that its record lacks.
+    /// Returns the Slurm environment variables for a job script or array task on `node`, except those already in the
+    /// job record.
     fn script_variables(
         &self,
         (id, task): (JobId, Option<u32>),
@@ -137,7 +140,8 @@ impl Daemon {
         }
     }
 
-    /// Slurm's variables of a running script, for commands outside of it; a zero byte follows each.
+    /// Returns the Slurm environment variables of a running job script, for commands started outside of it. A zero byte
+    /// follows each variable.
     pub(crate) fn running_script_variables(
         &mut self,
         uid: u32,

@@ -15,7 +15,8 @@ use std::time::Duration;
 use tracing::info;
 
 const LINE_BYTES_MAX: u64 = 4096;
-/// How long to wait for an ended agent's last line: ssh's master process keeps its standard error open.
+/// How long to wait for the last line of stderr from a launch agent that has exited. The wait is bounded because ssh's
+/// master process keeps that stream open.
 const LAST_LINE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub struct LaunchAgent {
@@ -62,7 +63,8 @@ pub fn stderr_lines(stream: impl Read) -> impl Iterator<Item = String> {
 }
 
 impl LaunchAgent {
-    /// Starts an agent whose events carry `index`. Its stdout is served as a tunnel if the command pipes it.
+    /// Starts a launch agent whose events are tagged with `index`. Its stdout is served as a tunnel if `command` pipes
+    /// it.
     pub fn start(
         command: &mut Command,
         index: usize,
@@ -129,7 +131,7 @@ impl LaunchAgent {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Kills the agent without waiting. Its exit arrives as an event.
+    /// Kills the launch agent without waiting for it. Its exit is reported later as an event.
     pub fn abort(&mut self) {
         let _ = self.child.kill();
     }

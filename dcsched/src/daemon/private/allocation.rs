@@ -10,7 +10,8 @@ use std::process::{Command, Stdio};
 const NODES_MAX: usize = 1 << 16;
 const SINGLE_STEPS_MAX: usize = 64;
 
-/// Prefixes of the variables that would make srun give each node only one task's share, or a rank's placement.
+/// Prefixes of the environment variables that are hidden from srun, because they would make it give each node only one
+/// task's share, or a rank's placement.
 const TASK_VARIABLE_PREFIXES: [&str; 16] = [
     "SRUN_CPUS_PER_TASK",
     "SLURM_CPUS_PER_TASK",
@@ -35,7 +36,8 @@ const SHARED_GPU_VARIABLES: [&str; 4] =
 const STREAM_VARIABLE_PREFIXES: [&str; 6] =
     ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
 
-/// Nodes that one srun serves: those of a job or of a heterogeneous job's component, or some of these.
+/// A set of nodes that one srun starts dcd on: those of a Slurm job or of a component of a heterogeneous job, or some
+/// of these.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlurmJobComponent {
     /// The component's number in a heterogeneous job.
@@ -43,9 +45,10 @@ pub struct SlurmJobComponent {
     job: String,
     /// The nodes, each with its CPUs; 0: not known.
     pub nodes: Vec<(String, u32)>,
-    /// The GPUs of all nodes, as far as the variables tell.
+    /// The total number of GPUs on these nodes, as far as Slurm's environment variables tell.
     pub gpus: u32,
-    /// Whether the job has asked for GPUs otherwise than by node. A step of one task a node would get only some.
+    /// Whether the job has requested its GPUs other than per node. A step with one task per node would then get only
+    /// some of them.
     has_shared_gpus: bool,
     /// The GPUs that srun asks for on each node.
     node_gpus: Option<u32>,
@@ -55,7 +58,7 @@ pub struct SlurmJobComponent {
     cpu_mib: u64,
 }
 
-/// The components of the allocation that this process is in.
+/// Reads the components of the Slurm allocation that this process runs in from its environment variables.
 pub fn read_components() -> Result<Vec<SlurmJobComponent>, String> {
     read(&|name| std::env::var(name).ok())
 }
@@ -71,7 +74,8 @@ fn read(var: &dyn Fn(&str) -> Option<String>) -> Result<Vec<SlurmJobComponent>, 
     }
 }
 
-/// Slurm's numbers for each node: `4(x2),1` is 4, 4, 1. Ends before an entry that cannot be read.
+/// Expands Slurm's compressed list of per-node counts: `4(x2),1` is 4, 4, 1. Stops before an entry that cannot be
+/// parsed.
 fn expand_node_counts(text: &str) -> impl Iterator<Item = u32> {
     let entry = |entry: &str| {
         let (count, times) =
@@ -81,12 +85,13 @@ fn expand_node_counts(text: &str) -> impl Iterator<Item = u32> {
     text.split(',').map_while(entry).flatten().take(NODES_MAX)
 }
 
-/// Adds up entries such as `2` and `a100:2`.
+/// Adds up the counts of GPU entries such as `2` and `a100:2`.
 fn sum_counts<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
     entries.filter_map(|entry| entry.rsplit(':').next()?.parse().ok()).fold(0, u32::saturating_add)
 }
 
-/// Reads the job's lines such as `Nodes=n[1-2] CPU_IDs=0-1 Mem=0 GRES=gpu:a100:2(IDX:0,3)`.
+/// Returns the GPU count of each node of a job, from lines of `scontrol show job` such as `Nodes=n[1-2] CPU_IDs=0-1
+/// Mem=0 GRES=gpu:a100:2(IDX:0,3)`.
 fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
     let entry = |line: &str| {
         let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
@@ -184,7 +189,8 @@ impl SlurmJobComponent {
         parts.map(part).collect()
     }
 
-    /// The srun with one task a node. `is_suspendable`: the scheduler is suspended with the nodes.
+    /// Builds the srun command that starts one dcd on each of these nodes. `is_suspendable` means that the scheduler is
+    /// suspended together with the nodes.
     pub fn srun_command(&self, is_suspendable: bool) -> Command {
         let (mut srun, count) = (dc_cli::slurm::real_command("srun"), self.nodes.len().to_string());
         // Without both -N and -n, srun ignores --ntasks-per-node.
@@ -237,8 +243,8 @@ impl SlurmJobComponent {
         }
     }
 
-    /// Leaves out the nodes that the job has lost since its variables were set; returns whether some are lost
-    /// and some are left.
+    /// Removes the nodes that the Slurm job has lost since its environment variables were set. Returns true if some
+    /// were lost and some are left.
     pub fn drop_lost_nodes(&mut self) -> bool {
         let listed = slurm_command_output("squeue", &["-h", "-j", &self.job, "-o", "%A %N"]);
         let list = listed.lines().find_map(|line| line.strip_prefix(&format!("{} ", self.job)));

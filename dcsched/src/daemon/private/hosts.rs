@@ -35,7 +35,8 @@ pub struct HostFileEntry {
 
 #[derive(Clone, Debug)]
 pub struct HostClusterPlan {
-    /// The command that runs a program on a host, up to the host's name.
+    /// The launch agent, such as ssh: the command that runs a program on a host, with its arguments before the host's
+    /// name.
     pub agent: String,
     /// Minimum number of usable hosts.
     pub hosts_min: usize,
@@ -51,14 +52,15 @@ struct HostCluster<'a> {
     routes: BTreeMap<usize, NodeRoute>,
     /// Holds the boot messages for nodes that have no stdin.
     boot_files_dir: Option<TempDir>,
-    /// Stdout and stderr, until the reply is written.
+    /// This process's stdout and stderr, kept until the reply to dcrun is written.
     streams: Option<(File, File)>,
 }
 
-/// Serves until standard input ends. Returns whether enough hosts were there.
+/// Runs a private scheduler with a node on each host of `plan`, until standard input ends. Returns whether enough hosts
+/// were usable.
 ///
 /// # Errors
-/// Fails only on errors that occur before a reply is possible.
+/// Fails only on errors that occur before a reply to dcrun is possible.
 pub fn serve_hosts(plan: &HostClusterPlan) -> Result<bool, String> {
     let mut agent_pool = LaunchAgentPool::new()?;
     agent_pool.exit_timeout = Duration::from_secs(10);
@@ -100,7 +102,8 @@ pub fn serve_hosts(plan: &HostClusterPlan) -> Result<bool, String> {
     Ok(served.is_ok())
 }
 
-/// A directory that all hosts of a PBS job see: the user's state, else the one of the job.
+/// Creates a directory that all hosts of a PBS job can see: in the user's state directory, or else in the job's working
+/// directory.
 fn create_shared_dir() -> Result<TempDir, String> {
     let make = |prefix: &str, dir: &Path| {
         std::fs::create_dir_all(dir).and_then(|()| tempfile::Builder::new().prefix(prefix).tempdir_in(dir))

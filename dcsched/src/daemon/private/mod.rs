@@ -34,20 +34,21 @@ use std::time::{Duration, Instant};
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long a node may take to register.
 const REGISTER_TIMEOUT_S: u64 = 60;
-/// How long commands may still use a scheduler that has lost all its nodes, or was told to end.
+/// How long clients may still use a private scheduler that has lost all its nodes, or was told to end.
 const SHUTDOWN_GRACE_S: u64 = 30;
 /// Maximum wait in one loop iteration, after which deadlines and node states are checked.
 const TICK_NS: u64 = SECOND_NS / 4;
 
 /// An event sent to a private scheduler's loop by its helper threads.
 enum PrivateSchedulerEvent {
-    /// A node's report, on the standard error of this agent.
+    /// A starting node has written a report to the standard error of the launch agent with this index.
     NodeReported(usize, NodeBootReport),
     /// An agent has ended, with the last line that it has printed.
     AgentEnded(usize, String),
     /// The address at which commands reach this node, or why there is none.
     RouteFound(usize, Result<routes::NodeRoute, String>),
-    /// Two hosts that cannot connect to each other, if there are any.
+    /// The connection test between hosts has finished; names two hosts that cannot connect to each other, if there are
+    /// any.
     ProbeFinished(Option<String>),
     /// The nodes have received SIGTERM.
     Terminated {
@@ -80,7 +81,8 @@ struct LaunchAgentPool {
 }
 
 impl LaunchAgentPool {
-    /// Blocks all signals: those of a terminal or of Slurm are for dcrun and the ranks.
+    /// Creates an empty pool of launch agents, and blocks all signals: those from a terminal or from Slurm are meant
+    /// for dcrun and the ranks.
     fn new() -> Result<Self, String> {
         SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
@@ -98,7 +100,7 @@ impl LaunchAgentPool {
         self.agents.iter().all(LaunchAgent::has_ended)
     }
 
-    /// Ends the nodes, and returns the events that have come meanwhile.
+    /// Stops the launch agents, and so their nodes. Returns the helper threads' events that arrived meanwhile.
     fn stop_agents(&mut self) -> Vec<PrivateSchedulerEvent> {
         self.agents.iter().for_each(|agent| agent.tunnel.close());
         let (end, mut events) = (Instant::now() + self.exit_timeout, Vec::new());
@@ -112,7 +114,7 @@ impl LaunchAgentPool {
     }
 }
 
-/// A node that the scheduler waits for.
+/// A node that a private scheduler has started and expects to register.
 struct ExpectedNode {
     identity: NodeBootIdentity,
     /// Index of the agent that starts the node.
@@ -216,7 +218,8 @@ impl PrivateScheduler {
         self.nodes.iter_mut().filter(|node| node.agent == agent).for_each(|node| node.fail(why));
     }
 
-    /// Ends scheduler and nodes, and removes the directory. Returns the events that have come meanwhile.
+    /// Stops the private scheduler and its nodes, and removes its directory. Returns the helper threads' events that
+    /// arrived meanwhile.
     fn shut_down(self, agent_pool: &mut LaunchAgentPool) -> Vec<PrivateSchedulerEvent> {
         if self.daemon.core.nodes().any(|node| node.state == dc_model::cluster::NodeState::Lost) {
             agent_pool.exit_timeout = Duration::from_millis(500);

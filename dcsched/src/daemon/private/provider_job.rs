@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 /// Reads the scheduler's message from standard input, and returns when the nodes PREFIX0, PREFIX1 ... have ended.
 ///
 /// # Errors
-/// Why a node has failed.
+/// Returns the reason if a node has failed.
 pub fn run_provider_nodes(prefix: &str) -> Result<(), String> {
     // Survive SIGTERM until the nodes have removed their files.
     SigSet::all().thread_block().map_err(|errno| errno.to_string())?;

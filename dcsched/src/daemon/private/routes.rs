@@ -5,9 +5,9 @@ use dc_net::private::{AllowedTunnelPorts, StdioTunnel, connect_to_any, local_hos
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-/// How long to try a port if there is no tunnel to fall back on.
+/// How long to try connecting to a node's peer port if there is no tunnel to fall back on.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most hosts that are asked to probe: a firewall is normally the same on all.
+/// Maximum number of hosts that are asked to test a connection to another host. A firewall is normally the same on all.
 const PROBERS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -54,7 +54,8 @@ pub fn find_route(
     Ok(NodeRoute { address, hosts, port })
 }
 
-/// Has each host connect to the next, as the ranks of an MPI job would. Names the first that cannot. Blocks.
+/// Has each host in `ring` connect to the next, as the ranks of an MPI job would. Returns a message that names the
+/// first pair that cannot connect. Blocks.
 pub fn find_unreachable_pair(ring: &[(String, StdioTunnel, NodeRoute)]) -> Option<String> {
     let pairs = ring.iter().zip(ring.iter().cycle().skip(1)).filter(|(from, to)| from.0 != to.0);
     let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBERS_MAX);

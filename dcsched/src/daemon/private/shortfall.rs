@@ -6,11 +6,11 @@ use dc_model::node::gres::GPU;
 use dc_net::private::discovery::AllocationReady;
 
 impl PrivateScheduler {
-    /// Builds the reply to clients once no node is awaited, with warnings about missing resources. `allocated` has the
-    /// same nodes in the same order.
+    /// Compares the nodes that came up with the Slurm allocation, and builds the reply to clients, with warnings about
+    /// missing resources. Call once no node is awaited. `allocated` has the same nodes in the same order.
     ///
     /// # Errors
-    /// Why no node runs.
+    /// Fails with the reason if none of the allocation's nodes has started.
     pub(super) fn compare_with_allocation(
         &self,
         allocated: &[SlurmJobComponent],

@@ -22,17 +22,18 @@ use std::io;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::Duration;
 
-/// The file beside the socket that scripts may hold locked, to keep the daemons.
+/// The file beside the scheduler's socket that scripts may keep locked, so that the allocation's daemons do not exit
+/// when idle.
 pub const USERS_LOCK_FILE: &str = "users";
 const IDLE_TIMEOUT_S: u64 = 30;
-/// After this time without a node, srun may be waiting for nodes that the job has lost.
+/// If no node has registered after this many seconds, srun may be waiting for nodes that the job has lost.
 const SLOW_START_S: u64 = 3;
-/// How long a failed start waits for the command that has asked for it.
+/// How long a scheduler that failed to start waits for the client that started it, to report the failure.
 const FIRST_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed accept, as when descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The commands that use this private cluster, or wait for its start or its end.
+/// The clients that use an allocation's private cluster, or wait for it to start or to end.
 #[derive(Default)]
 struct AllocationClients {
     waiting: BTreeMap<u64, UnixStream>,
@@ -65,7 +66,8 @@ impl AllocationClients {
     }
 }
 
-/// Claims the allocation's socket name and continues in the background, unless another scheduler has it.
+/// Runs the scheduler of a Slurm allocation: claims the allocation's socket name and continues in the background. Does
+/// nothing if another scheduler has that name.
 ///
 /// # Errors
 /// Fails only on errors before the fork. Later failures are reported to the clients.
@@ -257,7 +259,8 @@ impl PrivateScheduler {
         self.nodes.iter().filter(|node| node.agent == agent).all(ExpectedNode::is_awaited)
     }
 
-    /// srun refuses or waits if it is asked for more nodes than the job has left: it is tried once more without the lost ones.
+    /// Handles the exit of an srun that starts nodes. srun refuses or waits if it is asked for more nodes than the job
+    /// has left, so it is tried once more without the lost ones.
     fn on_step_ended(
         &mut self,
         agent_pool: &mut LaunchAgentPool,

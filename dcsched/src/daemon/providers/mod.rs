@@ -82,7 +82,8 @@ impl NodeProviders {
         (!self.sources.is_empty()).then_some(self.due)
     }
 
-    /// The provider of a node, the number of its Slurm job, and the loan unless it has ended.
+    /// Looks up an on-demand node by name. Returns its provider, the id of its Slurm job, and the state of that job
+    /// unless it has ended.
     fn lookup_node(&self, name: &str) -> Option<(&ProviderInstance, u64, Option<&NodeLoan>)> {
         let (provider, id) = slurm::parse_node_name(name)?;
         let source = self.sources.iter().find(|source| source.config.name == provider)?;
@@ -111,7 +112,8 @@ impl NodeProviders {
 }
 
 impl Daemon {
-    /// Does what is due for nodes on demand.
+    /// Runs the due work of the providers of on-demand nodes: handles the results of Slurm commands, and requests,
+    /// lists or gives back nodes.
     pub(super) fn serve_providers(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
         if self.providers.due().is_none_or(|due| due > now) {
@@ -200,7 +202,7 @@ impl Daemon {
         }
     }
 
-    /// Lets each provider decide, and starts at most one Slurm command.
+    /// Lets each provider decide whether to request or give back nodes, and starts at most one Slurm command.
     fn decide_for_providers(&mut self, now: Tick) {
         let mut demands = self.core.node_demands(now);
         for index in 0..self.providers.sources.len() {

@@ -37,7 +37,7 @@ impl NodeProviders {
         text
     }
 
-    /// The Slurm job of a node on demand.
+    /// Describes the Slurm job that supplies an on-demand node.
     pub fn describe_node_origin(&self, node: &str) -> Option<String> {
         self.lookup_node(node).and_then(|(_, id, loan)| Some(describe_slurm_job(id, loan?)))
     }
@@ -53,7 +53,7 @@ impl NodeProviders {
 }
 
 impl Daemon {
-    /// A row for each node that is requested or can be.
+    /// Returns a listing row for each on-demand node that has been requested from Slurm, or could be.
     pub(in crate::daemon) fn future_node_rows(&self) -> Vec<NodeRow> {
         let mut rows = Vec::new();
         for source in &self.providers.sources {

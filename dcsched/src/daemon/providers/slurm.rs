@@ -7,10 +7,10 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Stdio;
 
-/// Jobs by name and number.
+/// The Slurm jobs that squeue lists, by job name and job id.
 pub type SlurmJobList = BTreeMap<String, BTreeMap<u64, LoanListing>>;
 
-/// The command's output; an error is one line.
+/// Runs a Slurm command with `input` on its stdin, and returns its output or a one-line error.
 fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<String, String> {
     let mut command = dc_cli::slurm::real_command(program);
     // Filter variables would hide jobs, which would then count as ended.
@@ -38,7 +38,8 @@ fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<Stri
     )))
 }
 
-/// sbatch's options for a job of so many nodes. The site's own come before those that dc depends on.
+/// Returns sbatch's options for a provider's job of `nodes` nodes. The site's own options come before those that dc
+/// depends on.
 pub fn options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u32) -> Vec<String> {
     let mut options = ["--output=/dev/null", "--threads-per-core=1"].map(str::to_owned).to_vec();
     options.extend(provider.options.iter().cloned());
@@ -53,7 +54,7 @@ pub fn options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u3
     options
 }
 
-/// The batch script; `input` is the message for its nodes.
+/// Builds the batch script of a provider's Slurm job. `input` is the boot message for its nodes.
 pub fn batch_script(program: &Path, provider: &str, input: &str) -> String {
     let program = dc_model::syntax::shell::quoted(program);
     format!("#!/bin/sh\nexec {program} private lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}NODES\n")
@@ -70,7 +71,7 @@ pub fn node_name(provider: &str, job: u64, index: u32) -> String {
     format!("{provider}-j{job}-{index}")
 }
 
-/// Whether Slurm would take such a job.
+/// Checks with `sbatch --test-only` whether Slurm would accept a job with these options.
 pub fn dry_run(mut options: Vec<String>) -> Result<(), String> {
     options.push("--test-only".to_owned());
     run_slurm_command("sbatch", &options, "#!/bin/sh\n").map(drop)
@@ -86,7 +87,7 @@ pub fn cancel(job: u64) -> Result<(), String> {
     run_slurm_command("scancel", &[job.to_string()], "").map(drop)
 }
 
-/// This user's jobs of these names, with one request.
+/// Lists this user's Slurm jobs that have one of these names, with a single squeue call.
 pub fn job_list(names: &[String]) -> Result<SlurmJobList, String> {
     let mut args = ["--noheader", "--me", "--all", "--states=all", "--format=%A|%j|%T|%D|%L|%r"]
         .map(str::to_owned)

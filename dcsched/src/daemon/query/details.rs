@@ -14,7 +14,7 @@ use dcsched_core::cluster::{JobId, JobView, UNMET_DEPENDENCY_PREFIX, is_large_jo
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::collections::BTreeSet;
 
-/// A page ends with the job that takes it above this estimated size.
+/// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// The scheduler's tick and the date, read at the same moment.
@@ -156,7 +156,7 @@ impl Daemon {
         }
     }
 
-    /// The state of a job or task whose processes exist.
+    /// Returns the state name (running, suspended or stopping) of a job or array task whose processes exist.
     fn running_state(&self, view: &JobView<'_>) -> &'static str {
         match view.phase() {
             _ if view.resource_request().waits.is_requeued => "stopping",

@@ -9,7 +9,7 @@ use dcsched_core::job::{DurableSubtaskState, SubtaskPhase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A job's record and inputs.
+/// A job's decoded record, and the inputs of its run.
 #[derive(Debug)]
 pub struct DecodedJob {
     pub record: JobRecord,
@@ -41,7 +41,7 @@ pub struct JobCompletion {
 }
 
 impl JobCompletion {
-    /// Counts from each subtask's cells and entry.
+    /// Counts the finished subtasks and cells of a job, from each subtask's cell count and durable state.
     fn from_entries(cells: impl Iterator<Item = u64>, entries: &[DurableSubtaskState]) -> Self {
         let mut completion = Self::default();
         for (cells, entry) in cells.zip(entries) {
@@ -69,8 +69,8 @@ pub struct JobCache {
     pub failure_reasons: BTreeMap<JobId, String>,
     /// The nodes that have had a starter, for jobs whose starters since submission are all known.
     past_starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// Launches of reruns and `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a
-    /// crash erased would be repeated.
+    /// For each job, the journal record that must be durable before its launches are sent. Launches of reruns and
+    /// `--no-requeue` jobs wait, because a launch that a crash erased would be repeated.
     pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
     pub live_subtask_count: u64,
@@ -90,7 +90,7 @@ impl JobCache {
         }
     }
 
-    /// Fills the tables from the replayed core.
+    /// Fills the job cache from the scheduler core after the journal has been replayed.
     pub fn rebuild(&mut self, core: &Cluster) {
         for id in core.jobs() {
             let Some(view) = core.job(id) else { continue };
@@ -146,7 +146,8 @@ impl JobCache {
         self.names.get(&uuid).map_or("", String::as_str)
     }
 
-    /// Returns a job's completion. It is counted once, then updated by [`JobCache::on_record`].
+    /// Returns how many of a job's subtasks and cells are done. They are counted once, then updated by
+    /// [`JobCache::on_record`].
     pub fn completion(&mut self, view: &JobView<'_>) -> JobCompletion {
         let (id, job_size) = (view.id, self.job_size(view.id));
         if let Some(job) = view.job() {

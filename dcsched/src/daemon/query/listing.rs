@@ -11,7 +11,8 @@ use dcsched_core::cluster::{JobId, NodeId};
 
 const ROWS_PER_MESSAGE_MAX: usize = 4096;
 const SUBTASKS_MAX: u32 = 32_768;
-/// Maximum number of pending jobs whose reason is looked up. For the others the long queue is shown as the reason.
+/// Maximum number of pending jobs in a listing whose reason for waiting is looked up. For the others the long queue is
+/// shown as the reason.
 const REASONS_MAX: usize = 1000;
 
 impl Daemon {
@@ -35,7 +36,7 @@ impl Daemon {
         }
     }
 
-    /// An allocation's nodes, each with the cores that are held there.
+    /// Sends a client the nodes of an allocation, each with the number of cores that the allocation holds there.
     pub(crate) fn list_allocation_nodes(
         &mut self,
         connection: ConnectionId,

@@ -7,7 +7,7 @@ use dc_model::{Attempt, JobUuid, SubtaskId};
 use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
 use std::collections::BTreeMap;
 
-/// The last reports of running attempts. Those of ended attempts are removed, which bounds the size.
+/// The latest progress report of each running attempt. Those of ended attempts are removed, which bounds the size.
 #[derive(Debug, Default)]
 pub struct RankProgressTable(BTreeMap<JobId, BTreeMap<SubtaskId, (Attempt, u64)>>);
 

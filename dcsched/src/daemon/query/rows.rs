@@ -78,7 +78,7 @@ impl Daemon {
         }
     }
 
-    /// The row of a job; the reason for waiting is only looked up on request.
+    /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
     pub(crate) fn job_row(&mut self, id: JobId, with_reason: bool) -> Option<JobRow> {
         let reason = match self.core.job(id)?.status() {
             Some(_) => truncate_text(&self.failure_reason(id)),

@@ -17,7 +17,7 @@ impl Daemon {
         self.job_cache.arrays.get(&job).and_then(|array| array.index(subtask)).map_or(subtask, SubtaskId)
     }
 
-    /// The inverse of [`Daemon::user_subtask_number`].
+    /// Converts the number by which users know a subtask to its id; the inverse of [`Daemon::user_subtask_number`].
     pub(crate) fn subtask_from_user_number(&self, job: JobId, shown: SubtaskId) -> Option<SubtaskId> {
         self.job_cache.arrays.get(&job).map_or(Some(shown), |array| array.subtask(shown.0))
     }

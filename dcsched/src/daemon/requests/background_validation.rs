@@ -33,7 +33,7 @@ pub struct BackgroundValidator {
 }
 
 impl BackgroundValidator {
-    /// Starts the thread, which ends when this is dropped.
+    /// Starts the thread that validates large submissions. It ends when the validator is dropped.
     pub fn start() -> std::io::Result<Self> {
         let (work, works) = channel::<ValidationTask>();
         let done = Mailbox::from_thread("submissions", move |post| {
@@ -60,7 +60,7 @@ impl BackgroundValidator {
         let _ = self.work.send(ValidationTask { connection, request, limits, sent, is_resubmission });
     }
 
-    /// Readable when a submission was checked.
+    /// Returns a descriptor that is readable when the validation of a submission has finished.
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
         self.done.as_fd()
     }

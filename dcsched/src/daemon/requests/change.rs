@@ -88,7 +88,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Adapts a change to one job: for an array, the time limit applies to each task.
+    /// Adapts a requested job change to job `id`: for an array, the new time limit applies to each task.
     fn adapt_change_to_job(&self, id: JobId, change: &Change) -> Change {
         let mut change = change.clone();
         if self.job_cache.arrays.contains_key(&id)

@@ -21,8 +21,8 @@ impl Daemon {
         }
     }
 
-    /// Whether a request must wait after a restart: it would size a job by nodes that are still reconnecting, or see a
-    /// new leader without its members.
+    /// Whether a client's request must wait after the scheduler has restarted: it would size a job by nodes that are
+    /// still reconnecting, or ask a new leader that has not read the fail-over members yet.
     pub(crate) fn must_wait_for_nodes(&self, connection: ConnectionId, request: &FromClient) -> bool {
         let expected = self.core.unreported_nodes();
         match request {
@@ -224,7 +224,7 @@ impl Daemon {
         }
     }
 
-    /// Sends an answer once all decisions so far are on disk.
+    /// Sends a reply to a client once all decisions made so far are durable in the journal.
     pub(crate) fn reply_when_durable(&mut self, connection: ConnectionId, message: &ToClient) {
         let (kind, body) = (message.kind(), message.body());
         self.deferred_replies.push_back(DeferredReply { mark: self.journal.mark(), connection, kind, body });

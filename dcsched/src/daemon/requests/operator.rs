@@ -38,7 +38,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Builds the reply to a resume. It singles out nodes without a connected dcd, since nothing starts there.
+    /// Builds the reply to an operator's request to resume nodes. It lists nodes without a connected dcd separately,
+    /// since nothing starts there.
     fn resume_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {
         let is_connected = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.is_connected());
         let (there, away): (Vec<_>, Vec<_>) =

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The calendar is rebuilt at this interval, so that it follows changes of the clock.
+/// How often the calendar of queue hours and maintenance windows is rebuilt, so that it follows changes of the clock.
 const CALENDAR_REFRESH_NS: u64 = 600_000_000_000;
 
 #[derive(Default, Debug)]
@@ -37,15 +37,15 @@ impl QueuePolicyState {
         }
     }
 
-    /// Whether all connected commands are one user's.
+    /// Whether all connected clients belong to the same user.
     #[must_use]
     pub fn has_one_user(&self) -> bool {
         self.connections_by_user.len() <= 1
     }
 }
 
-/// Hashes everything that a job's time per cell is assumed to depend on. Returns 0 for a job that resumes an earlier
-/// run.
+/// Returns the key under which a job's run time is learnt: a hash of everything that its time per cell is assumed to
+/// depend on. Returns 0 for a job that resumes an earlier run.
 pub fn runtime_estimate_key(uid: u32, wants: &ResourceRequest, record: &JobRecord) -> u64 {
     if !wants.resume_state.is_empty() {
         return 0;
@@ -66,7 +66,8 @@ pub fn runtime_estimate_key(uid: u32, wants: &ResourceRequest, record: &JobRecor
 }
 
 impl Daemon {
-    /// Passes the policy and the calendar to the core, if that is due.
+    /// Passes the scheduling policy and the calendar of queue hours and maintenance windows to the core, if a refresh
+    /// is due.
     pub(crate) fn refresh_policy_if_due(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
         if now < self.queues.calendar_due {
@@ -78,7 +79,7 @@ impl Daemon {
         self.step_core(self.settings.site_policy.to_cluster_event(&local, now))
     }
 
-    /// One line for each reason for which the policy holds jobs that it once admitted.
+    /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
     pub(crate) fn held_job_warnings(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
         for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold(id)?))) {
@@ -95,13 +96,14 @@ impl Daemon {
         reasons.into_iter().map(line).collect()
     }
 
-    /// One line for each name in dc.toml that is no user's.
+    /// Returns one warning for each user name in dc.toml that this host does not know.
     pub(crate) fn unknown_user_warnings(&self) -> Vec<String> {
         let names = self.settings.site_policy.unknown_users.iter();
         names.map(|name| format!("dc.toml names {name}, and this host has no such user: ignored")).collect()
     }
 
-    /// A line about nodes of queues, reservations and maintenances that have never joined: their names may be misspelt.
+    /// Returns a warning if queues, reservations or maintenance windows name nodes that have never joined: their names
+    /// may be misspelt.
     pub(crate) fn unknown_node_warning(&self) -> Option<String> {
         let mut names = self.settings.site_policy.node_names();
         self.core.nodes().for_each(|node| _ = names.remove(node.name()));
@@ -110,7 +112,7 @@ impl Daemon {
         Some(format!("dc.toml names nodes that have not joined: {first}{more}"))
     }
 
-    /// Counts a connection for its user; an error is the reason to close it.
+    /// Counts a new connection against its user's connection limit. An error is the reason to close it.
     pub(crate) fn count_user_connection(
         &mut self,
         connection: ConnectionId,
@@ -224,7 +226,8 @@ impl Daemon {
         Ok(ToClient::Nodes { request, nodes: all.filter(|row| is_allowed(&row.name)).collect() })
     }
 
-    /// A job's queues and its account. A list of queues that is too long for a label is cut to its first.
+    /// Returns a job's queue names and account name for listings. A list of queues that is too long for a label is cut
+    /// to its first queue.
     pub(crate) fn queue_and_account_labels(&self, id: JobId) -> Option<[String; 2]> {
         let ticket = &self.core.job(id)?.resource_request().scheduling;
         let queues = Some(self.core.queue_label(id))

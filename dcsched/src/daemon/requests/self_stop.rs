@@ -7,8 +7,8 @@ use dc_model::{SubtaskId, VERSION_7};
 use dcsched_core::cluster::{ClusterEvent, JobId};
 
 impl Daemon {
-    /// Records that a script is stopping itself, if it is. Call before a client's request stops a job or some of its
-    /// tasks.
+    /// If the client runs inside the job script that it asks to stop, records that the script is stopping itself. Call
+    /// before a client's request stops a job or some of its tasks.
     pub(crate) fn record_self_stop(
         &mut self,
         connection: ConnectionId,

@@ -56,7 +56,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Sets the time that a job has left. That may stop the job, so it needs the permission to stop it.
+    /// Handles a client's message that says how much time a job has left. That may stop the job, so the client needs
+    /// the permission to stop it.
     pub(crate) fn on_horizon(
         &mut self,
         principal: Principal,

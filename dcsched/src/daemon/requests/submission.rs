@@ -23,9 +23,9 @@ const PATH_BYTES_MAX: usize = 4096;
 const ARGS_BYTES_MAX: usize = 4 << 20;
 /// Limit on the encoded `RunInputs`.
 const INPUTS_BYTES_MAX: usize = 64 << 10;
-/// Overhead of an `Open` message besides the record and the `Hello`.
+/// Bytes allowed for the fields of a `ToNode::Open` message other than the job record and the starter's `Hello`.
 const OPEN_SPARE_BYTES: usize = 4096;
-/// Limit on the size of an `Open` message.
+/// Limit on the size of the `ToNode::Open` message, which has a node start a job's starter.
 const OPEN_BYTES_MAX: usize = 15 << 20;
 /// Limit on node names in a request; there are never so many nodes.
 const NODE_NAMES_MAX: usize = 65_536;
@@ -64,7 +64,7 @@ pub fn peek_job_uuid(bytes: &[u8]) -> Option<JobUuid> {
     RecordFileHeader::decode(RecordFileKind::Job, bytes).ok().map(|(header, ..)| header.job)
 }
 
-/// Limits for a job record.
+/// The limits that a job submission is validated against, and its default task time limit.
 #[derive(Clone, Copy, Debug)]
 pub struct SubmissionLimits {
     /// The longest record, in bytes.
@@ -77,7 +77,8 @@ pub struct SubmissionLimits {
     pub task_time_s: Option<u32>,
 }
 
-/// A job on a cluster learns its cores later, one node share at a time.
+/// Returns a topology without cores, for a job's spec. A job on a cluster learns its cores later, one node share at a
+/// time.
 fn empty_topology() -> Topology {
     Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() }
 }
@@ -88,7 +89,7 @@ pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<J
     JobSpec::from_record(record, empty_topology()).resuming_from(&wants.resume_state).ok()
 }
 
-/// The core's spec from the submitted bytes; `None` if they are no job record.
+/// Builds the core's job spec from an encoded job record. Returns `None` if the bytes are not a job record.
 #[must_use]
 pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
     dc_spool::job::decode_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
@@ -112,8 +113,8 @@ pub fn check_subtask_count(subtasks: u64, limits: SubmissionLimits) -> Result<()
     ))
 }
 
-/// Checks a submission and its decoded record (`is_known`: whether a job of that UUID exists); an error is
-/// one line.
+/// Validates a job submission and its decoded record. `is_known` tells whether a job with that UUID already exists. An
+/// error is one line.
 pub fn validate_submission(
     limits: SubmissionLimits,
     sent: RawSubmission,
@@ -200,7 +201,7 @@ fn check_lengths(record: &JobRecord) -> Result<(), String> {
     Ok(())
 }
 
-/// The `--mem` of a batch script that limits a job.
+/// Whether a job is limited by the `--mem` of a batch script: its own, or that of the script whose step it is.
 #[derive(Clone, Copy, Debug)]
 pub enum ScriptMemory {
     None,
@@ -210,8 +211,9 @@ pub enum ScriptMemory {
     OfParent(u64),
 }
 
-/// The Hello of a job's starter, as a frame. Its spool is empty where each node has a directory of its own. `fresh`: the job's first starter on this
-/// node; `place`: its place in the job; `tmp_dir`: the base of a script's TMPDIR, unless its user has named one.
+/// Encodes the `Hello` frame that a job's starter receives first. Its spool path is empty where each node has a
+/// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job;
+/// `tmp_dir` is the base of a script's TMPDIR, unless its user has named one.
 #[must_use]
 pub fn hello_frame(
     record: &JobRecord,

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use tracing::{info, warn};
 
-/// Time between two writes, whether the first one succeeded or not.
+/// Time between two writes to the accounting database, whether the first one succeeded or not.
 const WRITE_INTERVAL_NS: u64 = 1_000_000_000;
 const ENTRIES_PER_WRITE_MAX: usize = 50_000;
 
@@ -59,9 +59,9 @@ pub struct AccountingWorker {
     done: Mailbox<AccountingResult>,
     write_state: AccountingWriteState,
     pub last_write_error: Option<String>,
-    /// CPU time and memory of the report that the core is deciding on.
+    /// CPU time and memory of the ended attempt whose report the core is handling now.
     pub reported_usage: AttemptUsage,
-    /// The outcome and the run time of that report, in ns.
+    /// The outcome and the run time in ns of the ended attempt whose report the core is handling now.
     pub reported_run: Option<(dc_model::Outcome, u64)>,
 }
 
@@ -94,7 +94,7 @@ fn format_db_error(verb: &str, path: &Path, error: &database::AccountingDbError)
     format!("cannot {verb} the accounting database, {}: {error}", path.display())
 }
 
-/// Writes entries durably; an error is one line.
+/// Writes accounting entries durably to the database at `path`. An error is one line.
 pub(crate) fn write_accounting_entries(path: &Path, entries: &[Arc<AccountingEntry>]) -> Result<(), String> {
     database::write_entries(path, with_user_names(entries))
         .map_err(|error| format_db_error("write", path, &error))
@@ -133,7 +133,8 @@ fn answer(
         .collect())
 }
 
-/// Fills in the user names. A lookup may block, so it runs in the accounting thread.
+/// Returns the accounting entries with their user names filled in. A lookup may block, so this runs in the accounting
+/// thread.
 fn with_user_names(entries: &[Arc<AccountingEntry>]) -> impl Iterator<Item = AccountingEntry> {
     let mut names = BTreeMap::new();
     entries.iter().map(move |entry| {

@@ -16,9 +16,9 @@ use dcsched_core::cluster::{ClusterEvent, JobId};
 use std::ops::Range;
 use tracing::{info, warn};
 
-/// A run that is later than this counts as missed.
+/// A cron run that is more than this many seconds late counts as missed.
 const MISSED_AFTER_S: u64 = 60;
-/// Maximum sleep until a run is due, since the wall clock may be set meanwhile.
+/// Maximum time to sleep while waiting for a cron run, since the wall clock may be set meanwhile.
 const RECHECK_INTERVAL_NS: u64 = 10_000_000_000;
 const RUNS_PER_ITERATION_MAX: usize = 64;
 const ROWS_PER_MESSAGE_MAX: usize = 1000;
@@ -29,7 +29,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 1000;
 #[derive(Debug)]
 pub struct CronLateness {
     started: Tick,
-    /// Since when the date is known; `None` before that.
+    /// The tick since which the cluster's date is known; `None` before that.
     ready: Option<Tick>,
     /// The seconds that the date has skipped when it was last set forward.
     skipped_s: Range<u64>,
@@ -153,7 +153,7 @@ impl Daemon {
         rows.collect()
     }
 
-    /// When the scheduler next submits a run or a notification.
+    /// Returns when the scheduler must next submit a job by itself: a cron run or a `--notify` command.
     pub(crate) fn next_internal_submission_due(&self) -> Option<u64> {
         let run = self.aux_state.cron.next_due_s().filter(|_| !self.core.is_time_guessed()).map(|s| {
             clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000)).min(clock::now() + RECHECK_INTERVAL_NS)

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
-/// Further connections are closed at once.
+/// Maximum number of open HTTP connections. Further ones are closed at once.
 const CONNECTIONS_MAX: usize = 32;
 /// The pause after a failed accept, as for lack of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -76,7 +76,7 @@ fn wait_readable(fd: &impl AsFd, timeout: PollTimeout) -> Option<()> {
     (poll(&mut [PollFd::new(fd.as_fd(), PollFlags::POLLIN)], timeout) == Ok(1)).then_some(())
 }
 
-/// The method and the path of a request that is well-formed and on time.
+/// Reads an HTTP request and returns its method and path; `None` if it is malformed or times out.
 fn read_request(stream: &mut File) -> Option<(String, String)> {
     let (mut bytes, mut len, started) = ([0; REQUEST_BYTES_MAX], 0, Instant::now());
     loop {

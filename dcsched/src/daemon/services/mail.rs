@@ -81,7 +81,7 @@ impl Daemon {
             .map_or(MailEvents::NONE, |notes| notes.mail_on)
     }
 
-    /// Why a job will not get the mails that it asks for.
+    /// Returns a warning if a job will not get the mails that its `--mail-type` asks for.
     pub(crate) fn mail_warning(&self, job: JobId) -> Option<String> {
         let notes = self
             .core
@@ -167,7 +167,7 @@ impl Daemon {
         self.mails.awaiting_sync.push_back((self.journal.mark(), mail));
     }
 
-    /// Hands over the mails whose events are on disk.
+    /// Passes the job mails whose events are durable in the journal to the background thread that sends them.
     pub(crate) fn send_durable_mails(&mut self) {
         let MailQueue { awaiting_sync, runner } = &mut self.mails;
         while awaiting_sync.front().is_some_and(|(mark, _)| self.journal.is_durable(*mark))

@@ -51,7 +51,7 @@ impl MetricsServer {
         self.requests.as_ref().map(AsFd::as_fd)
     }
 
-    /// Answers the waiting requests of a member that does not lead.
+    /// Answers the waiting `/metrics` and `/health` requests while this head is a standby.
     pub fn answer_as_standby(&self, health: Result<(), String>, has_quorum: bool, host: HeadHostStatus) {
         for MonitoringRequest { page, answer } in self.requests.iter().flat_map(Mailbox::take) {
             let _ = answer.send(match page {
@@ -90,7 +90,7 @@ fn metric_family<'a, V: Display>(
     }
 }
 
-/// `None` for 0 percent, which stands for unknown.
+/// Converts a disk usage in percent to a ratio. Returns `None` for 0 percent, which stands for unknown.
 fn used_ratio(percent: u8) -> Option<f64> {
     (percent > 0).then(|| f64::from(percent) / 100.0)
 }

@@ -13,15 +13,16 @@ use dcsched_core::cluster::JobId;
 use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
-/// The record type of a notification.
+/// Journal record type of a job's pending `--notify` command.
 pub const NOTIFICATION_KIND: u16 = 63;
-/// A refused submission is retried at this interval for an hour.
+/// If the job that runs a `--notify` command is refused, it is submitted again at this interval for an hour.
 const RETRY_INTERVAL_NS: u64 = 10_000_000_000;
 const TRIES_MAX: u32 = 360;
 const SUBMISSIONS_PER_ITERATION_MAX: usize = 64;
-/// Variables beyond this many bytes are left out, so that the notification fits into one journal record.
+/// Limit on the environment that a `--notify` command inherits. Further variables are left out, so that the
+/// notification fits into one journal record.
 const ENV_BYTES_MAX: usize = 512 << 10;
-/// Runs the command `$1`; its output gets a file only if there is any.
+/// Shell script that runs the `--notify` command given as `$1`, and writes its output to a file only if there is any.
 const NOTIFY_SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
 [ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
 
@@ -52,7 +53,7 @@ pub struct PendingNotifications {
 }
 
 impl PendingNotifications {
-    /// Applies a notification record. One with only the job id abandons the notification.
+    /// Applies a journal record about a job's `--notify` command. A record with only the job id abandons that command.
     pub fn on_aux_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
         let job = r.u64()?;
@@ -113,7 +114,8 @@ impl PendingNotifications {
     }
 }
 
-/// The job that runs the command, in the directory and with the environment of the job that ended.
+/// Builds the record of the job that runs a `--notify` command, in the directory and with the environment of the job
+/// that ended.
 fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: JobEndState) -> JobRecord {
     let mut bytes = 0;
     let inherited = of.env.iter().filter(|var| !var.starts_with(b"DC_NOTIFY_")).take_while(|var| {

@@ -22,7 +22,8 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 const QUEUED_TASKS_MAX: usize = 10_000;
-/// How long a task delays the next one. Together with the time limit, this bounds the number that run at once.
+/// How long a background task may run before the next one starts beside it. Together with the time limit of commands,
+/// this bounds the number that run at once.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
 pub const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -36,7 +37,8 @@ pub struct SiteCommand {
 }
 
 impl SiteCommand {
-    /// Avoids `Command`, whose child would inherit the signals that the daemon blocks.
+    /// Starts the site's command with `posix_spawn`. Avoids `Command`, whose child would inherit the signals that the
+    /// daemon blocks.
     fn spawn(&self) -> io::Result<Pid> {
         // A file, so that a command that does not read its input blocks nothing.
         let input = File::from(memfd_create(c"input", MFdFlags::MFD_CLOEXEC)?);
@@ -71,7 +73,7 @@ impl SiteCommand {
         })
     }
 
-    /// After `limit` the command is killed with its process group.
+    /// Runs the site's command and waits for it. After `limit` it is killed with its process group.
     fn run_with_timeout(&self, limit: Duration) -> Result<(), String> {
         let program = self.argv.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
@@ -96,7 +98,7 @@ impl SiteCommand {
     }
 }
 
-/// The prefix of the log line for a failure, and the work, which may block.
+/// A task for the background queue: the prefix of the log line if it fails, and the work, which may block.
 type BackgroundTask = (String, Box<dyn FnOnce() -> Result<(), String> + Send>);
 
 #[derive(Default, Debug)]

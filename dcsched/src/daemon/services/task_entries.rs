@@ -9,12 +9,14 @@ use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::cluster::{JobId, NodeId};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 
-/// Ranges in one entry: each takes up to 33 bytes of its text.
+/// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;
-/// Limit on the list entries per state, so that all fit into one journal record.
+/// Maximum number of accounting entries that list the indices of an array's tasks in one state, so that all fit into
+/// one journal record.
 const LISTS_MAX: usize = 200;
 
-/// An entry without usage, with the names of the array.
+/// Builds an accounting entry without usage for tasks of an array, with the array's name, account, queue and other
+/// labels.
 fn empty_task_entry(array: &AccountingEntry, first: u32, tasks: String) -> AccountingEntry {
     AccountingEntry {
         id: array.id,
@@ -129,7 +131,8 @@ impl Daemon {
         })
     }
 
-    /// Entries for the tasks that have no final entry: those that run, wait, or were cancelled while waiting.
+    /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled
+    /// while waiting.
     pub(crate) fn unclosed_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
         let Some(indices) = self.job_cache.arrays.get(&array.id) else { return Vec::new() };
         let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);

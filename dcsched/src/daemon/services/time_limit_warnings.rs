@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::info;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// If a script's signal is due before its start, it has this long to set its handlers, or half of its time.
+/// The time that a job script gets to install its signal handlers if its `--signal` would be due before it starts. At
+/// most half of its time limit is used.
 const SCRIPT_STARTUP_NS: u64 = 30 * SECOND_NS;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -21,10 +22,10 @@ enum TimeLimitWarningKind {
     Mail(u64),
 }
 
-/// Identifies a warning. The subtask is set if the limit applies to each task of an array.
+/// Identifies a warning before a time limit. The subtask is set if the limit applies to each task of an array.
 type TimeLimitWarningKey = (JobId, Option<SubtaskId>, TimeLimitWarningKind);
 
-/// Which jobs are to be warned, and when.
+/// The schedule of the signals and mails that warn jobs before their time limits.
 #[derive(Debug, Default)]
 pub struct TimeLimitWarnings {
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
@@ -50,7 +51,7 @@ impl TimeLimitWarnings {
         }
     }
 
-    /// Sets or moves a warning, unless it was sent. `due` is `None` if there is no limit.
+    /// Schedules or reschedules a time-limit warning, unless it was already sent. `due` is `None` if there is no limit.
     fn plan(&mut self, key: TimeLimitWarningKey, due: Option<Tick>) {
         match self.planned.get(&key) {
             Some(None) => return,
@@ -71,7 +72,7 @@ impl Daemon {
         })
     }
 
-    /// Plans the warnings that belong to a running attempt.
+    /// Schedules the signal and the mails that warn a running attempt before its time limit.
     pub(crate) fn plan_warnings(&mut self, job: JobId, subtask: SubtaskId) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;
@@ -112,7 +113,8 @@ impl Daemon {
         }
     }
 
-    /// Plans the warnings of a job that ran before this scheduler started, or whose deadline has moved.
+    /// Schedules the time-limit warnings again for a job that ran before this scheduler started, or whose deadline has
+    /// moved.
     pub(crate) fn replan_warnings(&mut self, job: JobId) {
         let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.has_warnings(job))
         else {
@@ -144,8 +146,8 @@ impl Daemon {
         }
     }
 
-    /// Without `B:` a script's signal is for its steps. A task without an allocation runs its dcruns itself: its starter
-    /// finds their ranks.
+    /// Sends a job its `--signal` before the time limit. Without the prefix `B:`, a job script's signal goes to its
+    /// steps. An array task without an allocation runs its dcruns itself: its starter finds their ranks.
     fn signal_before_limit(&mut self, job: JobId, task: Option<SubtaskId>) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;

@@ -13,7 +13,7 @@ use dcsched_core::job::DurableJobState;
 
 const SIGKILL: u8 = 9;
 
-/// The `nodelist` of an entry. It ends with `...` if the names do not fit.
+/// Joins node names for the `nodelist` field of an accounting entry. The list ends with `...` if the names do not fit.
 pub(crate) fn format_node_list(names: impl IntoIterator<Item = String>) -> String {
     let (mut list, mut bytes) = (Vec::new(), "...".len());
     for name in names {
@@ -113,7 +113,8 @@ impl Daemon {
         }
     }
 
-    /// Takes the reported usage. CPU time and memory are reset, since they count for one attempt only.
+    /// Takes the usage that a starter reported for an ended attempt. CPU time and memory are then reset, since they
+    /// count for one attempt only.
     fn take_reported_usage(&mut self) -> AttemptUsage {
         let reported = self.accounting.reported_usage;
         self.accounting.reported_usage =
@@ -267,7 +268,7 @@ impl Daemon {
     }
 }
 
-/// The signal that a failed job has its status from; 0 if a process exited with that status.
+/// Returns the signal that caused a failed job's exit status, or 0 if a process exited with that status by itself.
 fn terminating_signal(view: &JobView<'_>, status: u8) -> u8 {
     let Some(signal) = Outcome::Exited(status).signal() else { return 0 };
     let has = |state: &DurableJobState| {
@@ -277,7 +278,8 @@ fn terminating_signal(view: &JobView<'_>, status: u8) -> u8 {
     if view.job().map_or_else(archived, |job| has(job.durable())) { signal } else { 0 }
 }
 
-/// Corrects the entry of a script that was abandoned with its node, and turned out to have ended in time.
+/// Removes the lost time from the accounting entry of a job script that was given up with its lost node, but turned out
+/// to have ended in time.
 fn uncount_presumed_loss(entry: &mut AccountingEntry, holds_cores: bool) {
     entry.elapsed_ms = entry.elapsed_ms.min(entry.ended_ms - entry.started_ms);
     let lost_ms = std::mem::take(&mut entry.lost_ms);

@@ -80,8 +80,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Sends a subscriber the job record and the state to start or restart from. Returns false if they do not fit in a
-    /// message.
+    /// Sends a subscriber the `Attached` message, with the job record and the job state from which it follows the job's
+    /// decisions. Returns false if they do not fit in a message.
     pub(crate) fn send_attached(
         &mut self,
         connection: ConnectionId,

@@ -124,8 +124,8 @@ impl Daemon {
         }
     }
 
-    /// Sends each merge request after all earlier decisions, so that the subscriber's replica knows that everything is
-    /// computed.
+    /// Asks the chosen subscribers to merge their jobs' results. Each request follows all earlier decisions, so that
+    /// the subscriber's copy of the job state shows everything as computed.
     pub(crate) fn send_merge_requests(&mut self) {
         for (connection, job, uuid) in std::mem::take(&mut self.pending_merge_requests) {
             let is_behind = self.subscribers.is_behind(connection, job, self.journal.durable_mark());

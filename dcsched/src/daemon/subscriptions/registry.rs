@@ -96,7 +96,7 @@ impl SubscriberRegistry {
     }
 
     /// Adds a subscriber that has all decisions up to `after`, to a job whose last decision is `seq`. If the result is
-    /// `State`, the caller must send the state.
+    /// `SubscriberCatchUp::State`, the caller must send it the job's whole state.
     pub fn attach(
         &mut self,
         connection: ConnectionId,
@@ -251,7 +251,7 @@ impl SubscriberRegistry {
         true
     }
 
-    /// Takes the subscribers that have something to be sent.
+    /// Takes the subscriptions, as connection and job, that have updates waiting to be sent.
     pub fn take_dirty(&mut self) -> BTreeSet<(ConnectionId, JobId)> {
         std::mem::take(&mut self.dirty)
     }

@@ -5,13 +5,13 @@ use dc_model::JobUuid;
 use dc_model::cluster::client::EncodedRecord;
 use std::collections::VecDeque;
 
-/// The most decisions sent without an acknowledgement.
+/// Maximum number of a job's decisions sent to a subscriber without an acknowledgement.
 pub const UNACKNOWLEDGED_MAX: u64 = 65_536;
 /// A subscriber's backlog is dropped when it exceeds this size.
 pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// Bytes after which a batch is full.
+/// A batch of decisions for a subscriber is full once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// Memory of a record beside its payload, in bytes.
+/// Estimated memory that a queued job record takes in addition to its payload, in bytes.
 pub const RECORD_OVERHEAD_BYTES: usize = 48;
 
 /// A client's subscription to one job's decisions.
@@ -134,7 +134,7 @@ impl JobSubscriber {
         }
     }
 
-    /// The job's exit status, once everything before it was sent.
+    /// Takes the job's exit status for sending, but only once the subscriber has been sent all earlier decisions.
     #[must_use]
     pub fn take_exit_status(&mut self) -> Option<u8> {
         if self.needs_full_state || !self.backlog.is_empty() { None } else { self.exit_status.take() }

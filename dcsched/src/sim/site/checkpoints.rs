@@ -21,7 +21,7 @@ pub struct SimCheckpointing {
     pub needs_sigkill: bool,
 }
 
-/// The work of an attempt, in ns of computing.
+/// The progress of a simulated attempt, in ns of computing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SimAttemptProgress {
     /// When the attempt started computing, plus the time spent on requested checkpoints.

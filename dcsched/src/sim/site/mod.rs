@@ -122,7 +122,7 @@ fn spec_of(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
     SiteJobWorkload::decode(record).map(SiteJobWorkload::spec)
 }
 
-/// The request of a batch script; 0 cores: whole nodes.
+/// Builds the resource request of a batch script. A `cores` of 0 asks for whole nodes.
 #[must_use]
 pub fn script_request(nodes_min: u32, cores: u32, time_limit_ns: Option<u64>) -> ResourceRequest {
     let mut holds = AllocationRequest::default();
@@ -166,7 +166,7 @@ pub struct SimSite {
     refusal: String,
 }
 
-/// Nodes send no heartbeats, so leases do not end.
+/// Returns the cluster configuration of a simulated site. Its nodes send no heartbeats, so leases are set never to end.
 fn config() -> ClusterConfig {
     ClusterConfig {
         lease_ns: u64::MAX / 2,

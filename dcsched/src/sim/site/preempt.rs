@@ -34,7 +34,7 @@ pub struct PreemptionLosses {
     pub urgent_wait: f64,
 }
 
-/// Spreads a percentage evenly over the numbers.
+/// Whether `number` is among an evenly spread selection of `percent` percent of all numbers.
 fn is_in_percentage(number: u64, percent: u64) -> bool {
     number * percent % 100 < percent
 }

@@ -6,7 +6,7 @@ use dc_model::cluster::ResourceRequest;
 use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
 use std::collections::BTreeMap;
 
-/// Shorter jobs count as this long in the bounded slowdown, in seconds.
+/// Lower bound on a job's run time in the bounded slowdown metric, in seconds: shorter jobs count as this long.
 const SLOWDOWN_BOUND: u64 = 10;
 const NODES_MAX: u32 = 16_384;
 /// The longest replay, in seconds: about 60 years.
